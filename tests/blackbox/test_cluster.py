@@ -1,6 +1,8 @@
 """Three real processes as one cluster, whose nodes end and return under load."""
 
+import re
 import shutil
+import signal
 import time
 from contextlib import suppress
 
@@ -8,7 +10,7 @@ import pytest
 from broker import Broker, free_port, norn, wait_until_healthy
 from clients import CLIENTS
 from cluster import Cluster, Node, wait_for
-from confluent_kafka import KafkaException
+from confluent_kafka import KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from load import PARTITIONS, Load, Reader, TimedLoad, create_topics
 from test_clients import assert_complete_and_in_order, read_by_two
@@ -250,3 +252,28 @@ def test_each_client_goes_on_when_a_node_is_killed(shared_cluster, number, clien
     assert_complete_and_in_order(records, 2 * half)
     victim.start()
     victim.wait_until_served()
+
+
+def test_the_wait_for_report_names_the_replica_that_holds_up_a_producer(cluster):
+    wait_until_healthy(cluster.bootstrap)
+    create_topics(cluster.bootstrap, "orders")
+    time.sleep(1.2)
+
+    def report(node, *options):
+        return norn("debug", "waits", node.http, *options).stdout
+
+    # A wait for work that counted as blocked would hide the real ones.
+    for node in cluster.nodes:
+        wait_for(lambda: "blocked" not in report(node))
+    assert "waits for a message to the partition" in report(cluster.nodes[0], "--idle")
+    frozen = cluster.nodes[2]
+    frozen.process.send_signal(signal.SIGSTOP)
+    try:
+        producer = Producer({"bootstrap.servers": cluster.nodes[0].address, "acks": "all", "log_level": 0})
+        for partition in range(PARTITIONS):
+            producer.produce("orders", b"held up", partition=partition)
+        wait_for(lambda: re.search(r"partition orders-\d+ waits for the ISR to flush .* on node 3", report(cluster.nodes[0])))
+        assert "does not answer" in norn("debug", "waits", frozen.http).stderr
+    finally:
+        frozen.process.send_signal(signal.SIGCONT)
+    assert "http.port" in norn("debug", "waits", cluster.nodes[0].address).stderr

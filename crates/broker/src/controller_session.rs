@@ -50,7 +50,7 @@ pub(crate) async fn run(
                     return;
                 }
             }
-            changed = task::wait(|| "a new metadata image".into(), images.changed()) => {
+            changed = task::idle(|| "a new metadata image".into(), images.changed()) => {
                 if changed.is_err() {
                     return;
                 }

@@ -14,9 +14,12 @@ pub mod net;
 pub mod probe;
 pub mod rand;
 pub mod select;
+mod supervise;
 pub mod task;
 pub mod testing;
 pub mod wait_report;
+#[cfg(not(madsim))]
+pub mod watchdog;
 
 #[cfg(madsim)]
 pub mod sim;

@@ -5,13 +5,16 @@
 use std::borrow::Cow;
 use std::fmt;
 use std::future::Future;
+use std::panic::Location;
 use std::pin::Pin;
 use std::task::{ready, Context, Poll};
 
+use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::watch;
 
-use crate::wait_report::What;
+use crate::supervise::Supervised;
+use crate::wait_report::Wait;
 
 /// The task was aborted before it returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,9 +35,18 @@ pub fn spawn<T: Send + 'static>(
     f: impl Future<Output = T> + Send + 'static,
 ) -> Handle<T> {
     let name = name.into();
-    #[cfg(madsim)]
-    let f = crate::sim::supervise::Supervised::new(name.clone().into_owned(), f);
-    Handle { name, join: tokio::spawn(f) }
+    // Without its type, the executor's code is compiled once for each kind of result, not for each task.
+    let f: BoxFuture<'static, T> = Box::pin(f);
+    let join = tokio::spawn(Supervised::new(Location::caller(), name.clone(), f));
+    Handle { name, join }
+}
+
+/// Treats a process's main future, which is not spawned, as a task: it is in the wait-for report, and its polls are watched.
+#[track_caller]
+pub fn supervised<F: Future>(name: impl Into<Cow<'static, str>>, f: F) -> impl Future<Output = F::Output> {
+    let (at, name) = (Location::caller(), name.into());
+    // A simulated task belongs to the node on which it first runs.
+    async move { Supervised::new(at, name, Box::pin(f)).await }
 }
 
 impl<T> Handle<T> {
@@ -146,21 +158,17 @@ impl<T> fmt::Debug for Tasks<T> {
     }
 }
 
-/// Awaits `f`. While it is pending, the wait-for report says what the current task waits for. `what` is called at
-/// most once, only if `f` is not ready at once, and never in production.
-pub fn wait<F: Future>(what: impl FnOnce() -> String, f: F) -> impl Future<Output = F::Output> {
-    wait_for(|| What::Text(what()), f)
+/// Awaits `f`. While it is pending, the wait-for report says what the current task waits for. `what` is called only when somebody
+/// reads the report.
+#[track_caller]
+pub fn wait<D: Fn() -> String, F: Future>(what: D, f: F) -> Wait<D, F> {
+    Wait::new(what, false, f)
 }
 
-/// As [`wait`], with a description that is formatted only on request.
-pub(crate) async fn wait_for<F: Future>(what: impl FnOnce() -> What, f: F) -> F::Output {
-    #[cfg(madsim)]
-    return crate::sim::waits::wait(what, f).await;
-    #[cfg(not(madsim))]
-    {
-        drop(what);
-        f.await
-    }
+/// As [`wait`], for a task that waits for work. That may last for ever without harm, so the report lists it last.
+#[track_caller]
+pub fn idle<D: Fn() -> String, F: Future>(what: D, f: F) -> Wait<D, F> {
+    Wait::new(what, true, f)
 }
 
 /// Signals tasks to shut down. Dropping it signals them too.
@@ -218,7 +226,7 @@ pub fn compute<T>(is_long: bool, f: impl FnOnce() -> T) -> T {
     if is_long {
         use tokio::runtime::{Handle, RuntimeFlavor};
         if Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
-            return tokio::task::block_in_place(f);
+            return crate::watchdog::during(false, || tokio::task::block_in_place(f));
         }
     }
     f()

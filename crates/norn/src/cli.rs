@@ -10,6 +10,7 @@ use norn_broker::config;
 
 use crate::client::{Client, ClientError};
 use crate::columns::Columns;
+use crate::debug::{self, WaitsError};
 use crate::metadata::{self, MetadataError};
 use crate::serve::{self, LogFormat};
 use crate::topic::NewTopic;
@@ -83,6 +84,9 @@ enum Command {
     /// Show the metadata log of a node, running or not, and what results from it
     #[command(subcommand, after_help = METADATA_HELP)]
     Metadata(MetadataCommand),
+    /// Look inside a running node
+    #[command(subcommand)]
+    Debug(DebugCommand),
     /// List the settings of a broker: name, default, meaning
     Settings {
         /// Only list settings whose names contain this text
@@ -217,6 +221,19 @@ enum MetadataCommand {
     },
 }
 
+#[derive(Debug, Subcommand)]
+enum DebugCommand {
+    /// Show what the node's tasks wait for, and for how long; the likeliest cause comes first
+    Waits {
+        /// Address of the node's HTTP server, with its http.port
+        #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
+        address: String,
+        /// Include tasks that only wait for work
+        #[arg(long)]
+        idle: bool,
+    },
+}
+
 fn key_value(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("use key=value, such as retention.ms=3600000")?;
     Ok((key.trim().to_owned(), value.trim().to_owned()))
@@ -230,6 +247,7 @@ pub fn main() -> ExitCode {
         Command::Group(command) => run(run_group(command)),
         Command::Cluster(command) => run(run_cluster(command)),
         Command::Metadata(command) => run(run_metadata(command)),
+        Command::Debug(DebugCommand::Waits { address, idle }) => run(debug::waits(&address, idle)),
         Command::Settings { filter } => {
             print(&settings(filter.as_deref().unwrap_or_default()));
             ExitCode::SUCCESS
@@ -323,6 +341,12 @@ impl From<ClientError> for Failed {
 
 impl From<MetadataError> for Failed {
     fn from(error: MetadataError) -> Self {
+        Failed { output: String::new(), error: error.to_string() }
+    }
+}
+
+impl From<WaitsError> for Failed {
+    fn from(error: WaitsError) -> Self {
         Failed { output: String::new(), error: error.to_string() }
     }
 }

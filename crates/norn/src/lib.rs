@@ -6,6 +6,8 @@ pub mod cli;
 pub mod client;
 pub mod cluster;
 mod columns;
+#[cfg(not(madsim))]
+mod debug;
 pub mod group;
 #[cfg(not(madsim))]
 mod metadata;

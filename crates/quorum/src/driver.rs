@@ -422,7 +422,7 @@ impl Channels {
                 () = tokio::task::yield_now(), if accepts.ready => Wakeup::Ready,
             }
         };
-        task::wait(|| "quorum driver: a proposal, the WAL or the next tick".to_owned(), event).await
+        task::idle(|| "quorum driver: a proposal, the WAL or the next tick".to_owned(), event).await
     }
 
     /// Waits for the next event of the disk.

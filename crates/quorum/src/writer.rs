@@ -51,7 +51,7 @@ impl Writer {
     /// Runs until the driver ends or the disk fails.
     pub async fn run(mut self) -> Result<(), QuorumError> {
         while let Some(job) =
-            task::wait(|| "metadata WAL: the driver's next job".to_owned(), self.jobs.recv()).await
+            task::idle(|| "metadata WAL: the driver's next job".to_owned(), self.jobs.recv()).await
         {
             // A job that was received while others were joined is handled next.
             let mut next = Some(job);

@@ -1,4 +1,4 @@
-//! `bounded`: gauges stay below their limits while the clients run. These are the connections of all hosts, the waits
+//! `bounded`: gauges stay below their limits while the clients run. These are the connections of all hosts, the tasks
 //! in the wait-for report, and each broker's open files, whose limit depends on the files on its disks.
 
 use std::collections::BTreeMap;

@@ -111,7 +111,7 @@ impl Cluster {
         let most = self.backoff.as_micros() as u64;
         let jittered = Duration::from_micros(self.rng.range(most / 2..most + 1));
         self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
-        task::wait(|| "backoff".to_owned(), clock::sleep(jittered)).await;
+        task::idle(|| "backoff".to_owned(), clock::sleep(jittered)).await;
     }
 
     /// Resets the pause after a success.

@@ -11,7 +11,7 @@ use super::active::Target;
 use super::injector::{FaultInjector, FaultPeriod};
 use super::{clean_shutdown, Fault};
 use crate::report::Finding;
-use crate::run::waits::{self, CULPRITS};
+use crate::run::waits;
 
 /// The time limit for a clean shutdown, whatever the clients do.
 const STOP_MAX: Duration = Duration::from_secs(60);
@@ -73,7 +73,7 @@ impl FaultInjector {
             }
             // Another fault killed the process.
             Ok(false) => return host.allow_start(),
-            Err(_) => self.stop_overdue(broker, requested_at),
+            Err(_) => self.stop_overdue(broker, requested_at).await,
         }
         host.kill();
         self.wait_ms(down_ms).await;
@@ -81,7 +81,7 @@ impl FaultInjector {
     }
 
     /// Reports a shutdown that takes too long, unless a disk fault or a pause explains it.
-    fn stop_overdue(&self, broker: usize, requested_at: Duration) {
+    async fn stop_overdue(&self, broker: usize, requested_at: Duration) {
         let host = &self.brokers[broker];
         let excuses = |period: &FaultPeriod| {
             let kind = period.fault.kind();
@@ -92,8 +92,8 @@ impl FaultInjector {
             holds_up && here && period.meets(requested_at, world().elapsed())
         };
         if !self.fault_log().periods.iter().any(excuses) {
-            let waits: Vec<String> = waits::lines(Some(host.key)).into_iter().take(CULPRITS).collect();
-            let detail = format!("the broker did not stop within {STOP_MAX:?}\n{}", waits.join("\n"));
+            let waits = waits::culprits(host.key).await;
+            let detail = format!("the broker did not stop within {STOP_MAX:?}\n{waits}");
             self.fault_log.lock().expect("no holder panics").findings.push(Finding::new("liveness", detail));
         }
     }

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use madsim::runtime::Runtime;
 use norn_env::sim::{self, trace, Options};
+use norn_env::task;
 
 use self::logs::Logged;
 use crate::check::History;
@@ -102,9 +103,9 @@ fn simulate(tape: Tape, run_options: RunOptions) -> Report {
             let started = Started::now();
             let (history, faults) = (started.history.clone(), started.faults.clone());
             *keep.lock().expect("no holder panics") = Some(started);
-            let heartbeat = norn_env::task::spawn("watchdog's beat", watchdog::heartbeat(run_options.reseed));
+            let heartbeat = task::spawn("watchdog's beat", watchdog::heartbeat(run_options.reseed));
             let outcome =
-                sim::supervised("world", world::execute(tape, run_options.until, history, faults)).await;
+                task::supervised("world", world::execute(tape, run_options.until, history, faults)).await;
             drop(heartbeat);
             let chain = if chain { trace::chain() } else { vec![] };
             let captured =

@@ -26,8 +26,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use madsim::runtime::Handle;
-use norn_env::sim::{self, node, DiskCtl, NetCtl, Stream};
-use norn_env::{clock, wait_report};
+use norn_env::sim::{node, DiskCtl, NetCtl, Stream};
+use norn_env::{clock, task, wait_report};
 use tokio::sync::watch;
 
 use crate::check::{Event, History, TopicFacts, Trim};
@@ -124,7 +124,7 @@ pub async fn drive(
     let bound = clock::now() + HEAL_MAX;
     while finished.done() < plan.clients.len() {
         if clock::now() > bound {
-            record_unfinished_clients(&plan, &finished, &history);
+            record_unfinished_clients(&plan, &finished, &history).await;
             return;
         }
         gauges(&plan, bootstrap.len(), &history);
@@ -171,7 +171,7 @@ async fn on_node(name: &str, ip: IpAddr, work: impl std::future::Future<Output =
     let built = Handle::current().create_node().name(name).build();
     node::register(built.id(), name, ip);
     // The node exists as long as the world, and no fault kills it.
-    let _ = built.spawn(sim::supervised(name.to_owned(), work)).await;
+    let _ = built.spawn(task::supervised(name.to_owned(), work)).await;
 }
 
 /// Starts a client on its own node. Each restart of the node starts a new process of the client.
@@ -195,7 +195,7 @@ fn start(
         };
         let (plan, bootstrap, history) = (plan.clone(), bootstrap.clone(), history.clone());
         let (phase, finished, me) = (phase.clone(), finished.clone(), me.clone());
-        sim::supervised("client", async move {
+        task::supervised("client", async move {
             finished.set(client, false);
             let rng = Stream::traced(plan.seed, &format!("client/{client}/{number}"));
             let name = client_name(client);
@@ -228,10 +228,9 @@ fn gauges(plan: &Plan, brokers: usize, history: &History) {
     let connections = NetCtl::current().connections() as u64;
     let limit = CONNECTIONS_PER_CLIENT * (plan.clients.len() + brokers) as u64 * brokers as u64;
     history.record(Event::Gauge { name: "connections", value: connections, limit, at });
-    let tasks = wait_report::snapshot().len() as u64;
-    // In a cluster, a partition's task may also wait for the controller's answer.
-    let limit = if brokers > 1 { 2 * TASKS_MAX * brokers as u64 } else { TASKS_MAX };
-    history.record(Event::Gauge { name: "waiting tasks", value: tasks, limit, at });
+    let tasks = wait_report::task_count() as u64;
+    let limit = TASKS_MAX * brokers as u64;
+    history.record(Event::Gauge { name: "tasks", value: tasks, limit, at });
     for broker in (1..=brokers).filter_map(|number| Handle::current().get_node(format!("broker-{number}"))) {
         let (disks, key) = (DiskCtl::current(), node::key(broker.id()));
         let limit = HANDLES_PER_FILE * disks.files(key).len() as u64 + HANDLES_UNDER_WAY;
@@ -240,21 +239,21 @@ fn gauges(plan: &Plan, brokers: usize, history: &History) {
 }
 
 /// Records an operation for each client that has not finished.
-fn record_unfinished_clients(plan: &Plan, finished: &FinishedClients, history: &History) {
+async fn record_unfinished_clients(plan: &Plan, finished: &FinishedClients, history: &History) {
     let left = plan.clients.iter().filter(|client| !finished.is_done(client.number));
     let open: Vec<_> = left
         .map(|client| {
             history.begin(client.number as u32, format!("end the work of a client ({:?})", client.role))
         })
         .collect();
-    overdue(history);
+    overdue(history).await;
     drop(open);
 }
 
 /// Records all operations that have not ended, with the wait-for report.
-fn overdue(history: &History) {
+async fn overdue(history: &History) {
     let at = history.now();
-    let mut waits = crate::run::waits::lines(None);
+    let mut waits = crate::run::waits::lines().await;
     let open = history.with(|events| {
         let mut open = BTreeSet::new();
         for event in events {

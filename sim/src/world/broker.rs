@@ -11,7 +11,7 @@ use madsim::task::NodeId;
 use norn_broker::config::{Config, Layer, Source};
 use norn_broker::{BrokerError, Monitor};
 use norn_env::clock;
-use norn_env::sim::{self, node, world, ClockCtl, DiskCtl, NetCtl};
+use norn_env::sim::{node, world, ClockCtl, DiskCtl, NetCtl};
 use norn_env::task::{self, ShutdownTrigger};
 use tokio::sync::watch;
 
@@ -119,7 +119,7 @@ impl BrokerHost {
             let (state, changed) = (state.clone(), changed.clone());
             move || {
                 let main = process(index, state.clone(), changed.clone());
-                sim::supervised("process", main)
+                task::supervised("process", main)
             }
         };
         let name = format!("broker-{}", index + 1);

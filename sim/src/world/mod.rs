@@ -32,7 +32,7 @@ use crate::faults::clean_shutdown;
 use crate::faults::injector::{FaultInjector, FaultLog};
 use crate::report::Finding;
 use crate::run::logs::PHASES;
-use crate::run::waits::{self, CULPRITS};
+use crate::run::waits;
 use crate::tape::{broker_ip, Tape};
 use crate::workload;
 
@@ -127,7 +127,7 @@ async fn run_phases(
     let mut waits = vec![];
     let bound = clock::now() + ms(phases.heal_ms_max);
     if clock::timeout_at(bound, &mut drive).await.is_err() {
-        waits = wait_lines();
+        waits = waits::lines().await;
         let detail = format!("clients did not end within {} s after the faults", phases.heal_ms_max / 1000);
         findings.push(Finding::new("liveness", detail));
     }
@@ -137,7 +137,7 @@ async fn run_phases(
         task::spawn("read-back", workload::read_back(plan, history.clone(), bootstrap.clone()));
     if clock::timeout_at(bound, &mut read_back).await.is_err() {
         if waits.is_empty() {
-            waits = wait_lines();
+            waits = waits::lines().await;
         }
         let detail = format!("the read-back did not end within {} s", phases.read_back_ms_max / 1000);
         findings.push(Finding::new("liveness", detail));
@@ -167,7 +167,7 @@ async fn conclude(
     let violations: Vec<Finding> =
         violations.into_iter().map(|violation| Finding::new(violation.checker, violation.detail)).collect();
     if !violations.is_empty() {
-        waits = waits_at_failure(history, waits);
+        waits = waits_at_failure(history, waits).await;
     }
     // Lost or duplicate records are more informative than operations that did not end.
     findings = violations.into_iter().chain(findings).chain(fault_log.findings.clone()).collect();
@@ -179,10 +179,13 @@ async fn conclude(
 
 /// The wait-for report for the findings: that of the first overdue operation, or of a phase's time limit (`waits`),
 /// or the current one.
-fn waits_at_failure(history: &History, waits: Vec<String>) -> Vec<String> {
+async fn waits_at_failure(history: &History, waits: Vec<String>) -> Vec<String> {
     let overdue = || history.with(|events| events.iter().find_map(Event::waits_when_overdue));
     let of_bound = Some(waits).filter(|waits| !waits.is_empty());
-    overdue().or(of_bound).unwrap_or_else(wait_lines)
+    match overdue().or(of_bound) {
+Some(waits) => waits,
+None => waits::lines().await,
+}
 }
 
 /// The tape's plan, completed with the broker's configuration.
@@ -213,8 +216,8 @@ async fn stop_brokers(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Findi
             Ok(true) => findings.extend(clean_shutdown::missing(broker, fault_log)),
             Ok(false) => {}
             Err(_) => {
-                let waits = waits::lines(Some(broker.key)).into_iter().take(CULPRITS).collect::<Vec<_>>();
-                let detail = format!("the broker did not stop within {STOP_MAX:?}\n{}", waits.join("\n"));
+                let waits = waits::culprits(broker.key).await;
+                let detail = format!("the broker did not stop within {STOP_MAX:?}\n{waits}");
                 findings.push(Finding::new("liveness", detail));
             }
         }
@@ -299,9 +302,4 @@ fn context(tape: &Tape, brokers: &[BrokerHost], fault_log: &FaultLog, began: Dur
         single_broker: brokers.len() == 1,
         is_replicated: brokers.len() > 1,
     }
-}
-
-/// The wait-for report, with the most important waits first.
-fn wait_lines() -> Vec<String> {
-    waits::lines(None)
 }

@@ -111,7 +111,7 @@ pub(crate) async fn run(setup: Setup) -> CoordinatorEnd {
                 // One step handles a bounded number of deadlines. More may be due already.
                 tokio::task::yield_now().await;
             }
-            message = task::wait(|| "a request to the coordinator".into(), actor.setup.queue.recv()) => match message {
+            message = task::idle(|| "a request to the coordinator".into(), actor.setup.queue.recv()) => match message {
                 Some(message) => {
                     actor.deadline_order.request_handled();
                     actor.receive(message).await;

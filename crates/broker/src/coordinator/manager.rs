@@ -97,7 +97,7 @@ impl CoordinatorManager {
                     let now = clock::now();
                     self.not_before.retain(|_, at| *at > now);
                 }
-                changed = task::wait(|| "a change of the open partitions".into(), self.partitions.changed()) => {
+                changed = task::idle(|| "a change of the open partitions".into(), self.partitions.changed()) => {
                     if changed.is_err() {
                         return;
                     }

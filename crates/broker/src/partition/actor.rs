@@ -130,7 +130,7 @@ impl Actor {
         }
         let message = select! {
             () = self.state.serve_next() => return None,
-            message = task::wait(|| "a message to the partition".into(), self.queue.recv()) => message,
+            message = task::idle(|| "a message to the partition".into(), self.queue.recv()) => message,
             // Fails if the manager has ended, which also closes the queue.
             Ok(()) = self.retention.changed() => {
                 self.retention.mark_changed();

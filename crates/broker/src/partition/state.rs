@@ -15,7 +15,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
-    select,
+    select, task,
 };
 use norn_log::{LogError, LogId, LogSnapshot, PartitionLog, SyncError, SyncTicket};
 use norn_protocol::{
@@ -199,6 +199,8 @@ impl PartitionState {
             }
             end = self.repairs.search_ended(), if self.repairs.is_searching() => self.search_ended(end),
             _ = clock::sleep_until(deadline.unwrap_or_else(clock::now)), if deadline.is_some() => self.tick(),
+            // Only for the wait-for report: the other arms bring what pending acks wait for.
+            () = task::wait(|| self.replica.describe_pending(), std::future::pending()), if self.replica.waiting() > 0 => {}
         }
     }
 

@@ -157,7 +157,7 @@ impl Joining {
             self.founding.step(Event::Members(known), &mut vec![]);
             self.context.set_hello(self.founding.hello());
             select! {
-                greeted = task::wait(|| "a greeting of another node".into(), self.greetings.recv()) => {
+                greeted = task::idle(|| "a greeting of another node".into(), self.greetings.recv()) => {
                     let Some(greeted) = greeted else { return };
                     self.greeted(greeted).await;
                 }

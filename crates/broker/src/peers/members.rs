@@ -52,7 +52,7 @@ pub(crate) async fn follow_members(
                 changed = greeted.changed() => changed.is_ok(),
             }
         };
-        if !task::wait(|| "a change of the quorum's members".into(), changed).await {
+        if !task::idle(|| "a change of the quorum's members".into(), changed).await {
             return;
         }
     }

@@ -148,7 +148,7 @@ async fn carry(
                 confirmations.sent(1);
                 confirmations.question = Some((question, confirmations.sent));
             }
-            first = task::wait(|| format!("a message to node {}", member.node), messages.recv()) => {
+            first = task::idle(|| format!("a message to node {}", member.node), messages.recv()) => {
                 let Some(first) = first else { return Ok(()) };
                 let more = std::iter::from_fn(|| messages.try_recv().ok()).take(MESSAGES_PER_WRITE - 1);
                 let mut frames = 0;

@@ -124,7 +124,7 @@ async fn answer_all(
 ) -> io::Result<()> {
     loop {
         let idle = clock::timeout_at(clock::now() + IDLE_INTERVAL, queue.recv());
-        match task::wait(|| format!("answers for node {node}"), idle).await {
+        match task::idle(|| format!("answers for node {node}"), idle).await {
             Ok(Some(first)) => {
                 let mut next = Some(first);
                 while let Some(ToReplica { partition, message, .. }) = next {

@@ -47,7 +47,7 @@ pub(crate) async fn run_senders(context: Connections) {
                 task::spawn(format!("replication to node {node}"), keep_connected(node, context.clone()))
             });
         }
-        if task::wait(|| "another broker".into(), images.changed()).await.is_err() {
+        if task::idle(|| "another broker".into(), images.changed()).await.is_err() {
             return;
         }
     }
@@ -138,7 +138,7 @@ impl Frames {
 async fn write_all(node: NodeId, mut frames: mpsc::Receiver<Frames>, mut sink: FrameSink) -> io::Result<()> {
     loop {
         let next = clock::timeout_at(clock::now() + IDLE_INTERVAL, frames.recv());
-        match task::wait(|| format!("records for node {node}"), next).await {
+        match task::idle(|| format!("records for node {node}"), next).await {
             Ok(Some(next)) => next.frames.into_iter().for_each(|frame| sink.push(frame)),
             Ok(None) => return Ok(()),
             Err(_) => sink.push(Bytes::new()),
@@ -214,7 +214,7 @@ async fn next_message(
             _ = clock::sleep(IDLE_INTERVAL), if has_backlogs => Some(Next::Idle),
         }
     };
-    task::wait(|| format!("records for node {node}"), next).await
+    task::idle(|| format!("records for node {node}"), next).await
 }
 
 /// Adds a message with its first records, and whatever of its partition follows if that is all.

@@ -257,7 +257,7 @@ async fn read_some(
     let read = clock::timeout_at(idle_deadline, rd.read_buf(frames.buf()));
     let read = select! {
         _ = shutdown.signaled() => return Err(ReadEnd::Shutdown),
-        read = task::wait(|| "the peer's next request".into(), read) => read,
+        read = task::idle(|| "the peer's next request".into(), read) => read,
         len = too_slow => return Err(ReadEnd::TooSlow { len }),
     };
     match read {

@@ -69,6 +69,26 @@ impl Leader {
         self.followers.values().map(|follower| missing(follower.flushed).max(0)).sum()
     }
 
+    /// The offsets on which the pending requests depend, for the wait-for report.
+    pub fn describe_pending(&self, shared: &Shared) -> String {
+        let members = shared.isr().copied().chain(self.isr_requests.added());
+        let flushed = members.map(|node| match self.followers.get(&node) {
+            None => format!("{} here", shared.flushed_offset()),
+            Some(follower) => {
+                let flushed = follower.flushed.map_or("unknown".to_owned(), |offset| offset.to_string());
+                let link = if follower.broker_epoch.is_some() { "" } else { " (not connected)" };
+                format!("{flushed} on node {node}{link}")
+            }
+        });
+        format!(
+            "the ISR to flush up to offset {} in leader epoch {}: it has {}{}",
+            shared.log.end,
+            self.lead.epoch,
+            flushed.collect::<Vec<_>>().join(", "),
+            if shared.has_min_isr() { "" } else { ", and is below min.insync.replicas" },
+        )
+    }
+
     pub fn epoch(&self) -> LeaderEpoch {
         self.lead.epoch
     }

@@ -162,6 +162,11 @@ impl Replica {
         self.leader().map_or(0, Leader::pending)
     }
 
+    /// What the pending acks wait for: each replica in sync with its flushed offset. Empty unless this replica leads.
+    pub fn describe_pending(&self) -> String {
+        self.leader().map(|leader| leader.describe_pending(&self.shared)).unwrap_or_default()
+    }
+
     /// When [`Event::Tick`] is due.
     pub fn next_deadline(&self) -> Option<Instant> {
         match &self.role {

@@ -7,6 +7,7 @@
 //! An operation that has begun runs to its end even if its future is dropped, since the device has it already. After
 //! a timeout, a caller must not assume that its write will never happen.
 
+use std::future::Future;
 use std::fmt;
 use std::io;
 use std::path::Path;
@@ -14,7 +15,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::wait_report::What;
 
 mod early;
 mod root_sync;
@@ -212,7 +212,7 @@ impl Disk {
     /// no thread can be started.
     pub async fn run_together<F>(&self, f: F) -> io::Result<F::Output>
     where
-        F: std::future::Future + Send + 'static,
+        F: Future + Send + 'static,
         F::Output: Send,
     {
         #[cfg(madsim)]
@@ -221,8 +221,9 @@ impl Disk {
         self.back.run_together(f).await
     }
 
-    async fn wait<T>(&self, what: &str, path: &str, op: impl std::future::Future<Output = T>) -> T {
-        crate::task::wait(|| format!("disk: {what} {}", self.root().join(path).display()), op).await
+    #[track_caller]
+    fn wait<'a, F: Future + 'a>(&'a self, what: &'a str, path: &'a str, op: F) -> impl Future<Output = F::Output> + 'a {
+        crate::task::wait(move || format!("disk: {what} {}", self.root().join(path).display()), op)
     }
 }
 
@@ -328,8 +329,9 @@ impl File {
         self.back.raw_fd()
     }
 
-    async fn wait<T>(&self, what: &'static str, op: impl std::future::Future<Output = T>) -> T {
-        crate::task::wait_for(|| What::File(what, self.back.full_path()), op).await
+    #[track_caller]
+    fn wait<'a, F: Future + 'a>(&'a self, what: &'a str, op: F) -> impl Future<Output = F::Output> + 'a {
+        crate::task::wait(move || format!("disk: {what} {}", self.back.full_path()), op)
     }
 }
 

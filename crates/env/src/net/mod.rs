@@ -14,8 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::clock::Instant;
 use crate::disk;
-use crate::task::{wait, wait_for};
-use crate::wait_report::What;
+use crate::task::{idle, wait};
 
 #[cfg(madsim)]
 use crate::sim::net::socket as back;
@@ -64,7 +63,7 @@ impl Listener {
     /// Accepts the next connection, with its peer's address. Errors are temporary, as for lack of descriptors: log
     /// them, wait a little and accept again.
     pub async fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
-        let (stream, peer) = wait(|| format!("accept at {}", self.local_addr()), self.0.accept()).await?;
+        let (stream, peer) = idle(|| format!("a connection to {}", self.local_addr()), self.0.accept()).await?;
         Ok((Stream(stream), peer))
     }
 
@@ -194,7 +193,7 @@ impl ReadHalf {
         if buf.len() == buf.capacity() {
             buf.reserve(READ_ROOM);
         }
-        wait_for(|| What::Peer("read from", self.peer), self.half.read_buf(buf)).await
+        idle(|| format!("bytes from {}", self.peer), self.half.read_buf(buf)).await
     }
 }
 
@@ -208,7 +207,7 @@ impl WriteHalf {
     /// Sends all of `bufs` with gathered writes, and removes what the kernel has taken. After an error, or if the
     /// future is dropped, `bufs` has the rest.
     pub async fn write_all(&mut self, bufs: &mut VecDeque<Bytes>) -> io::Result<()> {
-        wait_for(|| What::Peer("write to", self.peer), self.half.write_all(bufs)).await
+        wait(|| format!("{} to take bytes", self.peer), self.half.write_all(bufs)).await
     }
 
     /// Sends `len` bytes of `file` from `pos`, in production with sendfile(2). The disk's threads first read what the

@@ -17,10 +17,9 @@ pub mod probes;
 pub mod random;
 pub mod recording;
 mod run;
-pub(crate) mod supervise;
+pub(crate) mod tasks;
 pub(crate) mod timers;
 pub mod trace;
-pub(crate) mod waits;
 mod world;
 
 pub use clock::ClockCtl;
@@ -29,7 +28,6 @@ pub use net::NetCtl;
 pub use probes::probes;
 pub use random::{RandomStreams, Stream};
 pub use run::simulate;
-pub use supervise::supervised;
 pub use trace::TraceHash;
 pub use world::{install, reseed, try_world, world, Options, World};
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use madsim::runtime::Handle;
 
-use super::{node, probes, simulate, supervised, try_world, world, ClockCtl, Options, Stream};
+use super::{node, probes, simulate, try_world, world, ClockCtl, Options, Stream};
 use crate::clock::{now, sleep, timeout_at, wall_ms};
-use crate::task::{self, spawn};
+use crate::task::{self, spawn, supervised};
 use crate::wait_report::snapshot;
 
 fn us(us: u64) -> Duration {
@@ -93,24 +93,24 @@ fn the_wait_for_report_has_tasks_goals_and_times() {
         });
         let silent = spawn("silent", std::future::pending::<()>());
         sleep(us(500)).await;
-        let report = snapshot();
+        let report = snapshot().await;
         let of = |name: &str| report.iter().filter(|wait| wait.task == name).cloned().collect::<Vec<_>>();
         let waits = of("waiter");
         assert_eq!(waits[0].waits_for.as_deref(), Some("a reply"));
         assert_eq!(waits[1].waits_for.as_deref(), Some("an fsync"));
-        assert!(waits[0].since >= us(1000) && waits[0].since < us(1500));
-        assert!(waits[0].spawned_at.contains("sim/tests.rs"), "{}", waits[0].spawned_at);
+        assert!((us(490)..us(510)).contains(&waits[0].age));
+        assert!(waits[0].spawned_at.file().contains("sim/tests.rs"), "{}", waits[0].spawned_at);
         assert_eq!(of("silent")[0].waits_for, None);
         drop((waiter, silent));
         sleep(us(10)).await;
-        assert_eq!(snapshot(), []);
+        assert_eq!(snapshot().await, []);
     });
 }
 
 #[test]
-fn a_wait_that_ends_at_once_is_never_described() {
+fn a_wait_is_not_described_unless_somebody_asks() {
     in_world(|| async {
-        assert_eq!(task::wait(|| unreachable!(), async { 3 }).await, 3);
+        spawn("sleeper", task::wait(|| unreachable!(), sleep(us(10)))).await.unwrap();
     });
 }
 
@@ -129,13 +129,14 @@ fn a_killed_node_waits_for_nothing() {
             .build();
         node::register(a.id(), "broker-1", "10.1.1.1".parse().unwrap());
         sleep(us(100)).await;
-        let report = snapshot();
-        assert_eq!((report.len(), report[0].node_name.as_str()), (1, "broker-1"));
+        let report = snapshot().await;
+        assert_eq!((report.len(), report[0].node.as_str()), (1, "broker-1"));
         handle.kill(a.id());
-        assert_eq!(snapshot(), []);
+        sleep(us(10)).await;
+        assert_eq!(snapshot().await, []);
         handle.restart(a.id());
         sleep(us(100)).await;
-        assert_eq!(snapshot().len(), 1);
+        assert_eq!(snapshot().await.len(), 1);
     });
 }
 
@@ -269,13 +270,14 @@ fn each_poll_of_a_main_task_and_each_draw_of_a_traced_stream_is_an_event() {
     let events = |polls: u64, draws: u64| {
         in_world(move || async move {
             let node = Handle::current().create_node().build();
+            node::register(node.id(), "broker1", [10, 0, 0, 1].into());
             let main = supervised("main", async move {
                 for _ in 0..polls {
                     madsim::task::yield_now().await;
                 }
                 let rng = Stream::traced(7, "dice");
                 (0..draws).for_each(|_| _ = rng.u64());
-                assert_eq!(snapshot()[0].node, node::current());
+                assert_eq!(snapshot().await[0].node, "broker1");
             });
             let before = world().trace().hash().events;
             node.spawn(main).await.unwrap();

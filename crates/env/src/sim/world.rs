@@ -1,6 +1,7 @@
 //! One simulated world: the state that its subsystems share, and its installation in a madsim runtime.
 
 use std::ops::Range;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -16,10 +17,9 @@ use super::net::{Net, NetConfig};
 use super::node::{self, Names};
 use super::probes::Probes;
 use super::random::RandomStreams;
-use super::supervise::TaskIds;
 use super::timers::Timers;
 use super::trace::Trace;
-use super::waits::Waits;
+use crate::wait_report::Registry;
 
 /// The options of a world.
 #[derive(Clone, Debug, Default)]
@@ -41,9 +41,10 @@ pub struct World {
     streams: RandomStreams,
     trace: Arc<Trace>,
     pub(crate) names: Names,
-    pub(crate) tasks: TaskIds,
+    /// The number of tasks so far.
+    pub(crate) spawned: AtomicU64,
     pub(crate) timers: Timers,
-    pub(crate) waits: Waits,
+    pub(crate) waits: Arc<Registry>,
     pub(crate) probes: Probes,
     pub(crate) clocks: Clocks,
     pub(crate) net: Net,
@@ -55,9 +56,9 @@ impl World {
         let streams = RandomStreams::new(seed, trace.clone());
         Self {
             names: Names::default(),
-            tasks: TaskIds::default(),
+            spawned: AtomicU64::new(0),
             timers: Timers::new(time.clone(), trace.clone()),
-            waits: Waits::default(),
+            waits: Arc::default(),
             probes: Probes::new(options.buggify, seed, streams.stream("buggify")),
             clocks: Clocks::default(),
             net: Net::new(options.net.clone(), streams.stream("network"), time.clone(), trace.clone()),
@@ -110,9 +111,7 @@ impl Simulator for WorldSim {
     /// Called when a node is killed.
     fn reset_node(&self, id: NodeId) {
         let Some(world) = self.0.get() else { return };
-        let node = node::key(id);
-        world.waits.forget_node(node);
-        world.net.process_killed(node);
+        world.net.process_killed(node::key(id));
     }
 }
 

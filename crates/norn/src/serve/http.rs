@@ -1,5 +1,5 @@
-//! The HTTP server: `/metrics` for Prometheus, `/healthz` and `/readyz` for a supervisor. It starts before the broker, so
-//! that a port in use is detected before data is changed, and a slow start can be observed.
+//! The HTTP server: `/metrics` for Prometheus, `/healthz` and `/readyz` for a supervisor, `/debug/waits` for an operator. It starts
+//! before the broker, so that a port in use is detected before data is changed, and a slow start can be observed.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use axum::routing::get;
 use axum::Router;
 use norn_broker::StartStep;
 use norn_env::clock::{self, Instant};
-use norn_env::descriptors;
+use norn_env::{descriptors, task, wait_report};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_io_timeout::TimeoutStream;
@@ -133,6 +133,7 @@ fn router(stage: watch::Receiver<Stage>) -> Router {
         .route("/metrics", get(metrics))
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
+        .route("/debug/waits", get(waits))
         .with_state(stage)
 }
 
@@ -147,6 +148,12 @@ async fn metrics(State(stage): CurrentStage) -> Response {
         }
         Stage::Starting(_) => (StatusCode::SERVICE_UNAVAILABLE, "starting\n").into_response(),
     }
+}
+
+/// The wait-for report, in every stage: a start or a shutdown that does not end needs it most.
+async fn waits() -> String {
+    let waits = wait_report::snapshot().await;
+    task::blocking("the wait-for report", || wait_report::summarise(waits).join("\n") + "\n").await
 }
 
 /// Reports that the process is alive, with any problems in the text. The status stays 200, since a supervisor would restart

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use norn_broker::config::{Config, Layer, Warning};
 use norn_env::descriptors::{self, Raised};
+use norn_env::task;
 
 pub use logging::LogFormat;
 
@@ -50,11 +51,12 @@ pub fn run(args: &ServeArgs) -> ExitCode {
         tracing::warn!("{warning}");
     }
     raise_descriptor_limit();
-    let threads = norn_env::task::threads();
+    start_watchdog();
+    let threads = task::threads();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build();
     let ended = match runtime {
         Ok(runtime) => {
-            let ended = runtime.block_on(node::run(config));
+            let ended = runtime.block_on(task::supervised("node", node::run(config)));
             // A name that is still being looked up must not delay the end.
             runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
             ended
@@ -70,6 +72,19 @@ pub fn run(args: &ServeArgs) -> ExitCode {
     };
     logging::flush();
     status
+}
+
+/// Logs the stack of a task that blocks its thread. `/debug/waits` may not be answered then.
+fn start_watchdog() {
+    let started = norn_env::watchdog::start(|age, stack| {
+        tracing::warn!(
+            "a task has not yielded for {age:?}, and delays the others on its thread. Unless the machine is overloaded, this is a bug: \
+             please report it. Its stack:\n{stack}"
+        );
+    });
+    if let Err(error) = started {
+        tracing::warn!("could not start the watchdog, so tasks that block their threads are not reported: {error}");
+    }
 }
 
 /// Raises the limit of open files to the maximum, since each segment of each log is an open file.

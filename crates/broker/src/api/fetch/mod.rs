@@ -230,7 +230,7 @@ impl Wakeup {
         let changed = clock::timeout_at(deadline, changed);
         select! {
             _ = self.stopping.signaled() => false,
-            changed = task::wait(|| "records beyond the fetch offset".into(), changed) => changed.is_ok(),
+            changed = task::idle(|| "records beyond the fetch offset".into(), changed) => changed.is_ok(),
         }
     }
 }

@@ -239,7 +239,10 @@ async fn await_appends(topics: Vec<TopicAppends>, deadline: Instant, ctx: &Conte
             let result = match append {
                 Append::Rejected(rejection) => Err(rejection),
                 Append::Enqueued(outcome) => {
-                    let name = || format!("the acknowledgement of {:?}, partition {index}", topic.topic);
+                    let name = || match &topic.topic {
+                        TopicRef::Name(name) => format!("the acknowledgement of {name}-{index}"),
+                        TopicRef::Id(id) => format!("the acknowledgement of partition {index} of topic {id}"),
+                    };
                     match task::wait(name, clock::timeout_at(deadline, outcome)).await {
                         Ok(Ok(result)) => result.map_err(Rejection::from),
                         // The partition's task has ended, so this broker no longer leads the partition.

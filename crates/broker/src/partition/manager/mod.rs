@@ -208,7 +208,7 @@ impl PartitionManager {
                     self.trigger_retention();
                 }
                 _ = clock::sleep_until(reopen_at.unwrap_or(retention)), if reopen_at.is_some() => self.reopen(),
-                changed = task::wait(|| "a new metadata image".into(), images.changed()) => {
+                changed = task::idle(|| "a new metadata image".into(), images.changed()) => {
                     if changed.is_err() {
                         break;
                     }

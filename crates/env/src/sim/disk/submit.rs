@@ -15,7 +15,6 @@ use super::DiskSim;
 use crate::clock::sleep_until;
 use crate::sim::node;
 use crate::sim::recording::{DiskEnd, Recorded};
-use crate::sim::supervise::Supervised;
 use crate::sim::trace::Trace;
 
 /// The process that has submitted the operation.
@@ -179,6 +178,6 @@ impl<T: Send + 'static, F: Effect<T>> Drop for Submitted<T, F> {
             rest.due().await;
             rest.take_effect();
         };
-        madsim::task::spawn(Supervised::new("disk: an operation without a caller".to_owned(), finish));
+        madsim::task::spawn(crate::task::supervised("disk: an operation without a caller", finish));
     }
 }

@@ -156,7 +156,7 @@ impl GroupCommitTask {
             }
         };
         let event =
-            task::wait(|| format!("group commit: {syncs} syncs, journal write: {writes}"), event).await;
+            task::idle(|| format!("group commit: {syncs} syncs, journal write: {writes}"), event).await;
         if has_fired {
             self.timer = None;
         }

@@ -1,0 +1,164 @@
+//! The living tasks, each with its pending waits.
+
+use std::borrow::Cow;
+use std::cell::RefCell;
+use std::panic::Location;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::task::Waker;
+use std::time::{Duration, Instant};
+
+use slab::Slab;
+
+use super::TaskWait;
+use crate::clock;
+
+thread_local! {
+    /// The task that this thread polls.
+    static CURRENT: RefCell<Option<Arc<Task>>> = const { RefCell::new(None) };
+}
+
+/// Where a wait writes its description for one reader.
+pub(super) type Answer = Arc<OnceLock<String>>;
+
+/// The tasks of a process, or of a simulated world.
+#[derive(Default)]
+pub(crate) struct Registry(Mutex<Slab<Arc<Task>>>);
+
+impl Registry {
+    pub(super) fn current() -> Arc<Registry> {
+        #[cfg(madsim)]
+        return crate::sim::world().waits.clone();
+        #[cfg(not(madsim))]
+        {
+            static OF_PROCESS: OnceLock<Arc<Registry>> = OnceLock::new();
+            OF_PROCESS.get_or_init(Arc::default).clone()
+        }
+    }
+
+    pub(super) fn tasks(&self) -> Vec<Arc<Task>> {
+        lock(&self.0).iter().map(|(_, task)| task.clone()).collect()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        lock(&self.0).len()
+    }
+}
+
+/// A living task.
+pub(super) struct Task {
+    node: String,
+    name: Cow<'static, str>,
+    spawned_at: &'static Location<'static>,
+    began: Instant,
+    /// When the latest poll began, in nanoseconds since `began`.
+    polled_ns: AtomicU64,
+    /// Only the task and a reader of the report take this lock, so it is hardly ever contended.
+    waits: Mutex<Slab<PendingWait>>,
+}
+
+struct PendingWait {
+    at: &'static Location<'static>,
+    is_idle: bool,
+    /// The `polled_ns` of the poll in which the wait began.
+    since_ns: u64,
+    waker: Waker,
+    questions: Vec<Answer>,
+}
+
+impl Task {
+    /// Wakes each wait to describe itself, and adds it to `questions`.
+    pub(super) fn ask(&self, questions: &mut Vec<(TaskWait, Answer)>) {
+        let lived = clock::now().saturating_duration_since(self.began);
+        let entry = |waits_at, is_idle, since_ns| TaskWait {
+            node: self.node.clone(),
+            task: self.name.to_string(),
+            spawned_at: self.spawned_at,
+            waits_at,
+            waits_for: None,
+            is_idle,
+            age: lived.saturating_sub(Duration::from_nanos(since_ns)),
+        };
+        let mut wakers = vec![];
+        for (_, wait) in lock(&self.waits).iter_mut() {
+            // A task that never runs must not collect the questions of readers that have left.
+            wait.questions.retain(|answer| Arc::strong_count(answer) > 1);
+            let answer = Answer::default();
+            wait.questions.push(answer.clone());
+            questions.push((entry(Some(wait.at), wait.is_idle, wait.since_ns), answer));
+            wakers.push(wait.waker.clone());
+        }
+        if wakers.is_empty() {
+            questions.push((entry(None, true, self.polled_ns.load(Relaxed)), Answer::default()));
+        }
+        wakers.into_iter().for_each(Waker::wake);
+    }
+}
+
+/// A task's entry in the registry. Dropping it removes the task.
+pub(crate) struct Registered {
+    registry: Arc<Registry>,
+    key: usize,
+    task: Arc<Task>,
+}
+
+impl Registered {
+    pub(crate) fn new(node: String, name: Cow<'static, str>, spawned_at: &'static Location<'static>) -> Self {
+        let (began, polled_ns, waits) = (clock::now(), AtomicU64::new(0), Mutex::default());
+        let task = Arc::new(Task { node, name, spawned_at, began, polled_ns, waits });
+        let registry = Registry::current();
+        let key = lock(&registry.0).insert(task.clone());
+        Self { registry, key, task }
+    }
+
+    /// Runs a poll that begins at `now`. The waits that begin in it belong to this task.
+    pub(crate) fn poll<T>(&self, now: Instant, poll: impl FnOnce() -> T) -> T {
+        self.task.polled_ns.store(now.saturating_duration_since(self.task.began).as_nanos() as u64, Relaxed);
+        let outer = CURRENT.replace(Some(self.task.clone()));
+        let polled = poll();
+        CURRENT.set(outer);
+        polled
+    }
+}
+
+impl Drop for Registered {
+    fn drop(&mut self) {
+        lock(&self.registry.0).remove(self.key);
+    }
+}
+
+/// A wait's entry in its task. Dropping it removes the wait.
+pub(super) struct WaitEntry {
+    task: Arc<Task>,
+    key: usize,
+}
+
+impl WaitEntry {
+    /// Adds a wait to the task that is being polled; `None` outside of a supervised task.
+    pub(super) fn new(at: &'static Location<'static>, is_idle: bool, waker: &Waker) -> Option<Self> {
+        let task = CURRENT.with_borrow(Clone::clone)?;
+        let since_ns = task.polled_ns.load(Relaxed);
+        let wait = PendingWait { at, is_idle, since_ns, waker: waker.clone(), questions: vec![] };
+        let key = lock(&task.waits).insert(wait);
+        Some(Self { task, key })
+    }
+
+    /// Stores the waker of a later poll, and returns the questions that have arrived since the last.
+    pub(super) fn take_questions(&self, waker: &Waker) -> Vec<Answer> {
+        let wait = &mut lock(&self.task.waits)[self.key];
+        wait.waker.clone_from(waker);
+        std::mem::take(&mut wait.questions)
+    }
+}
+
+impl Drop for WaitEntry {
+    fn drop(&mut self) {
+        // The waker is dropped after the lock is released, since it may own other waits.
+        let _wait = lock(&self.task.waits).remove(self.key);
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // Nothing under these locks can panic half-way through a change.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,53 @@
+//! `norn debug waits`: what the tasks of a running node wait for.
+
+use std::collections::VecDeque;
+use std::io;
+
+use bytes::{Bytes, BytesMut};
+use norn_env::clock::{self, Duration};
+use norn_env::net::Stream;
+
+/// How long the node may take to answer.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest response that is read. The report has one line for each place in the source at which tasks wait.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+
+/// Why there is no report.
+#[derive(Debug, thiserror::Error)]
+pub enum WaitsError {
+    #[error("{0} is no address: use HOST:PORT, with the node's http.port")]
+    Address(String),
+    #[error("could not ask {address}: {source}; is this the http.port of a running node?")]
+    Io { address: String, source: io::Error },
+    #[error(
+        "{0} does not answer within {TIMEOUT:?}. If a task blocks the node's executor, the node's log has its stack: look for \"has \
+         not yielded\""
+    )]
+    Silent(String),
+    #[error("{0} has no wait-for report; is this the http.port of a Norn node?")]
+    NoReport(String),
+}
+
+/// The report of the node with this HTTP address. Idle tasks are listed only `with_idle`.
+pub async fn waits(address: &str, with_idle: bool) -> Result<String, WaitsError> {
+    let parsed = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    let (host, port) = parsed.ok_or_else(|| WaitsError::Address(address.to_owned()))?;
+    let failed = |source| WaitsError::Io { address: address.to_owned(), source };
+    let deadline = clock::now() + TIMEOUT;
+    let stream = Stream::connect_to(host.trim_matches(['[', ']']), port, deadline).await.map_err(failed)?;
+    let response = clock::timeout_at(deadline, get(stream)).await;
+    let response = response.map_err(|_| WaitsError::Silent(address.to_owned()))?.map_err(failed)?;
+    let found = response.split_once("\r\n\r\n").filter(|(head, _)| head.split(' ').nth(1) == Some("200"));
+    let (_, report) = found.ok_or_else(|| WaitsError::NoReport(address.to_owned()))?;
+    let shown: String = report.split_inclusive('\n').filter(|line| with_idle || !line.starts_with("idle")).collect();
+    Ok(if shown.is_empty() { "all tasks are idle; --idle lists them\n".to_owned() } else { shown })
+}
+
+/// In HTTP/1.0 a response has no chunks, and ends with its connection.
+async fn get(stream: Stream) -> io::Result<String> {
+    let (mut reader, mut writer) = stream.split();
+    writer.write_all(&mut VecDeque::from([Bytes::from_static(b"GET /debug/waits HTTP/1.0\r\n\r\n")])).await?;
+    let mut response = BytesMut::with_capacity(RESPONSE_BYTES_MAX);
+    while response.len() < RESPONSE_BYTES_MAX && reader.read_buf(&mut response).await? > 0 {}
+    Ok(String::from_utf8_lossy(&response).into_owned())
+}
