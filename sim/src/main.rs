@@ -7,6 +7,8 @@
 // The parent process of a sweep needs threads, processes and real time, which broker code must not use.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::disallowed_macros)]
 
+#[cfg(madsim)]
+mod allocator;
 #[cfg(any(madsim, test))]
 mod check;
 #[cfg(madsim)]

@@ -46,29 +46,12 @@ pub async fn sleep_until(at: Instant) {
 }
 
 /// Awaits `f`, but no longer than until `at`. `f` is polled at least once, and wins if both are ready.
-pub async fn timeout_at<F: Future>(at: Instant, f: F) -> Result<F::Output, Elapsed> {
+pub fn timeout_at<F: Future>(at: Instant, f: F) -> impl Future<Output = Result<F::Output, Elapsed>> {
+    // An `async fn` would contain `f` twice, and copy it at the first poll.
     #[cfg(madsim)]
-    {
-        use std::task::Poll;
-        let mut f = std::pin::pin!(f);
-        let mut sleep = std::pin::pin!(None);
-        std::future::poll_fn(|cx| {
-            if let Poll::Ready(output) = f.as_mut().poll(cx) {
-                return Poll::Ready(Ok(output));
-            }
-            if sleep.is_none() {
-                sleep.set(Some(crate::sim::timers::Sleep::until(at)));
-            }
-            let mut sleep = sleep.as_mut().as_pin_mut().expect("set above");
-            if sleep.is_due() {
-                return Poll::Ready(Err(Elapsed));
-            }
-            sleep.as_mut().poll(cx).map(|()| Err(Elapsed))
-        })
-        .await
-    }
+    return crate::sim::timers::Timeout::new(at, f);
     #[cfg(not(madsim))]
-    tokio::time::timeout_at(at.into(), f).await.map_err(|_| Elapsed)
+    futures::TryFutureExt::map_err(tokio::time::timeout_at(at.into(), f), |_| Elapsed)
 }
 
 #[cfg(test)]

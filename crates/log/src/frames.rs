@@ -147,7 +147,8 @@ fn sequence_at(head: &[u8]) -> u64 {
 /// Classifies the invalid bytes at `at`. A later valid frame proves that the one at `at` was durable, and is thus
 /// corrupt.
 fn classify_tail(bytes: &Bytes, at: usize, expected: Option<u64>) -> Tail {
-    if bytes[at..].iter().all(|byte| *byte == 0) {
+    // Without an early exit, the compiler compares a whole block at once. A journal's file has megabytes of zeros.
+    if bytes[at..].chunks(4096).all(|block| block.iter().fold(0, |bits, byte| bits | byte) == 0) {
         return Tail::Clean;
     }
     // Without an expected sequence, the file's first frame is invalid: the file was never used.

@@ -66,9 +66,14 @@ thread_local! {
 
 /// Installs the subscriber of this process. An invalid filter lets all lines through. `records` keeps lines for [`take_lines`].
 pub fn install(filter: Option<&str>, records: bool) {
-    // Without a filter, only events are handled: madsim enters a span at each poll, which would be expensive.
     let errors = filter_fn(|metadata| metadata.is_event() && *metadata.level() == Level::ERROR);
-    let keep = Keep.with_filter(errors.with_max_level_hint(LevelFilter::ERROR));
+    let errors = errors.with_max_level_hint(LevelFilter::ERROR);
+    if filter.is_none() && !records {
+        // madsim enters a span at each poll, which is expensive. Only a filter of the whole subscriber disables spans.
+        let _is_second_run = tracing_subscriber::registry().with(Keep).with(errors).try_init();
+        return;
+    }
+    let keep = Keep.with_filter(errors);
     let printed = filter.map(|filter| {
         let filter = EnvFilter::try_new(filter).unwrap_or_else(|_| EnvFilter::new("trace"));
         tracing_subscriber::fmt::layer().with_timer(Virtual).with_ansi(false).with_filter(filter)

@@ -229,7 +229,7 @@ pub fn seconds(usage: &libc::rusage) -> f64 {
 }
 
 /// Whether the addresses of this process are randomised.
-fn aslr() -> bool {
+pub fn aslr() -> bool {
     // SAFETY: this argument only asks.
     let persona = unsafe { libc::personality(ASK_PERSONA) };
     persona & libc::ADDR_NO_RANDOMIZE == 0

@@ -12,7 +12,7 @@ use crate::check::TopicPartition;
 
 /// The shortest time per commit. Without it, a fast broker gets so many commits that the seed costs many times what
 /// others cost, and the later ones find nothing that the first thousand did not.
-const TIME_PER_COMMIT: Duration = Duration::from_millis(5);
+const TIME_PER_COMMIT: Duration = Duration::from_millis(30);
 
 /// Commits until the end of the faults, and once more. Then all commits must be present.
 pub async fn run(actor: &mut Actor) {

@@ -13,6 +13,7 @@ use super::alarm::Alarm;
 use super::node;
 use super::trace::{Event, Trace};
 use super::world::{world, World};
+use crate::clock::Elapsed;
 
 /// The shortest sleep. A loop around sleeps that take no time would stop the virtual clock.
 const SLEEP_MIN: Duration = Duration::from_micros(1);
@@ -109,7 +110,7 @@ impl Sleep {
         Self { world: world(), node: node::current(), at, key: None }
     }
 
-    pub(crate) fn is_due(&self) -> bool {
+    fn is_due(&self) -> bool {
         self.world.time().now_instant() >= self.at
     }
 }
@@ -139,5 +140,37 @@ impl Drop for Sleep {
         if let Some(key) = self.key {
             self.world.timers.remove(key);
         }
+    }
+}
+
+pin_project_lite::pin_project! {
+    /// A future with a deadline. One that is ready at once sets no timer.
+    pub(crate) struct Timeout<F> {
+        #[pin]
+        future: F,
+        at: Instant,
+        sleep: Option<Sleep>,
+    }
+}
+
+impl<F> Timeout<F> {
+    pub(crate) fn new(at: Instant, future: F) -> Self {
+        Self { future, at, sleep: None }
+    }
+}
+
+impl<F: Future> Future for Timeout<F> {
+    type Output = Result<F::Output, Elapsed>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let this = self.project();
+        if let Poll::Ready(output) = this.future.poll(cx) {
+            return Poll::Ready(Ok(output));
+        }
+        let sleep = this.sleep.get_or_insert_with(|| Sleep::until(*this.at));
+        if sleep.is_due() {
+            return Poll::Ready(Err(Elapsed));
+        }
+        Pin::new(sleep).poll(cx).map(|()| Err(Elapsed))
     }
 }
