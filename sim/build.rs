@@ -16,6 +16,7 @@ fn main() -> io::Result<()> {
     let crates = here.join("../crates");
     println!("cargo:rerun-if-changed={}", crates.display());
     println!("cargo:rerun-if-changed={}", here.join("src").display());
+    println!("cargo:rerun-if-changed={}", here.join("clients").display());
     println!("cargo:rerun-if-changed={}", here.join("build.rs").display());
     println!("cargo:rustc-env=NORN_COMMIT={}", commit(&here).unwrap_or("unknown".to_owned()));
     let mut names = vec![];
@@ -38,6 +39,7 @@ fn main() -> io::Result<()> {
         )?;
     }
     functions_below(&here.join("src"), "sim/src", "norn_sim", &mut files)?;
+    functions_below(&here.join("clients/src"), "sim/clients/src", "norn_clients", &mut files)?;
     files.sort();
     let table =
         format!("pub const FUNCTIONS: &[(&str, &[(u32, &str)])] = &{files:?};\n").replace(", [(", ", &[(");

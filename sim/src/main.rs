@@ -9,14 +9,8 @@
 
 #[cfg(madsim)]
 mod allocator;
-#[cfg(any(madsim, test))]
-mod check;
 #[cfg(madsim)]
 mod cli;
-#[cfg(madsim)]
-mod client;
-#[cfg(madsim)]
-mod client_names;
 #[cfg(madsim)]
 mod corpus;
 #[cfg(madsim)]
@@ -49,8 +43,6 @@ mod tape;
 mod timeline;
 #[cfg(madsim)]
 mod when;
-#[cfg(madsim)]
-mod workload;
 #[cfg(madsim)]
 mod world;
 

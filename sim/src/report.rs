@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::process::ExitCode;
 
+use norn_clients::check::AckTimes;
 use serde::{Deserialize, Serialize};
 
-use crate::check::AckTimes;
 use crate::signature::masked;
 use crate::timeline::Timeline;
 

@@ -13,6 +13,7 @@ pub mod disk;
 pub mod net;
 pub mod probe;
 pub mod rand;
+pub mod seeded;
 pub mod select;
 mod supervise;
 pub mod task;

@@ -1,7 +1,11 @@
 //! The watchdog watches all threads of a process, so its test has a process of its own.
 
 #![cfg(not(madsim))]
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "the test blocks a thread on purpose")]
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "the test blocks a thread on purpose"
+)]
 
 use std::sync::mpsc::{sync_channel, Receiver};
 use std::time::Duration;

@@ -167,8 +167,9 @@ fn classify_tail(bytes: &Bytes, at: usize, expected: Option<u64>) -> Tail {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn file(first: u64, payloads: &[Vec<u8>]) -> Vec<u8> {
         let mut out = Vec::new();

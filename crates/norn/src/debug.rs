@@ -39,7 +39,8 @@ pub async fn waits(address: &str, with_idle: bool) -> Result<String, WaitsError>
     let response = response.map_err(|_| WaitsError::Silent(address.to_owned()))?.map_err(failed)?;
     let found = response.split_once("\r\n\r\n").filter(|(head, _)| head.split(' ').nth(1) == Some("200"));
     let (_, report) = found.ok_or_else(|| WaitsError::NoReport(address.to_owned()))?;
-    let shown: String = report.split_inclusive('\n').filter(|line| with_idle || !line.starts_with("idle")).collect();
+    let shown: String =
+        report.split_inclusive('\n').filter(|line| with_idle || !line.starts_with("idle")).collect();
     Ok(if shown.is_empty() { "all tasks are idle; --idle lists them\n".to_owned() } else { shown })
 }
 

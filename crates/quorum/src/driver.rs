@@ -9,6 +9,17 @@
 //! proposals. The task ends when it is closed, or with an error of the disk, the state machine or raft-rs. All
 //! pending callers get `Stopped` then.
 
+use std::collections::{BTreeMap, VecDeque};
+use std::future::Future;
+use std::pin::Pin;
+
+use bytes::Bytes;
+use norn_env::clock::{self, Duration, Instant};
+use norn_env::disk::Disk;
+use norn_env::task::{self, Handle, Shutdown};
+use raft::eraftpb::{Message, SnapshotMetadata};
+use tokio::sync::{mpsc, oneshot, watch};
+
 use crate::core::{Action, Core, Event, Token};
 use crate::error::{ProposeError, QuorumError, ReadError};
 use crate::handle::{Proposal, Read, Status};
@@ -17,15 +28,6 @@ use crate::snapshot::{self, Snapshot};
 use crate::transport::{Incoming, Outgoing, Peers, RaftMessage, SnapshotReport, SnapshotSend};
 use crate::writer::{Done, Job};
 use crate::StateMachine;
-use bytes::Bytes;
-use norn_env::clock::{self, Duration, Instant};
-use norn_env::disk::Disk;
-use norn_env::task::{self, Handle, Shutdown};
-use raft::eraftpb::{Message, SnapshotMetadata};
-use std::collections::{BTreeMap, VecDeque};
-use std::future::Future;
-use std::pin::Pin;
-use tokio::sync::{mpsc, oneshot, watch};
 
 /// The most items that one wakeup takes from each source. For proposals, this is what one fdatasync covers when many
 /// are pending.

@@ -1,14 +1,16 @@
 //! The handle of a running quorum: to propose, to read, to watch its status and to close it.
 
-use crate::error::{ProposeError, ReadError};
-use crate::members::Members;
-use bytes::Bytes;
-use norn_env::clock::{self, Instant};
-use norn_env::task::{self, ShutdownTrigger};
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
+
+use bytes::Bytes;
+use norn_env::clock::{self, Instant};
+use norn_env::task::{self, ShutdownTrigger};
 use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::error::{ProposeError, ReadError};
+use crate::members::Members;
 
 /// A command in the driver's queue. Dropping it answers the caller with `Stopped`.
 #[derive(Debug)]

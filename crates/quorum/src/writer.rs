@@ -5,14 +5,15 @@
 //! channel, or with the error of the first failed write or sync: what is durable then is unknown, so that nothing is
 //! tried again.
 
-use crate::error::QuorumError;
-use crate::record::Record;
-use crate::snapshot;
 use norn_env::disk::Disk;
 use norn_env::task;
 use norn_log::wal::{self, Wal};
 use raft::eraftpb::{HardState, SnapshotMetadata};
 use tokio::sync::mpsc;
+
+use crate::error::QuorumError;
+use crate::record::Record;
+use crate::snapshot;
 
 /// Limits of one append: the Readies that share it, and the bytes from which on it takes no more. A single Ready is
 /// bounded by the uncommitted proposals.

@@ -9,6 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use madsim::runtime::Handle as Runtime;
 use madsim::task::NodeId;
+use norn_clients::check::History;
+use norn_clients::client::{produce_request, ClientOptions, Cluster, ProduceAnswer, VersionChoice};
+use norn_clients::workload::create_topics;
 use norn_env::clock;
 use norn_env::disk::Disk;
 use norn_env::sim::disk::{DiskCtl, DiskOp, Failure, When};
@@ -23,10 +26,7 @@ use uuid::Uuid;
 
 use super::injector::FaultInjector;
 use super::{Direction, Fault};
-use crate::check::History;
-use crate::client::{produce_request, ClientOptions, Cluster, ProduceAnswer, VersionChoice};
 use crate::tape::{broker_ip, Tape, Timed};
-use crate::workload::create_topics;
 use crate::world::{BrokerHost, Clients};
 
 /// A simulated host that runs one process at a time.

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::check::{Content, Event, Seen, Span, TopicPartition};
-use crate::client_names;
+use norn_clients::check::{Content, Event, Seen, Span, TopicPartition};
+use norn_clients::workload::names;
 
 /// An offset of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -172,7 +172,7 @@ impl Narrator<'_> {
 
     fn read(&mut self, event: &Event, position: i64) {
         let Event::Read { reader, tp, hw, records, span, .. } = event else { return };
-        let who = format!("{} (pass {})", client_names::client(reader.client), reader.pass);
+        let who = format!("{} (pass {})", names::client(reader.client), reader.pass);
         let offset = self.target.offset;
         for Seen { epoch, content, .. } in records.iter().filter(|seen| seen.offset == offset) {
             let what = format!("{who} reads {content}, leader epoch {epoch}, high watermark {hw}");
@@ -214,15 +214,15 @@ impl Narrator<'_> {
                 self.line(*at, &format!("the final reader has read {start}..{end}"));
             }
             Event::BadBytes { reader, offset: bad, detail, span, .. } if *bad == offset => {
-                let who = client_names::client(reader.client);
+                let who = names::client(reader.client);
                 self.line(span.done, &format!("{who} gets bytes that nobody wrote: {detail}{}", sent(*span)));
             }
             Event::Corrupt { reader, offset: bad, span, .. } if *bad == offset => {
-                let who = client_names::client(reader.client);
+                let who = names::client(reader.client);
                 self.line(span.done, &format!("{who} gets an error: it is corrupt{}", sent(*span)));
             }
             Event::OutOfRange { reader, position, span, .. } if *position == offset => {
-                let who = client_names::client(reader.client);
+                let who = names::client(reader.client);
                 self.line(span.done, &format!("{who} gets an error: it is out of range{}", sent(*span)));
             }
             Event::DeleteRecordsAsked { before, .. } if *before > offset => {
@@ -248,8 +248,9 @@ fn id(tp: &TopicPartition) -> String {
 
 #[cfg(test)]
 mod tests {
+    use norn_clients::check::Reader;
+
     use super::*;
-    use crate::check::Reader;
 
     fn secs(s: u64) -> Duration {
         Duration::from_secs(s)

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use norn_clients::client::{ClientOptions, VersionChoice};
+use norn_clients::workload::{ClientPlan, Role};
 use norn_env::sim::net::NetConfig;
 
 use super::*;
-use crate::client::{ClientOptions, VersionChoice};
 use crate::faults::Fault;
 use crate::tape::{DiskSpeed, Timed};
-use crate::workload::{ClientPlan, Role};
 
 /// The limit on the growth of the others' p99.
 const FACTOR: f64 = 1.2;
@@ -33,8 +33,9 @@ fn healthy(seed: u64) -> Tape {
     (topic.partitions, topic.sync, topic.configs) = (1, true, BTreeMap::new());
     tape.clients.default_append_time = false;
     tape.clients.zstd = false;
-    tape.clients.topics =
-        (0..TOPICS).map(|n| crate::workload::TopicPlan { name: format!("t{n}"), ..topic.clone() }).collect();
+    tape.clients.topics = (0..TOPICS)
+        .map(|n| norn_clients::workload::TopicPlan { name: format!("t{n}"), ..topic.clone() })
+        .collect();
     let style = ClientOptions { versions: VersionChoice::Newest, request_timeout_ms: 30_000 };
     let client = |role| ClientPlan { number: 0, style: style.clone(), think_ms: 10, role };
     tape.clients.clients = (0..TOPICS)
@@ -68,7 +69,7 @@ fn number(tape: &mut Tape) {
     tape.clients.clients.iter_mut().enumerate().for_each(|(number, client)| client.number = number);
 }
 
-fn acks(tape: Tape) -> BTreeMap<String, crate::check::AckTimes> {
+fn acks(tape: Tape) -> BTreeMap<String, norn_clients::check::AckTimes> {
     let report = run(tape, RunOptions::default());
     assert_eq!(report.verdict, Verdict::Pass, "{:#?}", report.findings);
     assert_eq!(report.acks.len(), TOPICS);

@@ -29,8 +29,6 @@ pub struct Logged {
 
 /// The target of lines that name the world's phases.
 pub const PHASES: &str = "norn_sim::phase";
-/// The target of lines about the ends of clients' requests.
-pub const REQUESTS: &str = "norn_sim::request";
 
 /// A line of a recorded run.
 #[derive(Clone, Debug)]

@@ -12,12 +12,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use madsim::runtime::Runtime;
+use norn_clients::check::History;
+use norn_clients::workload::names::with_names;
 use norn_env::sim::{self, trace, Options};
 use norn_env::task;
 
 use self::logs::Logged;
-use crate::check::History;
-use crate::client_names::with_names;
 use crate::faults::injector::FaultLog;
 use crate::replay::history::RecordPosition;
 use crate::report::{Finding, Report, Verdict};

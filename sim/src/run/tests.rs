@@ -1,10 +1,11 @@
 //! Tests of the runner with whole worlds, mostly without clients.
 
+use norn_clients::workload::Role;
+
 use super::*;
 use crate::faults::injector::FaultPeriod;
 use crate::faults::{Direction, DiskVerb, Fault};
 use crate::tape::Timed;
-use crate::workload::Role;
 
 /// A world without clients and faults.
 fn empty(seed: u64) -> Tape {

@@ -10,14 +10,6 @@ pub fn broker_ip(index: usize) -> std::net::Ipv4Addr {
     std::net::Ipv4Addr::new(10, 0, 100, index as u8 + 1)
 }
 
-/// The index of the broker with this address.
-pub fn broker_index(ip: std::net::IpAddr) -> usize {
-    match ip {
-        std::net::IpAddr::V4(ip) => usize::from(ip.octets()[3]).saturating_sub(1),
-        std::net::IpAddr::V6(_) => 0,
-    }
-}
-
 /// A reserve that fits a small disk, and a time after which one counts as stalled that some stalls exceed.
 fn disk_limits(rng: &Stream) -> BTreeMap<String, String> {
     BTreeMap::from([

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
+use norn_clients::workload::Plan;
+use norn_clients::workload::WorldShape;
 use norn_env::sim::net::NetConfig;
 use norn_env::sim::Stream;
 
 use super::{config, replication_factor, schedule, BrokerNode, DiskSpeed, Phases, Tape, World};
 use crate::faults::Fault;
-use crate::workload::Plan;
-use crate::world::WorldShape;
 
 impl Tape {
     /// The tape of a default seed.

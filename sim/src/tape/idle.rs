@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use norn_clients::workload::{Plan, TopicPlan, TrimPlan};
 use norn_env::sim::net::NetConfig;
 
 use super::{broker_ip, BrokerNode, DiskSpeed, Phases, Tape, World};
-use crate::workload::{Plan, TopicPlan, TrimPlan};
 
 /// Long enough to make the cost of the start negligible.
 const LASTS_MS: u64 = 3_000_000;

@@ -13,15 +13,14 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
+pub use config::broker_ip;
+use norn_clients::workload::Plan;
 use norn_env::sim::disk::Latency;
 use norn_env::sim::net::NetConfig;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub use config::{broker_index, broker_ip};
-
 use crate::faults::Fault;
-use crate::workload::Plan;
 
 /// The description of a run.
 #[derive(Clone, Debug, Serialize, Deserialize)]

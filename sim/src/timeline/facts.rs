@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::check::{Event, Reader, Seen, Span};
+use norn_clients::check::{Event, Reader, Seen, Span};
 
 /// The client that learned something, when, and what. `None` for what no client learned.
 pub fn of(event: &Event) -> Option<(u32, Duration, String)> {
@@ -63,8 +63,9 @@ pub fn of(event: &Event) -> Option<(u32, Duration, String)> {
 
 #[cfg(test)]
 mod tests {
+    use norn_clients::check::{Content, TopicPartition};
+
     use super::*;
-    use crate::check::{Content, TopicPartition};
 
     #[test]
     fn an_acknowledgement_says_who_got_it_and_for_what() {

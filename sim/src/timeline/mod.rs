@@ -13,6 +13,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use norn_clients::check::Event;
+use norn_clients::client::REQUESTS;
+use norn_clients::workload::names;
 use norn_env::sim::recording::Recorded;
 use norn_env::sim::World;
 use serde::Serialize;
@@ -20,12 +23,10 @@ use serde::Serialize;
 use self::disks::DiskUse;
 use self::messages::Message;
 use self::partitions::Step;
-use crate::check::Event;
 use crate::cli::{stall_limit, Which, STALL_LIMIT_S};
-use crate::client_names;
 use crate::faults::injector::{FaultLog, FaultPeriod};
 use crate::report::{Finding, Report, Verdict};
-use crate::run::logs::{LogLine, PHASES, REQUESTS};
+use crate::run::logs::{LogLine, PHASES};
 use crate::run::{run, RunOptions};
 use crate::tape::TapeError;
 
@@ -175,7 +176,7 @@ impl Timeline {
         }
         let facts = history.iter().filter_map(facts::of);
         timeline.lines.extend(facts.filter_map(|(client, at, text)| {
-            let lane = lanes.named(&client_names::node(client))?;
+            let lane = lanes.named(&names::node(client))?;
             Some((us(at + history_began), lane, "FACT", String::new(), text))
         }));
         timeline.lines.sort_by_key(|(at, ..)| *at);

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use norn_clients::check::{Event, History, DELETED_FILES_LINGER};
 use norn_env::clock;
 use norn_env::sim::DiskCtl;
 
 use super::BrokerHost;
-use crate::check::{Event, History, DELETED_FILES_LINGER};
 
 /// Waits until the files of deleted topics must have been removed, and records the remaining logs. `began` is the
 /// virtual time at which the history started.

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use madsim::runtime::Handle;
+use norn_clients::workload::failover::{self, Stage};
 use norn_env::sim::{DiskCtl, NetCtl, Stream};
 use norn_env::{clock, task};
 use tokio::sync::watch;
@@ -16,7 +17,6 @@ use super::{metadata_logs, BrokerHost};
 use crate::faults::injector::FaultLog;
 use crate::faults::Fault;
 use crate::report::Finding;
-use crate::workload::failover::{self, Stage};
 
 /// How long the producers run before the loss.
 const WHOLE_FOR: Duration = Duration::from_millis(500);
@@ -108,7 +108,8 @@ pub async fn check(
         part(brokers, index, Duration::from_millis(rng.range(OUTAGE_FOR_MS))).await;
     }
     let (stage, mut stages) = watch::channel(Stage::Prepare);
-    let mut producers = task::spawn("failover", failover::run(seed, bootstrap, stage.clone()));
+    let producers = failover::longest_gap(seed, bootstrap, stage.clone());
+    let mut producers = task::spawn("failover", super::client_hosts::on_host("failover", 3, producers));
     let lost = &brokers[index];
     let deadline = clock::now() + LASTS_MAX;
     let measured = async {

@@ -1,40 +1,36 @@
 //! Executes a tape: creates the world, runs its phases, and calls the checkers.
 
 mod broker;
+mod client_hosts;
 mod clients;
 mod disks;
 mod failover;
 pub mod metadata_logs;
 mod permits;
-mod phase;
 mod replicas;
 mod retention;
-mod shape;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use broker::Exit;
+pub use broker::{BrokerHost, ConfigRejected};
+pub use clients::Clients;
+pub use disks::topic_id;
+use norn_clients::check::{CheckContext, Event, FaultSpan, Flip, History, Stats};
+use norn_clients::workload::{Phase, Plan, Workload, WorldShape};
 use norn_env::sim::disk::Latency;
 use norn_env::sim::{self, world};
 use norn_env::{clock, task};
 use tokio::sync::watch;
 
-use broker::Exit;
-pub use broker::{BrokerHost, ConfigRejected};
-pub use clients::Clients;
-pub use disks::topic_id;
-pub use phase::Phase;
-pub use shape::WorldShape;
-
-use crate::check::{CheckContext, Event, FaultSpan, Flip, History, Stats};
 use crate::faults::clean_shutdown;
 use crate::faults::injector::{FaultInjector, FaultLog};
 use crate::report::Finding;
 use crate::run::logs::PHASES;
 use crate::run::waits;
 use crate::tape::{broker_ip, Tape};
-use crate::workload;
 
 /// The time limit for the clean shutdown at the end.
 const STOP_MAX: Duration = Duration::from_secs(60);
@@ -107,9 +103,10 @@ async fn run_phases(
         tracing::info!(target: PHASES, "{next:?}");
         phase.send_replace(next);
     };
-    let plan = plan(tape);
-    let drive = workload::drive(plan.clone(), bootstrap.clone(), history.clone(), phases_seen);
-    let mut drive = task::spawn("workload", drive);
+    let plan = Arc::new(plan(tape));
+    let workload =
+        Workload { plan, bootstrap: bootstrap.clone(), history: history.clone(), phase: phases_seen };
+    let mut drive = task::spawn("workload", client_hosts::drive(workload.clone()));
 
     clock::sleep(ms(phases.start_ms)).await;
     enter(Phase::Steady);
@@ -133,8 +130,7 @@ async fn run_phases(
     }
     enter(Phase::ReadBack);
     let bound = clock::now() + ms(phases.read_back_ms_max);
-    let mut read_back =
-        task::spawn("read-back", workload::read_back(plan, history.clone(), bootstrap.clone()));
+    let mut read_back = task::spawn("read-back", client_hosts::on_host("reader", 2, workload.read_back()));
     if clock::timeout_at(bound, &mut read_back).await.is_err() {
         if waits.is_empty() {
             waits = waits::lines().await;
@@ -183,16 +179,16 @@ async fn waits_at_failure(history: &History, waits: Vec<String>) -> Vec<String> 
     let overdue = || history.with(|events| events.iter().find_map(Event::waits_when_overdue));
     let of_bound = Some(waits).filter(|waits| !waits.is_empty());
     match overdue().or(of_bound) {
-Some(waits) => waits,
-None => waits::lines().await,
-}
+        Some(waits) => waits,
+        None => waits::lines().await,
+    }
 }
 
 /// The tape's plan, completed with the broker's configuration.
-fn plan(tape: &Tape) -> workload::Plan {
+fn plan(tape: &Tape) -> Plan {
     let settings = tape.world.brokers.first().map(|broker| broker.config.clone()).unwrap_or_default();
     let default_append_time = WorldShape { settings }.append_time();
-    workload::Plan { default_append_time, ..tape.clients.clone() }
+    Plan { default_append_time, ..tape.clients.clone() }
 }
 
 /// The bootstrap addresses.

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use norn_clients::check::{used_budgets, Event, History};
 use norn_env::clock;
 
 use super::BrokerHost;
-use crate::check::{used_budgets, Event, History};
 
 /// The time limit for the end of connections and their requests.
 const CONNECTION_END_MAX: Duration = Duration::from_secs(30);

@@ -1,13 +1,13 @@
 //! `retention`: a log from which `retention.bytes` has removed segments still has about so many bytes. What clients see does not
 //! tell it: they take whatever is gone for expired.
 
+use norn_clients::workload::TopicPlan;
 use norn_env::sim::DiskCtl;
 use norn_log::LogId;
 
 use super::{disks, BrokerHost};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
-use crate::workload::TopicPlan;
 
 /// Inspects the logs of these topics on all disks.
 pub fn check(topics: &[TopicPlan], brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Finding> {

@@ -15,7 +15,12 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("norn-core", &["norn-protocol"]),
     ("norn-protocol", &[]),
     ("norn-env", &[]),
-    ("norn-sim", &["norn-broker", "norn-quorum", "norn-log", "norn-core", "norn-protocol", "norn-env"]),
+    // With code of the broker, clients would make its mistakes too, and no checker would see them.
+    ("norn-clients", &["norn-env"]),
+    (
+        "norn-sim",
+        &["norn-clients", "norn-broker", "norn-quorum", "norn-log", "norn-core", "norn-protocol", "norn-env"],
+    ),
     ("norn-properties", &["norn", "norn-broker", "norn-log", "norn-protocol"]),
     ("norn-tidy", &[]),
 ];

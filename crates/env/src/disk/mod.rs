@@ -7,14 +7,13 @@
 //! An operation that has begun runs to its end even if its future is dropped, since the device has it already. After
 //! a timeout, a caller must not assume that its write will never happen.
 
-use std::future::Future;
 use std::fmt;
+use std::future::Future;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-
 
 mod early;
 mod root_sync;
@@ -26,13 +25,13 @@ mod pool;
 #[cfg(not(madsim))]
 mod real;
 
-#[cfg(madsim)]
-use crate::sim::disk as back;
+use early::EarlySync;
 #[cfg(not(madsim))]
 use real as back;
-
-use early::EarlySync;
 use root_sync::RootSync;
+
+#[cfg(madsim)]
+use crate::sim::disk as back;
 
 #[cfg(test)]
 mod tests;
@@ -222,7 +221,12 @@ impl Disk {
     }
 
     #[track_caller]
-    fn wait<'a, F: Future + 'a>(&'a self, what: &'a str, path: &'a str, op: F) -> impl Future<Output = F::Output> + 'a {
+    fn wait<'a, F: Future + 'a>(
+        &'a self,
+        what: &'a str,
+        path: &'a str,
+        op: F,
+    ) -> impl Future<Output = F::Output> + 'a {
         crate::task::wait(move || format!("disk: {what} {}", self.root().join(path).display()), op)
     }
 }

@@ -14,10 +14,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::clock::Instant;
 use crate::disk;
-use crate::task::{idle, wait};
-
 #[cfg(madsim)]
 use crate::sim::net::socket as back;
+use crate::task::{idle, wait};
 #[cfg(not(madsim))]
 mod real;
 #[cfg(not(madsim))]
@@ -63,7 +62,8 @@ impl Listener {
     /// Accepts the next connection, with its peer's address. Errors are temporary, as for lack of descriptors: log
     /// them, wait a little and accept again.
     pub async fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
-        let (stream, peer) = idle(|| format!("a connection to {}", self.local_addr()), self.0.accept()).await?;
+        let (stream, peer) =
+            idle(|| format!("a connection to {}", self.local_addr()), self.0.accept()).await?;
         Ok((Stream(stream), peer))
     }
 

@@ -26,10 +26,12 @@ pub use clock::ClockCtl;
 pub use disk::DiskCtl;
 pub use net::NetCtl;
 pub use probes::probes;
-pub use random::{RandomStreams, Stream};
+pub use random::RandomStreams;
 pub use run::simulate;
 pub use trace::TraceHash;
 pub use world::{install, reseed, try_world, world, Options, World};
+
+pub use crate::seeded::Stream;
 
 #[cfg(test)]
 mod tests;

@@ -7,8 +7,8 @@ use std::sync::Mutex;
 
 use madsim::task::NodeId;
 
-use super::random::Stream;
 use super::world::{world, World};
+use crate::seeded::Stream;
 
 /// The number in a `NodeId`, which madsim reveals only to hashers.
 pub fn key(id: NodeId) -> u64 {

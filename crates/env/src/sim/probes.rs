@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Mutex;
 
-use super::random::{derive, mix, Stream};
 use super::world::{try_world, world};
+use crate::seeded::{derive, mix, Stream};
 
 /// The fraction of `buggify!` points that a seed switches on.
 const POINTS_ON: f64 = 0.25;

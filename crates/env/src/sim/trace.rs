@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use madsim::time::TimeHandle;
 
-use super::random::mix;
 use super::recording::Recorded;
 use super::world::world;
+use crate::seeded::mix;
 
 /// Number of events between two stored hashes.
 pub const CHAIN_EVERY: u64 = 4096;

@@ -56,7 +56,8 @@ pub async fn snapshot() -> Vec<TaskWait> {
     let answered = questions.into_iter().filter_map(|(wait, answer)| {
         let is_pending = Arc::strong_count(&answer) > 1;
         let waits_for = answer.get().cloned();
-        (is_pending || waits_for.is_some() || wait.waits_at.is_none()).then_some(TaskWait { waits_for, ..wait })
+        (is_pending || waits_for.is_some() || wait.waits_at.is_none())
+            .then_some(TaskWait { waits_for, ..wait })
     });
     answered.collect()
 }

@@ -15,15 +15,14 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+pub use logging::LogFormat;
+use node::NodeError;
 use norn_broker::config::{Config, Layer, Warning};
 use norn_env::descriptors::{self, Raised};
 use norn_env::task;
 
-pub use logging::LogFormat;
-
 use crate::cli::{print_error, ServeArgs};
 use crate::settings::{self, SettingsError};
-use node::NodeError;
 
 /// The exit status for an invalid configuration. A failure of the broker has the status 1.
 const INVALID_CONFIG: u8 = 2;
@@ -83,7 +82,9 @@ fn start_watchdog() {
         );
     });
     if let Err(error) = started {
-        tracing::warn!("could not start the watchdog, so tasks that block their threads are not reported: {error}");
+        tracing::warn!(
+            "could not start the watchdog, so tasks that block their threads are not reported: {error}"
+        );
     }
 }
 

@@ -28,11 +28,10 @@ use norn_protocol::{
     types::TopicId,
     ErrorCode,
 };
+use rejection::Rejection;
 use tokio::sync::oneshot;
 
 use super::{partition_lookup::missing_here, topics, Call, Context, FrameMemory, Yielder, REQUEST_TIMEOUT};
-use rejection::Rejection;
-
 use crate::{
     partition::{Acks, Origin, Partition, PartitionTable, Produce, Produced},
     server::Reply,

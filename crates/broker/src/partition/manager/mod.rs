@@ -21,12 +21,13 @@ mod start;
 mod strays;
 mod table_publisher;
 
-pub(crate) use close::CloseReport;
-pub(crate) use strays::identify_logs;
-
 use std::{collections::BTreeMap, sync::Arc};
 
+pub(crate) use close::CloseReport;
+use deletion::{LogDeleter, RenamedLog};
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
+use log_opening::{LogOpening, OpenOutcome};
+use name_reservations::NameReservations;
 use norn_core::metadata::{self, Image, TopicConfig};
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -35,6 +36,10 @@ use norn_env::{
 };
 use norn_log::{dir::LogDir, LogId};
 use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
+use offline::OfflinePartition;
+use open_queue::OpenQueue;
+pub(crate) use strays::identify_logs;
+use table_publisher::TablePublisher;
 use tokio::sync::watch;
 use tracing::error;
 
@@ -43,12 +48,6 @@ use crate::{
     config::Storage, controller::Controller, data_dirs::FreeSpace, effective_config::EffectiveConfig,
     metrics::Metrics, replication::Links,
 };
-use deletion::{LogDeleter, RenamedLog};
-use log_opening::{LogOpening, OpenOutcome};
-use name_reservations::NameReservations;
-use offline::OfflinePartition;
-use open_queue::OpenQueue;
-use table_publisher::TablePublisher;
 
 /// What the manager is started with.
 pub(crate) struct ManagerSetup {

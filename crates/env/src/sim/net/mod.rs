@@ -23,15 +23,15 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
+pub use ctl::{Cut, NetCtl, Stats};
 use madsim::time::TimeHandle;
 use serde::{Deserialize, Serialize};
+use state::State;
 
 use super::alarm::Alarm;
-use super::random::Stream;
 use super::trace::Trace;
 use super::world::World;
-pub use ctl::{Cut, NetCtl, Stats};
-use state::State;
+use crate::seeded::Stream;
 
 /// The configuration of the network. All durations are drawn uniformly from their range.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

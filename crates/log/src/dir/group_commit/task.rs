@@ -4,6 +4,15 @@
 //! ends when the directory is closed and everything is synced, or when the directory goes offline. Tickets that are
 //! pending then fail.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures::future::{BoxFuture, FutureExt, OptionFuture};
+use futures::stream::{FuturesUnordered, StreamExt};
+use norn_env::clock::{self, Duration, Instant};
+use norn_env::disk::Disk;
+use norn_env::task::{self, Shutdown};
+
 use super::io;
 use super::planner::{Action, BackgroundDone, Event, Planner, Synced};
 use super::queue::Queue;
@@ -12,13 +21,6 @@ use crate::dir::journal::ring::Ring;
 use crate::dir::log_state::LogStates;
 use crate::dir::JournalConfig;
 use crate::durability::SyncError;
-use futures::future::{BoxFuture, FutureExt, OptionFuture};
-use futures::stream::{FuturesUnordered, StreamExt};
-use norn_env::clock::{self, Duration, Instant};
-use norn_env::disk::Disk;
-use norn_env::task::{self, Shutdown};
-use std::collections::BTreeSet;
-use std::sync::Arc;
 
 /// How long changes of epochs wait for others: partitions that are elected together follow each other within this
 /// time.

@@ -1,0 +1,153 @@
+//! What checkers need to know beyond the clients' observations.
+
+use std::ops::{Range, RangeInclusive};
+use std::time::Duration;
+
+use super::event::printed_id;
+use super::event::{Span, TopicPartition};
+
+/// How long a healthy broker may take to learn of a change of the metadata.
+const METADATA_LAG: Duration = Duration::from_secs(5);
+/// How long a leader may be isolated at most, and somewhat longer.
+const ISOLATION_MAX: Duration = Duration::from_secs(40);
+
+/// The faults and restarts of a run. Times are virtual, from the start of the history ([`super::History::now`]).
+#[derive(Clone, Debug, Default)]
+pub struct CheckContext {
+    /// When unsynced bytes may have been lost: power losses, and periods with failing writes or syncs. They excuse
+    /// lost records only of topics with `flush.mode=async`. In a cluster each lasts until the broker is back, since other replicas
+    /// serve the records until then.
+    pub losses: Vec<RangeInclusive<Duration>>,
+    /// Batches with flipped bits. They excuse only errors at their own offsets.
+    pub flips: Vec<Flip>,
+    /// When broker processes ended, for any reason, and when the next ones began, with the broker's index. A new process trusts no
+    /// bytes that it has not verified.
+    pub restarts: Vec<(usize, Duration)>,
+    /// When faults were active that may delay responses.
+    pub fault_spans: Vec<FaultSpan>,
+    /// How long a response may take without faults, beyond what its request allows: while `buggify!` takes rare branches, and after
+    /// all faults.
+    pub latencies_max: [Duration; 2],
+    /// When all faults ended.
+    pub healed: Duration,
+    /// When each broker was suspended, or had no good link to another one.
+    pub isolations: Vec<(usize, RangeInclusive<Duration>)>,
+    /// Whether there is a single broker. Then high watermarks are compared across clients too, not only within each.
+    pub single_broker: bool,
+    /// Whether partitions have several replicas, which repair corrupt records of one another.
+    pub is_replicated: bool,
+}
+
+/// A period in which a fault may delay responses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FaultSpan {
+    /// The affected client; `None` stands for all.
+    pub client: Option<u32>,
+    pub span: RangeInclusive<Duration>,
+}
+
+/// A batch with a flipped bit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Flip {
+    /// The index of the broker on whose disk it is.
+    pub broker: usize,
+    pub topic: String,
+    /// The topic's id as Kafka prints it: the flip does not affect another topic of the same name.
+    pub topic_id: String,
+    pub partition: i32,
+    /// The offsets of the whole batch, since none of its records can be trusted.
+    pub offsets: RangeInclusive<i64>,
+    pub at: Duration,
+}
+
+impl Flip {
+    /// Whether the batch belongs to this partition.
+    pub fn covers(&self, tp: &TopicPartition) -> bool {
+        let same_topic = tp.id.is_nil() || printed_id(tp.id) == self.topic_id;
+        *self.topic == *tp.topic && self.partition == tp.partition && same_topic
+    }
+}
+
+impl CheckContext {
+    /// How long a response to a request of this time may take without faults, beyond what it allows.
+    pub fn latency_max(&self, sent: Duration) -> Duration {
+        self.latencies_max[usize::from(sent >= self.healed)]
+    }
+
+    /// Whether unsynced bytes may have been lost between the two times.
+    pub fn lost_between(&self, from: Duration, to: Duration) -> bool {
+        self.losses.iter().any(|loss| *loss.start() <= to && *loss.end() >= from)
+    }
+
+    /// The flips that affect this offset, up to `by`.
+    fn flips<'a>(
+        &'a self,
+        tp: &'a TopicPartition,
+        offset: i64,
+        by: Duration,
+    ) -> impl Iterator<Item = &'a Flip> + 'a {
+        let here = self.flips.iter().filter(move |flip| flip.at <= by && flip.offsets.contains(&offset));
+        here.filter(|flip| flip.covers(tp))
+    }
+
+    /// Whether a flip affected this offset by then.
+    pub fn flipped(&self, tp: &TopicPartition, offset: i64, by: Duration) -> bool {
+        self.flips(tp, offset, by).next().is_some()
+    }
+
+    /// The number of these offsets that flips affect.
+    pub fn count_flipped(&self, tp: &TopicPartition, offsets: Range<i64>) -> u64 {
+        match self.flips.iter().any(|flip| flip.covers(tp)) {
+            true => offsets.filter(|offset| self.flipped(tp, *offset, Duration::MAX)).count() as u64,
+            false => 0,
+        }
+    }
+
+    /// Whether this offset's batch was flipped during the life of the process that responded. A process serves bytes
+    /// that it has written or verified from the page cache, without another check.
+    pub fn flipped_under(&self, tp: &TopicPartition, offset: i64, span: Span) -> bool {
+        self.flips(tp, offset, span.done).any(|flip| !self.restarted_between(flip.broker, flip.at, span.sent))
+    }
+
+    /// When clients must have seen the acknowledged metadata, for a request that was sent at this time: at once with a single
+    /// broker. Others learn of changes a little later, and while faults keep them apart they may not learn of them at all.
+    pub fn known_by(&self, sent: Duration) -> Option<Duration> {
+        if self.single_broker {
+            return Some(sent);
+        }
+        let healed = self.fault_spans.iter().map(|span| *span.span.end()).max().unwrap_or_default();
+        (sent >= healed + METADATA_LAG).then(|| sent - METADATA_LAG)
+    }
+
+    /// Until when a broker that gave this answer had certainly heard who leads: until the request, or until it was isolated.
+    pub fn informed_until(&self, broker: usize, span: Span) -> Duration {
+        if self.single_broker {
+            return span.sent;
+        }
+        // Backwards, since the next isolation may begin before the broker has heard what it missed in the last.
+        let isolations = self.isolations.iter().rev().filter(|(of, _)| *of == broker);
+        isolations.fold(span.sent, |until, (_, isolation)| {
+            let is_felt = *isolation.start() <= span.done && *isolation.end() + METADATA_LAG >= until;
+            if is_felt {
+                until.min(*isolation.start())
+            } else {
+                until
+            }
+        })
+    }
+
+    /// When whoever may lead has heard that records were deleted, which a client has learned at this time. An isolated leader may have
+    /// a successor for as long.
+    pub fn deleted_by(&self, done: Duration) -> Duration {
+        if self.single_broker {
+            done
+        } else {
+            done + ISOLATION_MAX
+        }
+    }
+
+    /// Whether a process of this broker ended or began between the two times.
+    pub fn restarted_between(&self, broker: usize, from: Duration, to: Duration) -> bool {
+        self.restarts.iter().any(|(ended, at)| *ended == broker && (from..=to).contains(at))
+    }
+}

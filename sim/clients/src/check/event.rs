@@ -1,0 +1,248 @@
+//! The events that clients record: requests and responses, without conclusions.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::prelude::{Engine, BASE64_URL_SAFE_NO_PAD};
+use uuid::Uuid;
+
+/// A topic's id as Kafka prints it.
+pub fn printed_id(id: Uuid) -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(id)
+}
+
+/// A partition. The id distinguishes topics of one name; it is nil for topics that are never deleted.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TopicPartition {
+    pub topic: Arc<str>,
+    pub id: Uuid,
+    pub partition: i32,
+}
+
+impl TopicPartition {
+    /// A partition of a topic that is never deleted.
+    pub fn new(topic: &Arc<str>, partition: i32) -> Self {
+        Self { topic: topic.clone(), id: Uuid::nil(), partition }
+    }
+}
+
+impl fmt::Display for TopicPartition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.topic, self.partition)?;
+        match self.id.is_nil() {
+            true => Ok(()),
+            false => write!(f, "[{}]", self.id),
+        }
+    }
+}
+
+/// A record's identity within the world: the client that wrote it, the client's stream, and the index in that stream.
+/// A client starts a new stream when it can no longer guarantee an order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Content {
+    pub client: u32,
+    pub stream: u32,
+    pub counter: u64,
+}
+
+impl fmt::Display for Content {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "client {} stream {} record {}", self.client, self.stream, self.counter)
+    }
+}
+
+/// A record as a reader received it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Seen {
+    pub offset: i64,
+    /// The leader epoch of its batch.
+    pub epoch: i32,
+    pub content: Content,
+    /// Unix ms.
+    pub timestamp: i64,
+    /// Whether the timestamp is the broker's append time.
+    pub appended: bool,
+    /// The producer's timestamp, which the record's value contains.
+    pub created: i64,
+    /// An unexpected key or header.
+    pub odd: Option<Box<str>>,
+}
+
+/// A topic in a Metadata response.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ListedTopic {
+    pub name: Arc<str>,
+    /// Nil in versions without topic ids.
+    pub id: Uuid,
+    pub partitions: Vec<i32>,
+}
+
+/// A client, and one of its passes over a partition. Each start and each seek begins a new pass.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Reader {
+    pub client: u32,
+    pub pass: u32,
+}
+
+/// When a request was sent, and when its response had arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Span {
+    pub sent: Duration,
+    pub done: Duration,
+}
+
+/// The timestamp that ListOffsets searches for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AskedTime {
+    /// The first record with at least this timestamp (Unix ms).
+    Since(i64),
+    /// The record with the largest timestamp.
+    Largest,
+}
+
+/// What a topic promises about its records, from its configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TopicFacts {
+    /// `flush.mode=sync`: records that were acknowledged or read survive a power loss.
+    pub sync: bool,
+    /// How the log start offset may advance.
+    pub trim: Trim,
+    /// `message.timestamp.type=LogAppendTime`: the broker sets the timestamps.
+    pub append_time: bool,
+}
+
+/// How a topic's oldest records may be removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trim {
+    /// Not at all.
+    Never,
+    /// By DeleteRecords.
+    Records,
+    /// By retention.
+    Retention,
+}
+
+/// One observation of a client.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Event {
+    /// A topic of the plan.
+    Topic { topic: Arc<str>, facts: TopicFacts },
+    /// The faults have stopped.
+    Healed { at: Duration },
+    /// A produce request was sent, with `count` records from `first` on. `idempotent`: the stream's sequences have no
+    /// gap.
+    Produced { tp: TopicPartition, first: Content, count: u32, idempotent: bool, at: Duration },
+    /// A produce request was acknowledged. `base` is missing if the broker reported a duplicate. `append_time` is the
+    /// timestamp that the broker reported.
+    Acked {
+        tp: TopicPartition,
+        first: Content,
+        count: u32,
+        base: Option<i64>,
+        append_time: Option<i64>,
+        span: Span,
+    },
+    /// The broker rejected the sequence of an idempotent producer's oldest unacknowledged batch.
+    SequenceRejected { tp: TopicPartition, first: Content, error: String, at: Duration },
+    /// A reader at `position` received records, with the high watermark `hw`.
+    Read { reader: Reader, tp: TopicPartition, position: i64, hw: i64, records: Vec<Seen>, span: Span },
+    /// The final read covered a partition from `start` to `end`.
+    ReadBack { tp: TopicPartition, start: i64, end: i64, at: Duration },
+    /// The final read is complete: records that it did not find are missing.
+    ReadBackEnded,
+    /// The final read did not find the topic.
+    TopicMissing { topic: Arc<str>, at: Duration },
+    /// A reader received bytes that are no client's record.
+    BadBytes { reader: Reader, tp: TopicPartition, offset: i64, detail: String, span: Span },
+    /// The broker reported this offset as corrupt.
+    Corrupt { reader: Reader, tp: TopicPartition, offset: i64, span: Span },
+    /// The broker reported this offset as out of range.
+    OutOfRange { reader: Reader, tp: TopicPartition, position: i64, span: Span },
+    /// A client received a partition's high watermark or latest offset, and possibly its log start offset.
+    Bounds { client: u32, tp: TopicPartition, start: Option<i64>, hw: i64, span: Span },
+    /// A client received a partition's log start offset: as earliest offset, or from DeleteRecords (`deleted`), which is
+    /// answered once all replicas in sync have this log start.
+    Start { tp: TopicPartition, start: i64, deleted: bool, span: Span },
+    /// ListOffsets found a record (offset, timestamp) by its timestamp, or none.
+    TimeFound { tp: TopicPartition, asked: AskedTime, found: Option<(i64, i64)>, span: Span },
+    /// ListOffsets reported the log as corrupt.
+    TimeCorrupt { tp: TopicPartition, span: Span },
+    /// OffsetForLeaderEpoch returned the largest epoch up to the requested one, with its end offset.
+    EpochEnd { tp: TopicPartition, asked: i32, found: Option<(i32, i64)>, span: Span },
+    /// A client requested to delete all records before this offset.
+    DeleteRecordsAsked { tp: TopicPartition, before: i64 },
+    /// A client requested to delete the topic.
+    DeleteTopicAsked { topic: Arc<str>, id: Uuid },
+    /// The deletion was acknowledged.
+    DeleteTopicAcked { topic: Arc<str>, id: Uuid, at: Duration },
+    /// A client requested this number of partitions for a topic.
+    PartitionsAsked { topic: Arc<str>, id: Uuid, count: i32 },
+    /// The creation or extension of the topic was acknowledged.
+    PartitionsAcked { topic: Arc<str>, id: Uuid, count: i32, at: Duration },
+    /// A client listed all topics.
+    Listed { topics: Vec<ListedTopic>, span: Span },
+    /// The logs on the disks: their directories, with their topics' ids as Kafka prints them. Deleted logs are
+    /// removed after `removed_after`.
+    OnDisk { logs: Vec<(String, String)>, removed_after: Duration, at: Duration },
+    /// A change of a topic's configuration was sent: to a value, or back to the default.
+    SettingSent { change: u64, topic: Arc<str>, name: String, value: Option<String>, at: Duration },
+    /// The change was acknowledged or rejected.
+    SettingDone { change: u64, acked: bool, at: Duration },
+    /// A client described a topic's own configuration.
+    SettingsDescribed { topic: Arc<str>, settings: BTreeMap<String, String>, span: Span },
+    /// A group member was assigned these partitions in this generation.
+    Assigned {
+        group: Arc<str>,
+        generation: i32,
+        member: String,
+        partitions: Vec<(String, i32)>,
+        at: Duration,
+    },
+    /// After the faults, a group member determined the ends of its partitions. `session` is the longest time after
+    /// which a dead member is noticed.
+    GroupGoal { group: Arc<str>, ends: Vec<(TopicPartition, i64)>, session: Duration, at: Duration },
+    /// A commit was sent. The generation is -1 outside a membership.
+    CommitSent {
+        commit: u64,
+        group: Arc<str>,
+        tp: TopicPartition,
+        offset: i64,
+        generation: i32,
+        at: Duration,
+    },
+    /// The commit was acknowledged or rejected. Without this event, it may have taken effect or not.
+    CommitDone { commit: u64, acked: bool, at: Duration },
+    /// A client fetched a group's committed offset from the broker with this index; -1 if there is none.
+    Committed { group: Arc<str>, tp: TopicPartition, offset: i64, broker: usize, span: Span },
+    /// An operation started that must end.
+    OpBegan { op: u64, client: u32, what: String, at: Duration },
+    /// The operation ended, successfully or because its client died.
+    OpEnded { op: u64 },
+    /// The operation had not ended at its deadline. `waits` is the wait-for report at that time.
+    OpOverdue { op: u64, at: Duration, waits: Vec<String> },
+    /// No response arrived before the client's deadline, on a connection opened at `opened`.
+    TimedOut { client: u32, what: String, opened: Duration, span: Span },
+    /// A response came later than its request allowed. `span` begins when the broker had answered the requests before it on the
+    /// connection.
+    Late { client: u32, what: String, allowed: Duration, span: Span },
+    /// A Fetch that was to wait for so long brought nothing before.
+    Early { client: u32, wait: Duration, span: Span },
+    /// A client received bytes that are no valid response to its request.
+    Malformed { client: u32, detail: String, at: Duration },
+    /// The memory still reserved in a broker's budgets when it is idle.
+    Permits { broker: usize, used: Vec<(String, i64)>, at: Duration },
+    /// A value that must stay below a limit.
+    Gauge { name: &'static str, value: u64, limit: u64, at: Duration },
+}
+
+impl Event {
+    /// The wait-for report at the deadline, if this event is the first overdue operation.
+    pub fn waits_when_overdue(&self) -> Option<Vec<String>> {
+        match self {
+            Self::OpOverdue { waits, .. } if !waits.is_empty() => Some(waits.clone()),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Records the events of all clients, in order.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use norn_env::clock::{self, Instant};
+
+use super::event::{Event, Span};
+
+/// The events of one world. Clones share them. No simulated node owns them, so that no crash removes any.
+#[derive(Clone)]
+pub struct History {
+    began: Instant,
+    inner: Arc<Mutex<Inner>>,
+}
+
+#[derive(Default)]
+struct Inner {
+    events: Vec<Event>,
+    /// Numbers operations and commits.
+    next_id: u64,
+}
+
+impl History {
+    /// Creates an empty history that starts now.
+    pub fn new() -> Self {
+        Self { began: clock::now(), inner: Arc::default() }
+    }
+
+    /// Time since the start of the history.
+    pub fn now(&self) -> Duration {
+        clock::now().saturating_duration_since(self.began)
+    }
+
+    /// The span of a request sent at `sent` whose response arrives now.
+    pub fn since(&self, sent: Duration) -> Span {
+        Span { sent, done: self.now() }
+    }
+
+    /// Appends an event.
+    pub fn record(&self, event: Event) {
+        self.lock().events.push(event);
+    }
+
+    /// Returns a new unique number.
+    pub fn next_id(&self) -> u64 {
+        let mut inner = self.lock();
+        inner.next_id += 1;
+        inner.next_id
+    }
+
+    /// Starts an operation that must end. It ends when the guard is dropped, also by its client's crash.
+    pub fn begin(&self, client: u32, what: impl Into<String>) -> OpGuard {
+        let op = self.next_id();
+        self.record(Event::OpBegan { op, client, what: what.into(), at: self.now() });
+        OpGuard { history: self.clone(), op }
+    }
+
+    /// Records that all operations which have not ended are overdue. The first gets the wait-for report, which is the same for all.
+    pub fn record_overdue(&self, mut waits: Vec<String>) {
+        let mut open = BTreeSet::new();
+        for event in &self.lock().events {
+            match event {
+                Event::OpBegan { op, .. } => drop(open.insert(*op)),
+                Event::OpEnded { op } => drop(open.remove(op)),
+                _ => {}
+            }
+        }
+        for op in open {
+            self.record(Event::OpOverdue { op, at: self.now(), waits: std::mem::take(&mut waits) });
+        }
+    }
+
+    /// Records a change of a topic's configuration, to a value or back to the default, and returns its number.
+    pub fn set_setting(&self, topic: &str, name: &str, value: Option<String>) -> u64 {
+        let change = self.next_id();
+        let (topic, name) = (topic.into(), name.to_owned());
+        self.record(Event::SettingSent { change, topic, name, value, at: self.now() });
+        change
+    }
+
+    /// A panic of a checker is reported, with what clients had observed.
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Passes all events to `read`.
+    pub fn with<T>(&self, read: impl FnOnce(&[Event]) -> T) -> T {
+        read(&self.lock().events)
+    }
+}
+
+impl Default for History {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// An operation that must end.
+#[must_use = "the operation ends with its guard"]
+pub struct OpGuard {
+    history: History,
+    op: u64,
+}
+
+impl Drop for OpGuard {
+    fn drop(&mut self) {
+        self.history.record(Event::OpEnded { op: self.op });
+    }
+}

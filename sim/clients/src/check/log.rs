@@ -1,0 +1,103 @@
+//! The events of a history, with indexes that several checkers use.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::event::{Content, Event, TopicFacts, TopicPartition, Trim};
+pub use crate::workload::names::FINAL_READER;
+
+/// An indexed history.
+pub struct Log<'a> {
+    pub events: &'a [Event],
+    topics: BTreeMap<&'a str, TopicFacts>,
+    /// The largest offset of DeleteRecords requests, by partition.
+    trimmed: BTreeMap<&'a TopicPartition, i64>,
+    /// The results of the final read, by partition.
+    pub read_back: BTreeMap<&'a TopicPartition, ReadBack>,
+    /// Topics that a client requested to delete.
+    pub deleted: Vec<(&'a Arc<str>, uuid::Uuid)>,
+    /// When the faults stopped.
+    pub healed: Option<Duration>,
+    /// Whether the final read completed.
+    pub read_back_ended: bool,
+}
+
+/// The result of the final read of a partition.
+#[derive(Default)]
+pub struct ReadBack {
+    pub start: i64,
+    pub end: i64,
+    /// Whether the whole partition was read.
+    pub is_whole: bool,
+    pub records: BTreeMap<i64, Content>,
+    /// Offsets that the broker or the reader considers corrupt.
+    pub corrupt: Vec<i64>,
+}
+
+/// Topics outside the plan, such as internal ones, promise nothing.
+const NO_PROMISE: TopicFacts = TopicFacts { sync: false, trim: Trim::Retention, append_time: false };
+
+impl<'a> Log<'a> {
+    /// Indexes the events.
+    pub fn of(events: &'a [Event]) -> Self {
+        let mut log = Self {
+            events,
+            topics: BTreeMap::new(),
+            trimmed: BTreeMap::new(),
+            read_back: BTreeMap::new(),
+            deleted: vec![],
+            healed: None,
+            read_back_ended: false,
+        };
+        for event in events {
+            match event {
+                Event::Topic { topic, facts } => {
+                    log.topics.insert(topic, *facts);
+                }
+                Event::Healed { at } => log.healed = Some(*at),
+                Event::ReadBackEnded => log.read_back_ended = true,
+                Event::DeleteRecordsAsked { tp, before } => {
+                    let most = log.trimmed.entry(tp).or_insert(*before);
+                    *most = (*most).max(*before);
+                }
+                Event::DeleteTopicAsked { topic, id } => log.deleted.push((topic, *id)),
+                Event::ReadBack { tp, start, end, .. } => {
+                    let read = log.read_back.entry(tp).or_default();
+                    (read.start, read.end, read.is_whole) = (*start, *end, true);
+                }
+                Event::Read { reader, tp, records, .. } if reader.client == FINAL_READER => {
+                    let read = log.read_back.entry(tp).or_default();
+                    read.records.extend(records.iter().map(|seen| (seen.offset, seen.content)));
+                }
+                Event::Corrupt { reader, tp, offset, .. } | Event::BadBytes { reader, tp, offset, .. }
+                    if reader.client == FINAL_READER =>
+                {
+                    log.read_back.entry(tp).or_default().corrupt.push(*offset);
+                }
+                _ => {}
+            }
+        }
+        log
+    }
+
+    /// What a topic promises about its records.
+    pub fn facts(&self, topic: &str) -> TopicFacts {
+        self.topics.get(topic).copied().unwrap_or(NO_PROMISE)
+    }
+
+    /// Whether the topic belongs to the plan.
+    pub fn knows(&self, topic: &str) -> bool {
+        self.topics.contains_key(topic)
+    }
+
+    /// The offset below which DeleteRecords may have removed records.
+    pub fn trimmed_below(&self, tp: &TopicPartition) -> i64 {
+        self.trimmed.get(tp).copied().unwrap_or(0)
+    }
+
+    /// Whether a client requested to delete this topic, by its id.
+    pub fn was_deleted(&self, tp: &TopicPartition) -> bool {
+        self.deleted.iter().any(|(topic, id)| **topic == tp.topic && (id.is_nil() || *id == tp.id))
+    }
+}

@@ -1,0 +1,102 @@
+//! The promises of the broker: the history that clients record, and the checkers that verify it.
+//!
+//! Each checker is a pure function over the events, with a stable name for reports and mutants. None needs the
+//! simulator, so that their tests run in the production build too.
+
+mod acked_records;
+mod bounded;
+mod context;
+mod event;
+mod group_owners;
+mod group_progress;
+mod high_watermark;
+mod history;
+mod latency;
+mod liveness;
+mod log;
+mod log_start;
+mod metadata;
+mod offset_commits;
+mod offset_lookup;
+mod order;
+mod permits;
+mod record_facts;
+mod settings;
+mod stats;
+#[cfg(test)]
+mod testing;
+mod timeouts;
+mod unique_offsets;
+mod well_formed;
+
+pub use context::{CheckContext, FaultSpan, Flip};
+pub use event::{
+    AskedTime, Content, Event, ListedTopic, Reader, Seen, Span, TopicFacts, TopicPartition, Trim,
+};
+pub use history::{History, OpGuard};
+use log::Log;
+pub use metadata::DELETED_FILES_LINGER;
+pub use permits::used as used_budgets;
+pub use stats::{AckTimes, Stats};
+
+/// A broken promise.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Violation {
+    /// The stable name of the checker.
+    pub checker: &'static str,
+    /// Details, with offsets, clients and times.
+    pub detail: String,
+}
+
+/// A checker's name and function.
+type Checker = (&'static str, fn(&Log<'_>, &CheckContext) -> Vec<String>);
+
+const CHECKERS: &[Checker] = &[
+    ("acked-durable", acked_records::check),
+    ("offsets-unique", unique_offsets::check),
+    ("order", order::check),
+    ("record-facts", record_facts::check),
+    ("hw-monotonic", high_watermark::check),
+    ("log-start", log_start::check),
+    ("offset-for-time", offset_lookup::check),
+    ("settings", settings::check),
+    ("metadata", metadata::check),
+    ("group-exclusive", group_owners::check),
+    ("group-progress", group_progress::check),
+    ("offset-commit-durable", offset_commits::check),
+    ("well-formed", well_formed::check),
+    ("liveness", liveness::check),
+    ("quiet-timeouts", timeouts::check),
+    ("latency", latency::check),
+    ("bounded", bounded::check),
+    ("permits-whole", permits::check),
+];
+
+/// The most violations reported per checker.
+const VIOLATIONS_MAX: usize = 5;
+
+impl History {
+    /// Runs all checkers, in a fixed order.
+    pub fn verdict(&self, ctx: &CheckContext) -> Vec<Violation> {
+        self.with(|events| {
+            let log = Log::of(events);
+            let mut violations = vec![];
+            for (checker, check) in CHECKERS {
+                let details = check(&log, ctx);
+                let more = details.len().saturating_sub(VIOLATIONS_MAX);
+                violations.extend(
+                    details.into_iter().take(VIOLATIONS_MAX).map(|detail| Violation { checker, detail }),
+                );
+                if more > 0 {
+                    violations.push(Violation { checker, detail: format!("and {more} more") });
+                }
+            }
+            violations
+        })
+    }
+
+    /// The statistics that a sweep sums up.
+    pub fn stats(&self) -> Stats {
+        self.with(Stats::of)
+    }
+}

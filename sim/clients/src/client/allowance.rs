@@ -1,0 +1,21 @@
+//! How long a broker may keep a request on purpose.
+
+use std::any::Any;
+use std::time::Duration;
+
+use kafka_protocol::messages::{FetchRequest, JoinGroupRequest, SyncGroupRequest};
+
+/// The epoch of a Fetch that closes its session, or has none (KIP-227).
+const FINAL_EPOCH: i32 = -1;
+
+/// The time that the request itself allows the broker to wait. `None` if that depends on other members of a group.
+pub fn of(request: &dyn Any) -> Option<Duration> {
+    if request.is::<JoinGroupRequest>() || request.is::<SyncGroupRequest>() {
+        return None;
+    }
+    // One that closes a session has no records to wait for.
+    let fetch = request
+        .downcast_ref::<FetchRequest>()
+        .filter(|fetch| fetch.session_epoch != FINAL_EPOCH || !fetch.topics.is_empty());
+    Some(Duration::from_millis(fetch.map_or(0, |fetch| fetch.max_wait_ms.max(0) as u64)))
+}

@@ -1,0 +1,316 @@
+//! A client's view of the cluster: connections by address, metadata, backoff.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::{FindCoordinatorRequest, MetadataRequest};
+use kafka_protocol::protocol::Request;
+use kafka_protocol::protocol::StrBytes;
+use norn_env::seeded::Stream as Rng;
+use norn_env::{clock, task};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::connection::{Connection, Identity};
+use super::error::CallError;
+use crate::check::{History, Span};
+
+/// The pause between attempts doubles from minimum to maximum.
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_millis(1_000);
+
+/// Which of the common versions of an API a client uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum VersionChoice {
+    Newest,
+    Oldest,
+    /// A random one for each request.
+    Any,
+}
+
+/// A client's behaviour.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientOptions {
+    pub versions: VersionChoice,
+    /// The request timeout.
+    pub request_timeout_ms: u64,
+}
+
+/// A topic in the latest metadata.
+#[derive(Clone, Debug)]
+pub struct Topic {
+    pub id: Uuid,
+    /// The leader of each partition; -1 for none.
+    pub leaders: BTreeMap<i32, i32>,
+}
+
+/// One client's view of the cluster, owned by a single task.
+pub struct Cluster {
+    who: Identity,
+    choice: VersionChoice,
+    rng: Rng,
+    bootstrap: Vec<SocketAddr>,
+    brokers: BTreeMap<i32, SocketAddr>,
+    connections: BTreeMap<SocketAddr, Arc<Connection>>,
+    topics: BTreeMap<String, Topic>,
+    /// The newest known leader epoch of each partition, by topic id. A broker that is cut off names former leaders for a while.
+    epochs: BTreeMap<(Uuid, i32), i32>,
+    backoff: Duration,
+}
+
+impl Cluster {
+    /// Starts with the bootstrap addresses only: those of all brokers, in order.
+    pub fn new(
+        client: u32,
+        name: &str,
+        bootstrap: Vec<SocketAddr>,
+        style: &ClientOptions,
+        history: History,
+        rng: Rng,
+    ) -> Self {
+        let request_timeout = Duration::from_millis(style.request_timeout_ms);
+        Self {
+            who: Identity { client, name: name.into(), history, request_timeout },
+            choice: style.versions,
+            rng,
+            bootstrap,
+            brokers: BTreeMap::new(),
+            connections: BTreeMap::new(),
+            topics: BTreeMap::new(),
+            epochs: BTreeMap::new(),
+            backoff: BACKOFF_MIN,
+        }
+    }
+
+    /// The client's number.
+    pub fn client(&self) -> u32 {
+        self.who.client
+    }
+
+    /// The history for the client's events.
+    pub fn history(&self) -> &History {
+        &self.who.history
+    }
+
+    /// The client's random number generator.
+    pub fn rng(&self) -> &Rng {
+        &self.rng
+    }
+
+    /// The deadline of a request sent now.
+    pub fn deadline(&self) -> clock::Instant {
+        clock::now() + self.who.request_timeout
+    }
+
+    /// Waits before the next attempt. The pause grows until one succeeds.
+    pub async fn pause(&mut self) {
+        let most = self.backoff.as_micros() as u64;
+        let jittered = Duration::from_micros(self.rng.range(most / 2..most + 1));
+        self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
+        task::idle(|| "backoff".to_owned(), clock::sleep(jittered)).await;
+    }
+
+    /// Resets the pause after a success.
+    pub fn worked(&mut self) {
+        self.backoff = BACKOFF_MIN;
+    }
+
+    /// Selects a version of an API for a connection.
+    pub fn version<R: Request>(&self, connection: &Connection, floor: i16) -> Result<i16, CallError> {
+        let (min, max) = connection.versions::<R>(floor).ok_or(CallError::Unsupported)?;
+        Ok(match self.choice {
+            VersionChoice::Newest => max,
+            VersionChoice::Oldest => min,
+            VersionChoice::Any => min + self.rng.below((max - min + 1) as u64) as i16,
+        })
+    }
+
+    /// Sends a request and waits for the response. `build` receives the version, which is at least `floor`.
+    pub async fn call<R: Request + 'static>(
+        &mut self,
+        connection: &Connection,
+        floor: i16,
+        build: impl FnOnce(i16) -> R,
+    ) -> Result<(R::Response, Span), CallError> {
+        let version = self.version::<R>(connection, floor)?;
+        let pending = connection.send_at(version, &build(version)).await?;
+        pending.answer(self.deadline()).await
+    }
+
+    /// A connection to any broker. Retries until one succeeds.
+    pub async fn any(&mut self) -> Arc<Connection> {
+        loop {
+            let open = self.connections.values().find(|connection| connection.is_open());
+            if let Some(connection) = open {
+                return connection.clone();
+            }
+            let known: Vec<_> = self.bootstrap.iter().chain(self.brokers.values()).copied().collect();
+            let addr = known[self.rng.below(known.len() as u64) as usize];
+            match self.connect(addr).await {
+                Ok(connection) => return connection,
+                Err(_) => self.pause().await,
+            }
+        }
+    }
+
+    /// The connection to an address. Connects if there is none.
+    pub async fn connect(&mut self, addr: SocketAddr) -> Result<Arc<Connection>, CallError> {
+        if let Some(open) = self.connections.get(&addr).filter(|connection| connection.is_open()) {
+            return Ok(open.clone());
+        }
+        let version = match self.choice {
+            VersionChoice::Newest => 4,
+            VersionChoice::Oldest => 0,
+            VersionChoice::Any => [0, 1, 2, 3, 4, 99][self.rng.below(6) as usize],
+        };
+        let broker = self.bootstrap.iter().position(|known| *known == addr).unwrap_or_default();
+        let connection = Arc::new(Connection::open(addr, broker, &self.who, version).await?);
+        self.connections.insert(addr, connection.clone());
+        Ok(connection)
+    }
+
+    /// Closes all connections.
+    pub fn hang_up(&mut self) {
+        self.connections.values().for_each(|connection| connection.close());
+        self.connections.clear();
+    }
+
+    /// Requests the metadata of one topic from any broker. Returns the topic's error code.
+    pub async fn refresh(&mut self, topic: &str, create: bool) -> Result<i16, CallError> {
+        let connection = self.any().await;
+        self.refresh_from(&connection, topic, create).await
+    }
+
+    /// Requests the metadata of one topic from this broker. Returns the topic's error code.
+    pub async fn refresh_from(
+        &mut self,
+        connection: &Connection,
+        topic: &str,
+        create: bool,
+    ) -> Result<i16, CallError> {
+        let name = crate::client::topic_name(topic);
+        let request = |version: i16| {
+            let of_topic = MetadataRequestTopic::default().with_name(Some(name.clone()));
+            let request = MetadataRequest::default().with_topics(Some(vec![of_topic]));
+            // Older versions always create the topic.
+            request.with_allow_auto_topic_creation(create || version < 4)
+        };
+        // Below version 4 the request creates the topic, below 7 partitions have no leader epochs, and below 10 topics no ids.
+        let floor = match create {
+            _ if self.bootstrap.len() > 1 && !self.epochs.is_empty() => 10,
+            true => 0,
+            false => 4,
+        };
+        let (response, _) = self.call(connection, floor, request).await?;
+        self.learn_brokers(&response.brokers);
+        let Some(found) = response.topics.into_iter().find(|found| found.name.as_ref() == Some(&name)) else {
+            return Ok(3);
+        };
+        if found.error_code == 0 {
+            let mut leaders = BTreeMap::new();
+            for part in &found.partitions {
+                let newest = self.epochs.entry((found.topic_id, part.partition_index)).or_insert(-1);
+                let is_stale = part.leader_epoch < *newest;
+                *newest = part.leader_epoch.max(*newest);
+                leaders.insert(part.partition_index, if is_stale { -1 } else { part.leader_id.0 });
+            }
+            let old = self.topics.get(topic).map_or(Uuid::nil(), |old| old.id);
+            let id = if found.topic_id.is_nil() { old } else { found.topic_id };
+            self.topics.insert(topic.to_owned(), Topic { id, leaders });
+            self.worked();
+        }
+        Ok(found.error_code)
+    }
+
+    fn learn_brokers(
+        &mut self,
+        brokers: &[kafka_protocol::messages::metadata_response::MetadataResponseBroker],
+    ) {
+        for broker in brokers {
+            let Ok(ip) = broker.host.parse() else { continue };
+            let Ok(port) = u16::try_from(broker.port) else { continue };
+            self.brokers.insert(broker.node_id.0, SocketAddr::new(ip, port));
+        }
+    }
+
+    /// The latest metadata of a topic.
+    pub fn topic(&self, topic: &str) -> Option<&Topic> {
+        self.topics.get(topic)
+    }
+
+    /// Discards the metadata of a topic after a change.
+    pub fn forget(&mut self, topic: &str) {
+        self.topics.remove(topic);
+    }
+
+    /// The broker that leads a partition according to the latest metadata.
+    pub fn leader_of(&self, topic: &str, partition: i32) -> Option<i32> {
+        self.topics.get(topic)?.leaders.get(&partition).copied().filter(|leader| *leader >= 0)
+    }
+
+    /// The newest leader epoch of a partition that a broker has named; -1 if none has.
+    pub fn leader_epoch(&self, topic: &str, partition: i32) -> i32 {
+        let id = self.topics.get(topic).map(|topic| topic.id).unwrap_or_default();
+        self.epochs.get(&(id, partition)).copied().unwrap_or(-1)
+    }
+
+    /// The connection to a broker. Connects if there is none.
+    pub async fn broker(&mut self, node: i32) -> Result<Arc<Connection>, CallError> {
+        let addr = self.brokers.get(&node).copied().ok_or(CallError::Lost)?;
+        self.connect(addr).await
+    }
+
+    /// The connection to a partition's leader, and the topic's id. Retries until it is known.
+    pub async fn leader(&mut self, topic: &str, partition: i32) -> (Arc<Connection>, Uuid) {
+        loop {
+            if let Some((id, addr)) = self.known_leader(topic, partition) {
+                if let Ok(connection) = self.connect(addr).await {
+                    return (connection, id);
+                }
+            } else if let Ok(0) = self.refresh(topic, true).await {
+                if self.known_leader(topic, partition).is_some() {
+                    continue;
+                }
+            }
+            self.pause().await;
+        }
+    }
+
+    fn known_leader(&self, topic: &str, partition: i32) -> Option<(Uuid, SocketAddr)> {
+        let topic = self.topics.get(topic)?;
+        Some((topic.id, *self.brokers.get(topic.leaders.get(&partition)?)?))
+    }
+
+    /// The connection to a group's coordinator. Retries until it is known.
+    pub async fn coordinator(&mut self, group: &str) -> Arc<Connection> {
+        loop {
+            if let Ok(Some(addr)) = self.find_coordinator(group).await {
+                if let Ok(connection) = self.connect(addr).await {
+                    self.worked();
+                    return connection;
+                }
+            }
+            self.pause().await;
+        }
+    }
+
+    async fn find_coordinator(&mut self, group: &str) -> Result<Option<SocketAddr>, CallError> {
+        let connection = self.any().await;
+        let key = StrBytes::from_string(group.to_owned());
+        let request = |version: i16| match version {
+            ..=3 => FindCoordinatorRequest::default().with_key(key.clone()),
+            _ => FindCoordinatorRequest::default().with_coordinator_keys(vec![key.clone()]),
+        };
+        let (response, _) = self.call(&connection, 0, request).await?;
+        let (error, host, port) = match response.coordinators.first() {
+            Some(found) => (found.error_code, &found.host, found.port),
+            None => (response.error_code, &response.host, response.port),
+        };
+        let addr = || Some(SocketAddr::new(host.parse().ok()?, u16::try_from(port).ok()?));
+        Ok(if error == 0 { addr() } else { None })
+    }
+}

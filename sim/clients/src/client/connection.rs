@@ -1,0 +1,375 @@
+//! A connection with pipelined requests. Responses are expected in the order of the requests.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::marker::PhantomData;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use kafka_protocol::messages::ApiKey;
+use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
+use kafka_protocol::protocol::StrBytes;
+use kafka_protocol::protocol::{Message, Request};
+use norn_env::clock::{self, Instant};
+use norn_env::net::{ReadHalf, Stream, WriteHalf};
+use norn_env::{select, task};
+use tokio::sync::{mpsc, oneshot};
+
+use super::allowance;
+use super::error::CallError;
+use super::wire::{decode_response, encode_request, next_frame};
+use crate::check::{Event, History, Span};
+
+/// The target of log lines about the ends of requests.
+pub const REQUESTS: &str = "norn_sim::request";
+/// The most requests waiting to be written.
+const QUEUE: usize = 16;
+/// Responses that come later than this beyond their time are recorded.
+const LATE_BY: Duration = Duration::from_millis(100);
+/// A version that no broker supports yet.
+const VERSION_OF_THE_FUTURE: i16 = 99;
+
+/// The client that a connection belongs to, for its events.
+#[derive(Clone)]
+pub struct Identity {
+    pub client: u32,
+    pub name: Arc<str>,
+    pub history: History,
+    /// The request timeout.
+    pub request_timeout: Duration,
+}
+
+/// The pause before each byte in slow reading.
+const DRIBBLE_PAUSE: Duration = Duration::from_secs(1);
+
+/// A connection with negotiated versions. Dropping it closes it.
+pub struct Connection {
+    who: Identity,
+    broker: usize,
+    opened: Duration,
+    versions: BTreeMap<i16, (i16, i16)>,
+    outgoing: mpsc::Sender<Outgoing>,
+    waiting: Arc<Mutex<Waiting>>,
+    io: Mutex<Option<task::Handle<()>>>,
+}
+
+struct Outgoing {
+    bytes: Bytes,
+    reply: Option<Reply>,
+}
+
+struct Reply {
+    correlation: i32,
+    key: i16,
+    version: i16,
+    sent: Duration,
+    /// How long the broker may keep it on purpose, if that is known.
+    allowed: Option<Duration>,
+    to: oneshot::Sender<Bytes>,
+}
+
+#[derive(Default)]
+struct Waiting {
+    reads_slowly: bool,
+    replies: VecDeque<Reply>,
+    next_correlation: i32,
+    /// When the last response arrived. The broker takes the next request then.
+    answered: Duration,
+    closed: bool,
+}
+
+impl Connection {
+    /// Connects and sends an ApiVersions request of `version`. An unknown version tests KIP-511.
+    pub async fn open(
+        addr: SocketAddr,
+        broker: usize,
+        who: &Identity,
+        version: i16,
+    ) -> Result<Self, CallError> {
+        let deadline = clock::now() + who.request_timeout;
+        let stream = Stream::connect(addr, deadline).await.map_err(|_| CallError::Lost)?;
+        let (reader, writer) = stream.split();
+        let (outgoing, queue) = mpsc::channel(QUEUE);
+        let waiting = Arc::new(Mutex::new(Waiting::default()));
+        let io = run(reader, writer, queue, waiting.clone(), who.clone());
+        let io = task::spawn(format!("connection of {}", who.name), io);
+        let opened = who.history.now();
+        let io = Mutex::new(Some(io));
+        let mut connection =
+            Self { who: who.clone(), broker, opened, versions: BTreeMap::new(), outgoing, waiting, io };
+        let response = connection.ask_versions(version).await?;
+        let served = response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version)));
+        connection.versions = served.collect();
+        Ok(connection)
+    }
+
+    async fn ask_versions(&self, version: i16) -> Result<ApiVersionsResponse, CallError> {
+        let request = ApiVersionsRequest::default()
+            .with_client_software_name(StrBytes::from_static_str("norn-sim"))
+            .with_client_software_version(StrBytes::from_static_str("1"));
+        let deadline = clock::now() + self.who.request_timeout;
+        if version <= ApiVersionsRequest::VERSIONS.max {
+            let pending = self.send_at(version, &request).await?;
+            return pending.answer(deadline).await.map(|(response, _)| response);
+        }
+        let frame = move |correlation| {
+            let mut frame = BytesMut::new();
+            frame.put_i32(11);
+            frame.put_i16(ApiKey::ApiVersions as i16);
+            frame.put_i16(VERSION_OF_THE_FUTURE);
+            frame.put_i32(correlation);
+            frame.put_i16(-1);
+            frame.put_u8(0);
+            Ok(frame.freeze())
+        };
+        // The response to an unknown version is of version 0 and lists the supported ones.
+        let pending: Pending<'_, ApiVersionsRequest> = self.enqueue(0, Some(Duration::ZERO), frame).await?;
+        let (response, _) = pending.answer(deadline).await?;
+        match response.error_code {
+            35 => Ok(response),
+            other => Err(self.malformed(format!("ApiVersions 99 was answered with error {other}"))),
+        }
+    }
+
+    /// The index of the broker.
+    pub fn broker(&self) -> usize {
+        self.broker
+    }
+
+    /// Whether requests can still be sent.
+    pub fn is_open(&self) -> bool {
+        !self.waiting().closed
+    }
+
+    /// The common versions of an API, at least `floor`.
+    pub fn versions<R: Request>(&self, floor: i16) -> Option<(i16, i16)> {
+        let (min, max) = *self.versions.get(&R::KEY)?;
+        let ours = R::VERSIONS.intersect(&R::Response::VERSIONS);
+        let (min, max) = (min.max(ours.min).max(floor), max.min(ours.max));
+        (min <= max).then_some((min, max))
+    }
+
+    /// Sends a request. The caller can await its response later.
+    pub async fn send_at<R: Request + 'static>(
+        &self,
+        version: i16,
+        request: &R,
+    ) -> Result<Pending<'_, R>, CallError> {
+        let allowed = allowance::of(request);
+        self.enqueue(version, allowed, |correlation| self.encode(correlation, version, request)).await
+    }
+
+    /// Sends a request without a response (Produce with acks=0).
+    pub async fn send_unanswered<R: Request>(&self, version: i16, request: &R) -> Result<(), CallError> {
+        let bytes = self.encode(self.next_correlation(), version, request)?;
+        self.push(Outgoing { bytes, reply: None }).await
+    }
+
+    fn encode<R: Request>(&self, correlation: i32, version: i16, request: &R) -> Result<Bytes, CallError> {
+        encode_request(correlation, version, &self.who.name, request)
+            .map_err(|error| self.malformed(format!("our own request does not encode: {error}")))
+    }
+
+    async fn enqueue<R: Request>(
+        &self,
+        version: i16,
+        allowed: Option<Duration>,
+        encode: impl FnOnce(i32) -> Result<Bytes, CallError>,
+    ) -> Result<Pending<'_, R>, CallError> {
+        let correlation = self.next_correlation();
+        let bytes = encode(correlation)?;
+        let (to, reply) = oneshot::channel();
+        let sent = self.who.history.now();
+        let outgoing =
+            Outgoing { bytes, reply: Some(Reply { correlation, key: R::KEY, version, sent, allowed, to }) };
+        self.push(outgoing).await?;
+        Ok(Pending { connection: self, version, sent, reply, request: PhantomData })
+    }
+
+    /// Queues a request. Closes the connection if the queue stays full until the request timeout.
+    async fn push(&self, outgoing: Outgoing) -> Result<(), CallError> {
+        let deadline = clock::now() + self.who.request_timeout;
+        match clock::timeout_at(deadline, self.outgoing.send(outgoing)).await {
+            Ok(sent) => sent.map_err(|_| CallError::Lost),
+            Err(_) => {
+                self.close();
+                Err(CallError::TimedOut)
+            }
+        }
+    }
+
+    fn next_correlation(&self) -> i32 {
+        let mut waiting = self.waiting();
+        waiting.next_correlation += 1;
+        waiting.next_correlation
+    }
+
+    /// Reads one byte per second from now on.
+    pub fn read_slowly(&self) {
+        self.waiting().reads_slowly = true;
+    }
+
+    /// Closes the connection. In-flight requests get no response.
+    pub fn close(&self) {
+        self.io.lock().expect("no holder panics").take();
+        self.waiting().close();
+    }
+
+    fn malformed(&self, detail: String) -> CallError {
+        malformed(&self.who, &detail);
+        self.close();
+        CallError::Malformed(detail)
+    }
+
+    fn waiting(&self) -> std::sync::MutexGuard<'_, Waiting> {
+        self.waiting.lock().expect("no holder panics")
+    }
+}
+
+impl Waiting {
+    fn close(&mut self) {
+        self.closed = true;
+        self.replies.clear();
+    }
+}
+
+/// The name of an API and a version, for reports.
+fn name(key: i16, version: i16) -> String {
+    let key = ApiKey::try_from(key).map_or("?".to_owned(), |key| format!("{key:?}"));
+    format!("{key} v{version}")
+}
+
+/// A request in flight.
+pub struct Pending<'a, R> {
+    connection: &'a Connection,
+    version: i16,
+    sent: Duration,
+    reply: oneshot::Receiver<Bytes>,
+    request: PhantomData<R>,
+}
+
+impl<R: Request> Pending<'_, R> {
+    /// Waits for the response. Closes the connection after `deadline`.
+    pub async fn answer(self, deadline: Instant) -> Result<(R::Response, Span), CallError> {
+        let who = &self.connection.who;
+        let what = || name(R::KEY, self.version);
+        let reply = task::wait(what, clock::timeout_at(deadline, self.reply)).await;
+        let span = who.history.since(self.sent);
+        let ended = match &reply {
+            Ok(Ok(_)) => "",
+            Ok(Err(_)) => "the connection was lost",
+            Err(_) => "timed out",
+        };
+        let took_us = (span.done - span.sent).as_micros() as u64;
+        tracing::trace!(target: REQUESTS, api = what(), took_us, ended);
+        let frame = match reply {
+            Ok(Ok(frame)) => frame,
+            Ok(Err(_)) => return Err(CallError::Lost),
+            Err(_) => {
+                let (client, opened) = (who.client, self.connection.opened);
+                who.history.record(Event::TimedOut { client, what: what(), opened, span });
+                self.connection.close();
+                return Err(CallError::TimedOut);
+            }
+        };
+        match decode_response::<R>(self.version, frame) {
+            Ok(response) => Ok((response, span)),
+            Err(error) => Err(self.connection.malformed(format!("{}: {error}", what()))),
+        }
+    }
+}
+
+fn malformed(who: &Identity, detail: &str) {
+    let (client, at) = (who.client, who.history.now());
+    who.history.record(Event::Malformed { client, detail: detail.to_owned(), at });
+}
+
+/// Reads and writes until either direction ends.
+async fn run(
+    reader: ReadHalf,
+    writer: WriteHalf,
+    queue: mpsc::Receiver<Outgoing>,
+    waiting: Arc<Mutex<Waiting>>,
+    who: Identity,
+) {
+    select! {
+        () = read(reader, &waiting, &who) => {}
+        () = write(writer, queue, &waiting) => {}
+    }
+    waiting.lock().expect("no holder panics").close();
+}
+
+async fn write(mut writer: WriteHalf, mut queue: mpsc::Receiver<Outgoing>, waiting: &Mutex<Waiting>) {
+    let mut bufs = VecDeque::new();
+    while let Some(first) = queue.recv().await {
+        let mut next = Some(first);
+        while let Some(outgoing) = next {
+            bufs.push_back(outgoing.bytes);
+            waiting.lock().expect("no holder panics").replies.extend(outgoing.reply);
+            next = queue.try_recv().ok();
+        }
+        if writer.write_all(&mut bufs).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Records a response that came later than its request allows.
+fn note_if_late(reply: &Reply, last_answered: Duration, who: &Identity) {
+    let Some(allowed) = reply.allowed else { return };
+    let span = who.history.since(reply.sent.max(last_answered));
+    if span.done - span.sent > allowed + LATE_BY {
+        let (client, what) = (who.client, name(reply.key, reply.version));
+        who.history.record(Event::Late { client, what, allowed, span });
+    }
+}
+
+/// Reads one byte after a pause.
+async fn read_byte(reader: &mut ReadHalf, buf: &mut BytesMut) -> std::io::Result<usize> {
+    clock::sleep(DRIBBLE_PAUSE).await;
+    let mut byte = BytesMut::with_capacity(1);
+    let read = reader.read_buf(&mut byte).await?;
+    buf.extend_from_slice(&byte);
+    Ok(read)
+}
+
+async fn read(mut reader: ReadHalf, waiting: &Mutex<Waiting>, who: &Identity) {
+    let mut received = BytesMut::new();
+    loop {
+        let reads_slowly = waiting.lock().expect("no holder panics").reads_slowly;
+        let read = match reads_slowly {
+            false => reader.read_buf(&mut received).await,
+            true => read_byte(&mut reader, &mut received).await,
+        };
+        match read {
+            Ok(0) | Err(_) => return,
+            Ok(_) => {}
+        }
+        loop {
+            let (correlation, frame) = match next_frame(&mut received) {
+                Ok(Some(frame)) => frame,
+                Ok(None) => break,
+                Err(error) => return malformed(who, &error),
+            };
+            let (expected, last_answered) = {
+                let mut waiting = waiting.lock().expect("no holder panics");
+                (waiting.replies.pop_front(), std::mem::replace(&mut waiting.answered, who.history.now()))
+            };
+            // A client that reads slowly causes the delay itself.
+            if let Some(reply) = expected.as_ref().filter(|_| !reads_slowly) {
+                note_if_late(reply, last_answered, who);
+            }
+            match (expected, correlation) {
+                // The requester may have stopped waiting.
+                (Some(reply), got) if reply.correlation == got => drop(reply.to.send(frame)),
+                (Some(reply), got) => {
+                    return malformed(who, &format!("an answer to {got:?} instead of {}", reply.correlation))
+                }
+                (None, got) => {
+                    return malformed(who, &format!("an answer to {got:?}, which nothing asked for"))
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,22 @@
+//! A small Kafka client. Connections negotiate versions, pipeline requests, time out and
+//! reconnect. The client tracks metadata, leaders and coordinators, and records malformed responses and timeouts
+//! itself. The workload decides what to send.
+
+mod allowance;
+mod batch;
+mod cluster;
+mod connection;
+mod error;
+mod fetch;
+mod produce;
+mod records;
+mod wire;
+
+pub use batch::{Compression, Sequenced};
+pub use cluster::{ClientOptions, Cluster, VersionChoice};
+pub use connection::{Connection, Pending, REQUESTS};
+pub use error::CallError;
+pub use fetch::{FetchFrom, FetchLimits, Fetched, Fetcher};
+pub use produce::{produce_request, ProduceAnswer};
+pub use records::{decode_batches, encode_batch, BatchSpec};
+pub use wire::topic_name;

@@ -1,0 +1,227 @@
+//! Self-describing records: each value contains the record's identity, padding and a checksum. A reader can therefore
+//! identify each record, or detect corruption.
+
+use bytes::{Buf, BufMut, Bytes};
+
+use super::batch::{self, Compression, Header, Record, Sequenced};
+use crate::check::{Content, Seen};
+
+const MARK: u32 = 0x4e4f_524e;
+/// Length of magic, client, stream, counter, timestamp and checksum.
+const FIXED: usize = 4 + 4 + 4 + 8 + 8 + 4;
+
+/// A batch to be built.
+#[derive(Clone, Debug)]
+pub struct BatchSpec {
+    pub first: Content,
+    pub count: u32,
+    /// Length of the padding in each value, in bytes.
+    pub padding: usize,
+    pub compression: Compression,
+    /// Producer id, epoch and base sequence of an idempotent producer.
+    pub producer: Option<Sequenced>,
+    /// Unix ms.
+    pub timestamp: i64,
+    /// The largest random difference of the records' timestamps to `timestamp`, in ms. With 0, each is 1 ms later
+    /// than the previous one.
+    pub scatter_ms: u64,
+}
+
+/// Encodes the batch.
+pub fn encode_batch(spec: &BatchSpec) -> Bytes {
+    let records: Vec<Record> = (0..spec.count).map(|i| record(spec, u64::from(i))).collect();
+    batch::encode(&records, spec.compression, spec.producer)
+}
+
+fn record(spec: &BatchSpec, i: u64) -> Record {
+    let content = Content { counter: spec.first.counter + i, ..spec.first };
+    let timestamp = match spec.scatter_ms {
+        0 => spec.timestamp + i as i64,
+        scatter => spec.timestamp - (noise(content.counter) % (scatter + 1)) as i64,
+    };
+    Record {
+        timestamp,
+        key: key(content),
+        value: Some(value(content, timestamp, spec.padding)),
+        headers: headers(content),
+        offset: i as i64,
+    }
+}
+
+/// The key of this record: none, empty, binary or text.
+fn key(content: Content) -> Option<Bytes> {
+    match content.counter % 6 {
+        0 => None,
+        1 => Some(Bytes::new()),
+        2 => Some(Bytes::copy_from_slice(&content.counter.to_be_bytes())),
+        _ => Some(Bytes::from(content.counter.to_string())),
+    }
+}
+
+/// The headers of this record, mostly none. Kafka allows equal names, null values and empty names.
+fn headers(content: Content) -> Vec<Header> {
+    let header = |name: &'static str, value: Option<Bytes>| (Bytes::from(name), value);
+    match (content.counter + u64::from(content.stream)) % 12 {
+        0 => vec![header("h", Some(Bytes::from_static(b"1"))), header("h", None)],
+        1 => vec![header("", Some(Bytes::copy_from_slice(&content.counter.to_be_bytes())))],
+        2 => vec![header("größe", Some(Bytes::new()))],
+        _ => vec![],
+    }
+}
+
+/// Describes an unexpected key or header.
+fn odd(record: &Record, content: Content) -> Option<Box<str>> {
+    let (key, headers) = (key(content), headers(content));
+    if record.key != key {
+        return Some(format!("its key is {:?}, not {key:?}", record.key).into());
+    }
+    (record.headers != headers)
+        .then(|| format!("its headers are {:?}, not {headers:?}", record.headers).into())
+}
+
+fn noise(seed: u64) -> u64 {
+    seed.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33
+}
+
+fn value(content: Content, timestamp: i64, padding: usize) -> Bytes {
+    let mut value = Vec::with_capacity(FIXED + padding);
+    value.put_u32(MARK);
+    value.put_u32(content.client);
+    value.put_u32(content.stream);
+    value.put_u64(content.counter);
+    value.put_i64(timestamp);
+    let mut noise = content.counter ^ u64::from(content.client) << 32;
+    value.extend((0..padding).map(|_| {
+        // Repetitive enough to compress, but different for each record.
+        noise = noise.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
+        (noise >> 60) as u8
+    }));
+    value.put_u32(crc32c::crc32c(&value));
+    Bytes::from(value)
+}
+
+/// Decodes the record's identity and its producer's timestamp.
+fn content(value: Option<&Bytes>) -> Result<(Content, i64), String> {
+    let value = value.ok_or("no value")?;
+    let (body, sum) = value.split_last_chunk::<4>().ok_or("a value too short")?;
+    if body.len() < FIXED - 4 || crc32c::crc32c(body) != u32::from_be_bytes(*sum) {
+        return Err(format!("a value of {} bytes with a wrong checksum", value.len()));
+    }
+    let mut body = body;
+    match body.get_u32() {
+        MARK => {
+            let content = Content { client: body.get_u32(), stream: body.get_u32(), counter: body.get_u64() };
+            Ok((content, body.get_i64()))
+        }
+        mark => Err(format!("a value marked {mark:x}")),
+    }
+}
+
+/// The records in fetched bytes, for a reader at some position.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Decoded {
+    /// The records from the position on.
+    pub records: Vec<Seen>,
+    /// The first invalid bytes, with their offset.
+    pub bad: Option<(i64, String)>,
+}
+
+/// Decodes the complete batches, without records below `position`.
+pub fn decode_batches(bytes: &Bytes, position: i64) -> Decoded {
+    let mut decoded = Decoded::default();
+    let mut bytes = bytes.clone();
+    while let Some((base, batch)) = batch::decode(&mut bytes) {
+        let batch = match batch {
+            Ok(batch) => batch,
+            Err(error) => {
+                decoded.bad = Some((base, error));
+                break;
+            }
+        };
+        for record in batch.records {
+            let offset = record.offset;
+            if offset < position {
+                continue;
+            }
+            match content(record.value.as_ref()) {
+                Ok((content, created)) => decoded.records.push(Seen {
+                    offset,
+                    epoch: batch.leader_epoch,
+                    content,
+                    timestamp: record.timestamp,
+                    appended: batch.has_append_time,
+                    created,
+                    odd: odd(&record, content),
+                }),
+                Err(error) => {
+                    decoded.bad = Some((offset, error));
+                    return decoded;
+                }
+            }
+        }
+    }
+    decoded
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn spec(compression: Compression) -> BatchSpec {
+        let first = Content { client: 3, stream: 1, counter: 7 };
+        BatchSpec {
+            first,
+            count: 4,
+            padding: 50,
+            compression,
+            producer: None,
+            timestamp: 1_000,
+            scatter_ms: 50,
+        }
+    }
+
+    #[test]
+    fn decoding_returns_the_encoded_batch() {
+        for compression in Compression::ALL {
+            let decoded = decode_batches(&encode_batch(&spec(compression)), 1);
+            assert!(decoded.records.iter().all(|seen| seen.odd.is_none() && seen.timestamp == seen.created));
+            let contents: Vec<_> =
+                decoded.records.iter().map(|seen| (seen.offset, seen.content.counter)).collect();
+            assert_eq!(contents, [(1, 8), (2, 9), (3, 10)]);
+            assert_eq!(decoded.bad, None);
+        }
+    }
+
+    #[test]
+    fn a_truncated_batch_is_ignored_and_a_flipped_one_reported() {
+        let batch = encode_batch(&spec(Compression::None));
+        assert_eq!(decode_batches(&batch.slice(..batch.len() - 1), 0), Decoded::default());
+        let mut flipped = batch.to_vec();
+        flipped[100] ^= 1;
+        assert!(decode_batches(&flipped.into(), 0).bad.is_some());
+    }
+
+    #[test]
+    fn an_unexpected_key_or_header_is_reported() {
+        let spec = spec(Compression::None);
+        for counter in 0..72 {
+            let content = Content { counter, ..spec.first };
+            let whole = record(&BatchSpec { first: content, ..spec.clone() }, 0);
+            assert_eq!(odd(&whole, content), None);
+            let other = key(content).is_none().then(Bytes::new);
+            assert!(odd(&Record { key: other, ..whole.clone() }, content).is_some());
+            let mut headers = whole.headers.clone();
+            if headers.pop().is_some() {
+                assert!(odd(&Record { headers, ..whole }, content).is_some());
+            }
+        }
+    }
+
+    #[test]
+    fn a_foreign_value_is_reported() {
+        assert!(content(Some(&Bytes::from_static(b"hello, world, this is not one of ours"))).is_err());
+        let whole = value(spec(Compression::None).first, 1_000, 9);
+        assert_eq!(content(Some(&whole)), Ok((spec(Compression::None).first, 1_000)));
+        assert!(content(Some(&whole.slice(1..))).is_err());
+    }
+}

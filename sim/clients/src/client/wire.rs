@@ -1,0 +1,66 @@
+//! Frames of requests and responses. `kafka-protocol` encodes their headers and bodies.
+
+use bytes::{Buf, Bytes, BytesMut};
+use kafka_protocol::messages::{RequestHeader, ResponseHeader, TopicName};
+use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
+
+/// The length of a frame's size, and of a correlation id.
+const INT_LEN: usize = 4;
+/// The largest response. A larger one ends the connection, like a real client's.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// Most frames are smaller than this.
+const FRAME_BYTES: usize = 512;
+
+/// Converts a topic's name to the type that `kafka-protocol` uses.
+pub fn topic_name(name: &str) -> TopicName {
+    StrBytes::from_string(name.to_owned()).into()
+}
+
+/// Encodes a request with its size.
+pub fn encode_request<R: Request>(
+    correlation: i32,
+    version: i16,
+    client: &str,
+    request: &R,
+) -> Result<Bytes, String> {
+    let header = RequestHeader::default()
+        .with_request_api_key(R::KEY)
+        .with_request_api_version(version)
+        .with_correlation_id(correlation)
+        .with_client_id(Some(StrBytes::from_string(client.to_owned())));
+    let mut frame = BytesMut::with_capacity(FRAME_BYTES);
+    frame.resize(INT_LEN, 0);
+    header.encode(&mut frame, R::header_version(version)).map_err(|error| error.to_string())?;
+    request.encode(&mut frame, version).map_err(|error| error.to_string())?;
+    let size = (frame.len() - INT_LEN) as u32;
+    frame[..INT_LEN].copy_from_slice(&size.to_be_bytes());
+    Ok(frame.freeze())
+}
+
+/// Removes the first response from the received bytes, and returns it with its correlation id; `None` while it is incomplete.
+pub fn next_frame(received: &mut BytesMut) -> Result<Option<(i32, Bytes)>, String> {
+    let Some(size) = received.first_chunk().map(|size| u32::from_be_bytes(*size) as usize) else {
+        return Ok(None);
+    };
+    if !(INT_LEN..=RESPONSE_BYTES_MAX).contains(&size) {
+        return Err(format!("a response of {size} bytes"));
+    }
+    if received.len() < INT_LEN + size {
+        received.reserve(INT_LEN + size - received.len());
+        return Ok(None);
+    }
+    received.advance(INT_LEN);
+    let correlation = (&received[..]).get_i32();
+    Ok(Some((correlation, received.split_to(size).freeze())))
+}
+
+/// Decodes the response to a request of this version. The frame must end with it.
+pub fn decode_response<R: Request>(version: i16, mut frame: Bytes) -> Result<R::Response, String> {
+    ResponseHeader::decode(&mut frame, R::Response::header_version(version))
+        .map_err(|error| error.to_string())?;
+    let response = R::Response::decode(&mut frame, version).map_err(|error| error.to_string())?;
+    match frame.len() {
+        0 => Ok(response),
+        left => Err(format!("{left} bytes follow the response")),
+    }
+}

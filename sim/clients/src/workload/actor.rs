@@ -1,0 +1,132 @@
+//! The state that all kinds of clients share: their view of the cluster, their part of the plan, and the world's
+//! phase.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use norn_env::{clock, select};
+use tokio::sync::watch;
+use uuid::Uuid;
+
+use super::plan::{ClientPlan, Plan, TopicPlan};
+use crate::check::{Event, History, OpGuard, Span, TopicPartition};
+use crate::client::Cluster;
+use crate::workload::Phase;
+
+/// The number of streams per process of a client, so that the next process uses new ones.
+const STREAMS_PER_PROCESS: u32 = 100_000;
+
+/// One process of a client.
+pub struct Actor {
+    pub cluster: Cluster,
+    pub plan: Arc<Plan>,
+    pub me: ClientPlan,
+    /// The number of this process among the client's, from 0.
+    pub process: u32,
+    pub phase: watch::Receiver<Phase>,
+    streams: u32,
+    passes: u32,
+}
+
+impl Actor {
+    pub fn new(
+        cluster: Cluster,
+        plan: Arc<Plan>,
+        me: ClientPlan,
+        process: u32,
+        phase: watch::Receiver<Phase>,
+    ) -> Self {
+        let first = process * STREAMS_PER_PROCESS;
+        Self { cluster, plan, me, process, phase, streams: first, passes: first }
+    }
+
+    /// Whether to start new work, that is, whether faults are still possible.
+    pub fn works(&self) -> bool {
+        *self.phase.borrow() < Phase::Heal
+    }
+
+    /// Pauses between two actions, for a random time within the plan's limit.
+    pub async fn think(&mut self) {
+        let pause = Duration::from_micros(self.cluster.rng().range(0..self.me.think_ms * 1_000 + 1));
+        self.rest(pause).await;
+    }
+
+    /// Pauses, at most until the end of the work.
+    pub async fn rest(&mut self, pause: Duration) {
+        let mut phase = self.phase.clone();
+        let end = async move {
+            if phase.wait_for(|phase| *phase >= Phase::Heal).await.is_err() {
+                // The world has ended early. This pause prevents a busy loop.
+                std::future::pending::<()>().await;
+            }
+        };
+        select! {
+            () = end => {}
+            () = clock::sleep(pause) => {}
+        }
+    }
+
+    /// Returns a stream that no other process or partition uses.
+    pub fn new_stream(&mut self) -> u32 {
+        self.streams += 1;
+        self.streams
+    }
+
+    /// Returns a new number for a pass over a partition.
+    pub fn new_pass(&mut self) -> u32 {
+        self.passes += 1;
+        self.passes
+    }
+
+    pub fn history(&self) -> &History {
+        self.cluster.history()
+    }
+
+    pub fn record(&self, event: Event) {
+        self.history().record(event);
+    }
+
+    /// Starts an operation that must end after the faults.
+    pub fn begin(&self, what: impl Into<String>) -> OpGuard {
+        self.history().begin(self.cluster.client(), what)
+    }
+
+    /// Records a partition's high watermark, and possibly its log start offset.
+    pub fn saw_bounds(&self, tp: &TopicPartition, start: Option<i64>, hw: i64, span: Span) {
+        let client = self.cluster.client();
+        self.record(Event::Bounds { client, tp: tp.clone(), start, hw, span });
+    }
+
+    /// Records a response that no correct broker sends.
+    pub fn unexpected(&self, detail: String) {
+        let (client, at) = (self.cluster.client(), self.history().now());
+        self.record(Event::Malformed { client, detail, at });
+    }
+
+    /// The topics of the plan with these indexes.
+    pub fn topics(&self, indices: &[usize]) -> Vec<TopicPlan> {
+        indices.iter().filter_map(|index| self.plan.topics.get(*index)).cloned().collect()
+    }
+
+    /// All partitions of these topics.
+    pub fn partitions(&self, indices: &[usize]) -> Vec<TopicPartition> {
+        let of_topic = |topic: TopicPlan| {
+            let name: Arc<str> = topic.name.into();
+            (0..topic.partitions).map(move |partition| TopicPartition {
+                topic: name.clone(),
+                id: Uuid::nil(),
+                partition,
+            })
+        };
+        self.topics(indices).into_iter().flat_map(of_topic).collect()
+    }
+
+    /// The lowest version of Fetch that supports the codecs of this world.
+    pub fn fetch_floor(&self) -> i16 {
+        if self.plan.zstd {
+            10
+        } else {
+            4
+        }
+    }
+}

@@ -1,0 +1,304 @@
+//! An administrator. It describes topics, changes their configuration, and deletes records where the plan allows it.
+//! It also creates, fills, deletes and recreates topics of its own, whose old records must not reappear.
+
+use std::sync::Arc;
+
+use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+use kafka_protocol::messages::{
+    DeleteGroupsRequest, DeleteRecordsRequest, DescribeClusterRequest, DescribeConfigsRequest,
+    DescribeGroupsRequest, ElectLeadersRequest, IncrementalAlterConfigsRequest, ListGroupsRequest,
+    MetadataRequest,
+};
+use kafka_protocol::protocol::StrBytes;
+use norn_env::clock::Duration;
+
+use super::actor::Actor;
+use super::errors::{
+    passes, ELECTION_NOT_NEEDED, PREFERRED_LEADER_NOT_AVAILABLE, UNKNOWN_TOPIC_OR_PARTITION,
+};
+use super::plan::{Role, TrimPlan};
+use super::reading::{list_offset, EARLIEST, LATEST};
+use super::short_lived;
+use crate::check::{Event, ListedTopic, TopicPartition};
+use crate::client::topic_name;
+use crate::client::{CallError, Connection};
+
+/// The source of a setting that was set for the topic itself.
+const SET_FOR_THE_TOPIC: i8 = 1;
+/// The time limit for a change by the broker, in ms.
+pub const TIMEOUT_MS: i32 = 3_000;
+/// The resource type of a topic.
+const TOPIC: i8 = 2;
+
+/// A change of a topic's setting. `None` removes it from the topic.
+#[derive(Clone)]
+struct Alteration {
+    topic: String,
+    name: &'static str,
+    value: Option<String>,
+}
+
+/// Works until the end of the faults, and then makes one more change.
+pub async fn run(actor: &mut Actor) {
+    let Role::Admin { topics } = actor.me.role.clone() else { return };
+    let mut own = short_lived::Names::new(actor);
+    let mut unanswered = None;
+    while actor.works() {
+        let connection = actor.cluster.any().await;
+        if act(actor, &connection, &topics, &mut unanswered).await.is_err() {
+            actor.cluster.pause().await;
+        }
+        if actor.cluster.rng().chance(0.2) {
+            short_lived::run_lifecycle(actor, &mut own).await;
+        }
+        let pause = Duration::from_millis(actor.cluster.rng().range(0..800));
+        actor.rest(pause).await;
+    }
+    let _op = actor.begin("change a setting");
+    loop {
+        let connection = actor.cluster.any().await;
+        if alter(actor, &connection, &topics, &mut unanswered).await == Ok(true) {
+            return;
+        }
+        actor.cluster.pause().await;
+    }
+}
+
+async fn act(
+    actor: &mut Actor,
+    connection: &Connection,
+    topics: &[usize],
+    unanswered: &mut Option<Alteration>,
+) -> Result<(), CallError> {
+    match actor.cluster.rng().below(9) {
+        // As a real client, it repeats what it has no answer to, mostly through another broker.
+        _ if unanswered.is_some() => alter(actor, connection, topics, unanswered).await.map(drop),
+        0 => match pick(actor, topics) {
+            Some(topic) => describe_configs(actor, connection, &topic).await,
+            None => Ok(()),
+        },
+        1 => alter(actor, connection, topics, unanswered).await.map(drop),
+        2 => groups(actor, connection).await,
+        3 => actor.cluster.call(connection, 0, |_| DescribeClusterRequest::default()).await.map(drop),
+        4 => list_topics(actor, connection, 0).await.map(drop),
+        5 => elect_preferred(actor, connection).await,
+        _ => delete_records(actor, connection, topics).await,
+    }
+}
+
+/// Lists all topics except internal ones, in a version of at least `floor`.
+pub async fn list_topics(
+    actor: &mut Actor,
+    connection: &Connection,
+    floor: i16,
+) -> Result<Vec<ListedTopic>, CallError> {
+    let all = |version: i16| {
+        // In version 0, an empty list requests all topics.
+        let request = MetadataRequest::default();
+        if version == 0 {
+            request.with_topics(Some(vec![]))
+        } else {
+            request.with_topics(None)
+        }
+    };
+    let (response, span) = actor.cluster.call(connection, floor, all).await?;
+    // Version 0 does not mark internal topics.
+    let users = response.topics.into_iter().filter(|topic| !topic.is_internal && topic.error_code == 0);
+    let listed = users.filter_map(|topic| {
+        let partitions = topic.partitions.iter().map(|part| part.partition_index).collect();
+        Some(ListedTopic { name: topic.name?.as_str().into(), id: topic.topic_id, partitions })
+    });
+    let topics: Vec<ListedTopic> = listed.collect();
+    actor.record(Event::Listed { topics: topics.clone(), span });
+    Ok(topics)
+}
+
+/// The value of one of a topic's settings; `None` if there is no such topic.
+pub async fn setting(
+    actor: &mut Actor,
+    connection: &Connection,
+    topic: &str,
+    name: &'static str,
+) -> Result<Option<String>, CallError> {
+    let resource = DescribeConfigsResource::default()
+        .with_resource_type(TOPIC)
+        .with_resource_name(StrBytes::from_string(topic.to_owned()))
+        .with_configuration_keys(Some(vec![StrBytes::from_static_str(name)]));
+    let request = |_| DescribeConfigsRequest::default().with_resources(vec![resource]);
+    let (response, _) = actor.cluster.call(connection, 1, request).await?;
+    let configs = response.results.into_iter().flat_map(|result| result.configs);
+    Ok(configs.filter_map(|config| config.value).map(|value| value.to_string()).next())
+}
+
+/// Describes a topic's configuration, which must be complete.
+pub async fn describe_configs(
+    actor: &mut Actor,
+    connection: &Connection,
+    topic: &str,
+) -> Result<(), CallError> {
+    let resource = DescribeConfigsResource::default()
+        .with_resource_type(TOPIC)
+        .with_resource_name(StrBytes::from_string(topic.to_owned()))
+        .with_configuration_keys(None);
+    let request = |_| DescribeConfigsRequest::default().with_resources(vec![resource]);
+    let (response, span) = actor.cluster.call(connection, 1, request).await?;
+    for result in response.results.iter().filter(|result| result.error_code == 0) {
+        if !result.configs.iter().any(|config| &*config.name == "retention.ms") {
+            actor.unexpected(format!("the settings of {topic} have no retention.ms"));
+        }
+        let own = result.configs.iter().filter(|config| config.config_source == SET_FOR_THE_TOPIC);
+        let settings =
+            own.filter_map(|config| Some((config.name.to_string(), config.value.as_ref()?.to_string())));
+        let settings = settings.collect();
+        actor.record(Event::SettingsDescribed { topic: topic.into(), settings, span });
+    }
+    Ok(())
+}
+
+/// Draws a change of a setting that does not affect the checkers.
+fn draw_alteration(actor: &Actor, topics: &[usize]) -> Option<Alteration> {
+    let topic = pick(actor, topics)?;
+    let rng = actor.cluster.rng();
+    let (name, value) = match rng.below(3) {
+        0 => ("segment.bytes", rng.range(1 << 20..4 << 20)),
+        1 => ("segment.ms", rng.range(2_000..60_000)),
+        _ => ("index.interval.bytes", rng.range(64..8_192)),
+    };
+    Some(Alteration { topic, name, value: rng.chance(0.7).then(|| value.to_string()) })
+}
+
+/// The request that sets a topic's setting, or removes it.
+fn alter_request(topic: &str, name: &'static str, value: Option<String>) -> IncrementalAlterConfigsRequest {
+    let config = AlterableConfig::default()
+        .with_name(StrBytes::from_static_str(name))
+        // The operations: set and delete.
+        .with_config_operation(if value.is_some() { 0 } else { 1 })
+        .with_value(value.map(StrBytes::from_string));
+    let resource = AlterConfigsResource::default()
+        .with_resource_type(TOPIC)
+        .with_resource_name(StrBytes::from_string(topic.to_owned()))
+        .with_configs(vec![config]);
+    IncrementalAlterConfigsRequest::default().with_resources(vec![resource])
+}
+
+/// Repeats the unanswered change, or makes another one. Returns whether it succeeded.
+async fn alter(
+    actor: &mut Actor,
+    connection: &Connection,
+    topics: &[usize],
+    unanswered: &mut Option<Alteration>,
+) -> Result<bool, CallError> {
+    let Some(alteration) = unanswered.take().or_else(|| draw_alteration(actor, topics)) else {
+        return Ok(true);
+    };
+    *unanswered = Some(alteration.clone());
+    let Alteration { topic, name, value } = alteration;
+    let request = alter_request(&topic, name, value.clone());
+    let change = actor.history().set_setting(&topic, name, value);
+    let validate_only = actor.cluster.rng().chance(0.1);
+    if validate_only {
+        let at = actor.history().now();
+        actor.record(Event::SettingDone { change, acked: false, at });
+        *unanswered = None;
+    }
+    let request = |_| request.with_validate_only(validate_only);
+    let (response, span) = actor.cluster.call(connection, 0, request).await?;
+    let answered = response.responses.first().filter(|_| !validate_only);
+    if let Some(error) = answered.map(|response| response.error_code) {
+        // A change that timed out in the broker may still take effect.
+        if error == 0 || error == UNKNOWN_TOPIC_OR_PARTITION {
+            actor.record(Event::SettingDone { change, acked: error == 0, at: span.done });
+            *unanswered = None;
+        }
+    }
+    // A topic with automatic creation may not exist yet.
+    Ok(response.responses.iter().all(|response| matches!(response.error_code, 0 | 3)))
+}
+
+/// Moves all partitions back to their preferred leaders, as `kafka-leader-election.sh` does.
+async fn elect_preferred(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
+    let all = |_| ElectLeadersRequest::default().with_topic_partitions(None).with_timeout_ms(TIMEOUT_MS);
+    let (response, _) = actor.cluster.call(connection, 0, all).await?;
+    let of_partitions = response.replica_election_results.iter().flat_map(|topic| &topic.partition_result);
+    let mut errors = of_partitions.map(|result| result.error_code).chain([response.error_code]);
+    let is_expected = |error: i16| {
+        matches!(error, 0 | PREFERRED_LEADER_NOT_AVAILABLE | ELECTION_NOT_NEEDED) || passes(error)
+    };
+    if let Some(error) = errors.find(|error| !is_expected(*error)) {
+        actor.unexpected(format!("ElectLeaders was answered with error {error}"));
+    }
+    Ok(())
+}
+
+/// Sets or removes a topic's setting. Returns whether that was acknowledged.
+pub async fn set_config(actor: &mut Actor, topic: &str, name: &'static str, value: Option<i64>) -> bool {
+    let connection = actor.cluster.any().await;
+    let request = alter_request(topic, name, value.map(|value| value.to_string()));
+    let altered = actor.cluster.call(&connection, 0, |_| request).await;
+    altered.is_ok_and(|(response, _)| response.responses.iter().all(|result| result.error_code == 0))
+}
+
+/// Lists all groups, describes some, and tries to delete one that does not exist.
+async fn groups(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
+    let (listed, _) = actor.cluster.call(connection, 0, |_| ListGroupsRequest::default()).await?;
+    let groups: Vec<_> = listed.groups.iter().map(|group| group.group_id.clone()).collect();
+    let request = |_| DescribeGroupsRequest::default().with_groups(groups.clone());
+    let (described, _) = actor.cluster.call(connection, 0, request).await?;
+    if described.groups.len() != groups.len() {
+        actor.unexpected(format!("{} groups were described of {}", described.groups.len(), groups.len()));
+    }
+    let nobody = StrBytes::from_static_str("nobody");
+    let request = |_| DeleteGroupsRequest::default().with_groups_names(vec![nobody.into()]);
+    actor.cluster.call(connection, 0, request).await.map(drop)
+}
+
+/// Deletes records of a topic, if the plan allows it.
+async fn delete_records(
+    actor: &mut Actor,
+    connection: &Connection,
+    topics: &[usize],
+) -> Result<(), CallError> {
+    let trimmed: Vec<_> =
+        actor.topics(topics).into_iter().filter(|topic| topic.trim == TrimPlan::Records).collect();
+    let rng = actor.cluster.rng().clone();
+    if trimmed.is_empty() {
+        return Ok(());
+    }
+    let topic = &trimmed[rng.below(trimmed.len() as u64) as usize];
+    let name: Arc<str> = topic.name.as_str().into();
+    let tp = TopicPartition::new(&name, rng.below(topic.partitions as u64) as i32);
+    let start = list_offset(actor, connection, &tp, EARLIEST).await?;
+    let end = list_offset(actor, connection, &tp, LATEST).await?;
+    let (Some(start), Some(end)) = (start, end) else { return Ok(()) };
+    // Often close to the end, which a replica that was away has not reached.
+    let from = if rng.chance(0.5) { start.max(end - 6) } else { start };
+    let before = rng.range(from as u64..end.max(from) as u64 + 1) as i64;
+    // -1 stands for the high watermark.
+    let to_the_end = rng.chance(0.05);
+    let asked = if to_the_end { i64::MAX } else { before };
+    actor.record(Event::DeleteRecordsAsked { tp: tp.clone(), before: asked });
+    let part = DeleteRecordsPartition::default()
+        .with_partition_index(tp.partition)
+        .with_offset(if to_the_end { -1 } else { before });
+    let of_topic = DeleteRecordsTopic::default().with_name(topic_name(&tp.topic)).with_partitions(vec![part]);
+    let request = |_| DeleteRecordsRequest::default().with_topics(vec![of_topic]).with_timeout_ms(TIMEOUT_MS);
+    let (response, span) = actor.cluster.call(connection, 0, request).await?;
+    for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {
+        if answer.error_code == 0 {
+            actor.record(Event::Start { tp: tp.clone(), start: answer.low_watermark, deleted: true, span });
+        }
+        let kept = answer.error_code == 0 && !to_the_end && answer.low_watermark < before;
+        if kept {
+            let low = answer.low_watermark;
+            actor.unexpected(format!("DeleteRecords of {tp} before {before} left a low watermark of {low}"));
+        }
+    }
+    Ok(())
+}
+
+fn pick(actor: &Actor, topics: &[usize]) -> Option<String> {
+    let index = topics.get(actor.cluster.rng().below(topics.len().max(1) as u64) as usize)?;
+    Some(actor.plan.topics.get(*index)?.name.clone())
+}

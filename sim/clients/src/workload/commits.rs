@@ -1,0 +1,223 @@
+//! Commits and fetches a group's offsets, for members and for other clients.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::offset_fetch_request::{
+    OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics,
+};
+use kafka_protocol::messages::{OffsetCommitRequest, OffsetCommitResponse, OffsetFetchRequest};
+use kafka_protocol::protocol::StrBytes;
+
+use super::actor::Actor;
+use crate::check::{Event, Span, TopicPartition};
+use crate::client::topic_name;
+use crate::client::{CallError, Connection, Pending};
+
+/// The first version of OffsetFetch with several groups.
+const GROUPS: i16 = 8;
+
+/// The identity for a commit.
+#[derive(Clone, Debug)]
+pub struct Committer {
+    pub group: Arc<str>,
+    /// -1, with an empty member id, outside a membership.
+    pub generation: i32,
+    pub member: String,
+    pub instance: Option<String>,
+}
+
+/// An in-flight commit: its response, and the numbers of its events by partition.
+pub struct Commit<'a> {
+    pending: Pending<'a, OffsetCommitRequest>,
+    numbers: BTreeMap<(String, i32), u64>,
+}
+
+/// Sends a commit of these offsets.
+pub async fn send_commit<'a>(
+    actor: &Actor,
+    connection: &'a Connection,
+    by: &Committer,
+    offsets: &[(TopicPartition, i64)],
+) -> Result<Commit<'a>, CallError> {
+    // Static members need version 7.
+    let floor = if by.instance.is_some() { 7 } else { 2 };
+    let version = actor.cluster.version::<OffsetCommitRequest>(connection, floor)?;
+    let mut topics: BTreeMap<&str, Vec<OffsetCommitRequestPartition>> = BTreeMap::new();
+    let mut numbers = BTreeMap::new();
+    for (tp, offset) in offsets {
+        let part = OffsetCommitRequestPartition::default()
+            .with_partition_index(tp.partition)
+            .with_committed_offset(*offset)
+            .with_committed_metadata(Some(StrBytes::from_string(format!("at {offset}"))));
+        topics.entry(&tp.topic).or_default().push(part);
+        let commit = actor.history().next_id();
+        numbers.insert((tp.topic.to_string(), tp.partition), commit);
+        let (group, generation, at) = (by.group.clone(), by.generation, actor.history().now());
+        actor.record(Event::CommitSent { commit, group, tp: tp.clone(), offset: *offset, generation, at });
+    }
+    let of_topic = |(topic, parts)| {
+        OffsetCommitRequestTopic::default().with_name(topic_name(topic)).with_partitions(parts)
+    };
+    let request = OffsetCommitRequest::default()
+        .with_group_id(StrBytes::from_string(by.group.to_string()).into())
+        .with_generation_id_or_member_epoch(by.generation)
+        .with_member_id(StrBytes::from_string(by.member.clone()))
+        .with_group_instance_id(by.instance.clone().map(StrBytes::from_string))
+        .with_topics(topics.into_iter().map(of_topic).collect());
+    let pending = connection.send_at(version, &request).await?;
+    Ok(Commit { pending, numbers })
+}
+
+impl Commit<'_> {
+    /// Waits for the response and records it. Returns the first error code, or 0.
+    pub async fn record_response(self, actor: &Actor) -> Result<i16, CallError> {
+        let (response, span) = self.pending.answer(actor.cluster.deadline()).await?;
+        Ok(record(actor, &self.numbers, &response, span))
+    }
+}
+
+fn record(
+    actor: &Actor,
+    numbers: &BTreeMap<(String, i32), u64>,
+    response: &OffsetCommitResponse,
+    span: Span,
+) -> i16 {
+    let mut first = 0;
+    let mut answered = 0;
+    for topic in &response.topics {
+        for part in &topic.partitions {
+            let Some(commit) = numbers.get(&(topic.name.to_string(), part.partition_index)) else { continue };
+            answered += 1;
+            let acked = part.error_code == 0;
+            // The commit timed out in the broker, or its coordinator is stopping: it may still take effect.
+            let is_known = acked || is_final(part.error_code);
+            if is_known {
+                actor.record(Event::CommitDone { commit: *commit, acked, at: span.done });
+            }
+            if first == 0 {
+                first = part.error_code;
+            }
+        }
+    }
+    if answered < numbers.len() {
+        actor.unexpected(format!("a commit of {} partitions was answered for {answered}", numbers.len()));
+    }
+    first
+}
+
+/// Whether the error means that the commit never takes effect: the coordinator did not know the member or its
+/// generation, or was still loading.
+fn is_final(error: i16) -> bool {
+    matches!(error, 12 | 14 | 22 | 25 | 26 | 27 | 28 | 82)
+}
+
+/// Asks for the committed offsets of these partitions of topics, or of all.
+fn fetch_request(
+    version: i16,
+    group: &str,
+    topics: Option<&BTreeMap<&str, Vec<i32>>>,
+    stable: bool,
+) -> OffsetFetchRequest {
+    let id = || StrBytes::from_string(group.to_owned());
+    match version {
+        GROUPS.. => {
+            let of_topic = |(topic, parts): (&&str, &Vec<i32>)| {
+                let of_topic = OffsetFetchRequestTopics::default().with_name(topic_name(topic));
+                of_topic.with_partition_indexes(parts.clone())
+            };
+            let of_group = OffsetFetchRequestGroup::default().with_group_id(id().into());
+            let of_group = of_group.with_topics(topics.map(|topics| topics.iter().map(of_topic).collect()));
+            OffsetFetchRequest::default().with_groups(vec![of_group]).with_require_stable(stable)
+        }
+        _ => {
+            let of_topic = |(topic, parts): (&&str, &Vec<i32>)| {
+                let of_topic = OffsetFetchRequestTopic::default().with_name(topic_name(topic));
+                of_topic.with_partition_indexes(parts.clone())
+            };
+            let request = OffsetFetchRequest::default().with_group_id(id().into());
+            let request = request.with_topics(topics.map(|topics| topics.iter().map(of_topic).collect()));
+            request.with_require_stable(stable && version >= 7)
+        }
+    }
+}
+
+/// Fetches a group's committed offsets. `None` if the coordinator is not available.
+pub async fn fetch_committed(
+    actor: &mut Actor,
+    connection: &Connection,
+    group: &Arc<str>,
+    partitions: &[TopicPartition],
+) -> Result<Option<BTreeMap<TopicPartition, i64>>, CallError> {
+    let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+    for tp in partitions {
+        topics.entry(&tp.topic).or_default().push(tp.partition);
+    }
+    let stable = actor.cluster.rng().chance(0.5);
+    // Only from version 2 on.
+    let all = actor.cluster.rng().chance(0.2);
+    let request =
+        |version: i16| fetch_request(version, group, Some(&topics).filter(|_| !all || version < 2), stable);
+    let (response, span) = actor.cluster.call(connection, 1, request).await?;
+    let mut found = vec![];
+    let mut errors = vec![response.error_code];
+    for topic in &response.topics {
+        for part in &topic.partitions {
+            errors.push(part.error_code);
+            found.push((topic.name.to_string(), part.partition_index, part.committed_offset, &part.metadata));
+        }
+    }
+    for of_group in &response.groups {
+        errors.push(of_group.error_code);
+        for topic in &of_group.topics {
+            for part in &topic.partitions {
+                errors.push(part.error_code);
+                found.push((
+                    topic.name.to_string(),
+                    part.partition_index,
+                    part.committed_offset,
+                    &part.metadata,
+                ));
+            }
+        }
+    }
+    if errors.iter().any(|error| *error != 0) {
+        return Ok(None);
+    }
+    let mut committed = BTreeMap::new();
+    for (topic, partition, offset, metadata) in found {
+        let Some(tp) = partitions.iter().find(|tp| *tp.topic == *topic && tp.partition == partition) else {
+            if all {
+                continue;
+            }
+            actor.unexpected(format!("OffsetFetch brought {topic}-{partition}, which was not asked for"));
+            continue;
+        };
+        if offset >= 0 && metadata.as_ref().is_none_or(|text| **text != *format!("at {offset}")) {
+            actor.unexpected(format!("the commit of {offset} for {tp} has the metadata {metadata:?}"));
+        }
+        actor.record(Event::Committed {
+            group: group.clone(),
+            tp: tp.clone(),
+            offset,
+            broker: connection.broker(),
+            span,
+        });
+        committed.insert(tp.clone(), offset);
+    }
+    if all {
+        // Those without an offset are left out.
+        for tp in partitions.iter().filter(|tp| !committed.contains_key(*tp)).cloned().collect::<Vec<_>>() {
+            let (group, broker) = (group.clone(), connection.broker());
+            actor.record(Event::Committed { group, tp: tp.clone(), offset: -1, broker, span });
+            committed.insert(tp, -1);
+        }
+    }
+    if committed.len() < partitions.len() {
+        actor.unexpected(format!("OffsetFetch of {} partitions found {}", partitions.len(), committed.len()));
+    }
+    Ok(Some(committed))
+}

@@ -1,0 +1,180 @@
+//! The producers of the check `failover`: one per partition, which measure how long they are without an acknowledgement.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use kafka_protocol::messages::CreateTopicsRequest;
+use kafka_protocol::messages::ProduceRequest;
+use kafka_protocol::protocol::StrBytes;
+use norn_env::seeded::Stream;
+use norn_env::{clock, task};
+use tokio::sync::watch;
+
+use super::errors::TOPIC_ALREADY_EXISTS;
+use crate::check::{Content, History};
+use crate::client::topic_name;
+use crate::client::Compression;
+use crate::client::{
+    encode_batch, produce_request, BatchSpec, CallError, ClientOptions, Cluster, ProduceAnswer, VersionChoice,
+};
+
+pub const TOPIC: &str = "failover";
+const PARTITIONS: u32 = 6;
+pub const REPLICATION_FACTOR: i16 = 3;
+/// The time limit of a request, which a suspended broker costs a client at each attempt.
+const REQUEST_TIMEOUT_MS: u64 = 1_000;
+/// The pause between two attempts.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+/// How long a client that finds nobody at the leader's address dials it again, before it asks once more who leads. librdkafka
+/// does so: whoever learns the former leader after a loss waits this long.
+const REFRESH_PAUSE: Duration = Duration::from_secs(1);
+/// How long the producers go on after the loss of a broker.
+const GOES_ON_FOR: Duration = Duration::from_millis(500);
+
+/// Whether a broker is lost, as the producers learn it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Stage {
+    /// The topic is being created.
+    Prepare,
+    /// All brokers live.
+    Whole,
+    /// One is lost.
+    Lost,
+}
+
+/// Why a record has no acknowledgement.
+enum Failure {
+    /// The leader that the client knows accepts no connection.
+    NobodyThere,
+    Other,
+}
+
+impl From<CallError> for Failure {
+    fn from(_: CallError) -> Self {
+        Self::Other
+    }
+}
+
+/// Produces to each partition of a new topic until some time after [`Stage::Lost`]. Returns the longest time in which a partition
+/// had no acknowledgement.
+pub async fn longest_gap(seed: u64, bootstrap: Vec<SocketAddr>, stage: watch::Sender<Stage>) -> Duration {
+    let client = |number: u32| {
+        let options =
+            ClientOptions { versions: VersionChoice::Newest, request_timeout_ms: REQUEST_TIMEOUT_MS };
+        let name = format!("failover-{number}");
+        let rng = Stream::detached(seed, &name);
+        // The history of the world has ended.
+        Cluster::new(number, &name, bootstrap.clone(), &options, History::new(), rng)
+    };
+    create_topic(client(PARTITIONS)).await;
+    let start = |partition| {
+        task::spawn("producer", produce(client(partition), bootstrap.clone(), partition, stage.subscribe()))
+    };
+    let producers: Vec<_> = (0..PARTITIONS).map(start).collect();
+    stage.send_replace(Stage::Whole);
+    let mut longest = Duration::ZERO;
+    for producer in producers {
+        longest = longest.max(producer.await.unwrap_or(Duration::MAX));
+    }
+    longest
+}
+
+async fn create_topic(mut cluster: Cluster) {
+    // Under `async`, a partition may have to wait for the one broker that is without power.
+    let sync = CreatableTopicConfig::default()
+        .with_name(StrBytes::from_static_str("flush.mode"))
+        .with_value(Some(StrBytes::from_static_str("sync")));
+    let topic = CreatableTopic::default()
+        .with_name(topic_name(TOPIC))
+        .with_num_partitions(PARTITIONS as i32)
+        .with_replication_factor(REPLICATION_FACTOR)
+        .with_configs(vec![sync]);
+    loop {
+        let connection = cluster.any().await;
+        let topics = vec![topic.clone()];
+        let request = |_| CreateTopicsRequest::default().with_topics(topics).with_timeout_ms(5_000);
+        let created = cluster.call(&connection, 2, request).await;
+        let errors = created.iter().flat_map(|(response, _)| response.topics.iter().map(|it| it.error_code));
+        if errors.into_iter().any(|error| matches!(error, 0 | TOPIC_ALREADY_EXISTS)) {
+            return;
+        }
+        cluster.hang_up();
+        clock::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Produces one record after another until some time after the loss. Returns the longest time without an acknowledgement.
+async fn produce(
+    mut cluster: Cluster,
+    bootstrap: Vec<SocketAddr>,
+    partition: u32,
+    stage: watch::Receiver<Stage>,
+) -> Duration {
+    let mut longest = Duration::ZERO;
+    // The first acknowledgement on a new topic must come in time too.
+    let mut last_ack = clock::now();
+    let (mut lost_at, mut asked_at) = (None, last_ack);
+    for counter in 0.. {
+        if lost_at.is_none() && *stage.borrow() == Stage::Lost {
+            lost_at = Some(clock::now());
+        }
+        let sent = clock::now();
+        // Without a pause after a broker that refuses the connection, unlike `Cluster::any`.
+        let asked = bootstrap[counter as usize % bootstrap.len()];
+        if cluster.leader_of(TOPIC, partition as i32).is_none() {
+            asked_at = sent;
+        }
+        match produce_one(&mut cluster, asked, partition as i32, counter).await {
+            Ok(()) => {
+                let now = clock::now();
+                longest = longest.max(now - last_ack);
+                last_ack = now;
+                if lost_at.is_some_and(|lost_at| sent >= lost_at + GOES_ON_FOR) {
+                    break;
+                }
+            }
+            // The first time it asks at once.
+            Err(Failure::NobodyThere) if asked_at >= last_ack && sent < asked_at + REFRESH_PAUSE => {}
+            Err(_) => cluster.forget(TOPIC),
+        }
+        clock::sleep(RETRY_PAUSE).await;
+    }
+    longest
+}
+
+/// Sends one record to the partition's leader, with `acks=all`. Asks the broker at `asked` for an unknown leader.
+async fn produce_one(
+    cluster: &mut Cluster,
+    asked: SocketAddr,
+    partition: i32,
+    counter: u64,
+) -> Result<(), Failure> {
+    if cluster.leader_of(TOPIC, partition).is_none() {
+        let connection = cluster.connect(asked).await?;
+        cluster.refresh_from(&connection, TOPIC, false).await?;
+        let leader = cluster.leader_of(TOPIC, partition);
+        tracing::debug!(target: "norn_sim::failover", partition, %asked, ?leader, "learned the leader");
+    }
+    let leader = cluster.leader_of(TOPIC, partition).ok_or(CallError::Lost)?;
+    let id = cluster.topic(TOPIC).map(|topic| topic.id).unwrap_or_default();
+    let connection = cluster.broker(leader).await.map_err(|_| Failure::NobodyThere)?;
+    let bytes = encode_batch(&BatchSpec {
+        first: Content { client: cluster.client(), stream: 0, counter },
+        count: 1,
+        padding: 0,
+        compression: Compression::None,
+        producer: None,
+        timestamp: clock::wall_ms(),
+        scatter_ms: 0,
+    });
+    let version = cluster.version::<ProduceRequest>(&connection, 7)?;
+    let request =
+        produce_request(version, -1, REQUEST_TIMEOUT_MS as i32, (TOPIC, id), vec![(partition, bytes)]);
+    let answer = connection.send_at(version, &request).await?.answer(cluster.deadline()).await;
+    let (response, _) = answer.inspect_err(|_| connection.close())?;
+    match ProduceAnswer::all(&response).first() {
+        Some(answer) if answer.error == 0 => Ok(()),
+        _ => Err(Failure::Other),
+    }
+}

@@ -1,0 +1,326 @@
+//! A member of a consumer group. It joins, reads its assigned partitions from the committed offsets, commits, sends
+//! heartbeats, and rejoins after rebalances. After the faults it must be a member, its commit must be accepted, and
+//! the group's commits must reach the ends of all partitions; then it leaves.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kafka_protocol::messages::DeleteGroupsRequest;
+use kafka_protocol::protocol::StrBytes;
+use norn_env::clock::{self, Duration};
+
+use super::actor::Actor;
+use super::commits::{fetch_committed, send_commit};
+use super::errors::{FENCED_INSTANCE_ID, ILLEGAL_GENERATION, REBALANCE_IN_PROGRESS, UNKNOWN_MEMBER_ID};
+use super::membership::{partitions_of, JoinError, Membership};
+use super::plan::Role;
+use super::reading::{latest, Polled, Reading};
+use crate::check::{Event, TopicPartition};
+use crate::client::{CallError, Connection, FetchLimits};
+
+/// A member's assignment in one generation, with the committed offsets.
+struct Assignment {
+    reading: Reading,
+    committed: BTreeMap<TopicPartition, i64>,
+    /// Whether the member has committed since the end of the faults.
+    has_committed: bool,
+    /// Whether the last fetch returned no records.
+    idle: bool,
+}
+
+/// The offsets that the group must commit after the faults.
+type Goal = BTreeMap<TopicPartition, i64>;
+
+/// The interval between checks of the group's commits.
+const GOAL_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The longest session timeout of any member.
+const SESSION_MAX: Duration = Duration::from_secs(12);
+
+/// How a generation ended for a member.
+enum GenerationEnd {
+    /// The member must rejoin.
+    Rejoin,
+    /// The member must rejoin after a pause, because of an error outside the group.
+    RejoinLater,
+    /// The coordinator does not know the member.
+    Unknown,
+    /// The member has reached its goal after the faults, or has ended before.
+    Done,
+}
+
+/// Participates in the group until the end of the faults, and then until the goal is reached.
+pub async fn run(actor: &mut Actor) {
+    let Role::Member { group, topic, is_static, session_ms, .. } = actor.me.role.clone() else { return };
+    let plan = actor.plan.topics[topic].clone();
+    let topic: Arc<str> = plan.name.as_str().into();
+    let instance = is_static.then(|| format!("instance-{}", actor.cluster.client()));
+    let group: Arc<str> = format!("{group}-{topic}").into();
+    let mut membership = Membership::new(actor, group, instance, session_ms);
+    let (mut op, mut goal) = (None, None);
+    loop {
+        if !actor.works() && op.is_none() {
+            let what = format!("be a member of {}, which commits to the end", membership.group);
+            op = Some(actor.begin(what));
+            goal = Some(determine_goal(actor, &membership.group, &topic, plan.partitions).await);
+        }
+        if actor.cluster.topic(&topic).is_none() {
+            // A real consumer also requests the topic's metadata when it subscribes. This creates topics with
+            // automatic creation, which no other client may do.
+            let _ = actor.cluster.refresh(&topic, true).await;
+        }
+        let connection = actor.cluster.coordinator(&membership.group).await;
+        match membership.join(actor, &connection, &topic, plan.partitions).await {
+            Ok(mine) => {
+                let partitions = partitions_of(&topic, &mine);
+                match generation(actor, &connection, &mut membership, &partitions, &goal).await {
+                    Ok(GenerationEnd::Done) => return,
+                    Ok(GenerationEnd::Rejoin) => {}
+                    Ok(GenerationEnd::Unknown) => membership.reset(),
+                    Ok(GenerationEnd::RejoinLater) | Err(_) => actor.cluster.pause().await,
+                }
+            }
+            Err(JoinError::Error(UNKNOWN_MEMBER_ID | FENCED_INSTANCE_ID)) => membership.reset(),
+            Err(JoinError::Error(REBALANCE_IN_PROGRESS | ILLEGAL_GENERATION)) => {}
+            Err(JoinError::Error(_)) => actor.cluster.pause().await,
+            // The lost response may have contained a new member id. Joining again without an id adds another member,
+            // and the group waits for the first one until its session ends.
+            Err(JoinError::Call) => actor.cluster.pause().await,
+        }
+    }
+}
+
+/// Reads, commits and sends heartbeats until the generation ends.
+async fn generation(
+    actor: &mut Actor,
+    connection: &Connection,
+    membership: &mut Membership,
+    partitions: &[TopicPartition],
+    goal: &Option<Goal>,
+) -> Result<GenerationEnd, CallError> {
+    let Role::Member { leaves, session_ms, .. } = actor.me.role else { return Ok(GenerationEnd::Done) };
+    let Some(mut assignment) = resume(actor, connection, &membership.group, partitions, goal).await? else {
+        return Ok(GenerationEnd::RejoinLater);
+    };
+    actor.cluster.worked();
+    let heartbeat_interval = Duration::from_millis(session_ms as u64 / 4);
+    let mut next_heartbeat = clock::now() + heartbeat_interval;
+    loop {
+        let last = !actor.works();
+        if last && goal.is_none() {
+            // The caller determines the goal before the next generation.
+            return Ok(GenerationEnd::Rejoin);
+        }
+        // Small segments make many fetches. Between them, a member that catches up need not wait for other responses.
+        let has_read_all = last && assignment.idle;
+        // A member that catches up mostly reads: each commit waits for the disks of several brokers.
+        let commits = if last { 0.05 } else { 0.3 };
+        if has_read_all || actor.cluster.rng().chance(commits) {
+            let even_if_unchanged = has_read_all && !assignment.has_committed;
+            if let Some(end) =
+                commit(actor, connection, membership, &mut assignment, even_if_unchanged).await?
+            {
+                return Ok(end);
+            }
+        }
+        if has_read_all || clock::now() >= next_heartbeat {
+            next_heartbeat = clock::now() + heartbeat_interval;
+            let answer = membership.heartbeat(actor, connection).await?;
+            if goal.is_some() && answer == 0 {
+                try_to_delete(actor, connection, &membership.group).await?;
+            }
+            match answer {
+                0 => {}
+                REBALANCE_IN_PROGRESS => {
+                    let end = commit(actor, connection, membership, &mut assignment, false).await?;
+                    return Ok(end.unwrap_or(GenerationEnd::Rejoin));
+                }
+                error => return Ok(after_error(error)),
+            }
+        }
+        assignment.has_committed |= has_read_all;
+        if let Some(goal) = goal.as_ref().filter(|_| has_read_all) {
+            if let Some(end) = leave_at_goal(actor, connection, membership, goal).await? {
+                return Ok(end);
+            }
+        }
+        if leaves && actor.works() && actor.cluster.rng().chance(0.005) {
+            return stop_early(actor, connection, membership).await;
+        }
+        read(actor, partitions, &mut assignment).await?;
+        actor.think().await;
+    }
+}
+
+/// Asks sometimes for the deletion of the group, which must be refused: it has a member, and is not about to go on without it.
+async fn try_to_delete(
+    actor: &mut Actor,
+    connection: &Connection,
+    group: &Arc<str>,
+) -> Result<(), CallError> {
+    if !actor.cluster.rng().chance(0.2) {
+        return Ok(());
+    }
+    let names = vec![StrBytes::from_string(group.to_string()).into()];
+    let request = |_| DeleteGroupsRequest::default().with_groups_names(names);
+    let (response, _) = actor.cluster.call(connection, 0, request).await?;
+    if response.results.iter().any(|result| result.error_code == 0) {
+        actor.unexpected(format!("{group} was deleted, and had a member"));
+    }
+    Ok(())
+}
+
+/// Leaves the group for a while, or ends without a word and for good, so that the others take over what it had.
+async fn stop_early(
+    actor: &mut Actor,
+    connection: &Connection,
+    membership: &mut Membership,
+) -> Result<GenerationEnd, CallError> {
+    if actor.cluster.rng().chance(0.3) {
+        return Ok(GenerationEnd::Done);
+    }
+    membership.leave(actor, connection).await?;
+    let pause = Duration::from_millis(actor.cluster.rng().range(0..5_000));
+    actor.rest(pause).await;
+    Ok(GenerationEnd::Rejoin)
+}
+
+/// Starts at the committed offsets of these partitions. `None` if the coordinator is not available.
+async fn resume(
+    actor: &mut Actor,
+    connection: &Connection,
+    group: &Arc<str>,
+    partitions: &[TopicPartition],
+    goal: &Option<Goal>,
+) -> Result<Option<Assignment>, CallError> {
+    let mut reading = Reading::new(actor.cluster.rng().chance(0.5));
+    if let Some(goal) = goal {
+        let ends = goal.iter().map(|(tp, end)| ((tp.topic.to_string(), tp.partition), *end));
+        reading.catch_up(ends.collect());
+    }
+    let mut assignment = Assignment { reading, committed: BTreeMap::new(), has_committed: false, idle: true };
+    if !partitions.is_empty() {
+        let Some(committed) = fetch_committed(actor, connection, group, partitions).await? else {
+            return Ok(None);
+        };
+        for tp in partitions {
+            let at = committed.get(tp).copied().unwrap_or(-1);
+            assignment.reading.seek(actor, tp, at.max(0));
+        }
+        assignment.committed = committed;
+    }
+    Ok(Some(assignment))
+}
+
+/// Leaves the group once it has reached the goal, so that the remaining members take over the partitions. Otherwise
+/// pauses.
+async fn leave_at_goal(
+    actor: &mut Actor,
+    connection: &Connection,
+    membership: &mut Membership,
+    goal: &Goal,
+) -> Result<Option<GenerationEnd>, CallError> {
+    if !is_met(actor, connection, &membership.group, goal).await? {
+        clock::sleep(GOAL_POLL_INTERVAL).await;
+        return Ok(None);
+    }
+    membership.leave(actor, connection).await?;
+    Ok(Some(GenerationEnd::Done))
+}
+
+/// Determines the ends of the partitions as the group's goal.
+async fn determine_goal(actor: &mut Actor, group: &Arc<str>, topic: &Arc<str>, partitions: i32) -> Goal {
+    let mut goal = BTreeMap::new();
+    for tp in (0..partitions).map(|partition| TopicPartition::new(topic, partition)) {
+        let end = latest(actor, &tp).await;
+        // An empty partition may never get a commit.
+        if end > 0 {
+            goal.insert(tp, end);
+        }
+    }
+    let ends = goal.iter().map(|(tp, end)| (tp.clone(), *end)).collect();
+    let at = actor.history().now();
+    actor.record(Event::GroupGoal { group: group.clone(), ends, session: SESSION_MAX, at });
+    goal
+}
+
+/// Whether the group's commits have reached the goal.
+async fn is_met(
+    actor: &mut Actor,
+    connection: &Connection,
+    group: &Arc<str>,
+    goal: &Goal,
+) -> Result<bool, CallError> {
+    let partitions: Vec<TopicPartition> = goal.keys().cloned().collect();
+    if partitions.is_empty() {
+        return Ok(true);
+    }
+    let committed = fetch_committed(actor, connection, group, &partitions).await?.unwrap_or_default();
+    Ok(goal.iter().all(|(tp, end)| committed.get(tp).is_some_and(|offset| offset >= end)))
+}
+
+/// Fetches once from the assigned partitions. Pauses if there are none.
+async fn read(
+    actor: &mut Actor,
+    partitions: &[TopicPartition],
+    assignment: &mut Assignment,
+) -> Result<(), CallError> {
+    let Some(first) = partitions.first() else {
+        actor.rest(Duration::from_millis(200)).await;
+        return Ok(());
+    };
+    if actor.cluster.topic(&first.topic).is_none() {
+        // The next call requests the metadata again.
+        actor.cluster.refresh(&first.topic, false).await?;
+    }
+    let (max_bytes, partition_max_bytes) = if actor.works() { (100_000, 20_000) } else { (1 << 20, 1 << 18) };
+    let limits = FetchLimits { max_wait_ms: 200, min_bytes: 1, max_bytes, partition_max_bytes };
+    let polled = match assignment.reading.poll(actor, limits).await {
+        Ok(polled) => polled,
+        // Another broker than the coordinator may be gone.
+        Err(_) => Polled { records: 0, stale: true },
+    };
+    assignment.idle = polled.records == 0;
+    if polled.stale {
+        assignment.reading.reconnected();
+        actor.cluster.forget(&first.topic);
+        actor.cluster.pause().await;
+    }
+    Ok(())
+}
+
+/// Commits the current positions that exceed the committed offsets. With `last`, also unchanged ones.
+async fn commit(
+    actor: &mut Actor,
+    connection: &Connection,
+    membership: &Membership,
+    assignment: &mut Assignment,
+    last: bool,
+) -> Result<Option<GenerationEnd>, CallError> {
+    let mut offsets = vec![];
+    for partition in assignment.reading.partitions.values() {
+        let committed = assignment.committed.get(&partition.tp).copied().unwrap_or(-1);
+        if partition.position > committed || last && partition.position == committed {
+            offsets.push((partition.tp.clone(), partition.position));
+        }
+    }
+    if offsets.is_empty() {
+        return Ok(None);
+    }
+    let commit = send_commit(actor, connection, &membership.committer(), &offsets).await?;
+    match commit.record_response(actor).await? {
+        0 => {
+            assignment.committed.extend(offsets);
+            Ok(None)
+        }
+        error => Ok(Some(after_error(error))),
+    }
+}
+
+/// How a generation ends after this error of the coordinator.
+fn after_error(error: i16) -> GenerationEnd {
+    match error {
+        UNKNOWN_MEMBER_ID | FENCED_INSTANCE_ID => GenerationEnd::Unknown,
+        REBALANCE_IN_PROGRESS | ILLEGAL_GENERATION => GenerationEnd::Rejoin,
+        _ => GenerationEnd::RejoinLater,
+    }
+}

@@ -1,0 +1,225 @@
+//! The member's side of the classic group protocol.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use kafka_protocol::messages::join_group_response::JoinGroupResponseMember;
+use kafka_protocol::messages::leave_group_request::MemberIdentity;
+use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
+use kafka_protocol::messages::{HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest};
+use kafka_protocol::protocol::StrBytes;
+use norn_env::clock::Duration;
+
+use super::actor::Actor;
+use super::commits::Committer;
+use super::errors::MEMBER_ID_REQUIRED;
+use crate::check::{Event, TopicPartition};
+use crate::client::{CallError, Connection};
+
+/// The rebalance timeout.
+pub const REBALANCE_MS: i32 = 4_000;
+/// The protocol that all members know, and those that some know.
+const PROTOCOL: &str = "round-robin";
+const OTHER_PROTOCOLS: [&str; 2] = ["range", "sticky"];
+
+/// A group membership, before or after joining.
+pub struct Membership {
+    pub group: Arc<str>,
+    pub instance: Option<String>,
+    pub session_ms: i32,
+    /// The member id. Empty before the first join, and after the coordinator has removed the member.
+    pub member: String,
+    pub generation: i32,
+    /// The protocols that the member offers, in order of preference, and the one that the group has chosen.
+    protocols: Vec<&'static str>,
+    protocol: String,
+}
+
+/// Why a join or sync failed.
+pub enum JoinError {
+    /// The request got no response.
+    Call,
+    Error(i16),
+}
+
+impl From<CallError> for JoinError {
+    fn from(_: CallError) -> Self {
+        JoinError::Call
+    }
+}
+
+fn text(text: &str) -> StrBytes {
+    StrBytes::from_string(text.to_owned())
+}
+
+impl Membership {
+    /// A member that has not joined yet.
+    pub fn new(actor: &Actor, group: Arc<str>, instance: Option<String>, session_ms: i32) -> Self {
+        let rng = actor.cluster.rng();
+        let mut protocols = vec![PROTOCOL];
+        for other in OTHER_PROTOCOLS.into_iter().filter(|_| rng.chance(0.4)) {
+            protocols.insert(rng.below(protocols.len() as u64 + 1) as usize, other);
+        }
+        let (member, generation, protocol) = (String::new(), -1, String::new());
+        Self { group, instance, session_ms, member, generation, protocols, protocol }
+    }
+
+    /// The identity for the member's commits.
+    pub fn committer(&self) -> Committer {
+        let (group, member, instance) = (self.group.clone(), self.member.clone(), self.instance.clone());
+        Committer { group, generation: self.generation, member, instance }
+    }
+
+    /// The member's identity for the checker `group-exclusive`: a static member keeps it when it gets a new id.
+    fn identity(&self) -> String {
+        self.instance.clone().unwrap_or_else(|| self.member.clone())
+    }
+
+    /// Resets the membership. The next join adds a new member.
+    pub fn reset(&mut self) {
+        self.member.clear();
+        self.generation = -1;
+    }
+
+    /// Joins and syncs. Returns the assigned partitions.
+    pub async fn join(
+        &mut self,
+        actor: &mut Actor,
+        connection: &Connection,
+        topic: &str,
+        partitions: i32,
+    ) -> Result<Vec<i32>, JoinError> {
+        let floor = if self.instance.is_some() { 5 } else { 0 };
+        let members = loop {
+            let request = |version: i16| {
+                let protocol = |name: &&str| {
+                    JoinGroupRequestProtocol::default()
+                        .with_name(text(name))
+                        .with_metadata(Bytes::copy_from_slice(topic.as_bytes()))
+                };
+                let request = JoinGroupRequest::default()
+                    .with_group_id(text(&self.group).into())
+                    .with_session_timeout_ms(self.session_ms)
+                    .with_member_id(text(&self.member))
+                    .with_group_instance_id(self.instance.as_deref().map(text))
+                    .with_protocol_type(text("consumer"))
+                    .with_protocols(self.protocols.iter().map(protocol).collect());
+                if version >= 1 {
+                    request.with_rebalance_timeout_ms(REBALANCE_MS)
+                } else {
+                    request
+                }
+            };
+            let version = actor.cluster.version::<JoinGroupRequest>(connection, floor)?;
+            let pending = connection.send_at(version, &request(version)).await?;
+            // The response waits for the other members, and in version 0 for as long as a session.
+            let longest_wait = Duration::from_millis(2 * self.session_ms.max(REBALANCE_MS) as u64);
+            let (response, _) = pending.answer(actor.cluster.deadline() + longest_wait).await?;
+            match response.error_code {
+                0 => {
+                    self.member = response.member_id.to_string();
+                    self.generation = response.generation_id;
+                    self.protocol = response.protocol_name.map(|name| name.to_string()).unwrap_or_default();
+                    if !self.protocols.contains(&self.protocol.as_str()) {
+                        let (chosen, known) = (&self.protocol, &self.protocols);
+                        actor.unexpected(format!(
+                            "a group has the protocol {chosen:?}, and a member knows {known:?}"
+                        ));
+                    }
+                    break if response.leader == response.member_id { response.members } else { vec![] };
+                }
+                MEMBER_ID_REQUIRED => self.member = response.member_id.to_string(),
+                error => return Err(JoinError::Error(error)),
+            }
+        };
+        self.sync(actor, connection, topic, partitions, members).await
+    }
+
+    async fn sync(
+        &mut self,
+        actor: &mut Actor,
+        connection: &Connection,
+        topic: &str,
+        partitions: i32,
+        mut members: Vec<JoinGroupResponseMember>,
+    ) -> Result<Vec<i32>, JoinError> {
+        members.sort_by(|a, b| a.member_id.cmp(&b.member_id));
+        let count = members.len() as i32;
+        let share = |(i, member): (usize, &JoinGroupResponseMember)| {
+            let mine: Vec<String> =
+                (0..partitions).filter(|p| p % count == i as i32).map(|p| p.to_string()).collect();
+            SyncGroupRequestAssignment::default()
+                .with_member_id(member.member_id.clone())
+                .with_assignment(Bytes::from(mine.join(",")))
+        };
+        let assignments: Vec<_> = members.iter().enumerate().map(share).collect();
+        let floor = if self.instance.is_some() { 3 } else { 0 };
+        let request = |version: i16| {
+            let request = SyncGroupRequest::default()
+                .with_group_id(text(&self.group).into())
+                .with_generation_id(self.generation)
+                .with_member_id(text(&self.member))
+                .with_group_instance_id(self.instance.as_deref().map(text))
+                .with_assignments(assignments);
+            match version {
+                5.. => request
+                    .with_protocol_type(Some(text("consumer")))
+                    .with_protocol_name(Some(text(&self.protocol))),
+                _ => request,
+            }
+        };
+        let version = actor.cluster.version::<SyncGroupRequest>(connection, floor)?;
+        let pending = connection.send_at(version, &request(version)).await?;
+        let longest_wait = Duration::from_millis(2 * self.session_ms.max(REBALANCE_MS) as u64);
+        let (response, span) = pending.answer(actor.cluster.deadline() + longest_wait).await?;
+        if response.error_code != 0 {
+            return Err(JoinError::Error(response.error_code));
+        }
+        let shares = String::from_utf8_lossy(&response.assignment).into_owned();
+        let mine: Vec<i32> = shares.split(',').filter_map(|p| p.parse().ok()).collect();
+        actor.record(Event::Assigned {
+            group: self.group.clone(),
+            generation: self.generation,
+            member: self.identity(),
+            partitions: mine.iter().map(|p| (topic.to_owned(), *p)).collect(),
+            at: span.done,
+        });
+        Ok(mine)
+    }
+
+    /// Sends a heartbeat. Returns the coordinator's error code, or 0.
+    pub async fn heartbeat(&self, actor: &mut Actor, connection: &Connection) -> Result<i16, CallError> {
+        let floor = if self.instance.is_some() { 3 } else { 0 };
+        let request = |_| {
+            HeartbeatRequest::default()
+                .with_group_id(text(&self.group).into())
+                .with_generation_id(self.generation)
+                .with_member_id(text(&self.member))
+                .with_group_instance_id(self.instance.as_deref().map(text))
+        };
+        Ok(actor.cluster.call(connection, floor, request).await?.0.error_code)
+    }
+
+    /// Leaves the group.
+    pub async fn leave(&mut self, actor: &mut Actor, connection: &Connection) -> Result<i16, CallError> {
+        let floor = if self.instance.is_some() { 3 } else { 0 };
+        let request = |version: i16| {
+            let request = LeaveGroupRequest::default().with_group_id(text(&self.group).into());
+            match version {
+                ..=2 => request.with_member_id(text(&self.member)),
+                _ => request.with_members(vec![MemberIdentity::default()
+                    .with_member_id(text(&self.member))
+                    .with_group_instance_id(self.instance.as_deref().map(text))]),
+            }
+        };
+        let (response, _) = actor.cluster.call(connection, floor, request).await?;
+        self.reset();
+        Ok(response.error_code)
+    }
+}
+
+/// The topic's partitions with these numbers.
+pub fn partitions_of(topic: &Arc<str>, partitions: &[i32]) -> Vec<TopicPartition> {
+    partitions.iter().map(|partition| TopicPartition::new(topic, *partition)).collect()
+}

@@ -1,0 +1,112 @@
+//! The clients of a world, as data (the [`Plan`]) and as code. Each client is a process on its own host, which can
+//! crash and restart. Its observations are recorded in the history, for the checkers.
+
+mod actor;
+mod admin;
+mod commits;
+mod committer;
+mod consumer;
+mod errors;
+pub mod failover;
+mod idempotent;
+mod member;
+mod membership;
+pub mod names;
+mod phase;
+mod plain;
+mod plan;
+mod plan_subset;
+mod read_back;
+mod reading;
+mod setup;
+mod shape;
+mod short_lived;
+mod slow_reader;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use actor::Actor;
+use names::{FINAL_READER, SETUP};
+use norn_env::seeded::Stream;
+pub use phase::Phase;
+pub use plan::{ClientPlan, Plan, Role, TopicPlan, TrimPlan};
+pub use setup::create_topics;
+pub use shape::WorldShape;
+use tokio::sync::watch;
+
+use crate::check::{Event, History, TopicFacts, Trim};
+use crate::client::{ClientOptions, Cluster, VersionChoice};
+
+/// The topic that contains the groups.
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
+
+/// What all clients of a run share. The caller runs each part on a simulated host, or as a task of a real process.
+#[derive(Clone)]
+pub struct Workload {
+    pub plan: Arc<Plan>,
+    /// The addresses of all brokers, in order.
+    pub bootstrap: Vec<SocketAddr>,
+    pub history: History,
+    pub phase: watch::Receiver<Phase>,
+}
+
+impl Workload {
+    /// Creates the topics. Returns when all exist.
+    pub async fn set_up(self) {
+        announce(&self.plan, &self.history);
+        let style = ClientOptions { versions: VersionChoice::Any, request_timeout_ms: 10_000 };
+        create_topics(&mut self.cluster(SETUP, &style, "setup"), &self.plan).await;
+    }
+
+    /// Runs the client's process with this number, from 0. Returns when it has finished its work after [`Phase::Heal`].
+    pub async fn run_client(self, me: ClientPlan, process: u32) {
+        let cluster = self.cluster(me.number as u32, &me.style, &format!("client/{}/{process}", me.number));
+        work(&mut Actor::new(cluster, self.plan, me, process, self.phase)).await;
+    }
+
+    /// Reads all topics and groups with a new client.
+    pub async fn read_back(self) {
+        let style = ClientOptions { versions: VersionChoice::Newest, request_timeout_ms: 10_000 };
+        let cluster = self.cluster(FINAL_READER, &style, "reader");
+        let role = Role::Admin { topics: vec![] };
+        let me = ClientPlan { number: FINAL_READER as usize, style, think_ms: 0, role };
+        let mut actor = Actor::new(cluster, self.plan, me, 0, self.phase);
+        let _op = actor.begin("read everything back");
+        read_back::run(&mut actor).await;
+    }
+
+    fn cluster(&self, client: u32, style: &ClientOptions, stream: &str) -> Cluster {
+        let rng = Stream::traced(self.plan.seed, stream);
+        Cluster::new(client, &names::node(client), self.bootstrap.clone(), style, self.history.clone(), rng)
+    }
+}
+
+/// Records what each topic promises about its records.
+fn announce(plan: &Plan, history: &History) {
+    for topic in &plan.topics {
+        history.record(Event::Topic {
+            topic: topic.name.as_str().into(),
+            facts: topic.facts(plan.default_append_time),
+        });
+        // DescribeConfigs does not return Norn's internal settings.
+        for (name, value) in topic.configs.iter().filter(|(name, _)| !name.starts_with("internal.")) {
+            let change = history.set_setting(&topic.name, name, Some(value.clone()));
+            history.record(Event::SettingDone { change, acked: true, at: history.now() });
+        }
+    }
+    let facts = TopicFacts { sync: plan.offsets_sync, trim: Trim::Never, append_time: false };
+    history.record(Event::Topic { topic: OFFSETS_TOPIC.into(), facts });
+}
+
+async fn work(actor: &mut Actor) {
+    match actor.me.role {
+        Role::Idempotent { .. } => idempotent::run(actor).await,
+        Role::Plain { .. } => plain::run(actor).await,
+        Role::Consumer { .. } => consumer::run(actor).await,
+        Role::Member { .. } => member::run(actor).await,
+        Role::Committer { .. } => committer::run(actor).await,
+        Role::Admin { .. } => admin::run(actor).await,
+        Role::SlowReader { .. } => slow_reader::run(actor).await,
+    }
+}

@@ -1,0 +1,365 @@
+//! The clients of a world as data: the topics, and what each client does with them. Generated from a seed.
+
+use std::collections::BTreeMap;
+
+use norn_env::seeded::Stream;
+use serde::{Deserialize, Serialize};
+
+use crate::check::{TopicFacts, Trim};
+use crate::client::{ClientOptions, VersionChoice};
+use crate::workload::WorldShape;
+
+/// The topics and clients of a world.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Plan {
+    /// The seed of the clients' random number generators.
+    pub seed: u64,
+    pub topics: Vec<TopicPlan>,
+    pub clients: Vec<ClientPlan>,
+    /// Whether committed offsets survive a power loss.
+    pub offsets_sync: bool,
+    /// Whether the records of topics with default configuration survive a power loss.
+    pub default_sync: bool,
+    /// Whether such topics use the append time. The tape's broker configuration determines it.
+    #[serde(skip)]
+    pub default_append_time: bool,
+    /// Whether some batches use zstd, which old versions of Fetch do not support.
+    pub zstd: bool,
+    /// The number of idle partitions, which must not cost anything.
+    #[serde(default)]
+    pub idle_partitions: i32,
+    /// The number of replicas of each partition.
+    #[serde(default = "one_replica")]
+    pub replication_factor: i16,
+}
+
+fn one_replica() -> i16 {
+    1
+}
+
+/// The prefix of the names of topics with idle partitions.
+pub const IDLE_TOPIC: &str = "idle-";
+/// The number of partitions of each such topic; the last may have fewer.
+const IDLE_PER_TOPIC: i32 = 3;
+
+/// A topic that is never deleted.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TopicPlan {
+    pub name: String,
+    pub partitions: i32,
+    /// The topic is created automatically by its first use.
+    pub auto: bool,
+    pub sync: bool,
+    pub trim: TrimPlan,
+    pub configs: BTreeMap<String, String>,
+}
+
+/// How a topic's oldest records are removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum TrimPlan {
+    Never,
+    Records,
+    Retention,
+}
+
+/// A client and its behaviour.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ClientPlan {
+    /// The client's number, which identifies its host, its random stream, its records and its faults. Unique within
+    /// the plan.
+    pub number: usize,
+    pub style: ClientOptions,
+    /// The longest pause between two actions.
+    pub think_ms: u64,
+    #[serde(flatten)]
+    pub role: Role,
+}
+
+/// What a client does. Topics are identified by their index in the plan.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "role", rename_all = "kebab-case")]
+pub enum Role {
+    /// Sends batches with sequences, each until it is acknowledged.
+    Idempotent { topics: Vec<usize>, window: usize, acks: i16, records_max: u64, padding_max: u64 },
+    /// Sends each batch once, with many in flight.
+    Plain { topics: Vec<usize>, window: usize, acks: i16, records_max: u64, padding_max: u64 },
+    /// Reads all partitions of its topics.
+    Consumer {
+        topics: Vec<usize>,
+        sessions: bool,
+        max_wait_ms: i32,
+        min_bytes: i32,
+        max_bytes: i32,
+        seeks: bool,
+    },
+    /// A member of a group that shares a topic.
+    Member { group: String, topic: usize, is_static: bool, session_ms: i32, leaves: bool },
+    /// Commits rising offsets, with many in flight, and checks them.
+    Committer { partitions: i32, window: usize },
+    /// Creates, deletes, changes and describes topics.
+    Admin { topics: Vec<usize> },
+    /// Fetches a whole topic and reads one byte per second.
+    #[serde(rename = "dribbler")]
+    SlowReader { topic: usize },
+}
+
+impl TopicPlan {
+    /// What the topic promises about its records. `default_append_time` applies if the topic does not configure the
+    /// timestamp type.
+    pub fn facts(&self, default_append_time: bool) -> TopicFacts {
+        let trim = match self.trim {
+            TrimPlan::Never => Trim::Never,
+            TrimPlan::Records => Trim::Records,
+            TrimPlan::Retention => Trim::Retention,
+        };
+        let kind = self.configs.get("message.timestamp.type");
+        let append_time = kind.map_or(default_append_time, |kind| kind == "LogAppendTime");
+        TopicFacts { sync: self.sync, trim, append_time }
+    }
+}
+
+impl Plan {
+    /// Generates the topics and clients for a world of this shape.
+    pub fn draw(rng: &mut Stream, shape: &WorldShape) -> Self {
+        let default_sync = !shape.flush_async();
+        let default_append_time = shape.append_time();
+        let topics = topics(rng, default_sync, default_append_time);
+        let zstd = rng.chance(0.3);
+        let roles = roles(rng, &topics).into_iter().enumerate();
+        let clients = roles.map(|(number, role)| client(rng, number, role)).collect();
+        let (seed, offsets_sync) = (rng.u64(), default_sync);
+        let idle_partitions = if rng.chance(0.02) { rng.range(300..2_001) as i32 } else { 0 };
+        Self {
+            seed,
+            topics,
+            clients,
+            offsets_sync,
+            default_sync,
+            default_append_time,
+            zstd,
+            idle_partitions,
+            replication_factor: one_replica(),
+        }
+    }
+
+    /// The plan for topics with so many replicas. A failover may lose what only the leader has acknowledged, so nobody asks for
+    /// that.
+    pub fn replicated(mut self, replication_factor: i16, rng: &Stream) -> Self {
+        self.replication_factor = replication_factor;
+        for topic in self.topics.iter_mut().filter(|topic| !topic.auto) {
+            if rng.chance(0.6) {
+                // The default is 2, or 1 with two replicas.
+                let count = [1, 1, replication_factor][rng.below(3) as usize];
+                topic.configs.insert("min.insync.replicas".to_owned(), count.to_string());
+            }
+        }
+        for client in &mut self.clients {
+            if let Role::Idempotent { acks, .. } | Role::Plain { acks, .. } = &mut client.role {
+                *acks = if *acks == 1 { -1 } else { *acks };
+            }
+        }
+        self
+    }
+
+    /// The topics with the idle partitions.
+    pub fn idle_topics(&self) -> Vec<TopicPlan> {
+        let first = (0..self.idle_partitions).step_by(IDLE_PER_TOPIC as usize);
+        first
+            .map(|first| TopicPlan {
+                name: format!("{IDLE_TOPIC}{first:04}"),
+                partitions: IDLE_PER_TOPIC.min(self.idle_partitions - first),
+                auto: false,
+                sync: self.default_sync,
+                trim: TrimPlan::Never,
+                configs: BTreeMap::new(),
+            })
+            .collect()
+    }
+
+    /// An upper bound of the clients' numbers.
+    pub fn client_count(&self) -> usize {
+        self.clients.iter().map(|client| client.number + 1).max().unwrap_or(0)
+    }
+}
+
+fn topics(rng: &Stream, default_sync: bool, append_time: bool) -> Vec<TopicPlan> {
+    let count = rng.range(1..4);
+    let mut topics: Vec<TopicPlan> = (0..count).map(|i| topic(rng, i, default_sync, append_time)).collect();
+    // One topic keeps all records, so that each world can detect a loss.
+    topics[0].trim = TrimPlan::Never;
+    topics[0].configs.retain(|name, _| !name.starts_with("retention"));
+    if rng.chance(0.3) {
+        topics.push(TopicPlan {
+            name: "auto".to_owned(),
+            // The number of partitions is the broker's default; at least one exists.
+            partitions: 1,
+            auto: true,
+            sync: default_sync,
+            trim: TrimPlan::Never,
+            configs: BTreeMap::new(),
+        });
+    }
+    topics
+}
+
+fn topic(rng: &Stream, i: u64, default_sync: bool, default_append_time: bool) -> TopicPlan {
+    let mut configs = BTreeMap::new();
+    let mut set = |name: &str, value: String| configs.insert(name.to_owned(), value);
+    let mut sync = default_sync;
+    if rng.chance(0.15) {
+        sync = !sync;
+        set("flush.mode", if sync { "sync" } else { "async" }.to_owned());
+    }
+    if rng.chance(0.4) {
+        set("segment.bytes", rng.range(1 << 20..3 << 20).to_string());
+    }
+    if rng.chance(0.5) {
+        set("internal.segment.bytes", rng.range(6_000..80_000).to_string());
+    }
+    if rng.chance(0.2) {
+        set("segment.ms", rng.range(1_000..20_000).to_string());
+    }
+    if rng.chance(0.2) {
+        let kind = if !default_append_time { "LogAppendTime" } else { "CreateTime" };
+        set("message.timestamp.type", kind.to_owned());
+    }
+    if rng.chance(0.3) {
+        set("index.interval.bytes", (1_u64 << rng.range(5..13)).to_string());
+    }
+    let trim = match rng.below(6) {
+        0 => TrimPlan::Records,
+        1 => {
+            match rng.chance(0.5) {
+                true => set("retention.ms", rng.range(3_000..20_000).to_string()),
+                false => set("retention.bytes", rng.range(10_000..100_000).to_string()),
+            };
+            TrimPlan::Retention
+        }
+        _ => TrimPlan::Never,
+    };
+    let partitions = match rng.below(4) {
+        0 => 1,
+        1 | 2 => rng.range(2..5) as i32,
+        _ => rng.range(5..17) as i32,
+    };
+    TopicPlan { name: format!("t{i}"), partitions, auto: false, sync, trim, configs }
+}
+
+/// An idempotent producer and a consumer, which each world needs, and random others.
+fn roles(rng: &Stream, topics: &[TopicPlan]) -> Vec<Role> {
+    let mut roles = vec![idempotent(rng, topics), consumer(rng, topics)];
+    for _ in 0..rng.below(3) {
+        roles.push(idempotent(rng, topics));
+    }
+    for _ in 0..rng.range(1..3) {
+        roles.push(plain(rng, topics));
+    }
+    if rng.chance(0.5) {
+        roles.push(consumer(rng, topics));
+    }
+    if rng.chance(0.7) {
+        for group in 0..rng.range(1..3) {
+            let topic = rng.below(topics.len() as u64) as usize;
+            for _ in 0..rng.range(1..4) {
+                roles.push(Role::Member {
+                    group: format!("g{group}"),
+                    topic,
+                    is_static: rng.chance(0.3),
+                    session_ms: rng.range(3_000..12_000) as i32,
+                    leaves: rng.chance(0.3),
+                });
+            }
+        }
+    }
+    for _ in 0..rng.below(3) {
+        roles.push(Role::Committer { partitions: rng.range(1..4) as i32, window: rng.range(1..12) as usize });
+    }
+    if rng.chance(0.2) {
+        roles.push(Role::SlowReader { topic: rng.below(topics.len() as u64) as usize });
+    }
+    if rng.chance(0.6) || topics.iter().any(|topic| topic.trim == TrimPlan::Records) {
+        roles.push(Role::Admin { topics: (0..topics.len()).collect() });
+    }
+    roles
+}
+
+fn some(rng: &Stream, topics: &[TopicPlan]) -> Vec<usize> {
+    let chosen: Vec<usize> = (0..topics.len()).filter(|_| rng.chance(0.6)).collect();
+    if chosen.is_empty() {
+        vec![0]
+    } else {
+        chosen
+    }
+}
+
+fn idempotent(rng: &Stream, topics: &[TopicPlan]) -> Role {
+    let acks = if rng.chance(0.8) { -1 } else { 1 };
+    let (records_max, padding_max) = sizes(rng);
+    Role::Idempotent {
+        topics: some(rng, topics),
+        window: rng.range(1..6) as usize,
+        acks,
+        records_max,
+        padding_max,
+    }
+}
+
+fn plain(rng: &Stream, topics: &[TopicPlan]) -> Role {
+    let acks = [-1, -1, 1, 0][rng.below(4) as usize];
+    let (records_max, padding_max) = sizes(rng);
+    Role::Plain {
+        topics: some(rng, topics),
+        window: rng.range(1..20) as usize,
+        acks,
+        records_max,
+        padding_max,
+    }
+}
+
+fn sizes(rng: &Stream) -> (u64, u64) {
+    match rng.below(4) {
+        0 => (1, 100),
+        1 => (12, 20),
+        2 => (4, 3_000),
+        _ => (6, 300),
+    }
+}
+
+fn consumer(rng: &Stream, topics: &[TopicPlan]) -> Role {
+    Role::Consumer {
+        topics: some(rng, topics),
+        sessions: rng.chance(0.6),
+        max_wait_ms: [0, 100, 500, 3_000][rng.below(4) as usize],
+        min_bytes: [0, 1, 1, 10_000][rng.below(4) as usize],
+        max_bytes: [1, 2_000, 60_000, 1 << 20, 50 << 20][rng.below(5) as usize],
+        seeks: rng.chance(0.4),
+    }
+}
+
+fn client(rng: &Stream, number: usize, role: Role) -> ClientPlan {
+    let versions = match rng.below(4) {
+        0 | 1 => VersionChoice::Newest,
+        2 => VersionChoice::Any,
+        _ => VersionChoice::Oldest,
+    };
+    let style = ClientOptions { versions, request_timeout_ms: rng.range(4_000..12_000) };
+    ClientPlan { number, style, think_ms: [20, 60, 150, 400][rng.below(4) as usize], role }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn a_plan_can_be_saved_and_loaded() {
+        for seed in 0..100 {
+            let shape = WorldShape { settings: BTreeMap::new() };
+            let plan = Plan::draw(&mut Stream::detached(seed, "plan"), &shape);
+            let text = serde_json::to_string(&plan).unwrap();
+            assert_eq!(serde_json::from_str::<Plan>(&text).unwrap(), plan);
+            assert!(plan.client_count() >= 3);
+        }
+    }
+}

@@ -1,0 +1,427 @@
+//! Reads partitions from given positions, like a consumer, and records all results.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::offset_for_leader_epoch_request::{
+    OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
+use kafka_protocol::messages::FetchRequest;
+use kafka_protocol::messages::{FetchResponse, ListOffsetsRequest, OffsetForLeaderEpochRequest};
+use norn_env::clock::{self, Duration, Instant};
+
+use super::actor::Actor;
+use super::errors::{passes, CORRUPT_MESSAGE, OFFSET_OUT_OF_RANGE};
+use crate::check::{AskedTime, Event, Reader, Span, TopicPartition};
+use crate::client::topic_name;
+use crate::client::{decode_batches, CallError, Connection, FetchFrom, FetchLimits, Fetched, Fetcher};
+
+/// Special timestamps of ListOffsets for the ends of a partition.
+pub const LATEST: i64 = -1;
+pub const EARLIEST: i64 = -2;
+/// The special timestamp for the record with the largest timestamp, from version 7 on.
+pub const MAX_TIMESTAMP: i64 = -3;
+
+/// A reader's position in a partition.
+#[derive(Clone, Debug)]
+pub struct PartitionPosition {
+    pub tp: TopicPartition,
+    pub position: i64,
+    pub pass: u32,
+    /// Since when the record there is corrupt.
+    corrupt_since: Option<Instant>,
+}
+
+/// How long a reader asks for a corrupt record. The broker may find no replica that has it, and ask again after some seconds.
+const CORRUPT_FOR: Duration = Duration::from_secs(30);
+
+/// The share of its time that a Fetch without news waits at least: the clocks of brokers drift.
+const WAITED_AT_LEAST: f64 = 0.9;
+/// How long the requests that close sessions permit the broker to wait. It has no reason to.
+const CLOSING_WAIT_MS: i32 = 60_000;
+
+/// Positions in partitions, and the fetches of one connection to each of their leaders.
+pub struct Reading {
+    pub partitions: BTreeMap<(String, i32), PartitionPosition>,
+    /// By broker.
+    fetchers: BTreeMap<i32, (Arc<Connection>, Fetcher)>,
+    /// The broker that was polled last.
+    last: i32,
+    /// Offsets that the reader wants to reach. While there are some, it only polls leaders that have records before them.
+    ends: BTreeMap<(String, i32), i64>,
+    sessions: bool,
+    /// After a position has become invalid, whether to always continue at the log start offset. Otherwise sometimes
+    /// at the end.
+    all: bool,
+}
+
+/// The result of a poll.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Polled {
+    pub records: usize,
+    /// The metadata is outdated.
+    pub stale: bool,
+}
+
+impl Reading {
+    /// Creates a reader without partitions.
+    pub fn new(sessions: bool) -> Self {
+        Self {
+            partitions: BTreeMap::new(),
+            fetchers: BTreeMap::new(),
+            last: -1,
+            ends: BTreeMap::new(),
+            sessions,
+            all: false,
+        }
+    }
+
+    /// Creates a reader without partitions that never skips existing records.
+    pub fn of_all() -> Self {
+        Self { all: true, ..Self::new(false) }
+    }
+
+    /// Adds a partition, or changes its position.
+    pub fn seek(&mut self, actor: &mut Actor, tp: &TopicPartition, position: i64) {
+        let partition =
+            PartitionPosition { tp: tp.clone(), position, pass: actor.new_pass(), corrupt_since: None };
+        self.partitions.insert((tp.topic.to_string(), tp.partition), partition);
+    }
+
+    /// Polls only leaders that have records before these offsets, until it has read them.
+    pub fn catch_up(&mut self, ends: BTreeMap<(String, i32), i64>) {
+        self.ends = ends;
+    }
+
+    /// Resets the fetch session, since a new connection has none, and possibly another version.
+    pub fn reconnected(&mut self) {
+        self.fetchers.clear();
+    }
+
+    /// Closes all fetch sessions.
+    pub async fn close_sessions(&mut self, actor: &mut Actor) -> Result<(), CallError> {
+        for (connection, fetcher) in std::mem::take(&mut self.fetchers).into_values() {
+            let Some(request) = fetcher.close(CLOSING_WAIT_MS) else { continue };
+            let pending = connection.send_at(fetcher.version(), &request).await?;
+            pending.answer(actor.cluster.deadline()).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends one fetch to the next of the leaders, and handles the response.
+    pub async fn poll(&mut self, actor: &mut Actor, limits: FetchLimits) -> Result<Polled, CallError> {
+        let mut leaders = BTreeMap::new();
+        for (key, partition) in &self.partitions {
+            let leader = actor.cluster.leader_of(&key.0, key.1);
+            let Some((topic, leader)) = actor.cluster.topic(&key.0).zip(leader) else {
+                return Ok(Polled { records: 0, stale: true });
+            };
+            let topic_id = if partition.tp.id.is_nil() { topic.id } else { partition.tp.id };
+            let leader_epoch = actor.cluster.leader_epoch(&key.0, key.1);
+            let of_leader: &mut BTreeMap<_, _> = leaders.entry(leader).or_default();
+            of_leader.insert(key.clone(), FetchFrom { topic_id, offset: partition.position, leader_epoch });
+        }
+        let ends = &self.ends;
+        let is_behind = |want: &BTreeMap<_, FetchFrom>| {
+            want.iter().any(|(key, from)| ends.get(key).is_some_and(|end| from.offset < *end))
+        };
+        if leaders.values().any(is_behind) {
+            leaders.retain(|_, want| is_behind(want));
+        }
+        let next = leaders.range(self.last + 1..).next().or_else(|| leaders.iter().next());
+        let Some((leader, want)) = next.map(|(leader, want)| (*leader, want.clone())) else {
+            return Ok(Polled::default());
+        };
+        self.last = leader;
+        let held = actor.cluster.broker(leader).await?;
+        let connection = &*held;
+        let known = self.fetchers.remove(&leader).filter(|(of, _)| std::ptr::eq(&**of, connection));
+        let mut fetcher = match known {
+            Some((_, fetcher)) => fetcher,
+            None => {
+                let floor = actor.fetch_floor();
+                Fetcher::new(actor.cluster.version::<FetchRequest>(connection, floor)?, self.sessions)
+            }
+        };
+        let by_id = fetcher.version() >= 13;
+        if by_id && want.values().any(|from| from.topic_id.is_nil()) {
+            return Ok(Polled { records: 0, stale: true });
+        }
+        let pending = connection.send_at(fetcher.version(), &fetcher.request(&want, limits)).await?;
+        let deadline = actor.cluster.deadline() + Duration::from_millis(limits.max_wait_ms.max(0) as u64);
+        let (response, span) = pending.answer(deadline).await?;
+        note_early(actor, &response, span, limits);
+        let mut polled = Polled::default();
+        match fetcher.take(response) {
+            Ok(fetched) => {
+                for part in fetched {
+                    self.take(actor, connection, part, span, &want, &mut polled).await?;
+                }
+                self.fetchers.insert(leader, (held, fetcher));
+            }
+            Err(error) => {
+                if !passes(error) {
+                    actor.unexpected(format!("a fetch was answered with error {error}"));
+                }
+                polled.stale = true;
+            }
+        }
+        Ok(polled)
+    }
+
+    async fn take(
+        &mut self,
+        actor: &mut Actor,
+        connection: &Connection,
+        part: Fetched,
+        span: Span,
+        asked: &BTreeMap<(String, i32), FetchFrom>,
+        polled: &mut Polled,
+    ) -> Result<(), CallError> {
+        let key = (part.topic.clone(), part.partition);
+        let Some(partition) = self.partitions.get_mut(&key).filter(|_| asked.contains_key(&key)) else {
+            actor.unexpected(format!(
+                "a fetch brought {}-{}, which was not asked for",
+                part.topic, part.partition
+            ));
+            return Ok(());
+        };
+        let (tp, position) = (partition.tp.clone(), partition.position);
+        let reader = Reader { client: actor.cluster.client(), pass: partition.pass };
+        match part.error {
+            0 => {
+                let start = (part.log_start >= 0).then_some(part.log_start);
+                if start.is_some() || actor.plan.replication_factor == 1 {
+                    actor.saw_bounds(&tp, start, part.high_watermark, span);
+                }
+                let decoded = decode_batches(&part.records, position);
+                polled.records += decoded.records.len();
+                if let Some(last) = decoded.records.last() {
+                    partition.position = last.offset + 1;
+                    partition.corrupt_since = None;
+                    let (hw, records) = (part.high_watermark, decoded.records);
+                    actor.record(Event::Read { reader, tp: tp.clone(), position, hw, records, span });
+                    actor.cluster.worked();
+                }
+                if let Some((offset, detail)) = decoded.bad {
+                    let next = partition.position;
+                    let offset = offset.max(next);
+                    actor.record(Event::BadBytes { reader, tp: tp.clone(), offset, detail, span });
+                    self.pass_corrupt(actor, &tp, offset, polled);
+                }
+            }
+            OFFSET_OUT_OF_RANGE => {
+                actor.record(Event::OutOfRange { reader, tp: tp.clone(), position, span });
+                let end = if self.all || actor.cluster.rng().chance(0.8) { EARLIEST } else { LATEST };
+                if let Some(offset) = list_offset(actor, connection, &tp, end).await? {
+                    self.seek(actor, &tp, offset);
+                }
+            }
+            CORRUPT_MESSAGE => {
+                actor.record(Event::Corrupt { reader, tp: tp.clone(), offset: position, span });
+                self.pass_corrupt(actor, &tp, position, polled);
+            }
+            error if passes(error) => polled.stale = true,
+            error => {
+                actor.unexpected(format!("a fetch of {tp} was answered with error {error}"));
+                polled.stale = true;
+            }
+        }
+        Ok(())
+    }
+
+    /// Skips a corrupt record. In a cluster it first asks again, as clients do, since another replica may have the record.
+    fn pass_corrupt(&mut self, actor: &mut Actor, tp: &TopicPartition, offset: i64, polled: &mut Polled) {
+        if let Some(partition) = self.partitions.get_mut(&(tp.topic.to_string(), tp.partition)) {
+            let since = *partition.corrupt_since.get_or_insert_with(clock::now);
+            if actor.plan.replication_factor > 1 && clock::now() < since + CORRUPT_FOR {
+                polled.stale = true;
+                return;
+            }
+        }
+        self.seek(actor, tp, offset + 1);
+    }
+}
+
+/// Records that a fetch found nothing, and did not wait for as long as it was to.
+fn note_early(actor: &Actor, response: &FetchResponse, span: Span, limits: FetchLimits) {
+    let wait = Duration::from_millis(limits.max_wait_ms.max(0) as u64);
+    let is_empty = response.error_code == 0 && response.responses.is_empty();
+    if is_empty && limits.min_bytes > 0 && span.done - span.sent < wait.mul_f64(WAITED_AT_LEAST) {
+        actor.record(Event::Early { client: actor.cluster.client(), wait, span });
+    }
+}
+
+/// Looks up an offset by timestamp, or an end of the partition. `None` if there is none, or the broker is not
+/// available.
+pub async fn list_offset(
+    actor: &mut Actor,
+    connection: &Connection,
+    tp: &TopicPartition,
+    timestamp: i64,
+) -> Result<Option<i64>, CallError> {
+    let Some((offset, time, span)) = ask_offset(actor, connection, tp, timestamp).await? else {
+        return Ok(None);
+    };
+    let found = (offset >= 0).then_some((offset, time));
+    let asked = match timestamp {
+        MAX_TIMESTAMP => Some(AskedTime::Largest),
+        time => (time >= 0).then_some(AskedTime::Since(time)),
+    };
+    match (timestamp, asked) {
+        (_, Some(asked)) => actor.record(Event::TimeFound { tp: tp.clone(), asked, found, span }),
+        (LATEST, _) => actor.saw_bounds(tp, None, offset, span),
+        _ => actor.record(Event::Start { tp: tp.clone(), start: offset, deleted: false, span }),
+    }
+    Ok((offset >= 0).then_some(offset))
+}
+
+/// The offset and timestamp that a broker answers with.
+async fn ask_offset(
+    actor: &mut Actor,
+    connection: &Connection,
+    tp: &TopicPartition,
+    timestamp: i64,
+) -> Result<Option<(i64, i64, Span)>, CallError> {
+    let part = ListOffsetsPartition::default()
+        .with_partition_index(tp.partition)
+        .with_current_leader_epoch(actor.cluster.leader_epoch(&tp.topic, tp.partition))
+        .with_timestamp(timestamp);
+    let of_topic = ListOffsetsTopic::default().with_name(topic_name(&tp.topic)).with_partitions(vec![part]);
+    let request = |_| {
+        ListOffsetsRequest::default()
+            .with_replica_id(kafka_protocol::messages::BrokerId(-1))
+            .with_topics(vec![of_topic])
+    };
+    let floor = if timestamp == MAX_TIMESTAMP { 7 } else { 1 };
+    let (response, span) = actor.cluster.call(connection, floor, request).await?;
+    let answers: Vec<_> = response.topics.iter().flat_map(|topic| &topic.partitions).collect();
+    let [answer] = answers[..] else {
+        actor.unexpected(format!("ListOffsets of {tp} was answered for {} partitions", answers.len()));
+        return Ok(None);
+    };
+    match answer.error_code {
+        0 => return Ok(Some((answer.offset, answer.timestamp, span))),
+        error if passes(error) => {}
+        CORRUPT_MESSAGE => actor.record(Event::TimeCorrupt { tp: tp.clone(), span }),
+        error => {
+            actor.unexpected(format!("ListOffsets of {tp} at {timestamp} was answered with error {error}"));
+        }
+    }
+    Ok(None)
+}
+
+/// Looks up the end offset of an epoch, or of the largest earlier one.
+pub async fn epoch_end(
+    actor: &mut Actor,
+    connection: &Connection,
+    tp: &TopicPartition,
+    epoch: i32,
+) -> Result<(), CallError> {
+    let part = OffsetForLeaderPartition::default()
+        .with_partition(tp.partition)
+        .with_current_leader_epoch(-1)
+        .with_leader_epoch(epoch);
+    let of_topic =
+        OffsetForLeaderTopic::default().with_topic(topic_name(&tp.topic)).with_partitions(vec![part]);
+    let request = |_| {
+        let consumer = kafka_protocol::messages::BrokerId(-1);
+        OffsetForLeaderEpochRequest::default().with_replica_id(consumer).with_topics(vec![of_topic])
+    };
+    let (response, span) = actor.cluster.call(connection, 2, request).await?;
+    for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {
+        match answer.error_code {
+            0 => {
+                let found = (answer.end_offset >= 0).then_some((answer.leader_epoch, answer.end_offset));
+                actor.record(Event::EpochEnd { tp: tp.clone(), asked: epoch, found, span });
+            }
+            error if passes(error) => {}
+            error => {
+                actor.unexpected(format!("OffsetForLeaderEpoch of {tp} was answered with error {error}"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The latest offset of a partition. Retries until it succeeds.
+pub async fn latest(actor: &mut Actor, tp: &TopicPartition) -> i64 {
+    end_of(actor, tp, LATEST).await
+}
+
+/// Waits until a broker that knows of this new topic leads it: one that lags still has the deleted topic of this name, and
+/// answers with its offsets. False if that takes longer than `within`.
+pub async fn wait_until_new(actor: &mut Actor, tp: &TopicPartition, within: Duration) -> bool {
+    let deadline = clock::now() + within;
+    loop {
+        actor.cluster.forget(&tp.topic);
+        let (connection, _) = actor.cluster.leader(&tp.topic, tp.partition).await;
+        match ask_offset(actor, &connection, tp, LATEST).await {
+            Ok(Some((0, ..))) => return true,
+            Ok(Some(_)) if clock::now() > deadline => return false,
+            _ => actor.cluster.pause().await,
+        }
+    }
+}
+
+/// The earliest offset of a partition. Retries until it succeeds.
+pub async fn earliest(actor: &mut Actor, tp: &TopicPartition) -> i64 {
+    end_of(actor, tp, EARLIEST).await
+}
+
+async fn end_of(actor: &mut Actor, tp: &TopicPartition, which: i64) -> i64 {
+    loop {
+        let (connection, _) = actor.cluster.leader(&tp.topic, tp.partition).await;
+        if let Ok(Some(offset)) = list_offset(actor, &connection, tp, which).await {
+            return offset;
+        }
+        actor.cluster.forget(&tp.topic);
+        actor.cluster.pause().await;
+    }
+}
+
+/// A size that even the slowest network transfers within the request timeout.
+pub const TRANSFERRED_IN_TIME: i32 = 1 << 20;
+
+/// Reads until all partitions have reached `ends`, at most `max_bytes` at once, or one batch. Retries after all errors.
+pub async fn read_to(
+    actor: &mut Actor,
+    reading: &mut Reading,
+    ends: &BTreeMap<(String, i32), i64>,
+    max_bytes: i32,
+) {
+    let limits = FetchLimits { max_wait_ms: 500, min_bytes: 1, max_bytes, partition_max_bytes: max_bytes };
+    reading.reconnected();
+    reading.ends.clone_from(ends);
+    while let Some(behind) = behind(reading, ends) {
+        actor.cluster.leader(&behind.topic, behind.partition).await;
+        for (topic, _) in reading.partitions.keys() {
+            if actor.cluster.topic(topic).is_none() {
+                // Errors show at the next use of the topic.
+                let _ = actor.cluster.refresh(topic, false).await;
+            }
+        }
+        while self::behind(reading, ends).is_some() {
+            match reading.poll(actor, limits).await {
+                Ok(Polled { stale: false, .. }) => {}
+                _ => {
+                    let topics: Vec<String> =
+                        reading.partitions.keys().map(|(topic, _)| topic.clone()).collect();
+                    topics.iter().for_each(|topic| actor.cluster.forget(topic));
+                    reading.reconnected();
+                    actor.cluster.pause().await;
+                    break;
+                }
+            }
+        }
+    }
+    reading.ends.clear();
+}
+
+fn behind(reading: &Reading, ends: &BTreeMap<(String, i32), i64>) -> Option<TopicPartition> {
+    let mut partitions = reading.partitions.iter();
+    let behind =
+        partitions.find(|(key, partition)| ends.get(*key).is_some_and(|end| partition.position < *end));
+    behind.map(|(_, partition)| partition.tp.clone())
+}

@@ -1,0 +1,79 @@
+//! Creates the plan's topics before the clients use them.
+
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use kafka_protocol::messages::CreateTopicsRequest;
+use kafka_protocol::protocol::StrBytes;
+use uuid::Uuid;
+
+use super::errors::{INVALID_REPLICATION_FACTOR, TOPIC_ALREADY_EXISTS};
+use super::plan::{Plan, TopicPlan};
+use crate::check::Event;
+use crate::client::topic_name;
+use crate::client::{CallError, Cluster};
+
+const TIMEOUT_MS: i32 = 5_000;
+
+/// Creates all topics without automatic creation. Retries until they exist.
+pub async fn create_topics(cluster: &mut Cluster, plan: &Plan) {
+    let _op = cluster.history().begin(cluster.client(), "create the topics");
+    let idle = plan.idle_topics();
+    if !idle.is_empty() {
+        norn_env::sometimes!("a world has hundreds of idle partitions");
+    }
+    let mut left: Vec<&TopicPlan> = plan.topics.iter().filter(|topic| !topic.auto).chain(&idle).collect();
+    while !left.is_empty() {
+        match create(cluster, &left, plan.replication_factor).await {
+            Ok(created) => left.retain(|topic| !created.contains(&topic.name)),
+            Err(_) => cluster.pause().await,
+        }
+    }
+}
+
+/// Sends one request for some topics. Returns those that exist now.
+async fn create(
+    cluster: &mut Cluster,
+    topics: &[&TopicPlan],
+    replication_factor: i16,
+) -> Result<Vec<String>, CallError> {
+    let connection = cluster.any().await;
+    let creatable = |topic: &&TopicPlan| {
+        let config = |(name, value): (&String, &String)| {
+            let config = CreatableTopicConfig::default().with_name(StrBytes::from_string(name.clone()));
+            config.with_value(Some(StrBytes::from_string(value.clone())))
+        };
+        CreatableTopic::default()
+            .with_name(topic_name(&topic.name))
+            .with_num_partitions(topic.partitions)
+            .with_replication_factor(replication_factor)
+            .with_configs(topic.configs.iter().map(config).collect())
+    };
+    let creatable: Vec<_> = topics.iter().map(creatable).collect();
+    let request = |_| CreateTopicsRequest::default().with_topics(creatable).with_timeout_ms(TIMEOUT_MS);
+    let (response, _) = cluster.call(&connection, 2, request).await?;
+    let mut created = vec![];
+    for result in response.topics {
+        match result.error_code {
+            0 | TOPIC_ALREADY_EXISTS => {
+                if let Some(topic) = topics.iter().find(|topic| *topic.name == **result.name) {
+                    let (topic, count) = (topic.name.as_str().into(), topic.partitions);
+                    let (id, at) = (Uuid::nil(), cluster.history().now());
+                    cluster.history().record(Event::PartitionsAcked { topic, id, count, at });
+                }
+                created.push(result.name.to_string());
+            }
+            error => {
+                // The broker may not be ready at the first attempts, and not all brokers may have registered.
+                let lacks_brokers = replication_factor > 1 && error == INVALID_REPLICATION_FACTOR;
+                tracing::debug!(topic = ?result.name, error, message = ?result.error_message, "not created");
+                if matches!(error, 17 | 37 | 38 | 40 | 42) && !lacks_brokers {
+                    let (client, at) = (cluster.client(), cluster.history().now());
+                    let detail =
+                        format!("creating {:?}: error {error}: {:?}", result.name, result.error_message);
+                    cluster.history().record(Event::Malformed { client, detail, at });
+                    created.push(result.name.to_string());
+                }
+            }
+        }
+    }
+    Ok(created)
+}
