@@ -10,6 +10,7 @@ use clap::{Args, Parser, Subcommand};
 use crate::corpus::{self, CorpusCommand};
 use crate::diff::{self, DiffArgs};
 use crate::follow::{self, TraceArgs};
+use crate::histories::{self, CheckArgs, ExportArgs};
 use crate::mutants::{self, MutantsArgs};
 use crate::replay::{replay, ReplayArgs};
 use crate::report::{Finding, Report, Verdict, REPORT_MARK};
@@ -52,6 +53,10 @@ enum Command {
     Shrink(ShrinkArgs),
     /// Show the first event at which two runs part: of two seeds, tapes, or builds.
     Diff(DiffArgs),
+    /// Write all that the clients of a run observed, as lines of JSON.
+    ExportHistory(ExportArgs),
+    /// Run the checkers over such a history, also one of real processes.
+    CheckHistory(CheckArgs),
     /// Run the tapes of the corpus, or add one.
     #[command(subcommand)]
     Corpus(CorpusCommand),
@@ -129,6 +134,8 @@ pub fn main() -> ExitCode {
         Command::Trace(args) => exit(follow::trace(&args)),
         Command::Shrink(args) => exit(shrink::run(&args)),
         Command::Diff(args) => diff::run(&args),
+        Command::ExportHistory(args) => exit(histories::export(&args)),
+        Command::CheckHistory(args) => exit(histories::check(&args)),
         Command::Corpus(command) => exit(corpus::run(&command)),
         Command::Mutants(args) => exit(mutants::run(&args)),
     }

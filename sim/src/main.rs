@@ -22,6 +22,8 @@ mod follow;
 #[cfg(madsim)]
 mod functions;
 #[cfg(madsim)]
+mod histories;
+#[cfg(madsim)]
 mod mutants;
 #[cfg(madsim)]
 mod probes;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::process::ExitCode;
 
+use norn_clients::check::file::HistoryFile;
 use norn_clients::check::AckTimes;
 use serde::{Deserialize, Serialize};
 
@@ -157,6 +158,9 @@ pub struct Report {
     /// What happened, if the run was recorded. Stays in this process.
     #[serde(skip)]
     pub timeline: Option<Box<Timeline>>,
+    /// The whole history, if requested. Stays in this process.
+    #[serde(skip)]
+    pub exported: Option<Box<HistoryFile>>,
 }
 
 impl Report {
@@ -186,6 +190,7 @@ impl Report {
             waits: vec![],
             errors: vec![],
             timeline: None,
+            exported: None,
         }
     }
 

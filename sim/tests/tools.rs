@@ -224,3 +224,16 @@ fn tracing_a_replay_shows_the_brokers_steps_and_changes_nothing() {
         assert!(replay.contains(expected), "no line tells: {expected}");
     }
 }
+
+#[test]
+fn an_exported_history_passes_as_its_run_did() {
+    let dir = Dir::new("export");
+    let tape = dir.tape("tape.json", "1", |tape| {
+        (tape["faults"], tape["world"]["phases"]["chaos_ms"]) = (json!([]), json!(1))
+    });
+    let history = dir.path("history.jsonl");
+    assert_eq!(norn_sim(&["export-history", "--tape", &tape, "--out", &history]).0, 0);
+    let (code, output) = norn_sim(&["check-history", &history]);
+    assert!(code == 0 && output.contains("verdict=pass"), "{output}");
+    assert!(norn_sim(&["check-history", &tape]).1.contains("line 1 is no part of a history"));
+}

@@ -173,6 +173,12 @@ impl Fault {
         }
     }
 
+    /// The name of the affected node. Brokers are named by their ids, which begin with 1.
+    pub fn node_name(&self) -> Option<String> {
+        let broker = self.broker().map(|broker| format!("broker-{}", broker + 1));
+        broker.or(self.client().map(|client| format!("client-{client}")))
+    }
+
     /// The brokers that may not hear meanwhile that others have taken their place.
     pub fn isolated(&self) -> Vec<usize> {
         match self {

@@ -12,13 +12,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use madsim::runtime::Runtime;
+use norn_clients::check::file::{FaultLine, HistoryFile, Run};
 use norn_clients::check::History;
 use norn_clients::workload::names::with_names;
 use norn_env::sim::{self, trace, Options};
 use norn_env::task;
 
 use self::logs::Logged;
-use crate::faults::injector::FaultLog;
+use crate::faults::injector::{FaultLog, FaultPeriod};
 use crate::replay::history::RecordPosition;
 use crate::report::{Finding, Report, Verdict};
 use crate::tape::Tape;
@@ -56,6 +57,8 @@ pub struct RunOptions {
     pub reseed: Option<(Duration, u64)>,
     /// Includes the timeline, for a page.
     pub records: bool,
+    /// Includes the whole history, if the checkers ran.
+    pub exports: bool,
 }
 
 /// Runs `tape` and reports the result. Never panics: a panic becomes a verdict.
@@ -86,15 +89,7 @@ pub fn run(tape: Tape, run_options: RunOptions) -> Report {
 fn simulate(tape: Tape, run_options: RunOptions) -> Report {
     let seed = tape.seed;
     watchdog::start(seed, run_options.stall_limit);
-    let mut rt = Runtime::with_seed_and_config(seed, madsim::Config::default());
-    rt.set_time_limit(VIRTUAL_MAX);
-    let options = Options {
-        net: tape.world.net.clone(),
-        buggify: tape.world.buggify,
-        capture: run_options.capture.clone(),
-        record: run_options.records,
-    };
-    sim::install(&rt, seed, options);
+    let rt = runtime(&tape, &run_options);
     let shared: Arc<Mutex<Option<Started>>> = Arc::default();
     let keep = shared.clone();
     let chain = run_options.chain;
@@ -118,7 +113,10 @@ fn simulate(tape: Tape, run_options: RunOptions) -> Report {
     let mut report = match result {
         Ok((outcome, probes, chain, captured)) => {
             fault_log = outcome.as_ref().map(|outcome| outcome.fault_log.clone()).unwrap_or_default();
-            let mut report = report_of(seed, outcome);
+            let judged = outcome.as_ref().ok().filter(|outcome| outcome.judged && run_options.exports);
+            let exported =
+                judged.zip(started.as_ref()).map(|(outcome, started)| started.export(seed, outcome));
+            let mut report = Report { exported, ..report_of(seed, outcome) };
             report.probes = probes.into_iter().map(|(name, hits)| (name.to_owned(), hits)).collect();
             report.chain = chain;
             report.captured = captured;
@@ -141,6 +139,20 @@ fn simulate(tape: Tape, run_options: RunOptions) -> Report {
     report
 }
 
+/// A runtime with the tape's empty world.
+fn runtime(tape: &Tape, run_options: &RunOptions) -> Runtime {
+    let mut rt = Runtime::with_seed_and_config(tape.seed, madsim::Config::default());
+    rt.set_time_limit(VIRTUAL_MAX);
+    let options = Options {
+        net: tape.world.net.clone(),
+        buggify: tape.world.buggify,
+        capture: run_options.capture.clone(),
+        record: run_options.records,
+    };
+    sim::install(&rt, tape.seed, options);
+    rt
+}
+
 /// A world that has begun. It outlives a panic.
 struct Started {
     world: Arc<sim::World>,
@@ -154,6 +166,23 @@ impl Started {
     fn now() -> Self {
         let world = sim::world();
         Started { history: History::new(), history_began: world.elapsed(), world, faults: Arc::default() }
+    }
+
+    /// The history as the checkers saw it.
+    fn export(&self, seed: u64, outcome: &Outcome) -> Box<HistoryFile> {
+        let since = |at: &Duration| at.saturating_sub(self.history_began);
+        let faults = outcome.fault_log.periods.iter().map(|FaultPeriod { fault, span }| FaultLine {
+            node: fault.node_name().unwrap_or_default(),
+            what: format!("{fault:?}"),
+            span: since(span.start())..=since(span.end()),
+        });
+        let run = Run { seed, end: since(&self.world.elapsed()), context: outcome.context.clone() };
+        Box::new(HistoryFile {
+            run,
+            events: self.history.with(<[_]>::to_vec),
+            faults: faults.collect(),
+            log: vec![],
+        })
     }
 
     /// Adds what was observed to the report.
@@ -175,7 +204,8 @@ impl Started {
     }
 }
 
-fn report_of(seed: u64, outcome: Result<Outcome, ConfigRejected>) -> Report {
+/// The verdict and the statistics of an outcome.
+pub fn report_of(seed: u64, outcome: Result<Outcome, ConfigRejected>) -> Report {
     let outcome = match outcome {
         Ok(outcome) => outcome,
         Err(rejected) => {

@@ -4,6 +4,7 @@
 
 mod disks;
 mod facts;
+mod from_file;
 mod messages;
 mod partitions;
 
@@ -64,17 +65,17 @@ pub fn write(args: &ReportArgs) -> Result<Verdict, PageError> {
     // A run that hangs ends this process, with the stack of what hangs. An older page must not seem to be its own.
     let _may_be_missing = fs::remove_file(&path);
     let report = run(args.which.tape()?, run_options);
-    fs::write(&path, page(&report)).map_err(|source| PageError::Write { path, source })?;
+    fs::write(&path, page(&report, report.line())).map_err(|source| PageError::Write { path, source })?;
     println!("{}", report.first_finding());
     println!("{}", report.line());
     println!("open {}", args.out.display());
     Ok(report.verdict)
 }
 
-/// The page of a run that was recorded.
-fn page(report: &Report) -> String {
+/// The page of a run that was recorded, with `line` as its summary.
+pub fn page(report: &Report, line: String) -> String {
     // Within a script element, only its end would be interpreted.
-    let data = serde_json::to_string(&Data::of(report)).unwrap_or_default().replace("</", "<\\/");
+    let data = serde_json::to_string(&Data::of(report, line)).unwrap_or_default().replace("</", "<\\/");
     let parts = [
         ("{{title}}", format!("seed {}: {}", report.seed, report.verdict)),
         ("{{style}}", include_str!("page/style.css").to_owned()),
@@ -106,9 +107,9 @@ struct Data<'a> {
 }
 
 impl<'a> Data<'a> {
-    fn of(report: &'a Report) -> Self {
+    fn of(report: &'a Report, line: String) -> Self {
         Data {
-            line: report.line(),
+            line,
             commit: &report.commit,
             findings: &report.findings,
             waits: &report.waits,
@@ -174,13 +175,17 @@ impl Timeline {
         for line in lines {
             timeline.add(line, &lanes);
         }
-        let facts = history.iter().filter_map(facts::of);
-        timeline.lines.extend(facts.filter_map(|(client, at, text)| {
-            let lane = lanes.named(&names::node(client))?;
-            Some((us(at + history_began), lane, "FACT", String::new(), text))
-        }));
-        timeline.lines.sort_by_key(|(at, ..)| *at);
+        timeline.add_facts(history, history_began, &lanes);
         timeline
+    }
+
+    /// Adds what the clients learned, and sorts all lines.
+    fn add_facts(&mut self, history: &[Event], began: Duration, lanes: &Lanes) {
+        self.lines.extend(history.iter().filter_map(facts::of).filter_map(|(client, at, text)| {
+            let lane = lanes.named(&names::node(client))?;
+            Some((us(at + began), lane, "FACT", String::new(), text))
+        }));
+        self.lines.sort_by_key(|(at, ..)| *at);
     }
 
     fn add(&mut self, line: LogLine, lanes: &Lanes) {
@@ -211,10 +216,7 @@ impl Timeline {
 }
 
 fn fault(FaultPeriod { fault, span }: &FaultPeriod, lanes: &Lanes) -> FaultShown {
-    // Brokers are named by their ids, which begin with 1.
-    let broker = fault.broker().map(|broker| format!("broker-{}", broker + 1));
-    let client = fault.client().map(|client| format!("client-{client}"));
-    let lane = broker.or(client).and_then(|name| lanes.named(&name));
+    let lane = fault.node_name().and_then(|name| lanes.named(&name));
     (us(*span.start()), us(*span.end()), lane, format!("{fault:?}"))
 }
 
@@ -268,7 +270,7 @@ mod tests {
     #[test]
     fn text_in_the_data_cannot_end_the_pages_script() {
         let finding = Finding::new("order", "</script><b>{{script}}");
-        let page = page(&Report::bare(7, Verdict::Correctness, finding));
+        let page = page(&Report::bare(7, Verdict::Correctness, finding), String::new());
         assert!(page.contains("<title>seed 7: correctness</title>"));
         assert!(page.contains("<\\/script><b>{{script}}"));
         assert_eq!(page.matches("</script>").count(), 3);

@@ -116,14 +116,19 @@ fn gauges(plan: &Plan, brokers: usize, history: &History) {
     let at = history.now();
     let connections = NetCtl::current().connections() as u64;
     let limit = CONNECTIONS_PER_CLIENT * (plan.clients.len() + brokers) as u64 * brokers as u64;
-    history.record(Event::Gauge { name: "connections", value: connections, limit, at });
+    history.record(Event::Gauge { name: "connections".to_owned(), value: connections, limit, at });
     let tasks = wait_report::task_count() as u64;
     let limit = TASKS_MAX * brokers as u64;
-    history.record(Event::Gauge { name: "tasks", value: tasks, limit, at });
+    history.record(Event::Gauge { name: "tasks".to_owned(), value: tasks, limit, at });
     for broker in (1..=brokers).filter_map(|number| Handle::current().get_node(format!("broker-{number}"))) {
         let (disks, key) = (DiskCtl::current(), node::key(broker.id()));
         let limit = HANDLES_PER_FILE * disks.files(key).len() as u64 + HANDLES_UNDER_WAY;
-        history.record(Event::Gauge { name: "open files", value: disks.open_files(key), limit, at });
+        history.record(Event::Gauge {
+            name: "open files".to_owned(),
+            value: disks.open_files(key),
+            limit,
+            at,
+        });
     }
 }
 

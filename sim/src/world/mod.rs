@@ -18,7 +18,7 @@ use broker::Exit;
 pub use broker::{BrokerHost, ConfigRejected};
 pub use clients::Clients;
 pub use disks::topic_id;
-use norn_clients::check::{CheckContext, Event, FaultSpan, Flip, History, Stats};
+use norn_clients::check::{self, CheckContext, Event, FaultSpan, Flip, History, Stats};
 use norn_clients::workload::{Phase, Plan, Workload, WorldShape};
 use norn_env::sim::disk::Latency;
 use norn_env::sim::{self, world};
@@ -51,6 +51,8 @@ pub struct Outcome {
     /// Empty if no check failed.
     pub findings: Vec<Finding>,
     pub fault_log: FaultLog,
+    /// What the checkers knew beside the history.
+    pub context: CheckContext,
     pub stats: Stats,
     /// The wait-for report at the time of a failure.
     pub waits: Vec<String>,
@@ -159,7 +161,8 @@ async fn conclude(
     mut findings: Vec<Finding>,
     mut waits: Vec<String>,
 ) -> Outcome {
-    let violations = history.verdict(&context(tape, brokers, &fault_log, began));
+    let context = context(tape, brokers, &fault_log, began);
+    let violations = history.with(|events| check::violations(events, &context));
     let violations: Vec<Finding> =
         violations.into_iter().map(|violation| Finding::new(violation.checker, violation.detail)).collect();
     if !violations.is_empty() {
@@ -170,7 +173,7 @@ async fn conclude(
     findings.extend(stop_brokers(brokers, &fault_log).await);
     let exits = brokers.iter().flat_map(BrokerHost::exits);
     findings.extend(exits.filter(|exit| !exit.explained).map(|exit| unexplained(&exit)));
-    Outcome { judged: true, findings, fault_log, stats: history.stats(), waits }
+    Outcome { judged: true, findings, fault_log, context, stats: history.with(Stats::of), waits }
 }
 
 /// The wait-for report for the findings: that of the first overdue operation, or of a phase's time limit (`waits`),

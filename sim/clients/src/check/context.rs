@@ -3,6 +3,8 @@
 use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::event::printed_id;
 use super::event::{Span, TopicPartition};
 
@@ -12,7 +14,7 @@ const METADATA_LAG: Duration = Duration::from_secs(5);
 const ISOLATION_MAX: Duration = Duration::from_secs(40);
 
 /// The faults and restarts of a run. Times are virtual, from the start of the history ([`super::History::now`]).
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct CheckContext {
     /// When unsynced bytes may have been lost: power losses, and periods with failing writes or syncs. They excuse
     /// lost records only of topics with `flush.mode=async`. In a cluster each lasts until the broker is back, since other replicas
@@ -39,7 +41,7 @@ pub struct CheckContext {
 }
 
 /// A period in which a fault may delay responses.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultSpan {
     /// The affected client; `None` stands for all.
     pub client: Option<u32>,
@@ -47,7 +49,7 @@ pub struct FaultSpan {
 }
 
 /// A batch with a flipped bit.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flip {
     /// The index of the broker on whose disk it is.
     pub broker: usize,

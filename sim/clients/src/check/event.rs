@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{Engine, BASE64_URL_SAFE_NO_PAD};
+use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 /// A topic's id as Kafka prints it.
@@ -14,7 +15,7 @@ pub fn printed_id(id: Uuid) -> String {
 }
 
 /// A partition. The id distinguishes topics of one name; it is nil for topics that are never deleted.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TopicPartition {
     pub topic: Arc<str>,
     pub id: Uuid,
@@ -40,7 +41,7 @@ impl fmt::Display for TopicPartition {
 
 /// A record's identity within the world: the client that wrote it, the client's stream, and the index in that stream.
 /// A client starts a new stream when it can no longer guarantee an order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Content {
     pub client: u32,
     pub stream: u32,
@@ -54,7 +55,7 @@ impl fmt::Display for Content {
 }
 
 /// A record as a reader received it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seen {
     pub offset: i64,
     /// The leader epoch of its batch.
@@ -71,7 +72,7 @@ pub struct Seen {
 }
 
 /// A topic in a Metadata response.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ListedTopic {
     pub name: Arc<str>,
     /// Nil in versions without topic ids.
@@ -80,21 +81,22 @@ pub struct ListedTopic {
 }
 
 /// A client, and one of its passes over a partition. Each start and each seek begins a new pass.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Reader {
     pub client: u32,
     pub pass: u32,
 }
 
 /// When a request was sent, and when its response had arrived.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Span {
     pub sent: Duration,
     pub done: Duration,
 }
 
 /// The timestamp that ListOffsets searches for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum AskedTime {
     /// The first record with at least this timestamp (Unix ms).
     Since(i64),
@@ -103,7 +105,7 @@ pub enum AskedTime {
 }
 
 /// What a topic promises about its records, from its configuration.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicFacts {
     /// `flush.mode=sync`: records that were acknowledged or read survive a power loss.
     pub sync: bool,
@@ -114,7 +116,8 @@ pub struct TopicFacts {
 }
 
 /// How a topic's oldest records may be removed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum Trim {
     /// Not at all.
     Never,
@@ -125,7 +128,8 @@ pub enum Trim {
 }
 
 /// One observation of a client.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum Event {
     /// A topic of the plan.
     Topic { topic: Arc<str>, facts: TopicFacts },
@@ -234,7 +238,7 @@ pub enum Event {
     /// The memory still reserved in a broker's budgets when it is idle.
     Permits { broker: usize, used: Vec<(String, i64)>, at: Duration },
     /// A value that must stay below a limit.
-    Gauge { name: &'static str, value: u64, limit: u64, at: Duration },
+    Gauge { name: String, value: u64, limit: u64, at: Duration },
 }
 
 impl Event {

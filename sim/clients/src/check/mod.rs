@@ -7,6 +7,7 @@ mod acked_records;
 mod bounded;
 mod context;
 mod event;
+pub mod file;
 mod group_owners;
 mod group_progress;
 mod high_watermark;
@@ -75,28 +76,18 @@ const CHECKERS: &[Checker] = &[
 /// The most violations reported per checker.
 const VIOLATIONS_MAX: usize = 5;
 
-impl History {
-    /// Runs all checkers, in a fixed order.
-    pub fn verdict(&self, ctx: &CheckContext) -> Vec<Violation> {
-        self.with(|events| {
-            let log = Log::of(events);
-            let mut violations = vec![];
-            for (checker, check) in CHECKERS {
-                let details = check(&log, ctx);
-                let more = details.len().saturating_sub(VIOLATIONS_MAX);
-                violations.extend(
-                    details.into_iter().take(VIOLATIONS_MAX).map(|detail| Violation { checker, detail }),
-                );
-                if more > 0 {
-                    violations.push(Violation { checker, detail: format!("and {more} more") });
-                }
-            }
-            violations
-        })
+/// Runs all checkers over a history, in a fixed order.
+pub fn violations(events: &[Event], ctx: &CheckContext) -> Vec<Violation> {
+    let log = Log::of(events);
+    let mut violations = vec![];
+    for (checker, check) in CHECKERS {
+        let details = check(&log, ctx);
+        let more = details.len().saturating_sub(VIOLATIONS_MAX);
+        violations
+            .extend(details.into_iter().take(VIOLATIONS_MAX).map(|detail| Violation { checker, detail }));
+        if more > 0 {
+            violations.push(Violation { checker, detail: format!("and {more} more") });
+        }
     }
-
-    /// The statistics that a sweep sums up.
-    pub fn stats(&self) -> Stats {
-        self.with(Stats::of)
-    }
+    violations
 }

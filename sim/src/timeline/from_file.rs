@@ -1,0 +1,68 @@
+//! The timeline of a history from a file. It has no messages and no disks, which only a simulation records.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use norn_clients::check::file::HistoryFile;
+use norn_clients::check::{Event, Span};
+use norn_clients::workload::names;
+use tracing::Level;
+
+use super::{facts, us, Lanes, Timeline};
+use crate::run::logs::LogLine;
+
+impl Timeline {
+    /// Names in log lines are static, so the file must be too.
+    pub fn of_file(file: &'static HistoryFile) -> Self {
+        let clients = file.events.iter().filter_map(facts::of).map(|(client, ..)| names::node(client));
+        let others =
+            file.faults.iter().map(|fault| &fault.node).chain(file.log.iter().map(|line| &line.node));
+        let names = Vec::from_iter(others.cloned().chain(clients).collect::<BTreeSet<String>>());
+        let lanes = Lanes { of: (0..).zip(0..names.len()).collect(), names };
+        let faults = file.faults.iter().map(|fault| {
+            (us(*fault.span.start()), us(*fault.span.end()), lanes.named(&fault.node), fault.what.clone())
+        });
+        let requests = file.events.iter().filter_map(request).filter_map(|(client, span, api, ended)| {
+            Some((
+                lanes.named(&names::node(client))?,
+                us(span.sent),
+                us(span.done),
+                api.to_owned(),
+                ended.to_owned(),
+            ))
+        });
+        let mut timeline = Timeline {
+            end: us(file.run.end),
+            lanes: lanes.names.clone(),
+            phases: vec![(us(file.run.context.healed), "Heal".to_owned())],
+            faults: faults.collect(),
+            requests: requests.collect(),
+            ..Timeline::default()
+        };
+        let mut log = Vec::from_iter(&file.log);
+        log.sort_by_key(|line| line.at);
+        for line in log {
+            let line = LogLine {
+                at: line.at,
+                node: lanes.named(&line.node).unwrap_or_default() as u64,
+                level: line.level.parse().unwrap_or(Level::INFO),
+                target: &line.target,
+                message: line.message.clone(),
+                fields: line.fields.iter().map(|(name, value)| (name.as_str(), value.clone())).collect(),
+            };
+            timeline.add(line, &lanes);
+        }
+        timeline.add_facts(&file.events, Duration::ZERO, &lanes);
+        timeline
+    }
+}
+
+/// The client, the span, the name and the failure of the request behind an event.
+fn request(event: &Event) -> Option<(u32, Span, &str, &str)> {
+    match event {
+        Event::Acked { first, span, .. } => Some((first.client, *span, "Produce", "")),
+        Event::Read { reader, span, .. } => Some((reader.client, *span, "Fetch", "")),
+        Event::TimedOut { client, what, span, .. } => Some((*client, *span, what, "timed out")),
+        _ => None,
+    }
+}
