@@ -11,13 +11,14 @@ NORN  := target/release/norn
 NSIM  := target/sim/release/norn-sim
 JOBS  ?= $(shell nproc)
 SEEDS ?= 1..2001
+MINUTES ?= 5
 VENV  := .venv
 
 .PHONY: help
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
 
-.PHONY: run build build-sim
+.PHONY: run build build-sim build-drive
 run: build ## build and start a broker on 127.0.0.1:9092 with data in ./norn-data
 	exec $(NORN) serve
 
@@ -26,6 +27,9 @@ build: ## build target/release/norn
 
 build-sim: ## build target/sim/release/norn-sim
 	$(SIM) build --release --locked -p norn-sim
+
+build-drive: ## build target/debug/norn-drive: the simulator's clients over real sockets
+	$(CARGO) build --locked --workspace --exclude norn-sim --bin norn-drive
 
 .PHONY: test check fmt clippy unit unit-sim tools blackbox page-test sweep-short corpus
 test: ## all that CI does: format, lints, unit, property and black-box tests, a short sweep
@@ -70,12 +74,15 @@ tidy: ## what the tree promises about itself: dependencies, bans, lengths, docum
 ratchet: ## lower the lengths that tests/tidy allows to what the tree needs
 	NORN_RATCHET=write $(CARGO) test --locked -p norn-tidy --test tree files_and_functions
 
-.PHONY: cluster chaos outages
+.PHONY: cluster chaos chaos-real outages
 cluster: build ## start three brokers on this machine as one cluster, until Ctrl-C
 	exec python3 cluster/cluster.py run
 
 chaos: build tools ## see a cluster lose its leader and lose nothing else, with the time of each step
 	$(VENV)/bin/python cluster/cluster.py story
+
+chaos-real: build build-sim build-drive tools ## the simulator's clients and checkers against real brokers with faults, for MINUTES=5
+	python3 cluster/chaos.py --minutes $(MINUTES)
 
 outages: build tools ## how long clients wait when nodes of a cluster start, restart, end and freeze (see BENCHMARKS.md)
 	$(VENV)/bin/python cluster/outages.py

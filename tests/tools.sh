@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs what the tests drive: Python clients into .venv, the Java client by Maven, and kcat and a browser by apt if missing.
-# Does nothing if all are installed.
+# Installs what the tests drive: Python clients into .venv, the Java client by Maven, and by apt kcat, a browser and
+# the tools for link faults. Does nothing if all are installed.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -12,9 +12,9 @@ if [ "$(cat $stamp 2>/dev/null)" != "$want" ]; then
   echo "$want" > $stamp
 fi
 
-if ! { command -v kcat && command -v chromium && command -v chromedriver; } > /dev/null; then
+if ! { command -v kcat && command -v chromium && command -v chromedriver && PATH=$PATH:/usr/sbin type tc nft; } &> /dev/null; then
   sudo=; [ "$(id -u)" = 0 ] || sudo=sudo
-  $sudo apt-get update -qq && $sudo apt-get install -y -qq --no-install-recommends kcat chromium chromium-driver
+  $sudo apt-get update -qq && $sudo apt-get install -y -qq --no-install-recommends kcat chromium chromium-driver iproute2 nftables
 fi
 
 jar=tests/java/target/norn-java-tests.jar

@@ -7,8 +7,22 @@ creations, renames and removals in it. Any subset of the other changes may be lo
 import os
 import pathlib
 import shutil
+import subprocess
 
 SECTOR = 512
+
+
+def build_recorder(directory):
+    """Compiles the preload library into this directory, and returns its path."""
+    library, source = directory / "recorder.so", pathlib.Path(__file__).with_name("recorder.c")
+    subprocess.run(["gcc", "-O2", "-Wall", "-shared", "-fPIC", "-o", library, source, "-ldl", "-lpthread"], check=True)
+    return library
+
+
+def recording(library, root, records, syncs="obey"):
+    """The environment of a process whose changes below `root` are appended to the file `records`."""
+    return {"LD_PRELOAD": str(library), "NORN_TEST_RECORD_ROOT": str(root), "NORN_TEST_RECORD_FILE": str(records),
+            "NORN_TEST_RECORD_SYNCS": syncs}
 
 
 class File:

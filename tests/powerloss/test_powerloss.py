@@ -5,16 +5,14 @@ produces more, and ends with the next loss. `NORN_TEST_SEED` repeats the random 
 """
 
 import os
-import pathlib
 import random
-import subprocess
 import time
 
 import confluent_kafka
 import pytest
 from broker import Broker, free_port
 from confluent_kafka.admin import AdminClient, NewTopic
-from crash import Disk
+from crash import Disk, build_recorder, recording
 from load import Load, Reader, create_topics, producers
 
 ROUNDS = int(os.environ.get("NORN_TEST_ROUNDS", "20"))
@@ -26,10 +24,7 @@ SMALL = {"log__segment__bytes": 1 << 20, "internal__journal__file__bytes": 1 << 
 @pytest.fixture(scope="module")
 def recorder(tmp_path_factory):
     """The preload library."""
-    library = tmp_path_factory.mktemp("recorder") / "recorder.so"
-    source = pathlib.Path(__file__).with_name("recorder.c")
-    subprocess.run(["gcc", "-O2", "-Wall", "-shared", "-fPIC", "-o", library, source, "-ldl", "-lpthread"], check=True)
-    return library
+    return build_recorder(tmp_path_factory.mktemp("recorder"))
 
 
 class Machine:
@@ -46,10 +41,7 @@ class Machine:
         """Marks the current files as durable and starts recording."""
         self.disk = Disk(self.data)
         self.records.unlink(missing_ok=True)
-        self.broker.env = {
-            "LD_PRELOAD": str(self.recorder), "NORN_TEST_RECORD_ROOT": str(self.data),
-            "NORN_TEST_RECORD_FILE": str(self.records), "NORN_TEST_RECORD_SYNCS": syncs,
-        }
+        self.broker.env = recording(self.recorder, self.data, self.records, syncs)
 
     def lose_power(self):
         if self.broker.alive():

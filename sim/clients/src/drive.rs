@@ -1,0 +1,145 @@
+//! The phases of a run against real brokers. The caller injects the faults, and reports each on standard input.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::future::Future;
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Parser;
+use norn_clients::check::file::{FaultLine, HistoryFile, Run};
+use norn_clients::check::{CheckContext, Event, FaultSpan, History};
+use norn_clients::workload::{names, Phase, Plan, Workload, WorldShape};
+use norn_env::seeded::Stream;
+use norn_env::task::{self, Tasks};
+use norn_env::{clock, wait_report};
+use serde::Deserialize;
+use tokio::sync::watch;
+
+/// The time limit of each phase without faults.
+const PHASE_MAX: Duration = Duration::from_secs(120);
+/// How long a response may take after the faults. A real machine has other work too.
+const LATENCY_MAX: Duration = Duration::from_secs(4);
+
+/// Runs the clients of a seed against a new Kafka cluster, and writes their history for `norn-sim check-history`.
+///
+/// Once the topics exist, the program prints when its history began, in Unix ms. The clients then work until standard input ends.
+/// Each line there describes a fault that has ended, with times in Unix ms:
+/// {"what": "pause", "broker": 0, "from": 1700000000000, "to": 1700000002000, "isolated": [0]}
+#[derive(Parser)]
+struct Args {
+    /// The advertised addresses of all brokers, separated by commas.
+    #[arg(long, value_name = "IP:PORT", value_delimiter = ',', required = true)]
+    brokers: Vec<SocketAddr>,
+    /// The seed that chooses topics and clients.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// The history.
+    #[arg(long, value_name = "FILE", default_value = "history.jsonl")]
+    out: PathBuf,
+}
+
+/// A line of standard input. Brokers are indexes of `--brokers`.
+#[derive(Deserialize)]
+struct Fault {
+    what: String,
+    broker: usize,
+    from: i64,
+    to: i64,
+    /// The brokers that may not have heard meanwhile that others took their place.
+    isolated: Vec<usize>,
+}
+
+pub fn main() -> ExitCode {
+    let args = Args::parse();
+    let written = File::create(&args.out).and_then(|out| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(drive(&args))?.write(out)
+    });
+    if let Err(error) = written {
+        eprintln!("norn-drive: no history in {}: {error}", args.out.display());
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}
+
+async fn drive(args: &Args) -> io::Result<HistoryFile> {
+    let (history, began_ms) = (History::new(), clock::wall_ms());
+    let (phases, phase) = watch::channel(Phase::Chaos);
+    let plan = Arc::new(plan(args));
+    let workload = Workload { plan, bootstrap: args.brokers.clone(), history: history.clone(), phase };
+    let created = clock::timeout_at(clock::now() + PHASE_MAX, workload.clone().set_up()).await;
+    created.map_err(|_| {
+        io::Error::other(format!("the topics were not created within {PHASE_MAX:?}: do all brokers run?"))
+    })?;
+    let mut clients = Tasks::new();
+    for client in &workload.plan.clients {
+        clients.spawn(names::node(client.number as u32), workload.clone().run_client(client.clone(), 0));
+    }
+    println!("{began_ms}");
+    let read =
+        || serde_json::Deserializer::from_reader(io::stdin()).into_iter().collect::<Result<Vec<Fault>, _>>();
+    let faults = task::blocking("the faults", read).await?;
+    let healed = history.now();
+    history.record(Event::Healed { at: healed });
+    phases.send_replace(Phase::Heal);
+    let ending = history.begin(names::SETUP, "see all clients end");
+    within_limit(&history, async move { while clients.join_next().await.is_some() {} }).await;
+    drop(ending);
+    phases.send_replace(Phase::ReadBack);
+    within_limit(&history, workload.read_back()).await;
+
+    let at = |unix_ms: i64| Duration::from_millis((unix_ms - began_ms).max(0) as u64);
+    let span = |fault: &Fault| at(fault.from)..=at(fault.to);
+    let isolated = |fault: &Fault| Vec::from_iter(fault.isolated.iter().map(|broker| (*broker, span(fault))));
+    let mut isolations: Vec<_> = faults.iter().flat_map(isolated).collect();
+    isolations.sort_by_key(|(_, span)| *span.start());
+    let context = CheckContext {
+        // TCP backs off, and processes start, for times that nobody knows: delays count only after all faults.
+        fault_spans: vec![FaultSpan { client: None, span: Duration::ZERO..=healed }],
+        latencies_max: [LATENCY_MAX; 2],
+        healed,
+        isolations,
+        single_broker: args.brokers.len() == 1,
+        is_replicated: args.brokers.len() > 1,
+        ..CheckContext::default()
+    };
+    let line = |fault: &Fault| FaultLine {
+        node: format!("broker-{}", fault.broker + 1),
+        what: fault.what.clone(),
+        span: span(fault),
+    };
+    let run = Run { seed: args.seed, end: history.now(), context };
+    Ok(HistoryFile {
+        run,
+        events: history.with(<[_]>::to_vec),
+        faults: faults.iter().map(line).collect(),
+        log: vec![],
+    })
+}
+
+/// The seed's topics and clients. No fault excuses a lost record, and no topic has `flush.mode`, which only Norn knows.
+fn plan(args: &Args) -> Plan {
+    let mut rng = Stream::detached(args.seed, "tape/workload");
+    let mut plan = Plan::draw(&mut rng, &WorldShape { settings: BTreeMap::new() });
+    for topic in &mut plan.topics {
+        topic.configs.remove("flush.mode");
+        topic.sync = true;
+    }
+    match args.brokers.len().min(3) {
+        1 => plan,
+        replicas => plan.replicated(replicas as i16, &rng),
+    }
+}
+
+/// Awaits a phase. After its time limit, records the operations that have not ended.
+async fn within_limit(history: &History, phase: impl Future<Output = ()>) {
+    let mut phase = std::pin::pin!(phase);
+    if clock::timeout_at(clock::now() + PHASE_MAX, &mut phase).await.is_err() {
+        history.record_overdue(wait_report::summarise(wait_report::snapshot().await));
+    }
+}
