@@ -104,6 +104,8 @@ async fn drive(args: &Args) -> io::Result<HistoryFile> {
         latencies_max: [LATENCY_MAX; 2],
         healed,
         isolations,
+        // Both times are rounded down.
+        clock_max_ms: Some(began_ms + 2),
         single_broker: args.brokers.len() == 1,
         is_replicated: args.brokers.len() > 1,
         ..CheckContext::default()

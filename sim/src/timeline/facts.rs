@@ -21,6 +21,9 @@ pub fn of(event: &Event) -> Option<(u32, Duration, String)> {
             };
             (first.client, span.done, format!("{place}, from {first} on{}", asked(span)))
         }
+        Event::Rejected { tp, first, count, error, at } => {
+            (first.client, *at, format!("{tp} rejects {count} records from {first} on, with error {error}"))
+        }
         Event::SequenceRejected { tp, first, error, at } => {
             (first.client, *at, format!("{tp} rejects the sequence of {first}: {error}"))
         }

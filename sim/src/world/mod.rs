@@ -21,7 +21,7 @@ pub use disks::topic_id;
 use norn_clients::check::{self, CheckContext, Event, FaultSpan, Flip, History, Stats};
 use norn_clients::workload::{Phase, Plan, Workload, WorldShape};
 use norn_env::sim::disk::Latency;
-use norn_env::sim::{self, world};
+use norn_env::sim::{self, world, ClockCtl};
 use norn_env::{clock, task};
 use tokio::sync::watch;
 
@@ -143,7 +143,7 @@ async fn run_phases(
     drop((drive, read_back));
     findings.extend(replicas::differences(&brokers, &injector.fault_log()).await);
     findings.extend(metadata_logs::differences(&brokers, &injector.fault_log()).await);
-    findings.extend(retention::check(&tape.clients.topics, &brokers, &injector.fault_log()));
+    findings.extend(retention::check(&tape.clients.topics, &brokers, &injector.fault_log()).await);
     inspect_idle_brokers(&brokers, &history, began).await;
     findings.extend(failover::check(tape.seed, &brokers, bootstrap, &injector.fault_log()).await);
     enter(Phase::Done);
@@ -245,6 +245,13 @@ fn latencies_max(tape: &Tape) -> [Duration; 2] {
     [healed + created + buggified, healed]
 }
 
+/// What [`CheckContext::clock_max_ms`] is for a history that `began` at this virtual time.
+fn clock_max_ms(began: Duration) -> i64 {
+    let began_ms = clock::wall_ms() - (world().elapsed() - began).as_millis() as i64;
+    // Each of the three times is rounded down.
+    began_ms + ClockCtl::current().error_ms_max() + 3
+}
+
 fn context(tape: &Tape, brokers: &[BrokerHost], fault_log: &FaultLog, began: Duration) -> CheckContext {
     let since = |at: Duration| at.saturating_sub(began);
     CheckContext {
@@ -289,6 +296,7 @@ fn context(tape: &Tape, brokers: &[BrokerHost], fault_log: &FaultLog, began: Dur
             .chain([FaultSpan { client: None, span: since(fault_log.healed)..=since(fault_log.healed) }])
             .collect(),
         latencies_max: latencies_max(tape),
+        clock_max_ms: Some(clock_max_ms(began)),
         healed: since(fault_log.healed),
         isolations: fault_log
             .periods

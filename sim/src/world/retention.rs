@@ -1,40 +1,90 @@
-//! `retention`: a log from which `retention.bytes` has removed segments still has about so many bytes. What clients see does not
-//! tell it: they take whatever is gone for expired.
+//! `retention`, on the disks: a log from which `retention.bytes` has removed segments still has so many bytes, and segments beyond
+//! `retention.bytes` or `retention.ms` go. What clients see does not tell it: they take whatever is gone for expired.
 
-use norn_clients::workload::TopicPlan;
-use norn_env::sim::DiskCtl;
+use std::time::Duration;
+
+use norn_clients::workload::{TopicPlan, TrimPlan};
+use norn_env::clock;
+use norn_env::sim::disk::DiskFile;
+use norn_env::sim::{ClockCtl, DiskCtl};
 use norn_log::LogId;
+use norn_protocol::batch::BatchIter;
 
+use super::replicas::{AGREED_WITHIN, POLL_INTERVAL};
 use super::{disks, BrokerHost};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 
-/// Inspects the logs of these topics on all disks.
-pub fn check(topics: &[TopicPlan], brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Finding> {
-    let mut found = vec![];
+/// A replica's log of a topic with retention.
+struct RetainedLog<'a> {
+    broker: &'a BrokerHost,
+    plan: &'a TopicPlan,
+    /// Oldest first; never empty.
+    segments: Vec<DiskFile>,
+}
+
+/// Inspects the logs of these topics on all disks. Waits for retention to remove what has expired by now.
+pub async fn check(topics: &[TopicPlan], brokers: &[BrokerHost], fault_log: &FaultLog) -> Option<Finding> {
+    let logs = || brokers.iter().flat_map(|broker| logs(topics, broker, fault_log));
     // Retention counts records at the end too, which a loss of power or another leader may take away.
     let can_lose = brokers.len() > 1 || !fault_log.losses.is_empty();
-    for broker in brokers.iter().filter(|_| !can_lose) {
-        let files = DiskCtl::current().files(broker.key);
-        for (dir, _) in disks::logs(broker) {
-            let name = dir.rsplit_once('/').map_or(&*dir, |(_, name)| name);
-            let Some((topic, partition)) = LogId::parse_dir_name(name) else { continue };
-            let Some(plan) = topics.iter().find(|plan| plan.name == topic) else { continue };
-            let kept = plan.configs.get("retention.bytes").and_then(|bytes| bytes.parse::<u64>().ok());
-            let Some(kept) = kept.filter(|_| !fault_log.has_flipped(topic, partition)) else { continue };
-            let of_log = files.iter().filter_map(|file| {
-                let name = file.path.strip_prefix(&dir)?.strip_prefix('/')?;
-                Some((name.strip_suffix(".log")?.parse::<i64>().ok()?, file.len))
-            });
-            let segments: Vec<(i64, u64)> = of_log.collect();
-            let has_begun_at_0 = segments.iter().any(|(base, _)| *base == 0);
-            let left: u64 = segments.iter().map(|(_, len)| len).sum();
-            if !has_begun_at_0 && left < kept {
-                let detail = format!("{name} has {left} bytes left, with retention.bytes={kept}");
-                found.push(Finding::new("retention", detail));
-            }
+    let (began, now_ms) = (clock::now(), clock::wall_ms());
+    let interval_ms = brokers[0].setting("log.retention.check.interval.ms").and_then(|ms| ms.parse().ok());
+    let limit = Duration::from_millis(interval_ms.unwrap_or(300_000)) + AGREED_WITHIN;
+    while let Some(detail) = logs().find_map(|log| log.keeps_too_much(now_ms)) {
+        if began.elapsed() >= limit {
+            return Some(Finding::new("retention", detail));
         }
+        clock::sleep(POLL_INTERVAL).await;
     }
-    found.truncate(1);
-    found
+    Some(Finding::new("retention", logs().filter(|_| !can_lose).find_map(|log| log.keeps_too_little())?))
+}
+
+fn logs<'a>(topics: &'a [TopicPlan], broker: &'a BrokerHost, fault_log: &FaultLog) -> Vec<RetainedLog<'a>> {
+    let files = DiskCtl::current().files(broker.key);
+    let of_dir = |(dir, _): (String, String)| {
+        let (topic, partition) = LogId::parse_dir_name(dir.rsplit_once('/')?.1)?;
+        let plan = topics.iter().find(|plan| plan.name == topic && plan.trim == TrimPlan::Retention)?;
+        let prefix = format!("{dir}/");
+        let is_segment = |file: &&DiskFile| file.path.starts_with(&prefix) && file.path.ends_with(".log");
+        let segments: Vec<DiskFile> = files.iter().filter(is_segment).cloned().collect();
+        (!segments.is_empty() && !fault_log.has_flipped(topic, partition)).then_some(RetainedLog {
+            broker,
+            plan,
+            segments,
+        })
+    };
+    disks::logs(broker).into_iter().filter_map(of_dir).collect()
+}
+
+impl RetainedLog<'_> {
+    fn setting(&self, name: &str) -> Option<u64> {
+        self.plan.configs.get(name)?.parse().ok()
+    }
+
+    fn keeps_too_little(&self) -> Option<String> {
+        let (kept, oldest) = (self.setting("retention.bytes")?, &self.segments[0].path);
+        let left: u64 = self.segments.iter().map(|segment| segment.len).sum();
+        let has_removed = !oldest.ends_with("/00000000000000000000.log");
+        (has_removed && left < kept)
+            .then(|| format!("{left} bytes are left from {oldest} on, with retention.bytes={kept}"))
+    }
+
+    /// Why the oldest segment had expired at this true time (Unix ms), if it had.
+    fn keeps_too_much(&self, true_ms: i64) -> Option<String> {
+        let (DiskFile { path, len, .. }, later) = self.segments.split_first()?;
+        let after: u64 = later.iter().map(|segment| segment.len).sum();
+        if let Some(kept) = self.setting("retention.bytes").filter(|kept| after >= *kept) {
+            return Some(format!(
+                "{path} stays, although {after} bytes follow it, with retention.bytes={kept}"
+            ));
+        }
+        let kept = self.setting("retention.ms")? as i64;
+        let bytes = DiskCtl::current().read_cached(self.broker.key, path, 0, *len as usize);
+        let newest =
+            BatchIter::new(&bytes).map_while(Result::ok).map(|(header, _)| header.max_timestamp).max()?;
+        let age_ms = true_ms + ClockCtl::current().error_ms(self.broker.key) - newest;
+        (age_ms > kept)
+            .then(|| format!("{path} stays, although it was {age_ms} ms old, with retention.ms={kept}"))
+    }
 }

@@ -13,6 +13,8 @@ struct NodeClock {
     drift_ppm: i64,
     /// The virtual time from which the drift counts.
     since: Duration,
+    /// The largest error before `since`.
+    error_ms_max: i64,
 }
 
 impl NodeClock {
@@ -20,6 +22,11 @@ impl NodeClock {
     fn error_ms(&self, now: Duration) -> i64 {
         let drifting = now.saturating_sub(self.since).as_millis() as i64;
         self.offset_ms + drifting * self.drift_ppm / 1_000_000
+    }
+
+    /// The largest error up to `now`.
+    fn error_ms_max(&self, now: Duration) -> i64 {
+        self.error_ms_max.max(self.offset_ms).max(self.error_ms(now))
     }
 }
 
@@ -47,6 +54,7 @@ impl ClockCtl {
         let now = self.0.elapsed();
         let mut clocks = self.0.clocks.0.lock().expect("no holder panics");
         let clock = clocks.entry(node).or_default();
+        clock.error_ms_max = clock.error_ms_max(now);
         clock.offset_ms = clock.error_ms(now);
         clock.since = now;
         f(clock);
@@ -65,6 +73,12 @@ impl ClockCtl {
     /// Makes the node's clock gain this many microseconds per second from now on, or lose them if negative.
     pub fn set_drift(&self, node: u64, drift_ppm: i64) {
         self.change(node, |clock| clock.drift_ppm = drift_ppm);
+    }
+
+    /// How far any clock has ever been ahead of true time.
+    pub fn error_ms_max(&self) -> i64 {
+        let clocks = self.0.clocks.0.lock().expect("no holder panics");
+        clocks.values().map(|clock| clock.error_ms_max(self.0.elapsed())).max().unwrap_or(0)
     }
 
     /// The offset of the node's clock from true time now.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::context::CheckContext;
 use super::event::{Content, Event, TopicPartition, Trim};
-use super::log::Log;
+use super::log::{Log, ReadBack};
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     // Computed only if a record is not at its acknowledged offset.
@@ -48,25 +48,34 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 Some(offset) if at(offset) == Some(&content) => continue,
                 Some(offset) if let_go(offset) => continue,
                 Some(offset) if is_corrupt(offset) => continue,
-                Some(offset) => match (at(offset), offsets.get(&(tp, content))) {
-                    (_, Some(other)) => format!("acked at offset {offset}, is at {other:?}"),
-                    (Some(other), None) => format!("acked at offset {offset}, where there is {other}"),
-                    (None, None) => {
-                        format!("acked at offset {offset}, is missing in {}..{}", read.start, read.end)
-                    }
-                },
+                Some(offset) => format!(
+                    "acked at offset {offset}, {}",
+                    misplaced(read, offset, offsets.get(&(tp, content)))
+                ),
                 // The broker acknowledged a duplicate without its offset.
                 None if offsets.contains_key(&(tp, content)) => continue,
                 None if facts.trim != Trim::Never || read.corrupt.iter().any(|at| is_corrupt(*at)) => {
                     continue
                 }
-                None => "acked as a duplicate, is missing".to_owned(),
+                None => "acked as a duplicate, is missing (unseen)".to_owned(),
             };
             found.push(format!("{tp}: {content}, acked at {:.3} s: {problem}", span.done.as_secs_f64()));
             break;
         }
     }
     found
+}
+
+/// Describes a record that is not at its offset, and may be `elsewhere`.
+fn misplaced(read: &ReadBack, offset: i64, elsewhere: Option<&BTreeSet<i64>>) -> String {
+    match (read.records.get(&offset), elsewhere) {
+        (_, Some(other)) => format!("is at {other:?} (inconsistent-offsets)"),
+        (Some(other), None) => format!("where there is {other} (lost-write)"),
+        (None, None) => {
+            let anomaly = if offset < read.end { "lost-write" } else { "unseen" };
+            format!("is missing in {}..{} ({anomaly})", read.start, read.end)
+        }
+    }
 }
 
 /// The offsets at which the final read found each record.

@@ -8,18 +8,21 @@ use super::event::Event;
 use super::log::Log;
 
 pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
-    // Only the largest value of each gauge is reported.
+    // Of the values above their limits, only the largest of each gauge is reported.
     let mut worst: BTreeMap<&str, (u64, u64, f64)> = BTreeMap::new();
     for event in log.events {
-        if let Event::Gauge { name, value, limit, at } = event {
+        let Event::Gauge { name, value, limit, at } = event else { continue };
+        if value > limit {
             let most = worst.entry(name).or_insert((*value, *limit, at.as_secs_f64()));
             if *value > most.0 {
                 *most = (*value, *limit, at.as_secs_f64());
             }
         }
     }
-    let over = worst.into_iter().filter(|(_, (value, limit, _))| value > limit);
-    over.map(|(name, (value, limit, at))| format!("{name}: {value} at {at:.3} s, limit {limit}")).collect()
+    worst
+        .into_iter()
+        .map(|(name, (value, limit, at))| format!("{name}: {value} at {at:.3} s, limit {limit}"))
+        .collect()
 }
 
 #[cfg(test)]

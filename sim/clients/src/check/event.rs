@@ -148,6 +148,10 @@ pub enum Event {
         append_time: Option<i64>,
         span: Span,
     },
+    /// A batch that was sent once got an error which says that it was not written.
+    Rejected { tp: TopicPartition, first: Content, count: u32, error: i16, at: Duration },
+    /// A Fetch from these positions brought neither records nor errors.
+    ReadNothing { client: u32, positions: Vec<(TopicPartition, i64)>, span: Span },
     /// The broker rejected the sequence of an idempotent producer's oldest unacknowledged batch.
     SequenceRejected { tp: TopicPartition, first: Content, error: String, at: Duration },
     /// A reader at `position` received records, with the high watermark `hw`.

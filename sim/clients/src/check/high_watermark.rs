@@ -42,7 +42,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                     let at = span.done.as_secs_f64();
                     let who = reader.client;
                     found.push(format!(
-                        "{tp}: client {who} got offset {above} with high watermark {hw} at {at:.3} s"
+                        "{tp}: client {who} got offset {above} with high watermark {hw} at {at:.3} s (precommitted-read)"
                     ));
                 }
             }

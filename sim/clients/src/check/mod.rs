@@ -1,10 +1,14 @@
 //! The promises of the broker: the history that clients record, and the checkers that verify it.
 //!
 //! Each checker is a pure function over the events, with a stable name for reports and mutants. None needs the
-//! simulator, so that their tests run in the production build too.
+//! simulator, so that their tests run in the production build too. A finding about records ends with the name that Jepsen's analysis of
+//! Kafka histories has for the anomaly; `anomalies.rs` has an example of each.
 
 mod acked_records;
+#[cfg(test)]
+mod anomalies;
 mod bounded;
+mod committed_reads;
 mod context;
 mod event;
 pub mod file;
@@ -21,7 +25,9 @@ mod offset_commits;
 mod offset_lookup;
 mod order;
 mod permits;
+mod real_time;
 mod record_facts;
+mod retention;
 mod settings;
 mod stats;
 #[cfg(test)]
@@ -56,9 +62,12 @@ const CHECKERS: &[Checker] = &[
     ("acked-durable", acked_records::check),
     ("offsets-unique", unique_offsets::check),
     ("order", order::check),
+    ("committed-prefix", committed_reads::check),
     ("record-facts", record_facts::check),
     ("hw-monotonic", high_watermark::check),
     ("log-start", log_start::check),
+    ("real-time", real_time::check),
+    ("retention", retention::check),
     ("offset-for-time", offset_lookup::check),
     ("settings", settings::check),
     ("metadata", metadata::check),

@@ -37,15 +37,17 @@ fn streams(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             // Records in corrupt batches are missing.
             let unread = |from: i64| ctx.count_flipped(tp, from..*offset);
             let problem = match (previous, first) {
-                (Some((_, before)), _) if before.counter == content.counter => "stands twice",
-                (Some((_, before)), _) if before.counter > content.counter => "stands behind a later one",
+                (Some((_, before)), _) if before.counter == content.counter => "stands twice (duplicate)",
+                (Some((_, before)), _) if before.counter > content.counter => {
+                    "stands behind a later one (nonmonotonic-send)"
+                }
                 (Some((at, before)), Some(_)) if content.counter - before.counter > unread(at + 1) + 1 => {
-                    "follows a gap in an idempotent stream"
+                    "follows a gap in an idempotent stream (send-skip)"
                 }
                 (None, Some(first))
                     if facts.trim == Trim::Never && content.counter.abs_diff(first) > unread(read.start) =>
                 {
-                    "is not the first of its idempotent stream, but the first that is left"
+                    "is not the first of its idempotent stream, but the first that is left (send-skip)"
                 }
                 _ => continue,
             };
@@ -88,11 +90,16 @@ fn readers(log: &Log<'_>) -> Vec<String> {
         let who = format!("reader {}/{}", reader.client, reader.pass);
         let at = span.done.as_secs_f64();
         if let Some(before) = last.get(&(*reader, tp)).filter(|before| *before > position) {
-            found.push(format!("{tp}: {who} went back from {before} to {position} at {at:.3} s"));
+            found.push(format!(
+                "{tp}: {who} went back from {before} to {position} at {at:.3} s (nonmonotonic-poll)"
+            ));
         }
         for offset in records.iter().map(|seen| seen.offset) {
             if offset != next {
-                found.push(format!("{tp}: {who} stood at {next} and got offset {offset} at {at:.3} s"));
+                let anomaly = if offset > next { "poll-skip" } else { "nonmonotonic-poll" };
+                found.push(format!(
+                    "{tp}: {who} stood at {next} and got offset {offset} at {at:.3} s ({anomaly})"
+                ));
                 break;
             }
             next = offset + 1;

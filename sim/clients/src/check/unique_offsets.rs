@@ -39,7 +39,7 @@ fn see(
 ) -> Option<String> {
     let (other, who_other) = known.entry((offset, epoch)).or_insert((content, who));
     (*other != content)
-        .then(|| format!("{tp}: offset {offset} is {other} for {who_other}, and {content} for {who}"))
+        .then(|| format!("{tp}: offset {offset} is {other} for {who_other}, and {content} for {who} (inconsistent-offsets)"))
 }
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {

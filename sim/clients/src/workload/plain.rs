@@ -8,7 +8,7 @@ use norn_env::clock;
 use uuid::Uuid;
 
 use super::actor::Actor;
-use super::errors::passes;
+use super::errors::{passes, NOT_ENOUGH_REPLICAS};
 use super::idempotent::{compression, scatter_ms};
 use super::plan::Role;
 use crate::check::{Content, Event, TopicPartition};
@@ -123,6 +123,10 @@ async fn record_response(actor: &mut Actor, oldest: Option<(Pending<'_, ProduceR
             let (base, append_time) = (Some(base_offset), (append_time >= 0).then_some(append_time));
             actor.record(Event::Acked { tp, first, count, base, append_time, span });
             true
+        }
+        [ProduceAnswer { error: error @ NOT_ENOUGH_REPLICAS, .. }] => {
+            actor.record(Event::Rejected { tp, first, count, error, at: span.done });
+            false
         }
         [ProduceAnswer { error, .. }] if passes(error) => false,
         ref answers => {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
@@ -152,6 +153,7 @@ impl Reading {
         let deadline = actor.cluster.deadline() + Duration::from_millis(limits.max_wait_ms.max(0) as u64);
         let (response, span) = pending.answer(deadline).await?;
         note_early(actor, &response, span, limits);
+        self.note_empty(actor, &response, span, &want);
         let mut polled = Polled::default();
         match fetcher.take(response) {
             Ok(fetched) => {
@@ -168,6 +170,24 @@ impl Reading {
             }
         }
         Ok(polled)
+    }
+
+    /// Records that a fetch brought neither records nor errors.
+    fn note_empty(
+        &self,
+        actor: &Actor,
+        response: &FetchResponse,
+        span: Span,
+        asked: &BTreeMap<(String, i32), FetchFrom>,
+    ) {
+        let mut parts = response.responses.iter().flat_map(|topic| &topic.partitions);
+        if response.error_code == 0
+            && parts.all(|part| part.error_code == 0 && part.records.as_ref().is_none_or(Bytes::is_empty))
+        {
+            let positions =
+                asked.iter().map(|(key, from)| (self.partitions[key].tp.clone(), from.offset)).collect();
+            actor.record(Event::ReadNothing { client: actor.cluster.client(), positions, span });
+        }
     }
 
     async fn take(

@@ -1,0 +1,67 @@
+//! `retention`: no record is deleted before it is `retention.ms` old by the clock of some broker. The other direction shows only on
+//! the disks, which the simulator inspects.
+
+use std::collections::BTreeMap;
+
+use super::context::CheckContext;
+use super::event::Event;
+use super::log::Log;
+
+pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
+    let Some(clock_max_ms) = ctx.clock_max_ms else { return vec![] };
+    let mut retention_ms = BTreeMap::new();
+    // The timestamps of records that were read, and are not known to be deleted.
+    let mut kept: BTreeMap<_, BTreeMap<i64, i64>> = BTreeMap::new();
+    let mut found = vec![];
+    for event in log.events {
+        match event {
+            // After a loss, an offset may name another record.
+            Event::SettingSent { topic, name, value: Some(value), .. }
+                if name == "retention.ms" && (log.facts(topic).sync || ctx.losses.is_empty()) =>
+            {
+                retention_ms.extend(value.parse::<i64>().map(|ms| (topic, ms)));
+            }
+            // The timestamps of a corrupt batch are unknown to the broker.
+            Event::Read { tp, records, .. }
+                if retention_ms.contains_key(&tp.topic) && !ctx.flips.iter().any(|flip| flip.covers(tp)) =>
+            {
+                kept.entry(tp).or_default().extend(records.iter().map(|seen| (seen.offset, seen.timestamp)));
+            }
+            Event::Start { tp, start, span, .. } | Event::Bounds { tp, start: Some(start), span, .. } => {
+                let Some(kept) = kept.get_mut(tp) else { continue };
+                let deleted = kept.extract_if(..*start, |_, _| true);
+                let Some((offset, timestamp)) = deleted.max_by_key(|(_, timestamp)| *timestamp) else {
+                    continue;
+                };
+                let (age_ms, limit) =
+                    (clock_max_ms + span.done.as_millis() as i64 - timestamp, retention_ms[&tp.topic]);
+                if age_ms < limit {
+                    let at = span.done.as_secs_f64();
+                    found.push(format!("{tp}: offset {offset} is gone at {at:.3} s, at most {age_ms} ms old, with retention.ms={limit}"));
+                }
+            }
+            _ => {}
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::*;
+    use super::*;
+
+    #[test]
+    fn a_record_stays_until_it_is_old_by_the_fastest_clock() {
+        let found = |gone_at, clock_max_ms| {
+            let (name, value) = ("retention.ms".to_owned(), Some("9000".to_owned()));
+            let events = [
+                Event::SettingSent { change: 1, topic: tp().topic, name, value, at: secs(0) },
+                read(2, 0, &[0, 1]),
+                Event::Start { tp: tp(), start: 1, deleted: false, span: span(5, gone_at) },
+            ];
+            check(&Log::of(&events), &CheckContext { clock_max_ms: Some(clock_max_ms), ..ctx() }).len()
+        };
+        assert_eq!([found(8, 0), found(9, 0), found(8, 1_000)], [1, 0, 0]);
+    }
+}
