@@ -32,6 +32,20 @@ fn expiry(rng: &Stream) -> BTreeMap<String, String> {
     config
 }
 
+/// Limits that correct clients stay within. A limit that leaks locks them out.
+fn limits(rng: &Stream) -> BTreeMap<String, String> {
+    let all = [
+        ("max.connections.per.ip", "30"),
+        ("socket.request.max.bytes", "1048588"),
+        ("producer.id.expiration.ms", "36000000"),
+        ("offset.metadata.max.bytes", "16"),
+    ];
+    all.into_iter()
+        .filter(|_| rng.chance(0.2))
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect()
+}
+
 /// Settings that an operator may change between two processes of a broker: no checker relies on them.
 const CHANGEABLE: [&str; 15] = [
     "broker.session.timeout.ms",
@@ -143,5 +157,5 @@ pub fn draw(rng: &Stream, index: usize) -> BTreeMap<String, String> {
     if odd(rng) {
         set("connections.max.idle.ms", rng.range(5_000..60_000).to_string());
     }
-    config
+    config.into_iter().chain(limits(rng)).collect()
 }

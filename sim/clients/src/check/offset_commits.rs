@@ -9,7 +9,10 @@ use super::event::{Event, TopicPartition};
 use super::group_owners::OFFSETS_TOPIC;
 use super::log::Log;
 
-/// The commits of one group for one partition. Each writer commits rising offsets.
+/// The offset of a deletion, and what a fetch finds without a commit.
+const DELETED: i64 = -1;
+
+/// The commits of one group for one partition. Each writer commits rising offsets, and none after a deletion.
 #[derive(Default)]
 struct Slot {
     /// Acknowledged, in this order.
@@ -34,6 +37,28 @@ impl Slot {
         let (here, before) = (self.acked.len(), self.acked.last().map(|last| last.most));
         let most = before.filter(|most| self.acked[*most].offset > offset).unwrap_or(here);
         self.acked.push(Acked { at, sent, offset, most });
+    }
+
+    /// Why a fetch that knows all commits until `informed` cannot find this offset.
+    fn contradiction(
+        &self,
+        offset: i64,
+        informed: Duration,
+        kept: Option<impl Fn(&Acked) -> bool>,
+    ) -> Option<String> {
+        if offset != DELETED && !self.sent.contains(&offset) {
+            return Some("nobody committed it".to_owned());
+        }
+        if offset == DELETED && self.sent.contains(&DELETED) || self.open.values().any(|open| *open == offset)
+        {
+            return None;
+        }
+        let deletion = self.acked.last().filter(|last| last.offset == DELETED && last.at <= informed);
+        if let Some(Acked { at, .. }) = deletion.filter(|last| kept.as_ref().is_none_or(|kept| kept(last))) {
+            return Some(format!("its deletion was acked at {:.3} s", at.as_secs_f64()));
+        }
+        let most = self.most_by(informed, kept).filter(|most| offset < most.offset)?;
+        Some(format!("commit of {} was acked at {:.3} s", most.offset, most.at.as_secs_f64()))
     }
 
     /// The largest offset acknowledged until `asked`, among the commits that `kept` accepts.
@@ -74,19 +99,12 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 // An isolated coordinator may have a successor that it does not know of, as in Kafka.
                 let informed = ctx.informed_until(*broker, *span);
                 let kept = |acked: &Acked| !ctx.lost_between(acked.sent, span.done);
-                let most = slot.most_by(informed, (!sync).then_some(kept));
-                let Some(Acked { at, offset: most, .. }) = most else { continue };
-                let open = slot.open.values().any(|open| open == offset);
-                let asked = span.sent.as_secs_f64();
-                if *offset < most && !open {
-                    let at = at.as_secs_f64();
-                    found.push(format!(
-                        "group {group}, {tp}: commit of {most} was acked at {at:.3} s, but a fetch sent at {asked:.3} s \
-                         found {offset}"
-                    ));
-                } else if *offset >= 0 && !slot.sent.contains(offset) {
-                    found.push(format!("group {group}, {tp}: a fetch sent at {asked:.3} s found {offset}, which nobody committed"));
-                }
+                found.extend(slot.contradiction(*offset, informed, (!sync).then_some(kept)).map(|why| {
+                    format!(
+                        "group {group}, {tp}: {why}, but a fetch sent at {:.3} s found {offset}",
+                        span.sent.as_secs_f64()
+                    )
+                }));
             }
             _ => {}
         }
@@ -160,5 +178,32 @@ mod tests {
         let power = CheckContext { losses: vec![secs(3)..=secs(3)], ..ctx() };
         assert_eq!(verdict(false, two_acked_then(fetched(-1, 4)), &power), 0);
         assert_eq!(verdict(true, two_acked_then(fetched(-1, 4)), &power), 1);
+    }
+
+    #[test]
+    fn a_deleted_offset_is_gone_and_none_comes_from_nowhere() {
+        let group = || "g".into();
+        let commit = |commit, offset| {
+            [
+                Event::CommitSent {
+                    commit,
+                    group: group(),
+                    tp: tp(),
+                    offset,
+                    generation: -1,
+                    at: secs(commit),
+                },
+                Event::CommitDone { commit, acked: true, at: secs(commit) },
+            ]
+        };
+        let found = |before: &[Event], offset| {
+            let fetch = Event::Committed { group: group(), tp: tp(), offset, broker: 0, span: span(8, 9) };
+            check(&Log::of(&[before, &[fetch]].concat()), &ctx()).len()
+        };
+        let deleted = [commit(1, 5), commit(2, DELETED)].concat();
+        assert_eq!(
+            [found(&deleted, DELETED), found(&deleted, 5), found(&[], DELETED), found(&[], 5)],
+            [0, 1, 0, 1]
+        );
     }
 }

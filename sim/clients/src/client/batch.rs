@@ -19,6 +19,7 @@ const MAGIC: u8 = 2;
 /// Bits of the attributes.
 const CODEC: u8 = 0b111;
 const APPEND_TIME: u8 = 1 << 3;
+const CONTROL: u8 = 1 << 5;
 
 /// The codecs, in the order of their numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,6 +94,45 @@ pub fn encode(records: &[Record], compression: Compression, producer: Option<Seq
     };
     written.expect("writing to memory does not fail");
     seal(batch)
+}
+
+/// What a faulty client or network may do to an uncompressed batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Defect {
+    /// The CRC does not match.
+    FlippedBit,
+    /// The header counts one record more than there are.
+    WrongCount,
+    /// The last record is incomplete, although length and CRC fit.
+    ShortRecord,
+    /// The attributes say that it is a control batch, which only brokers write.
+    Control,
+    /// A second batch follows.
+    TwoBatches,
+}
+
+impl Defect {
+    pub const ALL: [Self; 5] =
+        [Self::FlippedBit, Self::WrongCount, Self::ShortRecord, Self::Control, Self::TwoBatches];
+
+    pub fn apply(self, valid: &[u8]) -> Bytes {
+        let mut batch = BytesMut::from(valid);
+        match self {
+            Self::FlippedBit => {
+                batch[CRC_AT] ^= 1;
+                return batch.freeze();
+            }
+            Self::TwoBatches => return valid.repeat(2).into(),
+            Self::WrongCount => {
+                // The last bytes of the last offset's delta and of the count.
+                batch[FIRST_TIMESTAMP_AT - 1] += 1;
+                batch[HEADER_LEN - 1] += 1;
+            }
+            Self::ShortRecord => batch.truncate(valid.len() - 1),
+            Self::Control => batch[ATTRIBUTES_AT + 1] |= CONTROL,
+        }
+        seal(batch)
+    }
 }
 
 /// Fills in length and CRC.

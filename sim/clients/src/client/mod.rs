@@ -12,7 +12,7 @@ mod produce;
 mod records;
 mod wire;
 
-pub use batch::{Compression, Sequenced};
+pub use batch::{Compression, Defect, Sequenced};
 pub use cluster::{ClientOptions, Cluster, VersionChoice};
 pub use connection::{Connection, Pending, REQUESTS};
 pub use error::CallError;

@@ -20,7 +20,7 @@ use super::errors::{
 };
 use super::plan::{Role, TrimPlan};
 use super::reading::{list_offset, EARLIEST, LATEST};
-use super::short_lived;
+use super::{inspection, limits, short_lived};
 use crate::check::{Event, ListedTopic, TopicPartition};
 use crate::client::topic_name;
 use crate::client::{CallError, Connection};
@@ -72,7 +72,7 @@ async fn act(
     topics: &[usize],
     unanswered: &mut Option<Alteration>,
 ) -> Result<(), CallError> {
-    match actor.cluster.rng().below(9) {
+    match actor.cluster.rng().below(13) {
         // As a real client, it repeats what it has no answer to, mostly through another broker.
         _ if unanswered.is_some() => alter(actor, connection, topics, unanswered).await.map(drop),
         0 => match pick(actor, topics) {
@@ -84,6 +84,9 @@ async fn act(
         3 => actor.cluster.call(connection, 0, |_| DescribeClusterRequest::default()).await.map(drop),
         4 => list_topics(actor, connection, 0).await.map(drop),
         5 => elect_preferred(actor, connection).await,
+        6 | 7 => inspection::inspect(actor, connection).await,
+        8 => limits::create_nothing(actor, connection).await,
+        9 => alter_brokers(actor, connection).await,
         _ => delete_records(actor, connection, topics).await,
     }
 }
@@ -215,6 +218,23 @@ async fn alter(
     }
     // A topic with automatic creation may not exist yet.
     Ok(response.responses.iter().all(|response| matches!(response.error_code, 0 | 3)))
+}
+
+/// Changes or removes a setting of one broker or of all, while they run. No checker relies on these settings.
+async fn alter_brokers(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
+    let rng = actor.cluster.rng();
+    let (name, values) =
+        rng.pick(&[("log.index.interval.bytes", 64..8_192), ("log.roll.ms", 2_000..60_000)]).clone();
+    let broker = if rng.chance(0.5) { (connection.broker() + 1).to_string() } else { String::new() };
+    let mut request = alter_request(&broker, name, rng.chance(0.7).then(|| rng.range(values).to_string()));
+    request.resources[0].resource_type = inspection::BROKER;
+    let (response, _) = actor.cluster.call(connection, 0, |_| request).await?;
+    if let Some(result) =
+        response.responses.iter().find(|result| result.error_code != 0 && !passes(result.error_code))
+    {
+        actor.unexpected(format!("a change of {name} was answered with {result:?}"));
+    }
+    Ok(())
 }
 
 /// Moves all partitions back to their preferred leaders, as `kafka-leader-election.sh` does.

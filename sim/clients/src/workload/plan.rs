@@ -279,7 +279,9 @@ fn roles(rng: &Stream, topics: &[TopicPlan]) -> Vec<Role> {
         roles.push(Role::SlowReader { topic: rng.below(topics.len() as u64) as usize });
     }
     if rng.chance(0.6) || topics.iter().any(|topic| topic.trim == TrimPlan::Records) {
-        roles.push(Role::Admin { topics: (0..topics.len()).collect() });
+        for _ in 0..*rng.pick(&[1, 1, 2]) {
+            roles.push(Role::Admin { topics: (0..topics.len()).collect() });
+        }
     }
     roles
 }

@@ -159,8 +159,13 @@ async fn groups(actor: &mut Actor) {
     let committed = actor.history().with(|events| {
         let mut groups: BTreeMap<Arc<str>, BTreeSet<TopicPartition>> = BTreeMap::new();
         for event in events {
-            if let Event::CommitSent { group, tp, .. } = event {
-                groups.entry(group.clone()).or_default().insert(tp.clone());
+            match event {
+                Event::CommitSent { group, tp, .. } => {
+                    groups.entry(group.clone()).or_default().insert(tp.clone());
+                }
+                // The group of a short-lived topic has its name, and loses its offsets with it.
+                Event::DeleteTopicAsked { topic, .. } => drop(groups.remove(topic)),
+                _ => {}
             }
         }
         groups

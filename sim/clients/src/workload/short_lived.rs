@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
-use kafka_protocol::messages::create_topics_request::CreatableTopic;
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::{
     CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, ProduceRequest,
@@ -20,6 +20,7 @@ use super::errors::{
     INVALID_PARTITIONS, MESSAGE_TOO_LARGE, TOPIC_ALREADY_EXISTS, UNKNOWN_TOPIC_OR_PARTITION,
 };
 use super::reading::{latest, read_to, wait_until_new, Reading, TRANSFERRED_IN_TIME};
+use super::{limits, own_group};
 use crate::check::{Content, Event, TopicFacts, TopicPartition, Trim};
 use crate::client::topic_name;
 use crate::client::Compression;
@@ -63,6 +64,16 @@ pub async fn run_lifecycle(actor: &mut Actor, names: &mut Names) {
         let tp = TopicPartition { topic: name.clone(), id, partition: 0 };
         expect_empty(actor, &tp).await;
         if !fill(actor, &tp).await {
+            return;
+        }
+        for _ in 0..actor.cluster.rng().below(3) {
+            if limits::produce(actor, &tp).await.is_err() {
+                return;
+            }
+        }
+        // A coordinator that lags behind the metadata would take the topic for the deleted one, as in Kafka.
+        let is_known = again == 0 || actor.plan.replication_factor == 1;
+        if is_known && own_group::commit(actor, &tp).await.is_err() {
             return;
         }
         if actor.cluster.rng().chance(0.2) && !limit_records(actor, &tp).await {
@@ -109,10 +120,13 @@ async fn read_all(actor: &mut Actor, tp: &TopicPartition) {
 /// Creates a topic with one partition. Returns its id if this request created it.
 async fn create(actor: &mut Actor, name: &Arc<str>) -> Option<Uuid> {
     let connection = actor.cluster.any().await;
+    let limit = CreatableTopicConfig::default().with_name("max.message.bytes".into());
+    let limit = limit.with_value(Some(limits::BATCH_BYTES_MAX.to_string().into()));
     let topic = CreatableTopic::default()
         .with_name(topic_name(name))
         .with_num_partitions(1)
-        .with_replication_factor(-1);
+        .with_replication_factor(-1)
+        .with_configs(vec![limit]);
     let request = |_| CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(TIMEOUT_MS);
     // From version 7 on, the response contains the id.
     let (response, span) = actor.cluster.call(&connection, 7, request).await.ok()?;
@@ -184,6 +198,10 @@ async fn produce(
                 (tp.clone(), Some(base_offset), (append_time >= 0).then_some(append_time));
             actor.record(Event::Acked { tp, first, count, base, append_time, span });
             Some(0)
+        }
+        [ProduceAnswer { error: error @ MESSAGE_TOO_LARGE, .. }] => {
+            actor.record(Event::Rejected { tp: tp.clone(), first, count, error, at: span.done });
+            Some(error)
         }
         [ProduceAnswer { error, .. }] => Some(error),
         _ => None,

@@ -1,0 +1,130 @@
+//! What monitoring tools ask. The answers may be stale during faults, but each must be consistent in itself and with the plan.
+
+use kafka_protocol::messages::{
+    describe_configs_request, describe_producers_request, describe_quorum_request,
+    describe_topic_partitions_request, DescribeConfigsRequest, DescribeLogDirsRequest,
+    DescribeProducersRequest, DescribeQuorumRequest, DescribeTopicPartitionsRequest,
+};
+
+use super::actor::Actor;
+use super::plan::TopicPlan;
+use crate::client::{topic_name, CallError, Connection};
+
+/// The resource type of a broker.
+pub const BROKER: i8 = 4;
+
+/// Asks a broker one of the questions.
+pub async fn inspect(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
+    let Some(topic) = actor.plan.topics.iter().find(|topic| !topic.auto).cloned() else { return Ok(()) };
+    match actor.cluster.rng().below(5) {
+        0 => partitions(actor, connection, &topic).await,
+        1 => producers(actor, connection, &topic).await,
+        2 => quorum(actor, connection).await,
+        3 => log_dirs(actor, connection).await,
+        _ => broker_settings(actor, connection).await,
+    }
+}
+
+/// Pages through a topic: each partition comes once, its leader is in sync, and those in sync or eligible are replicas.
+async fn partitions(actor: &mut Actor, connection: &Connection, topic: &TopicPlan) -> Result<(), CallError> {
+    use describe_topic_partitions_request::{Cursor, TopicRequest};
+    let mut request = DescribeTopicPartitionsRequest::default()
+        .with_topics(vec![TopicRequest::default().with_name(topic_name(&topic.name))])
+        .with_response_partition_limit(actor.cluster.rng().range(1..8) as i32);
+    let mut listed = vec![];
+    for _ in 0..=topic.partitions {
+        let (page, _) = actor.cluster.call(connection, 0, |_| request.clone()).await?;
+        for part in page.topics.iter().flat_map(|topic| &topic.partitions) {
+            listed.push(part.partition_index);
+            let mut candidates = part.isr_nodes.iter().chain(part.eligible_leader_replicas.iter().flatten());
+            let leads_in_sync = part.leader_id.0 < 0 || part.isr_nodes.contains(&part.leader_id);
+            if !leads_in_sync || !candidates.all(|node| part.replica_nodes.contains(node)) {
+                actor.unexpected(format!("a partition of {} is described as {part:?}", topic.name));
+            }
+        }
+        let Some(next) = page.next_cursor else { break };
+        request.cursor = Some(
+            Cursor::default().with_topic_name(next.topic_name).with_partition_index(next.partition_index),
+        );
+    }
+    // The broker may not know the topic yet.
+    if !listed.is_empty() && !listed.iter().copied().eq(0..topic.partitions) {
+        actor.unexpected(format!("the pages of {} have the partitions {listed:?}", topic.name));
+    }
+    Ok(())
+}
+
+/// Each producer of a partition is listed once.
+async fn producers(actor: &mut Actor, connection: &Connection, topic: &TopicPlan) -> Result<(), CallError> {
+    let asked = describe_producers_request::TopicRequest::default()
+        .with_name(topic_name(&topic.name))
+        .with_partition_indexes((0..topic.partitions).collect());
+    let (response, _) = actor
+        .cluster
+        .call(connection, 0, |_| DescribeProducersRequest::default().with_topics(vec![asked]))
+        .await?;
+    for part in response.topics.iter().flat_map(|topic| &topic.partitions) {
+        if has_duplicates(part.active_producers.iter().map(|producer| producer.producer_id)) {
+            actor.unexpected(format!("a producer of {} is described twice: {part:?}", topic.name));
+        }
+    }
+    Ok(())
+}
+
+/// No node votes twice.
+async fn quorum(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
+    use describe_quorum_request::{PartitionData, TopicData};
+    let log = TopicData::default()
+        .with_topic_name(topic_name("__cluster_metadata"))
+        .with_partitions(vec![PartitionData::default()]);
+    let (response, _) = actor
+        .cluster
+        .call(connection, 0, |_| DescribeQuorumRequest::default().with_topics(vec![log]))
+        .await?;
+    for part in response.topics.iter().flat_map(|topic| &topic.partitions).filter(|part| part.error_code == 0)
+    {
+        if part.current_voters.is_empty()
+            || has_duplicates(part.current_voters.iter().map(|voter| voter.replica_id))
+        {
+            actor.unexpected(format!("the quorum is described as {part:?}"));
+        }
+    }
+    Ok(())
+}
+
+/// Each log is in one data directory.
+async fn log_dirs(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
+    let (response, _) =
+        actor.cluster.call(connection, 1, |_| DescribeLogDirsRequest::default().with_topics(None)).await?;
+    let topics = response.results.iter().flat_map(|dir| &dir.topics);
+    if has_duplicates(
+        topics.flat_map(|topic| topic.partitions.iter().map(|part| (&topic.name, part.partition_index))),
+    ) {
+        actor.unexpected(format!("a log is described in two data directories: {:?}", response.results));
+    }
+    Ok(())
+}
+
+/// A broker describes its own id.
+async fn broker_settings(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
+    let id = (connection.broker() + 1).to_string();
+    let resource = describe_configs_request::DescribeConfigsResource::default()
+        .with_resource_type(BROKER)
+        .with_resource_name(id.clone().into())
+        .with_configuration_keys(None);
+    let request =
+        DescribeConfigsRequest::default().with_resources(vec![resource]).with_include_synonyms(true);
+    let (response, _) = actor.cluster.call(connection, 1, |_| request).await?;
+    let mut configs = response.results.iter().flat_map(|result| &result.configs);
+    let described =
+        configs.find(|config| &*config.name == "node.id").and_then(|config| config.value.as_deref());
+    if described != Some(&id) {
+        actor.unexpected(format!("broker {id} describes its node.id as {described:?}"));
+    }
+    Ok(())
+}
+
+fn has_duplicates<T: Ord>(mut items: impl Iterator<Item = T>) -> bool {
+    let mut seen = std::collections::BTreeSet::new();
+    items.any(|item| !seen.insert(item))
+}

@@ -1,0 +1,142 @@
+//! Requests at and beyond what a broker must accept: batches of the largest size and larger, malformed batches, and topics that cannot
+//! be. Each has one right answer, and what was rejected must never be read.
+
+use bytes::Bytes;
+use kafka_protocol::messages::create_topics_request::{
+    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig,
+};
+use kafka_protocol::messages::{BrokerId, CreateTopicsRequest};
+use norn_env::clock;
+
+use super::actor::Actor;
+use super::admin::TIMEOUT_MS;
+use super::errors::{
+    passes, CORRUPT_MESSAGE, INVALID_CONFIG, INVALID_PARTITIONS, INVALID_RECORD, INVALID_REPLICATION_FACTOR,
+    INVALID_REPLICA_ASSIGNMENT, INVALID_TIMESTAMP, INVALID_TOPIC, MESSAGE_TOO_LARGE, RECORD_LIST_TOO_LARGE,
+};
+use super::idempotent::compression;
+use crate::check::{Content, Event, TopicPartition};
+use crate::client::{
+    encode_batch, produce_request, topic_name, BatchSpec, CallError, Compression, Connection, Defect,
+    ProduceAnswer,
+};
+
+/// The value of `max.message.bytes` of the topics that get these batches. Kafka's default would take too long on slow networks.
+pub const BATCH_BYTES_MAX: usize = 100_000;
+/// Further ahead than `message.timestamp.after.max.ms` and all jumps of clocks together.
+const NEXT_MONTH_MS: i64 = 30 * 24 * 3_600_000;
+
+/// Produces one such batch to a topic with [`BATCH_BYTES_MAX`].
+pub async fn produce(actor: &mut Actor, tp: &TopicPartition) -> Result<(), CallError> {
+    let first = Content { client: actor.cluster.client(), stream: actor.new_stream(), counter: 0 };
+    let (what, bytes, expected) = draw_batch(actor, first);
+    let (connection, _) = actor.cluster.leader(&tp.topic, tp.partition).await;
+    let request =
+        |version| produce_request(version, -1, TIMEOUT_MS, (&tp.topic, tp.id), vec![(tp.partition, bytes)]);
+    let (response, span) = actor.cluster.call(&connection, 7, request).await?;
+    let (tp, count) = (tp.clone(), 1);
+    match ProduceAnswer::all(&response)[..] {
+        [ProduceAnswer { error: 0, base_offset, append_time, .. }] if expected.contains(&0) => {
+            let (base, append_time) = (Some(base_offset), (append_time >= 0).then_some(append_time));
+            actor.record(Event::Acked { tp, first, count, base, append_time, span });
+        }
+        [ProduceAnswer { error, .. }] if expected.contains(&error) => {
+            actor.record(Event::Rejected { tp, first, count, error, at: span.done });
+        }
+        // The batch may still be written.
+        [ProduceAnswer { error, .. }] if passes(error) => return Err(CallError::TimedOut),
+        ref answers => actor.unexpected(format!(
+            "{what} for {tp} was answered with {answers:?}, not with one of {expected:?}"
+        )),
+    }
+    Ok(())
+}
+
+/// A batch with one record: its description, its bytes, and the right error codes.
+fn draw_batch(actor: &Actor, first: Content) -> (String, Bytes, &'static [i16]) {
+    let (rng, timestamp) = (actor.cluster.rng(), clock::wall_ms());
+    let small = BatchSpec {
+        first,
+        count: 1,
+        padding: 30,
+        compression: Compression::None,
+        producer: None,
+        timestamp,
+        scatter_ms: 0,
+    };
+    let of_len = |len: usize| {
+        let overhead = encode_batch(&BatchSpec { padding: len, ..small }).len() - len;
+        encode_batch(&BatchSpec { padding: len - overhead, ..small })
+    };
+    match rng.below(6) {
+        0 => ("a batch of the largest size".into(), of_len(BATCH_BYTES_MAX), &[0]),
+        1 => (
+            "a batch with a byte too many".into(),
+            of_len(BATCH_BYTES_MAX + 1),
+            &[MESSAGE_TOO_LARGE, RECORD_LIST_TOO_LARGE],
+        ),
+        2 => {
+            let spec = BatchSpec {
+                padding: BATCH_BYTES_MAX * 9 / 10,
+                compression: compression(rng, actor.plan.zstd),
+                ..small
+            };
+            ("a large compressed batch".into(), encode_batch(&spec), &[0])
+        }
+        3 => {
+            let spec = BatchSpec {
+                timestamp: timestamp + NEXT_MONTH_MS,
+                compression: compression(rng, actor.plan.zstd),
+                ..small
+            };
+            let expected: &[i16] = if actor.plan.default_append_time { &[0] } else { &[INVALID_TIMESTAMP] };
+            ("a record of the future".into(), encode_batch(&spec), expected)
+        }
+        _ => {
+            let defect = rng.pick(&Defect::ALL);
+            (
+                format!("a batch with the defect {defect:?}"),
+                defect.apply(&encode_batch(&small)),
+                &[CORRUPT_MESSAGE, INVALID_RECORD],
+            )
+        }
+    }
+}
+
+/// Asks for a topic that cannot be, or only validates one. A later answer would show if the topic was created all the same.
+pub async fn create_nothing(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
+    let valid = CreatableTopic::default()
+        .with_name(topic_name("never"))
+        .with_num_partitions(1)
+        .with_replication_factor(1);
+    let config = |name: &'static str| {
+        vec![CreatableTopicConfig::default().with_name(name.into()).with_value(Some("soon".into()))]
+    };
+    let assigned = |topic: CreatableTopic, brokers: &[i32]| {
+        let assignment = CreatableReplicaAssignment::default()
+            .with_broker_ids(brokers.iter().copied().map(BrokerId).collect());
+        topic.with_num_partitions(-1).with_replication_factor(-1).with_assignments(vec![assignment])
+    };
+    let (topic, expected) = match actor.cluster.rng().below(9) {
+        0 => (valid.with_name(topic_name("never/ever")), INVALID_TOPIC),
+        1 => (valid.with_num_partitions(0), INVALID_PARTITIONS),
+        2 => (valid.with_replication_factor(99), INVALID_REPLICATION_FACTOR),
+        3 => (valid.with_configs(config("retention.ms")), INVALID_CONFIG),
+        4 => (valid.with_configs(config("no.such.setting")), INVALID_CONFIG),
+        5 => (assigned(valid, &[1, 1]), INVALID_REPLICA_ASSIGNMENT),
+        6 => (assigned(valid, &[99]), INVALID_REPLICA_ASSIGNMENT),
+        _ => (valid, 0),
+    };
+    let request = CreateTopicsRequest::default().with_topics(vec![topic.clone()]).with_timeout_ms(TIMEOUT_MS);
+    let (response, _) =
+        actor.cluster.call(connection, 4, |_| request.with_validate_only(expected == 0)).await?;
+    // All brokers may be fenced.
+    let is_right = |error| error == expected || error == INVALID_REPLICATION_FACTOR || passes(error);
+    if !matches!(&response.topics[..], [result] if is_right(result.error_code)) {
+        actor.unexpected(format!(
+            "CreateTopics was answered with {:?}, not with error {expected}, for {topic:?}",
+            response.topics
+        ));
+    }
+    Ok(())
+}

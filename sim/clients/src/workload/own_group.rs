@@ -1,0 +1,59 @@
+//! The group of a short-lived topic. It has the topic's name, and its offset ends with DeleteGroups, OffsetDelete, or the topic.
+
+use std::slice;
+
+use kafka_protocol::messages::offset_delete_request::{
+    OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
+};
+use kafka_protocol::messages::{DeleteGroupsRequest, GroupId, OffsetDeleteRequest};
+
+use super::actor::Actor;
+use super::commits::{fetch_committed, send_commit, Committer};
+use crate::check::{Event, TopicPartition};
+use crate::client::{topic_name, CallError, Connection};
+
+/// Commits an offset, may delete it again, and fetches it before and after. The history has a deletion as a commit of -1.
+pub async fn commit(actor: &mut Actor, tp: &TopicPartition) -> Result<(), CallError> {
+    let by = Committer { group: tp.topic.clone(), generation: -1, member: String::new(), instance: None };
+    let connection = actor.cluster.coordinator(&by.group).await;
+    // An offset of a deleted topic with this name would be one that nobody has committed.
+    fetch_committed(actor, &connection, &by.group, slice::from_ref(tp)).await?;
+    let offset = actor.history().next_id() as i64;
+    if send_commit(actor, &connection, &by, &[(tp.clone(), offset)]).await?.record_response(actor).await? != 0
+    {
+        return Err(CallError::TimedOut);
+    }
+    if actor.cluster.rng().chance(0.6) {
+        let (commit, at) = (actor.history().next_id(), actor.history().now());
+        actor.record(Event::CommitSent {
+            commit,
+            group: by.group.clone(),
+            tp: tp.clone(),
+            offset: -1,
+            generation: -1,
+            at,
+        });
+        if !delete(actor, &connection, tp).await? {
+            return Err(CallError::TimedOut);
+        }
+        actor.record(Event::CommitDone { commit, acked: true, at: actor.history().now() });
+    }
+    fetch_committed(actor, &connection, &by.group, slice::from_ref(tp)).await.map(drop)
+}
+
+/// Deletes the group or its offset. Returns whether that was acknowledged.
+async fn delete(actor: &mut Actor, connection: &Connection, tp: &TopicPartition) -> Result<bool, CallError> {
+    let group = GroupId(tp.topic.to_string().into());
+    if actor.cluster.rng().chance(0.5) {
+        let request = DeleteGroupsRequest::default().with_groups_names(vec![group]);
+        let (response, _) = actor.cluster.call(connection, 0, |_| request).await?;
+        return Ok(response.results.iter().all(|result| result.error_code == 0));
+    }
+    let partition = OffsetDeleteRequestPartition::default().with_partition_index(tp.partition);
+    let topic =
+        OffsetDeleteRequestTopic::default().with_name(topic_name(&tp.topic)).with_partitions(vec![partition]);
+    let request = OffsetDeleteRequest::default().with_group_id(group).with_topics(vec![topic]);
+    let (response, _) = actor.cluster.call(connection, 0, |_| request).await?;
+    let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+    Ok(response.error_code == 0 && partitions.all(|part| part.error_code == 0))
+}
