@@ -13,7 +13,7 @@ pub(super) enum Target {
     Loss(u64, u64),
     /// The interruption from one node to another.
     Cut(u64, u64),
-    /// A suspended process, by its broker and its incarnation.
+    /// A suspended process, by its node and its incarnation.
     Paused(u64, u64),
 }
 

@@ -48,8 +48,8 @@ struct Candidate {
 
 impl FaultInjector {
     pub(super) fn bit_flip(&self, fault: &Fault, broker: usize, [file, batch, bit]: [u64; 3]) {
-        // A replica that is rebuilt needs the others.
-        if self.fault_log().any(&["disk-replace"]) {
+        // A replica that is rebuilt needs the others, and a file that is rebuilt needs the records.
+        if self.fault_log().any(&["disk-replace", "disk-restore", "file-damage", "bad-start"]) {
             return;
         }
         let key = self.brokers[broker].key;
@@ -114,7 +114,7 @@ fn candidates(key: u64) -> Vec<Candidate> {
     files.iter().filter_map(|file| candidate(file, &recovery_points)).collect()
 }
 
-fn pick<T>(items: &[T], choice: u64) -> Option<&T> {
+pub(super) fn pick<T>(items: &[T], choice: u64) -> Option<&T> {
     items.get((choice.checked_rem(items.len() as u64)?) as usize)
 }
 

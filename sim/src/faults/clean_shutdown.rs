@@ -9,7 +9,7 @@ use crate::world::BrokerHost;
 const MARKER: &str = ".norn-clean-shutdown";
 
 /// Disk faults that may affect any data directory.
-const ANYWHERE: [&str; 3] = ["disk-stall", "log-stall", "disk-slow"];
+const ANYWHERE: [&str; 4] = ["disk-stall", "write-stall", "log-stall", "disk-slow"];
 
 /// Reports data directories without a marker after a clean shutdown of a process that had started completely. Only a
 /// directory with a failed operation may lack its marker.

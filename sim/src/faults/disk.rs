@@ -1,15 +1,11 @@
 //! Disk faults.
 
-use std::time::Duration;
-
-use norn_env::clock;
 use norn_env::sim::disk::{DiskOp, Failure, When};
 use norn_env::sim::{world, DiskCtl};
 
 use super::active::Target;
 use super::injector::FaultInjector;
 use super::{DiskVerb, Fault};
-use crate::world::metadata_logs;
 
 impl FaultInjector {
     pub(super) async fn disk_slow(&self, fault: &Fault, broker: usize, factor: u32, for_ms: u64) {
@@ -26,13 +22,13 @@ impl FaultInjector {
         self.note(fault);
         let dirs = host.data_dirs();
         let prefix = dir.and_then(|dir| dirs.get(dir)).map_or("", String::as_str);
-        let until = (clock::now() + Duration::from_millis(for_ms)).min(self.end);
+        let until = self.after_ms(for_ms);
         DiskCtl::current().stall(host.key, prefix, until);
     }
 
     pub(super) fn log_stall(&self, fault: &Fault, broker: usize, log: &str, for_ms: u64) {
         let host = &self.brokers[broker];
-        let until = (clock::now() + Duration::from_millis(for_ms)).min(self.end);
+        let until = self.after_ms(for_ms);
         let files = DiskCtl::current().files(host.key);
         let mut found = false;
         for dir in host.data_dirs() {
@@ -82,23 +78,10 @@ impl FaultInjector {
         host.replace_after_disk_fault();
     }
 
-    /// Kills the broker, and replaces a disk if the others can do without it after `down_ms`.
-    pub(super) async fn disk_replace(&self, fault: &Fault, broker: usize, dir: usize, down_ms: u64) {
+    pub(super) fn write_stall(&self, fault: &Fault, broker: usize, dir: usize, for_ms: u64) {
         let host = &self.brokers[broker];
-        let corrupted = || !self.fault_log().corrupted.is_empty();
-        if !host.is_running() || !host.spec.replaceable_dirs().contains(&dir) || corrupted() {
-            return;
-        }
-        self.announce(fault);
-        host.keep_stopped();
-        host.kill();
-        self.wait_ms(down_ms).await;
-        // What another replica has may be corrupt there.
-        if metadata_logs::is_redundant(&self.brokers, broker).await && !corrupted() {
-            self.count(fault);
-            DiskCtl::current().replace(host.key, &host.data_dirs()[dir]);
-        }
-        host.allow_start();
+        self.note(fault);
+        DiskCtl::current().stall_only(host.key, &host.data_dirs()[dir], DiskOp::Write, self.after_ms(for_ms));
     }
 
     pub(super) async fn disk_full(&self, fault: &Fault, broker: usize, room_bytes: u64, for_ms: u64) {

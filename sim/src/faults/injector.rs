@@ -145,9 +145,14 @@ impl FaultInjector {
         self.fault_log.lock().expect("no holder panics").losses.push((broker, span));
     }
 
+    /// The instant after this time, at the latest the end of all faults.
+    pub(super) fn after_ms(&self, ms: u64) -> Instant {
+        (clock::now() + Duration::from_millis(ms)).min(self.end)
+    }
+
     /// Waits, at most until the end of all faults.
     pub(super) async fn wait_ms(&self, ms: u64) {
-        clock::sleep_until((clock::now() + Duration::from_millis(ms)).min(self.end)).await;
+        clock::sleep_until(self.after_ms(ms)).await;
     }
 
     /// Keeps a fault active on `targets` for a duration. `set` receives each change of a target's effective strength;
@@ -173,6 +178,7 @@ impl FaultInjector {
 
     /// Applies a fault, and records when it was active.
     async fn inject(&self, fault: Fault) {
+        let Some(fault) = self.aim(fault).await else { return };
         let began = sim::world().elapsed();
         let lasts = Duration::from_millis(fault.lasts_ms());
         let ends = began + lasts.min(self.end.saturating_duration_since(clock::now()));
@@ -183,7 +189,8 @@ impl FaultInjector {
             fault_log.periods.len() - 1
         };
         // A stall ends on its own, after the call.
-        let is_stall = matches!(fault, Fault::DiskStall { .. } | Fault::LogStall { .. });
+        let is_stall =
+            matches!(fault, Fault::DiskStall { .. } | Fault::LogStall { .. } | Fault::WriteStall { .. });
         self.apply(fault).await;
         let ended = if is_stall { ends } else { sim::world().elapsed() };
         if let Some(period) = fault_log().periods.get_mut(index) {
@@ -207,23 +214,8 @@ impl FaultInjector {
             Fault::ClientCrash { client, down_ms } => self.client_crash(&fault, *client, *down_ms).await,
             Fault::ClockJump { broker, by_ms } => self.clock_jump(&fault, *broker, *by_ms),
             Fault::ClockDrift { broker, ppm } => self.clock_drift(&fault, *broker, *ppm),
-            Fault::DiskSlow { broker, factor, for_ms } => {
-                self.disk_slow(&fault, *broker, *factor, *for_ms).await;
-            }
-            Fault::LogStall { broker, log, for_ms } => self.log_stall(&fault, *broker, log, *for_ms),
-            Fault::DiskStall { broker, dir, for_ms } => self.disk_stall(&fault, *broker, *dir, *for_ms).await,
-            Fault::DiskError { broker, op, count, for_ms, stays_ms } => {
-                self.disk_error(&fault, (*broker, *op, *count), *for_ms, *stays_ms).await;
-            }
-            Fault::DiskFull { broker, room_bytes, for_ms } => {
-                self.disk_full(&fault, *broker, *room_bytes, *for_ms).await;
-            }
-            Fault::DiskReplace { broker, dir, down_ms } => {
-                self.disk_replace(&fault, *broker, *dir, *down_ms).await;
-            }
-            Fault::BitFlip { broker, file, batch, bit } => {
-                self.bit_flip(&fault, *broker, [*file, *batch, *bit])
-            }
+            Fault::ClientPause { client, for_ms } => self.client_pause(&fault, *client, *for_ms).await,
+            Fault::AcceptError { broker, for_ms } => self.accept_error(&fault, *broker, *for_ms).await,
             Fault::LinkSlow { broker, client, factor, for_ms } => {
                 self.link_slow(&fault, *broker, Peers::Clients(*client), *factor, *for_ms).await;
             }
@@ -245,6 +237,40 @@ impl FaultInjector {
             Fault::PeerReset { broker, other } => {
                 self.link_reset(&fault, *broker, Peers::Broker(*other));
             }
+            _ => self.apply_to_disk(fault).await,
+        }
+    }
+
+    async fn apply_to_disk(&self, fault: Fault) {
+        match &fault {
+            Fault::DiskSlow { broker, factor, for_ms } => {
+                self.disk_slow(&fault, *broker, *factor, *for_ms).await;
+            }
+            Fault::LogStall { broker, log, for_ms } => self.log_stall(&fault, *broker, log, *for_ms),
+            Fault::DiskStall { broker, dir, for_ms } => self.disk_stall(&fault, *broker, *dir, *for_ms).await,
+            Fault::DiskError { broker, op, count, for_ms, stays_ms } => {
+                self.disk_error(&fault, (*broker, *op, *count), *for_ms, *stays_ms).await;
+            }
+            Fault::DiskFull { broker, room_bytes, for_ms } => {
+                self.disk_full(&fault, *broker, *room_bytes, *for_ms).await;
+            }
+            Fault::DiskReplace { broker, dir, down_ms } => {
+                self.disk_replace(&fault, *broker, *dir, *down_ms).await;
+            }
+            Fault::BitFlip { broker, file, batch, bit } => {
+                self.bit_flip(&fault, *broker, [*file, *batch, *bit])
+            }
+            Fault::WriteStall { broker, dir, for_ms } => self.write_stall(&fault, *broker, *dir, *for_ms),
+            Fault::FileDamage { broker, file, is_lost, choice, down_ms } => {
+                self.file_damage(&fault, *broker, (*file, *is_lost, *choice), *down_ms).await;
+            }
+            Fault::BadStart { broker, mistake, for_ms } => {
+                self.bad_start(&fault, *broker, *mistake, *for_ms).await
+            }
+            Fault::DiskRestore { broker, dir, age_ms, down_ms } => {
+                self.disk_restore(&fault, *broker, *dir, *age_ms, *down_ms).await;
+            }
+            other => unreachable!("{other:?} is no fault of a disk"),
         }
     }
 }

@@ -4,9 +4,12 @@
 //! phase.
 
 mod active;
+mod aimed;
 pub mod bit_flip;
 pub mod clean_shutdown;
+mod directories;
 mod disk;
+mod files;
 pub mod injector;
 mod links;
 mod process;
@@ -78,6 +81,60 @@ pub enum Fault {
     ClockJump { broker: usize, by_ms: i64 },
     /// The broker's wall clock drifts by this many microseconds per second from now on.
     ClockDrift { broker: usize, ppm: i64 },
+    /// Only writes hang, in one data directory.
+    WriteStall { broker: usize, dir: usize, for_ms: u64 },
+    /// The process ends, and before the next one starts a file loses a bit, or is lost. The broker can do without each of these
+    /// files. `choice` selects file and bit.
+    FileDamage { broker: usize, file: FileKind, is_lost: bool, choice: u64, down_ms: u64 },
+    /// The broker is restarted with something wrong, and may refuse to start. Later the operator repairs it and restarts the broker.
+    BadStart { broker: usize, mistake: Mistake, for_ms: u64 },
+    /// A data directory is copied. After `age_ms` the process is killed, and if no partition counts the broker as in sync after
+    /// `down_ms`, the copy takes the directory's place.
+    DiskRestore { broker: usize, dir: usize, age_ms: u64, down_ms: u64 },
+    /// The broker cannot accept connections, as without a free descriptor.
+    AcceptError { broker: usize, for_ms: u64 },
+    /// A client's process is suspended, and then goes on with what it knew before.
+    ClientPause { client: usize, for_ms: u64 },
+    /// The first broker that reaches this probe within `within_ms` is struck `after_us` later, in the middle of what it does.
+    AtProbe { probe: String, within_ms: u64, after_us: u64, strike: Strike, for_ms: u64 },
+}
+
+/// The files beside a log's records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FileKind {
+    Index,
+    LeaderEpochs,
+    ProducerSnapshot,
+    PartitionMetadata,
+    CleanShutdownMarker,
+    Journal,
+}
+
+/// What may be wrong at a start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Mistake {
+    /// Nothing in the last data directory can be opened.
+    MissingDir,
+    /// The last two data directories are mounted in each other's place.
+    SwappedDirs,
+    /// The disk of the last data directory is that of another node.
+    ForeignDir,
+    /// A bit has flipped in the newest snapshot of the metadata.
+    CorruptSnapshot,
+    /// A bit has flipped in the first frame of the metadata WAL.
+    CorruptWal,
+}
+
+/// What strikes a broker at a probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Strike {
+    Kill,
+    PowerLoss,
+    Pause,
+    DiskStall,
 }
 
 /// The disk operations that can fail.
@@ -101,7 +158,7 @@ pub enum Direction {
 
 impl Fault {
     /// The names of all kinds, for reports.
-    pub const KINDS: [&'static str; 23] = [
+    pub const KINDS: [&'static str; 30] = [
         "kill",
         "restart",
         "pause",
@@ -125,6 +182,13 @@ impl Fault {
         "client-crash",
         "clock-jump",
         "clock-drift",
+        "write-stall",
+        "file-damage",
+        "bad-start",
+        "disk-restore",
+        "accept-error",
+        "client-pause",
+        "at-probe",
     ];
 
     /// Whether the fault ends at once, and so has no effect.
@@ -168,8 +232,13 @@ impl Fault {
             | Self::PeerCut { broker, .. }
             | Self::PeerReset { broker, .. }
             | Self::ClockJump { broker, .. }
+            | Self::WriteStall { broker, .. }
+            | Self::FileDamage { broker, .. }
+            | Self::BadStart { broker, .. }
+            | Self::DiskRestore { broker, .. }
+            | Self::AcceptError { broker, .. }
             | Self::ClockDrift { broker, .. } => Some(*broker),
-            Self::ClientCrash { .. } => None,
+            Self::ClientCrash { .. } | Self::ClientPause { .. } | Self::AtProbe { .. } => None,
         }
     }
 
@@ -182,7 +251,7 @@ impl Fault {
     /// The brokers that may not hear meanwhile that others have taken their place.
     pub fn isolated(&self) -> Vec<usize> {
         match self {
-            Self::Pause { broker, .. } => vec![*broker],
+            Self::Pause { broker, .. } | Self::AcceptError { broker, .. } => vec![*broker],
             Self::PeerCut { broker, other, .. } | Self::PeerSlow { broker, other, .. } => {
                 vec![*broker, *other]
             }
@@ -194,7 +263,9 @@ impl Fault {
     pub fn dir(&self) -> Option<usize> {
         match self {
             Self::DiskStall { dir, .. } => *dir,
-            Self::DiskReplace { dir, .. } => Some(*dir),
+            Self::DiskReplace { dir, .. } | Self::DiskRestore { dir, .. } | Self::WriteStall { dir, .. } => {
+                Some(*dir)
+            }
             _ => None,
         }
     }
@@ -206,7 +277,7 @@ impl Fault {
             | Self::LinkLoss { client, .. }
             | Self::LinkCut { client, .. }
             | Self::LinkReset { client, .. } => *client,
-            Self::ClientCrash { client, .. } => Some(*client),
+            Self::ClientCrash { client, .. } | Self::ClientPause { client, .. } => Some(*client),
             _ => None,
         }
     }
@@ -222,6 +293,7 @@ impl Fault {
             | Self::LinkLoss { client, .. }
             | Self::LinkCut { client, .. }
             | Self::LinkReset { client, .. } => Some(*client),
+            Self::ClientPause { client, .. } => Some(Some(*client)),
             _ => Some(None),
         }
     }
@@ -233,12 +305,19 @@ impl Fault {
             | Self::GracefulStop { down_ms, .. }
             | Self::Reconfigure { down_ms, .. }
             | Self::DiskReplace { down_ms, .. }
+            | Self::FileDamage { down_ms, .. }
+            | Self::DiskRestore { down_ms, .. }
             | Self::PowerLoss { down_ms, .. }
             | Self::ClientCrash { down_ms, .. } => *down_ms,
             Self::Pause { for_ms, .. }
             | Self::DiskSlow { for_ms, .. }
             | Self::DiskStall { for_ms, .. }
             | Self::LogStall { for_ms, .. }
+            | Self::WriteStall { for_ms, .. }
+            | Self::BadStart { for_ms, .. }
+            | Self::AcceptError { for_ms, .. }
+            | Self::ClientPause { for_ms, .. }
+            | Self::AtProbe { for_ms, .. }
             | Self::DiskError { for_ms, .. }
             | Self::DiskFull { for_ms, .. }
             | Self::LinkSlow { for_ms, .. }
@@ -281,6 +360,13 @@ impl Fault {
             Self::ClientCrash { .. } => "client-crash",
             Self::ClockJump { .. } => "clock-jump",
             Self::ClockDrift { .. } => "clock-drift",
+            Self::WriteStall { .. } => "write-stall",
+            Self::FileDamage { .. } => "file-damage",
+            Self::BadStart { .. } => "bad-start",
+            Self::DiskRestore { .. } => "disk-restore",
+            Self::AcceptError { .. } => "accept-error",
+            Self::ClientPause { .. } => "client-pause",
+            Self::AtProbe { .. } => "at-probe",
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use madsim::runtime::Handle;
 use norn_env::clock;
-use norn_env::sim::{world, ClockCtl};
+use norn_env::sim::{node, world, ClockCtl, NetCtl};
 
 use super::active::Target;
 use super::injector::{FaultInjector, FaultPeriod};
@@ -86,7 +86,8 @@ impl FaultInjector {
         let excuses = |period: &FaultPeriod| {
             let kind = period.fault.kind();
             let holds_up =
-                ["disk-stall", "log-stall", "disk-slow", "disk-error", "disk-full", "pause"].contains(&kind);
+                ["disk-stall", "write-stall", "log-stall", "disk-slow", "disk-error", "disk-full", "pause"]
+                    .contains(&kind);
             // Logs that a disk fault took offline stay so until the process restarts.
             let here = period.fault.broker() == Some(broker);
             holds_up && here && period.meets(requested_at, world().elapsed())
@@ -119,6 +120,22 @@ impl FaultInjector {
         Handle::current().kill(id);
         self.wait_ms(down_ms).await;
         Handle::current().restart(id);
+    }
+
+    pub(super) async fn client_pause(&self, fault: &Fault, client: usize, for_ms: u64) {
+        let Some(id) = self.clients.node(client) else { return };
+        self.note(fault);
+        let set = |_, paused: Option<u32>| match paused {
+            Some(_) => Handle::current().pause(id),
+            None => Handle::current().resume(id),
+        };
+        self.keep_active(&[Target::Paused(node::key(id), 0)], 1, for_ms, set).await;
+    }
+
+    pub(super) async fn accept_error(&self, fault: &Fault, broker: usize, for_ms: u64) {
+        self.note(fault);
+        NetCtl::current().fail_accepts(self.brokers[broker].key, self.after_ms(for_ms));
+        self.wait_ms(for_ms).await;
     }
 
     pub(super) fn clock_jump(&self, fault: &Fault, broker: usize, by_ms: i64) {

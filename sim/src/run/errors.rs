@@ -5,19 +5,32 @@ use std::time::Duration;
 
 use super::logs::Logged;
 use crate::faults::injector::FaultLog;
+use crate::faults::{Fault, FileKind};
 
 /// How long after a disk fault the next process may find its consequences.
 const TAKEN_OVER_WITHIN: Duration = Duration::from_secs(10);
 
 /// The first unexplained error.
 pub fn unexplained<'a>(errors: &'a [Logged], fault_log: &FaultLog) -> Option<&'a Logged> {
-    errors.iter().find(|error| !of_a_bad_disk(error, fault_log) && !of_a_flip(error, fault_log))
+    errors.iter().find(|error| {
+        ![of_a_bad_disk, of_a_flip, of_a_damaged_file].iter().any(|explains| explains(error, fault_log))
+    })
 }
 
 fn of_a_bad_disk(error: &Logged, fault_log: &FaultLog) -> bool {
     fault_log.periods.iter().any(|period| {
-        let bad = matches!(period.fault.kind(), "disk-error" | "disk-full");
+        let bad = matches!(period.fault.kind(), "disk-error" | "disk-full" | "bad-start");
         bad && period.meets(error.at.saturating_sub(TAKEN_OVER_WITHIN), error.at)
+    })
+}
+
+fn of_a_damaged_file(error: &Logged, fault_log: &FaultLog) -> bool {
+    fault_log.applied.iter().any(|fault| match fault {
+        Fault::FileDamage { file: FileKind::PartitionMetadata, .. } => {
+            error.line.contains("partition.metadata")
+        }
+        Fault::FileDamage { file: FileKind::Journal, .. } => error.line.contains("journal"),
+        _ => false,
     })
 }
 
@@ -39,7 +52,7 @@ mod tests {
     use super::*;
     use crate::faults::bit_flip::Corrupted;
     use crate::faults::injector::FaultPeriod;
-    use crate::faults::{DiskVerb, Fault};
+    use crate::faults::DiskVerb;
 
     fn error(at_s: u64, line: &str) -> [Logged; 1] {
         [Logged { at: Duration::from_secs(at_s), line: line.to_owned() }]

@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use norn_env::sim::Stream;
 
 use super::{config, Timed, World};
-use crate::faults::{Direction, DiskVerb, Fault};
+use crate::faults::{Direction, DiskVerb, Fault, FileKind, Mistake, Strike};
+use crate::probes::KNOWN;
 
-/// The probability that a seed enables a kind of fault.
-const KIND_ON: f64 = 0.4;
 /// One in this many seeds has no faults.
 const QUIET_ONE_IN: u64 = 40;
 /// The time from the last fault to the end of chaos, so that clients are still active after it.
@@ -46,9 +45,10 @@ pub fn draw(rng: &Stream, world: &World, clients: usize) -> Vec<Timed> {
         for kind in Fault::KINDS {
             let is_possible = match kind {
                 "disk-replace" => replaceable(world).next().is_some(),
+                "disk-restore" => world.brokers.len() > 1 && world.brokers[0].dir_count() > 1,
                 kind => world.brokers.len() > 1 || !kind.starts_with("peer-"),
             };
-            if !rng.chance(KIND_ON) || !is_possible {
+            if !rng.chance(probability(kind)) || !is_possible {
                 continue;
             }
             let mut at_ms = 0;
@@ -115,12 +115,24 @@ pub fn interrupt_syncs(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
     faults.sort_by_key(|timed| timed.at_ms);
 }
 
+/// The probability that a seed enables a kind of fault. Each kind shortens the times without faults, in which most can be checked.
+fn probability(kind: &str) -> f64 {
+    match kind {
+        "write-stall" | "bad-start" | "accept-error" | "client-pause" => 0.15,
+        _ => 0.4,
+    }
+}
+
 /// The time between two faults of a kind. Faults that make the broker unavailable for long are rarer.
 fn pause_ms(kind: &str, rng: &Stream) -> u64 {
     let mean = match kind {
         "disk-error" | "disk-full" | "reconfigure" | "clock-drift" | "disk-slow" => 45_000,
         "disk-replace" | "kill" | "graceful-stop" | "power-loss" | "pause" | "disk-stall" | "log-stall"
-        | "link-cut" | "peer-cut" | "client-crash" => 25_000,
+        | "link-cut" | "peer-cut" | "client-crash" | "write-stall" | "accept-error" | "disk-restore" => {
+            25_000
+        }
+        // Most of these wait in vain.
+        "at-probe" => 3_000,
         _ => 15_000,
     };
     rng.range(mean / 10..mean * 2)
@@ -332,6 +344,41 @@ fn fault(kind: &str, rng: &Stream, world: &World, clients: usize) -> Fault {
         "client-crash" => Fault::ClientCrash { client: some_client(rng), down_ms },
         "clock-jump" => Fault::ClockJump { broker, by_ms: rng.range(0..1_200_000) as i64 - 600_000 },
         "clock-drift" => Fault::ClockDrift { broker, ppm: rng.range(0..20_000) as i64 - 10_000 },
+        "client-pause" => Fault::ClientPause { client: some_client(rng), for_ms },
+        kind => other_fault(kind, rng, world, broker, for_ms),
+    }
+}
+
+fn other_fault(kind: &str, rng: &Stream, world: &World, broker: usize, for_ms: u64) -> Fault {
+    let node = &world.brokers[broker];
+    let dir_from = |first| rng.range(first..node.dir_count() as u64) as usize;
+    match kind {
+        "write-stall" => Fault::WriteStall { broker, dir: dir_from(0), for_ms: for_ms.min(8_000) },
+        "file-damage" => {
+            let (file, is_lost) = (*rng.pick(&FileKind::ALL), rng.chance(0.4));
+            Fault::FileDamage { broker, file, is_lost, choice: rng.u64(), down_ms: for_ms.min(1_000) }
+        }
+        "bad-start" => {
+            Fault::BadStart { broker, mistake: *rng.pick(&Mistake::ALL), for_ms: rng.range(500..5_000) }
+        }
+        "disk-restore" => {
+            Fault::DiskRestore { broker, dir: dir_from(1), age_ms: for_ms, down_ms: rng.range(1_000..5_000) }
+        }
+        "accept-error" => Fault::AcceptError { broker, for_ms: for_ms.min(5_000) },
+        "at-probe" => Fault::AtProbe {
+            probe: (*rng.pick(KNOWN)).to_owned(),
+            within_ms: 30_000,
+            // At once, or within the next few operations of the disk.
+            after_us: rng.range(0..node.disk.sync_us.end * rng.below(3)),
+            strike: *rng.pick(&[
+                Strike::Kill,
+                Strike::PowerLoss,
+                Strike::PowerLoss,
+                Strike::Pause,
+                Strike::DiskStall,
+            ]),
+            for_ms: for_ms.min(4_000),
+        },
         kind => peer_fault(kind, rng, (broker, another(broker, rng, world)), for_ms),
     }
 }

@@ -277,6 +277,11 @@ impl BrokerHost {
         self.with(|state| state.full = state.full.saturating_sub(1));
     }
 
+    /// Whether operations of a disk may have failed during the life of the current or last process.
+    pub fn met_failing_disk(&self) -> bool {
+        self.with(|state| state.disk_failed)
+    }
+
     /// Whether the disk was full during the life of the current or last process.
     pub fn met_full_disk(&self) -> bool {
         self.with(|state| state.met_full_disk)

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Mutex;
 
+use tokio::sync::oneshot;
+
 use super::world::{try_world, world};
 use crate::seeded::{derive, mix, Stream};
 
@@ -14,6 +16,8 @@ const SAYS_YES: f64 = 0.05;
 
 pub(crate) struct Probes {
     hits: Mutex<BTreeMap<&'static str, u64>>,
+    /// The callers of [`next_hit`].
+    waiting: Mutex<Vec<(String, oneshot::Sender<u64>)>>,
     buggify: AtomicBool,
     seed: u64,
     random: Stream,
@@ -21,7 +25,13 @@ pub(crate) struct Probes {
 
 impl Probes {
     pub(crate) fn new(buggify: bool, seed: u64, random: Stream) -> Self {
-        Self { hits: Mutex::default(), buggify: AtomicBool::new(buggify), seed, random }
+        Self {
+            hits: Mutex::default(),
+            waiting: Mutex::default(),
+            buggify: AtomicBool::new(buggify),
+            seed,
+            random,
+        }
     }
 
     /// Whether a seed has the point on. In swarm testing each seed has some points on and the others off, instead of
@@ -40,7 +50,18 @@ pub fn probes() -> BTreeMap<&'static str, u64> {
 pub fn hit(name: &'static str) {
     if let Some(world) = try_world() {
         *world.probes.hits.lock().expect("no holder panics").entry(name).or_default() += 1;
+        let mut waiting = world.probes.waiting.lock().expect("no holder panics");
+        for (_, waiter) in waiting.extract_if(.., |(probe, _)| probe == name) {
+            let _has_left = waiter.send(super::node::current());
+        }
     }
+}
+
+/// Waits until a probe is hit, and returns the node on which it was.
+pub async fn next_hit(name: &str) -> u64 {
+    let (waiter, hit) = oneshot::channel();
+    world().probes.waiting.lock().expect("no holder panics").push((name.to_owned(), waiter));
+    hit.await.expect("the world keeps the sender until the hit")
 }
 
 /// Makes all `buggify!` points false from now on, so that later operations take their normal time.

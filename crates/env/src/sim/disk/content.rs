@@ -21,7 +21,7 @@ pub(super) enum Change {
     Len(u64),
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Content {
     pub(super) cache: Image,
     pub(super) durable: Image,

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use super::content::Content;
 use super::faults::{Failure, Latency};
 use super::node::{DiskStats, Node};
-use super::DiskSim;
+use super::tree::Tree;
+use super::{DiskOp, DiskSim};
 
 /// Controls and inspects the disks of nodes, which are given by their keys (see [`crate::sim::node`]). Paths are
 /// absolute. Faults remain across restarts until they are cleared.
@@ -25,6 +26,9 @@ pub struct DiskFile {
     /// The length of the beginning of the file that no power loss can change.
     pub durable_len: u64,
 }
+
+/// The content of a disk at one instant, see [`DiskCtl::copy`].
+pub struct DiskCopy(Tree);
 
 impl DiskCtl {
     /// The disks of the current world.
@@ -44,7 +48,12 @@ impl DiskCtl {
 
     /// Stalls all operations on paths with this prefix until `until`.
     pub fn stall(&self, node: u64, prefix: &str, until: Instant) {
-        self.0.with(node, |node| node.faults.stall(prefix, until));
+        self.0.with(node, |node| node.faults.stall(prefix, None, until));
+    }
+
+    /// As [`DiskCtl::stall`], for one kind of operations.
+    pub fn stall_only(&self, node: u64, prefix: &str, op: DiskOp, until: Instant) {
+        self.0.with(node, |node| node.faults.stall(prefix, Some(op), until));
     }
 
     /// Ends the node's stalls.
@@ -146,6 +155,41 @@ impl DiskCtl {
         });
     }
 
+    /// Copies the disk with this root, with its page cache, as a snapshot of a file system does.
+    pub fn copy(&self, node: u64, root: &str) -> DiskCopy {
+        self.0.with(node, |node| {
+            let mut tree = node.volume(root).tree.clone();
+            tree.close_all();
+            tree.sync_all(&node.crash_rng);
+            DiskCopy(tree)
+        })
+    }
+
+    /// Mounts a copy at this root. The same holds for the process as for [`DiskCtl::power_fail`].
+    pub fn restore(&self, node: u64, root: &str, copy: DiskCopy) {
+        self.0.with(node, |node| {
+            node.process_died();
+            node.volume(root).tree = copy.0;
+        });
+    }
+
+    /// Makes all changes on the node's disks durable.
+    pub fn sync_all(&self, node: u64) {
+        self.0.with(node, |node| {
+            node.volumes.values_mut().for_each(|volume| volume.tree.sync_all(&node.crash_rng))
+        });
+    }
+
+    /// Removes a file, as a check of the file system may. Returns whether it existed.
+    pub fn remove(&self, node: u64, path: &str) -> bool {
+        self.0.with(node, |node| {
+            node.volumes.iter_mut().any(|(root, volume)| {
+                let below = path.strip_prefix(root.as_str()).and_then(|rest| rest.strip_prefix('/'));
+                below.is_some_and(|below| volume.tree.remove(below, false).is_ok())
+            })
+        })
+    }
+
     /// The node's files, sorted by path.
     pub fn files(&self, node: u64) -> Vec<DiskFile> {
         self.0.with(node, |node| {
@@ -216,7 +260,7 @@ mod tests {
 
     use madsim::runtime::Handle;
 
-    use super::super::{DiskOp, When};
+    use super::super::When;
     use super::*;
     use crate::clock::sleep;
     use crate::disk::{Disk, Open};

@@ -87,6 +87,8 @@ pub struct Failure {
 #[derive(Clone, Debug)]
 struct Stall {
     prefix: String,
+    /// `None` stands for all.
+    op: Option<DiskOp>,
     until: Instant,
 }
 
@@ -122,8 +124,8 @@ impl Faults {
         Faults { cold_reads: 0.1, ..Faults::default() }
     }
 
-    pub(super) fn stall(&mut self, prefix: &str, until: Instant) {
-        self.stalls.push(Stall { prefix: prefix.to_owned(), until });
+    pub(super) fn stall(&mut self, prefix: &str, op: Option<DiskOp>, until: Instant) {
+        self.stalls.push(Stall { prefix: prefix.to_owned(), op, until });
     }
 
     pub(super) fn fail(&mut self, id: u64, failure: Failure) {
@@ -161,9 +163,12 @@ impl Faults {
     }
 
     /// The time until which operations on the path are stalled.
-    pub(super) fn stalled(&mut self, path: &str, now: Instant) -> Option<Instant> {
+    pub(super) fn stalled(&mut self, op: DiskOp, path: &str, now: Instant) -> Option<Instant> {
         self.stalls.retain(|stall| stall.until > now);
-        let stalls = self.stalls.iter().filter(|stall| path.starts_with(&stall.prefix));
+        let stalls = self
+            .stalls
+            .iter()
+            .filter(|stall| path.starts_with(&stall.prefix) && stall.op.is_none_or(|stalled| stalled == op));
         stalls.map(|stall| stall.until).max()
     }
 

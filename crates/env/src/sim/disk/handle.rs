@@ -225,7 +225,9 @@ impl File {
         let this = &self.0;
         let read = this.process.with(|node| {
             let cold = node.faults.cold_reads;
-            if node.rng.chance(cold) || node.faults.stalled(&this.full, Instant::now()).is_some() {
+            if node.rng.chance(cold)
+                || node.faults.stalled(DiskOp::Read, &this.full, Instant::now()).is_some()
+            {
                 return Ok(None);
             }
             if let Some(code) = node.faults.failure(DiskOp::Read, &this.full, &node.rng) {

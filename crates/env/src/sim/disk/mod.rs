@@ -20,16 +20,15 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+pub use ctl::{DiskCopy, DiskCtl, DiskFile};
+pub use faults::{DiskOp, Failure, Latency, When};
+pub(crate) use handle::{DirLock, Disk, File};
 use madsim::plugin::{self, Simulator};
 use madsim::rand::GlobalRng;
 use madsim::task::NodeId;
 use madsim::time::TimeHandle;
-use tokio::sync::Notify;
-
-pub use ctl::{DiskCtl, DiskFile};
-pub use faults::{DiskOp, Failure, Latency, When};
-pub(crate) use handle::{DirLock, Disk, File};
 pub use node::DiskStats;
+use tokio::sync::Notify;
 
 use self::node::Node;
 use super::{world, World};

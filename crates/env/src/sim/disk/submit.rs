@@ -60,7 +60,7 @@ impl Process {
         let path = path.into();
         let now = Instant::now();
         let (ticket, latency, early) = self.with(|node| {
-            let stalled = node.faults.stalled(&path, now).is_some();
+            let stalled = node.faults.stalled(op, &path, now).is_some();
             let early = node.rng.chance(0.5) && !stalled;
             let ticket = underway.map(|write| node.begin(write));
             Ok((ticket, node.faults.latency(op, &node.rng), early))
@@ -118,7 +118,8 @@ impl<T: Send + 'static, F: Effect<T>> Submitted<T, F> {
         sleep_until(self.due).await;
         while self.effect.is_some() {
             let changed = self.process.sim.stalls_changed.notified();
-            let stalled = self.process.with(|node| Ok(node.faults.stalled(&self.path, Instant::now())));
+            let stalled =
+                self.process.with(|node| Ok(node.faults.stalled(self.op, &self.path, Instant::now())));
             let Ok(Some(until)) = stalled else { return };
             crate::select! {
                 () = changed => {}

@@ -20,7 +20,7 @@ pub(super) type Place = (Ino, String);
 
 const ROOT: Ino = 0;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Dir {
     pub(super) names: BTreeMap<String, Ino>,
     pub(super) durable: BTreeMap<String, Ino>,
@@ -71,13 +71,13 @@ impl DirChange {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Node {
     content: Content,
     opens: u64,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Tree {
     dirs: BTreeMap<Ino, Dir>,
     files: BTreeMap<Ino, Node>,
@@ -269,6 +269,15 @@ impl Tree {
         if unnames {
             self.forget_unnamed();
         }
+    }
+
+    /// Makes everything durable, as a kernel does some time after a process has ended.
+    pub(super) fn sync_all(&mut self, rng: &Stream) {
+        for change in std::mem::take(&mut self.changes) {
+            change.apply(&mut self.dirs);
+        }
+        self.forget_unnamed();
+        self.files.values_mut().for_each(|node| node.content.sync(node.content.changes(), rng));
     }
 
     /// All files by path, as a process sees them.

@@ -112,6 +112,9 @@ impl State {
         let Some(listening) = host.listeners.get_mut(&local.port()).filter(|l| l.id == id) else {
             return Poll::Ready(Err(io::ErrorKind::NotConnected.into()));
         };
+        if host.accept_fails_until.is_some_and(|until| self.now < until) {
+            return Poll::Ready(Err(io::Error::from_raw_os_error(libc::EMFILE)));
+        }
         while let Some(conn) = listening.queue.pop_front() {
             if let Some(accepted) = self.conns.get(&conn) {
                 return Poll::Ready(Ok((conn, accepted.ends[0].addr)));

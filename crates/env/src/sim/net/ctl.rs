@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::state::State;
 use super::NetConfig;
@@ -120,6 +120,14 @@ impl NetCtl {
                 state.break_both(id);
                 state.reap(id);
             }
+        });
+    }
+
+    /// Makes `accept` fail with EMFILE on this host until then. New connections stay in their listener's queue.
+    pub fn fail_accepts(&self, node: u64, until: Instant) {
+        self.with(|state| {
+            let host = state.hosts.get_mut(&node).expect("no such node");
+            host.accept_fails_until = host.accept_fails_until.max(Some(until));
         });
     }
 

@@ -27,6 +27,8 @@ pub(super) struct Host {
     pub(super) powered: bool,
     pub(super) listeners: BTreeMap<u16, Listening>,
     pub(super) next_port: u16,
+    /// Until when `accept` fails, as it does without a free descriptor.
+    pub(super) accept_fails_until: Option<Instant>,
 }
 
 pub(super) struct State {
@@ -75,7 +77,8 @@ impl State {
     pub(super) fn add_host(&mut self, node: u64) {
         let ip = Ipv4Addr::new(10, 0, (node >> 8) as u8, node as u8).into();
         let next_port = super::connect::first_port(&self.random);
-        let host = Host { ip, powered: true, listeners: BTreeMap::new(), next_port };
+        let host =
+            Host { ip, powered: true, accept_fails_until: None, listeners: BTreeMap::new(), next_port };
         self.hosts.entry(node).or_insert(host);
     }
 

@@ -1,0 +1,31 @@
+//! Faults that wait for a probe. Two steps of a snapshot or a truncation are microseconds apart, and a fault at a random time hardly
+//! ever falls between them.
+
+use std::time::Duration;
+
+use norn_env::clock;
+use norn_env::sim::probes;
+
+use super::injector::FaultInjector;
+use super::{Fault, Strike};
+
+impl FaultInjector {
+    /// The fault to apply now. For [`Fault::AtProbe`] it waits for the probe, and returns `None` if no broker reaches it in time.
+    pub(super) async fn aim(&self, fault: Fault) -> Option<Fault> {
+        let Fault::AtProbe { ref probe, within_ms, after_us, strike, for_ms } = fault else {
+            return Some(fault);
+        };
+        let after = Duration::from_micros(after_us);
+        let deadline = (clock::now() + Duration::from_millis(within_ms)).min(self.end - after);
+        let node = clock::timeout_at(deadline, probes::next_hit(probe)).await.ok()?;
+        let broker = self.brokers.iter().position(|host| host.key == node)?;
+        clock::sleep(after).await;
+        self.note(&fault);
+        Some(match strike {
+            Strike::Kill => Fault::Kill { broker, down_ms: for_ms },
+            Strike::PowerLoss => Fault::PowerLoss { broker, down_ms: for_ms },
+            Strike::Pause => Fault::Pause { broker, for_ms },
+            Strike::DiskStall => Fault::DiskStall { broker, dir: None, for_ms },
+        })
+    }
+}

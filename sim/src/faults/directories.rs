@@ -1,0 +1,146 @@
+//! What operators do wrong with data directories: a start with one that is missing, swapped, foreign or corrupt, and an old copy.
+
+use norn_env::sim::disk::{DiskOp, Failure, When};
+use norn_env::sim::DiskCtl;
+
+use super::injector::FaultInjector;
+use super::{Fault, Mistake};
+use crate::report::Finding;
+use crate::world::{metadata_logs, BrokerHost};
+
+/// A byte within the first frame of a snapshot or a WAL file. The last frame of a WAL would count as torn.
+const IN_FIRST_FRAME: u64 = 18;
+
+/// Repairs a mistake.
+type Repair = Box<dyn FnOnce() + Send>;
+
+impl Mistake {
+    pub const ALL: [Self; 5] =
+        [Self::MissingDir, Self::SwappedDirs, Self::ForeignDir, Self::CorruptSnapshot, Self::CorruptWal];
+}
+
+impl FaultInjector {
+    pub(super) async fn bad_start(&self, fault: &Fault, broker: usize, mistake: Mistake, for_ms: u64) {
+        let host = &self.brokers[broker];
+        if !host.is_running() || !host.served() || host.met_failing_disk() || host.met_full_disk() {
+            return;
+        }
+        self.announce(fault);
+        host.keep_stopped();
+        host.kill();
+        DiskCtl::current().sync_all(host.key);
+        let Some(repair) = self.make(mistake, broker) else { return host.allow_start() };
+        self.count(fault);
+        host.disk_fault_began();
+        host.allow_start();
+        self.wait_ms(for_ms).await;
+        let must_refuse = !matches!(mistake, Mistake::MissingDir | Mistake::SwappedDirs);
+        if must_refuse && host.is_running() && host.served() {
+            let finding =
+                Finding::new("start-refused", format!("broker {broker} serves in spite of {mistake:?}"));
+            self.fault_log.lock().expect("no holder panics").findings.push(finding);
+        }
+        host.keep_stopped();
+        host.kill();
+        repair();
+        host.disk_fault_ended();
+        host.allow_start();
+    }
+
+    /// `None` if the broker lacks what the mistake needs.
+    fn make(&self, mistake: Mistake, broker: usize) -> Option<Repair> {
+        let (host, disks) = (&self.brokers[broker], DiskCtl::current());
+        let (key, mut dirs) = (host.key, host.data_dirs());
+        let last = dirs.pop()?;
+        match mistake {
+            Mistake::MissingDir => {
+                let rule = disks.fail(
+                    key,
+                    Failure { op: DiskOp::Meta, path: last, when: When::Next(u64::MAX), errno: libc::EACCES },
+                );
+                Some(Box::new(move || _ = disks.end_failure(key, rule)))
+            }
+            Mistake::SwappedDirs => {
+                let before = dirs.pop()?;
+                Some(twice(move || {
+                    let (one, other) = (disks.copy(key, &before), disks.copy(key, &last));
+                    disks.restore(key, &before, other);
+                    disks.restore(key, &last, one);
+                }))
+            }
+            Mistake::ForeignDir => {
+                let is_sound =
+                    |other: &&BrokerHost| other.is_running() && other.served() && !other.met_failing_disk();
+                let (other, own) = (self.brokers.iter().find(is_sound)?, disks.copy(key, &last));
+                disks.restore(key, &last, disks.copy(other.key, &last));
+                Some(Box::new(move || disks.restore(key, &last, own)))
+            }
+            Mistake::CorruptSnapshot | Mistake::CorruptWal => {
+                let mut files = disks.files(key);
+                files.retain(|file| match mistake {
+                    Mistake::CorruptWal => file.path.ends_with(".wal"),
+                    _ => file.path.contains("/snapshot-") || file.path.contains("/received-"),
+                });
+                // Of several files, a start may not need all.
+                let [file] = <[_; 1]>::try_from(files).ok()?;
+                let bytes = disks.read_raw(key, &file.path, 0, file.len as usize);
+                let is_followed = norn_log::frames::scan(&bytes, 0, None).frames.len() > 1;
+                is_followed.then(|| twice(move || _ = disks.flip_bit(key, &file.path, IN_FIRST_FRAME, 0)))
+            }
+        }
+    }
+
+    pub(super) async fn disk_restore(
+        &self,
+        fault: &Fault,
+        broker: usize,
+        dir: usize,
+        age_ms: u64,
+        down_ms: u64,
+    ) {
+        let (host, disks) = (&self.brokers[broker], DiskCtl::current());
+        // A voter must not forget its votes, so the directory of the metadata log is never restored.
+        if dir == 0 || host.met_failing_disk() {
+            return;
+        }
+        let root = &host.data_dirs()[dir];
+        let copy = disks.copy(host.key, root);
+        self.wait_ms(age_ms).await;
+        self.when_redundant(fault, broker, down_ms, || disks.restore(host.key, root, copy)).await;
+    }
+
+    pub(super) async fn disk_replace(&self, fault: &Fault, broker: usize, dir: usize, down_ms: u64) {
+        let host = &self.brokers[broker];
+        if host.spec.replaceable_dirs().contains(&dir) {
+            self.when_redundant(fault, broker, down_ms, || {
+                DiskCtl::current().replace(host.key, &host.data_dirs()[dir])
+            })
+            .await;
+        }
+    }
+
+    /// Kills the broker, and calls `lose_data` if the others can do without its disks after `down_ms`.
+    async fn when_redundant(&self, fault: &Fault, broker: usize, down_ms: u64, lose_data: impl FnOnce()) {
+        let host = &self.brokers[broker];
+        let corrupted = || !self.fault_log().corrupted.is_empty();
+        if !host.is_running() || host.met_failing_disk() || corrupted() {
+            return;
+        }
+        self.announce(fault);
+        host.keep_stopped();
+        host.kill();
+        self.wait_ms(down_ms).await;
+        // What another replica has may be corrupt there.
+        if metadata_logs::is_redundant(&self.brokers, broker).await && !corrupted() {
+            self.count(fault);
+            lose_data();
+        }
+        host.allow_start();
+    }
+}
+
+/// Makes a mistake that making it again repairs.
+fn twice(mistake: impl Fn() + Send + 'static) -> Repair {
+    mistake();
+    Box::new(mistake)
+}
