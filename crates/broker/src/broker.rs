@@ -57,6 +57,7 @@ impl Broker {
     pub fn run(mut self) -> BoxFuture<'static, Result<(), BrokerError>> {
         async move {
             self.supervise().await?;
+            norn_env::sometimes!("shutdown begins");
             info!("shutting down");
             self.close().await
         }

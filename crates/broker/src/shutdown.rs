@@ -40,6 +40,7 @@ impl Broker {
             () = quorum_lost(&self.membership.quorum) => Err("the metadata quorum has no leader".to_owned()),
         };
         if let Err(error) = moved {
+            norn_env::sometimes!("controlled shutdown fails");
             warn!("this broker's partitions get new leaders only after its end: {error}");
         }
         let _ = self.servers.end().await;

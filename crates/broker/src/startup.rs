@@ -117,6 +117,7 @@ async fn start_in_order(
         progress.step_or_stop(StartStep::Unfence, wait_until_unfenced(&ctx)).await;
         // Whoever is served also finds the broker ready.
         progress.step.send_replace(StartStep::Done);
+        norn_env::sometimes!("broker started");
         info!(node = %ctx.node, cluster = ctx.cluster_id, "broker started in {:?}", clock::now() - began);
     }
     let servers = Component::new("listeners", stop_serving, server::run_all(servers, ctx));

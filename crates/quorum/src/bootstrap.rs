@@ -44,6 +44,7 @@ pub(crate) async fn replay(
         );
     }
     let (segments, snapshot, entries) = (report.segments, replayed.snapshot.index, replayed.entries.len());
+    norn_env::sometimes!("metadata WAL recovered");
     tracing::info!(dir, segments, snapshot, entries, "recovered the metadata WAL");
     Ok((wal, replayed))
 }

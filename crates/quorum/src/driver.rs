@@ -298,11 +298,13 @@ impl<S: StateMachine> Driver<S> {
                     self.jobs.push_back(Job::Record { metadata, hard_state, keep_from });
                 }
                 Action::StoreSnapshot { metadata, chunks } => {
+                    norn_env::sometimes!("local snapshot begins");
                     let snapshot = Snapshot { metadata, chunks };
                     let store = snapshot::store(self.disk.clone(), self.dir.clone(), snapshot);
                     self.snapshot_tasks.storing = Some(task::spawn("metadata-snapshot", store));
                 }
                 Action::Restore(metadata) => {
+                    norn_env::sometimes!("installed snapshot is restored");
                     let (sender, chunks) = mpsc::channel(1);
                     let load = snapshot::load_to(self.disk.clone(), self.dir.clone(), metadata, sender);
                     self.snapshot_tasks.loading = Some((chunks, task::spawn("metadata-restore", load)));

@@ -97,6 +97,7 @@ impl Writer {
             match self.jobs.try_recv() {
                 Ok(Job::Persist { number: joined, records: more, installed: None }) => {
                     assert!(joined > number, "Ready {joined} after {number}");
+                    norn_env::sometimes!("Readies share a sync");
                     number = joined;
                     jobs += 1;
                     bytes += bytes_of(&more);
@@ -120,7 +121,9 @@ impl Writer {
         records: &[wal::Record],
     ) -> Result<(), QuorumError> {
         self.wal.append(records).await?;
+        norn_env::sometimes!("received snapshot recorded, before its rename");
         snapshot::promote_received(&self.disk, &self.dir, metadata).await?;
+        norn_env::sometimes!("received snapshot renamed, before the old log goes");
         self.wal.drop_prefix(metadata.index).await?;
         snapshot::remove_older(&self.disk, &self.dir, metadata.index).await?;
         Ok(())
@@ -132,9 +135,11 @@ impl Writer {
         hard_state: HardState,
         keep_from: u64,
     ) -> Result<Done, QuorumError> {
+        norn_env::sometimes!("local snapshot renamed, before its record");
         // The records that the WAL needs once its old segments are removed.
         let records = [Record::Local(metadata.clone()).encode(), Record::HardState(hard_state).encode()];
         self.wal.append(&records).await?;
+        norn_env::sometimes!("local snapshot recorded, before the old log goes");
         self.wal.drop_prefix(keep_from.saturating_sub(1).min(metadata.index)).await?;
         snapshot::remove_older(&self.disk, &self.dir, metadata.index).await?;
         norn_env::sometimes!("metadata-snapshot-stored");

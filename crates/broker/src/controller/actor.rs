@@ -176,6 +176,7 @@ impl ControllerActor {
                         self.step(Event::Committed { batch });
                     }
                     Err(error) => {
+                        norn_env::sometimes!("controller resigns with a batch in flight");
                         info!("the controller resigns, because a batch of metadata was not committed: {error}");
                         self.resign();
                         return Ok(());
@@ -209,6 +210,7 @@ impl ControllerActor {
             return false;
         }
         let state = self.state.borrow().clone();
+        norn_env::sometimes!("controller elected");
         debug!(term, applied = state.image().applied(), "this node is the controller");
         self.next_committed = 0;
         while self.reports.try_recv().is_ok() {}

@@ -342,6 +342,7 @@ impl Remote {
             }
         };
         let answer = answer.map_err(|status| {
+            norn_env::sometimes!("forwarded request lost");
             debug!(%leader, "the controller did not answer: {status}");
             NotController
         })?;

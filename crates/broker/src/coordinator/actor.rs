@@ -89,6 +89,7 @@ pub(crate) async fn run(setup: Setup) -> CoordinatorEnd {
         select! {
             loaded = &mut loading, if actor.state.is_none() => match loaded {
                 Ok(state) => {
+                    norn_env::sometimes!("group coordinator loaded");
                     info!(partition = partition.index(), %epoch, "group coordinator loaded");
                     actor.state = Some(state);
                 }
@@ -147,6 +148,7 @@ impl Actor {
                 self.next_slot += 1;
                 let event = event(slot);
                 if self.state.is_none() {
+                    norn_env::sometimes!("group request while the coordinator loads");
                     if let Some((_, response)) = event.rejected(ErrorCode::CoordinatorLoadInProgress) {
                         // The receiver may be gone.
                         let _ = reply.send(response);
@@ -182,6 +184,7 @@ impl Actor {
                 }
                 Action::Append { token, records } => {
                     let partition = self.setup.partition.index();
+                    norn_env::sometimes!("group records appended");
                     debug!(partition, append = token.0, records = records.len(), "appending group records");
                     self.append(token, &records).await;
                 }

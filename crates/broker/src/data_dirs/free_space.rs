@@ -72,6 +72,7 @@ impl FreeSpace {
                     );
                 } else if was_low && !is_low {
                     metrics.low_on_space(-1);
+                    norn_env::sometimes!("disk has free space again");
                     info!("{root} has {free} bytes of free space again: producers are no longer rejected");
                 }
                 if is_low && free < reserve_bytes / 4 {

@@ -51,6 +51,7 @@ pub(crate) async fn open_all(config: &Config, open: &mut OpenDirs) -> Result<(),
                 error @ (BrokerError::Disk { .. }
                 | BrokerError::Dir(DirError::Disk { .. } | DirError::Offline { .. })),
             ) if !open.dirs.is_empty() => {
+                norn_env::sometimes!("start without a data directory");
                 error!("{error}; its partitions are offline, all others stay available");
                 open.unavailable.push((path.display().to_string(), error.to_string()));
             }
@@ -114,8 +115,10 @@ async fn open_dir(
     let logs = dir.logs().await?;
     let report = dir.report();
     if report.new {
+        norn_env::sometimes!("data directory created");
         info!("{shown}: created a new data directory");
     } else if report.clean {
+        norn_env::sometimes!("start after a clean shutdown");
         info!("{shown}: the last shutdown was clean, no log is scanned");
     } else {
         info!(

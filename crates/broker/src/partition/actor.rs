@@ -264,6 +264,7 @@ impl Actor {
         match self.state.serve_during(self.log.retain(now, high_watermark)).await {
             Some(Ok(deleted)) if deleted.segments > 0 => {
                 let (id, log_start) = (&self.state.id, self.log.start());
+                norn_env::sometimes!("retention deleted segments");
                 info!(
                     log = %id, segments = deleted.segments, bytes = deleted.bytes, %log_start,
                     "retention deleted segments"

@@ -195,6 +195,7 @@ impl PartitionState {
             }
             epoch = decided(&mut self.resigning), if self.resigning.is_some() => {
                 self.resigning = None;
+                norn_env::sometimes!("leadership resigned");
                 debug!(log = %self.id, %epoch, "resigned leadership");
             }
             end = self.repairs.search_ended(), if self.repairs.is_searching() => self.search_ended(end),
@@ -247,6 +248,7 @@ impl PartitionState {
         if let Some(reason) = stop {
             self.stopping = Some((reason, clock::now() + STOP_TIMEOUT));
             if reason == StopReason::TopicDeleted {
+                norn_env::sometimes!("partition stops for its topic's deletion");
                 self.acks.clear();
             }
         }
@@ -325,6 +327,7 @@ impl PartitionState {
         if !self.is_offline {
             let until =
                 if self.disk_was_full { "the disk has free space" } else { "the broker is restarted" };
+            norn_env::sometimes!("log taken offline");
             error!(log = %self.id, "the log is offline: {cause}; this partition is unavailable until {until}");
         }
         self.is_offline = true;
@@ -354,6 +357,7 @@ impl PartitionState {
         for action in actions.drain(..) {
             match action {
                 Action::StartEpoch { epoch, start } => {
+                    norn_env::sometimes!("leader epoch started");
                     debug!(log = %self.id, %epoch, %start, "leader epoch started");
                     self.log_updates.epoch = Some((epoch, start));
                     self.view_is_stale = true;

@@ -53,6 +53,7 @@ impl PeerAcceptor {
                         });
                     }
                     Err(error) => {
+                        norn_env::sometimes!("accept of a node fails");
                         warn!("could not accept the connection of another node: {error}");
                         clock::sleep(ACCEPT_PAUSE).await;
                     }

@@ -52,6 +52,7 @@ pub(super) async fn run(
         }
         let error = match attempt {
             Ok((incarnation, source, sink)) => {
+                norn_env::sometimes!("connected for Raft");
                 debug!(node, "connected for Raft's messages");
                 (connected, backoff) = (Some(incarnation), Backoff::default());
                 context.liveness.connected(raft_id, node, question);

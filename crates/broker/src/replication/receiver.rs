@@ -53,6 +53,7 @@ impl Receiver {
         sink.push(identity.encode());
         sink.flush().await?;
         let node = leader.node;
+        norn_env::sometimes!("connected for replication");
         debug!(%node, "replicating from another broker");
         let queue = links.accepted(node);
         let pass = |received, table: &PartitionTable| self.pass(node, received, table);

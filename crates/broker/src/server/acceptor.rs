@@ -114,6 +114,7 @@ impl AcceptFailures {
         self.unlogged += 1;
         let now = clock::now();
         if self.logged_at.is_none_or(|at| now >= at + LOG_INTERVAL) {
+            norn_env::sometimes!("accept of a client fails");
             warn!(times = self.unlogged, "could not accept connections, clients have to retry: {error}");
             (self.unlogged, self.logged_at) = (0, Some(now));
         }

@@ -307,6 +307,7 @@ async fn last_process(files: &Files, report: &mut DirReport) -> Result<LastProce
     }
     let (plan, journal) = journal::replay::replay(files).await?;
     for (file, at) in &journal.corrupt {
+        norn_env::sometimes!("corrupt journal found");
         tracing::error!(dir = files.dir(), file, at, "a journal file is corrupt: entries are lost, and logs verify their leader epochs against their records");
     }
     report.journal_frames = journal.frames;

@@ -49,6 +49,7 @@ impl PartitionLog {
         let mut cache = match complete {
             Some(cache) => cache,
             None => {
+                norn_env::sometimes!("leader epochs read from the records");
                 tracing::warn!(log = %self.id, "the checkpoint file or the journal has lost leader epochs: they are read from the records");
                 self.read_epochs().await?
             }

@@ -22,6 +22,7 @@ impl PartitionLog {
         }
         self.begin_operation()?;
         self.save_start(offset).await?;
+        norn_env::sometimes!("log start saved, before segments go");
         self.start = offset;
         Arc::make_mut(&mut self.epochs).truncate_from_start(offset);
         let count = self.segments.iter().skip(1).take_while(|next| next.base() <= offset).count();
@@ -64,6 +65,7 @@ impl PartitionLog {
         self.start = self.start.max(kept[0].base());
         Arc::make_mut(&mut self.epochs).truncate_from_start(self.start);
         for segment in removed {
+            norn_env::sometimes!("oldest segment is removed");
             self.dirty.remove(segment.base());
             for suffix in [INDEX_SUFFIX, LOG_SUFFIX] {
                 self.remove_file(&path(&self.dir, segment.base(), suffix)).await?;

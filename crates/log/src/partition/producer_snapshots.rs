@@ -53,6 +53,7 @@ impl PartitionLog {
     /// Stores the state of the producers at the log end offset, durably.
     pub async fn store_producer_snapshot(&mut self, bytes: Bytes) -> Result<(), LogError> {
         self.begin_operation()?;
+        norn_env::sometimes!("producer snapshot begins");
         let name = file_name(self.end, SNAPSHOT_SUFFIX);
         let stored = checkpoint_file::write(&self.disk, &self.dir, &name, &bytes).await;
         stored.map_err(|e| self.failed("write a producer snapshot in", &self.dir, e))?;
@@ -83,6 +84,7 @@ impl PartitionLog {
                     break;
                 }
                 Found::Missing | Found::Corrupt => {
+                    norn_env::sometimes!("corrupt producer snapshot skipped");
                     tracing::warn!(log = %self.id, offset = at.0, "a producer snapshot is missing or corrupt: an older one and more records are read instead");
                 }
             }

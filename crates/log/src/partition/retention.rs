@@ -24,6 +24,7 @@ impl PartitionLog {
         self.begin_operation()?;
         let (count, bytes) = self.expired(now_ms, limit);
         if count == self.segments.len() {
+            norn_env::sometimes!("all segments expired");
             self.roll_segment().await?;
         }
         self.remove_first_segments(count).await?;

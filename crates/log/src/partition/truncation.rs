@@ -67,6 +67,7 @@ impl PartitionLog {
         self.remove_snapshots(|_| true).await?;
         if start != base {
             self.save_start(start).await?;
+            norn_env::sometimes!("log begins anew at its leader's start");
             self.writer.seal().await;
             (self.start, self.end, self.flushed_offset) = (start, start, start);
             self.shared.truncations().push(start);
@@ -119,6 +120,7 @@ impl PartitionLog {
         let base = segment.base();
         // Recorded first: if the process dies from here on, the flushed offset is `end` at most.
         self.record_file_change(FileChange::Truncating { segment: base, len, end }).await?;
+        norn_env::sometimes!("truncation recorded, before the files change");
         for later in self.segments[kept..].iter().rev() {
             self.remove_file(&path(&self.dir, later.base(), LOG_SUFFIX)).await?;
             self.remove_file(&path(&self.dir, later.base(), INDEX_SUFFIX)).await?;

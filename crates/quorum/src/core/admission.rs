@@ -28,6 +28,7 @@ impl<S: StateMachine> Core<S> {
         if removed.iter().any(is_active) {
             return;
         }
+        norn_env::sometimes!("learner proposed");
         let mut changes: Vec<_> = removed.into_iter().map(remove).collect();
         changes.push(change(ConfChangeType::AddLearnerNode, added));
         self.propose_change(ConfChangeTransition::Auto, changes, Some(&members));
@@ -52,6 +53,7 @@ impl<S: StateMachine> Core<S> {
         };
         let ready = self.machine.members.replacements().find(is_ready);
         if let Some(Replacement { added, removed, .. }) = ready {
+            norn_env::sometimes!("joint change of voters proposed");
             let changes = vec![remove(removed), change(ConfChangeType::AddNode, added)];
             self.propose_change(ConfChangeTransition::Explicit, changes, None);
         }

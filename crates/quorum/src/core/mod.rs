@@ -278,6 +278,7 @@ impl<S: StateMachine> Core<S> {
         // The id makes the choice independent of the order of raft-rs's hash map.
         let successor = others.max_by_key(|(id, progress)| (progress.recent_active, progress.matched, **id));
         if let Some(id) = successor.map(|(id, _)| *id) {
+            norn_env::sometimes!("quorum leadership transferred");
             self.node.transfer_leader(id);
         }
     }
@@ -294,6 +295,7 @@ impl<S: StateMachine> Core<S> {
         if raft.state == StateRole::Follower && raft.leader_id == peer {
             let term = raft.term;
             raft.become_follower(term, raft::INVALID_ID);
+            norn_env::sometimes!("election after the leader ended");
             self.elections.campaign_soon(raft, peer);
         }
     }

@@ -126,6 +126,7 @@ async fn open(dir: &LogDir, exists: bool, id: &LogId, config: &TopicConfig) -> R
             quarantine(dir, &LogId { topic_id: found, ..id.clone() }).await;
         }
         Err(LogError::Unidentified { .. }) if exists => {
+            norn_env::sometimes!("partition.metadata written again");
             error!(
                 "{}/{id}/partition.metadata is missing or corrupt. As no other data directory contains a log of {id}, the \
                  broker uses this one, and writes the file again",

@@ -70,6 +70,7 @@ impl PartitionManager {
         let opened = match opened {
             Ok(opened) => opened,
             Err(cause) => {
+                norn_env::sometimes!("log cannot be opened");
                 error!(%log, "the log cannot be opened, its partition is offline: {cause}");
                 self.take_offline(log.clone(), Some(dir), cause.is_full());
                 self.release_name(&log);
