@@ -1,6 +1,6 @@
 //! Errors of the quorum: at a start, while running (which ends it), and of single proposals and reads.
 
-use norn_log::wal::WalError;
+use norn_log::wal::{WalError, REMEDY};
 use std::io;
 
 /// An error of the state machine that ends the quorum: a command or snapshot that this build does not know, or that
@@ -18,7 +18,7 @@ pub enum QuorumError {
     #[error("{operation} of the metadata snapshot {file} failed: {source}")]
     SnapshotDisk { operation: &'static str, file: String, source: io::Error },
     /// A snapshot file is corrupt.
-    #[error("the metadata snapshot {file} is corrupt ({what}); restore it from a copy")]
+    #[error("the metadata snapshot {file} is corrupt ({what}). {REMEDY}")]
     SnapshotCorrupt { file: String, what: &'static str },
     /// A newer Norn has written the snapshot.
     #[error("the metadata snapshot {file} has format version {version}; start a newer Norn")]
@@ -33,12 +33,14 @@ pub enum QuorumError {
     )]
     NotAMember { dir: String, found: Vec<u64>, node_id: u64 },
     /// The data directory has contained a log.
-    #[error(
-        "the metadata log {dir} is missing: restore it from a copy, if this node is its whole cluster. One of several nodes gets it \
-         from the others once the contents of its first data directory are moved away. To start an empty cluster, \
-         move the contents of all log.dirs away"
-    )]
+    #[error("the metadata log {dir} is missing. {REMEDY}. To start an empty cluster, move the contents of all log.dirs away")]
     LogMissing { dir: String },
+    /// The leader knows that this node had entries which it lacks now.
+    #[error(
+        "the metadata log ends at entry {last}, but this node has confirmed entry {confirmed} before: the log is an old copy, or its \
+         disk has lost synced writes. {REMEDY}"
+    )]
+    RolledBack { last: u64, confirmed: u64 },
     /// Another data directory of this node has its place.
     #[error(
         "another data directory of this node has taken this one's place in the metadata quorum: start the node again, and it \

@@ -239,7 +239,7 @@ fn a_log_that_is_gone_is_missed_and_none_is_begun_in_its_place() {
         let had_log = QuorumConfig { had_log: true, ..config() };
         for _ in 0..2 {
             let rejected = start(had_log.clone(), disk(), Log::default()).await.err().unwrap().to_string();
-            assert!(rejected.contains("__cluster_metadata is missing: restore it"), "{rejected}");
+            assert!(rejected.contains("__cluster_metadata is missing. If this node"), "{rejected}");
             assert!(!disk().exists(&had_log.dir).await.unwrap());
         }
         let (_, quorum, task) = open(dir.path(), config()).await;

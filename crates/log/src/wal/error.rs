@@ -2,6 +2,11 @@
 
 use std::io;
 
+/// What an operator can do about a metadata log that is corrupt or missing. A copy lacks the votes and entries since it was made,
+/// which other voters count on.
+pub const REMEDY: &str = "If this node is its cluster's only voter, restore it from a copy. Otherwise never use a copy: once the other \
+                          nodes serve all partitions, move the contents of this node's first data directory away, and it gets everything from them";
+
 /// Why the WAL could not be opened or can no longer be used.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
@@ -9,7 +14,7 @@ pub enum WalError {
     #[error("{operation} of the WAL file {file} failed: {source}")]
     Disk { operation: &'static str, file: String, source: io::Error },
     /// Records that were durable are corrupt. Nothing is truncated, and nothing appended.
-    #[error("the WAL file {file} is corrupt at byte {at}, where it was durable ({what}); restore the file from a copy")]
+    #[error("the WAL file {file} is corrupt at byte {at}, where it was durable ({what}). {REMEDY}")]
     Corrupt { file: String, at: u64, what: &'static str },
     /// A newer Norn has written the file.
     #[error(

@@ -10,7 +10,7 @@ mod segment;
 #[cfg(test)]
 mod tests;
 
-pub use error::WalError;
+pub use error::{WalError, REMEDY};
 
 use crate::{frames, reserve};
 use bytes::Bytes;

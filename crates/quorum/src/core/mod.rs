@@ -160,7 +160,10 @@ impl<S: StateMachine> Core<S> {
     pub fn step(&mut self, event: Event, actions: &mut Vec<Action>) -> Result<(), QuorumError> {
         match event {
             Event::Tick => self.tick(actions),
-            Event::Message(message) => self.message(message),
+            Event::Message(message) => {
+                self.check_not_rolled_back(&message)?;
+                self.message(message);
+            }
             Event::PeerEnded(peer) => self.peer_ended(peer),
             Event::Admit(member) => self.admit(&member),
             Event::Unreachable(peer) => self.node.report_unreachable(peer),
@@ -298,6 +301,21 @@ impl<S: StateMachine> Core<S> {
             norn_env::sometimes!("election after the leader ended");
             self.elections.campaign_soon(raft, peer);
         }
+    }
+
+    /// A heartbeat names no entry beyond those that its receiver has confirmed. raft-rs would panic, without saying what to do.
+    fn check_not_rolled_back(&self, message: &Message) -> Result<(), QuorumError> {
+        let raft = &self.node.raft;
+        let is_heartbeat = message.get_msg_type() == MessageType::MsgHeartbeat
+            && message.to == raft.id
+            && message.term >= raft.term;
+        if is_heartbeat && self.accepts_messages() && message.commit > raft.raft_log.last_index() {
+            return Err(QuorumError::RolledBack {
+                last: raft.raft_log.last_index(),
+                confirmed: message.commit,
+            });
+        }
+        Ok(())
     }
 
     fn message(&mut self, message: Message) {
