@@ -89,6 +89,7 @@ fn unneeded_parts_are_removed() {
     assert_eq!(left["faults"], json!([]), "{output}");
     let clients = |tape: &Value| tape["clients"]["clients"].as_array().map_or(0, Vec::len);
     assert!(clients(&left) <= 1 && clients(&before) > 3, "{output}");
+    assert_eq!(left["world"]["brokers"][0]["config"]["log.dir.stall.timeout.ms"], Value::Null, "{output}");
     assert!(output.contains("removed: ") && output.contains("again: "), "{output}");
     assert_eq!(norn_sim(&["run", "--tape", &small]).0, LIVENESS);
 }

@@ -1,8 +1,9 @@
-//! Minimises the tape of a failure: removes faults, clients and topics as long as the same check still fails.
+//! Minimises the tape of a failure: removes faults, clients and topics, and simplifies the rest, as long as the same check still fails.
 
 mod ddmin;
 mod reduction;
 mod search;
+mod simplification;
 mod symptom;
 
 use std::collections::BTreeMap;
@@ -32,7 +33,7 @@ pub struct ShrinkArgs {
     /// Number of parallel processes; by default the number of cores.
     #[arg(long)]
     jobs: Option<usize>,
-    /// Stop after this many minutes. Ctrl-C stops at once; the current result is kept.
+    /// Stop after this many minutes. Ctrl-C stops at once; the current result is kept, and --tape with it goes on.
     #[arg(long)]
     minutes: Option<u64>,
     /// Also require the same message (except numbers and names), not only the same check.
@@ -97,6 +98,9 @@ fn summarise(before: &Tape, small: &Tape, search: &Search, symptom: &Symptom, la
     let chaos_s = |tape: &Tape| tape.world.phases.chaos_ms as f64 / 1e3;
     println!("  chaos    {:.1} s of {:.1} s", chaos_s(small), chaos_s(before));
     println!("removed: {}", removed(before, small));
+    if !search.simplified.is_empty() {
+        println!("it also fails with: {}", search.simplified.join(", "));
+    }
     println!("left:");
     for timed in &small.faults {
         println!("  fault at {:.3} s of chaos: {:?}", timed.at_ms as f64 / 1e3, timed.fault);
@@ -114,14 +118,20 @@ fn summarise(before: &Tape, small: &Tape, search: &Search, symptom: &Symptom, la
 /// The removed parts, by kind.
 fn removed(before: &Tape, small: &Tape) -> String {
     let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
-    for timed in before.faults.iter().filter(|timed| !small.faults.contains(timed)) {
+    for timed in
+        before.faults.iter().filter(|timed| small.faults.iter().all(|kept| kept.fault != timed.fault))
+    {
         *kinds.entry(timed.fault.kind().to_owned()).or_default() += 1;
     }
     let mut all: Vec<String> = kinds.into_iter().map(|(kind, count)| format!("{count} {kind}")).collect();
     let kept = |number| small.clients.clients.iter().any(|client| client.number == number);
     let clients = before.clients.clients.iter().map(|client| client.number).filter(|number| !kept(*number));
     all.extend(clients.map(|number| format!("client {number}")));
-    let topics = before.clients.topics.iter().filter(|topic| !small.clients.topics.contains(topic));
+    let topics = before
+        .clients
+        .topics
+        .iter()
+        .filter(|topic| small.clients.topics.iter().all(|kept| kept.name != topic.name));
     all.extend(topics.map(|topic| format!("topic {}", topic.name)));
     match all.is_empty() {
         true => "nothing".to_owned(),

@@ -8,6 +8,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use super::reduction::{shortened, Part};
+use super::simplification::Simplification;
 use super::symptom::Symptom;
 use super::{ddmin, ShrinkError};
 use crate::report::{Finding, Report, Verdict};
@@ -29,6 +30,8 @@ pub struct Search {
     /// Whether a tape, as JSON, shows the symptom.
     known: Mutex<BTreeMap<String, bool>>,
     progress: Mutex<Progress>,
+    /// The simplifications that were kept.
+    pub simplified: Vec<String>,
 }
 
 impl Search {
@@ -37,7 +40,17 @@ impl Search {
         fs::create_dir_all(&dir)
             .map_err(|source| ShrinkError::Dir { path: dir.display().to_string(), source })?;
         let progress = Mutex::new(Progress::new());
-        Ok(Self { job, jobs, limit, out, dir, runs: AtomicUsize::new(0), known: Mutex::default(), progress })
+        Ok(Self {
+            job,
+            jobs,
+            limit,
+            out,
+            dir,
+            runs: AtomicUsize::new(0),
+            known: Mutex::default(),
+            progress,
+            simplified: vec![],
+        })
     }
 
     /// Reduces `tape` as long as it shows `symptom`.
@@ -59,8 +72,24 @@ impl Search {
             best = shorter[found].clone();
             best.save(&self.out)?;
         }
+        let best = self.simplify(best, symptom)?;
         self.progress().clear();
         Ok(best)
+    }
+
+    /// Tries each simplification once, and keeps those with which the symptom stays.
+    fn simplify(&mut self, mut best: Tape, symptom: &Symptom) -> Result<Tape, ShrinkError> {
+        let mut left = Simplification::all(&best);
+        loop {
+            let (steps, mut tapes): (Vec<_>, Vec<_>) =
+                left.iter().filter_map(|step| Some((step.clone(), step.apply(&best)?))).unzip();
+            let what = format!("{} simplifications", steps.len());
+            let Some(found) = self.first_failing(&tapes, symptom, &what) else { return Ok(best) };
+            best = tapes.swap_remove(found);
+            best.save(&self.out)?;
+            self.simplified.push(steps[found].to_string());
+            left = steps[found + 1..].to_vec();
+        }
     }
 
     /// Removes everything from a part that the symptom does not need.

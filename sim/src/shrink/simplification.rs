@@ -1,0 +1,133 @@
+//! Makes what is left of a tape simpler: fewer brokers and partitions, default settings, right clocks, whole numbers.
+
+use std::fmt;
+
+use crate::faults::Fault;
+use crate::tape::{replication_factor, Tape};
+
+/// Settings that say who a broker is, or on which the plan or the end of a world relies.
+const NEEDED: [&str; 16] = [
+    "controller.listener.names",
+    "controller.quorum.voters",
+    "flush.mode",
+    "group.min.session.timeout.ms",
+    "http.port",
+    "internal.journal.file.bytes",
+    "internal.reserve.bytes",
+    "listeners",
+    "log.dirs",
+    "log.message.timestamp.type",
+    "log.retention.check.interval.ms",
+    "log.segment.delete.delay.ms",
+    "node.id",
+    "offsets.topic.num.partitions",
+    "retention.bytes",
+    "retention.ms",
+];
+
+/// One change of a tape.
+#[derive(Clone, Debug)]
+pub enum Simplification {
+    /// Only so many brokers, with the faults among them.
+    Brokers(usize),
+    NoBuggify,
+    /// The network loses and resets nothing by itself.
+    ReliableNetwork,
+    RightClocks,
+    NoIdlePartitions,
+    /// Of the topic with this name.
+    OnePartition(String),
+    /// No broker and no topic has this setting.
+    Default(String),
+    /// Faults begin at multiples of so many milliseconds.
+    RoundTimes(u64),
+}
+
+impl Simplification {
+    /// What can be tried with a tape. Those that make runs cheaper come first.
+    pub fn all(tape: &Tape) -> Vec<Self> {
+        let (brokers, topics) = (&tape.world.brokers, &tape.clients.topics);
+        // Topics keep their number of replicas.
+        let mut all = Vec::from_iter((replication_factor(brokers.len())..brokers.len()).map(Self::Brokers));
+        all.extend([Self::NoIdlePartitions, Self::NoBuggify, Self::ReliableNetwork, Self::RightClocks]);
+        all.extend(topics.iter().map(|topic| Self::OnePartition(topic.name.clone())));
+        let settings = brokers[0].config.keys().chain(topics.iter().flat_map(|topic| topic.configs.keys()));
+        all.extend(settings.filter(|name| !NEEDED.contains(&name.as_str())).cloned().map(Self::Default));
+        all.extend([1_000, 100].map(Self::RoundTimes));
+        all
+    }
+
+    /// The simpler tape; `None` if this changes nothing.
+    pub fn apply(&self, before: &Tape) -> Option<Tape> {
+        let mut tape = before.clone();
+        let (brokers, topics) = (tape.world.brokers.iter_mut(), tape.clients.topics.iter_mut());
+        match self {
+            Self::Brokers(count) => keep_brokers(&mut tape, *count),
+            Self::NoBuggify => tape.world.buggify = false,
+            Self::ReliableNetwork => tape.world.net.heal(),
+            Self::RightClocks => {
+                brokers.for_each(|broker| (broker.clock_offset_ms, broker.clock_drift_ppm) = (0, 0))
+            }
+            Self::NoIdlePartitions => tape.clients.idle_partitions = 0,
+            Self::OnePartition(name) => {
+                topics.filter(|topic| topic.name == *name).for_each(|topic| topic.partitions = 1)
+            }
+            Self::Default(name) => {
+                let configs =
+                    brokers.map(|broker| &mut broker.config).chain(topics.map(|topic| &mut topic.configs));
+                configs.for_each(|config| _ = config.remove(name));
+            }
+            Self::RoundTimes(ms) => tape.faults.iter_mut().for_each(|timed| timed.at_ms -= timed.at_ms % ms),
+        }
+        (serde_json::to_value(&tape).ok() != serde_json::to_value(before).ok()).then_some(tape)
+    }
+}
+
+fn keep_brokers(tape: &mut Tape, count: usize) {
+    tape.world.brokers.truncate(count);
+    for voters in
+        tape.world.brokers.iter_mut().filter_map(|broker| broker.config.get_mut("controller.quorum.voters"))
+    {
+        *voters = voters.split(',').take(count).collect::<Vec<_>>().join(",");
+    }
+    tape.faults.retain(|timed| match timed.fault {
+        Fault::PeerCut { other, .. } | Fault::PeerSlow { other, .. } | Fault::PeerReset { other, .. }
+            if other >= count =>
+        {
+            false
+        }
+        ref fault => fault.broker().is_none_or(|broker| broker < count),
+    });
+}
+
+impl fmt::Display for Simplification {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Brokers(count) => write!(f, "{count} brokers"),
+            Self::NoBuggify => f.write_str("no rare branches"),
+            Self::ReliableNetwork => f.write_str("a reliable network"),
+            Self::RightClocks => f.write_str("right clocks"),
+            Self::NoIdlePartitions => f.write_str("no idle partitions"),
+            Self::OnePartition(topic) => write!(f, "one partition of {topic}"),
+            Self::Default(name) => write!(f, "default {name}"),
+            Self::RoundTimes(ms) => write!(f, "faults at multiples of {ms} ms"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_simplest_tape_is_valid_and_has_three_brokers_at_most() {
+        for mut tape in (0..20).map(Tape::draw) {
+            for step in Simplification::all(&tape) {
+                tape = step.apply(&tape).unwrap_or(tape);
+            }
+            assert_eq!(tape.contradictions(), [""; 0]);
+            assert!(tape.world.brokers.len() <= 3);
+            assert!(Simplification::all(&tape).iter().all(|step| step.apply(&tape).is_none()));
+        }
+    }
+}
