@@ -87,9 +87,14 @@ chaos-real: build build-sim build-drive tools ## the simulator's clients and che
 outages: build tools ## how long clients wait when nodes of a cluster start, restart, end and freeze (see BENCHMARKS.md)
 	$(VENV)/bin/python cluster/outages.py
 
-.PHONY: sweep mutants mutants-quick bench fuzz
+.PHONY: sweep sim-coverage mutants mutants-quick bench fuzz
 sweep: build-sim ## sweep SEEDS=A..B with JOBS=n (default 1..2001)
 	$(NSIM) sweep --seeds $(SEEDS) --jobs $(JOBS)
+
+sim-coverage: SEEDS = 1..201
+sim-coverage: ## the lines and functions of the broker that SEEDS=1..201 reach, against sim/coverage
+	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/sim/coverage/instrument.sh $(SIM) build --release --locked -p norn-sim --target-dir target/coverage
+	python3 sim/coverage/report.py --seeds $(SEEDS) $(RATCHET)
 
 mutants: build-sim ## put each known bug back and count the seeds until it is found
 	$(NSIM) mutants --jobs $(JOBS)

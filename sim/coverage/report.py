@@ -1,0 +1,116 @@
+#!/usr/bin/env python3
+"""Sweeps seeds with an instrumented simulator, and reports which lines and functions of the broker no seed reaches.
+
+Fails if a file is covered worse than `ratchet.txt` says, or if no seed reaches a function that `unreached.txt` does not explain.
+"""
+
+import argparse
+import fnmatch
+import re
+import shutil
+import subprocess
+import sys
+from collections import defaultdict
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parents[1]
+OUT = ROOT / "target/coverage"
+SIM = OUT / "release/norn-sim"
+CRATES = ["broker", "core", "log", "quorum"]
+RATCHET_HEAD = "# The lines of each file that seeds 1..201 may miss; for other files none. `make sim-coverage RATCHET=--lower` lowers them.\n"
+# Each change gives the seeds other schedules, which reach other rare lines: so many, or this share of a file.
+TOLERATED_LINES, TOLERATED_SHARE = 8, 0.05
+
+
+def output(*command):
+    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
+
+
+def llvm_tool(name):
+    """The tool of the compiler's own LLVM: no other version reads its profiles."""
+    major = re.search(r"LLVM version: (\d+)", output("rustc", "-vV"))[1]
+    of_rustup = Path(output("rustc", "--print", "target-libdir").strip()).with_name("bin") / name
+    of_conda = OUT / f"llvm-{major}"
+
+    def find():
+        return shutil.which(of_rustup) or shutil.which(f"{name}-{major}") or shutil.which(of_conda / "bin" / name)
+
+    installers = [["rustup", "component", "add", "llvm-tools"],
+                  ["micromamba", "create", "-q", "-y", "-p", of_conda, "-c", "conda-forge", f"llvm-tools={major}"]]
+    for installer in installers:
+        if not find() and shutil.which(installer[0]):
+            subprocess.run(installer)
+    return find() or sys.exit(f"{name} of LLVM {major} is missing: rustup component add llvm-tools")
+
+
+def measure(seeds):
+    """Returns whether the sweep passed, and how often it ran each line of each file."""
+    profdata, cov = llvm_tool("llvm-profdata"), llvm_tool("llvm-cov")
+    raw, merged = OUT / "profiles", OUT / "sweep.profdata"
+    shutil.rmtree(raw, ignore_errors=True)
+    raw.mkdir()
+    # The processes of a sweep have no environment, so each writes its profile into the working directory.
+    sweep = subprocess.run([SIM, "sweep", "--seeds", seeds, "--twice-one-in", "0"], cwd=raw)
+    output(profdata, "merge", "--sparse", "-o", merged, *raw.iterdir())
+    arguments = [SIM, f"--instr-profile={merged}", *(ROOT / "crates" / crate for crate in CRATES)]
+    output(cov, "show", "--format=html", "--show-instantiations=false", f"--output-dir={OUT / 'html'}", *arguments)
+    return sweep.returncode == 0, parse_lcov(output(cov, "export", "--format=lcov", *arguments))
+
+
+def parse_lcov(text):
+    files = defaultdict(dict)
+    for kind, _, value in (line.partition(":") for line in text.splitlines()):
+        if kind == "SF":
+            lines = files[str(Path(value).relative_to(ROOT / "crates"))]
+        elif kind == "DA":
+            line, count = map(int, value.split(","))
+            lines[line] = count
+    return files
+
+
+def missed(lines):
+    return sum(count == 0 for count in lines.values())
+
+
+def unreached_functions(files):
+    for file, lines in sorted(files.items()):
+        for number, text in enumerate((ROOT / "crates" / file).read_text().splitlines(), 1):
+            if lines.get(number) == 0 and (function := re.match(r"[a-z(): ]*\bfn (\w+)", text)):
+                yield f"{file}:{function[1]}"
+
+
+def entries(name):
+    """The words of each line of a file that is no comment."""
+    return [line.split() for line in (HERE / name).read_text().splitlines() if line and not line.startswith("#")]
+
+
+def judge(files, lowers):
+    """Prints the coverage, and returns what is wrong with it."""
+    for crate in CRATES:
+        own = [lines for file, lines in files.items() if file.startswith(crate)]
+        print(f"{crate:8} {1 - sum(map(missed, own)) / sum(map(len, own)):.1%} of {sum(map(len, own))} lines")
+    print(f"each line: {OUT / 'html/index.html'}")
+    allowed = {file: int(count) for count, file in entries("ratchet.txt")}
+    wrong = [f"{file}: seeds miss {missed(lines)} lines, and ratchet.txt allows {allowed.get(file, 0)}" for file, lines in files.items()
+             if missed(lines) > allowed.get(file, 0) + max(TOLERATED_LINES, TOLERATED_SHARE * len(lines))]
+    if lowers:
+        lowest = {file: min(count, missed(files.get(file, {}))) for file, count in allowed.items()}
+        (HERE / "ratchet.txt").write_text(RATCHET_HEAD + "".join(f"{count} {file}\n" for file, count in lowest.items() if count))
+    explained = [f"{file}:{function}" for file, *functions in entries("unreached.txt") for function in functions]
+    return wrong + [f"{function}: no seed reaches it; widen the worlds, or say why in unreached.txt" for function in unreached_functions(files)
+                    if not any(fnmatch.fnmatch(function, pattern) for pattern in explained)]
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--seeds", metavar="A..B", default="1..201")
+    parser.add_argument("--lower", action="store_true", help="lower the numbers in ratchet.txt to those of this sweep")
+    options = parser.parse_args()
+    passed, files = measure(options.seeds)
+    wrong = judge(files, options.lower)
+    sys.exit("\n".join(wrong) or not passed)
+
+
+if __name__ == "__main__":
+    main()
