@@ -129,7 +129,7 @@ impl LogDir {
             meta_properties::load_or_create(&files, config.node_id, config.cluster_id.as_deref()).await?;
         report.new = new;
         let LastProcess { next_sequence, logs, closed, newest_journal_file, is_journal_corrupt } =
-            last_process(&files, &mut report).await?;
+            last_process(&files, config.journal, &mut report).await?;
         report.lost_unsynced = !report.new && !report.clean && !is_boot_noted(&files).await?;
         let has_lost_epochs = epochs_lost::note(&files, is_journal_corrupt && !report.new).await?;
         let is_journal_corrupt = is_journal_corrupt || has_lost_epochs;
@@ -295,7 +295,11 @@ async fn note_boot(files: &Files) -> Result<(), DirError> {
 }
 
 /// Reads the clean-shutdown marker, or replays the journal.
-async fn last_process(files: &Files, report: &mut DirReport) -> Result<LastProcess, DirError> {
+async fn last_process(
+    files: &Files,
+    config: JournalConfig,
+    report: &mut DirReport,
+) -> Result<LastProcess, DirError> {
     if let Some(CleanShutdown { next_sequence, closed, unopened }) = clean_shutdown::read(files).await? {
         report.clean = true;
         return Ok(LastProcess {
@@ -305,10 +309,10 @@ async fn last_process(files: &Files, report: &mut DirReport) -> Result<LastProce
             ..LastProcess::default()
         });
     }
-    let (plan, journal) = journal::replay::replay(files).await?;
+    let (plan, journal) = journal::replay::replay(files, config).await?;
     for (file, at) in &journal.corrupt {
         norn_env::sometimes!("corrupt journal found");
-        tracing::error!(dir = files.dir(), file, at, "a journal file is corrupt: entries are lost, and logs verify their leader epochs against their records");
+        tracing::error!(dir = files.dir(), file, at, "a journal file is corrupt or missing: entries are lost, and logs verify their leader epochs against their records");
     }
     report.journal_frames = journal.frames;
     report.bytes_replayed = journal.bytes_written;

@@ -22,8 +22,7 @@ const RUNS_MAX: usize = 4000;
 impl PartitionLog {
     /// Recovers the epochs. Returns whether they had to be read from the batches.
     ///
-    /// An epoch is recorded before its first record is written. So if the journal is corrupt, a last batch with a
-    /// later epoch shows that the journal has lost entries.
+    /// A corrupt journal may have lost any change of the epochs, not only the last. So all are compared with the batches then.
     pub(super) async fn recover_epochs(
         &mut self,
         stored: Stored<EpochCache>,
@@ -43,17 +42,21 @@ impl PartitionLog {
         if let Some(cache) = &mut cache {
             changes.apply(cache);
         }
-        let newest = if is_journal_corrupt && !is_empty { self.newest_epoch().await? } else { None };
-        let complete = cache.filter(|cache| newest.is_none_or(|newest| Some(newest) <= cache.latest()));
-        let from_records = complete.is_none();
-        let mut cache = match complete {
-            Some(cache) => cache,
-            None => {
-                norn_env::sometimes!("leader epochs read from the records");
-                tracing::warn!(log = %self.id, "the checkpoint file or the journal has lost leader epochs: they are read from the records");
-                self.read_epochs().await?
+        let (mut cache, from_records) = match cache {
+            Some(cache) if !is_journal_corrupt => (cache, false),
+            stored => {
+                let (read, mut runs) = self.read_epochs().await?;
+                // A batch whose epoch contradicts those around it is corrupt itself, and proves nothing.
+                runs.retain(|run| self.has_run(&read, run));
+                stored
+                    .filter(|stored| runs.iter().all(|run| self.has_run(stored, run)))
+                    .map_or((read, true), |stored| (stored, false))
             }
         };
+        if from_records {
+            norn_env::sometimes!("leader epochs read from the records");
+            tracing::warn!(log = %self.id, "the checkpoint file or the journal has lost leader epochs: they are read from the records");
+        }
         let truncated = cache.truncate_from_end(self.end);
         cache.truncate_from_start(self.start);
         self.epochs = Arc::new(cache);
@@ -66,14 +69,14 @@ impl PartitionLog {
         Ok(from_records)
     }
 
-    /// The epoch of the log's last batch.
-    async fn newest_epoch(&self) -> Result<Option<LeaderEpoch>, LogError> {
-        let Some(segment) = self.segments.iter().rfind(|s| s.size() > 0) else { return Ok(None) };
-        last_epoch(segment).await.map_err(LogError::io("read", segment.file().path()))
+    /// Whether a cache has the epoch of these records, as far as they are in the log.
+    fn has_run(&self, cache: &EpochCache, run: &EpochRun) -> bool {
+        let (first, last) = (run.first.max(self.start), run.first.plus(run.offsets - 1));
+        first > last || [first, last].iter().all(|offset| cache.epoch_at(*offset) == Some(run.epoch))
     }
 
-    /// Reads the epochs from the batches. Only segments in which the epoch changes are scanned completely.
-    async fn read_epochs(&self) -> Result<EpochCache, LogError> {
+    /// Reads the epochs from the batches, with the runs that they come from. Only segments in which the epoch changes are scanned completely.
+    async fn read_epochs(&self) -> Result<(EpochCache, Vec<EpochRun>), LogError> {
         let mut runs = Vec::new();
         let filled: Vec<_> = self.segments.iter().filter(|s| s.size() > 0).collect();
         for (at, segment) in filled.iter().enumerate() {
@@ -101,7 +104,7 @@ impl PartitionLog {
             }
             cache = extended;
         }
-        Ok(cache)
+        Ok((cache, runs))
     }
 }
 

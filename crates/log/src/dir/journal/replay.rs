@@ -3,13 +3,15 @@
 use super::entry::{self, JournalFrame};
 use super::replay_plan::{self, FileOperation, ReplayPlan};
 use super::ring::SegmentKey;
-use super::ring_files::DIR;
+use super::ring_files::{self, DIR};
+use super::JournalConfig;
 use crate::dir::error::DirError;
 use crate::dir::files::Files;
-use crate::frames::{self, Tail};
+use crate::frames::{self, Frame, Tail};
 use crate::reserve;
 use crate::segment;
-use norn_env::disk::Open;
+use bytes::Bytes;
+use norn_env::disk::{File, Open};
 
 /// What the replay did, for the start's log line.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -19,17 +21,22 @@ pub(in crate::dir) struct ReplayReport {
     pub segments_written: usize,
     /// The journal file with the latest frame.
     pub newest_file: Option<String>,
-    /// Corrupt frames that were once durable: file and position.
+    /// Frames that were once durable, and are corrupt or missing: file and position.
     pub corrupt: Vec<(String, u64)>,
 }
 
 /// Replays the journal into the segments and syncs them.
-pub(in crate::dir) async fn replay(files: &Files) -> Result<(ReplayPlan, ReplayReport), DirError> {
+pub(in crate::dir) async fn replay(
+    files: &Files,
+    config: JournalConfig,
+) -> Result<(ReplayPlan, ReplayReport), DirError> {
     let mut report = ReplayReport::default();
     if !files.disk.exists(DIR).await.map_err(files.error("looking up", DIR))? {
         return Ok((ReplayPlan { next_sequence: 1, ..ReplayPlan::default() }, report));
     }
-    let (frames, damages) = read_frames(files, &mut report).await?;
+    let JournalContent { frames, damages, newest } = read_files(files, config).await?;
+    report.newest_file = newest.map(|(_, path)| path);
+    report.frames = frames.len() as u64;
     let plan = replay_plan::plan(frames);
     let counts = |damage: &Damage| damage.before > plan.live_from;
     report.corrupt = damages.into_iter().filter(counts).map(|damage| (damage.file, damage.at)).collect();
@@ -51,19 +58,51 @@ struct Damage {
     before: u64,
 }
 
-/// Reads all valid frames of the journal, in their order.
-async fn read_frames(
-    files: &Files,
-    report: &mut ReplayReport,
-) -> Result<(Vec<(u64, JournalFrame)>, Vec<Damage>), DirError> {
-    let (mut found, mut damages) = (Vec::new(), Vec::new());
-    let mut newest = None;
-    for file in files.disk.list(DIR).await.map_err(files.error("listing", DIR))? {
-        let path = format!("{DIR}/{}", file.name);
-        let Some(bytes) = files.read(&path).await? else { continue };
-        let (mut at, mut damaged) = (0, None);
+/// What the journal's files contain.
+#[derive(Default)]
+struct JournalContent {
+    /// The valid frames with their sequences, in order.
+    frames: Vec<(u64, JournalFrame)>,
+    damages: Vec<Damage>,
+    /// The sequence of the latest frame, and its file.
+    newest: Option<(u64, String)>,
+}
+
+async fn read_files(files: &Files, config: JournalConfig) -> Result<JournalContent, DirError> {
+    let mut content = JournalContent::default();
+    let listed = files.disk.list(DIR).await.map_err(files.error("listing", DIR))?;
+    let paths: Vec<String> = listed.iter().map(|file| format!("{DIR}/{}", file.name)).collect();
+    let mut without_checkpoint = vec![];
+    for path in &paths {
+        let Some(bytes) = files.read(path).await? else { continue };
+        let before = content.frames.len();
+        content.add_file(files, path, &bytes, 0)?;
+        if content.frames.len() == before {
+            without_checkpoint.push((path, bytes));
+        }
+    }
+    for (path, bytes) in without_checkpoint {
+        // One frame is written together with the checkpoint, which may be torn. Another one follows only after their sync.
+        let newest = content.newest.as_ref().map_or(0, |(sequence, _)| *sequence);
+        let Tail::Corrupt { next } = frames::scan(&bytes, 0, Some(newest)).tail else { continue };
+        if frames::scan(&bytes, next, None).frames.len() > 1 {
+            content.add_file(files, path, &bytes, next)?;
+        }
+    }
+    let lost = (0..config.files)
+        .map(ring_files::path)
+        .filter(|path| content.newest.is_some() && !paths.contains(path));
+    content.damages.extend(lost.map(|file| Damage { file, at: 0, before: u64::MAX }));
+    content.frames.sort_by_key(|(sequence, _)| *sequence);
+    Ok(content)
+}
+
+impl JournalContent {
+    /// Adds the frames of a file from position `at` on. Whatever is before it is corrupt.
+    fn add_file(&mut self, files: &Files, path: &str, bytes: &Bytes, mut at: usize) -> Result<(), DirError> {
+        let mut damaged = (at > 0).then_some(0);
         loop {
-            let scan = frames::scan(&bytes, at, None);
+            let scan = frames::scan(bytes, at, None);
             tracing::debug!(
                 file = path,
                 at,
@@ -74,33 +113,48 @@ async fn read_frames(
                 "journal file read"
             );
             if let (Some(at), Some(next)) = (damaged.take(), scan.frames.first()) {
-                damages.push(Damage { file: path.clone(), at, before: next.sequence });
+                self.damages.push(Damage { file: path.to_owned(), at, before: next.sequence });
             }
-            for frame in scan.frames {
-                newest = newest.max(Some((frame.sequence, path.clone())));
-                match entry::decode(frame.payload.clone()) {
-                    Some(decoded) => found.push((frame.sequence, decoded)),
-                    None => {
-                        let (file, at, before) = (path.clone(), frame.at as u64, frame.sequence + 1);
-                        damages.push(Damage { file, at, before });
-                    }
+            self.newest =
+                self.newest.take().max(scan.frames.last().map(|last| (last.sequence, path.to_owned())));
+            for Frame { sequence, at, payload } in scan.frames {
+                match entry::decode(payload) {
+                    Some(decoded) => self.frames.push((sequence, decoded)),
+                    None => self.damages.push(Damage {
+                        file: path.to_owned(),
+                        at: at as u64,
+                        before: sequence + 1,
+                    }),
                 }
             }
             match scan.tail {
-                Tail::Clean | Tail::Torn => break,
+                Tail::Clean | Tail::Torn => return Ok(()),
                 Tail::Newer { version } => {
-                    return Err(DirError::NewerJournal { dir: files.dir(), file: path, version })
+                    return Err(DirError::NewerJournal { dir: files.dir(), file: path.to_owned(), version })
                 }
-                Tail::Corrupt { next } => {
-                    (at, damaged) = (next, Some(scan.end as u64));
-                }
+                Tail::Corrupt { next } => (at, damaged) = (next, Some(scan.end as u64)),
             }
         }
     }
-    found.sort_by_key(|(sequence, _)| *sequence);
-    report.newest_file = newest.map(|(_, path)| path);
-    report.frames = found.len() as u64;
-    Ok((found, damages))
+}
+
+/// The writes that only fill in bytes which the file lacks. A journal that has lost frames may do no more: a lost frame may have
+/// recorded that the segment was truncated and written anew. A write that continues a stale one is stale too.
+async fn without_stale<'a>(
+    file: &File,
+    operations: &'a [FileOperation],
+) -> std::io::Result<Vec<&'a FileOperation>> {
+    let (mut kept, mut stale_end) = (vec![], None);
+    for operation in operations {
+        let FileOperation::Write { position, bytes } = operation else { continue };
+        let present = file.read_at(*position, bytes.len()).await?;
+        let differs = present.iter().zip(bytes).any(|(present, copied)| present != copied && *present != 0);
+        stale_end = (differs || stale_end == Some(*position)).then(|| position + bytes.len() as u64);
+        if stale_end.is_none() {
+            kept.push(operation);
+        }
+    }
+    Ok(kept)
 }
 
 /// Performs the operations on a segment's file.
@@ -117,6 +171,10 @@ async fn write_segment(
     }
     let file = files.disk.open_file(&path, Open::Write).await.map_err(files.error("opening", &path))?;
     let mut length = file.len().await.map_err(files.error("reading", &path))?;
+    let operations = match report.corrupt.is_empty() {
+        true => operations.iter().collect(),
+        false => without_stale(&file, operations).await.map_err(files.error("reading", &path))?,
+    };
     for operation in operations {
         match operation {
             FileOperation::Write { position, bytes } => {

@@ -1,4 +1,7 @@
-//! The files of the journal's ring: opened or removed at a start, created and preallocated when the ring needs another.
+//! The files of the journal's ring: opened at a start, and preallocated when the ring needs another.
+//!
+//! All files exist before the first frame is written, and one that is not in use is empty. So a start can tell a lost file from an
+//! unused one.
 
 use super::ring::{Ring, SEQUENCES_UNSURE};
 use super::JournalConfig;
@@ -13,7 +16,7 @@ pub(in crate::dir) const DIR: &str = ".journal";
 /// Bytes of zeros per write when a file is preallocated.
 const PREPARE_CHUNK_BYTES: usize = 1 << 20;
 
-fn path(index: usize) -> String {
+pub(super) fn path(index: usize) -> String {
     format!("{DIR}/{index:04}")
 }
 
@@ -50,8 +53,7 @@ pub(in crate::dir) async fn open_ring(
         return Err(files.error("beginning", DIR)(error));
     }
     if let Some(path) = outgrown {
-        files.disk.remove(&path).await.map_err(files.error("removing", &path))?;
-        files.disk.sync_dir(DIR).await.map_err(files.error("syncing", DIR))?;
+        empty(&files.disk, &path).await.map_err(files.error("emptying", &path))?;
     }
     Ok(ring)
 }
@@ -100,7 +102,7 @@ struct OpenFiles {
 }
 
 /// Opens the files of the ring that have the configured size. Others, of another size or from an interrupted
-/// preparation, are removed, since their content is in the segments: except the newest, which has the only record of the
+/// preparation, are emptied, since their content is in the segments: except the newest, which has the only record of the
 /// logs' states.
 async fn open_files(
     files: &Files,
@@ -115,9 +117,7 @@ async fn open_files(
     let (mut found, mut outgrown): (Vec<Option<File>>, _) = (vec![None; config.files], None);
     for (index, slot) in found.iter_mut().enumerate() {
         let path = path(index);
-        if disk.exists(&path).await.map_err(files.error("looking up", &path))? {
-            *slot = Some(disk.open_file(&path, Open::Write).await.map_err(files.error("opening", &path))?);
-        }
+        *slot = Some(disk.open_file(&path, Open::Create).await.map_err(files.error("opening", &path))?);
     }
     for entry in disk.list(DIR).await.map_err(files.error("listing", DIR))? {
         let slot = found
@@ -135,13 +135,22 @@ async fn open_files(
             outgrown = Some(path);
             continue;
         }
-        disk.remove(&path).await.map_err(files.error("removing", &path))?;
+        if entry.len > 0 {
+            empty(disk, &path).await.map_err(files.error("emptying", &path))?;
+        }
     }
     disk.sync_dir(DIR).await.map_err(files.error("syncing", DIR))?;
     Ok(OpenFiles { found, outgrown })
 }
 
-/// Creates a file of the ring; see [`fill`]. After an error, nothing of it takes up space.
+/// Takes a file out of use, durably.
+async fn empty(disk: &norn_env::disk::Disk, path: &str) -> std::io::Result<()> {
+    let file = disk.open_file(path, Open::Write).await?;
+    file.truncate(0).await?;
+    file.sync_data().await
+}
+
+/// Preallocates a file of the ring; see [`fill`]. After an error, nothing of it takes up space.
 pub(in crate::dir) async fn prepare(
     disk: &norn_env::disk::Disk,
     index: usize,
@@ -150,7 +159,7 @@ pub(in crate::dir) async fn prepare(
     let prepared = fill(disk, index, file_bytes).await;
     if prepared.is_err() {
         // Otherwise the next attempt overwrites it.
-        let _ = disk.remove(&path(index)).await;
+        let _ = empty(disk, &path(index)).await;
     }
     prepared
 }

@@ -65,3 +65,42 @@ fn logs_verify_their_epochs_until_all_were_opened_after_a_corrupt_journal() {
         assert!(!open(root.path()).await.0.is_journal_corrupt);
     });
 }
+
+/// Writes "old" and then, in the next process, replaces it by "new". Returns the journal file of the second process.
+async fn overwrite_in_second_process(root: &Path) -> &'static str {
+    let (dir, task) = open(root).await;
+    fill(&dir, 3, 5).await;
+    Writer::open(&dir, "u-0").await.append(b"old").await.await.unwrap();
+    crash(dir, task).await;
+    let (dir, task) = open(root).await;
+    let mut writer = Writer::open(&dir, "u-0").await;
+    writer.truncate(0).await;
+    writer.append(b"new").await.await.unwrap();
+    fill(&dir, 3, 2).await;
+    crash(dir, task).await;
+    ".journal/0001"
+}
+
+#[test]
+fn the_loss_of_the_newest_file_is_noticed_and_older_ranges_replace_nothing() {
+    run(|| async {
+        let root = tempfile::tempdir().unwrap();
+        let newest = overwrite_in_second_process(root.path()).await;
+        Disk::open(root.path()).unwrap().remove(newest).await.unwrap();
+        assert!(open(root.path()).await.0.is_journal_corrupt);
+        assert_eq!(content(root.path(), "u-0").await, "new");
+    });
+}
+
+#[test]
+fn frames_after_a_corrupt_checkpoint_are_replayed() {
+    run(|| async {
+        let root = tempfile::tempdir().unwrap();
+        let newest = overwrite_in_second_process(root.path()).await;
+        let file = Disk::open(root.path()).unwrap().open_file(newest, Open::Write).await.unwrap();
+        file.write_at(0, vec![Bytes::from_static(b"rot!")]).await.unwrap();
+        segment(root.path(), "u-0").await.truncate(0).await.unwrap();
+        assert!(open(root.path()).await.0.is_journal_corrupt);
+        assert_eq!(content(root.path(), "u-0").await, "new");
+    });
+}
