@@ -3,13 +3,11 @@
 use norn_env::sim::disk::{DiskOp, Failure, When};
 use norn_env::sim::DiskCtl;
 
+use super::files::protected_len;
 use super::injector::FaultInjector;
 use super::{Fault, Mistake};
 use crate::report::Finding;
 use crate::world::{metadata_logs, BrokerHost};
-
-/// A byte within the first frame of a snapshot or a WAL file. The last frame of a WAL would count as torn.
-const IN_FIRST_FRAME: u64 = 18;
 
 /// Repairs a mistake.
 type Repair = Box<dyn FnOnce() + Send>;
@@ -20,7 +18,14 @@ impl Mistake {
 }
 
 impl FaultInjector {
-    pub(super) async fn bad_start(&self, fault: &Fault, broker: usize, mistake: Mistake, for_ms: u64) {
+    pub(super) async fn bad_start(
+        &self,
+        fault: &Fault,
+        broker: usize,
+        mistake: Mistake,
+        choice: u64,
+        for_ms: u64,
+    ) {
         let host = &self.brokers[broker];
         if !host.is_running() || !host.served() || host.met_failing_disk() || host.met_full_disk() {
             return;
@@ -29,7 +34,7 @@ impl FaultInjector {
         host.keep_stopped();
         host.kill();
         DiskCtl::current().sync_all(host.key);
-        let Some(repair) = self.make(mistake, broker) else { return host.allow_start() };
+        let Some(repair) = self.make(mistake, broker, choice) else { return host.allow_start() };
         self.count(fault);
         host.disk_fault_began();
         host.allow_start();
@@ -48,7 +53,7 @@ impl FaultInjector {
     }
 
     /// `None` if the broker lacks what the mistake needs.
-    fn make(&self, mistake: Mistake, broker: usize) -> Option<Repair> {
+    fn make(&self, mistake: Mistake, broker: usize, choice: u64) -> Option<Repair> {
         let (host, disks) = (&self.brokers[broker], DiskCtl::current());
         let (key, mut dirs) = (host.key, host.data_dirs());
         let last = dirs.pop()?;
@@ -83,9 +88,8 @@ impl FaultInjector {
                 });
                 // Of several files, a start may not need all.
                 let [file] = <[_; 1]>::try_from(files).ok()?;
-                let bytes = disks.read_raw(key, &file.path, 0, file.len as usize);
-                let is_followed = norn_log::frames::scan(&bytes, 0, None).frames.len() > 1;
-                is_followed.then(|| twice(move || _ = disks.flip_bit(key, &file.path, IN_FIRST_FRAME, 0)))
+                let position = choice.checked_rem(protected_len(key, &file))?;
+                Some(twice(move || _ = disks.flip_bit(key, &file.path, position, 0)))
             }
         }
     }

@@ -4,10 +4,13 @@
 use norn_env::clock;
 use norn_env::sim::disk::DiskFile;
 use norn_env::sim::DiskCtl;
+use norn_log::frames;
 
 use super::bit_flip::pick;
 use super::injector::FaultInjector;
 use super::{Fault, FileKind};
+
+const HEAD_LEN: u64 = 64;
 
 impl FileKind {
     pub const ALL: [Self; 6] = [
@@ -60,12 +63,15 @@ impl FaultInjector {
             fault_log.corrupted.is_empty() && fault_log.losses.len() == losses && !host.met_failing_disk();
         disks.sync_all(host.key);
         let mut files = disks.files(host.key);
-        files.retain(|file| file.len > 0 && kind.is_redundant(&file.path));
+        files.retain(|file| kind.is_redundant(&file.path) && protected_len(host.key, file) > 0);
         if let Some(file) = pick(&files, choice).filter(|_| is_whole) {
+            // Half of the flips are near the beginning, where headers and checkpoints are.
+            let len =
+                protected_len(host.key, file).min(if choice >> 8 & 1 == 0 { HEAD_LEN } else { u64::MAX });
             match is_lost {
-                true => _ = disks.remove(host.key, &file.path),
-                false => flip_written_bit(host.key, file, choice >> 16),
-            }
+                true => disks.remove(host.key, &file.path),
+                false => disks.flip_bit(host.key, &file.path, (choice >> 16) % len, (choice >> 9) as u8 % 8),
+            };
             disks.sync_all(host.key);
             tracing::info!(target: "norn_sim::fault", "{} is damaged", file.path);
             self.count(fault);
@@ -75,9 +81,12 @@ impl FaultInjector {
     }
 }
 
-/// Flips a bit before the zeros at the end of a preallocated file.
-fn flip_written_bit(node: u64, file: &DiskFile, choice: u64) {
+/// The number of bytes at the beginning of a file in which a broker can notice a flipped bit. The last frames of a journal or a WAL
+/// would count as torn.
+pub(super) fn protected_len(node: u64, file: &DiskFile) -> u64 {
+    if !file.path.contains("/.journal/") && !file.path.ends_with(".wal") {
+        return file.len;
+    }
     let bytes = DiskCtl::current().read_raw(node, &file.path, 0, file.len as usize);
-    let written = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64 + 1;
-    DiskCtl::current().flip_bit(node, &file.path, choice / 8 % written, (choice % 8) as u8);
+    frames::scan(&bytes, 0, None).frames.iter().nth_back(2).map_or(0, |frame| frame.end() as u64)
 }

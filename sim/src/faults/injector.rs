@@ -264,8 +264,8 @@ impl FaultInjector {
             Fault::FileDamage { broker, file, is_lost, choice, down_ms } => {
                 self.file_damage(&fault, *broker, (*file, *is_lost, *choice), *down_ms).await;
             }
-            Fault::BadStart { broker, mistake, for_ms } => {
-                self.bad_start(&fault, *broker, *mistake, *for_ms).await
+            Fault::BadStart { broker, mistake, choice, for_ms } => {
+                self.bad_start(&fault, *broker, *mistake, *choice, *for_ms).await
             }
             Fault::DiskRestore { broker, dir, age_ms, down_ms } => {
                 self.disk_restore(&fault, *broker, *dir, *age_ms, *down_ms).await;

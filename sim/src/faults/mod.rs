@@ -87,7 +87,8 @@ pub enum Fault {
     /// files. `choice` selects file and bit.
     FileDamage { broker: usize, file: FileKind, is_lost: bool, choice: u64, down_ms: u64 },
     /// The broker is restarted with something wrong, and may refuse to start. Later the operator repairs it and restarts the broker.
-    BadStart { broker: usize, mistake: Mistake, for_ms: u64 },
+    /// `choice` selects a corrupt byte.
+    BadStart { broker: usize, mistake: Mistake, choice: u64, for_ms: u64 },
     /// A data directory is copied. After `age_ms` the process is killed, and if no partition counts the broker as in sync after
     /// `down_ms`, the copy takes the directory's place.
     DiskRestore { broker: usize, dir: usize, age_ms: u64, down_ms: u64 },
@@ -123,7 +124,7 @@ pub enum Mistake {
     ForeignDir,
     /// A bit has flipped in the newest snapshot of the metadata.
     CorruptSnapshot,
-    /// A bit has flipped in the first frame of the metadata WAL.
+    /// A bit has flipped in the metadata WAL.
     CorruptWal,
 }
 

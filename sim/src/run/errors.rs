@@ -25,12 +25,16 @@ fn of_a_bad_disk(error: &Logged, fault_log: &FaultLog) -> bool {
 }
 
 fn of_a_damaged_file(error: &Logged, fault_log: &FaultLog) -> bool {
-    fault_log.applied.iter().any(|fault| match fault {
-        Fault::FileDamage { file: FileKind::PartitionMetadata, .. } => {
-            error.line.contains("partition.metadata")
+    fault_log.periods.iter().filter(|period| *period.span.start() <= error.at).any(|period| {
+        match period.fault {
+            Fault::FileDamage { file: FileKind::PartitionMetadata, .. } => {
+                error.line.contains("partition.metadata is missing or corrupt")
+            }
+            Fault::FileDamage { file: FileKind::Journal, .. } => {
+                error.line.contains("a journal file is corrupt or missing")
+            }
+            _ => false,
         }
-        Fault::FileDamage { file: FileKind::Journal, .. } => error.line.contains("journal"),
-        _ => false,
     })
 }
 

@@ -119,6 +119,8 @@ pub fn interrupt_syncs(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
 fn probability(kind: &str) -> f64 {
     match kind {
         "write-stall" | "bad-start" | "accept-error" | "client-pause" => 0.15,
+        // Few worlds can have it.
+        "disk-restore" => 0.7,
         _ => 0.4,
     }
 }
@@ -358,9 +360,12 @@ fn other_fault(kind: &str, rng: &Stream, world: &World, broker: usize, for_ms: u
             let (file, is_lost) = (*rng.pick(&FileKind::ALL), rng.chance(0.4));
             Fault::FileDamage { broker, file, is_lost, choice: rng.u64(), down_ms: for_ms.min(1_000) }
         }
-        "bad-start" => {
-            Fault::BadStart { broker, mistake: *rng.pick(&Mistake::ALL), for_ms: rng.range(500..5_000) }
-        }
+        "bad-start" => Fault::BadStart {
+            broker,
+            mistake: *rng.pick(&Mistake::ALL),
+            choice: rng.u64(),
+            for_ms: rng.range(500..5_000),
+        },
         "disk-restore" => {
             Fault::DiskRestore { broker, dir: dir_from(1), age_ms: for_ms, down_ms: rng.range(1_000..5_000) }
         }

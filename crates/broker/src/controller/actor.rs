@@ -165,6 +165,7 @@ impl ControllerActor {
                     changed.map_err(|_| QuorumStopped).inspect_err(|_| self.resign())?;
                     let status = *self.status.borrow();
                     if status.term != term || status.leader != Some(self.node.0 as u64) {
+                        norn_env::sometimes!("controller deposed");
                         self.resign();
                         return Ok(());
                     }
@@ -176,7 +177,6 @@ impl ControllerActor {
                         self.step(Event::Committed { batch });
                     }
                     Err(error) => {
-                        norn_env::sometimes!("controller resigns with a batch in flight");
                         info!("the controller resigns, because a batch of metadata was not committed: {error}");
                         self.resign();
                         return Ok(());

@@ -76,7 +76,6 @@ pub(crate) fn find_missing_dirs(
     if missing.len() > unavailable.len() {
         let all = missing.len() + ids.len();
         for (id, replicas) in &missing {
-            norn_env::sometimes!("registered data directory missing");
             error!(
                 "1 of {all} data directories of this node is missing (id {id}): its {replicas} replicas are offline. Mount \
                  the disk that was there, or delete their topics to go on without it"

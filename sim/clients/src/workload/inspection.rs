@@ -34,6 +34,13 @@ async fn partitions(actor: &mut Actor, connection: &Connection, topic: &TopicPla
     let mut listed = vec![];
     for _ in 0..=topic.partitions {
         let (page, _) = actor.cluster.call(connection, 0, |_| request.clone()).await?;
+        if page.topics.iter().any(|topic| topic.partitions.len() as i32 > request.response_partition_limit) {
+            actor.unexpected(format!("a page has more than {} partitions", request.response_partition_limit));
+        }
+        // The broker may not know the topic yet.
+        if page.topics.iter().any(|topic| topic.error_code != 0) {
+            return Ok(());
+        }
         for part in page.topics.iter().flat_map(|topic| &topic.partitions) {
             listed.push(part.partition_index);
             let mut candidates = part.isr_nodes.iter().chain(part.eligible_leader_replicas.iter().flatten());
@@ -47,8 +54,7 @@ async fn partitions(actor: &mut Actor, connection: &Connection, topic: &TopicPla
             Cursor::default().with_topic_name(next.topic_name).with_partition_index(next.partition_index),
         );
     }
-    // The broker may not know the topic yet.
-    if !listed.is_empty() && !listed.iter().copied().eq(0..topic.partitions) {
+    if !listed.iter().copied().eq(0..topic.partitions) {
         actor.unexpected(format!("the pages of {} have the partitions {listed:?}", topic.name));
     }
     Ok(())

@@ -128,8 +128,8 @@ pub async fn create_nothing(actor: &mut Actor, connection: &Connection) -> Resul
         _ => (valid, 0),
     };
     let request = CreateTopicsRequest::default().with_topics(vec![topic.clone()]).with_timeout_ms(TIMEOUT_MS);
-    let (response, _) =
-        actor.cluster.call(connection, 4, |_| request.with_validate_only(expected == 0)).await?;
+    let request = request.with_validate_only(expected == 0 || actor.cluster.rng().chance(0.5));
+    let (response, _) = actor.cluster.call(connection, 4, |_| request).await?;
     // All brokers may be fenced.
     let is_right = |error| error == expected || error == INVALID_REPLICATION_FACTOR || passes(error);
     if !matches!(&response.topics[..], [result] if is_right(result.error_code)) {

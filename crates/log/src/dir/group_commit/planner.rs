@@ -433,7 +433,6 @@ impl Planner {
     /// A segment's sync has failed. What is durable of the segment is unknown, so its log goes offline.
     fn fail(&mut self, key: SegmentKey, error: &io::Error) {
         let (name, segment) = &key;
-        norn_env::sometimes!("sync of a segment failed");
         tracing::error!(log = %name, segment = segment.0, %error, "sync of a segment failed: its log is offline until the next start");
         let error = SyncError::new(format!("sync of segment {} of {name} failed: {error}", segment.0));
         self.failed.insert(name.clone(), error.clone());
