@@ -11,6 +11,7 @@ NORN  := target/release/norn
 NSIM  := target/sim/release/norn-sim
 JOBS  ?= $(shell nproc)
 SEEDS ?= 1..2001
+COVERED ?= 1..201
 MINUTES ?= 5
 VENV  := .venv
 
@@ -28,8 +29,9 @@ build: ## build target/release/norn
 build-sim: ## build target/sim/release/norn-sim
 	$(SIM) build --release --locked -p norn-sim
 
+# With a test among the targets, the dependencies have the features of `make unit`, and are not compiled again.
 build-drive: ## build target/debug/norn-drive: the simulator's clients over real sockets
-	$(CARGO) build --locked --workspace --exclude norn-sim --bin norn-drive
+	$(CARGO) build --locked --workspace --exclude norn-sim --bin norn-drive --test watchdog
 
 .PHONY: test check fmt clippy unit unit-sim tools blackbox page-test sweep-short corpus
 test: ## all that CI does: format, lints, unit, property and black-box tests, a short sweep
@@ -55,7 +57,7 @@ unit-sim: ## unit tests of the simulation's build: the rooms that touch the worl
 tools: ## install what the tests drive: Python and Java clients, kcat, a browser
 	@tests/tools.sh
 
-blackbox: build tools ## real clients against real processes
+blackbox: build build-sim build-drive tools ## real clients against real processes
 	$(VENV)/bin/python -m pytest -q -p no:cacheprovider -n 3 --dist worksteal --ignore tests/page tests
 
 page-test: build-sim tools ## the page of a simulated run in a real browser
@@ -91,10 +93,9 @@ outages: build tools ## how long clients wait when nodes of a cluster start, res
 sweep: build-sim ## sweep SEEDS=A..B with JOBS=n (default 1..2001)
 	$(NSIM) sweep --seeds $(SEEDS) --jobs $(JOBS)
 
-sim-coverage: SEEDS = 1..201
-sim-coverage: ## the lines and functions of the broker that SEEDS=1..201 reach, against sim/coverage
+sim-coverage: ## the lines and functions of the broker that COVERED=1..201 reach, against sim/coverage
 	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/sim/coverage/instrument.sh $(SIM) build --release --locked -p norn-sim --target-dir target/coverage
-	python3 sim/coverage/report.py --seeds $(SEEDS) $(RATCHET)
+	python3 sim/coverage/report.py --seeds $(COVERED) $(RATCHET)
 
 mutants: build-sim ## put each known bug back and count the seeds until it is found
 	$(NSIM) mutants --jobs $(JOBS)

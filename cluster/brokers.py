@@ -57,9 +57,12 @@ class Broker:
         self.expect_running()
         self.process.send_signal(signal)
         try:
-            self.process.wait(START_SECONDS)
+            status = self.process.wait(START_SECONDS)
         except subprocess.TimeoutExpired:
             raise BrokerFailed(f"broker {self.index + 1} does not stop: see {self.log}") from None
+        # Java ends with 128 plus the signal's number.
+        if status not in (0, -signal, 128 + signal):
+            raise BrokerFailed(f"broker {self.index + 1} stopped with status {status}: see {self.log}")
 
     def wait_until_served(self):
         deadline = time.monotonic() + START_SECONDS

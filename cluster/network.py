@@ -1,6 +1,7 @@
 """A private network with one namespace for each broker, whose links can fail. No packet leaves it, and it needs no privileges."""
 
 import os
+import signal
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -21,7 +22,11 @@ def enter():
     if subprocess.run([*unshare, "true"]).returncode != 0:
         raise SystemExit("link faults need namespaces: permit those of users (on Ubuntu: sysctl"
                          " kernel.apparmor_restrict_unprivileged_userns=0), or run this as root")
-    os.execvpe("unshare", [*unshare, sys.executable, *sys.argv], {**os.environ, INSIDE: "1", "PATH": os.environ["PATH"] + ":/usr/sbin"})
+    # `unshare` ignores SIGTERM. `run` kills it when this process leaves.
+    for ending in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(ending, lambda number, _: sys.exit(128 + number))
+    env = {**os.environ, INSIDE: "1", "PATH": os.environ["PATH"] + ":/usr/sbin"}
+    sys.exit(subprocess.run([*unshare, sys.executable, *sys.argv], env=env).returncode)
 
 
 def shell(command, inside=(), check=True):
@@ -47,13 +52,17 @@ class Host:
         `output`, these do not tell the sender."""
         chain = f"chain drops {{ type filter hook {hook} device cable priority 0; meta protocol ip {condition} drop; }}"
         shell(f"nft 'table netdev {hook}_fault {{ {chain}; }}'", self.inside)
-        yield
-        shell(f"nft delete table netdev {hook}_fault", self.inside)
+        try:
+            yield
+        finally:
+            shell(f"nft delete table netdev {hook}_fault", self.inside)
 
     @contextmanager
     def delaying(self, ms):
         """Delays what this host sends. A kernel without netem gets a slow link instead, whose queue is as long."""
         if not shell(f"tc qdisc add dev cable root netem delay {ms}ms", self.inside, check=False):
             shell(f"tc qdisc add dev cable root tbf rate 256kbit burst 4k latency {ms}ms", self.inside)
-        yield
-        shell("tc qdisc del dev cable root", self.inside)
+        try:
+            yield
+        finally:
+            shell("tc qdisc del dev cable root", self.inside)

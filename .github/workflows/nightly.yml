@@ -51,6 +51,12 @@ jobs:
           path: |
             sweep-*.json
             seed-*.html
+  coverage:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - run: make sim-coverage
   summary:
     needs: sweep
     if: always()

@@ -60,8 +60,8 @@ pub fn export(args: &ExportArgs) -> Result<Verdict, HistoryError> {
     Ok(report.verdict)
 }
 
-/// Runs the checkers over a history, and prints what they find. Without the final read a lost record would not show, so such a
-/// history never passes.
+/// Runs the checkers over a history, and prints what they find. Without acknowledged records or the final read no loss would show,
+/// so such a history never passes.
 pub fn check(args: &CheckArgs) -> Result<Verdict, HistoryError> {
     let read = File::open(&args.file)
         .map_err(ReadError::Io)
@@ -69,10 +69,11 @@ pub fn check(args: &CheckArgs) -> Result<Verdict, HistoryError> {
     let file =
         Box::leak(Box::new(read.map_err(|source| HistoryError::Read { path: args.file.clone(), source })?));
     let found = violations(&file.events, &file.run.context).into_iter();
+    let stats = Stats::of(&file.events);
     let outcome = Outcome {
-        judged: file.events.contains(&Event::ReadBackEnded),
+        judged: file.events.contains(&Event::ReadBackEnded) && stats.acked_records > 0,
         findings: found.map(|found| Finding::new(found.checker, found.detail)).collect(),
-        stats: Stats::of(&file.events),
+        stats,
         waits: file.events.iter().find_map(Event::waits_when_overdue).unwrap_or_default(),
         ..Outcome::default()
     };

@@ -1,0 +1,45 @@
+"""The simulator's clients and checkers against real processes."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+from broker import ROOT, Broker
+from chaos import DRIVE, SIM
+
+
+@pytest.fixture
+def broker(tmp_path):
+    with Broker(tmp_path, group__min__session__timeout__ms=1000) as running:
+        yield running
+
+
+def check(history):
+    return subprocess.run([SIM, "check-history", history], capture_output=True, text=True, timeout=60)
+
+
+def test_the_history_of_a_real_broker_passes_but_not_with_a_record_less(broker, tmp_path):
+    history = tmp_path / "history.jsonl"
+    clients = subprocess.Popen([DRIVE, "--brokers", broker.bootstrap, "--out", history], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    clients.stdout.readline()
+    with pytest.raises(subprocess.TimeoutExpired):
+        clients.wait(2)
+    clients.communicate(timeout=300)
+    assert "verdict=pass" in (passed := check(history)).stdout, passed.stdout + passed.stderr
+    lines = [json.loads(line) for line in history.read_text().splitlines()]
+    events = [line["event"] for line in lines if isinstance(line.get("event"), dict)]
+    lost = next(event["acked"]["first"] for event in events if event.get("acked", {}).get("tp", {}).get("topic") == "t0")
+    for read in (event["read"] for event in events if "read" in event):
+        read["records"] = [record for record in read["records"] if record["content"] != lost]
+    history.write_text("\n".join(map(json.dumps, lines)))
+    assert "(lost-write)" in (failed := check(history)).stdout and failed.returncode == 10
+
+
+def test_a_short_round_of_faults_passes_and_leaves_its_page(tmp_path):
+    command = [sys.executable, ROOT / "cluster/chaos.py", "--minutes", "0", "--round-seconds", "10", "--out", tmp_path]
+    played = subprocess.run(command, capture_output=True, text=True, timeout=600)
+    if "link faults need namespaces" in played.stderr:
+        pytest.skip(played.stderr)
+    assert played.returncode == 0, played.stdout + played.stderr
+    assert "partition state changed" in (tmp_path / "report.html").read_text()
