@@ -371,10 +371,10 @@ fn other_fault(kind: &str, rng: &Stream, world: &World, broker: usize, for_ms: u
         }
         "accept-error" => Fault::AcceptError { broker, for_ms: for_ms.min(5_000) },
         "at-probe" => Fault::AtProbe {
-            probe: (*rng.pick(KNOWN)).to_owned(),
+            probe: probe(rng),
             within_ms: 30_000,
             // At once, or within the next few operations of the disk.
-            after_us: rng.range(0..node.disk.sync_us.end * rng.below(3)),
+            after_us: rng.range(0..*rng.pick(&[0, 3 * node.disk.meta_us.end, 2 * node.disk.sync_us.end])),
             strike: *rng.pick(&[
                 Strike::Kill,
                 Strike::PowerLoss,
@@ -386,4 +386,13 @@ fn other_fault(kind: &str, rng: &Stream, world: &World, broker: usize, for_ms: u
         },
         kind => peer_fault(kind, rng, (broker, another(broker, rng, world)), for_ms),
     }
+}
+
+/// A probe to strike at. Half of them stand before or between the steps of an operation on files, which their names tell.
+fn probe(rng: &Stream) -> String {
+    let is_any = rng.chance(0.5);
+    let probes = Vec::from_iter(
+        KNOWN.iter().filter(|name| is_any || name.contains(", before") || name.contains("begins")),
+    );
+    rng.pick(&probes).to_string()
 }
