@@ -115,10 +115,8 @@ async fn generation(
         // A member that catches up mostly reads: each commit waits for the disks of several brokers.
         let commits = if last { 0.05 } else { 0.3 };
         if has_read_all || actor.cluster.rng().chance(commits) {
-            let even_if_unchanged = has_read_all && !assignment.has_committed;
-            if let Some(end) =
-                commit(actor, connection, membership, &mut assignment, even_if_unchanged).await?
-            {
+            let is_first = has_read_all && !assignment.has_committed;
+            if let Some(end) = commit(actor, connection, membership, &mut assignment, is_first).await? {
                 return Ok(end);
             }
         }
@@ -147,7 +145,27 @@ async fn generation(
             return stop_early(actor, connection, membership).await;
         }
         read(actor, partitions, &mut assignment).await?;
-        actor.think().await;
+        if let Some(end) = process(actor, connection, membership, &mut assignment).await? {
+            return Ok(end);
+        }
+    }
+}
+
+/// Takes its time for the records. Rarely that is longer than its session: the member then commits as a zombie, whose partitions others
+/// may have by now.
+async fn process(
+    actor: &mut Actor,
+    connection: &Connection,
+    membership: &mut Membership,
+    assignment: &mut Assignment,
+) -> Result<Option<GenerationEnd>, CallError> {
+    actor.think().await;
+    match actor.me.role {
+        Role::Member { session_ms, .. } if actor.works() && actor.cluster.rng().chance(0.002) => {
+            actor.rest(Duration::from_millis(2 * session_ms as u64)).await;
+            commit(actor, connection, membership, assignment, true).await
+        }
+        _ => Ok(None),
     }
 }
 
