@@ -2,6 +2,7 @@
 """Three brokers on this machine as one cluster: to try it out, or to see it survive the end of a leader."""
 
 import argparse
+import random
 import shutil
 import signal
 import socket
@@ -98,11 +99,15 @@ _taken = set()
 
 
 def free_port():
-    """A port that nobody listens on, and that this process has not given out before."""
+    """A port that nobody listens on, and that this process has not given out before. It is below the range for outgoing connections,
+    which could take it while its node is down."""
     while True:
+        port = random.randrange(12000, 32000)
         with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            port = probe.getsockname()[1]
+            try:
+                probe.bind(("127.0.0.1", port))
+            except OSError:
+                continue
         if port not in _taken:
             _taken.add(port)
             return port

@@ -3,12 +3,13 @@
 import atexit
 import os
 import pathlib
-import random
 import re
 import signal
 import socket
 import subprocess
 import time
+
+from cluster import free_port
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 NORN = pathlib.Path(os.environ.get("NORN_TEST_BINARY", ROOT / "target/release/norn"))
@@ -29,19 +30,6 @@ def wait_until_healthy(bootstrap, timeout=60):
     while (health := norn("cluster", "health", "-b", bootstrap)).returncode != 0:
         assert time.monotonic() < deadline, health.stderr
         time.sleep(0.1)
-
-
-def free_port():
-    """A free port below the range for outgoing connections, since such a connection could occupy the port before the
-    broker starts or restarts."""
-    while True:
-        port = random.randrange(12000, 32000)
-        with socket.socket() as s:
-            try:
-                s.bind(("127.0.0.1", port))
-                return port
-            except OSError:
-                continue
 
 
 class Broker:

@@ -23,10 +23,12 @@ use crate::support::{batch, fetch_request, Node, TIMEOUT};
 const KAFKA_STORAGE_ERROR: i16 = 56;
 const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 
-/// Addresses for the voters of a cluster.
+/// Addresses for the voters of a cluster. They have a loopback address of their own: on 127.0.0.1, another test's connection may
+/// take the port of a node that is down.
 fn voters() -> String {
+    let [a, b, ..] = norn_env::rand::uuid_bytes();
     let ports: Vec<Port> =
-        (0..3).map(|_| Port::bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap()).collect();
+        (0..3).map(|_| Port::bind(SocketAddr::from(([127, a, b, 2], 0))).unwrap()).collect();
     let voters = ports.iter().enumerate().map(|(at, port)| format!("{}@{}", at + 1, port.local_addr()));
     voters.collect::<Vec<_>>().join(",")
 }
