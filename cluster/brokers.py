@@ -26,6 +26,8 @@ class BrokerFailed(Exception):
 class Broker:
     """One node of a cluster, with its data and its log in `directory`."""
 
+    DRIVE_OPTIONS = []
+
     def __init__(self, index, hosts, directory):
         self.index, self.host, self.directory = index, hosts[index], directory
         self.data, self.log = directory / "data", directory / "log"
@@ -115,6 +117,8 @@ class Norn(Broker):
 
 class Kafka(Broker):
     """Apache Kafka, from the directory with its jars. It promises nothing about a loss of power."""
+
+    DRIVE_OPTIONS = ["--early-high-watermark"]
 
     def __init__(self, index, hosts, directory, libs):
         super().__init__(index, hosts, directory)

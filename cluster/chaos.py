@@ -103,14 +103,14 @@ def inject(brokers, seconds, rng):
         episodes += [[power_loss], [power_loss] * len(brokers)]
     rng.shuffle(episodes)
     # The unit of time in which all episodes fit into a round.
-    unit = min(1, seconds / 45)
+    unit = min(1, seconds / 60)
     end = time.monotonic() + seconds
     for faults in itertools.takewhile(lambda _: time.monotonic() < end, itertools.cycle(episodes)):
         time.sleep(rng.uniform(0.2, 2) * unit)
         if rng.random() < TWO_AT_ONCE:
             faults = [*faults, rng.choice(kinds)]
         with ThreadPoolExecutor(len(brokers)) as pool:
-            struck = [pool.submit(strike, fault, broker, brokers, rng.uniform(0.1, 6) * unit, random.Random(rng.random()))
+            struck = [pool.submit(strike, fault, broker, brokers, rng.uniform(0.1, 8) * unit, random.Random(rng.random()))
                       for fault, broker in zip(faults, rng.sample(brokers, len(brokers)))]
         yield from (fault.result() for fault in struck)
         for broker in brokers:
@@ -126,7 +126,7 @@ def record(brokers, seed, seconds, history):
         for broker in brokers:
             broker.wait_until_served()
         addresses = ",".join(f"{broker.host.ip}:{PORT}" for broker in brokers)
-        clients = subprocess.Popen([DRIVE, "--brokers", addresses, "--seed", str(seed), "--out", history],
+        clients = subprocess.Popen([DRIVE, "--brokers", addresses, "--seed", str(seed), "--out", history, *brokers[0].DRIVE_OPTIONS],
                                    stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         processes.callback(clients.kill)
         began_ms = clients.stdout.readline()

@@ -38,6 +38,9 @@ struct Args {
     /// The seed that chooses topics and clients.
     #[arg(long, default_value_t = 1)]
     seed: u64,
+    /// Accept records above the high watermark that their Fetch names: Apache Kafka notes it before it reads.
+    #[arg(long)]
+    early_high_watermark: bool,
     /// The history.
     #[arg(long, value_name = "FILE", default_value = "history.jsonl")]
     out: PathBuf,
@@ -106,6 +109,7 @@ async fn drive(args: &Args) -> io::Result<HistoryFile> {
         isolations,
         // Both times are rounded down.
         clock_max_ms: Some(began_ms + 2),
+        has_early_high_watermark: args.early_high_watermark,
         single_broker: args.brokers.len() == 1,
         is_replicated: args.brokers.len() > 1,
         ..CheckContext::default()
@@ -131,6 +135,11 @@ fn plan(args: &Args) -> Plan {
     for topic in &mut plan.topics {
         topic.configs.remove("flush.mode");
         topic.sync = true;
+    }
+    // Real seconds are expensive, so clients pause less, and leave a silent broker sooner.
+    for client in &mut plan.clients {
+        client.think_ms /= 5;
+        client.style.request_timeout_ms = LATENCY_MAX.as_millis() as u64;
     }
     match args.brokers.len().min(3) {
         1 => plan,

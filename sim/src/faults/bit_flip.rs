@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use norn_clients::check::Flip;
 use norn_env::sim::disk::DiskFile;
 use norn_env::sim::{world, DiskCtl};
 use norn_log::dir::{data_directory_of, recorded_recovery_points, RecoveryPoint};
@@ -36,6 +37,21 @@ pub struct Corrupted {
     /// The file; `position` is the byte with the flipped bit.
     pub path: String,
     pub position: u64,
+}
+
+impl Corrupted {
+    /// The flip as the checkers know it, for a history that `began` at this virtual time.
+    pub fn in_history(&self, began: Duration) -> Flip {
+        let Self { broker, topic, topic_id, partition, first_offset, last_offset, at, .. } = self.clone();
+        Flip {
+            broker,
+            topic,
+            topic_id,
+            partition,
+            offsets: first_offset..=last_offset,
+            at: at.saturating_sub(began),
+        }
+    }
 }
 
 /// A segment of a user topic with durable batches.

@@ -34,7 +34,7 @@ impl Timeline {
         let mut timeline = Timeline {
             end: us(file.run.end),
             lanes: lanes.names.clone(),
-            phases: vec![(us(file.run.context.healed), "Heal".to_owned())],
+            phases: vec![(0, "Chaos".to_owned()), (us(file.run.context.healed), "Heal".to_owned())],
             faults: faults.collect(),
             requests: requests.collect(),
             ..Timeline::default()

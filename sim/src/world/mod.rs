@@ -18,7 +18,7 @@ use broker::Exit;
 pub use broker::{BrokerHost, ConfigRejected};
 pub use clients::Clients;
 pub use disks::topic_id;
-use norn_clients::check::{self, CheckContext, Event, FaultSpan, Flip, History, Stats};
+use norn_clients::check::{self, CheckContext, Event, FaultSpan, History, Stats};
 use norn_clients::workload::{Phase, Plan, Workload, WorldShape};
 use norn_env::sim::disk::Latency;
 use norn_env::sim::{self, world, ClockCtl};
@@ -267,18 +267,7 @@ fn context(tape: &Tape, brokers: &[BrokerHost], fault_log: &FaultLog, began: Dur
                 since(*span.start())..=since(end)
             })
             .collect(),
-        flips: fault_log
-            .corrupted
-            .iter()
-            .map(|flip| Flip {
-                broker: flip.broker,
-                topic: flip.topic.clone(),
-                topic_id: flip.topic_id.clone(),
-                partition: flip.partition,
-                offsets: flip.first_offset..=flip.last_offset,
-                at: since(flip.at),
-            })
-            .collect(),
+        flips: fault_log.corrupted.iter().map(|flip| flip.in_history(began)).collect(),
         restarts: brokers
             .iter()
             .enumerate()
@@ -306,6 +295,7 @@ fn context(tape: &Tape, brokers: &[BrokerHost], fault_log: &FaultLog, began: Dur
                 period.fault.isolated().into_iter().map(move |broker| (broker, span.clone()))
             })
             .collect(),
+        has_early_high_watermark: false,
         single_broker: brokers.len() == 1,
         is_replicated: brokers.len() > 1,
     }

@@ -38,6 +38,10 @@ pub struct CheckContext {
     pub isolations: Vec<(usize, RangeInclusive<Duration>)>,
     /// Whether there is a single broker. Then high watermarks are compared across clients too, not only within each.
     pub single_broker: bool,
+    /// Whether a Fetch may name the high watermark from before its records were read, as Apache Kafka's does. Norn's names the one
+    /// that limited the read.
+    #[serde(default)]
+    pub has_early_high_watermark: bool,
     /// Whether partitions have several replicas, which repair corrupt records of one another.
     pub is_replicated: bool,
 }

@@ -37,7 +37,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                     span: *span,
                 });
             }
-            Event::Read { reader, tp, hw, records, span, .. } => {
+            Event::Read { reader, tp, hw, records, span, .. } if !ctx.has_early_high_watermark => {
                 if let Some(above) = records.last().map(|seen| seen.offset).filter(|offset| offset >= hw) {
                     let at = span.done.as_secs_f64();
                     let who = reader.client;

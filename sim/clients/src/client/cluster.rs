@@ -271,6 +271,8 @@ impl Cluster {
                 if let Ok(connection) = self.connect(addr).await {
                     return (connection, id);
                 }
+                // Another broker may lead by now.
+                let _ = self.refresh(topic, true).await;
             } else if let Ok(0) = self.refresh(topic, true).await {
                 if self.known_leader(topic, partition).is_some() {
                     continue;

@@ -123,11 +123,11 @@ impl Connection {
             frame.put_u8(0);
             Ok(frame.freeze())
         };
-        // The response to an unknown version is of version 0 and lists the supported ones.
+        // The response to an unknown version is of version 0. Kafka lists only the versions of ApiVersions in it, so the client asks again.
         let pending: Pending<'_, ApiVersionsRequest> = self.enqueue(0, Some(Duration::ZERO), frame).await?;
         let (response, _) = pending.answer(deadline).await?;
         match response.error_code {
-            35 => Ok(response),
+            35 => Box::pin(self.ask_versions(0)).await,
             other => Err(self.malformed(format!("ApiVersions 99 was answered with error {other}"))),
         }
     }

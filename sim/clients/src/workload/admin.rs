@@ -152,6 +152,8 @@ pub async fn describe_configs(
             actor.unexpected(format!("the settings of {topic} have no retention.ms"));
         }
         let own = result.configs.iter().filter(|config| config.config_source == SET_FOR_THE_TOPIC);
+        // Kafka describes internal settings, and Norn does not.
+        let own = own.filter(|config| !config.name.starts_with("internal."));
         let settings =
             own.filter_map(|config| Some((config.name.to_string(), config.value.as_ref()?.to_string())));
         let settings = settings.collect();

@@ -41,6 +41,7 @@ struct Batch {
     first: Content,
     count: u32,
     bytes: Bytes,
+    is_retry: bool,
     /// The operation that ends with the batch.
     _op: Arc<OpGuard>,
 }
@@ -174,6 +175,7 @@ impl Producer<'_> {
             first,
             count,
             bytes,
+            is_retry: false,
             _op: op,
         });
     }
@@ -249,7 +251,7 @@ impl Producer<'_> {
                 self.actor.think().await;
             }
         }
-        self.pending.extend(failed);
+        self.pending.extend(failed.into_iter().map(|batch| Batch { is_retry: true, ..batch }));
         self.pending.make_contiguous().sort_by_key(|batch| batch.number);
         if matches!(end, SessionEnd::Retry) {
             self.actor.cluster.forget(topic);
@@ -299,7 +301,9 @@ impl Producer<'_> {
         };
         let acked = |base| {
             let (first, count) = (batch.first, batch.count);
-            let append_time = (answer.append_time >= 0).then_some(answer.append_time);
+            // Kafka answers a duplicate with its batch's timestamp, also if that is the producer's.
+            let is_meant = !batch.is_retry || self.actor.plan.has_append_time(&tp.topic);
+            let append_time = (is_meant && answer.append_time >= 0).then_some(answer.append_time);
             Event::Acked { tp: tp.clone(), first, count, base, append_time, span }
         };
         // After a failed batch, the sequences of later ones cannot be valid.

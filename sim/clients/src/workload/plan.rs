@@ -162,6 +162,13 @@ impl Plan {
         self
     }
 
+    /// Whether the broker sets the timestamps of this topic of the plan.
+    pub fn has_append_time(&self, name: &str) -> bool {
+        self.topics
+            .iter()
+            .any(|topic| topic.name == name && topic.facts(self.default_append_time).append_time)
+    }
+
     /// The topics with the idle partitions.
     pub fn idle_topics(&self) -> Vec<TopicPlan> {
         let first = (0..self.idle_partitions).step_by(IDLE_PER_TOPIC as usize);
