@@ -25,7 +25,7 @@
 #include <unistd.h>
 
 #define FDS_MAX 65536
-#define PIECES_MAX 1026
+#define PIECES_MAX 1024
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static int log_fd = -1;
@@ -57,23 +57,26 @@ __attribute__((constructor)) static void start(void) {
     syscall(SYS_close, fd);
 }
 
-// Appends a line and the pieces of data behind it in one call. The caller holds the lock.
+// Appends a line and the pieces of data behind it. The caller holds the lock.
 static void record(struct iovec *data, int count, size_t bytes, const char *format, ...) {
     char line[3 * PATH_MAX];
     va_list args;
     va_start(args, format);
     int len = vsnprintf(line, sizeof line, format, args);
     va_end(args);
-    struct iovec all[PIECES_MAX] = {{line, (size_t)len}};
+    struct iovec all[PIECES_MAX];
     size_t total = (size_t)len;
-    int pieces = 1;
+    int pieces = 0;
     for (int i = 0; i < count && bytes > 0; i++) {
         size_t part = data[i].iov_len < bytes ? data[i].iov_len : bytes;
         all[pieces++] = (struct iovec){data[i].iov_base, part};
         bytes -= part;
         total += part;
     }
-    if (syscall(SYS_writev, log_fd, all, pieces) != (long)total) die("recorder: cannot write a record\n");
+    // The line has a call of its own: the data alone may have as many pieces as a call takes.
+    long written = syscall(SYS_write, log_fd, line, len);
+    if (pieces > 0) written += syscall(SYS_writev, log_fd, all, pieces);
+    if (written != (long)total) die("recorder: cannot write a record\n");
 }
 
 static unsigned long inode_of(int fd) {
