@@ -73,11 +73,16 @@ async fn read(
         if !actor.works() {
             break;
         }
-        if reading.poll(actor, limits).await?.stale {
+        let rng = actor.cluster.rng().clone();
+        let tp = rng.pick(partitions);
+        // An application may pause a partition, which its fetch session then forgets.
+        let paused =
+            rng.chance(0.03).then(|| reading.partitions.remove_entry(&(tp.topic.to_string(), tp.partition)));
+        let polled = reading.poll(actor, limits).await;
+        reading.partitions.extend(paused.flatten());
+        if polled?.stale {
             return Ok(false);
         }
-        let rng = actor.cluster.rng().clone();
-        let tp = &partitions[rng.below(partitions.len() as u64) as usize];
         if rng.chance(0.05) {
             let (connection, _) = actor.cluster.leader(&tp.topic, tp.partition).await;
             ask(actor, &connection, tp).await?;

@@ -123,6 +123,7 @@ impl Subscriptions {
     }
 
     pub fn remove(&mut self, key: &PartitionKey) {
+        norn_env::sometimes!("fetch session forgets a partition");
         if let Some(slot) = self.by_key.remove(key) {
             self.pending.remove(&slot);
             self.unresolved.remove(&slot);
