@@ -175,8 +175,10 @@ impl Fetcher {
             }));
         }
         for part in fetched.iter().filter(|part| part.error != 0) {
-            // The reader may change its position, so the next request repeats it.
-            self.sent_positions.remove(&(part.topic.clone(), part.partition));
+            // The next request repeats the partition, or forgets it: the broker's session still contains it.
+            if let Some(sent) = self.sent_positions.get_mut(&(part.topic.clone(), part.partition)) {
+                sent.offset = -1;
+            }
         }
         Ok(fetched)
     }
