@@ -1,5 +1,8 @@
 //! `group-exclusive`: within a generation of a group, each partition has one owner. No member commits in a generation
 //! after a later one has been assigned.
+//!
+//! Generations count from a group's first commit on. A coordinator deletes a group that has neither members nor offsets, as Kafka's does,
+//! and the next member then begins with generation 1 again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,9 +19,13 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut sent = BTreeMap::new();
     // A coordinator that has lost unsynced records may assign the same generations again.
     let forgets = |at: Duration| !log.facts(OFFSETS_TOPIC).sync && ctx.lost_between(at, Duration::MAX);
+    let first_commits = first_commits(log, forgets);
+    let has_offsets = |group: &str, at| first_commits.get(group).is_some_and(|first| *first <= at);
     for event in log.events {
         match event {
-            Event::Assigned { group, generation, member, partitions, at } if !forgets(*at) => {
+            Event::Assigned { group, generation, member, partitions, at }
+                if !forgets(*at) && has_offsets(group, *at) =>
+            {
                 given.entry(group).or_default().entry(*generation).or_insert(*at);
                 for (topic, partition) in partitions {
                     let owner = owners.entry((group, *generation, topic, *partition)).or_insert(member);
@@ -56,6 +63,25 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     found
 }
 
+/// When each group sent the first commit that was acknowledged, and that the coordinator must remember.
+fn first_commits<'a>(log: &Log<'a>, forgets: impl Fn(Duration) -> bool) -> BTreeMap<&'a str, Duration> {
+    let (mut sent, mut first) = (BTreeMap::new(), BTreeMap::new());
+    for event in log.events {
+        match event {
+            Event::CommitSent { commit, group, at, .. } if !forgets(*at) => {
+                sent.insert(*commit, (&**group, *at));
+            }
+            Event::CommitDone { commit, acked: true, .. } => {
+                if let Some((group, at)) = sent.remove(commit) {
+                    first.entry(group).or_insert(at);
+                }
+            }
+            _ => {}
+        }
+    }
+    first
+}
+
 /// The topic that contains groups and their offsets.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
@@ -87,6 +113,10 @@ mod tests {
     }
 
     fn verdict(events: impl IntoIterator<Item = Event>) -> usize {
+        verdict_of_new_group(commit(0, -1, 0).into_iter().chain(events))
+    }
+
+    fn verdict_of_new_group(events: impl IntoIterator<Item = Event>) -> usize {
         let events: Vec<_> = [offsets_topic()].into_iter().chain(events).collect();
         check(&Log::of(&events), &ctx()).len()
     }
@@ -98,6 +128,16 @@ mod tests {
             0
         );
         assert_eq!(verdict([assigned(1, "a", &[0, 1], 1), assigned(1, "b", &[1], 1)]), 1);
+    }
+
+    #[test]
+    fn only_a_group_without_offsets_may_begin_anew() {
+        let anew = || {
+            [assigned(1, "a", &[0], 1), assigned(2, "a", &[0], 2), assigned(1, "b", &[0], 5)]
+                .into_iter()
+                .chain(commit(7, 1, 6))
+        };
+        assert_eq!((verdict_of_new_group(anew()), verdict(anew())), (0, 2));
     }
 
     #[test]
