@@ -152,6 +152,8 @@ impl Joining {
 
     /// Answers greetings for as long as the quorum runs.
     pub async fn answer_greetings(mut self, mut members: watch::Receiver<Members>) {
+        // Nothing polls the open questions from here on, so they would keep their sockets for ever.
+        self.asked.clear();
         loop {
             let known = members.borrow_and_update().clone();
             self.founding.step(Event::Members(known), &mut vec![]);
