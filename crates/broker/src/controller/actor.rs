@@ -306,7 +306,7 @@ impl ControllerActor {
         let Some((peers, endpoint)) = self.reach(node) else { return };
         let dial = async move {
             clock::sleep(pause).await;
-            let event = match peers.identify(&endpoint, clock::now() + DIAL_TIMEOUT).await {
+            let event = match peers.identify(node, &endpoint, clock::now() + DIAL_TIMEOUT).await {
                 Ok(incarnation) => SessionEvent::Hello { incarnation },
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => SessionEvent::DialRefused,
                 Err(_) => return None,
@@ -322,7 +322,7 @@ impl ControllerActor {
         let probe = async move {
             let answered = match reach {
                 Some((peers, endpoint)) => {
-                    let found = peers.identify(&endpoint, clock::now() + PROBE_TIMEOUT).await;
+                    let found = peers.identify(node, &endpoint, clock::now() + PROBE_TIMEOUT).await;
                     found.is_ok_and(|found| found == incarnation)
                 }
                 None => false,

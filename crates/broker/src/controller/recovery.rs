@@ -94,7 +94,7 @@ pub(crate) async fn recover(
     progress.step(StartStep::JoinQuorum, wait_until_current(&quorum, &mut quorum_task)).await?;
     let remote = context.clone().map(|peers| Remote {
         node: NodeId(config.node_id),
-        clients: Clients::default(),
+        clients: Clients::new(image.clone()),
         peers,
         status: quorum.status(),
         image: image.clone(),

@@ -146,6 +146,11 @@ impl PeerContext {
         *self.hello.lock().unwrap_or_else(PoisonError::into_inner) = hello;
     }
 
+    /// The id of this node, and that of its cluster once the metadata have one.
+    pub fn node_and_cluster(&self) -> (u64, Option<String>) {
+        (self.hello().from.node, self.image.borrow().cluster_id().map(str::to_owned))
+    }
+
     /// The data directory of this node's metadata log.
     pub fn directory(&self) -> Uuid {
         self.hello().from.directory
@@ -197,10 +202,17 @@ impl PeerContext {
         answer.ok_or_else(|| io::ErrorKind::ConnectionAborted.into())
     }
 
-    /// Asks which process accepts connections at an endpoint.
-    pub async fn identify(&self, endpoint: &Endpoint, deadline: Instant) -> io::Result<Uuid> {
+    /// Asks which process accepts connections at a node's endpoint. The answer of another node is an error: it says
+    /// nothing about this one.
+    pub async fn identify(&self, node: NodeId, endpoint: &Endpoint, deadline: Instant) -> io::Result<Uuid> {
         let (answer, ..) = self.greeting().send(endpoint, Purpose::Raft, deadline).await?;
-        Ok(answer.hello.from.incarnation)
+        let from = answer.hello.from;
+        let is_foreign =
+            from.cluster_id.zip(self.node_and_cluster().1).is_some_and(|(theirs, ours)| theirs != ours);
+        match from.node == node.0 as u64 && !is_foreign {
+            true => Ok(from.incarnation),
+            false => Err(io::Error::other(format!("the address of node {node} leads to another node"))),
+        }
     }
 }
 

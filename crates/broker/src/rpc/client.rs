@@ -12,13 +12,14 @@ use bytes::Bytes;
 use http::uri::PathAndQuery;
 use hyper::{body::Incoming, client::conn::http2};
 use hyper_util::rt::TokioIo;
-use norn_core::metadata::Endpoint;
+use norn_core::metadata::{Endpoint, Image};
 use norn_env::{
     clock::{self, Duration, Instant},
     net::{Io, Stream},
     task::{self, Handle},
 };
 use norn_protocol::types::NodeId;
+use tokio::sync::watch;
 use tonic::{body::Body, Request, Status};
 use tonic_prost::ProstCodec;
 
@@ -26,7 +27,7 @@ use super::{
     runtime::{Clock, ConnectionTasks},
     AwaitLeadersRequest, AwaitLeadersResponse, ForwardRequest, ForwardResponse, LogEndRequest,
     LogEndResponse, ReadRecordsRequest, ReadRecordsResponse, AWAIT_LEADERS, FORWARD, LOG_END,
-    MESSAGE_BYTES_MAX, READ_RECORDS,
+    MESSAGE_BYTES_MAX, MISDIRECTED, READ_RECORDS, TO_CLUSTER, TO_NODE,
 };
 
 /// How long a connection may take to open.
@@ -36,13 +37,19 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The connections to other nodes. Clones share them.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Clients {
     // Locked only to copy or replace a channel, never across an await.
     channels: Arc<Mutex<BTreeMap<NodeId, Channel>>>,
+    image: watch::Receiver<Arc<Image>>,
 }
 
 impl Clients {
+    /// `image` has the id of the cluster.
+    pub fn new(image: watch::Receiver<Arc<Image>>) -> Self {
+        Clients { channels: Arc::default(), image }
+    }
+
     fn channels(&self) -> MutexGuard<'_, BTreeMap<NodeId, Channel>> {
         self.channels.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -116,6 +123,10 @@ impl Clients {
         let mut grpc = grpc.max_decoding_message_size(MESSAGE_BYTES_MAX);
         let mut request = Request::new(request);
         request.set_timeout(deadline.saturating_duration_since(clock::now()));
+        request.metadata_mut().insert(TO_NODE, node.0.into());
+        if let Some(cluster) = self.image.borrow().cluster_id().and_then(|id| id.parse().ok()) {
+            request.metadata_mut().insert(TO_CLUSTER, cluster);
+        }
         let call = async {
             grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
             let codec = ProstCodec::<Asked, Answered>::default();
@@ -123,6 +134,12 @@ impl Clients {
         };
         match task::wait(|| format!("node {node} to answer a call"), clock::timeout_at(deadline, call)).await
         {
+            Ok(Err(status)) if status.code() == MISDIRECTED => {
+                norn_env::sometimes!("call reaches another node");
+                // The next call resolves the name again.
+                self.channels().remove(&node);
+                Err(status)
+            }
             Ok(answer) => answer.map(tonic::Response::into_inner),
             Err(_) => Err(Status::deadline_exceeded("no answer in time")),
         }

@@ -8,6 +8,8 @@
 //!   for which a shutdown waits.
 //! - `norn.Broker/ReadRecords` gives a replica the records that its own disk has corrupted.
 //! - `norn.Quorum/LogEnd` says where the metadata log of a node ends, for DescribeQuorum.
+//!
+//! Each call names the node and the cluster that it is meant for, since a name may resolve to the address of another node.
 
 mod client;
 mod runtime;
@@ -22,6 +24,11 @@ const FORWARD: &str = "/norn.Controller/Forward";
 const AWAIT_LEADERS: &str = "/norn.Broker/AwaitLeaders";
 const READ_RECORDS: &str = "/norn.Broker/ReadRecords";
 const LOG_END: &str = "/norn.Quorum/LogEnd";
+/// The headers with the addressee of a call. The cluster is missing until the caller knows its id.
+const TO_NODE: &str = "norn-node-id";
+const TO_CLUSTER: &str = "norn-cluster-id";
+/// The status of a call that has reached another node than its addressee, and was not carried out.
+const MISDIRECTED: tonic::Code = tonic::Code::FailedPrecondition;
 /// The longest message. A request for thousands of topics is far below it.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 

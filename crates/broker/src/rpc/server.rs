@@ -19,7 +19,7 @@ use super::{
     runtime::{Clock, ConnectionTasks},
     AwaitLeadersRequest, AwaitLeadersResponse, ForwardRequest, ForwardResponse, LogEndRequest,
     LogEndResponse, ReadRecordsRequest, ReadRecordsResponse, AWAIT_LEADERS, FORWARD, LOG_END,
-    MESSAGE_BYTES_MAX, READ_RECORDS,
+    MESSAGE_BYTES_MAX, MISDIRECTED, READ_RECORDS, TO_CLUSTER, TO_NODE,
 };
 use crate::{
     controller::{Decided, RequestSender},
@@ -55,6 +55,11 @@ pub(crate) async fn serve(io: Io, peer: SocketAddr, context: Arc<PeerContext>) -
 }
 
 async fn answer(request: http::Request<Body>, context: Arc<PeerContext>) -> http::Response<Body> {
+    let (node, cluster) = context.node_and_cluster();
+    if !is_addressed_to(request.headers(), node, cluster.as_deref()) {
+        return Status::new(MISDIRECTED, format!("the address leads to node {node} of cluster {cluster:?}"))
+            .into_http();
+    }
     let timeout = timeout_of(request.headers()).unwrap_or(CALL_TIMEOUT).min(CALL_TIMEOUT);
     let deadline = clock::now() + timeout;
     match request.uri().path() {
@@ -152,6 +157,12 @@ where
     }
 }
 
+/// Whether a call names no other node and no other cluster than these.
+fn is_addressed_to(headers: &http::HeaderMap, node: u64, cluster: Option<&str>) -> bool {
+    let agrees = |header, own: &str| headers.get(header).is_none_or(|named| named == own);
+    agrees(TO_NODE, &node.to_string()) && cluster.is_none_or(|own| agrees(TO_CLUSTER, own))
+}
+
 /// How long the caller waits (gRPC over HTTP/2: `grpc-timeout`).
 fn timeout_of(headers: &http::HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
@@ -167,4 +178,22 @@ fn timeout_of(headers: &http::HeaderMap) -> Option<Duration> {
         _ => return None,
     };
     unit.checked_mul(number)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_for_another_node_or_cluster_is_recognised() {
+        let mut headers = http::HeaderMap::new();
+        headers.insert(TO_NODE, 2.into());
+        assert!(is_addressed_to(&headers, 2, Some("west")));
+        headers.insert(TO_CLUSTER, "east".parse().unwrap());
+        let receivers = [(2, Some("east")), (2, None), (3, Some("east")), (2, Some("west"))];
+        assert_eq!(
+            receivers.map(|(node, cluster)| is_addressed_to(&headers, node, cluster)),
+            [true, true, false, false]
+        );
+    }
 }
