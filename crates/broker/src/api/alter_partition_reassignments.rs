@@ -12,7 +12,14 @@ use crate::server::Reply;
 
 pub(super) async fn handle(call: Call, request: AlterPartitionReassignmentsRequest) -> Reply {
     let allow_factor_change = request.allow_replication_factor_change;
-    let image = call.ctx.controller.image();
+    let image = match call.ctx.controller.current_image(call.deadline_of_replicas(request.timeout_ms)).await {
+        Ok(image) => image,
+        Err(error) => {
+            let response =
+                AlterPartitionReassignmentsResponse::default().with_error_code(error.code().code());
+            return call.ready(&response.with_error_message(Some(str_bytes(&error.to_string()))));
+        }
+    };
     let (mut responses, mut yielder) = (vec![], Yielder::default());
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());

@@ -31,9 +31,10 @@ pub(super) async fn handle(call: Call, request: DeleteTopicsRequest) -> Reply {
     } else {
         request.topic_names.iter().map(|name| (Some(name.clone()), TopicId::NONE)).collect()
     };
-    // The topic may have been created through another broker.
-    call.ctx.controller.refresh().await;
-    let image = call.ctx.controller.image();
+    let image = match call.ctx.controller.current_image(call.deadline_of_replicas(request.timeout_ms)).await {
+        Ok(image) => image,
+        Err(error) => return call.ready(&all_failed(keys, &error.into())),
+    };
     let (keys, mut responses) = validate(keys, |name| image.topic_by_name(name).map(|topic| topic.id));
     let topics: Vec<Option<Arc<Topic>>> = keys
         .iter()
@@ -76,6 +77,14 @@ pub(super) async fn handle(call: Call, request: DeleteTopicsRequest) -> Reply {
         });
     }
     call.ready(&DeleteTopicsResponse::default().with_responses(responses))
+}
+
+fn all_failed(keys: Vec<TopicKey>, failure: &Failure) -> DeleteTopicsResponse {
+    let failed = DeletableTopicResult::default()
+        .with_error_code(failure.code.code())
+        .with_error_message(Some(str_bytes(&failure.message)));
+    let responses = keys.into_iter().map(|(name, id)| failed.clone().with_name(name).with_topic_id(id.0));
+    DeleteTopicsResponse::default().with_responses(responses.collect())
 }
 
 /// Returns the valid keys, and an error response for each invalid one. As in Kafka's `ControllerApis.deleteTopics`, a

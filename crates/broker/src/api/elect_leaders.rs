@@ -26,8 +26,10 @@ pub(super) async fn handle(call: Call, request: ElectLeadersRequest) -> Reply {
             .ready(&ElectLeadersResponse::default().with_error_code(ErrorCode::InvalidRequest.code()));
     };
     let deadline = call.deadline(request.timeout_ms);
-    call.ctx.controller.refresh().await;
-    let image = call.ctx.controller.image();
+    let image = match call.ctx.controller.current_image(call.deadline_of_replicas(request.timeout_ms)).await {
+        Ok(image) => image,
+        Err(error) => return call.ready(&all_failed(request, call.version, error.into())),
+    };
     let topics: Vec<Requested> = match request.topic_partitions {
         Some(topics) => topics
             .into_iter()
@@ -56,6 +58,16 @@ pub(super) async fn handle(call: Call, request: ElectLeadersRequest) -> Reply {
         ReplicaElectionResult::default().with_topic(topic).with_partition_result(partitions.collect())
     });
     call.ready(&ElectLeadersResponse::default().with_replica_election_results(results.collect()))
+}
+
+/// As in Kafka, each requested partition has the error, and from version 1 on the response has it too.
+fn all_failed(request: ElectLeadersRequest, version: i16, failure: Failure) -> ElectLeadersResponse {
+    let results = request.topic_partitions.into_iter().flatten().map(|topic| {
+        let partitions = topic.partitions.into_iter().map(|index| result(index, Err(failure.clone())));
+        ReplicaElectionResult::default().with_topic(topic.topic).with_partition_result(partitions.collect())
+    });
+    let code = if version == 0 { 0 } else { failure.code.code() };
+    ElectLeadersResponse::default().with_error_code(code).with_replica_election_results(results.collect())
 }
 
 /// The partitions of all topics that need an election.

@@ -16,6 +16,7 @@ pub(super) async fn handle(call: Call, request: ListConfigResourcesRequest) -> R
             return call.ready(&ListConfigResourcesResponse::default().with_error_code(error.code()))
         }
     };
+    call.ctx.controller.refresh().await;
     let image = call.ctx.controller.image();
     let (mut resources, mut yielder) = (vec![], Yielder::default());
     for kind in kinds {

@@ -189,12 +189,23 @@ impl Controller {
         }
     }
 
-    /// Waits until the image has every change that was acknowledged before, on whatever node, but no longer than a second: a
-    /// description of the cluster is better old than missing.
-    pub async fn refresh(&self) {
-        if self.inner.sender.remote.is_some() {
-            let _ = self.inner.quorum.read(clock::now() + REFRESH_TIMEOUT).await;
+    /// An image with every change that was acknowledged before, on whatever node. A change looks up its names
+    /// here: in an older image it would call a topic unknown that exists.
+    pub async fn current_image(&self, deadline: Instant) -> Result<Arc<Image>, RequestError> {
+        while self.inner.sender.remote.is_some() && self.inner.quorum.read(deadline).await.is_err() {
+            if clock::now() >= deadline {
+                return Err(RequestError::DeadlineExceeded);
+            }
+            let pause = clock::sleep_until(deadline.min(clock::now() + RETRY_PAUSE));
+            wait(|| "the next attempt to read the metadata".into(), pause).await;
         }
+        Ok(self.image())
+    }
+
+    /// Waits for the [current image](Self::current_image), but no longer than a second: a description of the cluster is better old than
+    /// missing.
+    pub async fn refresh(&self) {
+        let _ = self.current_image(clock::now() + REFRESH_TIMEOUT).await;
     }
 
     /// Waits until other brokers lead their partitions of new topics, but no longer than a second.
