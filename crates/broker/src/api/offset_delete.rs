@@ -51,7 +51,7 @@ pub(super) async fn handle(call: Call, request: OffsetDeleteRequest) -> Reply {
     }))
 }
 
-/// The existing partitions of the request.
+/// The existing partitions of the request. Without any there is one empty chunk, since the coordinator still checks the group.
 async fn chunks(request: &OffsetDeleteRequest, image: &Image) -> Vec<Vec<(Arc<str>, Vec<PartitionIndex>)>> {
     let (mut chunks, mut yielder) = (group::Chunks::default(), Yielder::default());
     for requested in &request.topics {
@@ -72,7 +72,9 @@ async fn chunks(request: &OffsetDeleteRequest, image: &Image) -> Vec<Vec<(Arc<st
             }
         }
     }
-    chunks.finish()
+    let mut chunks = chunks.finish();
+    chunks.resize(chunks.len().max(1), vec![]);
+    chunks
 }
 
 /// Encodes the results in the order of the request.
