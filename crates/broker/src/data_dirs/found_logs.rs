@@ -31,7 +31,8 @@ pub(crate) struct LogsOnDisk {
 /// others, as one that never voted.
 pub(crate) fn had_metadata(dirs: &[LogDir], logs: &[FoundLogs], is_alone: bool) -> bool {
     let was_used = |dir: &LogDir| dir.meta().had_metadata_log || dir.meta().cluster_id.is_some();
-    let has_data = dirs.iter().any(was_used) || logs.iter().any(|found| *found != FoundLogs::default());
+    let has_data = dirs.iter().any(was_used)
+        || logs.iter().any(|found| !found.logs.is_empty() || !found.unidentified.is_empty());
     let had_log = dirs.first().is_some_and(|dir| dir.meta().had_metadata_log);
     if has_data && !had_log && !is_alone {
         warn!(
@@ -53,9 +54,10 @@ pub(crate) async fn find_logs(
     node: NodeId,
 ) -> Result<LogsOnDisk, BrokerError> {
     let mut identified = BTreeMap::new();
-    let mut unidentified = vec![];
+    let (mut unidentified, mut unfinished) = (vec![], vec![]);
     for (index, logs) in logs.into_iter().enumerate() {
         unidentified.extend(logs.unidentified.into_iter().map(|log| (log, index)));
+        unfinished.extend(logs.unfinished.into_iter().map(|log| (log, index)));
         for log in logs.logs {
             let Some(other) = identified.insert(log.clone(), index) else { continue };
             // A replica that was copied anew while its disk was away must not be replaced by what the disk had.
@@ -68,9 +70,23 @@ pub(crate) async fn find_logs(
     }
     let image = image.borrow().clone();
     let unidentified = identify_logs(&image, node, &mut identified, unidentified);
+    discard_unfinished(dirs, unfinished).await;
     check_descriptors(dirs, &identified).await?;
     pass_on_states(dirs, &identified).await;
     Ok(LogsOnDisk { identified, unidentified })
+}
+
+/// Removes what interrupted creations have left. The topic may have been deleted since, and otherwise its log is created anew.
+async fn discard_unfinished(dirs: &[LogDir], unfinished: Vec<(LogId, usize)>) {
+    for (log, dir) in unfinished {
+        norn_env::sometimes!("interrupted creation of a log discarded");
+        if let Err(cause) = dirs[dir].discard_empty(&log).await {
+            warn!(
+                "{}/{log}, an empty log whose creation was interrupted, could not be removed: {cause}",
+                dirs[dir].disk().root().display()
+            );
+        }
+    }
 }
 
 /// Has each directory know what others have recorded of the logs that an operator has moved there. A log without a flushed offset

@@ -15,10 +15,12 @@ pub struct FoundLogs {
     pub logs: Vec<LogId>,
     /// Logs without a valid `partition.metadata`, so that their topic is unknown: their id is [`TopicId::NONE`].
     pub unidentified: Vec<LogId>,
+    /// Empty logs whose creation a crash interrupted. Their id is [`TopicId::NONE`] too.
+    pub unfinished: Vec<LogId>,
 }
 
 impl LogDir {
-    /// Lists the logs in the directory. A log whose creation a crash interrupted is left out, since it is empty.
+    /// Lists the logs in the directory.
     pub async fn logs(&self) -> Result<FoundLogs, DirError> {
         let dir = self.clone();
         let found = self.disk().run_together(async move { dir.find_logs().await }).await;
@@ -41,6 +43,10 @@ impl LogDir {
                     let files = files.map_err(self.files.error("listing", &entry.name))?;
                     if !partition::is_unfinished(&files) {
                         found.unidentified.push(log(TopicId::NONE));
+                    } else if partition::has_only_first_files(&files)
+                        && !self.logs.contains_key(entry.name.as_str())
+                    {
+                        found.unfinished.push(log(TopicId::NONE));
                     }
                 }
             }

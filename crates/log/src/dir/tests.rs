@@ -240,14 +240,20 @@ fn an_unidentified_log_is_distinguished_from_an_interrupted_creation() {
         dir.identify(&log(2, 9)).await.unwrap();
         let _named = Writer::open(&dir, "t-3").await;
         dir.identify(&log(3, 9)).await.unwrap();
-        let found = FoundLogs { logs: vec![log(2, 9), log(3, 9)], unidentified: vec![log(1, 0)] };
+        dir.disk().create_dir_all("backup-1").await.unwrap();
+        dir.disk().open_file("backup-1/notes", Open::Create).await.unwrap();
+        let found = FoundLogs {
+            logs: vec![log(2, 9), log(3, 9)],
+            unidentified: vec![log(1, 0)],
+            unfinished: vec![log(0, 0)],
+        };
         assert_eq!(dir.logs().await.unwrap(), found);
         for n in 0..4 {
             let file =
                 dir.disk().open_file(&format!("t-{n}/partition.metadata"), Open::Create).await.unwrap();
             file.write_at(3, vec!["x".into()]).await.unwrap();
         }
-        let found = FoundLogs { logs: vec![], unidentified: vec![log(1, 0), log(2, 0)] };
+        let found = FoundLogs { unidentified: vec![log(1, 0), log(2, 0)], ..FoundLogs::default() };
         assert_eq!(dir.logs().await.unwrap(), found);
     });
 }

@@ -5,7 +5,7 @@
 
 use std::io;
 
-use norn_env::disk::{DirEntry, Disk};
+use norn_env::disk::{DirEntry, Disk, TEMPORARY_SUFFIX};
 use norn_protocol::types::{parse_uuid, Offset, TopicId};
 
 use super::START_FILE;
@@ -29,6 +29,12 @@ pub(crate) fn is_unfinished(files: &[DirEntry]) -> bool {
         false => file.name == START_FILE,
     };
     !files.iter().any(has_offsets)
+}
+
+/// Whether a directory has files, and only such as the creation of a log makes. With others it may be the operator's.
+pub(crate) fn has_only_first_files(files: &[DirEntry]) -> bool {
+    let first = [file_name(Offset::ZERO, LOG_SUFFIX), format!("{METADATA_FILE}{TEMPORARY_SUFFIX}")];
+    !files.is_empty() && files.iter().all(|file| first.contains(&file.name))
 }
 
 /// The topic id of the log in directory `dir`. `None` if the file is missing or corrupt; see [`is_unfinished`].

@@ -45,7 +45,7 @@ use crate::segment::Segment;
 use dirty_ranges::DirtyRanges;
 
 pub use metadata::read_topic_id;
-pub(crate) use metadata::{is_unfinished, write as write_topic_id, METADATA_FILE};
+pub(crate) use metadata::{has_only_first_files, is_unfinished, write as write_topic_id, METADATA_FILE};
 pub use open::{LastShutdown, OpenLog, Recovered};
 pub use producer_snapshots::{Visit, Visitor};
 pub use repair::Replacement;

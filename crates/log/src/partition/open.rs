@@ -244,6 +244,7 @@ impl LogOpener {
             disk.open_file(&first, Open::Create).await.map_err(io("create a segment in"))?;
             entries.push(DirEntry { name: file_name(Offset::ZERO, LOG_SUFFIX), is_dir: false, len: 0 });
         }
+        norn_env::sometimes!("first segment created, before the log's metadata");
         // The log's own directory entry must be durable too, or a power loss leaves nothing of it. The segment's
         // entry is synced together with that of the metadata file, which is renamed later.
         let (named, written) = futures::join!(disk.sync_dir(""), metadata::write(disk, dir, id.topic_id));
