@@ -1,16 +1,12 @@
-//! The encoding of producer snapshots and of group state in records.
+//! The encoding of producer snapshots.
 //!
 //! Integers are big-endian, lengths are `u32`, and there is no padding: each value has one encoding, so equal states have equal
 //! bytes. A *sealed* value has a version in front and a CRC-32C behind. Decoding handles untrusted bytes: it never panics, and
 //! never allocates more than the length of its input justifies.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::collections::{BTreeMap, VecDeque};
 
-use norn_protocol::types::{
-    BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, TopicId,
-};
-use uuid::Uuid;
+use norn_protocol::types::{Offset, ProducerEpoch, ProducerId, Sequence};
 
 use crate::Millis;
 
@@ -32,9 +28,6 @@ pub enum DecodeError {
     /// A tag names no variant of the type.
     #[error("{tag} names no {what}")]
     UnknownTag { what: &'static str, tag: u32 },
-    /// A text is not UTF-8.
-    #[error("a text is not UTF-8")]
-    NotUtf8,
     /// The fields are well formed but contradict each other.
     #[error("inconsistent: {0}")]
     Inconsistent(&'static str),
@@ -130,18 +123,7 @@ macro_rules! wire_newtypes {
         }
     )*};
 }
-wire_newtypes!(
-    NodeId,
-    BrokerEpoch,
-    Offset,
-    LeaderEpoch,
-    ProducerId,
-    ProducerEpoch,
-    Sequence,
-    PartitionIndex,
-    TopicId,
-    Millis
-);
+wire_newtypes!(Offset, ProducerId, ProducerEpoch, Sequence, Millis);
 
 /// Structs encode as their fields in the order given.
 macro_rules! wire_structs {
@@ -171,17 +153,6 @@ impl Wire for bool {
     }
 }
 
-impl Wire for Uuid {
-    fn put(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(self.as_bytes());
-    }
-    fn take(input: &mut &[u8]) -> Result<Self, DecodeError> {
-        let mut bytes = [0; 16];
-        bytes.copy_from_slice(take_bytes(input, 16)?);
-        Ok(Uuid::from_bytes(bytes))
-    }
-}
-
 fn put_len(len: usize, out: &mut Vec<u8>) {
     u32::try_from(len).expect("nothing that core keeps has 2^32 parts").put(out);
 }
@@ -195,64 +166,16 @@ fn take_len(input: &mut &[u8]) -> Result<usize, DecodeError> {
     Ok(len)
 }
 
-impl Wire for String {
-    fn put(&self, out: &mut Vec<u8>) {
-        put_len(self.len(), out);
-        out.extend_from_slice(self.as_bytes());
-    }
-    fn take(input: &mut &[u8]) -> Result<Self, DecodeError> {
-        let len = take_len(input)?;
-        let text = std::str::from_utf8(take_bytes(input, len)?).map_err(|_| DecodeError::NotUtf8)?;
-        Ok(text.to_owned())
-    }
-}
-
-impl Wire for Arc<str> {
-    fn put(&self, out: &mut Vec<u8>) {
-        put_len(self.len(), out);
-        out.extend_from_slice(self.as_bytes());
-    }
-    fn take(input: &mut &[u8]) -> Result<Self, DecodeError> {
-        String::take(input).map(Arc::from)
-    }
-}
-
-impl<T: Wire> Wire for Arc<T> {
-    fn put(&self, out: &mut Vec<u8>) {
-        T::put(self, out);
-    }
-    fn take(input: &mut &[u8]) -> Result<Self, DecodeError> {
-        T::take(input).map(Arc::new)
-    }
-}
-
-impl<T: Wire> Wire for Option<T> {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.is_some().put(out);
-        if let Some(value) = self {
-            value.put(out);
-        }
-    }
-    fn take(input: &mut &[u8]) -> Result<Self, DecodeError> {
-        Ok(if bool::take(input)? { Some(T::take(input)?) } else { None })
-    }
-}
-
 /// Collections encode as a count and their parts in order.
-macro_rules! wire_collections {
-    ($($name:ident<T: $($bound:ident)+>),*) => {$(
-        impl<T: $($bound +)+> Wire for $name<T> {
-            fn put(&self, out: &mut Vec<u8>) {
-                put_len(self.len(), out);
-                self.iter().for_each(|part| part.put(out));
-            }
-            fn take(input: &mut &[u8]) -> Result<Self, DecodeError> {
-                (0..take_len(input)?).map(|_| T::take(input)).collect()
-            }
-        }
-    )*};
+impl<T: Wire> Wire for VecDeque<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_len(self.len(), out);
+        self.iter().for_each(|part| part.put(out));
+    }
+    fn take(input: &mut &[u8]) -> Result<Self, DecodeError> {
+        (0..take_len(input)?).map(|_| T::take(input)).collect()
+    }
 }
-wire_collections!(Vec<T: Wire>, VecDeque<T: Wire>, BTreeSet<T: Wire Ord>);
 
 impl<K: Wire + Ord, V: Wire> Wire for BTreeMap<K, V> {
     fn put(&self, out: &mut Vec<u8>) {
@@ -263,17 +186,7 @@ impl<K: Wire + Ord, V: Wire> Wire for BTreeMap<K, V> {
         }
     }
     fn take(input: &mut &[u8]) -> Result<Self, DecodeError> {
-        (0..take_len(input)?).map(|_| <(K, V)>::take(input)).collect()
-    }
-}
-
-impl<A: Wire, B: Wire> Wire for (A, B) {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.0.put(out);
-        self.1.put(out);
-    }
-    fn take(input: &mut &[u8]) -> Result<Self, DecodeError> {
-        Ok((A::take(input)?, B::take(input)?))
+        (0..take_len(input)?).map(|_| Ok((K::take(input)?, V::take(input)?))).collect()
     }
 }
 
@@ -284,18 +197,17 @@ mod tests {
     #[test]
     fn a_count_beyond_the_bytes_is_refused_before_anything_is_reserved() {
         let bytes = u32::MAX.to_be_bytes();
-        assert!(matches!(take_all::<Vec<u64>>(&bytes), Err(DecodeError::Truncated { .. })));
-        assert!(matches!(take_all::<String>(&bytes), Err(DecodeError::Truncated { .. })));
+        assert!(matches!(take_all::<VecDeque<u64>>(&bytes), Err(DecodeError::Truncated { .. })));
     }
 
     #[test]
     fn any_flipped_bit_of_a_sealed_value_is_noticed() {
-        let sealed = seal(3, &vec![String::from("norn"), String::from("urd")]);
-        assert!(unseal::<Vec<String>>(3, &sealed).is_ok());
+        let sealed = seal(3, &VecDeque::from([7_u64, 9]));
+        assert!(unseal::<VecDeque<u64>>(3, &sealed).is_ok());
         for bit in 0..sealed.len() * 8 {
             let mut damaged = sealed.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(matches!(unseal::<Vec<String>>(3, &damaged), Err(DecodeError::Checksum { .. })));
+            assert!(matches!(unseal::<VecDeque<u64>>(3, &damaged), Err(DecodeError::Checksum { .. })));
         }
     }
 
