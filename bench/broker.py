@@ -51,6 +51,11 @@ class Broker:
         shutil.rmtree(data, ignore_errors=True)
         raise SystemExit(f"{BINARY} did not start:\n{reason}")
 
+    @property
+    def log_dir(self):
+        """The data directory of a broker that was started here."""
+        return Path(self._data) / "data"
+
     def usage(self):
         if self.pid is None:
             return None
