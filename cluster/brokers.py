@@ -118,7 +118,7 @@ class Norn(Broker):
 class Kafka(Broker):
     """Apache Kafka, from the directory with its jars. It promises nothing about a loss of power."""
 
-    DRIVE_OPTIONS = ["--early-high-watermark"]
+    DRIVE_OPTIONS = ["--kafka"]
 
     def __init__(self, index, hosts, directory, libs):
         super().__init__(index, hosts, directory)

@@ -9,6 +9,11 @@ jobs=${JOBS:-$(nproc)}
 commit=$(git rev-parse HEAD 2>/dev/null || echo 0)
 first=$(( 0x$(printf '%s' "${commit:0:7}") * 1000 ))
 
-"$sim" sweep --seeds 1..101 --jobs "$jobs"
+results=$(mktemp -d)
+trap 'rm -r "$results"' EXIT
+
+"$sim" sweep --seeds 1..101 --jobs "$jobs" --json "$results/fixed.json"
 echo "seeds of commit $commit"
-"$sim" sweep --seeds "$first..$((first + 100))" --jobs "$jobs"
+"$sim" sweep --seeds "$first..$((first + 100))" --jobs "$jobs" --json "$results/commit.json"
+echo "both together must have applied each kind of fault, and met the probes"
+"$sim" merge "$results"/*.json

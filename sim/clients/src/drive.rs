@@ -13,7 +13,7 @@ use std::time::Duration;
 use clap::Parser;
 use norn_clients::check::file::{FaultLine, HistoryFile, Run};
 use norn_clients::check::{CheckContext, Event, FaultSpan, History};
-use norn_clients::workload::{names, Phase, Plan, Workload, WorldShape};
+use norn_clients::workload::{names, Phase, Plan, Role, Workload, WorldShape};
 use norn_env::seeded::Stream;
 use norn_env::task::{self, Tasks};
 use norn_env::{clock, wait_report};
@@ -38,9 +38,10 @@ struct Args {
     /// The seed that chooses topics and clients.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Accept records above the high watermark that their Fetch names: Apache Kafka notes it before it reads.
+    /// Expect only what Apache Kafka promises: a Fetch may have records above the high watermark that it names, and a description
+    /// may lack an acknowledged change.
     #[arg(long)]
-    early_high_watermark: bool,
+    kafka: bool,
     /// The history.
     #[arg(long, value_name = "FILE", default_value = "history.jsonl")]
     out: PathBuf,
@@ -109,7 +110,7 @@ async fn drive(args: &Args) -> io::Result<HistoryFile> {
         isolations,
         // Both times are rounded down.
         clock_max_ms: Some(began_ms + 2),
-        has_early_high_watermark: args.early_high_watermark,
+        has_early_high_watermark: args.kafka,
         single_broker: args.brokers.len() == 1,
         is_replicated: args.brokers.len() > 1,
         ..CheckContext::default()
@@ -136,6 +137,7 @@ fn plan(args: &Args) -> Plan {
         topic.configs.remove("flush.mode");
         topic.sync = true;
     }
+    plan.clients.retain(|client| !args.kafka || client.role != Role::Contender);
     // Real seconds are expensive, so clients pause less, and leave a silent broker sooner.
     for client in &mut plan.clients {
         client.think_ms /= 5;

@@ -13,8 +13,23 @@ use crate::world::{metadata_logs, BrokerHost};
 type Repair = Box<dyn FnOnce() + Send>;
 
 impl Mistake {
-    pub const ALL: [Self; 5] =
-        [Self::MissingDir, Self::SwappedDirs, Self::ForeignDir, Self::CorruptSnapshot, Self::CorruptWal];
+    pub const ALL: [Self; 7] = [
+        Self::MissingDir,
+        Self::SwappedDirs,
+        Self::ForeignDir,
+        Self::CorruptSnapshot,
+        Self::CorruptWal,
+        Self::LostSnapshot,
+        Self::LostWal,
+    ];
+
+    /// Whether a mistake in the metadata log concerns this file.
+    fn concerns(self, path: &str) -> bool {
+        match self {
+            Self::CorruptWal | Self::LostWal => path.ends_with(".wal"),
+            _ => path.contains("/snapshot-") || path.contains("/received-"),
+        }
+    }
 }
 
 impl FaultInjector {
@@ -80,12 +95,19 @@ impl FaultInjector {
                 disks.restore(key, &last, disks.copy(other.key, &last));
                 Some(Box::new(move || disks.restore(key, &last, own)))
             }
+            Mistake::LostSnapshot | Mistake::LostWal => {
+                let first = dirs.into_iter().next().unwrap_or(last);
+                let (whole, files) = (disks.copy(key, &first), disks.files(key));
+                let lost = files
+                    .iter()
+                    .filter(|file| mistake.concerns(&file.path) && disks.remove(key, &file.path))
+                    .count();
+                disks.sync_all(key);
+                (lost > 0).then(|| Box::new(move || disks.restore(key, &first, whole)) as Repair)
+            }
             Mistake::CorruptSnapshot | Mistake::CorruptWal => {
                 let mut files = disks.files(key);
-                files.retain(|file| match mistake {
-                    Mistake::CorruptWal => file.path.ends_with(".wal"),
-                    _ => file.path.contains("/snapshot-") || file.path.contains("/received-"),
-                });
+                files.retain(|file| mistake.concerns(&file.path));
                 // Of several files, a start may not need all.
                 let [file] = <[_; 1]>::try_from(files).ok()?;
                 let position = choice.checked_rem(protected_len(key, &file))?;

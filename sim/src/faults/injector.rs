@@ -237,6 +237,9 @@ impl FaultInjector {
             Fault::PeerReset { broker, other } => {
                 self.link_reset(&fault, *broker, Peers::Broker(*other));
             }
+            Fault::PeerMisresolved { broker, other, to, for_ms } => {
+                self.misresolve(&fault, [*broker, *other, *to], *for_ms).await
+            }
             _ => self.apply_to_disk(fault).await,
         }
     }

@@ -1,6 +1,6 @@
 //! Faults of the network links between a broker and clients or another broker.
 
-use norn_env::sim::NetCtl;
+use norn_env::sim::{node, NetCtl};
 
 use super::active::Target;
 use super::injector::FaultInjector;
@@ -92,6 +92,17 @@ impl FaultInjector {
             from_broker.into_iter().chain(to_broker)
         });
         self.keep_active(&ways.collect::<Vec<_>>(), 1, for_ms, set).await;
+    }
+
+    pub(super) async fn misresolve(&self, fault: &Fault, brokers: [usize; 3], for_ms: u64) {
+        let [Some(asking), Some(named), Some(to)] = brokers.map(|at| Some(self.brokers.get(at)?.key)) else {
+            return;
+        };
+        self.note(fault);
+        node::resolve_to(asking, named, to);
+        NetCtl::current().reset_connections(asking, Some(named));
+        self.wait_ms(for_ms).await;
+        node::resolve_to(asking, named, named);
     }
 
     pub(super) fn link_reset(&self, fault: &Fault, broker: usize, peers: Peers) {

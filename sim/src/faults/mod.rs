@@ -75,6 +75,9 @@ pub enum Fault {
     PeerCut { broker: usize, other: usize, cut: Direction, for_ms: u64 },
     /// The connections between two brokers are reset.
     PeerReset { broker: usize, other: usize },
+    /// For one broker, the name of another resolves to the address of the broker `to`, as when containers have swapped addresses. The
+    /// connections between the first two are reset.
+    PeerMisresolved { broker: usize, other: usize, to: usize, for_ms: u64 },
     /// A client's process is killed and restarted later.
     ClientCrash { client: usize, down_ms: u64 },
     /// The broker's wall clock jumps.
@@ -126,6 +129,10 @@ pub enum Mistake {
     CorruptSnapshot,
     /// A bit has flipped in the metadata WAL.
     CorruptWal,
+    /// The snapshots of the metadata are gone.
+    LostSnapshot,
+    /// The files of the metadata WAL are gone.
+    LostWal,
 }
 
 /// What strikes a broker at a probe.
@@ -159,7 +166,7 @@ pub enum Direction {
 
 impl Fault {
     /// The names of all kinds, for reports.
-    pub const KINDS: [&'static str; 30] = [
+    pub const KINDS: [&'static str; 31] = [
         "kill",
         "restart",
         "pause",
@@ -190,6 +197,7 @@ impl Fault {
         "accept-error",
         "client-pause",
         "at-probe",
+        "peer-misresolved",
     ];
 
     /// Whether the fault ends at once, and so has no effect.
@@ -232,6 +240,7 @@ impl Fault {
             | Self::PeerSlow { broker, .. }
             | Self::PeerCut { broker, .. }
             | Self::PeerReset { broker, .. }
+            | Self::PeerMisresolved { broker, .. }
             | Self::ClockJump { broker, .. }
             | Self::WriteStall { broker, .. }
             | Self::FileDamage { broker, .. }
@@ -253,7 +262,9 @@ impl Fault {
     pub fn isolated(&self) -> Vec<usize> {
         match self {
             Self::Pause { broker, .. } | Self::AcceptError { broker, .. } => vec![*broker],
-            Self::PeerCut { broker, other, .. } | Self::PeerSlow { broker, other, .. } => {
+            Self::PeerCut { broker, other, .. }
+            | Self::PeerSlow { broker, other, .. }
+            | Self::PeerMisresolved { broker, other, .. } => {
                 vec![*broker, *other]
             }
             _ => vec![],
@@ -319,6 +330,7 @@ impl Fault {
             | Self::AcceptError { for_ms, .. }
             | Self::ClientPause { for_ms, .. }
             | Self::AtProbe { for_ms, .. }
+            | Self::PeerMisresolved { for_ms, .. }
             | Self::DiskError { for_ms, .. }
             | Self::DiskFull { for_ms, .. }
             | Self::LinkSlow { for_ms, .. }
@@ -358,6 +370,7 @@ impl Fault {
             Self::PeerSlow { .. } => "peer-slow",
             Self::PeerCut { .. } => "peer-cut",
             Self::PeerReset { .. } => "peer-reset",
+            Self::PeerMisresolved { .. } => "peer-misresolved",
             Self::ClientCrash { .. } => "client-crash",
             Self::ClockJump { .. } => "clock-jump",
             Self::ClockDrift { .. } => "clock-drift",

@@ -8,6 +8,7 @@
 //! found: at boot          (optional: the mutant may fail without faults; or `in every seed` of its budget)
 //! budget: 300             (optional: number of seeds)
 //! needs: cluster          (optional: seeds with one broker cannot detect it, and are left out)
+//! likelier: full-disk     (optional: the focus that raises the odds of a rare bug; see `tape::focus`)
 //! quick: yes              (optional: `--quick` tests this mutant)
 //! build: own              (optional: the bug cannot be enabled by `mutant!`)
 //!
@@ -17,6 +18,8 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+
+use crate::tape::focus;
 
 /// The most lines that a patch may add and remove.
 const CHANGED_MAX: usize = 40;
@@ -109,6 +112,7 @@ impl Mutant {
                 "found" if value == "in every seed" => (mutant.at_boot, mutant.everywhere) = (true, true),
                 "quick" if value == "yes" => mutant.quick = true,
                 "needs" if value == "cluster" => mutant.needs_cluster = true,
+                "likelier" if focus::ALL.iter().any(|focus| focus.name == value) => {}
                 "budget" => mutant.budget = value.parse().map_err(|error| format!("budget: {error}"))?,
                 "build" if value == "own" => mutant.own_build = true,
                 _ => return Err(format!("it does not understand: {line}")),

@@ -20,7 +20,9 @@ const CHAOS_MS: u64 = 12_000;
 fn healthy(seed: u64) -> Tape {
     let mut tape = Tape::draw(seed).without_faults().with_one_broker();
     let broker = &mut tape.world.brokers[0];
-    broker.config.retain(|key, _| ["http.port", "listeners", "node.id"].contains(&key.as_str()));
+    broker.config.retain(|key, _| {
+        ["controller.listener.names", "http.port", "listeners", "node.id"].contains(&key.as_str())
+    });
     broker.config.insert("log.dirs".to_owned(), "/data/0,/data/1".to_owned());
     broker.config.insert("offsets.topic.num.partitions".to_owned(), "1".to_owned());
     let (read_us, write_us, sync_us, meta_us) = (20..300, 4..40, 50..2_000, 10..200);
@@ -33,6 +35,7 @@ fn healthy(seed: u64) -> Tape {
     (topic.partitions, topic.sync, topic.configs) = (1, true, BTreeMap::new());
     tape.clients.default_append_time = false;
     tape.clients.zstd = false;
+    tape.clients.scenarios.clear();
     tape.clients.topics = (0..TOPICS)
         .map(|n| norn_clients::workload::TopicPlan { name: format!("t{n}"), ..topic.clone() })
         .collect();

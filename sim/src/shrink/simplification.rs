@@ -2,11 +2,14 @@
 
 use std::fmt;
 
+use norn_clients::workload::scenarios::Scenario;
+
 use crate::faults::Fault;
 use crate::tape::{replication_factor, Tape};
 
 /// Settings that say who a broker is, or on which the plan or the end of a world relies.
-const NEEDED: [&str; 16] = [
+const NEEDED: [&str; 17] = [
+    "advertised.listeners",
     "controller.listener.names",
     "controller.quorum.voters",
     "flush.mode",
@@ -35,6 +38,7 @@ pub enum Simplification {
     ReliableNetwork,
     RightClocks,
     NoIdlePartitions,
+    NoScenario(Scenario),
     /// Of the topic with this name.
     OnePartition(String),
     /// No broker and no topic has this setting.
@@ -50,6 +54,7 @@ impl Simplification {
         // Topics keep their number of replicas.
         let mut all = Vec::from_iter((replication_factor(brokers.len())..brokers.len()).map(Self::Brokers));
         all.extend([Self::NoIdlePartitions, Self::NoBuggify, Self::ReliableNetwork, Self::RightClocks]);
+        all.extend(tape.clients.scenarios.iter().copied().map(Self::NoScenario));
         all.extend(topics.iter().map(|topic| Self::OnePartition(topic.name.clone())));
         let settings = brokers[0].config.keys().chain(topics.iter().flat_map(|topic| topic.configs.keys()));
         all.extend(settings.filter(|name| !NEEDED.contains(&name.as_str())).cloned().map(Self::Default));
@@ -69,6 +74,7 @@ impl Simplification {
                 brokers.for_each(|broker| (broker.clock_offset_ms, broker.clock_drift_ppm) = (0, 0))
             }
             Self::NoIdlePartitions => tape.clients.idle_partitions = 0,
+            Self::NoScenario(scenario) => tape.clients.scenarios.retain(|other| other != scenario),
             Self::OnePartition(name) => {
                 topics.filter(|topic| topic.name == *name).for_each(|topic| topic.partitions = 1)
             }
@@ -96,6 +102,7 @@ fn keep_brokers(tape: &mut Tape, count: usize) {
         {
             false
         }
+        Fault::PeerMisresolved { other, to, .. } if other.max(to) >= count => false,
         ref fault => fault.broker().is_none_or(|broker| broker < count),
     });
 }
@@ -108,6 +115,7 @@ impl fmt::Display for Simplification {
             Self::ReliableNetwork => f.write_str("a reliable network"),
             Self::RightClocks => f.write_str("right clocks"),
             Self::NoIdlePartitions => f.write_str("no idle partitions"),
+            Self::NoScenario(scenario) => write!(f, "no scenario {scenario:?}"),
             Self::OnePartition(topic) => write!(f, "one partition of {topic}"),
             Self::Default(name) => write!(f, "default {name}"),
             Self::RoundTimes(ms) => write!(f, "faults at multiples of {ms} ms"),

@@ -7,6 +7,7 @@ use serde::Serialize;
 use crate::faults::Fault;
 use crate::probes::KNOWN;
 use crate::report::{Finding, Report, Verdict};
+use crate::tape::Tape;
 
 /// The least number of acknowledged records in the median seed.
 const ACKED_MEDIAN_MIN: f64 = 2_000.0;
@@ -16,7 +17,10 @@ const FAULTS_MEDIAN_MIN: f64 = 5.0;
 const SEEDS_FOR_MEDIANS: usize = 20;
 /// The least share of seeds with each kind of fault, in a large sweep.
 const FAULT_SEEDS_MIN: f64 = 0.01;
-const SEEDS_FOR_FAULTS: usize = 500;
+/// The number of seeds from which faults and probes are judged: those of the two sweeps of each test run together.
+const SEEDS_FOR_FAULTS: usize = 200;
+/// The probes that such a sweep may miss. Some are met by one seed in a hundred.
+const UNMET_PROBES_MAX: usize = 3;
 /// The number of seeds after which each probe must have been reached.
 const SEEDS_FOR_PROBES: usize = 1_000;
 
@@ -48,6 +52,14 @@ pub struct Idle {
     pub virtual_per_cpu: f64,
 }
 
+/// What the seeds of one kind of world have cost.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+pub struct Cost {
+    pub seeds: u32,
+    pub virtual_s: f64,
+    pub cpu_s: f64,
+}
+
 /// The statistics of a sweep.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Summary {
@@ -71,6 +83,7 @@ pub struct Summary {
     pub virtual_per_cpu: f64,
     /// Of the median seed.
     pub virtual_per_cpu_median: f64,
+    pub worlds: BTreeMap<&'static str, Cost>,
     pub idle: Idle,
     pub wall_s: f64,
     pub faults: BTreeMap<String, FaultCount>,
@@ -118,6 +131,7 @@ impl Summary {
             cpu_s,
             virtual_per_cpu: virtual_s / cpu_s.max(1e-9),
             virtual_per_cpu_median: median(whole().map(|report| report.virtual_s / report.cpu_s.max(1e-9))),
+            worlds: costs(reports),
             faults,
             probes,
             ..Self::default()
@@ -166,8 +180,10 @@ impl Summary {
                 missing.push(format!("{kind} was applied in {} of {} seeds only", count.seeds, self.seeds));
             }
         }
-        if self.seeds >= SEEDS_FOR_PROBES {
-            let unmet = self.probes.iter().filter(|(_, hits)| **hits == 0);
+        let unmet = self.probes.iter().filter(|(_, hits)| **hits == 0);
+        if self.seeds >= SEEDS_FOR_PROBES
+            || self.seeds >= SEEDS_FOR_FAULTS && unmet.clone().count() > UNMET_PROBES_MAX
+        {
             missing.extend(unmet.map(|(name, _)| format!("the probe {name:?} was never met")));
         }
         missing
@@ -200,6 +216,10 @@ impl Summary {
             "loaded: {:.0} virtual s in {:.0} CPU s: {:.0} virtual s per CPU s (median seed {:.0})",
             self.virtual_s, self.cpu_s, self.virtual_per_cpu, self.virtual_per_cpu_median
         );
+        for (kind, Cost { seeds, virtual_s, cpu_s }) in &self.worlds {
+            let (each, speed) = (cpu_s / f64::from(*seeds), virtual_s / cpu_s.max(1e-9));
+            println!("  {kind}: {seeds} seeds, {each:.2} CPU s each, {speed:.0} virtual s per CPU s");
+        }
         let Idle { virtual_s, cpu_s, virtual_per_cpu } = self.idle;
         println!(
             "idle: {virtual_s:.0} virtual s in {cpu_s:.2} CPU s: {virtual_per_cpu:.0} virtual s per CPU s"
@@ -225,6 +245,25 @@ impl Summary {
         }
         println!("sweep verdict={}", self.verdict());
     }
+}
+
+fn costs(reports: &[Report]) -> BTreeMap<&'static str, Cost> {
+    let mut costs = BTreeMap::<_, Cost>::new();
+    for report in reports {
+        let tape = Tape::draw(report.seed);
+        let kind = match tape.world.brokers.len() {
+            _ if tape.clients.idle_partitions > 0 => "many partitions",
+            1 => "1 broker",
+            2 => "2 brokers",
+            3 => "3 brokers",
+            _ => "4 to 7 brokers",
+        };
+        let cost = costs.entry(kind).or_default();
+        cost.seeds += 1;
+        cost.virtual_s += report.virtual_s;
+        cost.cpu_s += report.cpu_s;
+    }
+    costs
 }
 
 /// Combines failures with one signature.
@@ -276,6 +315,7 @@ mod tests {
         report.virtual_s = 80.0;
         report.cpu_s = 0.5;
         report.faults = Fault::KINDS.iter().map(|kind| ((*kind).to_owned(), 1)).collect();
+        report.probes = KNOWN.iter().map(|name| ((*name).to_owned(), 1)).collect();
         report
     }
 
@@ -297,9 +337,13 @@ mod tests {
     }
 
     #[test]
-    fn a_probe_that_is_never_reached_fails_a_sweep_of_a_thousand() {
-        let reports: Vec<Report> = (0..1_000).map(|seed| passed(seed, 5_000)).collect();
-        assert_eq!(Summary::of(&reports, true, again).harness.len(), KNOWN.len());
+    fn a_sweep_of_two_hundred_may_miss_few_probes_and_one_of_a_thousand_none() {
+        let findings = |(seeds, unmet)| {
+            let mut report = passed(1, 5_000);
+            KNOWN.iter().take(unmet).for_each(|name| _ = report.probes.remove(*name));
+            Summary::of(&vec![report; seeds], true, again).harness.len()
+        };
+        assert_eq!([(100, 9), (200, 3), (200, 4), (1_000, 1)].map(findings), [0, 0, 4, 1]);
     }
 
     #[test]

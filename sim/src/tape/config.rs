@@ -38,6 +38,7 @@ fn limits(rng: &Stream) -> BTreeMap<String, String> {
         ("max.connections.per.ip", "30"),
         ("socket.request.max.bytes", "1048588"),
         ("producer.id.expiration.ms", "36000000"),
+        ("trust.compressed.batches", "true"),
         ("offset.metadata.max.bytes", "16"),
     ];
     all.into_iter()
@@ -75,15 +76,13 @@ pub fn changes(rng: &Stream) -> BTreeMap<String, String> {
 /// The configuration of a node of a cluster whose first `voters` nodes vote.
 pub fn draw_member(rng: &Stream, index: usize, voters: usize) -> BTreeMap<String, String> {
     let mut config = draw(rng, index);
-    let is_voter = index < voters;
-    let voter = |index: usize| format!("{}@{}:5001", index + 1, broker_ip(index));
-    let voters: Vec<String> = (0..voters).map(voter).collect();
+    let voters: Vec<String> = (1..=voters).map(|id| format!("{id}@broker-{id}:5001")).collect();
     let mut set = |name: &str, value: String| config.insert(name.to_owned(), value);
-    if !is_voter {
-        let ip = broker_ip(index);
-        set("listeners", format!("PLAINTEXT://{ip}:9092,CONTROLLER://{ip}:5001"));
-        set("controller.listener.names", "CONTROLLER".to_owned());
-    }
+    let (ip, id) = (broker_ip(index), index + 1);
+    // Nodes know each other by names, and clients know them by addresses.
+    set("listeners", format!("PLAINTEXT://{ip}:9092,CONTROLLER://{ip}:5001"));
+    set("advertised.listeners", format!("PLAINTEXT://{ip}:9092,CONTROLLER://broker-{id}:5001"));
+    set("controller.listener.names", "CONTROLLER".to_owned());
     set("controller.quorum.voters", voters.join(","));
     if rng.chance(0.5) {
         set("broker.session.timeout.ms", rng.range(1_500..9_000).to_string());

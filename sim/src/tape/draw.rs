@@ -8,7 +8,7 @@ use norn_clients::workload::WorldShape;
 use norn_env::sim::net::NetConfig;
 use norn_env::sim::Stream;
 
-use super::{config, replication_factor, schedule, BrokerNode, DiskSpeed, Phases, Tape, World};
+use super::{config, focus, replication_factor, schedule, BrokerNode, DiskSpeed, Phases, Tape, World};
 use crate::faults::Fault;
 
 impl Tape {
@@ -16,7 +16,7 @@ impl Tape {
     pub fn draw(seed: u64) -> Self {
         let stream = |name: &str| Stream::detached(seed, name);
         let phases = phases(&stream("tape/phases"));
-        let mut world = World {
+        let world = World {
             brokers: brokers(seed),
             net: net(&stream("tape/net")),
             buggify: stream("tape/buggify").chance(0.7),
@@ -35,16 +35,18 @@ impl Tape {
         schedule::fail_in_series(&stream("tape/series"), &world, &mut faults);
         schedule::part(&stream("tape/partings"), &world, &mut faults);
         schedule::roll(&stream("tape/rolls"), &world, &mut faults);
-        if clients.idle_partitions > 0 {
+        let mut tape = Self { seed, focus: None, world, faults, clients };
+        focus::draw(&stream("tape/focus"), &mut tape);
+        if tape.clients.idle_partitions > 0 {
             // A short journal has no space for what recovery has to know of thousands of logs, and the broker says so.
-            let of_faults = faults.iter_mut().filter_map(|timed| match &mut timed.fault {
+            let of_faults = tape.faults.iter_mut().filter_map(|timed| match &mut timed.fault {
                 Fault::Reconfigure { settings, .. } => Some(settings),
                 _ => None,
             });
-            let of_brokers = world.brokers.iter_mut().map(|broker| &mut broker.config);
+            let of_brokers = tape.world.brokers.iter_mut().map(|broker| &mut broker.config);
             of_brokers.chain(of_faults).for_each(|settings| _ = settings.remove(JOURNAL_BYTES));
         }
-        Self { seed, world, faults, clients }
+        tape
     }
 }
 
@@ -66,8 +68,10 @@ fn brokers(seed: u64) -> Vec<BrokerNode> {
             broker.config = config::draw_member(&stream("tape/broker/0"), index, voters);
         }
         if count > replication_factor(count) && stream("tape/racks").chance(RACKS) {
+            // With alternating racks, even a placement that ignores them has replicas in both.
+            let run = *stream("tape/rack-runs").pick(&[1, 3]);
             for (index, broker) in brokers.iter_mut().enumerate() {
-                broker.config.insert("broker.rack".to_owned(), ["left", "right"][index % 2].to_owned());
+                broker.config.insert("broker.rack".to_owned(), ["left", "right"][index / run % 2].to_owned());
             }
         }
     }

@@ -51,6 +51,7 @@ impl Tape {
         };
         Self {
             seed,
+            focus: None,
             world: World { brokers: vec![broker], net: NetConfig::default(), buggify: false, phases },
             faults: vec![],
             clients: Plan {
@@ -63,6 +64,7 @@ impl Tape {
                 zstd: false,
                 idle_partitions: 0,
                 replication_factor: 1,
+                scenarios: vec![],
             },
         }
     }

@@ -4,6 +4,7 @@
 
 mod config;
 mod draw;
+pub mod focus;
 mod idle;
 mod schedule;
 mod validation;
@@ -27,6 +28,9 @@ use crate::faults::Fault;
 pub struct Tape {
     /// The seed of the run's own random streams: schedule, network, disk, buggify.
     pub seed: u64,
+    /// The [`focus`] that has shaped the world and its faults. It only informs the reader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub focus: Option<String>,
     pub world: World,
     /// The faults, in order.
     pub faults: Vec<Timed>,

@@ -11,7 +11,7 @@ use crate::probes::KNOWN;
 /// One in this many seeds has no faults.
 const QUIET_ONE_IN: u64 = 40;
 /// The time from the last fault to the end of chaos, so that clients are still active after it.
-const CALM_MS: u64 = 2_000;
+pub(super) const CALM_MS: u64 = 2_000;
 /// The probability that another fault interrupts a clean shutdown, and the time in which it does.
 const STOP_DISTURBED: f64 = 0.5;
 const STOP_TAKES_MS: u64 = 60;
@@ -43,12 +43,7 @@ pub fn draw(rng: &Stream, world: &World, clients: usize) -> Vec<Timed> {
     let mut faults = vec![];
     while faults.is_empty() {
         for kind in Fault::KINDS {
-            let is_possible = match kind {
-                "disk-replace" => replaceable(world).next().is_some(),
-                "disk-restore" => world.brokers.len() > 1 && world.brokers[0].dir_count() > 1,
-                kind => world.brokers.len() > 1 || !kind.starts_with("peer-"),
-            };
-            if !rng.chance(probability(kind)) || !is_possible {
+            if !rng.chance(probability(kind)) || !is_possible(kind, world) {
                 continue;
             }
             let mut at_ms = 0;
@@ -57,12 +52,23 @@ pub fn draw(rng: &Stream, world: &World, clients: usize) -> Vec<Timed> {
                 if at_ms >= end {
                     break;
                 }
-                faults.push(Timed { at_ms, fault: fault(kind, rng, world, clients) });
+                let broker = rng.below(world.brokers.len() as u64) as usize;
+                faults
+                    .push(Timed { at_ms, fault: fault(kind, rng, world, clients, (broker, lasts_ms(rng))) });
             }
         }
     }
     faults.sort_by_key(|timed| timed.at_ms);
     faults
+}
+
+/// Whether the world has what a kind of fault needs.
+pub(super) fn is_possible(kind: &str, world: &World) -> bool {
+    match kind {
+        "disk-replace" => replaceable(world).next().is_some(),
+        "disk-restore" => world.brokers.len() > 1 && world.brokers[0].dir_count() > 1,
+        kind => world.brokers.len() > 1 || !kind.starts_with("peer-"),
+    }
 }
 
 /// Kills some processes during a clean shutdown, while the marker is being written.
@@ -292,11 +298,16 @@ pub fn part(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
     });
 }
 
-fn fault(kind: &str, rng: &Stream, world: &World, clients: usize) -> Fault {
-    let broker = rng.below(world.brokers.len() as u64) as usize;
+/// A fault of this kind. It strikes `broker` for at most `for_ms`, as far as its kind has a broker and a duration.
+pub(super) fn fault(
+    kind: &str,
+    rng: &Stream,
+    world: &World,
+    clients: usize,
+    (broker, for_ms): (usize, u64),
+) -> Fault {
     let some_client = |rng: &Stream| rng.below(clients.max(1) as u64) as usize;
     let client = |rng: &Stream| rng.chance(0.6).then(|| some_client(rng));
-    let for_ms = lasts_ms(rng);
     let down_ms = for_ms.min(8_000);
     match kind {
         "kill" => Fault::Kill { broker, down_ms },
@@ -330,8 +341,6 @@ fn fault(kind: &str, rng: &Stream, world: &World, clients: usize) -> Fault {
             let room_bytes = rng.range(0..64) << 10;
             Fault::DiskFull { broker, room_bytes, for_ms: for_ms.min(5_000) }
         }
-        "disk-replace" => disk_replace(rng, world),
-        "bit-flip" => Fault::BitFlip { broker, file: rng.u64(), batch: rng.u64(), bit: rng.u64() },
         "link-slow" => {
             Fault::LinkSlow { broker, client: client(rng), factor: rng.range(2..100) as u32, for_ms }
         }
@@ -355,6 +364,8 @@ fn other_fault(kind: &str, rng: &Stream, world: &World, broker: usize, for_ms: u
     let node = &world.brokers[broker];
     let dir_from = |first| rng.range(first..node.dir_count() as u64) as usize;
     match kind {
+        "disk-replace" => disk_replace(rng, world),
+        "bit-flip" => Fault::BitFlip { broker, file: rng.u64(), batch: rng.u64(), bit: rng.u64() },
         "write-stall" => Fault::WriteStall { broker, dir: dir_from(0), for_ms: for_ms.min(8_000) },
         "file-damage" => {
             let (file, is_lost) = (*rng.pick(&FileKind::ALL), rng.chance(0.4));
@@ -370,6 +381,10 @@ fn other_fault(kind: &str, rng: &Stream, world: &World, broker: usize, for_ms: u
             Fault::DiskRestore { broker, dir: dir_from(1), age_ms: for_ms, down_ms: rng.range(1_000..5_000) }
         }
         "accept-error" => Fault::AcceptError { broker, for_ms: for_ms.min(5_000) },
+        "peer-misresolved" => {
+            let other = another(broker, rng, world);
+            Fault::PeerMisresolved { broker, other, to: another(other, rng, world), for_ms }
+        }
         "at-probe" => Fault::AtProbe {
             probe: probe(rng),
             within_ms: 30_000,

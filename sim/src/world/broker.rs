@@ -44,6 +44,8 @@ pub struct Exit {
 struct State {
     /// The configuration of the next process, by Kafka's names.
     settings: BTreeMap<String, String>,
+    /// The configurations of earlier processes, where they differ.
+    former_settings: Vec<BTreeMap<String, String>>,
     process: Process,
     /// The number of the current process, from 1.
     incarnation: u64,
@@ -96,6 +98,7 @@ impl BrokerHost {
         let spec = Arc::new(spec);
         let state = State {
             settings: spec.config.clone(),
+            former_settings: vec![],
             process: Process::Running,
             incarnation: 1,
             trigger: None,
@@ -290,7 +293,18 @@ impl BrokerHost {
     /// Changes the configuration of later processes.
     pub fn change_settings(&self, settings: &BTreeMap<String, String>) {
         let settings = settings.iter().map(|(name, value)| (name.clone(), value.clone()));
-        self.with(|state| state.settings.extend(settings));
+        self.with(|state| {
+            state.former_settings.push(state.settings.clone());
+            state.settings.extend(settings);
+        });
+    }
+
+    /// The largest value that a setting has had for any process.
+    pub fn largest_setting(&self, name: &str, default: u64) -> u64 {
+        let value = |settings: &BTreeMap<String, String>| {
+            settings.get(name).and_then(|text| text.parse().ok()).unwrap_or(default)
+        };
+        self.with(|state| state.former_settings.iter().map(value).fold(value(&state.settings), u64::max))
     }
 
     /// A setting of the next process.

@@ -10,22 +10,19 @@ use std::time::Duration;
 use madsim::runtime::Handle;
 use norn_clients::check::{Event, History};
 use norn_clients::workload::{names, ClientPlan, Phase, Plan, Workload};
-use norn_env::sim::{node, DiskCtl, NetCtl};
-use norn_env::{clock, task, wait_report};
+use norn_env::sim::node;
+use norn_env::{clock, task};
 
+use super::{gauges, BrokerHost};
+use crate::report::Finding;
 use crate::run::waits;
 
 /// The time limit for operations to end after the faults.
 const HEAL_MAX: Duration = Duration::from_secs(75);
 /// The interval between measurements of the gauges.
 const GAUGE_EVERY: Duration = Duration::from_secs(2);
-/// The limit on connections per client, including those whose end the broker has not noticed yet.
-const CONNECTIONS_PER_CLIENT: u64 = 40;
-/// The limit on tasks of a broker.
-const TASKS_MAX: u64 = 3_000;
-/// The limit on open handles: per existing file, and in addition for files that are being replaced or deleted.
-const HANDLES_PER_FILE: u64 = 2;
-const HANDLES_UNDER_WAY: u64 = 200;
+/// The time limit for all scenarios of a world.
+const SCENARIOS_MAX: Duration = Duration::from_secs(1_800);
 
 fn client_ip(client: usize) -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(10, 0, 1 + (client / 200) as u8, 1 + (client % 200) as u8))
@@ -56,15 +53,15 @@ impl FinishedClients {
 
 /// Starts the clients and waits until all have finished, which they do after the faults. After the time limit,
 /// records each operation that has not ended.
-pub async fn drive(workload: Workload) {
-    let Workload { plan, bootstrap, history, mut phase } = workload.clone();
+pub async fn drive(workload: Workload, brokers: Arc<Vec<BrokerHost>>) {
+    let Workload { plan, history, mut phase, .. } = workload.clone();
     on_host("setup", 1, workload.clone().set_up()).await;
     let finished = FinishedClients::default();
     for client in &plan.clients {
         start(client.clone(), workload.clone(), finished.clone());
     }
     while *phase.borrow_and_update() < Phase::Heal {
-        gauges(&plan, bootstrap.len(), &history);
+        gauges::record(&plan, &brokers, &history);
         // If the sender is dropped, the phase no longer changes.
         if let Ok(Err(_)) = clock::timeout_at(clock::now() + GAUGE_EVERY, phase.changed()).await {
             return;
@@ -79,7 +76,7 @@ pub async fn drive(workload: Workload) {
         }
         clock::sleep(Duration::from_millis(100)).await;
     }
-    gauges(&plan, bootstrap.len(), &history);
+    gauges::record(&plan, &brokers, &history);
 }
 
 /// Runs a client outside the plan on a host that no fault strikes. `number` distinguishes the addresses of such hosts.
@@ -111,25 +108,19 @@ fn start(me: ClientPlan, workload: Workload, finished: FinishedClients) {
     node::register(built.id(), &name, client_ip(client));
 }
 
-/// Records the gauges.
-fn gauges(plan: &Plan, brokers: usize, history: &History) {
-    let at = history.now();
-    let connections = NetCtl::current().connections() as u64;
-    let limit = CONNECTIONS_PER_CLIENT * (plan.clients.len() + brokers) as u64 * brokers as u64;
-    history.record(Event::Gauge { name: "connections".to_owned(), value: connections, limit, at });
-    let tasks = wait_report::task_count() as u64;
-    let limit = TASKS_MAX * brokers as u64;
-    history.record(Event::Gauge { name: "tasks".to_owned(), value: tasks, limit, at });
-    for broker in (1..=brokers).filter_map(|number| Handle::current().get_node(format!("broker-{number}"))) {
-        let (disks, key) = (DiskCtl::current(), node::key(broker.id()));
-        let limit = HANDLES_PER_FILE * disks.files(key).len() as u64 + HANDLES_UNDER_WAY;
-        history.record(Event::Gauge {
-            name: "open files".to_owned(),
-            value: disks.open_files(key),
-            limit,
-            at,
-        });
-    }
+/// Runs the plan's scenarios, up to the first with a wrong outcome.
+pub async fn run_scenarios(Workload { plan, bootstrap, .. }: Workload) -> Option<Finding> {
+    let deadline = clock::now() + SCENARIOS_MAX;
+    let all = async move {
+        for scenario in &plan.scenarios {
+            let wrong = clock::timeout_at(deadline, scenario.run(plan.seed, bootstrap.clone())).await;
+            if let Some(detail) = wrong.unwrap_or_else(|_| Some(format!("{scenario:?} does not end"))) {
+                return Some(Finding::new("conformance", detail));
+            }
+        }
+        None
+    };
+    on_host("scenario", 4, all).await?
 }
 
 /// Records an operation for each client that has not finished.

@@ -104,7 +104,8 @@ pub async fn check(
     let controller = controller.filter(|_| loss == Loss::Hung || rng.chance(0.4));
     let index = controller.unwrap_or(rng.below(brokers.len() as u64) as usize);
     let index = without_vote(brokers, fault_log).unwrap_or(index);
-    if rng.chance(OUTAGE) {
+    let had_outage = rng.chance(OUTAGE);
+    if had_outage {
         part(brokers, index, Duration::from_millis(rng.range(OUTAGE_FOR_MS))).await;
     }
     let (stage, mut stages) = watch::channel(Stage::Prepare);
@@ -127,7 +128,8 @@ pub async fn check(
         Loss::Hung => DiskCtl::current().clear_stalls(lost.key),
         _ => {}
     }
-    if metadata_logs::is_in_one_rack(brokers, failover::TOPIC).await {
+    // After an outage the only broker of a rack may still be fenced.
+    if !had_outage && metadata_logs::is_in_one_rack(brokers, failover::TOPIC).await {
         return vec![Finding::new("failover", "all replicas of a new partition are in one of two racks")];
     }
     let when = format!("when broker {index} was {loss:?}");

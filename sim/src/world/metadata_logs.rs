@@ -107,6 +107,24 @@ pub async fn is_in_one_rack(brokers: &[BrokerHost], topic: &'static str) -> bool
     inspected.await == Ok(true)
 }
 
+/// The replicas that a broker's own metadata give it: the name of each log's directory, with the topic's id.
+pub async fn replicas_of(index: usize, broker: &BrokerHost) -> Result<BTreeMap<String, String>, String> {
+    read_stored(broker, move |stored| {
+        let state = stored.state(stored.last()).map_err(|error| error.to_string())?;
+        let mut replicas = BTreeMap::new();
+        for topic in state.image().topics() {
+            let here = topic
+                .partitions()
+                .filter(|(_, partition)| partition.replicas.contains(&NodeId(index as i32 + 1)));
+            replicas.extend(
+                here.map(|(partition, _)| (format!("{}-{partition}", topic.name), topic.id.to_string())),
+            );
+        }
+        Ok(replicas)
+    })
+    .await
+}
+
 async fn read(index: usize, broker: &BrokerHost) -> Result<StoredLog, String> {
     read_stored(broker, move |stored| {
         let last = stored.last();

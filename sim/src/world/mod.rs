@@ -5,7 +5,9 @@ mod client_hosts;
 mod clients;
 mod disks;
 mod failover;
+mod gauges;
 pub mod metadata_logs;
+mod orphans;
 mod permits;
 mod replicas;
 mod retention;
@@ -106,9 +108,8 @@ async fn run_phases(
         phase.send_replace(next);
     };
     let plan = Arc::new(plan(tape));
-    let workload =
-        Workload { plan, bootstrap: bootstrap.clone(), history: history.clone(), phase: phases_seen };
-    let mut drive = task::spawn("workload", client_hosts::drive(workload.clone()));
+    let workload = Workload { plan, bootstrap, history: history.clone(), phase: phases_seen };
+    let mut drive = task::spawn("workload", client_hosts::drive(workload.clone(), brokers.clone()));
 
     clock::sleep(ms(phases.start_ms)).await;
     enter(Phase::Steady);
@@ -132,7 +133,8 @@ async fn run_phases(
     }
     enter(Phase::ReadBack);
     let bound = clock::now() + ms(phases.read_back_ms_max);
-    let mut read_back = task::spawn("read-back", client_hosts::on_host("reader", 2, workload.read_back()));
+    let mut read_back =
+        task::spawn("read-back", client_hosts::on_host("reader", 2, workload.clone().read_back()));
     if clock::timeout_at(bound, &mut read_back).await.is_err() {
         if waits.is_empty() {
             waits = waits::lines().await;
@@ -141,11 +143,7 @@ async fn run_phases(
         findings.push(Finding::new("liveness", detail));
     }
     drop((drive, read_back));
-    findings.extend(replicas::differences(&brokers, &injector.fault_log()).await);
-    findings.extend(metadata_logs::differences(&brokers, &injector.fault_log()).await);
-    findings.extend(retention::check(&tape.clients.topics, &brokers, &injector.fault_log()).await);
-    inspect_idle_brokers(&brokers, &history, began).await;
-    findings.extend(failover::check(tape.seed, &brokers, bootstrap, &injector.fault_log()).await);
+    inspect(tape, &brokers, workload, &injector.fault_log(), began, &mut findings).await;
     enter(Phase::Done);
 
     conclude(tape, &brokers, &history, began, injector.fault_log(), findings, waits).await
@@ -199,10 +197,27 @@ fn bootstrap(brokers: &[BrokerHost]) -> Vec<SocketAddr> {
     (0..brokers.len()).map(|index| SocketAddr::from((broker_ip(index), 9092))).collect()
 }
 
-/// Records the brokers' remaining resources when they are idle.
-async fn inspect_idle_brokers(brokers: &[BrokerHost], history: &History, began: Duration) {
-    disks::record_logs(brokers, history, began).await;
-    permits::record_budgets(brokers, history).await;
+/// Examines the healed brokers once the clients have ended: their disks, their answers to the scenarios, their remaining resources,
+/// and a failover.
+async fn inspect(
+    tape: &Tape,
+    brokers: &[BrokerHost],
+    workload: Workload,
+    fault_log: &FaultLog,
+    began: Duration,
+    findings: &mut Vec<Finding>,
+) {
+    findings.extend(replicas::differences(brokers, fault_log).await);
+    findings.extend(metadata_logs::differences(brokers, fault_log).await);
+    // Scenarios need healthy brokers.
+    if findings.is_empty() {
+        findings.extend(client_hosts::run_scenarios(workload.clone()).await);
+    }
+    findings.extend(retention::check(&tape.clients.topics, brokers, fault_log).await);
+    disks::record_logs(brokers, &workload.history, began).await;
+    findings.extend(orphans::check(brokers).await);
+    permits::record_budgets(brokers, &workload.history).await;
+    findings.extend(failover::check(tape.seed, brokers, workload.bootstrap, fault_log).await);
 }
 
 /// Stops the brokers like an operator. Each must shut down cleanly.

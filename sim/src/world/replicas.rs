@@ -1,7 +1,8 @@
-//! `log-matching`: after the faults, the replicas of each partition have the same records, batch for batch. Compares the
+//! `log-matching`: after the faults, the replicas of each partition have the same records, byte for byte. Compares the
 //! files on the brokers' disks, not what clients see.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use norn_env::clock;
@@ -19,8 +20,8 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Partitions that one finding names.
 const NAMED_MAX: usize = 3;
 
-/// A batch: offset, next offset, leader epoch and CRC.
-type BatchKey = (i64, i64, i32, u32);
+/// A batch: offset, next offset, leader epoch, and the hash of all its bytes.
+type BatchKey = (i64, i64, i32, u64);
 
 /// The batches of one log, and the offset after the last one that it ever had.
 #[derive(Default)]
@@ -90,7 +91,8 @@ fn logs(broker: &BrokerHost) -> Logs {
         if LogId::parse_dir_name(name).is_none() {
             continue;
         }
-        let of_log = |path: &str| path.starts_with(&format!("{dir}/")) && path.ends_with(".log");
+        let prefix = format!("{dir}/");
+        let of_log = |path: &str| path.starts_with(&prefix) && path.ends_with(".log");
         let mut log = Batches::default();
         for segment in files.iter().filter(|file| of_log(&file.path)) {
             let bytes = disk.read_cached(broker.key, &segment.path, 0, segment.len as usize);
@@ -100,9 +102,11 @@ fn logs(broker: &BrokerHost) -> Logs {
             let mut at = 0;
             while let Ok(header) = BatchHeader::parse(&bytes[at..]) {
                 let (first, next) = (header.base_offset.0, header.next_offset().0);
-                log.batches.push((first, next, header.leader_epoch.0, header.crc));
+                let end = (at + header.total_len()).min(bytes.len());
+                let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&bytes[at..end]);
+                log.batches.push((first, next, header.leader_epoch.0, hash));
                 log.end = log.end.max(next);
-                at = (at + header.total_len()).min(bytes.len());
+                at = end;
             }
         }
         logs.insert((name.to_owned(), id), log);

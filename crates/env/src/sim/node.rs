@@ -41,6 +41,11 @@ pub fn register(id: NodeId, name: &str, ip: IpAddr) {
     world.net.set_ip(key(id), ip);
 }
 
+/// Lets the name of the node `named` resolve to the address of the node `to`, for the node `asking`.
+pub fn resolve_to(asking: u64, named: u64, to: u64) {
+    world().names.of(asking, |node| node.misresolved.insert(named, to));
+}
+
 /// The name of a node, or its number if it has none.
 pub fn name(node: u64) -> String {
     world().names.name(node)
@@ -50,6 +55,8 @@ pub fn name(node: u64) -> String {
 pub(crate) struct Node {
     name: Option<String>,
     random: Option<Stream>,
+    /// The nodes whose names lead this one to another node.
+    misresolved: BTreeMap<u64, u64>,
 }
 
 /// The names of the nodes, which survive their processes.
@@ -61,10 +68,11 @@ impl Names {
         f(self.0.lock().expect("no holder panics").entry(node).or_default())
     }
 
-    /// The node of this name.
-    pub(crate) fn find(&self, name: &str) -> Option<u64> {
+    /// The node to which this name leads the node `asking`.
+    pub(crate) fn resolve(&self, asking: u64, name: &str) -> Option<u64> {
         let nodes = self.0.lock().expect("no holder panics");
-        nodes.iter().find(|(_, node)| node.name.as_deref() == Some(name)).map(|(key, _)| *key)
+        let (named, _) = nodes.iter().find(|(_, node)| node.name.as_deref() == Some(name))?;
+        Some(*nodes.get(&asking).and_then(|node| node.misresolved.get(named)).unwrap_or(named))
     }
 
     pub(crate) fn name(&self, node: u64) -> String {

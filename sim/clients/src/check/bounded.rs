@@ -1,5 +1,5 @@
-//! `bounded`: gauges stay below their limits while the clients run. These are the connections of all hosts, the tasks
-//! in the wait-for report, and each broker's open files, whose limit depends on the files on its disks.
+//! `bounded`: gauges stay below their limits while the clients run. These are connections and tasks, and each broker's open
+//! files, journals, snapshots, disk queues, and memory for requests, records and responses.
 
 use std::collections::BTreeMap;
 

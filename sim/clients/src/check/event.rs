@@ -9,6 +9,8 @@ use base64::prelude::{Engine, BASE64_URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::linearizable::{TopicAnswer, TopicOp};
+
 /// A topic's id as Kafka prints it.
 pub fn printed_id(id: Uuid) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(id)
@@ -200,6 +202,10 @@ pub enum Event {
     SettingDone { change: u64, acked: bool, at: Duration },
     /// A client described a topic's own configuration.
     SettingsDescribed { topic: Arc<str>, settings: BTreeMap<String, String>, span: Span },
+    /// An operation on a topic that several clients change was sent to the broker with this index.
+    TopicOpSent { call: u64, topic: Arc<str>, op: TopicOp, broker: usize, at: Duration },
+    /// The operation got a definite answer.
+    TopicOpDone { call: u64, answer: TopicAnswer, at: Duration },
     /// A group member was assigned these partitions in this generation.
     Assigned {
         group: Arc<str>,

@@ -17,6 +17,7 @@ mod group_progress;
 mod high_watermark;
 mod history;
 mod latency;
+mod linearizable;
 mod liveness;
 mod log;
 mod log_start;
@@ -41,9 +42,10 @@ pub use event::{
     AskedTime, Content, Event, ListedTopic, Reader, Seen, Span, TopicFacts, TopicPartition, Trim,
 };
 pub use history::{History, OpGuard};
+pub use linearizable::{TopicAnswer, TopicOp};
 use log::Log;
 pub use metadata::DELETED_FILES_LINGER;
-pub use permits::used as used_budgets;
+pub use permits::{limits as budget_limits, used as used_budgets};
 pub use stats::{AckTimes, Stats};
 
 /// A broken promise.
@@ -71,6 +73,7 @@ const CHECKERS: &[Checker] = &[
     ("offset-for-time", offset_lookup::check),
     ("settings", settings::check),
     ("metadata", metadata::check),
+    ("metadata-linearizable", linearizable::check),
     ("group-exclusive", group_owners::check),
     ("group-progress", group_progress::check),
     ("offset-commit-durable", offset_commits::check),

@@ -22,7 +22,16 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
 
 /// The bytes in use of each budget, from a broker's metrics.
 pub fn used(metrics: &str) -> Vec<(String, i64)> {
-    let lines = metrics.lines().filter_map(|line| line.strip_prefix("norn_budget_used_bytes{"));
+    by_labels(metrics, "norn_budget_used_bytes{")
+}
+
+/// The limit of each budget in bytes, in the same order.
+pub fn limits(metrics: &str) -> Vec<(String, i64)> {
+    by_labels(metrics, "norn_budget_bytes{")
+}
+
+fn by_labels(metrics: &str, prefix: &str) -> Vec<(String, i64)> {
+    let lines = metrics.lines().filter_map(|line| line.strip_prefix(prefix));
     let parsed = lines.filter_map(|line| {
         let (labels, value) = line.rsplit_once("} ")?;
         Some((labels.to_owned(), value.trim().parse().ok()?))

@@ -157,6 +157,11 @@ impl Cluster {
         }
     }
 
+    /// The connection to a broker that is chosen anew at each call.
+    pub async fn random(&mut self) -> Result<Arc<Connection>, CallError> {
+        self.connect(*self.rng.pick(&self.bootstrap)).await
+    }
+
     /// The connection to an address. Connects if there is none.
     pub async fn connect(&mut self, addr: SocketAddr) -> Result<Arc<Connection>, CallError> {
         if let Some(open) = self.connections.get(&addr).filter(|connection| connection.is_open()) {

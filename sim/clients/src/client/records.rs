@@ -11,7 +11,7 @@ const MARK: u32 = 0x4e4f_524e;
 const FIXED: usize = 4 + 4 + 4 + 8 + 8 + 4;
 
 /// A batch to be built.
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct BatchSpec {
     pub first: Content,
     pub count: u32,
@@ -206,7 +206,7 @@ mod tests {
         let spec = spec(Compression::None);
         for counter in 0..72 {
             let content = Content { counter, ..spec.first };
-            let whole = record(&BatchSpec { first: content, ..spec.clone() }, 0);
+            let whole = record(&BatchSpec { first: content, ..spec }, 0);
             assert_eq!(odd(&whole, content), None);
             let other = key(content).is_none().then(Bytes::new);
             assert!(odd(&Record { key: other, ..whole.clone() }, content).is_some());

@@ -5,11 +5,9 @@ use std::sync::Arc;
 
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
-use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::{
     DeleteGroupsRequest, DeleteRecordsRequest, DescribeClusterRequest, DescribeConfigsRequest,
-    DescribeGroupsRequest, ElectLeadersRequest, IncrementalAlterConfigsRequest, ListGroupsRequest,
-    MetadataRequest,
+    DescribeGroupsRequest, ElectLeadersRequest, ListGroupsRequest, MetadataRequest,
 };
 use kafka_protocol::protocol::StrBytes;
 use norn_env::clock::Duration;
@@ -20,6 +18,7 @@ use super::errors::{
 };
 use super::plan::{Role, TrimPlan};
 use super::reading::{list_offset, EARLIEST, LATEST};
+use super::requests::{self, BROKER, TIMEOUT_MS, TOPIC};
 use super::{inspection, limits, short_lived};
 use crate::check::{Event, ListedTopic, TopicPartition};
 use crate::client::topic_name;
@@ -27,10 +26,6 @@ use crate::client::{CallError, Connection};
 
 /// The source of a setting that was set for the topic itself.
 const SET_FOR_THE_TOPIC: i8 = 1;
-/// The time limit for a change by the broker, in ms.
-pub const TIMEOUT_MS: i32 = 3_000;
-/// The resource type of a topic.
-const TOPIC: i8 = 2;
 
 /// A change of a topic's setting. `None` removes it from the topic.
 #[derive(Clone)]
@@ -125,11 +120,7 @@ pub async fn setting(
     topic: &str,
     name: &'static str,
 ) -> Result<Option<String>, CallError> {
-    let resource = DescribeConfigsResource::default()
-        .with_resource_type(TOPIC)
-        .with_resource_name(StrBytes::from_string(topic.to_owned()))
-        .with_configuration_keys(Some(vec![StrBytes::from_static_str(name)]));
-    let request = |_| DescribeConfigsRequest::default().with_resources(vec![resource]);
+    let request = |_| requests::describe((TOPIC, topic), name);
     let (response, _) = actor.cluster.call(connection, 1, request).await?;
     let configs = response.results.into_iter().flat_map(|result| result.configs);
     Ok(configs.filter_map(|config| config.value).map(|value| value.to_string()).next())
@@ -166,26 +157,13 @@ pub async fn describe_configs(
 fn draw_alteration(actor: &Actor, topics: &[usize]) -> Option<Alteration> {
     let topic = pick(actor, topics)?;
     let rng = actor.cluster.rng();
-    let (name, value) = match rng.below(3) {
+    let (name, value) = match rng.below(4) {
         0 => ("segment.bytes", rng.range(1 << 20..4 << 20)),
         1 => ("segment.ms", rng.range(2_000..60_000)),
+        2 => ("min.insync.replicas", 1 + rng.below(actor.plan.replication_factor as u64)),
         _ => ("index.interval.bytes", rng.range(64..8_192)),
     };
     Some(Alteration { topic, name, value: rng.chance(0.7).then(|| value.to_string()) })
-}
-
-/// The request that sets a topic's setting, or removes it.
-fn alter_request(topic: &str, name: &'static str, value: Option<String>) -> IncrementalAlterConfigsRequest {
-    let config = AlterableConfig::default()
-        .with_name(StrBytes::from_static_str(name))
-        // The operations: set and delete.
-        .with_config_operation(if value.is_some() { 0 } else { 1 })
-        .with_value(value.map(StrBytes::from_string));
-    let resource = AlterConfigsResource::default()
-        .with_resource_type(TOPIC)
-        .with_resource_name(StrBytes::from_string(topic.to_owned()))
-        .with_configs(vec![config]);
-    IncrementalAlterConfigsRequest::default().with_resources(vec![resource])
 }
 
 /// Repeats the unanswered change, or makes another one. Returns whether it succeeded.
@@ -200,7 +178,7 @@ async fn alter(
     };
     *unanswered = Some(alteration.clone());
     let Alteration { topic, name, value } = alteration;
-    let request = alter_request(&topic, name, value.clone());
+    let request = requests::set((TOPIC, &topic), name, value.as_deref());
     let change = actor.history().set_setting(&topic, name, value);
     let validate_only = actor.cluster.rng().chance(0.1);
     if validate_only {
@@ -228,8 +206,8 @@ async fn alter_brokers(actor: &mut Actor, connection: &Connection) -> Result<(),
     let (name, values) =
         rng.pick(&[("log.index.interval.bytes", 64..8_192), ("log.roll.ms", 2_000..60_000)]).clone();
     let broker = if rng.chance(0.5) { (connection.broker() + 1).to_string() } else { String::new() };
-    let mut request = alter_request(&broker, name, rng.chance(0.7).then(|| rng.range(values).to_string()));
-    request.resources[0].resource_type = inspection::BROKER;
+    let value = rng.chance(0.7).then(|| rng.range(values).to_string());
+    let request = requests::set((BROKER, &broker), name, value.as_deref());
     let (response, _) = actor.cluster.call(connection, 0, |_| request).await?;
     if let Some(result) =
         response.responses.iter().find(|result| result.error_code != 0 && !passes(result.error_code))
@@ -257,7 +235,7 @@ async fn elect_preferred(actor: &mut Actor, connection: &Connection) -> Result<(
 /// Sets or removes a topic's setting. Returns whether that was acknowledged.
 pub async fn set_config(actor: &mut Actor, topic: &str, name: &'static str, value: Option<i64>) -> bool {
     let connection = actor.cluster.any().await;
-    let request = alter_request(topic, name, value.map(|value| value.to_string()));
+    let request = requests::set((TOPIC, topic), name, value.map(|value| value.to_string()).as_deref());
     let altered = actor.cluster.call(&connection, 0, |_| request).await;
     altered.is_ok_and(|(response, _)| response.responses.iter().all(|result| result.error_code == 0))
 }

@@ -8,10 +8,8 @@ use kafka_protocol::messages::{
 
 use super::actor::Actor;
 use super::plan::TopicPlan;
+use super::requests::BROKER;
 use crate::client::{topic_name, CallError, Connection};
-
-/// The resource type of a broker.
-pub const BROKER: i8 = 4;
 
 /// Asks a broker one of the questions.
 pub async fn inspect(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {

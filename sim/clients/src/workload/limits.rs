@@ -9,12 +9,12 @@ use kafka_protocol::messages::{BrokerId, CreateTopicsRequest};
 use norn_env::clock;
 
 use super::actor::Actor;
-use super::admin::TIMEOUT_MS;
 use super::errors::{
     passes, CORRUPT_MESSAGE, INVALID_CONFIG, INVALID_PARTITIONS, INVALID_RECORD, INVALID_REPLICATION_FACTOR,
     INVALID_REPLICA_ASSIGNMENT, INVALID_TIMESTAMP, INVALID_TOPIC, MESSAGE_TOO_LARGE, RECORD_LIST_TOO_LARGE,
 };
 use super::idempotent::compression;
+use super::requests::TIMEOUT_MS;
 use crate::check::{Content, Event, TopicPartition};
 use crate::client::{
     encode_batch, produce_request, topic_name, BatchSpec, CallError, Compression, Connection, Defect,

@@ -6,6 +6,7 @@ mod admin;
 mod commits;
 mod committer;
 mod consumer;
+mod contender;
 mod errors;
 pub mod failover;
 mod idempotent;
@@ -21,6 +22,8 @@ mod plan;
 mod plan_subset;
 mod read_back;
 mod reading;
+mod requests;
+pub mod scenarios;
 mod setup;
 mod shape;
 mod short_lived;
@@ -110,6 +113,7 @@ async fn work(actor: &mut Actor) {
         Role::Member { .. } => member::run(actor).await,
         Role::Committer { .. } => committer::run(actor).await,
         Role::Admin { .. } => admin::run(actor).await,
+        Role::Contender => contender::run(actor).await,
         Role::SlowReader { .. } => slow_reader::run(actor).await,
     }
 }

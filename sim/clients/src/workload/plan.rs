@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::check::{TopicFacts, Trim};
 use crate::client::{ClientOptions, VersionChoice};
+use crate::workload::scenarios::Scenario;
 use crate::workload::WorldShape;
 
 /// The topics and clients of a world.
@@ -31,6 +32,9 @@ pub struct Plan {
     /// The number of replicas of each partition.
     #[serde(default = "one_replica")]
     pub replication_factor: i16,
+    /// The scripts that run after the final read.
+    #[serde(default)]
+    pub scenarios: Vec<Scenario>,
 }
 
 fn one_replica() -> i16 {
@@ -99,6 +103,8 @@ pub enum Role {
     Committer { partitions: i32, window: usize },
     /// Creates, deletes, changes and describes topics.
     Admin { topics: Vec<usize> },
+    /// Creates, deletes, changes and describes the same topics as the other clients with this role.
+    Contender,
     /// Fetches a whole topic and reads one byte per second.
     #[serde(rename = "dribbler")]
     SlowReader { topic: usize },
@@ -140,6 +146,7 @@ impl Plan {
             zstd,
             idle_partitions,
             replication_factor: one_replica(),
+            scenarios: Scenario::draw(rng, shape),
         }
     }
 
@@ -182,6 +189,11 @@ impl Plan {
                 configs: BTreeMap::new(),
             })
             .collect()
+    }
+
+    /// Adds a client with this role, and draws its behaviour.
+    pub fn add_client(&mut self, rng: &Stream, role: Role) {
+        self.clients.push(client(rng, self.client_count(), role));
     }
 
     /// An upper bound of the clients' numbers.
@@ -289,6 +301,9 @@ fn roles(rng: &Stream, topics: &[TopicPlan]) -> Vec<Role> {
         for _ in 0..*rng.pick(&[1, 1, 2]) {
             roles.push(Role::Admin { topics: (0..topics.len()).collect() });
         }
+    }
+    if rng.chance(0.3) {
+        roles.extend(vec![Role::Contender; 3]);
     }
     roles
 }

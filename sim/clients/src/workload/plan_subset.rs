@@ -11,7 +11,7 @@ impl Role {
             | Self::Consumer { topics, .. }
             | Self::Admin { topics } => topics.clone(),
             Self::Member { topic, .. } | Self::SlowReader { topic } => vec![*topic],
-            Self::Committer { .. } => vec![],
+            Self::Committer { .. } | Self::Contender => vec![],
         }
     }
 
@@ -28,7 +28,7 @@ impl Role {
                 }
             }
             Self::Member { topic, .. } | Self::SlowReader { topic } => *topic = index(*topic)?,
-            Self::Committer { .. } => {}
+            Self::Committer { .. } | Self::Contender => {}
         }
         Some(self)
     }

@@ -5,21 +5,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
-use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
-use kafka_protocol::messages::{
-    CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, ProduceRequest,
-};
+use kafka_protocol::messages::{DeleteTopicsRequest, ProduceRequest};
 use norn_env::clock::{self, Duration};
 use uuid::Uuid;
 
 use super::actor::Actor;
-use super::admin::{set_config, TIMEOUT_MS};
+use super::admin::set_config;
 use super::errors::{
     INVALID_PARTITIONS, MESSAGE_TOO_LARGE, TOPIC_ALREADY_EXISTS, UNKNOWN_TOPIC_OR_PARTITION,
 };
 use super::reading::{latest, read_to, wait_until_new, Reading, TRANSFERRED_IN_TIME};
+use super::requests::{self, TIMEOUT_MS};
 use super::{limits, own_group};
 use crate::check::{Content, Event, TopicFacts, TopicPartition, Trim};
 use crate::client::topic_name;
@@ -122,12 +120,7 @@ async fn create(actor: &mut Actor, name: &Arc<str>) -> Option<Uuid> {
     let connection = actor.cluster.any().await;
     let limit = CreatableTopicConfig::default().with_name("max.message.bytes".into());
     let limit = limit.with_value(Some(limits::BATCH_BYTES_MAX.to_string().into()));
-    let topic = CreatableTopic::default()
-        .with_name(topic_name(name))
-        .with_num_partitions(1)
-        .with_replication_factor(-1)
-        .with_configs(vec![limit]);
-    let request = |_| CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(TIMEOUT_MS);
+    let request = |_| requests::create(requests::topic(name, 1).with_configs(vec![limit]));
     // From version 7 on, the response contains the id.
     let (response, span) = actor.cluster.call(&connection, 7, request).await.ok()?;
     let [result] = &response.topics[..] else {
@@ -265,9 +258,7 @@ async fn send<'a>(
 async fn grow(actor: &mut Actor, tp: &TopicPartition) -> bool {
     let total = actor.cluster.rng().range(2..5) as i32;
     let connection = actor.cluster.any().await;
-    let topic = CreatePartitionsTopic::default().with_name(topic_name(&tp.topic)).with_count(total);
-    let request = CreatePartitionsRequest::default().with_timeout_ms(TIMEOUT_MS);
-    let request = request.with_topics(vec![topic.with_assignments(None)]);
+    let request = requests::grow(&tp.topic, total);
     actor.record(Event::PartitionsAsked { topic: tp.topic.clone(), id: tp.id, count: total });
     let Ok((response, span)) = actor.cluster.call(&connection, 0, |_| request).await else { return false };
     match response.results.first().map(|result| result.error_code) {

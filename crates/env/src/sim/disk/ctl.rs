@@ -125,6 +125,12 @@ impl DiskCtl {
         self.0.with(node, |node| node.volumes.values().map(|volume| volume.tree.opens()).sum())
     }
 
+    /// The length in bytes of each write that the node has submitted, and that has not ended.
+    pub fn queued_writes(&self, node: u64) -> Vec<u64> {
+        let len = |bufs: &[Bytes]| bufs.iter().map(|buf| buf.len() as u64).sum();
+        self.0.with(node, |node| node.underway.values().map(|write| len(&write.bufs)).collect())
+    }
+
     /// Makes the next kill of the node a power loss.
     pub fn power_fail_on_next_reset(&self, node: u64) {
         self.0.with(node, |node| node.power_fails = true);

@@ -61,7 +61,7 @@ pub(super) struct Node {
     /// Random numbers for the outcome of crashes, which must not depend on the number of operations before.
     pub(super) crash_rng: Stream,
     last_token: u64,
-    underway: BTreeMap<u64, Underway>,
+    pub(super) underway: BTreeMap<u64, Underway>,
 }
 
 impl Node {

@@ -91,7 +91,10 @@ pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>
     let ip = match host.parse() {
         Ok(ip) => Some(ip),
         Err(_) if host == "localhost" => Some(Ipv4Addr::LOCALHOST.into()),
-        Err(_) => world.names.find(host).and_then(|node| world.net.with(|state| state.ip_of(node))),
+        Err(_) => world
+            .names
+            .resolve(node::current(), host)
+            .and_then(|node| world.net.with(|state| state.ip_of(node))),
     };
     Ok(ip.map(|ip| SocketAddr::new(ip, port)).into_iter().collect())
 }

@@ -1,0 +1,169 @@
+//! `metadata-linearizable`: the operations of several clients on one topic name, through any brokers and during any faults, have one
+//! order that explains all their answers. An operation that ended before another began comes first in it.
+//!
+//! The search is that of Wing and Gong, with Lowe's cache of visited states ("Testing for linearizability", 2017). Names are
+//! independent of each other, and clients use each for a few seconds only, which keeps a search small.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::context::CheckContext;
+use super::event::Event;
+use super::log::Log;
+
+/// An operation on a topic with one setting, which is a list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum TopicOp {
+    /// Creates the topic with one partition and an empty list.
+    Create,
+    Delete,
+    /// Raises the number of partitions to this one.
+    Grow(usize),
+    Append(u64),
+    Subtract(u64),
+    /// Replaces all settings: by a list with this entry, or by none.
+    Replace(Option<u64>),
+    DescribeList,
+    DescribePartitions,
+}
+
+/// The definite answer to a [`TopicOp`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum TopicAnswer {
+    Done,
+    UnknownTopic,
+    /// The topic or the partitions exist already.
+    Exists,
+    List(Vec<u64>),
+    Partitions(usize),
+}
+
+/// The number of partitions and the list, if the topic exists.
+type State = Option<(usize, Vec<u64>)>;
+
+/// Applies an operation to the sequential model.
+fn apply(state: &mut State, op: TopicOp) -> TopicAnswer {
+    match (op, state.as_mut()) {
+        (TopicOp::Create, None) => *state = Some((1, vec![])),
+        (_, None) => return TopicAnswer::UnknownTopic,
+        (TopicOp::Delete, _) => *state = None,
+        (TopicOp::Grow(count), Some((partitions, _))) if count > *partitions => *partitions = count,
+        (TopicOp::Create | TopicOp::Grow(_), _) => return TopicAnswer::Exists,
+        (TopicOp::Append(entry), Some((_, list))) if list.contains(&entry) => {}
+        (TopicOp::Append(entry), Some((_, list))) => list.push(entry),
+        (TopicOp::Subtract(entry), Some((_, list))) => list.retain(|other| *other != entry),
+        (TopicOp::Replace(entry), Some((_, list))) => *list = Vec::from_iter(entry),
+        (TopicOp::DescribeList, Some((_, list))) => return TopicAnswer::List(list.clone()),
+        (TopicOp::DescribePartitions, Some((partitions, _))) => return TopicAnswer::Partitions(*partitions),
+    }
+    TopicAnswer::Done
+}
+
+struct Call<'a> {
+    op: TopicOp,
+    broker: usize,
+    sent: Duration,
+    /// Without an answer, the operation may take effect at any later time, or never.
+    answer: Option<(&'a TopicAnswer, Duration)>,
+}
+
+pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
+    let mut answers = BTreeMap::new();
+    let mut topics: BTreeMap<&str, Vec<Call<'_>>> = BTreeMap::new();
+    for event in log.events.iter().rev() {
+        match event {
+            Event::TopicOpDone { call, answer, at } => _ = answers.insert(call, (answer, *at)),
+            Event::TopicOpSent { call, topic, op, broker, at } => {
+                let call = Call { op: *op, broker: *broker, sent: *at, answer: answers.remove(call) };
+                topics.entry(topic).or_default().push(call);
+            }
+            _ => {}
+        }
+    }
+    let finding = |(topic, calls): (&&str, &Vec<Call<'_>>)| {
+        let (Call { op, broker, sent, answer }, state) = first_unexplained(calls)?;
+        Some(format!(
+            "{topic}: no order of operations explains that broker {broker} answered {op:?}, sent at {:.3} s, with {:?}; \
+             one order gives the partitions and the list {state:?}",
+            sent.as_secs_f64(),
+            answer.as_ref()?.0
+        ))
+    };
+    topics.iter().filter_map(finding).collect()
+}
+
+/// The call whose answer no order gets past, and a state before it. `None` if the calls are linearizable.
+fn first_unexplained<'a>(calls: &'a [Call<'a>]) -> Option<(&'a Call<'a>, State)> {
+    let mut stack: Vec<(Vec<usize>, State)> = vec![((0..calls.len()).collect(), None)];
+    let mut visited = BTreeSet::new();
+    let mut furthest = None;
+    while let Some((left, state)) = stack.pop() {
+        let (done, first) = left.iter().filter_map(|at| Some((calls[*at].answer?.1, *at))).min()?;
+        for at in left.iter().filter(|at| calls[**at].sent <= done) {
+            let mut next = state.clone();
+            let expected = apply(&mut next, calls[*at].op);
+            // An unanswered call without an effect explains nothing.
+            if calls[*at].answer.map_or(next != state, |(answer, _)| *answer == expected) {
+                let step = (Vec::from_iter(left.iter().copied().filter(|other| other != at)), next);
+                stack.extend(visited.insert(step.clone()).then_some(step));
+            }
+        }
+        furthest = furthest.max(Some((done, first, state)));
+    }
+    furthest.map(|(_, first, state)| (&calls[first], state))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::{ctx, secs};
+    use super::TopicAnswer::*;
+    use super::TopicOp::*;
+    use super::*;
+
+    /// The findings for a topic that was created at first. An answer at second 0 never came.
+    fn findings(calls: &[(u64, TopicOp, u64, TopicAnswer)]) -> Vec<String> {
+        let mut events = vec![];
+        for (call, (sent, op, done, answer)) in (0..).zip([&[(0, Create, 1, Done)], calls].concat()) {
+            events.push(Event::TopicOpSent { call, topic: "t".into(), op, broker: 0, at: secs(sent) });
+            events.extend((done > 0).then(|| Event::TopicOpDone { call, answer, at: secs(done) }));
+        }
+        check(&Log::of(&events), &ctx())
+    }
+
+    #[test]
+    fn only_concurrent_operations_may_change_places() {
+        let read = (8, DescribeList, 9, List(vec![2, 1]));
+        assert!(findings(&[(2, Append(1), 5, Done), (4, Append(2), 6, Done), read.clone()]).is_empty());
+        let found = findings(&[(2, Append(1), 3, Done), (4, Append(2), 6, Done), read]);
+        assert!(
+            found[0].contains("DescribeList, sent at 8.000 s") && found[0].contains("[1, 2]"),
+            "{found:?}"
+        );
+    }
+
+    #[test]
+    fn one_of_two_concurrent_deletions_succeeds() {
+        let second = |answer| findings(&[(2, Delete, 5, Done), (3, Delete, 4, answer)]).len();
+        assert_eq!([UnknownTopic, Done].map(second), [0, 1]);
+        assert_eq!(findings(&[(2, Delete, 3, UnknownTopic)]).len(), 1);
+    }
+
+    #[test]
+    fn an_unanswered_operation_takes_effect_late_or_never_but_is_not_undone() {
+        let reads = |(first, second)| {
+            let read = |at, count| (at, DescribePartitions, at + 1, Partitions(count));
+            findings(&[(2, Grow(3), 0, Done), read(4, first), read(6, second)]).len()
+        };
+        assert_eq!([(1, 1), (1, 3), (3, 3), (3, 1)].map(reads), [0, 0, 0, 1]);
+    }
+
+    #[test]
+    fn an_unanswered_operation_does_not_take_effect_twice() {
+        let calls = [(2, Delete, 0, Done), (3, Create, 4, Done), (5, Create, 6, Done)];
+        assert_eq!((findings(&calls[..2]).len(), findings(&calls).len()), (0, 1));
+    }
+}

@@ -1,0 +1,145 @@
+//! Administrators that create, change, describe and delete the same topics at the same time, each time through another broker.
+
+use std::time::Duration;
+
+use kafka_protocol::messages::alter_configs_request::{AlterConfigsResource, AlterableConfig};
+use kafka_protocol::messages::describe_topic_partitions_request::TopicRequest;
+use kafka_protocol::messages::{AlterConfigsRequest, DescribeTopicPartitionsRequest};
+
+use super::actor::Actor;
+use super::errors::{INVALID_PARTITIONS, TOPIC_ALREADY_EXISTS, UNKNOWN_TOPIC_OR_PARTITION};
+use super::requests::{self, APPEND, SUBTRACT, TOPIC};
+use crate::check::{Event, Span, TopicAnswer, TopicOp};
+use crate::client::{topic_name, Cluster, Connection};
+
+/// How long all clients use one name.
+const NAME_LASTS_S: u64 = 10;
+/// A setting that is a list and has no effect. Its entries look like `7:1`.
+const LIST: &str = "leader.replication.throttled.replicas";
+/// A broker that reaches no controller for a second describes what it knows itself. Faster descriptions are current.
+const CURRENT_WITHIN: Duration = Duration::from_millis(800);
+/// Shorter than most times for which a broker is cut off.
+const DELETION_TIMEOUT_MS: i32 = 1_000;
+
+/// Works until the end of the faults.
+pub async fn run(actor: &mut Actor) {
+    let mut next = None;
+    while actor.works() {
+        let Ok(connection) = actor.cluster.random().await else {
+            actor.cluster.pause().await;
+            continue;
+        };
+        actor.cluster.worked();
+        let (call, at) = (actor.history().next_id(), actor.history().now());
+        let topic = format!("shared-{}", at.as_secs() / NAME_LASTS_S);
+        let op = next.unwrap_or_else(|| draw(actor));
+        actor.record(Event::TopicOpSent {
+            call,
+            topic: topic.as_str().into(),
+            op,
+            broker: connection.broker(),
+            at,
+        });
+        let answer = send(&mut actor.cluster, &connection, &topic, op).await;
+        // A stale read is likeliest right after a change. Each unanswered change doubles the checker's work, so few follow each other.
+        let pause_ms;
+        (next, pause_ms) = match (&answer, op) {
+            (None, _) => (None, 2_500),
+            (Some(TopicAnswer::Done), TopicOp::Create) if actor.cluster.rng().chance(0.4) => {
+                (Some(TopicOp::Delete), 0)
+            }
+            (Some(TopicAnswer::UnknownTopic), _) => (Some(TopicOp::Create), 100),
+            (Some(TopicAnswer::Done | TopicAnswer::Exists), TopicOp::Grow(_)) => {
+                (Some(TopicOp::DescribePartitions), 0)
+            }
+            (Some(TopicAnswer::Done | TopicAnswer::Exists), _) => (Some(TopicOp::DescribeList), 0),
+            _ => (None, actor.cluster.rng().below(1_500)),
+        };
+        if let Some(answer) = answer {
+            actor.record(Event::TopicOpDone { call, answer, at: actor.history().now() });
+        }
+        actor.rest(Duration::from_millis(pause_ms)).await;
+    }
+}
+
+fn draw(actor: &Actor) -> TopicOp {
+    let rng = actor.cluster.rng();
+    let entry = rng.below(3);
+    match rng.below(10) {
+        0 => TopicOp::Create,
+        1 => TopicOp::Delete,
+        2 => TopicOp::Grow(rng.range(2..4) as usize),
+        3..=5 => TopicOp::Append(entry),
+        6 | 7 => TopicOp::Subtract(entry),
+        8 => TopicOp::Replace(rng.chance(0.5).then_some(entry)),
+        _ => TopicOp::DescribeList,
+    }
+}
+
+/// Returns the answer, if it says for certain whether the operation took effect.
+async fn send(
+    cluster: &mut Cluster,
+    connection: &Connection,
+    topic: &str,
+    op: TopicOp,
+) -> Option<TopicAnswer> {
+    let value = |entry: u64| format!("{entry}:1");
+    let error = match op {
+        TopicOp::Create => {
+            let request = |_| requests::create(requests::topic(topic, 1));
+            cluster.call(connection, 4, request).await.ok()?.0.topics.first()?.error_code
+        }
+        TopicOp::Delete => {
+            let request = |version| requests::delete(version, &[topic]).with_timeout_ms(DELETION_TIMEOUT_MS);
+            cluster.call(connection, 1, request).await.ok()?.0.responses.first()?.error_code
+        }
+        TopicOp::Grow(count) => {
+            let request = |_| requests::grow(topic, count as i32);
+            cluster.call(connection, 0, request).await.ok()?.0.results.first()?.error_code
+        }
+        TopicOp::Append(entry) | TopicOp::Subtract(entry) => {
+            let operation = if op == TopicOp::Append(entry) { APPEND } else { SUBTRACT };
+            let request = |_| requests::alter((TOPIC, topic), &[(operation, LIST, Some(&value(entry)))]);
+            cluster.call(connection, 0, request).await.ok()?.0.responses.first()?.error_code
+        }
+        TopicOp::Replace(entry) => {
+            let config = |entry| {
+                AlterableConfig::default().with_name(LIST.into()).with_value(Some(value(entry).into()))
+            };
+            let resource = AlterConfigsResource::default()
+                .with_resource_type(TOPIC)
+                .with_resource_name(topic_name(topic).0)
+                .with_configs(Vec::from_iter(entry.map(config)));
+            let request = |_| AlterConfigsRequest::default().with_resources(vec![resource]);
+            cluster.call(connection, 0, request).await.ok()?.0.responses.first()?.error_code
+        }
+        TopicOp::DescribeList => {
+            let request = |_| requests::describe((TOPIC, topic), LIST);
+            let result = current(cluster.call(connection, 1, request).await.ok()?)?.results.pop()?;
+            let entries =
+                result.configs.iter().flat_map(|config| &config.value).flat_map(|list| list.split(','));
+            let list = entries.filter_map(|entry| entry.strip_suffix(":1")?.parse().ok());
+            return answer(result.error_code, TopicAnswer::List(list.collect()));
+        }
+        TopicOp::DescribePartitions => {
+            let topics = vec![TopicRequest::default().with_name(topic_name(topic))];
+            let request = |_| DescribeTopicPartitionsRequest::default().with_topics(topics);
+            let result = current(cluster.call(connection, 0, request).await.ok()?)?.topics.pop()?;
+            return answer(result.error_code, TopicAnswer::Partitions(result.partitions.len()));
+        }
+    };
+    answer(error, TopicAnswer::Done)
+}
+
+fn current<T>((description, span): (T, Span)) -> Option<T> {
+    (span.done - span.sent < CURRENT_WITHIN).then_some(description)
+}
+
+fn answer(error: i16, success: TopicAnswer) -> Option<TopicAnswer> {
+    match error {
+        0 => Some(success),
+        UNKNOWN_TOPIC_OR_PARTITION => Some(TopicAnswer::UnknownTopic),
+        TOPIC_ALREADY_EXISTS | INVALID_PARTITIONS => Some(TopicAnswer::Exists),
+        _ => None,
+    }
+}

@@ -1,0 +1,87 @@
+//! Connections that are too many, idle, or too slow.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::{BufMut, BytesMut};
+use kafka_protocol::messages::{ApiKey, ApiVersionsRequest};
+use norn_env::clock;
+use norn_env::net::Stream;
+use norn_env::task::Tasks;
+
+use super::session::{ensure, Session, Stop, CLUSTER, KNOWN_WITHIN};
+
+pub const IDLE_MAX: &str = "connections.max.idle.ms";
+/// Together these exceed the default memory for large requests, but not the limit of connections in any world.
+const SLOW_REQUESTS: usize = 27;
+const SLOW_REQUEST_BYTES: i32 = 1_000_000;
+/// A broker tolerates a lag of 5 s, and then disconnects within 2 s.
+const SLOW_PEER_STAYS: std::ops::Range<Duration> = Duration::from_millis(4_500)..Duration::from_secs(9);
+
+/// A broker accepts exactly `max.connections.per.ip`, and another connection once one has ended.
+pub async fn limit(session: &mut Session) -> Result<(), Stop> {
+    session.set(CLUSTER, "max.connections.per.ip", Some("3")).await?;
+    // The session has the first connection.
+    let (_second, third) = (session.other_client().await?, session.other_client().await?);
+    ensure(
+        session.other_client().await.is_err(),
+        "a fourth connection is served with max.connections.per.ip=3",
+    )?;
+    drop(third);
+    clock::sleep(KNOWN_WITHIN).await;
+    ensure(session.other_client().await.is_ok(), "a connection is rejected below max.connections.per.ip")
+}
+
+/// A broker closes a connection after `connections.max.idle.ms`, and keeps one that is used.
+pub async fn idle(session: &mut Session) -> Result<(), Stop> {
+    let idle_max = session.duration(IDLE_MAX).await?;
+    let (used, mut other) =
+        (session.cluster.connect(session.address()).await?, session.other_client().await?);
+    let (idle, began) = (other.any().await, clock::now());
+    while idle.is_open() && began.elapsed() < idle_max + KNOWN_WITHIN {
+        session.call(0, &ApiVersionsRequest::default()).await?;
+        clock::sleep(Duration::from_secs(1)).await;
+    }
+    ensure(!idle.is_open(), format!("a connection stays although it was idle for {idle_max:?}"))?;
+    ensure(
+        began.elapsed() + KNOWN_WITHIN > idle_max,
+        format!("an idle connection is closed before {idle_max:?}"),
+    )?;
+    ensure(used.is_open(), "a connection is closed although it is used each second")
+}
+
+/// Peers reserve all memory for large requests, and send nothing. Small requests are served meanwhile, a peer is disconnected in time,
+/// and the memory is free afterwards.
+pub async fn slow_requests(session: &mut Session) -> Result<(), Stop> {
+    let (mut peers, began) = (Tasks::new(), clock::now());
+    for _ in 0..SLOW_REQUESTS {
+        peers.spawn("slow peer", begin_large_request(session.address()));
+    }
+    clock::sleep(Duration::from_secs(1)).await;
+    session.call(0, &ApiVersionsRequest::default()).await?;
+    ensure(began.elapsed() < SLOW_PEER_STAYS.start, "a small request waits for the memory of large ones")?;
+    let _ = clock::timeout_at(began + 2 * SLOW_PEER_STAYS.end, peers.join_next()).await;
+    let stayed = began.elapsed();
+    ensure(
+        SLOW_PEER_STAYS.contains(&stayed),
+        format!("slow peers stay for {stayed:?} while others wait for their memory"),
+    )?;
+    drop(peers);
+    session.cluster.hang_up();
+    session
+        .call(3, &ApiVersionsRequest::default().with_client_software_name("x".repeat(30_000).into()))
+        .await?;
+    Ok(())
+}
+
+/// Sends the first bytes of a request, and returns when the connection ends.
+async fn begin_large_request(broker: SocketAddr) -> std::io::Result<usize> {
+    let (mut reader, mut writer) = Stream::connect(broker, clock::now() + KNOWN_WITHIN).await?.split();
+    let mut bytes = BytesMut::new();
+    bytes.put_i32(SLOW_REQUEST_BYTES);
+    bytes.put_i16(ApiKey::Metadata as i16);
+    bytes.put_bytes(0, 8);
+    writer.write_all(&mut VecDeque::from([bytes.freeze()])).await?;
+    reader.read_buf(&mut BytesMut::with_capacity(1)).await
+}

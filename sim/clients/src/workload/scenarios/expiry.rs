@@ -1,0 +1,113 @@
+//! Producers, committed offsets and segments that expire within seconds: not before their time, soon after it, and without their neighbours.
+
+use std::time::Duration;
+
+use kafka_protocol::messages::describe_producers_request::TopicRequest;
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
+use kafka_protocol::messages::{DescribeProducersRequest, ListOffsetsRequest, OffsetFetchRequest};
+use norn_env::clock::{self, Instant};
+
+use super::groups::{commit, commit_request, group_id};
+use super::records::{produce, sequenced};
+use super::session::{ensure, Session, Stop, CLUSTER, KNOWN_WITHIN};
+use crate::client::{encode_batch, topic_name, BatchSpec, Compression};
+use crate::workload::reading::EARLIEST;
+use crate::workload::requests::TOPIC;
+
+pub const CHECK_INTERVAL: &str = "offsets.retention.check.interval.ms";
+const LIFETIME: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// Longer than `offsets.retention.minutes` of any world would be in seconds.
+const OFFSET_WATCHED_FOR: Duration = Duration::from_secs(115);
+
+/// Checks something that was last used at `used`, and whose expiry the broker examines at this interval.
+fn expires_in_time(what: &str, is_there: bool, used: Instant, interval: Duration) -> Result<(), Stop> {
+    let age = used.elapsed();
+    match is_there {
+        true => ensure(
+            age < LIFETIME + interval + 2 * KNOWN_WITHIN,
+            format!("{what} stays for {age:?}, not {LIFETIME:?}"),
+        ),
+        false => {
+            ensure(age + KNOWN_WITHIN > LIFETIME, format!("{what} is gone after {age:?}, not {LIFETIME:?}"))
+        }
+    }
+}
+
+/// An idle producer is forgotten after `producer.id.expiration.ms`, and an active one is not, although its records are old.
+pub async fn producers(session: &mut Session) -> Result<(), Stop> {
+    let (idle, active) = (1, 2);
+    let interval = session.duration("log.retention.check.interval.ms").await?;
+    session.set(CLUSTER, "producer.id.expiration.ms", Some(&LIFETIME.as_millis().to_string())).await?;
+    let asked = TopicRequest::default().with_name(topic_name(&session.name)).with_partition_indexes(vec![0]);
+    let request = DescribeProducersRequest::default().with_topics(vec![asked]);
+    produce(session, None, sequenced(idle, 0, 0)).await?;
+    let used = clock::now();
+    for sequence in 0.. {
+        produce(session, None, sequenced(active, 0, sequence)).await?;
+        clock::sleep(POLL_INTERVAL).await;
+        let response =
+            session.expect(None, (0, request.clone()), |r| r.topics[0].partitions[0].error_code).await?;
+        let has =
+            |id| response.topics[0].partitions[0].active_producers.iter().any(|one| one.producer_id.0 == id);
+        ensure(has(active), "an active producer has expired")?;
+        expires_in_time("an idle producer", has(idle), used, interval)?;
+        if !has(idle) {
+            break;
+        }
+    }
+    // The producer knows nothing of its expiry, and goes on (KIP-360).
+    produce(session, None, sequenced(idle, 0, 1)).await.map(drop)
+}
+
+/// An offset expires after the retention time of its commit, and one of the same group with the default stays.
+pub async fn offsets(session: &mut Session) -> Result<(), Stop> {
+    session.use_coordinator().await;
+    let interval = session.duration(CHECK_INTERVAL).await?;
+    let (expiring, staying) = (commit_request(&session.name, 0), commit_request(&session.name, 1));
+    commit(session, None, (4, staying)).await?;
+    commit(session, None, (4, expiring.with_retention_time_ms(LIFETIME.as_millis() as i64))).await?;
+    let used = clock::now();
+    let asked = OffsetFetchRequestTopic::default()
+        .with_name(topic_name(&session.name))
+        .with_partition_indexes(vec![0, 1]);
+    let request =
+        OffsetFetchRequest::default().with_group_id(group_id(&session.name)).with_topics(Some(vec![asked]));
+    while used.elapsed() < OFFSET_WATCHED_FOR {
+        clock::sleep(POLL_INTERVAL).await;
+        let response = session.expect(None, (5, request.clone()), |r| r.error_code).await?;
+        let has = |partition: usize| response.topics[0].partitions[partition].committed_offset >= 0;
+        ensure(has(1), format!("an offset with the default retention is gone after {:?}", used.elapsed()))?;
+        expires_in_time("an offset", has(0), used, interval)?;
+    }
+    Ok(())
+}
+
+/// `retention.bytes` leaves exactly the segments that have so many bytes. After a fault, nobody knows which those are.
+pub async fn segments(session: &mut Session) -> Result<(), Stop> {
+    let (name, written, kept) = (session.name.clone(), 9, 4);
+    let batch =
+        BatchSpec { padding: 1_000, compression: Compression::None, producer: None, ..sequenced(0, 0, 0) };
+    let len = encode_batch(&batch).len() as i64;
+    session.set((TOPIC, &name), "internal.segment.bytes", Some(&len.to_string())).await?;
+    for _ in 0..written {
+        produce(session, None, batch).await?;
+    }
+    session.set((TOPIC, &name), "retention.bytes", Some(&(kept * len).to_string())).await?;
+    let deadline = clock::now() + session.duration("log.retention.check.interval.ms").await? + KNOWN_WITHIN;
+    let earliest = vec![ListOffsetsPartition::default().with_timestamp(EARLIEST)];
+    let topics = vec![ListOffsetsTopic::default().with_name(topic_name(&name)).with_partitions(earliest)];
+    let request = ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(topics);
+    let mut start = 0;
+    while start == 0 && clock::now() < deadline {
+        clock::sleep(POLL_INTERVAL).await;
+        let response =
+            session.expect(None, (3, request.clone()), |r| r.topics[0].partitions[0].error_code).await?;
+        start = response.topics[0].partitions[0].offset;
+    }
+    ensure(
+        start == written - kept,
+        format!("{} segments are left, with retention.bytes for {kept}", written - start),
+    )
+}

@@ -1,0 +1,70 @@
+//! Batches that contradict their producer's earlier ones, or their topic's settings.
+
+use kafka_protocol::ResponseError::{self, *};
+use norn_env::clock;
+use uuid::Uuid;
+
+use super::session::{ensure, Session, Stop};
+use crate::check::Content;
+use crate::client::{encode_batch, produce_request, BatchSpec, Compression, Sequenced};
+use crate::workload::requests::{TIMEOUT_MS, TOPIC};
+
+/// Longer ago than all jumps of clocks together.
+const AGE_MS: i64 = 5 * 3_600_000;
+
+/// A batch of an idempotent producer, with one old record.
+pub fn sequenced(id: i64, epoch: i16, base: i32) -> BatchSpec {
+    BatchSpec {
+        first: Content { client: 0, stream: 0, counter: 0 },
+        count: 1,
+        padding: 0,
+        compression: Compression::Lz4,
+        producer: Some(Sequenced { id, epoch, base }),
+        timestamp: clock::wall_ms() - AGE_MS,
+        scatter_ms: 0,
+    }
+}
+
+/// Produces to partition 0. Returns the batch's offset.
+pub async fn produce(
+    session: &mut Session,
+    expected: Option<ResponseError>,
+    batch: BatchSpec,
+) -> Result<i64, Stop> {
+    let request =
+        produce_request(9, -1, TIMEOUT_MS, (&session.name, Uuid::nil()), vec![(0, encode_batch(&batch))]);
+    let response =
+        session.expect(expected, (9, request), |r| r.responses[0].partition_responses[0].error_code).await?;
+    Ok(response.responses[0].partition_responses[0].base_offset)
+}
+
+/// Gaps, former epochs, old timestamps and missing keys are rejected, and use up no offset.
+pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
+    for (epoch, sequence, expected) in [
+        (0, 0, Ok(0)),
+        (0, 2, Err(OutOfOrderSequenceNumber)),
+        (0, -2, Err(InvalidRecord)),
+        (0, 1, Ok(1)),
+        (0, 0, Ok(0)),
+        (1, 2, Err(OutOfOrderSequenceNumber)),
+        (1, 0, Ok(2)),
+        (0, 1, Err(InvalidProducerEpoch)),
+    ] {
+        let offset = produce(session, expected.err(), sequenced(1, epoch, sequence)).await?;
+        ensure(
+            offset == expected.unwrap_or(-1),
+            format!("sequence {sequence} of epoch {epoch} has the offset {offset}"),
+        )?;
+    }
+    let (name, next) = (session.name.clone(), || sequenced(1, 1, 1));
+    session.set((TOPIC, &name), "cleanup.policy", Some("compact")).await?;
+    // Some of so many records have no key.
+    produce(session, Some(InvalidRecord), BatchSpec { count: 20, compression: Compression::None, ..next() })
+        .await?;
+    session.set((TOPIC, &name), "cleanup.policy", None).await?;
+    session.set((TOPIC, &name), "message.timestamp.type", Some("CreateTime")).await?;
+    session.set((TOPIC, &name), "message.timestamp.before.max.ms", Some("1000")).await?;
+    produce(session, Some(InvalidTimestamp), next()).await?;
+    session.set((TOPIC, &name), "message.timestamp.type", Some("LogAppendTime")).await?;
+    ensure(produce(session, None, next()).await? == 3, "a rejected batch has used up an offset")
+}

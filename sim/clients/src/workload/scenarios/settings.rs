@@ -1,0 +1,86 @@
+//! Dynamic settings: changes that must be rejected, and the precedence of topic, broker and cluster (KIP-226).
+
+use kafka_protocol::ResponseError::{self, *};
+
+use super::session::{ensure, Session, Stop, CLUSTER};
+use crate::workload::requests::{self, Edit, Resource, APPEND, BROKER, SET, TOPIC};
+
+/// An invalid edit gets Kafka's error, and the valid edit before it has no effect.
+pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
+    let (name, node) = (session.name.clone(), (session.broker + 1).to_string());
+    let (topic, broker) = ((TOPIC, name.as_str()), (BROKER, node.as_str()));
+    let set = |name, value| (SET, name, Some(value));
+    let (valid, never_synced) =
+        (set("retention.bytes", "777777"), [set("flush.mode", "async"), set("log.flush.interval.ms", "5")]);
+    let cases: [(ResponseError, Resource<'_>, &[Edit<'_>]); 22] = [
+        (InvalidConfig, topic, &[valid, set("segment.bytes", "1")]),
+        (InvalidConfig, topic, &[valid, set("segment.bytes", "99999999999")]),
+        (InvalidConfig, topic, &[valid, set("preallocate", "perhaps")]),
+        (InvalidConfig, topic, &[valid, set("min.cleanable.dirty.ratio", "1.5")]),
+        (InvalidConfig, topic, &[valid, set("compression.type", "zip")]),
+        (InvalidConfig, topic, &[valid, set("compression.gzip.level", "0")]),
+        (
+            InvalidConfig,
+            topic,
+            &[valid, set("min.compaction.lag.ms", "9"), set("max.compaction.lag.ms", "8")],
+        ),
+        (InvalidConfig, topic, &[valid, set("flush.mode", "async"), set("flush.ms", "5")]),
+        (InvalidConfig, topic, &[valid, (APPEND, "cleanup.policy", Some("shred"))]),
+        (InvalidConfig, topic, &[valid, (APPEND, "retention.ms", Some("1"))]),
+        (InvalidRequest, topic, &[valid, valid]),
+        (InvalidRequest, topic, &[valid, (SET, "retention.ms", None)]),
+        (InvalidRequest, topic, &[valid, (9, "retention.ms", Some("1"))]),
+        (UnknownTopicOrPartition, (TOPIC, "never"), &[valid]),
+        (InvalidRequest, (99, "never"), &[valid]),
+        (InvalidRequest, (BROKER, "one"), &[valid]),
+        (InvalidRequest, broker, &[set("node.id", "9")]),
+        (InvalidRequest, broker, &[set("num.io.threads", "99")]),
+        (InvalidRequest, broker, &[set("log.roll.ms", "soon")]),
+        (InvalidRequest, broker, &never_synced),
+        (InvalidRequest, CLUSTER, &never_synced),
+        (InvalidRequest, CLUSTER, &[(SET, "log.roll.ms", None)]),
+    ];
+    for (error, resource, edits) in cases {
+        session
+            .expect(Some(error), (1, requests::alter(resource, edits)), |r| r.responses[0].error_code)
+            .await?;
+    }
+    for (error, resource) in
+        [(InvalidTopicException, (TOPIC, "never/ever")), (InvalidRequest, (BROKER, "99"))]
+    {
+        session
+            .expect(Some(error), (4, requests::describe(resource, valid.1)), |r| r.results[0].error_code)
+            .await?;
+    }
+    ensure(
+        session.setting(topic, valid.1).await?.as_deref() != valid.2,
+        "a part of a rejected change is in effect",
+    )
+}
+
+/// The topic's value hides the broker's, which hides the cluster's. Each appears again when the one above it is removed.
+pub async fn layered(session: &mut Session) -> Result<(), Stop> {
+    let (name, node) = (session.name.clone(), (session.broker + 1).to_string());
+    let (topic, broker) = ((TOPIC, name.as_str()), (BROKER, node.as_str()));
+    let (of_topic, of_broker) = ("max.message.bytes", "message.max.bytes");
+    for (resource, setting, value, effective) in [
+        (broker, of_broker, Some("900002"), "900002"),
+        (CLUSTER, of_broker, Some("900001"), "900002"),
+        (topic, of_topic, Some("900003"), "900003"),
+        (topic, of_topic, None, "900002"),
+        (broker, of_broker, None, "900001"),
+    ] {
+        session.set(resource, setting, value).await?;
+        let own = session.setting(resource, setting).await?;
+        ensure(
+            own.as_deref() == value.or(Some(effective)),
+            format!("{setting} of {resource:?} is {own:?}, not {value:?}"),
+        )?;
+        let found = session.setting(topic, of_topic).await?;
+        ensure(
+            found.as_deref() == Some(effective),
+            format!("{of_topic} is {found:?}, not {effective}, after a change of {resource:?}"),
+        )?;
+    }
+    Ok(())
+}

@@ -1,0 +1,117 @@
+//! Creations, extensions, deletions and elections that cannot be carried out.
+
+use kafka_protocol::messages::create_partitions_request::CreatePartitionsAssignment;
+use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopicConfig};
+use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
+use kafka_protocol::messages::describe_topic_partitions_request::Cursor;
+use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
+use kafka_protocol::messages::{BrokerId, DescribeTopicPartitionsRequest, ElectLeadersRequest};
+use kafka_protocol::ResponseError::*;
+use uuid::Uuid;
+
+use super::session::{ensure, Session, Stop};
+use crate::client::topic_name;
+use crate::workload::requests::{self, topic};
+
+const UNCLEAN_ELECTION: i8 = 1;
+
+/// Each such request gets Kafka's error, and the scenario's topic stays as it is.
+pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
+    let name = session.name.clone();
+    creations(session, &name).await?;
+    extensions(session, &name).await?;
+    deletions(session, &name).await?;
+    for (error, topic, partition) in [
+        (ElectionNotNeeded, &*name, 0),
+        (UnknownTopicOrPartition, &name, 2),
+        (UnknownTopicOrPartition, "never", 0),
+    ] {
+        let asked = TopicPartitions::default().with_topic(topic_name(topic)).with_partitions(vec![partition]);
+        let request = ElectLeadersRequest::default()
+            .with_election_type(UNCLEAN_ELECTION)
+            .with_topic_partitions(Some(vec![asked]));
+        session
+            .expect(Some(error), (2, request), |r| {
+                r.replica_election_results[0].partition_result[0].error_code
+            })
+            .await?;
+    }
+    let cursor = Cursor::default().with_topic_name(topic_name(&name));
+    let all =
+        DescribeTopicPartitionsRequest::default().with_cursor(Some(cursor)).with_response_partition_limit(9);
+    let first = session.call(0, &all).await?.topics.into_iter().next();
+    let is_unchanged = first
+        .as_ref()
+        .is_some_and(|first| first.name == Some(topic_name(&name)) && first.partitions.len() == 2);
+    ensure(is_unchanged, format!("the topics from {name} on begin with {first:?}"))
+}
+
+async fn creations(session: &mut Session, name: &str) -> Result<(), Stop> {
+    let assigned = |name, partitions: &[(i32, &[i32])]| {
+        let assignment = |(index, brokers): &(i32, &[i32])| {
+            let brokers = brokers.iter().copied().map(BrokerId).collect();
+            CreatableReplicaAssignment::default().with_partition_index(*index).with_broker_ids(brokers)
+        };
+        topic(name, -1).with_assignments(partitions.iter().map(assignment).collect())
+    };
+    let without_value = CreatableTopicConfig::default().with_name("retention.ms".into()).with_value(None);
+    for (error, topic) in [
+        (Some(TopicAlreadyExists), topic(name, 3)),
+        (None, assigned("by.hand", &[(0, &[1])])),
+        (Some(InvalidTopicException), topic("by_hand", 1)),
+        (Some(InvalidRequest), topic("__cluster_metadata", 1)),
+        (Some(PolicyViolation), topic("never", i32::MAX)),
+        (Some(InvalidReplicationFactor), topic("never", 1).with_replication_factor(0)),
+        (Some(InvalidConfig), topic("never", 1).with_configs(vec![without_value])),
+        (Some(InvalidRequest), assigned("never", &[(0, &[1])]).with_num_partitions(1)),
+        (Some(InvalidRequest), assigned("never", &[(0, &[1])]).with_replication_factor(1)),
+        (Some(InvalidReplicaAssignment), assigned("never", &[(1, &[1])])),
+        (Some(InvalidReplicaAssignment), assigned("never", &[(0, &[])])),
+        (Some(InvalidReplicaAssignment), assigned("never", &[(0, &[1]), (1, &[1, 2])])),
+    ] {
+        session.expect(error, (7, requests::create(topic)), |r| r.topics[0].error_code).await?;
+    }
+    let twice = requests::create(topic("never", 1)).with_topics(vec![topic("never", 1); 2]);
+    session.expect(Some(InvalidRequest), (7, twice), |r| r.topics[0].error_code).await.map(drop)
+}
+
+async fn extensions(session: &mut Session, name: &str) -> Result<(), Stop> {
+    let assigned = |count, broker| {
+        let mut request = requests::grow("by.hand", count);
+        request.topics[0].assignments =
+            Some(vec![CreatePartitionsAssignment::default().with_broker_ids(vec![BrokerId(broker)])]);
+        request
+    };
+    for (error, request) in [
+        (Some(InvalidPartitions), requests::grow(name, 2)),
+        (Some(InvalidPartitions), requests::grow(name, -1)),
+        (None, requests::grow(name, 3).with_validate_only(true)),
+        (Some(InvalidReplicaAssignment), assigned(3, 1)),
+        (Some(InvalidReplicaAssignment), assigned(2, 99)),
+        (None, assigned(2, 1)),
+    ] {
+        session.expect(error, (3, request), |r| r.results[0].error_code).await?;
+    }
+    Ok(())
+}
+
+async fn deletions(session: &mut Session, name: &str) -> Result<(), Stop> {
+    let id = session.cluster.topic(name).map(|topic| topic.id).unwrap_or_default();
+    let key = |name: Option<&str>, id| {
+        DeleteTopicState::default().with_name(name.map(topic_name)).with_topic_id(id)
+    };
+    for (error, topics) in [
+        (Some(InvalidRequest), vec![key(None, Uuid::nil())]),
+        (Some(InvalidRequest), vec![key(Some(name), id)]),
+        (Some(InvalidRequest), vec![key(None, id); 2]),
+        (Some(InvalidRequest), vec![key(Some(name), Uuid::nil()); 2]),
+        (Some(InvalidRequest), vec![key(Some(name), Uuid::nil()), key(None, id)]),
+        (Some(UnknownTopicId), vec![key(None, Uuid::max())]),
+        (None, vec![key(Some("by.hand"), Uuid::nil())]),
+    ] {
+        session
+            .expect(error, (6, requests::delete(6, &[]).with_topics(topics)), |r| r.responses[0].error_code)
+            .await?;
+    }
+    Ok(())
+}

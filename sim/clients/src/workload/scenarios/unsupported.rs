@@ -1,0 +1,115 @@
+//! Requests for what Norn does not have: security, quotas, other feature levels, and replicas that move.
+
+use kafka_protocol::messages::alter_partition_reassignments_request::{
+    ReassignablePartition, ReassignableTopic,
+};
+use kafka_protocol::messages::describe_client_quotas_request::ComponentData;
+use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
+use kafka_protocol::messages::{
+    AlterPartitionReassignmentsRequest, BrokerId, CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest,
+    DescribeClientQuotasRequest, DescribeUserScramCredentialsRequest, ListConfigResourcesRequest,
+    ListPartitionReassignmentsRequest, SaslHandshakeRequest, UpdateFeaturesRequest,
+};
+use kafka_protocol::ResponseError::*;
+
+use super::session::{ensure, Session, Stop};
+use crate::client::topic_name;
+
+/// No such request seems to succeed: each gets the error of a Kafka without the feature.
+pub async fn features(session: &mut Session) -> Result<(), Stop> {
+    quotas(session).await?;
+    reassignments(session).await?;
+    let version = "metadata.version";
+    for (feature, level, upgrade_type) in [
+        ("never", 0, 1),
+        ("never", 1, 1),
+        (version, -1, 1),
+        (version, 999, 1),
+        (version, 7, 0),
+        (version, 7, 1),
+        (version, 7, 2),
+        (version, 7, 3),
+    ] {
+        let update = FeatureUpdateKey::default().with_feature(feature.into()).with_max_version_level(level);
+        let request = UpdateFeaturesRequest::default()
+            .with_feature_updates(vec![update.with_upgrade_type(upgrade_type)]);
+        session.expect(Some(InvalidUpdateVersion), (1, request), |r| r.error_code).await?;
+    }
+    let all = ListConfigResourcesRequest::default();
+    session
+        .expect(Some(UnsupportedVersion), (1, all.clone().with_resource_types(vec![99])), |r| r.error_code)
+        .await?;
+    let resources = session.expect(None, (1, all), |r| r.error_code).await?.config_resources;
+    ensure(
+        resources.iter().any(|one| *one.resource_name == session.name),
+        "a topic is not listed as a resource",
+    )?;
+    security(session).await
+}
+
+async fn security(session: &mut Session) -> Result<(), Stop> {
+    let create = CreateAclsRequest::default().with_creations(vec![Default::default()]);
+    session.expect(Some(SecurityDisabled), (2, create), |r| r.results[0].error_code).await?;
+    let delete = DeleteAclsRequest::default().with_filters(vec![Default::default()]);
+    session.expect(Some(SecurityDisabled), (2, delete), |r| r.filter_results[0].error_code).await?;
+    session.expect(Some(SecurityDisabled), (2, DescribeAclsRequest::default()), |r| r.error_code).await?;
+    for (error, times) in [(ResourceNotFound, 1), (DuplicateResource, 2)] {
+        let request =
+            DescribeUserScramCredentialsRequest::default().with_users(Some(vec![Default::default(); times]));
+        session.expect(Some(error), (0, request), |r| r.results[0].error_code).await?;
+    }
+    session
+        .expect(Some(IllegalSaslState), (1, SaslHandshakeRequest::default()), |r| r.error_code)
+        .await
+        .map(drop)
+}
+
+async fn quotas(session: &mut Session) -> Result<(), Stop> {
+    let component = |entity: &'static str, match_type, name: Option<&'static str>| {
+        ComponentData::default()
+            .with_entity_type(entity.into())
+            .with_match_type(match_type)
+            .with_match(name.map(Into::into))
+    };
+    let any = |entity| component(entity, 2, None);
+    for (error, components) in [
+        (None, vec![any("user"), any("client-id")]),
+        (Some(UnsupportedVersion), vec![any("never")]),
+        (Some(InvalidRequest), vec![any("")]),
+        (Some(InvalidRequest), vec![any("user"), any("user")]),
+        (Some(InvalidRequest), vec![any("user"), any("ip")]),
+        (Some(InvalidRequest), vec![component("user", 0, None)]),
+        (Some(InvalidRequest), vec![component("user", 1, Some("urd"))]),
+        (Some(InvalidRequest), vec![component("user", 9, None)]),
+    ] {
+        let request = DescribeClientQuotasRequest::default().with_components(components);
+        session.expect(error, (1, request), |r| r.error_code).await?;
+    }
+    Ok(())
+}
+
+async fn reassignments(session: &mut Session) -> Result<(), Stop> {
+    let name = session.name.clone();
+    let own = session.broker as i32 + 1;
+    // The session's broker is the only replica only if there is no other broker.
+    let alone = (session.cluster.broker(2).await.is_ok()).then_some(InvalidReplicaAssignment);
+    for (error, topic, index, replicas) in [
+        (Some(UnknownTopicOrPartition), "never", 0, None),
+        (Some(UnknownTopicOrPartition), &name, 2, None),
+        (Some(NoReassignmentInProgress), &name, 0, None),
+        (Some(InvalidReplicaAssignment), &name, 0, Some(vec![])),
+        (Some(InvalidReplicaAssignment), &name, 0, Some(vec![99])),
+        (Some(InvalidReplicaAssignment), &name, 0, Some(vec![own, own])),
+        (alone, &name, 0, Some(vec![own])),
+    ] {
+        let replicas = replicas.map(|replicas| replicas.into_iter().map(BrokerId).collect());
+        let partition = ReassignablePartition::default().with_partition_index(index).with_replicas(replicas);
+        let topic =
+            ReassignableTopic::default().with_name(topic_name(topic)).with_partitions(vec![partition]);
+        let request = AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]);
+        session.expect(error, (0, request), |r| r.responses[0].partitions[0].error_code).await?;
+    }
+    let moving =
+        session.expect(None, (0, ListPartitionReassignmentsRequest::default()), |r| r.error_code).await?;
+    ensure(moving.topics.is_empty(), "a rejected reassignment is listed")
+}

@@ -1,0 +1,156 @@
+//! What the swarm has learned from bugs that took too many seeds. Independent faults rarely meet in the order that such a bug needs,
+//! so some seeds have a focus: they repeat one sequence of faults, in a world that suits it.
+//!
+//! A mutant names its focus in the header line `likelier`. A bug that no focus helps gets a new row in [`ALL`].
+
+use norn_clients::workload::Role;
+use norn_env::sim::Stream;
+
+use self::Target::{All, First, Others, Random};
+use super::schedule::{self, CALM_MS};
+use super::{Tape, Timed};
+use crate::faults::{Direction, Fault};
+
+/// The probability that a seed with faults has a focus, if its world permits the one that is drawn.
+const FOCUSED: f64 = 0.4;
+/// The share of its other faults that such a seed keeps. With all of them, the brokers would seldom be ready for the sequence.
+const OTHERS_KEPT: f64 = 0.15;
+
+/// The brokers that one step of a sequence strikes.
+#[derive(Clone, Copy)]
+enum Target {
+    /// The one that is drawn for the whole sequence.
+    First,
+    /// A cut parts each of them from the first.
+    Others,
+    All,
+    Random,
+}
+
+pub struct Focus {
+    pub name: &'static str,
+    settings: &'static [(&'static str, &'static str)],
+    /// Whether clients change the metadata all the time.
+    has_contenders: bool,
+    /// Kinds of faults with their targets and their longest durations (ms). Each begins while the one before lasts, or soon after.
+    steps: &'static [(&'static str, Target, u64)],
+}
+
+const MANY_SNAPSHOTS: (&str, &str) = ("internal.metadata.snapshot.entries", "5");
+const SHORT_LAG: (&str, &str) = ("replica.lag.time.max.ms", "400");
+const LEADERS_RETURN: (&str, &str) = ("leader.imbalance.check.interval.seconds", "1");
+
+pub const ALL: &[Focus] = &[
+    Focus {
+        name: "new-disk",
+        settings: &[MANY_SNAPSHOTS],
+        has_contenders: false,
+        steps: &[("disk-replace", Random, 6_000), ("peer-reset", All, 500), ("kill", Random, 500)],
+    },
+    Focus {
+        name: "full-disk",
+        settings: &[MANY_SNAPSHOTS],
+        has_contenders: true,
+        steps: &[("bit-flip", First, 100), ("disk-full", First, 5_000), ("reconfigure", First, 300)],
+    },
+    Focus {
+        name: "uncommitted-metadata",
+        settings: &[],
+        has_contenders: true,
+        steps: &[("write-stall", All, 3_000), ("power-loss", All, 300)],
+    },
+    Focus {
+        name: "lagging-node",
+        settings: &[MANY_SNAPSHOTS],
+        has_contenders: true,
+        steps: &[
+            ("peer-cut", Others, 9_000),
+            ("peer-slow", All, 3_000),
+            ("peer-misresolved", Others, 2_000),
+            ("restart", First, 100),
+        ],
+    },
+    Focus {
+        name: "changing-isr",
+        settings: &[SHORT_LAG],
+        has_contenders: false,
+        steps: &[
+            ("peer-cut", First, 1_500),
+            ("peer-slow", All, 3_000),
+            ("kill", Random, 500),
+            ("kill", Random, 2_000),
+        ],
+    },
+    Focus {
+        name: "election-during-write",
+        settings: &[SHORT_LAG, LEADERS_RETURN],
+        has_contenders: false,
+        steps: &[
+            ("peer-slow", First, 500),
+            ("log-stall", Others, 1_500),
+            ("restart", First, 1_000),
+            ("restart", Random, 100),
+        ],
+    },
+    Focus {
+        name: "corrupt-and-alone",
+        settings: &[LEADERS_RETURN],
+        has_contenders: false,
+        steps: &[
+            ("bit-flip", All, 100),
+            ("bit-flip", First, 100),
+            ("restart", First, 500),
+            ("peer-cut", Others, 5_000),
+            ("kill", Others, 6_000),
+        ],
+    },
+];
+
+/// Gives some tapes a focus that their world permits.
+pub fn draw(rng: &Stream, tape: &mut Tape) {
+    let focus = rng.pick(ALL);
+    let is_possible = focus.steps.iter().all(|(kind, ..)| schedule::is_possible(kind, &tape.world));
+    if is_possible && !tape.faults.is_empty() && rng.chance(FOCUSED) {
+        tape.focus = Some(focus.name.to_owned());
+        focus.apply(rng, tape);
+    }
+}
+
+impl Focus {
+    fn apply(&self, rng: &Stream, Tape { world, faults, clients, .. }: &mut Tape) {
+        for broker in &mut world.brokers {
+            broker
+                .config
+                .extend(self.settings.iter().map(|(name, value)| (name.to_string(), value.to_string())));
+        }
+        if self.has_contenders && clients.clients.iter().all(|client| client.role != Role::Contender) {
+            (0..3).for_each(|_| clients.add_client(rng, Role::Contender));
+        }
+        faults.retain(|_| rng.chance(OTHERS_KEPT));
+        let (count, end) = (world.brokers.len(), world.phases.chaos_ms - CALM_MS);
+        let mut at_ms = 0;
+        while at_ms < end {
+            let first = rng.below(count as u64) as usize;
+            for (kind, target, ms_max) in self.steps {
+                let (random, for_ms) = (rng.below(count as u64) as usize, rng.range(ms_max / 2..*ms_max));
+                let struck = (0..count).filter(|broker| match target {
+                    First => *broker == first,
+                    Others => *broker != first,
+                    All => true,
+                    Random => *broker == random,
+                });
+                let fault = |broker| match (*kind, target) {
+                    ("peer-cut", Others) => {
+                        Fault::PeerCut { broker, other: first, cut: Direction::Both, for_ms }
+                    }
+                    _ => schedule::fault(kind, rng, world, clients.client_count(), (broker, for_ms)),
+                };
+                faults.extend(struck.map(fault).map(|fault| Timed { at_ms, fault }));
+                at_ms += rng.below(*ms_max);
+            }
+            at_ms += rng.range(2_000..8_000);
+        }
+        faults.retain(|timed| timed.at_ms < end);
+        faults.sort_by_key(|timed| timed.at_ms);
+    }
+}

@@ -1,0 +1,93 @@
+//! Measures what must stay bounded while the clients run, for the checker `bounded`.
+
+use norn_clients::check::{budget_limits, used_budgets, Event, History};
+use norn_clients::workload::Plan;
+use norn_env::sim::{DiskCtl, NetCtl};
+use norn_env::wait_report;
+
+use super::BrokerHost;
+
+/// The limit on connections per client, including those whose end the broker has not noticed yet.
+const CONNECTIONS_PER_CLIENT: u64 = 40;
+/// The limit on tasks of a broker.
+const TASKS_MAX: u64 = 3_000;
+/// The limit on open handles: per existing file, and in addition for files that are being replaced or deleted.
+const HANDLES_PER_FILE: u64 = 2;
+const HANDLES_UNDER_WAY: u64 = 200;
+/// Writes whose files were closed while a disk hung.
+const ABANDONED_WRITES: u64 = 50;
+/// The files of a journal, and their size by default.
+const JOURNAL_FILES: u64 = 4;
+const JOURNAL_FILE_BYTES: u64 = 16 << 20;
+/// Snapshots of the metadata: the current one, the one before it, and those that are being written and received.
+const SNAPSHOTS_MAX: u64 = 6;
+/// The default of `queued.max.request.bytes`, and the memory for records that are being decompressed.
+const REQUEST_BYTES: u64 = 64 << 20;
+const DECODED_BYTES: u64 = 256 << 20;
+
+/// Records all gauges once.
+pub fn record(plan: &Plan, brokers: &[BrokerHost], history: &History) {
+    let gauge = |name: &str, value, limit| {
+        history.record(Event::Gauge { name: name.to_owned(), value, limit, at: history.now() })
+    };
+    let (count, clients) = (brokers.len() as u64, plan.clients.len() as u64);
+    gauge(
+        "connections",
+        NetCtl::current().connections() as u64,
+        CONNECTIONS_PER_CLIENT * (clients + count) * count,
+    );
+    gauge("tasks", wait_report::task_count() as u64, TASKS_MAX * count);
+    for broker in brokers {
+        of_disks(broker, gauge);
+        of_memory(broker, gauge);
+    }
+}
+
+fn of_disks(broker: &BrokerHost, gauge: impl Fn(&str, u64, u64)) {
+    let disks = DiskCtl::current();
+    let files = disks.files(broker.key);
+    let with = |part: &'static str| files.iter().filter(move |file| file.path.contains(part));
+    gauge(
+        "open files",
+        disks.open_files(broker.key),
+        HANDLES_PER_FILE * files.len() as u64 + HANDLES_UNDER_WAY,
+    );
+    let journal_bytes =
+        JOURNAL_FILES * broker.largest_setting("internal.journal.file.bytes", JOURNAL_FILE_BYTES);
+    gauge(
+        "bytes of journals",
+        with("/.journal/").map(|file| file.len).sum(),
+        journal_bytes * broker.spec.dir_count() as u64,
+    );
+    // Each file has one writer, which waits for its write.
+    let writes = disks.queued_writes(broker.key);
+    gauge(
+        "writes in the queues of disks",
+        writes.len() as u64,
+        disks.open_files(broker.key) + ABANDONED_WRITES,
+    );
+    let queued_max = broker.largest_setting("queued.max.request.bytes", REQUEST_BYTES) + journal_bytes;
+    gauge("bytes in the queues of disks", writes.iter().sum(), queued_max * broker.spec.dir_count() as u64);
+    gauge("snapshots of the metadata", with("/snapshot-").count() as u64, SNAPSHOTS_MAX);
+}
+
+fn of_memory(broker: &BrokerHost, gauge: impl Fn(&str, u64, u64)) {
+    let Some(monitor) = broker.monitor() else { return };
+    let metrics = monitor.metrics();
+    let used = used_budgets(&metrics);
+    // `buggify!` gives some brokers far smaller budgets than the tape does. Only small requests and responses may exceed theirs.
+    for ((labels, bytes), (_, limit)) in used.iter().zip(budget_limits(&metrics)) {
+        if !labels.contains("\"requests") && !labels.contains("\"responses") {
+            gauge(&format!("bytes of the budget {labels}"), *bytes as u64, limit as u64);
+        }
+    }
+    let limit = broker.largest_setting("queued.max.request.bytes", REQUEST_BYTES);
+    let of = |class: &str| {
+        used.iter().filter(|(labels, _)| labels.contains(class)).map(|(_, bytes)| *bytes as u64).sum()
+    };
+    gauge("bytes of requests", of("requests\""), limit / 2);
+    // The default gives each of three directories a quarter.
+    gauge("bytes of records that wait for a write or a sync", of("\"data\""), limit * 3 / 4);
+    gauge("bytes of responses", of("\"responses\""), limit);
+    gauge("bytes of decoded records", of("\"decoding\""), DECODED_BYTES);
+}

@@ -1,0 +1,52 @@
+//! `disk-equal`: after the faults, a broker has one log for each replica that the metadata give it, and no file that nobody owns.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use norn_env::clock;
+use norn_env::sim::DiskCtl;
+use norn_log::LogId;
+
+use super::replicas::{AGREED_WITHIN, POLL_INTERVAL};
+use super::{metadata_logs, topic_id, BrokerHost};
+use crate::report::Finding;
+
+/// Waits until the disks of all brokers match their metadata, and reports what does not.
+pub async fn check(brokers: &[BrokerHost]) -> Option<Finding> {
+    let deadline = clock::now() + AGREED_WITHIN;
+    for (index, broker) in brokers.iter().enumerate() {
+        while let Err(detail) =
+            metadata_logs::replicas_of(index, broker).await.and_then(|replicas| compare(broker, replicas))
+        {
+            if clock::now() >= deadline {
+                return Some(Finding::new("disk-equal", format!("broker {index}: {detail}")));
+            }
+            clock::sleep(POLL_INTERVAL).await;
+        }
+    }
+    None
+}
+
+/// `replicas` has the topic id for the name of each log's directory.
+fn compare(broker: &BrokerHost, mut replicas: BTreeMap<String, String>) -> Result<(), String> {
+    let files = DiskCtl::current().files(broker.key);
+    let mut dirs: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (dir, name) in files.iter().filter_map(|file| file.path.rsplit_once('/')) {
+        dirs.entry(dir).or_default().insert(name);
+    }
+    // As in Kafka, strays are kept for the operator.
+    for (dir, names) in dirs.iter().filter(|(dir, _)| !dir.ends_with("-stray")) {
+        let log = dir.rsplit('/').next().unwrap_or_default();
+        let is_log = LogId::parse_dir_name(log).is_some() && !log.starts_with("__cluster_metadata");
+        if log.ends_with("-delete") || is_log && replicas.remove(log) != Some(topic_id(broker.key, dir)) {
+            return Err(format!("{dir} belongs to no replica"));
+        }
+        let is_orphan = |name: &&&str| match name.rsplit_once('.') {
+            Some((base, "index")) => !names.contains(format!("{base}.log").as_str()),
+            other => is_log && matches!(other, Some((_, "tmp"))),
+        };
+        if let Some(name) = names.iter().find(is_orphan) {
+            return Err(format!("nothing owns {dir}/{name}"));
+        }
+    }
+    replicas.into_keys().next().map_or(Ok(()), |log| Err(format!("the replica {log} has no log")))
+}
