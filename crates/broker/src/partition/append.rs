@@ -5,7 +5,11 @@
 
 use norn_core::{metadata::TimestampSource, producer::Verdict, replica::Event, Millis};
 use norn_env::clock::{self, Duration};
-use norn_protocol::{batch::Batch, types::Offset, ErrorCode};
+use norn_protocol::{
+    batch::{Batch, BatchHeader},
+    types::Offset,
+    ErrorCode,
+};
 
 use super::{
     actor::Actor,
@@ -23,7 +27,13 @@ impl Actor {
         };
         let epoch = match epoch {
             Ok(epoch) => epoch,
-            Err(error) => return requests.into_iter().for_each(|request| reject(request.reply, error)),
+            Err(error) => {
+                for Produce { batch, reply, .. } in requests {
+                    self.state.rejections.add(&self.state.producers, &batch.header, error);
+                    reject(reply, error);
+                }
+                return;
+            }
         };
         let now = clock::wall_ms();
         let source = self.state.config.message_timestamp_type;
@@ -98,9 +108,9 @@ impl PartitionState {
             }
             Ok(()) => self.producers.check(&header, self.next_offset),
         };
+        let verdict = self.in_order(&header, verdict, (!has_space).then_some(without_space));
         let (first, last, log_append_time) = match verdict {
             Verdict::Rejected(error) => return reject(reply, error),
-            Verdict::New if !has_space => return reject(reply, without_space),
             Verdict::Duplicate { first, last, timestamp } => {
                 norn_env::sometimes!("duplicate batch answered from the window");
                 (first, last, log_append_time.map(|_| timestamp.0))
@@ -117,5 +127,17 @@ impl PartitionState {
         };
         let response = PendingResponse { reply, log_append_time };
         self.acks.writing.push(WritingRequest { acks, first, last, deadline, response });
+    }
+
+    /// The final verdict: a new batch is rejected if the disk has `no_space`, or if the batch would overtake a rejected one.
+    fn in_order(&mut self, header: &BatchHeader, verdict: Verdict, no_space: Option<ErrorCode>) -> Verdict {
+        let error = match verdict {
+            Verdict::Rejected(error) => Some(error),
+            Verdict::New => no_space.or_else(|| self.rejections.overtaken_by(&self.producers, header)),
+            Verdict::Duplicate { .. } => None,
+        };
+        let Some(error) = error else { return verdict };
+        self.rejections.add(&self.producers, header, error);
+        Verdict::Rejected(error)
     }
 }

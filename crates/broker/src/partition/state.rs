@@ -9,7 +9,7 @@ use futures::{
 };
 use norn_core::{
     metadata::{self, TopicConfig},
-    producer::{ProducerState, ProducerTable},
+    producer::{ProducerState, ProducerTable, Rejections},
     record_rules::RecordRules,
     replica::{Action, EpochStart, Event, OpenedLog, Replica},
 };
@@ -110,6 +110,7 @@ pub(super) struct PartitionState {
     pub(super) is_append_accepted: bool,
     pub(super) resigning: Option<BoxFuture<'static, LeaderEpoch>>,
     pub repairs: Repairs,
+    pub(super) rejections: Rejections,
     /// The newest coordinator that announced itself.
     pub(super) coordinator: Option<CoordinatorIncarnation>,
     /// Whether a write or a sync failed. The task then serves nothing more, and never writes to this log again.
@@ -155,6 +156,7 @@ impl PartitionState {
             is_append_accepted: false,
             resigning: None,
             repairs: Repairs::default(),
+            rejections: Rejections::default(),
             coordinator: None,
             is_offline: false,
             disk_was_full: false,

@@ -5,10 +5,12 @@
 //! duplicate always names records that exist.
 
 mod entry;
+mod rejections;
 mod snapshot;
 mod table;
 #[cfg(test)]
 mod tests;
 
+pub use rejections::Rejections;
 pub use snapshot::SnapshotError;
 pub use table::{ProducerState, ProducerTable, Rollback, Verdict, BATCHES_KEPT};

@@ -5,7 +5,7 @@ use norn_protocol::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Seque
 use norn_protocol::ErrorCode;
 use proptest::prelude::*;
 
-use super::{ProducerTable, Rollback, Verdict, BATCHES_KEPT};
+use super::{ProducerTable, Rejections, Rollback, Verdict, BATCHES_KEPT};
 use crate::Millis;
 
 fn batch(producer: i64, epoch: i16, sequence: i32, records: i32) -> BatchHeader {
@@ -38,6 +38,24 @@ fn append(table: &mut ProducerTable, header: BatchHeader, now: Millis) {
 }
 
 const NOW: Millis = Millis(1_000);
+
+#[test]
+fn the_batches_behind_a_rejected_first_one_get_its_error_once() {
+    let (mut table, mut rejections, error) =
+        (ProducerTable::new(), Rejections::default(), ErrorCode::NotEnoughReplicas);
+    let (first, second) = (batch(1, 0, 0, 2), batch(1, 0, 2, 2));
+    let mut twice_after = |table: &ProducerTable, error, next| {
+        rejections.add(table, &first, error);
+        [(); 2].map(|()| rejections.overtaken_by(table, &next))
+    };
+    assert_eq!(twice_after(&table, error, second), [Some(error), None]);
+    for unrelated in [batch(2, 0, 2, 2), batch(1, 1, 2, 2), first] {
+        assert_eq!(twice_after(&table, error, unrelated), [None; 2]);
+    }
+    assert_eq!(twice_after(&table, ErrorCode::MessageTooLarge, second), [None; 2]);
+    append(&mut table, first, NOW);
+    assert_eq!(twice_after(&table, error, second), [None; 2]);
+}
 
 #[test]
 fn each_of_the_last_five_batches_is_answered_with_its_own_offsets() {

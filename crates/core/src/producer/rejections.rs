@@ -1,0 +1,41 @@
+//! Keeps the first batches of a producer in order when the first of them is rejected for a passing reason.
+//!
+//! A producer without a state may begin with any sequence (KIP-360). If its first batch finds too few replicas, and its second finds
+//! enough, the second would be appended, and the first never could. Apache Kafka does that. Here the second gets the error of the first,
+//! and the client sends both again.
+
+use std::collections::BTreeMap;
+
+use norn_protocol::batch::BatchHeader;
+use norn_protocol::types::{ProducerEpoch, ProducerId, Sequence};
+use norn_protocol::ErrorCode;
+
+use super::table::ProducerTable;
+
+/// The producers that one partition remembers. The lowest ids, which are the oldest, are forgotten first.
+const PRODUCERS_MAX: usize = 256;
+
+/// The last rejected batch of each producer without a state: its epoch, the sequence after it, and its error. Not persisted, since
+/// the batches behind it end with their connection.
+#[derive(Debug, Default)]
+pub struct Rejections(BTreeMap<ProducerId, (ProducerEpoch, Sequence, ErrorCode)>);
+
+impl Rejections {
+    /// Notes that a batch was rejected.
+    pub fn add(&mut self, table: &ProducerTable, batch: &BatchHeader, error: ErrorCode) {
+        let is_sequenced = batch.producer_id.is_some() && batch.base_sequence >= Sequence(0);
+        if is_sequenced && error.is_retriable() && !table.producers.contains_key(&batch.producer_id) {
+            if self.0.len() >= PRODUCERS_MAX {
+                self.0.pop_first();
+            }
+            self.0.insert(batch.producer_id, (batch.producer_epoch, batch.last_sequence().plus(1), error));
+        }
+    }
+
+    /// The error for a batch that would overtake a rejected one. It gets that only once: the client may have abandoned the other.
+    pub fn overtaken_by(&mut self, table: &ProducerTable, batch: &BatchHeader) -> Option<ErrorCode> {
+        let (epoch, next, error) = self.0.remove(&batch.producer_id)?;
+        let follows = (epoch, next) == (batch.producer_epoch, batch.base_sequence);
+        (follows && !table.producers.contains_key(&batch.producer_id)).then_some(error)
+    }
+}
