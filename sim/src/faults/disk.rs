@@ -55,13 +55,14 @@ impl FaultInjector {
         let began = world().elapsed();
         host.disk_fault_began();
         let loses = op != DiskVerb::Read;
+        let path = if op == DiskVerb::SegmentSync { ".log" } else { "" }.to_owned();
         let op = match op {
             DiskVerb::Read => DiskOp::Read,
             DiskVerb::Write => DiskOp::Write,
-            DiskVerb::Sync => DiskOp::Sync,
+            DiskVerb::Sync | DiskVerb::SegmentSync => DiskOp::Sync,
             DiskVerb::Meta => DiskOp::Meta,
         };
-        let failure = Failure { op, path: String::new(), when: When::Next(count), errno: libc::EIO };
+        let failure = Failure { op, path, when: When::Next(count), errno: libc::EIO };
         let rule = DiskCtl::current().fail(host.key, failure);
         self.wait_ms(for_ms).await;
         let hits = DiskCtl::current().end_failure(host.key, rule);

@@ -152,6 +152,8 @@ pub enum DiskVerb {
     Read,
     Write,
     Sync,
+    /// Most syncs are those of a journal, so those of segments need a fault of their own.
+    SegmentSync,
     Meta,
 }
 

@@ -76,13 +76,17 @@ pub fn changes(rng: &Stream) -> BTreeMap<String, String> {
 /// The configuration of a node of a cluster whose first `voters` nodes vote.
 pub fn draw_member(rng: &Stream, index: usize, voters: usize) -> BTreeMap<String, String> {
     let mut config = draw(rng, index);
+    // A voter needs no listener for controllers, and every second one has none.
+    let has_listener = index >= voters || index.is_multiple_of(2);
     let voters: Vec<String> = (1..=voters).map(|id| format!("{id}@broker-{id}:5001")).collect();
     let mut set = |name: &str, value: String| config.insert(name.to_owned(), value);
     let (ip, id) = (broker_ip(index), index + 1);
     // Nodes know each other by names, and clients know them by addresses.
-    set("listeners", format!("PLAINTEXT://{ip}:9092,CONTROLLER://{ip}:5001"));
-    set("advertised.listeners", format!("PLAINTEXT://{ip}:9092,CONTROLLER://broker-{id}:5001"));
-    set("controller.listener.names", "CONTROLLER".to_owned());
+    if has_listener {
+        set("listeners", format!("PLAINTEXT://{ip}:9092,CONTROLLER://{ip}:5001"));
+        set("advertised.listeners", format!("PLAINTEXT://{ip}:9092,CONTROLLER://broker-{id}:5001"));
+        set("controller.listener.names", "CONTROLLER".to_owned());
+    }
     set("controller.quorum.voters", voters.join(","));
     if rng.chance(0.5) {
         set("broker.session.timeout.ms", rng.range(1_500..9_000).to_string());

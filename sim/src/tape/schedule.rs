@@ -327,13 +327,13 @@ pub(super) fn fault(
             Fault::LogStall { broker, log, for_ms: for_ms.min(8_000) }
         }
         "disk-error" => {
-            let op = [DiskVerb::Sync, DiskVerb::Sync, DiskVerb::Write, DiskVerb::Read, DiskVerb::Meta];
+            let op = [DiskVerb::Sync, DiskVerb::SegmentSync, DiskVerb::Write, DiskVerb::Read, DiskVerb::Meta];
             let op = op[rng.below(5) as usize];
             Fault::DiskError {
                 broker,
                 op,
                 count: rng.range(1..4),
-                for_ms: for_ms.min(5_000),
+                for_ms: if op == DiskVerb::SegmentSync { LASTS_MS_MAX } else { for_ms.min(5_000) },
                 stays_ms: stays_ms(rng),
             }
         }

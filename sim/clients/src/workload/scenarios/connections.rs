@@ -39,13 +39,13 @@ pub async fn idle(session: &mut Session) -> Result<(), Stop> {
     let (used, mut other) =
         (session.cluster.connect(session.address()).await?, session.other_client().await?);
     let (idle, began) = (other.any().await, clock::now());
-    while idle.is_open() && began.elapsed() < idle_max + KNOWN_WITHIN {
+    while idle.is_open() && clock::now() - began < idle_max + KNOWN_WITHIN {
         session.call(0, &ApiVersionsRequest::default()).await?;
         clock::sleep(Duration::from_secs(1)).await;
     }
     ensure(!idle.is_open(), format!("a connection stays although it was idle for {idle_max:?}"))?;
     ensure(
-        began.elapsed() + KNOWN_WITHIN > idle_max,
+        clock::now() - began + KNOWN_WITHIN > idle_max,
         format!("an idle connection is closed before {idle_max:?}"),
     )?;
     ensure(used.is_open(), "a connection is closed although it is used each second")
@@ -60,9 +60,12 @@ pub async fn slow_requests(session: &mut Session) -> Result<(), Stop> {
     }
     clock::sleep(Duration::from_secs(1)).await;
     session.call(0, &ApiVersionsRequest::default()).await?;
-    ensure(began.elapsed() < SLOW_PEER_STAYS.start, "a small request waits for the memory of large ones")?;
+    ensure(
+        clock::now() - began < SLOW_PEER_STAYS.start,
+        "a small request waits for the memory of large ones",
+    )?;
     let _ = clock::timeout_at(began + 2 * SLOW_PEER_STAYS.end, peers.join_next()).await;
-    let stayed = began.elapsed();
+    let stayed = clock::now() - began;
     ensure(
         SLOW_PEER_STAYS.contains(&stayed),
         format!("slow peers stay for {stayed:?} while others wait for their memory"),

@@ -23,7 +23,7 @@ const OFFSET_WATCHED_FOR: Duration = Duration::from_secs(115);
 
 /// Checks something that was last used at `used`, and whose expiry the broker examines at this interval.
 fn expires_in_time(what: &str, is_there: bool, used: Instant, interval: Duration) -> Result<(), Stop> {
-    let age = used.elapsed();
+    let age = clock::now() - used;
     match is_there {
         true => ensure(
             age < LIFETIME + interval + 2 * KNOWN_WITHIN,
@@ -74,11 +74,14 @@ pub async fn offsets(session: &mut Session) -> Result<(), Stop> {
         .with_partition_indexes(vec![0, 1]);
     let request =
         OffsetFetchRequest::default().with_group_id(group_id(&session.name)).with_topics(Some(vec![asked]));
-    while used.elapsed() < OFFSET_WATCHED_FOR {
+    while clock::now() - used < OFFSET_WATCHED_FOR {
         clock::sleep(POLL_INTERVAL).await;
         let response = session.expect(None, (5, request.clone()), |r| r.error_code).await?;
         let has = |partition: usize| response.topics[0].partitions[partition].committed_offset >= 0;
-        ensure(has(1), format!("an offset with the default retention is gone after {:?}", used.elapsed()))?;
+        ensure(
+            has(1),
+            format!("an offset with the default retention is gone after {:?}", clock::now() - used),
+        )?;
         expires_in_time("an offset", has(0), used, interval)?;
     }
     Ok(())
