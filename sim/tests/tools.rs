@@ -58,9 +58,10 @@ fn read(path: &Path) -> Option<Value> {
     serde_json::from_slice(&fs::read(path).ok()?).ok()
 }
 
-/// A time limit of zero, so that the clients cannot end in time.
+/// Time limits of zero, so that the clients cannot end in time. A final read beside them would miss their last records.
 fn in_no_time(tape: &mut Value) {
     tape["world"]["phases"]["heal_ms_max"] = json!(0);
+    tape["world"]["phases"]["read_back_ms_max"] = json!(0);
 }
 
 #[test]
