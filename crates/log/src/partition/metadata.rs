@@ -34,7 +34,7 @@ pub(crate) fn is_unfinished(files: &[DirEntry]) -> bool {
 /// Whether a directory has files, and only such as the creation of a log makes. With others it may be the operator's.
 pub(crate) fn has_only_first_files(files: &[DirEntry]) -> bool {
     let first = [file_name(Offset::ZERO, LOG_SUFFIX), format!("{METADATA_FILE}{TEMPORARY_SUFFIX}")];
-    !files.is_empty() && files.iter().all(|file| first.contains(&file.name))
+    !files.is_empty() && files.iter().all(|file| !file.is_dir && first.contains(&file.name))
 }
 
 /// The topic id of the log in directory `dir`. `None` if the file is missing or corrupt; see [`is_unfinished`].
