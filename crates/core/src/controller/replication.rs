@@ -204,9 +204,12 @@ fn min_insync_replicas_in(configs: &ConfigMap) -> Option<usize> {
 /// broker that has lost power tells no longer whether its replicas were synced.
 pub(super) fn clear_eligible(draft: &mut Draft<'_>, target: ConfigResource) {
     let image = draft.image().clone();
-    for topic in image.topics() {
-        let is_meant = !matches!(target, ConfigResource::Topic(id) if id != topic.id);
-        for (index, partition) in topic.partitions().filter(|(_, known)| is_meant && !known.elr.is_empty()) {
+    let topics: Vec<_> = match target {
+        ConfigResource::Topic(id) => image.topic(id).into_iter().collect(),
+        ConfigResource::Broker(_) | ConfigResource::ClusterDefault => image.topics().collect(),
+    };
+    for topic in topics {
+        for (index, partition) in topic.partitions().filter(|(_, known)| !known.elr.is_empty()) {
             let change = partition.change_to(Partition { elr: BTreeSet::new(), ..(**partition).clone() });
             draft.write_splitting(&Record::PartitionChange { topic: topic.id, index, change });
         }
