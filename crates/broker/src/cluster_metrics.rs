@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use norn_core::metadata::Image;
+use norn_core::metadata::{Image, PartitionTotals};
 use norn_protocol::types::NodeId;
 use norn_quorum::Status;
 use prometheus_client::{
@@ -87,20 +87,14 @@ struct Counts {
 
 impl Counts {
     fn of(image: &Image) -> Counts {
-        let mut counts = Counts::default();
-        for broker in image.brokers() {
-            *(if broker.fenced { &mut counts.fenced } else { &mut counts.active }) += 1;
+        let PartitionTotals { all, leaderless, imbalanced } = image.partition_totals();
+        Counts {
+            active: image.brokers().filter(|broker| !broker.fenced).count() as i64,
+            fenced: image.brokers().filter(|broker| broker.fenced).count() as i64,
+            topics: image.topic_count() as i64,
+            partitions: all as i64,
+            leaderless: leaderless as i64,
+            imbalanced: imbalanced as i64,
         }
-        for topic in image.topics() {
-            counts.topics += 1;
-            for (_, partition) in topic.partitions() {
-                counts.partitions += 1;
-                match partition.leader {
-                    None => counts.leaderless += 1,
-                    leader => counts.imbalanced += i64::from(leader != partition.replicas.first().copied()),
-                }
-            }
-        }
-        counts
     }
 }

@@ -118,7 +118,10 @@ impl Image {
         if change.partition_epoch <= partition.partition_epoch {
             return Err("the partition epoch does not rise");
         }
-        *partition = Arc::new(partition.changed(change));
+        let after = Arc::new(partition.changed(change));
+        let before = std::mem::replace(partition, after.clone());
+        self.count_partition(&before, -1);
+        self.count_partition(&after, 1);
         Ok(())
     }
 

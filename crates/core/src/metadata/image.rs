@@ -102,6 +102,17 @@ pub struct Image {
     replicas: OrdMap<NodeId, ReplicaCount>,
     /// The replicas in `topics` of each data directory that has any.
     in_directories: OrdMap<Uuid, usize>,
+    /// The partitions in `topics`.
+    partition_totals: PartitionTotals,
+}
+
+/// How many partitions the cluster has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct PartitionTotals {
+    pub all: usize,
+    pub leaderless: usize,
+    /// Partitions whose leader is not the preferred one: the first replica.
+    pub imbalanced: usize,
 }
 
 /// How many replicas a broker has.
@@ -145,6 +156,16 @@ impl Image {
     /// How many replicas the data directory has.
     pub fn replicas_in(&self, directory: Uuid) -> usize {
         self.in_directories.get(&directory).copied().unwrap_or_default()
+    }
+
+    /// How many topics the cluster has.
+    pub fn topic_count(&self) -> usize {
+        self.topics.len()
+    }
+
+    /// How many partitions the cluster has.
+    pub fn partition_totals(&self) -> PartitionTotals {
+        self.partition_totals
     }
 
     /// Whether the replica on `node` may lead and be in sync: its broker is active, and its data directory works.
@@ -228,7 +249,7 @@ impl Image {
         self.bytes = (self.bytes + after).saturating_sub(before);
     }
 
-    /// Recomputes the size and the replica counts.
+    /// Recomputes the size, and the counts of partitions and replicas.
     #[cfg(test)]
     pub(super) fn recount(&mut self) {
         let brokers = self.brokers.values().map(|broker| size::broker(broker)).sum::<usize>();
@@ -237,16 +258,29 @@ impl Image {
         self.bytes = brokers + topics + of_brokers + size::configs(&self.cluster_configs);
         self.replicas = OrdMap::new();
         self.in_directories = OrdMap::new();
+        self.partition_totals = PartitionTotals::default();
         for topic in self.topics.clone().values() {
             self.count_replicas(topic.partitions.values(), 1);
         }
     }
 
-    /// Updates the replica counts for partitions that were added (`by` = 1) or removed (-1).
+    /// Updates the partition totals for a partition that was added (`by` = 1) or removed (-1).
+    pub(super) fn count_partition(&mut self, partition: &Partition, by: isize) {
+        let add = |count: &mut usize| *count = count.saturating_add_signed(by);
+        add(&mut self.partition_totals.all);
+        match &partition.leader {
+            None => add(&mut self.partition_totals.leaderless),
+            Some(leader) if partition.replicas.first() == Some(leader) => {}
+            Some(_) => add(&mut self.partition_totals.imbalanced),
+        }
+    }
+
+    /// Updates the replica counts and the partition totals for partitions that were added (`by` = 1) or removed (-1).
     fn count_replicas<'a>(&mut self, partitions: impl Iterator<Item = &'a Arc<Partition>>, by: isize) {
         let mut changes: BTreeMap<NodeId, (isize, isize)> = BTreeMap::new();
         let mut directories: BTreeMap<Uuid, isize> = BTreeMap::new();
         for partition in partitions {
+            self.count_partition(partition, by);
             partition.directories.iter().for_each(|id| *directories.entry(*id).or_default() += by);
             for (place, node) in partition.replicas.iter().enumerate() {
                 let (all, preferred) = changes.entry(*node).or_default();
@@ -327,7 +361,7 @@ impl Image {
     }
 
     /// The topic, for changes that leave name, id and replicas as they are. The caller reports a change of size to
-    /// [`Image::resized`].
+    /// [`Image::resized`], and a change of leader to [`Image::count_partition`].
     pub(super) fn topic_mut(&mut self, id: TopicId) -> Option<&mut Topic> {
         self.topics.get_mut(&id).map(Arc::make_mut)
     }

@@ -29,7 +29,7 @@ pub use config_def::{
 };
 pub use config_layers::{ConfigLayers, ConfigSource, SetAt};
 pub use delta::{ImageDelta, TopicDelta};
-pub use image::{is_internal, Image, ReplicaCount, Topic};
+pub use image::{is_internal, Image, PartitionTotals, ReplicaCount, Topic};
 pub(crate) use partition::KNOWN_MEMBER;
 pub use partition::{Partition, PartitionChange, PartitionEpoch};
 pub(crate) use record::put_record;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
-use crate::metadata::ReplicaCount;
+use crate::metadata::{PartitionTotals, ReplicaCount};
 
 /// Checks what holds of an image by itself.
 pub fn check_image(image: &Image) {
@@ -26,6 +26,19 @@ pub fn check_image(image: &Image) {
     for node in image.brokers().map(|broker| broker.node) {
         assert_eq!(image.replicas_on(node), counts.get(&node).copied().unwrap_or_default());
     }
+    check_totals(image);
+}
+
+/// Compares the totals that the image keeps with a count of all topics and partitions.
+fn check_totals(image: &Image) {
+    let partitions = || image.topics().flat_map(|topic| topic.partitions()).map(|(_, partition)| partition);
+    let counted = PartitionTotals {
+        all: partitions().count(),
+        leaderless: partitions().filter(|p| p.leader.is_none()).count(),
+        imbalanced: partitions().filter(|p| p.leader.is_some_and(|leader| leader != p.replicas[0])).count(),
+    };
+    assert_eq!(image.partition_totals(), counted);
+    assert_eq!(image.topic_count(), image.topics().count());
 }
 
 /// Checks that every leader is alive, as it is between requests: a fence and its elections may be several batches.

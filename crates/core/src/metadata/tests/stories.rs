@@ -1,6 +1,6 @@
 //! One rule each.
 
-use super::super::Known;
+use super::super::{Known, PartitionTotals};
 use super::*;
 
 #[test]
@@ -32,6 +32,20 @@ fn a_change_of_a_partition_says_what_it_becomes() {
     assert_eq!(log.partition(1, 0), &expected);
     log.apply([change(1, 0, None, (5, 10), &[])]).unwrap();
     assert_eq!(log.partition(1, 0).leader, None);
+}
+
+#[test]
+fn the_partition_totals_follow_creations_elections_and_deletions() {
+    let totals = |all, leaderless, imbalanced| PartitionTotals { all, leaderless, imbalanced };
+    let mut log = Log::of(2);
+    log.apply([topic(1, "urd"), partition(1, 0, &[1, 2]), partition(1, 1, &[2, 1])]).unwrap();
+    assert_eq!(log.image().partition_totals(), totals(2, 0, 0));
+    log.apply([change(1, 0, Some(2), (1, 1), &[2]), change(1, 1, None, (1, 1), &[])]).unwrap();
+    assert_eq!(log.image().partition_totals(), totals(2, 1, 1));
+    log.apply([change(1, 1, Some(2), (2, 2), &[2])]).unwrap();
+    assert_eq!(log.image().partition_totals(), totals(2, 0, 1));
+    log.apply([Record::RemoveTopic { id: id(1) }]).unwrap();
+    assert_eq!(log.image().partition_totals(), totals(0, 0, 0));
 }
 
 #[test]
