@@ -29,6 +29,7 @@ mod partition;
 mod peers;
 mod producer_ids;
 mod progress;
+mod queue;
 mod replication;
 mod rpc;
 mod server;

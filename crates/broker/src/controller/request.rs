@@ -29,6 +29,7 @@ use uuid::Uuid;
 
 use crate::{
     peers::{PeerContext, PeerReport},
+    queue::{self, SendError},
     rpc::{AwaitLeadersRequest, Clients, ForwardRequest, ReadRecordsRequest},
 };
 
@@ -201,11 +202,11 @@ impl RequestSender {
         let Forwarded { header, capacity, request } = request;
         let (reply, receiver) = oneshot::channel();
         let submission = Submission { header, capacity, request, reply };
-        let permit = clock::timeout_at(deadline, self.queue.reserve());
-        let permit = wait(|| "the controller's full queue".into(), permit).await;
-        let permit =
-            permit.map_err(|_| RequestError::DeadlineExceeded)?.map_err(|_| RequestError::Stopped)?;
-        permit.send(submission);
+        let name = || "the controller's full queue".into();
+        queue::send(&self.queue, submission, deadline, name).await.map_err(|error| match error {
+            SendError::Closed => RequestError::Stopped,
+            SendError::TimedOut => RequestError::DeadlineExceeded,
+        })?;
         let reply = wait(|| "the controller's answer".into(), clock::timeout_at(deadline, receiver)).await;
         reply.map_err(|_| RequestError::DeadlineExceeded)?.map_err(|_| RequestError::Stopped)
     }

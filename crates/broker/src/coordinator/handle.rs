@@ -10,7 +10,10 @@ use norn_env::{
 use norn_protocol::ErrorCode;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::controller::Controller;
+use crate::{
+    controller::Controller,
+    queue::{self, SendError},
+};
 
 /// The internal topic that holds offsets and group metadata.
 pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
@@ -105,12 +108,11 @@ impl CoordinatorHandle {
     }
 
     async fn send(&self, message: Message, deadline: Instant) -> Result<(), ErrorCode> {
-        let sent = clock::timeout_at(deadline, self.queue.send(message));
-        match task::wait(|| "space in the coordinator's queue".into(), sent).await {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err(ErrorCode::NotCoordinator),
-            Err(_) => Err(ErrorCode::CoordinatorNotAvailable),
-        }
+        let name = || "space in the coordinator's queue".into();
+        queue::send(&self.queue, message, deadline, name).await.map_err(|error| match error {
+            SendError::Closed => ErrorCode::NotCoordinator,
+            SendError::TimedOut => ErrorCode::CoordinatorNotAvailable,
+        })
     }
 }
 

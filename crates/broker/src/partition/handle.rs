@@ -24,6 +24,7 @@ use super::{
     replication::ReceivedAppend,
     view::{PublishedView, View},
 };
+use crate::queue::{self, SendError};
 
 /// A partition whose log is open. If its task has ended, each message gets NOT_LEADER_OR_FOLLOWER.
 #[derive(Debug)]
@@ -185,16 +186,10 @@ impl Partition {
     }
 
     async fn send(&self, message: Message, deadline: Instant) -> Result<(), ErrorCode> {
-        let message = match self.queue.try_send(message) {
-            Ok(()) => return Ok(()),
-            Err(mpsc::error::TrySendError::Closed(_)) => return Err(ErrorCode::NotLeaderOrFollower),
-            Err(mpsc::error::TrySendError::Full(message)) => message,
-        };
         let name = || format!("the full queue of {}-{}", self.topic, self.index);
-        match task::wait(name, clock::timeout_at(deadline, self.queue.send(message))).await {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err(ErrorCode::NotLeaderOrFollower),
-            Err(_) => Err(ErrorCode::RequestTimedOut),
-        }
+        queue::send(&self.queue, message, deadline, name).await.map_err(|error| match error {
+            SendError::Closed => ErrorCode::NotLeaderOrFollower,
+            SendError::TimedOut => ErrorCode::RequestTimedOut,
+        })
     }
 }
