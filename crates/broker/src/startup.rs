@@ -34,7 +34,7 @@ use crate::{
     listeners, membership,
     metrics::Metrics,
     partition::{
-        wait_until_led, wait_until_open, CloseReport, ManagerSetup, PartitionManager, PartitionTable,
+        wait_until_all_open, wait_until_led, CloseReport, ManagerSetup, PartitionManager, PartitionTable,
     },
     peers::PeerContext,
     producer_ids::ProducerIds,
@@ -98,7 +98,7 @@ async fn start_in_order(
         .peers
         .as_ref()
         .map(|peers| start_replication(&peers.context, &controller, (links, dirs.dirs.len()), &partitions));
-    let opened = wait_until_open(controller.images(), controller.node(), partitions.table.clone());
+    let opened = wait_until_all_open(controller.images(), controller.node(), partitions.table.clone());
     progress.step_or_stop(StartStep::OpenPartitions, opened).await;
     let (coordinators, coordinator_table) =
         CoordinatorManager::new(partitions.table.clone(), controller.clone(), group_config(&config));

@@ -18,7 +18,7 @@ use norn_protocol::{
 use super::{
     item_results::{duplicates, ItemResults},
     strings::str_bytes,
-    topics::{create_topics, new_topic_id, open_deadline, wait_until_open, CreateOptions},
+    topics::{create_topics, new_topic_id, open_deadline, wait_until_topic_open, CreateOptions},
     Call, Context, Yielder,
 };
 use crate::server::Reply;
@@ -54,7 +54,7 @@ pub(super) async fn handle(call: Call, request: CreateTopicsRequest) -> Reply {
         let partitions = results.iter().flatten().map(|topic| topic.partitions).sum();
         let deadline = open_deadline(deadline, partitions);
         for (topic, _) in request.topics.iter().zip(&results).filter(|(_, result)| result.is_ok()) {
-            wait_until_open(ctx, topic.name.as_str(), deadline).await;
+            wait_until_topic_open(ctx, topic.name.as_str(), deadline).await;
         }
         let created: Vec<TopicId> = results.iter().flatten().map(|topic| topic.id).collect();
         ctx.controller.await_leaders(&created, deadline).await;

@@ -175,13 +175,13 @@ pub(super) fn open_deadline(deadline: Instant, partitions: i32) -> Instant {
 
 /// Waits until all partitions of a new topic lead, on this broker and on others, or until the deadline.
 pub(super) async fn wait_until_usable(ctx: &Context, name: &str, deadline: Instant) {
-    wait_until_open(ctx, name, deadline).await;
+    wait_until_topic_open(ctx, name, deadline).await;
     let id = ctx.controller.image().topic_by_name(name).map(|topic| topic.id);
     ctx.controller.await_leaders(id.as_slice(), deadline).await;
 }
 
 /// Waits until all partitions of the topic on this broker are open, or until the deadline.
-pub(super) async fn wait_until_open(ctx: &Context, name: &str, deadline: Instant) {
+pub(super) async fn wait_until_topic_open(ctx: &Context, name: &str, deadline: Instant) {
     let mut partitions = ctx.partitions.clone();
     let opened = partitions.wait_for(|table| {
         let image = ctx.controller.image();

@@ -31,7 +31,7 @@ pub(crate) use handle::Partition;
 pub(crate) use manager::{identify_logs, CloseReport, ManagerSetup, PartitionManager};
 pub(crate) use message::{CoordinatorIncarnation, Origin, Produce, Produced};
 pub(crate) use norn_core::replica::Acks;
-pub(crate) use readiness::{wait_until_led, wait_until_open, wait_until_topics_led};
+pub(crate) use readiness::{wait_until_all_open, wait_until_led, wait_until_topics_led};
 pub(crate) use ready_set::ReadySet;
 pub(crate) use replication::ReceivedAppend;
 pub(crate) use table::PartitionTable;

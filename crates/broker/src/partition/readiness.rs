@@ -18,7 +18,7 @@ use super::{Partition, PartitionTable, ReadySet, View};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until all partitions that the latest image places on this node are open or offline.
-pub(crate) async fn wait_until_open(
+pub(crate) async fn wait_until_all_open(
     images: watch::Receiver<Arc<Image>>,
     node: NodeId,
     mut partitions: watch::Receiver<Arc<PartitionTable>>,
