@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tracing::{error, info};
 
 use crate::{
-    api::{Context, HANDLED},
+    api::{Context, Replicas, TopicCreator, HANDLED},
     broker::Broker,
     budgets::Budgets,
     cluster_metrics::ClusterMetrics,
@@ -105,7 +105,7 @@ async fn start_in_order(
     let coordinators = Component::spawn("coordinator manager", |shutdown| coordinators.run(shutdown));
 
     let (stop_serving, stopping) = task::shutdown();
-    let coordinator_table = Coordinators::new(coordinator_table, controller.clone());
+    let coordinator_table = Coordinators::new(coordinator_table, controller.clone(), stopping.clone());
     let ctx = Arc::new(context(config, &dirs, controller, &partitions, coordinator_table, stopping));
     let (servers, listening) = match listeners::listen(&ctx.config.listeners, ports) {
         Ok(servers) => (servers, Ok(())),
@@ -114,11 +114,12 @@ async fn start_in_order(
     let listeners = servers.iter().map(|server| (server.name().to_owned(), server.local_addr())).collect();
     if listening.is_ok() {
         membership.can_serve.send_replace(true);
-        progress.step_or_stop(StartStep::Unfence, wait_until_unfenced(&ctx)).await;
+        progress.step_or_stop(StartStep::Unfence, wait_until_unfenced(&ctx.controller, &ctx.replicas)).await;
         // Whoever is served also finds the broker ready.
         progress.step.send_replace(StartStep::Done);
         norn_env::sometimes!("broker started");
-        info!(node = %ctx.node, cluster = ctx.cluster_id, "broker started in {:?}", clock::now() - began);
+        let node = ctx.controller.node();
+        info!(%node, cluster = ctx.cluster_id, "broker started in {:?}", clock::now() - began);
     }
     let servers = Component::new("listeners", stop_serving, server::run_all(servers, ctx));
     let Partitions { manager: partitions, metrics, .. } = partitions;
@@ -196,13 +197,13 @@ fn start_replication(
 }
 
 /// Waits until the controller has unfenced this broker, and its partitions lead.
-async fn wait_until_unfenced(ctx: &Context) {
-    let mut images = ctx.controller.images();
-    let unfenced = images.wait_for(|image| image.is_alive(ctx.node));
+async fn wait_until_unfenced(controller: &Controller, replicas: &Replicas) {
+    let (mut images, node) = (controller.images(), controller.node());
+    let unfenced = images.wait_for(|image| image.is_alive(node));
     let unfenced = task::wait(|| "the controller to unfence this broker".into(), unfenced).await;
     // An error means that the quorum has ended, which `Broker::run` reports.
     let Ok(image) = unfenced.map(|image| image.clone()) else { return };
-    wait_until_led(&image, ctx.node, &ctx.partitions()).await;
+    wait_until_led(&image, node, &replicas.table()).await;
 }
 
 fn context(
@@ -217,20 +218,26 @@ fn context(
     let budgets = Budgets::new(config.network.queued_max_request_bytes, paths);
     partitions.metrics.register_collector(budgets.clone());
     partitions.metrics.register_collector(ClusterMetrics::new(&controller));
+    let replicas = Replicas {
+        tables: partitions.table.clone(),
+        controller: controller.clone(),
+        metrics: partitions.metrics.clone(),
+        stopping: stopping.clone(),
+    };
     Context {
-        node: controller.node(),
         cluster_id: controller.image().cluster_id().unwrap_or_default().to_owned(),
-        coordinators,
+        topic_creator: TopicCreator::new(controller.clone(), partitions.table.clone(), &config),
+        replicas: Arc::new(replicas),
+        coordinators: Arc::new(coordinators),
         data_dirs: Arc::new(DataDirs::new(&config.storage.log_dirs, &dirs.dirs)),
         producer_ids: ProducerIds::new(controller.clone(), controller.node()),
         controller,
-        partitions: partitions.table.clone(),
         metrics: partitions.metrics.clone(),
         budgets,
         fetch_session_slots: Budget::new("fetch sessions", config.network.fetch_session_slots as u64),
         stopping,
         effective_config: partitions.effective_config.clone(),
-        config: Arc::new(config),
+        config,
     }
 }
 

@@ -14,9 +14,9 @@ use super::{
     strings::str_bytes,
     Call,
 };
-use crate::server::Reply;
+use crate::{controller::Controller, server::Reply};
 
-pub(super) async fn handle(call: Call, request: AlterConfigsRequest) -> Reply {
+pub(super) async fn handle(call: Call, request: AlterConfigsRequest, controller: &Controller) -> Reply {
     let resource = |resource: &AlterConfigsResource| {
         let string = |text: &StrBytes| text.as_str().to_owned();
         let configs = resource.configs.iter();
@@ -29,7 +29,7 @@ pub(super) async fn handle(call: Call, request: AlterConfigsRequest) -> Reply {
         }
     };
     let resources = request.resources.iter().map(resource).collect();
-    let results = alter_resources(&call, resources, request.validate_only).await;
+    let results = alter_resources(&call, controller, resources, request.validate_only).await;
     let responses = request.resources.into_iter().zip(results).map(|(resource, result)| {
         AlterConfigsResourceResponse::default()
             .with_resource_type(resource.resource_type)

@@ -8,11 +8,15 @@ use norn_core::admin::alter_reassignment;
 use norn_protocol::types::NodeId;
 
 use super::{strings::str_bytes, Call, Yielder};
-use crate::server::Reply;
+use crate::{controller::Controller, server::Reply};
 
-pub(super) async fn handle(call: Call, request: AlterPartitionReassignmentsRequest) -> Reply {
+pub(super) async fn handle(
+    call: Call,
+    request: AlterPartitionReassignmentsRequest,
+    controller: &Controller,
+) -> Reply {
     let allow_factor_change = request.allow_replication_factor_change;
-    let image = match call.ctx.controller.current_image(call.deadline_of_replicas(request.timeout_ms)).await {
+    let image = match controller.current_image(call.deadline_of_replicas(request.timeout_ms)).await {
         Ok(image) => image,
         Err(error) => {
             let response =

@@ -9,6 +9,7 @@ use super::{
     item_results::{duplicates, ItemResults},
     Call, Yielder, REQUEST_TIMEOUT,
 };
+use crate::controller::Controller;
 
 /// Resource types of Kafka's `ConfigResource.Type`.
 pub(super) const TOPIC: i8 = 2;
@@ -26,6 +27,7 @@ pub(super) struct Resource {
 /// their order.
 pub(super) async fn alter_resources(
     call: &Call,
+    controller: &Controller,
     resources: Vec<Resource>,
     validate_only: bool,
 ) -> Vec<Result<(), Failure>> {
@@ -51,7 +53,7 @@ pub(super) async fn alter_resources(
         return checked.into_iter().map(|checked| checked.map(drop)).collect();
     }
     let request = Request::AlterConfigs { resources: edits, validate_only };
-    let response = call.ctx.controller.request(request, call.received + REQUEST_TIMEOUT).await;
+    let response = controller.request(request, call.received + REQUEST_TIMEOUT).await;
     let mut results = ItemResults::from(response);
     let mut result = |kind| results.next().map_err(|failure: Failure| of_resource(kind, failure));
     checked.into_iter().map(|checked| checked.and_then(&mut result)).collect()

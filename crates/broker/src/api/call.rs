@@ -12,17 +12,16 @@ use norn_env::{
 };
 use norn_protocol::{request::RequestHead, response};
 
-use super::{Client, Context};
+use super::Client;
 use crate::server::{Reply, Response};
 
-/// One request with everything that its handler may use.
+/// One request, and the client that sent it.
 pub(crate) struct Call {
     pub key: ApiKey,
     pub version: i16,
     pub head: RequestHead,
     pub client: Arc<Client>,
     pub received: Instant,
-    pub ctx: Arc<Context>,
     pub memory: FrameMemory,
 }
 

@@ -1,45 +1,37 @@
-//! What the handlers of all requests share: published state, and handles to the tasks that own the rest.
+//! The components that serve clients. No handler sees all of them: the table in [`api`](super) passes each one those it uses.
 
 use std::sync::Arc;
 
 use norn_env::{budget::Budget, task::Shutdown};
-use norn_protocol::types::NodeId;
-use tokio::sync::watch;
 
+use super::{Replicas, TopicCreator};
 use crate::{
     budgets::Budgets, config::Config, controller::Controller, coordinator::Coordinators, data_dirs::DataDirs,
-    effective_config::EffectiveConfig, metrics::Metrics, partition::PartitionTable,
-    producer_ids::ProducerIds,
+    effective_config::EffectiveConfig, metrics::Metrics, producer_ids::ProducerIds,
 };
 
+/// All connections share one. A handler clones the `Arc` of a component that its pending response needs.
 pub(crate) struct Context {
-    pub node: NodeId,
     pub cluster_id: String,
     /// The settings that this broker was started with.
-    pub config: Arc<Config>,
+    pub config: Config,
     /// Those settings with the dynamic changes of the metadata image on top.
     pub effective_config: Arc<EffectiveConfig>,
 
     /// Publishes the metadata image, and takes requests to change it.
     pub controller: Controller,
-    /// The partitions that are open on this broker.
-    pub partitions: watch::Receiver<Arc<PartitionTable>>,
-    pub coordinators: Coordinators,
+    pub topic_creator: TopicCreator,
+    pub replicas: Arc<Replicas>,
+    pub coordinators: Arc<Coordinators>,
     pub data_dirs: Arc<DataDirs>,
     pub producer_ids: ProducerIds,
-
     /// The memory for requests and responses.
     pub budgets: Budgets,
+
+    // Only acceptors and connections use the rest.
     /// The slots for the fetch sessions of all connections.
     pub fetch_session_slots: Budget,
     pub metrics: Arc<Metrics>,
-    /// Signaled when the broker stops serving clients. Long polls end then.
+    /// Signaled when the broker stops serving clients.
     pub stopping: Shutdown,
-}
-
-impl Context {
-    /// The partitions that are open now.
-    pub fn partitions(&self) -> Arc<PartitionTable> {
-        self.partitions.borrow().clone()
-    }
 }

@@ -11,14 +11,18 @@ use norn_protocol::{types::NodeId, ErrorCode};
 use super::{
     item_results::{duplicates, ItemResults},
     strings::str_bytes,
-    topics::{log_capacity, open_deadline, wait_until_usable, warn_if_limited},
-    Call, Yielder,
+    topics::{open_deadline, warn_if_limited},
+    Call, TopicCreator, Yielder,
 };
-use crate::server::Reply;
+use crate::{controller::Controller, server::Reply};
 
-pub(super) async fn handle(call: Call, request: CreatePartitionsRequest) -> Reply {
+pub(super) async fn handle(
+    call: Call,
+    request: CreatePartitionsRequest,
+    controller: &Controller,
+    creator: &TopicCreator,
+) -> Reply {
     let deadline = call.deadline(request.timeout_ms);
-    let ctx = &call.ctx;
     let duplicates = duplicates(request.topics.iter().map(|topic| topic.name.as_str()));
     let mut topics = Vec::with_capacity(request.topics.len());
     let mut yielder = Yielder::default();
@@ -27,7 +31,7 @@ pub(super) async fn handle(call: Call, request: CreatePartitionsRequest) -> Repl
         topics.push(partitions_to_create(topic));
     }
     let create = Request::CreatePartitions { topics, validate_only: request.validate_only };
-    let response = ctx.controller.request_with(log_capacity(ctx), create, deadline).await;
+    let response = controller.request_with(creator.log_capacity(), create, deadline).await;
     let mut item_results = ItemResults::from(response);
     let results: Vec<Result<(), Failure>> = request
         .topics
@@ -44,7 +48,7 @@ pub(super) async fn handle(call: Call, request: CreatePartitionsRequest) -> Repl
     if !request.validate_only {
         let deadline = open_deadline(deadline, request.topics.len() as i32);
         for (topic, _) in request.topics.iter().zip(&results).filter(|(_, result)| result.is_ok()) {
-            wait_until_usable(ctx, topic.name.as_str(), deadline).await;
+            creator.wait_until_usable(topic.name.as_str(), deadline).await;
         }
     }
     let results = request.topics.iter().zip(results).map(|(topic, result)| {

@@ -18,16 +18,21 @@ use norn_protocol::{
 use super::{
     item_results::{duplicates, ItemResults},
     strings::str_bytes,
-    topics::{create_topics, new_topic_id, open_deadline, wait_until_topic_open, CreateOptions},
-    Call, Context, Yielder,
+    topics::{new_topic_id, open_deadline, CreateOptions},
+    Call, TopicCreator, Yielder,
 };
-use crate::server::Reply;
+use crate::{controller::Controller, effective_config::EffectiveConfig, server::Reply};
 
 /// So many responses, each with all settings of its topic, take well below a millisecond.
 const TOPICS_AT_ONCE: usize = 32;
 
-pub(super) async fn handle(call: Call, request: CreateTopicsRequest) -> Reply {
-    let ctx = &call.ctx;
+pub(super) async fn handle(
+    call: Call,
+    request: CreateTopicsRequest,
+    controller: &Controller,
+    creator: &TopicCreator,
+    effective_config: &EffectiveConfig,
+) -> Reply {
     let deadline = call.deadline(request.timeout_ms);
     let duplicates = duplicates(request.topics.iter().map(|topic| topic.name.as_str()));
     let mut topics = Vec::with_capacity(request.topics.len());
@@ -37,7 +42,7 @@ pub(super) async fn handle(call: Call, request: CreateTopicsRequest) -> Reply {
         topics.push(creatable(topic));
     }
     let options = CreateOptions { validate_only: request.validate_only, protect_internal: true, deadline };
-    let mut item_results = ItemResults::from(create_topics(ctx, topics, options).await);
+    let mut item_results = ItemResults::from(creator.create_topics(topics, options).await);
     let mut results: Vec<Result<CreatedTopic, Failure>> = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
         let name = topic.name.as_str();
@@ -54,16 +59,16 @@ pub(super) async fn handle(call: Call, request: CreateTopicsRequest) -> Reply {
         let partitions = results.iter().flatten().map(|topic| topic.partitions).sum();
         let deadline = open_deadline(deadline, partitions);
         for (topic, _) in request.topics.iter().zip(&results).filter(|(_, result)| result.is_ok()) {
-            wait_until_topic_open(ctx, topic.name.as_str(), deadline).await;
+            creator.wait_until_topic_open(topic.name.as_str(), deadline).await;
         }
         let created: Vec<TopicId> = results.iter().flatten().map(|topic| topic.id).collect();
-        ctx.controller.await_leaders(&created, deadline).await;
+        controller.await_leaders(&created, deadline).await;
     }
-    let image = ctx.controller.image();
+    let image = controller.image();
     let respond = |(topic, result): (&CreatableTopic, Result<CreatedTopic, Failure>)| {
         let response = CreatableTopicResult::default().with_name(topic.name.clone());
         match result {
-            Ok(topic) => created_response(ctx, &image, response, topic),
+            Ok(topic) => created_response(effective_config, &image, response, topic),
             Err(failure) => response
                 .with_error_code(failure.code.code())
                 .with_error_message(Some(str_bytes(&failure.message)))
@@ -97,13 +102,13 @@ fn creatable(topic: &CreatableTopic) -> controller::CreatableTopic {
 
 /// The response for a topic that was created, or passed validation. It contains all settings of the topic (KIP-525).
 fn created_response(
-    ctx: &Context,
+    effective_config: &EffectiveConfig,
     image: &Image,
     response: CreatableTopicResult,
     topic: CreatedTopic,
 ) -> CreatableTopicResult {
     let own: ConfigMap = topic.configs.into_iter().collect();
-    let layers = ctx.effective_config.topic_layers(image, &own);
+    let layers = effective_config.topic_layers(image, &own);
     let configs = TOPIC_CONFIGS.defs.iter().filter(|def| !def.hidden).map(|def| {
         let set = layers.value(def);
         CreatableTopicConfigs::default()

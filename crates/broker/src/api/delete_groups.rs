@@ -7,16 +7,19 @@ use norn_core::group::{Event, Response};
 use norn_protocol::ErrorCode;
 
 use super::{error_code, group::COORDINATOR_TIMEOUT, strings::shared_str, Call, Yielder};
-use crate::{coordinator::await_response, server::Reply};
+use crate::{
+    coordinator::{await_response, Coordinators},
+    server::Reply,
+};
 
-pub(super) async fn handle(call: Call, request: DeleteGroupsRequest) -> Reply {
+pub(super) async fn handle(call: Call, request: DeleteGroupsRequest, coordinators: &Coordinators) -> Reply {
     let (responder, deadline) = (call.responder(), call.received + COORDINATOR_TIMEOUT);
     let mut submitted = Vec::with_capacity(request.groups_names.len());
     let mut yielder = Yielder::default();
     for name in request.groups_names {
         yielder.tick().await;
         let group_id = shared_str(&name.0);
-        let response = match call.ctx.coordinators.of(&group_id) {
+        let response = match coordinators.of(&group_id) {
             Ok(coordinator) => {
                 coordinator.submit(deadline, |slot| Event::DeleteGroup { slot, group_id }).await
             }

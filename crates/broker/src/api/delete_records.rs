@@ -10,12 +10,12 @@ use norn_protocol::{
     ErrorCode,
 };
 
-use super::{partition_lookup::PartitionLookup, Call};
+use super::{partition_lookup::PartitionLookup, Call, Replicas};
 use crate::server::Reply;
 
-pub(super) async fn handle(call: Call, request: DeleteRecordsRequest) -> Reply {
+pub(super) async fn handle(call: Call, request: DeleteRecordsRequest, replicas: &Replicas) -> Reply {
     let deadline = call.deadline_of_replicas(request.timeout_ms);
-    let lookup = PartitionLookup::new(&call.ctx);
+    let lookup = PartitionLookup::new(replicas);
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());

@@ -16,7 +16,7 @@ use norn_env::clock::Instant;
 use norn_protocol::{types::TopicId, ErrorCode};
 
 use super::{item_results::ItemResults, strings::str_bytes, Call};
-use crate::server::Reply;
+use crate::{config::Config, controller::Controller, server::Reply};
 
 /// From this version on, clients know the error TOPIC_DELETION_DISABLED.
 const DELETION_DISABLED_SINCE: i16 = 3;
@@ -24,14 +24,19 @@ const DELETION_DISABLED_SINCE: i16 = 3;
 /// A topic as the request names it: by name or by id.
 type TopicKey = (Option<TopicName>, TopicId);
 
-pub(super) async fn handle(call: Call, request: DeleteTopicsRequest) -> Reply {
+pub(super) async fn handle(
+    call: Call,
+    request: DeleteTopicsRequest,
+    controller: &Controller,
+    config: &Config,
+) -> Reply {
     let deadline = call.deadline(request.timeout_ms);
     let keys: Vec<TopicKey> = if call.version >= 6 {
         request.topics.iter().map(|topic| (topic.name.clone(), TopicId(topic.topic_id))).collect()
     } else {
         request.topic_names.iter().map(|name| (Some(name.clone()), TopicId::NONE)).collect()
     };
-    let image = match call.ctx.controller.current_image(call.deadline_of_replicas(request.timeout_ms)).await {
+    let image = match controller.current_image(call.deadline_of_replicas(request.timeout_ms)).await {
         Ok(image) => image,
         Err(error) => return call.ready(&all_failed(keys, &error.into())),
     };
@@ -44,7 +49,7 @@ pub(super) async fn handle(call: Call, request: DeleteTopicsRequest) -> Reply {
         })
         .collect();
     let ids: Vec<TopicId> = topics.iter().flatten().map(|topic| topic.id).collect();
-    let mut deleted = delete(&call, ids, deadline).await;
+    let mut deleted = delete(&call, controller, config, ids, deadline).await;
     for ((name, id), topic) in keys.into_iter().zip(topics) {
         let response = DeletableTopicResult::default();
         responses.push(match topic {
@@ -130,9 +135,14 @@ fn validate(
 }
 
 /// Deletes the topics. One result for each.
-async fn delete(call: &Call, ids: Vec<TopicId>, deadline: Instant) -> ItemResults<()> {
-    let ctx = &call.ctx;
-    if !ctx.config.topics.delete_enable {
+async fn delete(
+    call: &Call,
+    controller: &Controller,
+    config: &Config,
+    ids: Vec<TopicId>,
+    deadline: Instant,
+) -> ItemResults<()> {
+    if !config.topics.delete_enable {
         let message = "Topic deletion is disabled (delete.topic.enable).".to_owned();
         let is_known = call.version >= DELETION_DISABLED_SINCE;
         let code = if is_known { ErrorCode::TopicDeletionDisabled } else { ErrorCode::InvalidRequest };
@@ -141,7 +151,7 @@ async fn delete(call: &Call, ids: Vec<TopicId>, deadline: Instant) -> ItemResult
     if ids.is_empty() {
         return ItemResults::Each(vec![].into_iter());
     }
-    ItemResults::from(ctx.controller.request(Request::DeleteTopics { ids }, deadline).await)
+    ItemResults::from(controller.request(Request::DeleteTopics { ids }, deadline).await)
 }
 
 #[cfg(test)]

@@ -8,13 +8,18 @@ use norn_core::operations;
 use norn_protocol::ErrorCode;
 
 use super::{strings::str_bytes, Call};
-use crate::server::Reply;
+use crate::{controller::Controller, server::Reply};
 
 /// Endpoint types. Only brokers can be described, as controllers have no listener for clients.
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
 
-pub(super) async fn handle(call: Call, request: DescribeClusterRequest) -> Reply {
+pub(super) async fn handle(
+    call: Call,
+    request: DescribeClusterRequest,
+    controller: &Controller,
+    cluster_id: &str,
+) -> Reply {
     if call.version >= 1 && request.endpoint_type != BROKERS {
         let (error, message) = match request.endpoint_type {
             CONTROLLERS => (
@@ -30,7 +35,7 @@ pub(super) async fn handle(call: Call, request: DescribeClusterRequest) -> Reply
             .with_endpoint_type(BROKERS);
         return call.ready(&response);
     }
-    let image = call.ctx.controller.image();
+    let image = controller.image();
     let included = image.brokers().filter(|broker| !broker.fenced || request.include_fenced_brokers);
     let brokers = included.filter_map(|broker| {
         let endpoint = broker.endpoints.get(&*call.client.listener)?;
@@ -45,8 +50,8 @@ pub(super) async fn handle(call: Call, request: DescribeClusterRequest) -> Reply
     call.ready(
         &DescribeClusterResponse::default()
             .with_endpoint_type(BROKERS)
-            .with_cluster_id(str_bytes(&call.ctx.cluster_id))
-            .with_controller_id(BrokerId(call.ctx.node.0))
+            .with_cluster_id(str_bytes(cluster_id))
+            .with_controller_id(BrokerId(controller.node().0))
             .with_brokers(brokers.collect())
             .with_cluster_authorized_operations(operations::if_asked(
                 request.include_cluster_authorized_operations,

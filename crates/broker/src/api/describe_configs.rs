@@ -16,10 +16,12 @@ use norn_protocol::ErrorCode;
 use super::{
     alter_resources::{BROKER, TOPIC},
     strings::str_bytes,
-    Call, Context, Yielder,
+    Call, Yielder,
 };
 use crate::{
-    config::{describe, Described, Overrides},
+    config::{describe, Config, Described, Overrides},
+    controller::Controller,
+    effective_config::EffectiveConfig,
     server::Reply,
 };
 
@@ -28,8 +30,14 @@ const BROKER_LOGGER: i8 = 8;
 const CLIENT_METRICS: i8 = 16;
 const GROUP: i8 = 32;
 
-pub(super) async fn handle(call: Call, request: DescribeConfigsRequest) -> Reply {
-    call.ctx.controller.refresh().await;
+pub(super) async fn handle(
+    call: Call,
+    request: DescribeConfigsRequest,
+    controller: &Controller,
+    config: &Config,
+    effective_config: &EffectiveConfig,
+) -> Reply {
+    controller.refresh().await;
     let mut results = Vec::with_capacity(request.resources.len());
     let (mut seen, mut yielder) = (BTreeSet::new(), Yielder::default());
     for resource in &request.resources {
@@ -43,7 +51,7 @@ pub(super) async fn handle(call: Call, request: DescribeConfigsRequest) -> Reply
         let result = DescribeConfigsResult::default()
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name.clone());
-        results.push(match settings_of(&call.ctx, resource) {
+        results.push(match settings_of(controller, config, effective_config, resource) {
             Ok(settings) => {
                 let is_requested = |name: &str| keys.is_empty() || keys.contains(name);
                 let requested = settings.into_iter().filter(|setting| is_requested(setting.name));
@@ -59,10 +67,12 @@ pub(super) async fn handle(call: Call, request: DescribeConfigsRequest) -> Reply
 }
 
 fn settings_of(
-    ctx: &Context,
+    controller: &Controller,
+    config: &Config,
+    effective_config: &EffectiveConfig,
     resource: &DescribeConfigsResource,
 ) -> Result<Vec<Described>, (ErrorCode, String)> {
-    let image = ctx.controller.image();
+    let (image, node) = (controller.image(), controller.node());
     let name = resource.resource_name.as_str();
     match resource.resource_type {
         TOPIC => {
@@ -71,7 +81,7 @@ fn settings_of(
             let topic = image.topic_by_name(name).ok_or_else(|| {
                 (ErrorCode::UnknownTopicOrPartition, format!("Topic {name} does not exist."))
             })?;
-            let layers = ctx.effective_config.topic_layers(&image, &topic.configs);
+            let layers = effective_config.topic_layers(&image, &topic.configs);
             let defs = TOPIC_CONFIGS.defs.iter().filter(|def| !def.hidden);
             Ok(defs
                 .map(|def| {
@@ -89,12 +99,12 @@ fn settings_of(
                 })
                 .collect())
         }
-        BROKER if name.is_empty() || name.parse() == Ok(ctx.node.0) => {
+        BROKER if name.is_empty() || name.parse() == Ok(node.0) => {
             let cluster = image.cluster_configs().clone();
             // An empty name requests the settings for all brokers, even if this broker overrides them.
-            let own = image.broker_configs(ctx.node).filter(|_| !name.is_empty());
+            let own = image.broker_configs(node).filter(|_| !name.is_empty());
             let broker = own.cloned().unwrap_or_default();
-            let mut settings = describe(&ctx.config, &Overrides { cluster, broker }, task::threads());
+            let mut settings = describe(config, &Overrides { cluster, broker }, task::threads());
             if name.is_empty() {
                 settings.retain(|setting| setting.source == ConfigSource::DynamicDefaultBroker);
                 for setting in &mut settings {
@@ -105,7 +115,7 @@ fn settings_of(
         }
         BROKER => {
             let message =
-                format!("Unexpected broker id, expected {} or empty string, but received {name}", ctx.node);
+                format!("Unexpected broker id, expected {node} or empty string, but received {name}");
             Err((ErrorCode::InvalidRequest, message))
         }
         // Norn has no settings of these, so that there are none to list.

@@ -1,5 +1,7 @@
 //! DescribeGroups (key 15): state and members of groups.
 
+use std::sync::Arc;
+
 use kafka_protocol::messages::{
     describe_groups_response::{DescribedGroup, DescribedGroupMember},
     DescribeGroupsRequest, DescribeGroupsResponse, GroupId,
@@ -12,17 +14,22 @@ use super::{
     strings::{nullable_str_bytes, shared_str, str_bytes},
     Call, Yielder,
 };
-use crate::server::Reply;
+use crate::{coordinator::Coordinators, server::Reply};
 
 /// From this version on, a group that does not exist is an error. Before, its state is "Dead" without an error.
 const NOT_FOUND_SINCE: i16 = 6;
 
-pub(super) async fn handle(call: Call, request: DescribeGroupsRequest) -> Reply {
-    let (responder, ctx, deadline) =
-        (call.responder(), call.ctx.clone(), call.received + COORDINATOR_TIMEOUT);
+pub(super) async fn handle(
+    call: Call,
+    request: DescribeGroupsRequest,
+    coordinators: &Arc<Coordinators>,
+) -> Reply {
+    let (responder, coordinators, deadline) =
+        (call.responder(), coordinators.clone(), call.received + COORDINATOR_TIMEOUT);
     Reply::Pending(Box::pin(async move {
         let ids = request.groups.iter().map(|group| shared_str(&group.0)).collect();
-        let results = query_groups(&ctx, deadline, ids, |state, group| state.describe_group(group)).await;
+        let results =
+            query_groups(&coordinators, deadline, ids, |state, group| state.describe_group(group)).await;
         let (mut groups, mut yielder) = (Vec::with_capacity(results.len()), Yielder::default());
         for (group, result) in results {
             yielder.tick().await;

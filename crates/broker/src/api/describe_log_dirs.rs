@@ -13,9 +13,9 @@ use norn_core::replica::offset_lag;
 use norn_env::{clock::Duration, disk::Space};
 use norn_protocol::{types::TopicId, ErrorCode};
 
-use super::{strings::str_bytes, Call, Yielder};
+use super::{strings::str_bytes, Call, Replicas, Yielder};
 use crate::{
-    data_dirs::DataDir,
+    data_dirs::{DataDir, DataDirs},
     partition::{Partition, PartitionTable},
     server::Reply,
 };
@@ -29,13 +29,18 @@ const UNKNOWN_BYTES: i64 = -1;
 /// The requested partitions by data directory and topic.
 type Logs = BTreeMap<usize, BTreeMap<Arc<str>, Vec<DescribeLogDirsPartition>>>;
 
-pub(super) async fn handle(call: Call, request: DescribeLogDirsRequest) -> Reply {
-    let mut logs = requested_logs(&call.ctx.partitions(), &request).await;
-    let (responder, ctx) = (call.responder(), call.ctx.clone());
+pub(super) async fn handle(
+    call: Call,
+    request: DescribeLogDirsRequest,
+    replicas: &Replicas,
+    data_dirs: &Arc<DataDirs>,
+) -> Reply {
+    let mut logs = requested_logs(&replicas.table(), &request).await;
+    let (responder, data_dirs) = (call.responder(), data_dirs.clone());
     let deadline = call.received + SPACE_TIMEOUT;
     Reply::Pending(Box::pin(async move {
         let mut results = vec![];
-        for dir in ctx.data_dirs.iter() {
+        for dir in data_dirs.iter() {
             let space = dir.space(deadline).await;
             results.push(result(dir, space, &mut logs));
         }

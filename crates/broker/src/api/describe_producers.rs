@@ -11,19 +11,21 @@ use kafka_protocol::messages::{
 use norn_env::clock::{self, Instant};
 use norn_protocol::{layout::ELEMENTS_MAX, topic, types::TopicId, ErrorCode};
 
-use super::{partition_lookup::PartitionLookup, strings::str_bytes, Call, Context, Yielder, REQUEST_TIMEOUT};
+use super::{
+    partition_lookup::PartitionLookup, strings::str_bytes, Call, Replicas, Yielder, REQUEST_TIMEOUT,
+};
 use crate::{partition::Partition, server::Reply};
 
 /// Producers in one response: as many as a request may have elements.
 const PRODUCERS_MAX: usize = ELEMENTS_MAX;
 
-pub(super) async fn handle(call: Call, request: DescribeProducersRequest) -> Reply {
-    let (responder, ctx) = (call.responder(), call.ctx.clone());
+pub(super) async fn handle(call: Call, request: DescribeProducersRequest, replicas: &Arc<Replicas>) -> Reply {
+    let (responder, replicas) = (call.responder(), replicas.clone());
     Reply::Pending(Box::pin(async move {
         // The time begins when it is this request's turn.
         let deadline = clock::now() + REQUEST_TIMEOUT;
         let mut description =
-            Description { ctx, deadline, producers_left: PRODUCERS_MAX, seen: BTreeSet::new() };
+            Description { replicas, deadline, producers_left: PRODUCERS_MAX, seen: BTreeSet::new() };
         let (mut topics, mut yielder) = (Vec::with_capacity(request.topics.len()), Yielder::default());
         for topic in request.topics {
             topics.push(description.topic(topic, &mut yielder).await);
@@ -34,7 +36,7 @@ pub(super) async fn handle(call: Call, request: DescribeProducersRequest) -> Rep
 
 /// The state of one request.
 struct Description {
-    ctx: Arc<Context>,
+    replicas: Arc<Replicas>,
     deadline: Instant,
     /// How many more producers the response may contain.
     producers_left: usize,
@@ -47,13 +49,13 @@ impl Description {
         let name = request.name.as_str();
         let topic_error = match topic::validate(name) {
             Err(error) => Some((ErrorCode::InvalidTopicException, error.to_string())),
-            Ok(()) if self.ctx.controller.image().topic_by_name(name).is_none() => {
+            Ok(()) if self.replicas.controller.image().topic_by_name(name).is_none() => {
                 let message = "This server does not host this topic-partition.".to_owned();
                 Some((ErrorCode::UnknownTopicOrPartition, message))
             }
             Ok(()) => None,
         };
-        let lookup = PartitionLookup::new(&self.ctx);
+        let lookup = PartitionLookup::new(&self.replicas);
         let mut partitions = vec![];
         for index in request.partition_indexes {
             yielder.tick().await;

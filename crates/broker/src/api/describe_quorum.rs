@@ -1,7 +1,7 @@
 //! DescribeQuorum (key 55, KIP-595): the published state of the metadata quorum. The offset of a record is the Raft index of
 //! its entry.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use kafka_protocol::messages::{
     describe_quorum_response::{Node, PartitionData, ReplicaState, TopicData},
@@ -12,8 +12,8 @@ use norn_protocol::ErrorCode;
 use norn_quorum::Member;
 use uuid::Uuid;
 
-use super::{strings::str_bytes, Call, Context};
-use crate::server::Reply;
+use super::{strings::str_bytes, Call};
+use crate::{controller::Controller, data_dirs::DataDirs, server::Reply};
 
 /// Kafka's name for the metadata log, and its only partition.
 const METADATA_TOPIC: &str = "__cluster_metadata";
@@ -22,7 +22,12 @@ const METADATA_PARTITION: i32 = 0;
 /// From this version on, responses contain directory ids and nodes (KIP-853).
 const IDS_SINCE: i16 = 2;
 
-pub(super) async fn handle(call: Call, request: DescribeQuorumRequest) -> Reply {
+pub(super) async fn handle(
+    call: Call,
+    request: DescribeQuorumRequest,
+    controller: &Controller,
+    data_dirs: &Arc<DataDirs>,
+) -> Reply {
     let requested = match request.topics.as_slice() {
         [topic] => match topic.partitions.as_slice() {
             [partition] => Some((topic.topic_name.as_str(), partition.partition_index)),
@@ -33,10 +38,10 @@ pub(super) async fn handle(call: Call, request: DescribeQuorumRequest) -> Reply 
     if requested != Some((METADATA_TOPIC, METADATA_PARTITION)) {
         return call.ready(&unknown_partitions(&request));
     }
-    let (responder, ctx) = (call.responder(), call.ctx.clone());
+    let (responder, controller, data_dirs) = (call.responder(), controller.clone(), data_dirs.clone());
     Reply::Pending(Box::pin(async move {
-        let ends = ctx.controller.metadata_log_ends().await;
-        let (partition, nodes) = metadata_partition(&ctx, &ends, responder.version);
+        let ends = controller.metadata_log_ends().await;
+        let (partition, nodes) = metadata_partition(&controller, &data_dirs, &ends, responder.version);
         let topic = TopicData::default()
             .with_topic_name(TopicName(str_bytes(METADATA_TOPIC)))
             .with_partitions(vec![partition.with_partition_index(METADATA_PARTITION)]);
@@ -62,12 +67,13 @@ fn unknown_partitions(request: &DescribeQuorumRequest) -> DescribeQuorumResponse
 /// The metadata partition, and its voters if the version contains them. `ends`: the last index of other members' logs, by node and
 /// data directory.
 fn metadata_partition(
-    ctx: &Context,
+    controller: &Controller,
+    data_dirs: &DataDirs,
     ends: &BTreeMap<(u64, Uuid), u64>,
     version: i16,
 ) -> (PartitionData, Vec<Node>) {
-    let (this_node, own_directory) = (ctx.node.0, ctx.data_dirs.metadata_id());
-    let quorum = ctx.controller.quorum();
+    let (this_node, own_directory) = (controller.node().0, data_dirs.metadata_id());
+    let quorum = controller.quorum();
     let Some(leader) = quorum.leader else {
         let error = ErrorCode::NotLeaderOrFollower.code();
         return (PartitionData::default().with_error_code(error).with_error_message(None), vec![]);
@@ -89,7 +95,7 @@ fn metadata_partition(
             .with_last_fetch_timestamp(at(last.is_some()))
             .with_last_caught_up_timestamp(at(last >= Some(quorum.commit)))
     };
-    let members = ctx.controller.members();
+    let members = controller.members();
     let (voters, observers): (Vec<u64>, Vec<u64>) =
         members.raft_ids().partition(|raft_id| members.is_voter(*raft_id));
     let replicas =

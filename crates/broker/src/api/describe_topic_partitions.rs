@@ -21,11 +21,15 @@ use norn_protocol::{
 };
 
 use super::{metadata::offline_replicas, strings::str_bytes, Call, Yielder};
-use crate::server::Reply;
+use crate::{controller::Controller, server::Reply};
 
-pub(super) async fn handle(call: Call, request: DescribeTopicPartitionsRequest) -> Reply {
-    call.ctx.controller.refresh().await;
-    let image = call.ctx.controller.image();
+pub(super) async fn handle(
+    call: Call,
+    request: DescribeTopicPartitionsRequest,
+    controller: &Controller,
+) -> Reply {
+    controller.refresh().await;
+    let image = controller.image();
     let start = match page_start(&request) {
         Ok(start) => start,
         Err(error) => return call.ready(&error_response(&request, error)),
@@ -39,7 +43,7 @@ pub(super) async fn handle(call: Call, request: DescribeTopicPartitionsRequest) 
             if !pager.begin(&topic.name) {
                 break;
             }
-            topics.push(existing_topic(topic, &mut pager, &image, call.ctx.node));
+            topics.push(existing_topic(topic, &mut pager, &image, controller.node()));
         }
     } else {
         let names: BTreeSet<&str> = request.topics.iter().map(|topic| topic.name.as_str()).collect();
@@ -49,7 +53,7 @@ pub(super) async fn handle(call: Call, request: DescribeTopicPartitionsRequest) 
                 break;
             }
             topics.push(match image.topic_by_name(name) {
-                Some(topic) => existing_topic(topic, &mut pager, &image, call.ctx.node),
+                Some(topic) => existing_topic(topic, &mut pager, &image, controller.node()),
                 None => unknown_topic(name),
             });
         }

@@ -15,18 +15,18 @@ use norn_protocol::{
 };
 
 use super::{item_results::ItemResults, strings::str_bytes, Call, Yielder};
-use crate::server::Reply;
+use crate::{controller::Controller, server::Reply};
 
 /// The partitions of one topic. The id is missing if there is no such topic.
 type Requested = (TopicName, Option<TopicId>, Vec<i32>);
 
-pub(super) async fn handle(call: Call, request: ElectLeadersRequest) -> Reply {
+pub(super) async fn handle(call: Call, request: ElectLeadersRequest, controller: &Controller) -> Reply {
     let Some(election) = Election::from_code(request.election_type) else {
         return call
             .ready(&ElectLeadersResponse::default().with_error_code(ErrorCode::InvalidRequest.code()));
     };
     let deadline = call.deadline(request.timeout_ms);
-    let image = match call.ctx.controller.current_image(call.deadline_of_replicas(request.timeout_ms)).await {
+    let image = match controller.current_image(call.deadline_of_replicas(request.timeout_ms)).await {
         Ok(image) => image,
         Err(error) => return call.ready(&all_failed(request, call.version, error.into())),
     };
@@ -46,7 +46,7 @@ pub(super) async fn handle(call: Call, request: ElectLeadersRequest) -> Reply {
     let mut elected = vec![];
     for partitions in partitions.chunks(ITEMS_MAX) {
         let request = Request::ElectLeaders { election, partitions: partitions.to_vec() };
-        let mut results = ItemResults::from(call.ctx.controller.request(request, deadline).await);
+        let mut results = ItemResults::from(controller.request(request, deadline).await);
         elected.extend(partitions.iter().map(|_| results.next()));
     }
     let mut elected = elected.into_iter();

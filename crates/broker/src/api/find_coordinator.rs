@@ -10,8 +10,8 @@ use norn_core::{group, metadata::Image};
 use norn_env::clock::Duration;
 use norn_protocol::{types::NodeId, ErrorCode};
 
-use super::{topics, Call, Yielder};
-use crate::{coordinator::OFFSETS_TOPIC, server::Reply};
+use super::{Call, TopicCreator, Yielder};
+use crate::{controller::Controller, coordinator::OFFSETS_TOPIC, server::Reply};
 
 const KEY_GROUP: i8 = 0;
 const KEY_TRANSACTION: i8 = 1;
@@ -25,13 +25,18 @@ const LIBRDKAFKA_MAX: i16 = 2;
 /// How long the creation of the offsets topic may take. Then the client gets COORDINATOR_NOT_AVAILABLE, and retries.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) async fn handle(call: Call, request: FindCoordinatorRequest) -> Reply {
+pub(super) async fn handle(
+    call: Call,
+    request: FindCoordinatorRequest,
+    controller: &Controller,
+    creator: &TopicCreator,
+) -> Reply {
     let keys = if call.version >= 4 { request.coordinator_keys.clone() } else { vec![request.key.clone()] };
     let ready = if request.key_type == KEY_GROUP {
-        if call.ctx.controller.image().topic_by_name(OFFSETS_TOPIC).is_none() {
+        if controller.image().topic_by_name(OFFSETS_TOPIC).is_none() {
             // The connection reads no further request until the topic exists.
             let deadline = call.received + CREATE_TIMEOUT;
-            topics::create_offsets_topic(&call.ctx, deadline).await
+            creator.create_offsets_topic(deadline).await
         } else {
             Ok(())
         }
@@ -44,8 +49,8 @@ pub(super) async fn handle(call: Call, request: FindCoordinatorRequest) -> Reply
     } else {
         Err(ErrorCode::InvalidRequest)
     };
-    call.ctx.controller.await_elections().await;
-    let image = ready.map(|()| call.ctx.controller.image());
+    controller.await_elections().await;
+    let image = ready.map(|()| controller.image());
     let coordinators = coordinators(keys, image, &call.client.listener).await;
     if call.version >= 4 {
         return call.ready(&FindCoordinatorResponse::default().with_coordinators(coordinators));

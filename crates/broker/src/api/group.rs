@@ -14,9 +14,9 @@ use norn_env::{
 use norn_protocol::{types::PartitionIndex, ErrorCode};
 use tokio::sync::oneshot;
 
-use super::{error_code, strings::shared_str, Call, Context, Yielder, REQUEST_TIMEOUT};
+use super::{error_code, strings::shared_str, Call, Yielder, REQUEST_TIMEOUT};
 use crate::{
-    coordinator::await_response,
+    coordinator::{await_response, Coordinators},
     server::{self, Reply},
 };
 
@@ -27,18 +27,19 @@ pub(super) const COORDINATOR_TIMEOUT: Duration = REQUEST_TIMEOUT;
 /// the error if there is none.
 pub(super) async fn ask_coordinator(
     call: &Call,
+    coordinators: &Coordinators,
     group_id: &str,
     deadline: Instant,
     event: impl FnOnce(Slot) -> Event + Send + 'static,
     encode: impl FnOnce(Result<Response, ErrorCode>) -> server::Response + Send + 'static,
 ) -> Reply {
-    let submitted = match call.ctx.coordinators.of(group_id) {
+    let submitted = match coordinators.of(group_id) {
         Ok(coordinator) => coordinator.submit(call.received + COORDINATOR_TIMEOUT, event).await,
         Err(error) => Err(error),
     };
     match submitted {
         Ok(response) => {
-            let mut stopping = call.ctx.stopping.clone();
+            let mut stopping = coordinators.stopping();
             // Joins and syncs wait for other members. A shutdown does not wait for those.
             let waits_for_members = deadline > call.received + COORDINATOR_TIMEOUT;
             Reply::Pending(Box::pin(async move {
@@ -105,13 +106,14 @@ impl<T> Chunks<T> {
 /// Sends the chunks of one request to the group's coordinator, in order.
 pub(super) async fn submit_chunks<E>(
     call: &Call,
+    coordinators: &Coordinators,
     group_id: &str,
     events: Vec<E>,
 ) -> Vec<Result<oneshot::Receiver<Response>, ErrorCode>>
 where
     E: FnOnce(Slot) -> Event + Send + 'static,
 {
-    let coordinator = call.ctx.coordinators.of(group_id);
+    let coordinator = coordinators.of(group_id);
     let mut submitted = Vec::with_capacity(events.len());
     for event in events {
         submitted.push(match &coordinator {
@@ -173,7 +175,7 @@ impl PartitionResults {
 
 /// Queries the coordinator of each group, one after another.
 pub(super) async fn query_groups<T: Send + 'static>(
-    ctx: &Context,
+    coordinators: &Coordinators,
     deadline: Instant,
     groups: Vec<Arc<str>>,
     query: impl Fn(&Coordinator, &str) -> T + Clone + Send + 'static,
@@ -182,7 +184,7 @@ pub(super) async fn query_groups<T: Send + 'static>(
     let mut yielder = Yielder::default();
     for group in groups {
         yielder.tick().await;
-        let result = match ctx.coordinators.of(&group) {
+        let result = match coordinators.of(&group) {
             Ok(coordinator) => {
                 let (query, group) = (query.clone(), group.clone());
                 match coordinator.query(deadline, move |state| query(state, &group)).await {

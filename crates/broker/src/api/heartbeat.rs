@@ -5,9 +5,9 @@ use norn_core::group::{self as core, Event, Response};
 use norn_protocol::ErrorCode;
 
 use super::{error_code, group, strings, Call};
-use crate::server::Reply;
+use crate::{coordinator::Coordinators, server::Reply};
 
-pub(super) async fn handle(call: Call, request: HeartbeatRequest) -> Reply {
+pub(super) async fn handle(call: Call, request: HeartbeatRequest, coordinators: &Coordinators) -> Reply {
     let responder = call.responder();
     let heartbeat = core::HeartbeatRequest {
         group_id: strings::shared_str(&request.group_id.0),
@@ -19,6 +19,7 @@ pub(super) async fn handle(call: Call, request: HeartbeatRequest) -> Reply {
     let event = |slot| Event::Heartbeat { slot, request: heartbeat };
     group::ask_coordinator(
         &call,
+        coordinators,
         &group_id,
         call.received + group::COORDINATOR_TIMEOUT,
         event,

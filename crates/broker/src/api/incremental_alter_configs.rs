@@ -13,16 +13,20 @@ use super::{
     strings::str_bytes,
     Call,
 };
-use crate::server::Reply;
+use crate::{controller::Controller, server::Reply};
 
-pub(super) async fn handle(call: Call, request: IncrementalAlterConfigsRequest) -> Reply {
+pub(super) async fn handle(
+    call: Call,
+    request: IncrementalAlterConfigsRequest,
+    controller: &Controller,
+) -> Reply {
     let resource = |resource: &AlterConfigsResource| Resource {
         kind: resource.resource_type,
         name: resource.resource_name.as_str().to_owned(),
         changes: edits(resource).map(Wanted::Edited),
     };
     let resources = request.resources.iter().map(resource).collect();
-    let results = alter_resources(&call, resources, request.validate_only).await;
+    let results = alter_resources(&call, controller, resources, request.validate_only).await;
     let responses = request.resources.into_iter().zip(results).map(|(resource, result)| {
         AlterConfigsResourceResponse::default()
             .with_resource_type(resource.resource_type)

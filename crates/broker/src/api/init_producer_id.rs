@@ -6,12 +6,12 @@ use norn_env::clock::Duration;
 use norn_protocol::ErrorCode;
 
 use super::Call;
-use crate::server::Reply;
+use crate::{producer_ids::ProducerIds, server::Reply};
 
 /// How long the allocation of a new block may take. Then the client gets an error, and retries.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) async fn handle(call: Call, request: InitProducerIdRequest) -> Reply {
+pub(super) async fn handle(call: Call, request: InitProducerIdRequest, producer_ids: &ProducerIds) -> Reply {
     let id = if request.transactional_id.is_some() {
         // As in FindCoordinator: Norn has no transaction coordinators.
         Err(ErrorCode::UnsupportedVersion)
@@ -19,7 +19,7 @@ pub(super) async fn handle(call: Call, request: InitProducerIdRequest) -> Reply 
         Err(ErrorCode::InvalidRequest)
     } else {
         // A producer that already has an id gets a new one, since only transactions increment the epoch (KIP-360).
-        call.ctx.producer_ids.next(call.received + BLOCK_TIMEOUT).await
+        producer_ids.next(call.received + BLOCK_TIMEOUT).await
     };
     let response = InitProducerIdResponse::default();
     call.ready(&match id {

@@ -9,9 +9,18 @@ use norn_protocol::ErrorCode;
 use uuid::Uuid;
 
 use super::{error_code, group, strings, Call, Responder};
-use crate::server::{self, Reply};
+use crate::{
+    config::Config,
+    coordinator::Coordinators,
+    server::{self, Reply},
+};
 
-pub(super) async fn handle(call: Call, request: JoinGroupRequest) -> Reply {
+pub(super) async fn handle(
+    call: Call,
+    request: JoinGroupRequest,
+    coordinators: &Coordinators,
+    config: &Config,
+) -> Reply {
     let responder = call.responder();
     let member_id = strings::shared_str(&request.member_id);
     let join = JoinRequest {
@@ -34,12 +43,12 @@ pub(super) async fn handle(call: Call, request: JoinGroupRequest) -> Reply {
     };
     // The response waits for the initial delay, and for the other members up to their rebalance timeouts.
     let rebalance_ms = request.rebalance_timeout_ms.max(request.session_timeout_ms).max(0) as u64;
-    let timeout = Duration::from_millis(rebalance_ms)
-        + call.ctx.config.groups.max_session_timeout
-        + group::COORDINATOR_TIMEOUT;
+    let timeout =
+        Duration::from_millis(rebalance_ms) + config.groups.max_session_timeout + group::COORDINATOR_TIMEOUT;
     let group_id = join.group_id.clone();
     group::ask_coordinator(
         &call,
+        coordinators,
         &group_id,
         call.received + timeout,
         |slot| Event::Join { slot, request: join },

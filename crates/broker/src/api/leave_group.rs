@@ -5,9 +5,9 @@ use norn_core::group::{Event, LeaveRequest, LeavingMember, Response};
 use norn_protocol::ErrorCode;
 
 use super::{error_code, group, strings, Call};
-use crate::server::Reply;
+use crate::{coordinator::Coordinators, server::Reply};
 
-pub(super) async fn handle(call: Call, request: LeaveGroupRequest) -> Reply {
+pub(super) async fn handle(call: Call, request: LeaveGroupRequest, coordinators: &Coordinators) -> Reply {
     let responder = call.responder();
     let members = if call.version >= 3 {
         let leaving = request.members.iter().map(|member| LeavingMember {
@@ -23,6 +23,7 @@ pub(super) async fn handle(call: Call, request: LeaveGroupRequest) -> Reply {
     let event = |slot| Event::Leave { slot, request: leave };
     group::ask_coordinator(
         &call,
+        coordinators,
         &group_id,
         call.received + group::COORDINATOR_TIMEOUT,
         event,

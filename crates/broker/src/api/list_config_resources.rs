@@ -7,17 +7,21 @@ use kafka_protocol::messages::{
 use norn_core::admin::{config_resource_types, ConfigResourceType};
 
 use super::{strings::str_bytes, Call, Yielder};
-use crate::server::Reply;
+use crate::{controller::Controller, server::Reply};
 
-pub(super) async fn handle(call: Call, request: ListConfigResourcesRequest) -> Reply {
+pub(super) async fn handle(
+    call: Call,
+    request: ListConfigResourcesRequest,
+    controller: &Controller,
+) -> Reply {
     let kinds = match config_resource_types(call.version, &request.resource_types) {
         Ok(kinds) => kinds,
         Err(error) => {
             return call.ready(&ListConfigResourcesResponse::default().with_error_code(error.code()))
         }
     };
-    call.ctx.controller.refresh().await;
-    let image = call.ctx.controller.image();
+    controller.refresh().await;
+    let image = controller.image();
     let (mut resources, mut yielder) = (vec![], Yielder::default());
     for kind in kinds {
         let resource = |name: &str| {

@@ -11,7 +11,7 @@ use norn_protocol::ErrorCode;
 
 use super::{group::COORDINATOR_TIMEOUT, strings::str_bytes, Call, Yielder};
 use crate::{
-    coordinator::{await_response, CoordinatorHandle},
+    coordinator::{await_response, CoordinatorHandle, Coordinators},
     server::Reply,
 };
 
@@ -21,9 +21,13 @@ const CLASSIC: &str = "classic";
 /// Groups that a coordinator lists in one query.
 const PAGE_GROUPS_MAX: usize = 1024;
 
-pub(super) async fn handle(call: Call, request: ListGroupsRequest) -> Reply {
-    let (responder, ctx, deadline) =
-        (call.responder(), call.ctx.clone(), call.received + COORDINATOR_TIMEOUT);
+pub(super) async fn handle(
+    call: Call,
+    request: ListGroupsRequest,
+    coordinators: &Arc<Coordinators>,
+) -> Reply {
+    let (responder, coordinators, deadline) =
+        (call.responder(), coordinators.clone(), call.received + COORDINATOR_TIMEOUT);
     Reply::Pending(Box::pin(async move {
         let mut yielder = Yielder::default();
         let mut includes_classic = request.types_filter.is_empty();
@@ -39,7 +43,7 @@ pub(super) async fn handle(call: Call, request: ListGroupsRequest) -> Reply {
         let states = Arc::new(states);
         let mut groups = vec![];
         let mut failed = None;
-        for coordinator in ctx.coordinators.all().into_iter().filter(|_| includes_classic) {
+        for coordinator in coordinators.all().into_iter().filter(|_| includes_classic) {
             match list(&coordinator, &states, deadline).await {
                 Ok(listed) => groups.extend(listed),
                 // The coordinator has just ended.
@@ -48,7 +52,7 @@ pub(super) async fn handle(call: Call, request: ListGroupsRequest) -> Reply {
             }
         }
         // Groups without a coordinator must not seem deleted. Those of other partitions are listed by their leaders.
-        if includes_classic && ctx.coordinators.is_any_missing() {
+        if includes_classic && coordinators.is_any_missing() {
             failed.get_or_insert(ErrorCode::CoordinatorLoadInProgress);
         }
         let mut listed = Vec::with_capacity(groups.len());

@@ -19,8 +19,9 @@ use norn_protocol::{
     ErrorCode,
 };
 
-use super::{partition_lookup::PartitionLookup, Call, Yielder, REQUEST_TIMEOUT};
+use super::{partition_lookup::PartitionLookup, Call, Replicas, Yielder, REQUEST_TIMEOUT};
 use crate::{
+    budgets::Budgets,
     partition::{Partition, ReadySet, View},
     server::Reply,
 };
@@ -39,14 +40,19 @@ const LATEST_TIERED: i64 = -5;
 /// last record, which is committed within milliseconds, and then is no longer the last.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) async fn handle(call: Call, request: ListOffsetsRequest) -> Reply {
-    let (responder, ctx) = (call.responder(), call.ctx.clone());
+pub(super) async fn handle(
+    call: Call,
+    request: ListOffsetsRequest,
+    replicas: &Arc<Replicas>,
+    budgets: &Budgets,
+) -> Reply {
+    let (responder, replicas, decoding) = (call.responder(), replicas.clone(), budgets.decoding().clone());
     Reply::Pending(Box::pin(async move {
         // The time begins when it is this request's turn. An earlier Fetch of the connection may have waited long.
         let now = clock::now();
         let lookup = Lookup {
-            partitions: PartitionLookup::new(&ctx),
-            decoding: ctx.budgets.decoding().clone(),
+            partitions: PartitionLookup::new(&replicas),
+            decoding,
             deadline: now + REQUEST_TIMEOUT,
             commit_deadline: now + COMMIT_TIMEOUT,
         };

@@ -21,8 +21,8 @@ use norn_protocol::{
     ErrorCode,
 };
 
-use super::{error_code, strings::str_bytes, topics, Call, Yielder};
-use crate::server::Reply;
+use super::{error_code, strings::str_bytes, Call, TopicCreator, Yielder};
+use crate::{config::Config, controller::Controller, server::Reply};
 
 /// How long the creation of missing topics may take. Then the client gets LEADER_NOT_AVAILABLE, and retries.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,13 +37,19 @@ enum TopicKey {
     Id(TopicId),
 }
 
-pub(super) async fn handle(call: Call, request: MetadataRequest) -> Reply {
-    let ctx = &call.ctx;
+pub(super) async fn handle(
+    call: Call,
+    request: MetadataRequest,
+    controller: &Controller,
+    creator: &TopicCreator,
+    config: &Config,
+    cluster_id: &str,
+) -> Reply {
     let all = requests_all(&request, call.version);
     let requested = if all { vec![] } else { requested_topics(&request) };
-    let may_create = ctx.config.topics.auto_create && (call.version < 4 || request.allow_auto_topic_creation);
-    ctx.controller.await_elections().await;
-    let mut image = ctx.controller.image();
+    let may_create = config.topics.auto_create && (call.version < 4 || request.allow_auto_topic_creation);
+    controller.await_elections().await;
+    let mut image = controller.image();
     let mut failed: BTreeMap<String, ErrorCode> = BTreeMap::new();
     if may_create {
         let missing: Vec<String> = requested
@@ -58,21 +64,20 @@ pub(super) async fn handle(call: Call, request: MetadataRequest) -> Reply {
             })
             .collect();
         if !missing.is_empty() {
-            failed =
-                topics::auto_create(ctx, missing, call.received + CREATE_TIMEOUT).await.into_iter().collect();
-            image = ctx.controller.image();
+            failed = creator.auto_create(missing, call.received + CREATE_TIMEOUT).await.into_iter().collect();
+            image = controller.image();
         }
     }
     let (mut topics, mut yielder) = (vec![], Yielder::default());
     if all {
         for topic in image.topics_by_name() {
             yielder.tick().await;
-            topics.push(existing_topic(topic, &image, ctx.node));
+            topics.push(existing_topic(topic, &image, controller.node()));
         }
     }
     for key in requested {
         yielder.tick().await;
-        topics.push(topic_response(key, &image, &failed, &call));
+        topics.push(topic_response(key, &image, &failed, controller.node(), call.version));
     }
     let of_topic = operations::if_asked(request.include_topic_authorized_operations, operations::TOPIC);
     for topic in topics.iter_mut().filter(|topic| topic.error_code != ErrorCode::UnknownTopicId.code()) {
@@ -81,9 +86,9 @@ pub(super) async fn handle(call: Call, request: MetadataRequest) -> Reply {
     let of_cluster = operations::if_asked(request.include_cluster_authorized_operations, operations::CLUSTER);
     call.ready(
         &MetadataResponse::default()
-            .with_brokers(brokers(&image, &call))
-            .with_cluster_id(Some(str_bytes(&ctx.cluster_id)))
-            .with_controller_id(BrokerId(ctx.node.0))
+            .with_brokers(brokers(controller, &image, &call.client.listener))
+            .with_cluster_id(Some(str_bytes(cluster_id)))
+            .with_controller_id(BrokerId(controller.node().0))
             .with_topics(topics)
             .with_cluster_authorized_operations(of_cluster),
     )
@@ -91,10 +96,10 @@ pub(super) async fn handle(call: Call, request: MetadataRequest) -> Reply {
 
 /// The brokers that clients may use, with their endpoints for clients of the listener. As in Kafka, brokers without this listener
 /// are omitted.
-fn brokers(image: &Image, call: &Call) -> Vec<MetadataResponseBroker> {
-    let listed = image.brokers().filter(|broker| call.ctx.controller.is_listed(broker));
+fn brokers(controller: &Controller, image: &Image, listener: &str) -> Vec<MetadataResponseBroker> {
+    let listed = image.brokers().filter(|broker| controller.is_listed(broker));
     let brokers = listed.filter_map(|broker| {
-        let endpoint = broker.endpoints.get(&*call.client.listener)?;
+        let endpoint = broker.endpoints.get(listener)?;
         let response = MetadataResponseBroker::default()
             .with_node_id(BrokerId(broker.node.0))
             .with_host(str_bytes(&endpoint.host))
@@ -124,14 +129,15 @@ fn topic_response(
     key: TopicKey,
     image: &Image,
     failed: &BTreeMap<String, ErrorCode>,
-    call: &Call,
+    this_node: NodeId,
+    version: i16,
 ) -> MetadataResponseTopic {
     let existing = match &key {
         TopicKey::Name(name) => image.topic_by_name(name),
         TopicKey::Id(id) => image.topic(*id),
     };
     if let Some(topic) = existing {
-        return existing_topic(topic, image, call.ctx.node);
+        return existing_topic(topic, image, this_node);
     }
     let response = MetadataResponseTopic::default();
     match key {
@@ -144,7 +150,7 @@ fn topic_response(
             response.with_name(Some(TopicName(str_bytes(&name)))).with_error_code(error.code())
         }
         TopicKey::Id(id) => {
-            let name = (call.version < NULL_NAME_SINCE).then(TopicName::default);
+            let name = (version < NULL_NAME_SINCE).then(TopicName::default);
             let response = response.with_name(name).with_topic_id(id.0);
             response.with_error_code(ErrorCode::UnknownTopicId.code())
         }

@@ -1,7 +1,8 @@
 //! One file per Kafka API, named after the API.
 //!
 //! [`dispatch`] parses a request's header, checks its version, and calls the handler. The table below is the only list of
-//! handlers, so ApiVersions advertises exactly the APIs that are served.
+//! handlers, so ApiVersions advertises exactly the APIs that are served. A handler receives only the components that the table
+//! names for it.
 //!
 //! A handler runs on its connection's task until the request is in the queues of its owners: partitions, group
 //! coordinators, or the controller. The returned [`Reply`] only waits for their responses. A handler never holds a lock
@@ -53,6 +54,7 @@ mod offset_fetch;
 mod offset_for_leader_epoch;
 mod partition_lookup;
 mod produce;
+mod replicas;
 mod sasl_handshake;
 mod strings;
 mod sync_group;
@@ -77,6 +79,8 @@ use norn_protocol::{
 pub(crate) use call::{Call, FrameMemory, Responder};
 pub(crate) use client::Client;
 pub(crate) use context::Context;
+pub(crate) use replicas::Replicas;
+pub(crate) use topics::TopicCreator;
 use yielder::Yielder;
 
 use crate::{budgets::Budgets, partition::PartitionTable, server::Reply};
@@ -84,9 +88,10 @@ use crate::{budgets::Budgets, partition::PartitionTable, server::Reply};
 /// How long a request may take that names no time limit. Kafka's clients wait 30 s by default, and then close the connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Declares the handlers, and decodes their requests. Only Produce has its own decoder (`norn_protocol::produce`).
+/// Declares the handlers, each with the fields of [`Context`] that it receives, and decodes their requests. Only Produce has its
+/// own decoder (`norn_protocol::produce`).
 macro_rules! handlers {
-    ($($key:ident => $module:ident,)*) => {
+    ($($key:ident => $module:ident($($component:ident),*),)*) => {
         /// The APIs that have a handler, sorted by key.
         pub(crate) const HANDLED: &[ApiKey] = &[ApiKey::Produce, $(ApiKey::$key),*];
 
@@ -99,11 +104,11 @@ macro_rules! handlers {
             }
         }
 
-        async fn handle(call: Call) -> Reply {
+        async fn handle(call: Call, ctx: &Context) -> Reply {
             match call.key {
-                ApiKey::Produce => produce::handle(call).await,
+                ApiKey::Produce => produce::handle(call, &ctx.replicas, &ctx.budgets, &ctx.config).await,
                 $(ApiKey::$key => match call.decode() {
-                    Ok(request) => $module::handle(call, request).await,
+                    Ok(request) => $module::handle(call, request, $(&ctx.$component),*).await,
                     Err(close) => close,
                 },)*
                 other => Reply::Close(format!("no handler for {other:?}")),
@@ -113,46 +118,46 @@ macro_rules! handlers {
 }
 
 handlers! {
-    Fetch => fetch,
-    ListOffsets => list_offsets,
-    Metadata => metadata,
-    OffsetCommit => offset_commit,
-    OffsetFetch => offset_fetch,
-    FindCoordinator => find_coordinator,
-    JoinGroup => join_group,
-    Heartbeat => heartbeat,
-    LeaveGroup => leave_group,
-    SyncGroup => sync_group,
-    DescribeGroups => describe_groups,
-    ListGroups => list_groups,
-    SaslHandshake => sasl_handshake,
-    ApiVersions => api_versions,
-    CreateTopics => create_topics,
-    DeleteTopics => delete_topics,
-    DeleteRecords => delete_records,
-    InitProducerId => init_producer_id,
-    OffsetForLeaderEpoch => offset_for_leader_epoch,
-    DescribeAcls => describe_acls,
-    CreateAcls => create_acls,
-    DeleteAcls => delete_acls,
-    DescribeConfigs => describe_configs,
-    AlterConfigs => alter_configs,
-    DescribeLogDirs => describe_log_dirs,
-    CreatePartitions => create_partitions,
-    DeleteGroups => delete_groups,
-    ElectLeaders => elect_leaders,
-    IncrementalAlterConfigs => incremental_alter_configs,
-    AlterPartitionReassignments => alter_partition_reassignments,
-    ListPartitionReassignments => list_partition_reassignments,
-    OffsetDelete => offset_delete,
-    DescribeClientQuotas => describe_client_quotas,
-    DescribeUserScramCredentials => describe_user_scram_credentials,
-    DescribeQuorum => describe_quorum,
-    UpdateFeatures => update_features,
-    DescribeCluster => describe_cluster,
-    DescribeProducers => describe_producers,
-    ListConfigResources => list_config_resources,
-    DescribeTopicPartitions => describe_topic_partitions,
+    Fetch => fetch(replicas, config),
+    ListOffsets => list_offsets(replicas, budgets),
+    Metadata => metadata(controller, topic_creator, config, cluster_id),
+    OffsetCommit => offset_commit(coordinators, controller),
+    OffsetFetch => offset_fetch(coordinators, controller),
+    FindCoordinator => find_coordinator(controller, topic_creator),
+    JoinGroup => join_group(coordinators, config),
+    Heartbeat => heartbeat(coordinators),
+    LeaveGroup => leave_group(coordinators),
+    SyncGroup => sync_group(coordinators, config),
+    DescribeGroups => describe_groups(coordinators),
+    ListGroups => list_groups(coordinators),
+    SaslHandshake => sasl_handshake(),
+    ApiVersions => api_versions(),
+    CreateTopics => create_topics(controller, topic_creator, effective_config),
+    DeleteTopics => delete_topics(controller, config),
+    DeleteRecords => delete_records(replicas),
+    InitProducerId => init_producer_id(producer_ids),
+    OffsetForLeaderEpoch => offset_for_leader_epoch(replicas),
+    DescribeAcls => describe_acls(),
+    CreateAcls => create_acls(),
+    DeleteAcls => delete_acls(),
+    DescribeConfigs => describe_configs(controller, config, effective_config),
+    AlterConfigs => alter_configs(controller),
+    DescribeLogDirs => describe_log_dirs(replicas, data_dirs),
+    CreatePartitions => create_partitions(controller, topic_creator),
+    DeleteGroups => delete_groups(coordinators),
+    ElectLeaders => elect_leaders(controller),
+    IncrementalAlterConfigs => incremental_alter_configs(controller),
+    AlterPartitionReassignments => alter_partition_reassignments(controller),
+    ListPartitionReassignments => list_partition_reassignments(),
+    OffsetDelete => offset_delete(coordinators, controller),
+    DescribeClientQuotas => describe_client_quotas(),
+    DescribeUserScramCredentials => describe_user_scram_credentials(),
+    DescribeQuorum => describe_quorum(controller, data_dirs),
+    UpdateFeatures => update_features(controller),
+    DescribeCluster => describe_cluster(controller, cluster_id),
+    DescribeProducers => describe_producers(replicas),
+    ListConfigResources => list_config_resources(controller),
+    DescribeTopicPartitions => describe_topic_partitions(controller),
 }
 
 /// Parses one request and calls its handler. Returns when the request is in the queues of its owners.
@@ -160,7 +165,7 @@ pub(crate) async fn dispatch(
     frame: Bytes,
     memory: FrameMemory,
     client: &Arc<Client>,
-    ctx: &Arc<Context>,
+    ctx: &Context,
 ) -> Reply {
     let head = match RequestHead::parse(frame) {
         Ok(head) => head,
@@ -175,8 +180,8 @@ pub(crate) async fn dispatch(
         Err(error) => return Reply::Close(error.to_string()),
     };
     let received = clock::now();
-    let (client, ctx) = (client.clone(), ctx.clone());
-    handle(Call { key, version: head.version, head, client, received, ctx, memory }).await
+    let client = client.clone();
+    handle(Call { key, version: head.version, head, client, received, memory }, ctx).await
 }
 
 /// The budget from which a large request gets its memory: that of a log directory for a Produce, or else the common one.

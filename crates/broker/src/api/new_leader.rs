@@ -6,12 +6,12 @@ use norn_protocol::{
     ErrorCode,
 };
 
-use super::Context;
+use crate::controller::Controller;
 
 /// The leader that this broker knows of, if the error says that the partition is led elsewhere. `name` is missing in
 /// versions with topic ids.
 pub(super) fn new_leader(
-    ctx: &Context,
+    controller: &Controller,
     error: ErrorCode,
     (name, id): (Option<&str>, TopicId),
     index: PartitionIndex,
@@ -19,7 +19,7 @@ pub(super) fn new_leader(
     if !matches!(error, ErrorCode::NotLeaderOrFollower | ErrorCode::FencedLeaderEpoch) {
         return None;
     }
-    let image = ctx.controller.image();
+    let image = controller.image();
     let topic = match name {
         Some(name) => image.topic_by_name(name),
         None => image.topic(id),
@@ -30,11 +30,11 @@ pub(super) fn new_leader(
 
 /// The address at which clients of the listener reach a broker, and its rack.
 pub(super) fn client_endpoint(
-    ctx: &Context,
+    controller: &Controller,
     listener: &str,
     node: NodeId,
 ) -> Option<(Endpoint, Option<String>)> {
-    let image = ctx.controller.image();
+    let image = controller.image();
     let broker = image.broker(node)?;
     Some((broker.endpoints.get(listener)?.clone(), broker.rack.clone()))
 }

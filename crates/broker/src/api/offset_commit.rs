@@ -16,16 +16,22 @@ use norn_protocol::{
 
 use super::{group, strings, Call, Responder, Yielder};
 use crate::{
-    coordinator::await_response,
+    controller::Controller,
+    coordinator::{await_response, Coordinators},
     server::{self, Reply},
 };
 
 /// From this version on, the error for a group that does not exist is GROUP_ID_NOT_FOUND.
 const GROUP_ID_NOT_FOUND_SINCE: i16 = 9;
 
-pub(super) async fn handle(call: Call, request: OffsetCommitRequest) -> Reply {
+pub(super) async fn handle(
+    call: Call,
+    request: OffsetCommitRequest,
+    coordinators: &Coordinators,
+    controller: &Controller,
+) -> Reply {
     let (responder, deadline) = (call.responder(), call.received + group::COORDINATOR_TIMEOUT);
-    let image = call.ctx.controller.image();
+    let image = controller.image();
     let chunks = chunks(&request, &image).await;
     let commit = CommitRequest {
         group_id: strings::shared_str(&request.group_id.0),
@@ -42,7 +48,7 @@ pub(super) async fn handle(call: Call, request: OffsetCommitRequest) -> Reply {
         move |slot| Event::CommitOffsets { slot, request }
     };
     let events = chunks.into_iter().map(event).collect();
-    let submitted = group::submit_chunks(&call, &commit.group_id, events).await;
+    let submitted = group::submit_chunks(&call, coordinators, &commit.group_id, events).await;
     Reply::Pending(Box::pin(async move {
         let mut results = group::PartitionResults::default();
         for response in submitted {

@@ -14,20 +14,26 @@ use norn_protocol::{types::PartitionIndex, ErrorCode};
 
 use super::{group, strings, Call, Responder, Yielder};
 use crate::{
-    coordinator::await_response,
+    controller::Controller,
+    coordinator::{await_response, Coordinators},
     server::{self, Reply},
 };
 
-pub(super) async fn handle(call: Call, request: OffsetDeleteRequest) -> Reply {
+pub(super) async fn handle(
+    call: Call,
+    request: OffsetDeleteRequest,
+    coordinators: &Coordinators,
+    controller: &Controller,
+) -> Reply {
     let (responder, deadline) = (call.responder(), call.received + group::COORDINATOR_TIMEOUT);
-    let image = call.ctx.controller.image();
+    let image = controller.image();
     let group_id = strings::shared_str(&request.group_id.0);
     let event = |topics| {
         let request = DeleteOffsetsRequest { group_id: group_id.clone(), topics };
         move |slot| Event::DeleteOffsets { slot, request }
     };
     let events = chunks(&request, &image).await.into_iter().map(event).collect();
-    let submitted = group::submit_chunks(&call, &group_id, events).await;
+    let submitted = group::submit_chunks(&call, coordinators, &group_id, events).await;
     Reply::Pending(Box::pin(async move {
         let mut results = group::PartitionResults::default();
         for response in submitted {

@@ -24,28 +24,32 @@ use tokio::sync::oneshot;
 use super::{
     group::{CHUNK_PARTITIONS_MAX, COORDINATOR_TIMEOUT},
     strings::{shared_str, str_bytes},
-    Call, Context, Responder, Yielder,
+    Call, Responder, Yielder,
 };
 use crate::{
     controller::Controller,
-    coordinator::{await_response, CoordinatorHandle},
+    coordinator::{await_response, CoordinatorHandle, Coordinators},
     server::{self, Reply},
 };
 
 type Partitions = Vec<(Arc<str>, Vec<PartitionIndex>)>;
 
-pub(super) async fn handle(call: Call, request: OffsetFetchRequest) -> Reply {
-    let responder = call.responder();
+pub(super) async fn handle(
+    call: Call,
+    request: OffsetFetchRequest,
+    coordinators: &Arc<Coordinators>,
+    controller: &Controller,
+) -> Reply {
+    let (responder, coordinators, controller) = (call.responder(), coordinators.clone(), controller.clone());
     if call.version < 8 {
         let remaining = match &request.topics {
             Some(topics) => Remaining::Named(chunks(topics.iter().map(of_topic).collect()).await),
             None => Remaining::All { after: None, ended: false },
         };
-        let ctx = call.ctx.clone();
         return Reply::Pending(Box::pin(async move {
             // The query starts once the earlier requests of the connection are answered: a commit among them counts.
             let (group_id, deadline) = (shared_str(&request.group_id.0), clock::now() + COORDINATOR_TIMEOUT);
-            match GroupQuery::new(&ctx, group_id, deadline, remaining).run().await {
+            match GroupQuery::new(&coordinators, &controller, group_id, deadline, remaining).run().await {
                 Ok(topics) => respond(responder, topics, 0).await,
                 Err(error) => respond(responder, without_offsets(&request).await, error.code()).await,
             }
@@ -61,7 +65,6 @@ pub(super) async fn handle(call: Call, request: OffsetFetchRequest) -> Reply {
         };
         queries.push((group.group_id.clone(), remaining));
     }
-    let ctx = call.ctx.clone();
     Reply::Pending(Box::pin(async move {
         // The queries start only when it is time to respond. Otherwise the offsets of many groups would stay in memory until the
         // peer has read the earlier responses.
@@ -69,7 +72,8 @@ pub(super) async fn handle(call: Call, request: OffsetFetchRequest) -> Reply {
         let mut groups = Vec::with_capacity(queries.len());
         for (group_id, remaining) in queries {
             yielder.tick().await;
-            let query = GroupQuery::new(&ctx, shared_str(&group_id.0), deadline, remaining);
+            let query =
+                GroupQuery::new(&coordinators, &controller, shared_str(&group_id.0), deadline, remaining);
             let response = OffsetFetchResponseGroup::default().with_group_id(group_id);
             groups.push(match query.run().await {
                 Ok(topics) => response.with_topics(group_topics(topics).await),
@@ -139,10 +143,16 @@ struct GroupQuery {
 }
 
 impl GroupQuery {
-    fn new(ctx: &Context, group_id: Arc<str>, deadline: Instant, remaining: Remaining) -> GroupQuery {
+    fn new(
+        coordinators: &Coordinators,
+        controller: &Controller,
+        group_id: Arc<str>,
+        deadline: Instant,
+        remaining: Remaining,
+    ) -> GroupQuery {
         GroupQuery {
-            coordinator: ctx.coordinators.of(&group_id),
-            controller: ctx.controller.clone(),
+            coordinator: coordinators.of(&group_id),
+            controller: controller.clone(),
             group_id,
             deadline,
             remaining,

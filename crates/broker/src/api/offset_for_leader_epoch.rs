@@ -11,11 +11,11 @@ use norn_protocol::{
     ErrorCode,
 };
 
-use super::{partition_lookup::PartitionLookup, Call, Yielder};
+use super::{partition_lookup::PartitionLookup, Call, Replicas, Yielder};
 use crate::server::Reply;
 
-pub(super) async fn handle(call: Call, request: OffsetForLeaderEpochRequest) -> Reply {
-    let (responder, lookup) = (call.responder(), PartitionLookup::new(&call.ctx));
+pub(super) async fn handle(call: Call, request: OffsetForLeaderEpochRequest, replicas: &Replicas) -> Reply {
+    let (responder, lookup) = (call.responder(), PartitionLookup::new(replicas));
     Reply::Pending(Box::pin(async move { responder.respond(&end_offsets(&lookup, request).await) }))
 }
 

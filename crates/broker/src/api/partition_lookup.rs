@@ -8,7 +8,7 @@ use norn_protocol::{
     ErrorCode,
 };
 
-use super::Context;
+use super::Replicas;
 use crate::partition::{Partition, PartitionTable};
 
 /// The partitions of this broker, and the image with those of all brokers.
@@ -20,8 +20,9 @@ pub(super) struct PartitionLookup {
 }
 
 impl PartitionLookup {
-    pub fn new(ctx: &Context) -> PartitionLookup {
-        PartitionLookup { table: ctx.partitions(), image: ctx.controller.image(), node: ctx.node }
+    pub fn new(replicas: &Replicas) -> PartitionLookup {
+        let (table, controller) = (replicas.table(), &replicas.controller);
+        PartitionLookup { table, image: controller.image(), node: controller.node() }
     }
 
     /// Finds a partition by the topic name of a request, or by the topic id if the request has no name.

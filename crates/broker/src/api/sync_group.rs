@@ -5,12 +5,17 @@ use norn_core::group::{Event, Response, SyncRequest, SyncResponse};
 use norn_protocol::ErrorCode;
 
 use super::{error_code, group, strings, Call};
-use crate::server::Reply;
+use crate::{config::Config, coordinator::Coordinators, server::Reply};
 
 /// From this version on, requests name the group's protocol (KIP-559, Kafka's `areMandatoryProtocolTypeAndNamePresent`).
 const PROTOCOL_SINCE: i16 = 5;
 
-pub(super) async fn handle(call: Call, request: SyncGroupRequest) -> Reply {
+pub(super) async fn handle(
+    call: Call,
+    request: SyncGroupRequest,
+    coordinators: &Coordinators,
+    config: &Config,
+) -> Reply {
     let responder = call.responder();
     if responder.version >= PROTOCOL_SINCE
         && (request.protocol_type.is_none() || request.protocol_name.is_none())
@@ -33,9 +38,10 @@ pub(super) async fn handle(call: Call, request: SyncGroupRequest) -> Reply {
     };
     let group_id = sync.group_id.clone();
     // The response waits for the group leader's assignment. The coordinator enforces the exact rebalance timeout.
-    let timeout = call.ctx.config.groups.max_session_timeout + group::COORDINATOR_TIMEOUT;
+    let timeout = config.groups.max_session_timeout + group::COORDINATOR_TIMEOUT;
     group::ask_coordinator(
         &call,
+        coordinators,
         &group_id,
         call.received + timeout,
         |slot| Event::Sync { slot, request: sync },

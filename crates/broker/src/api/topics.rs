@@ -1,92 +1,167 @@
 //! Creates topics for CreateTopics, Metadata and FindCoordinator, and waits until their partitions are open.
 
+use std::sync::Arc;
+
 use norn_core::controller::{CreatableTopic, CreatedTopic, Failure, LogCapacity, Request, Response};
 use norn_env::{
     clock::{self, Duration, Instant},
     descriptors::{self, Share},
-    rand, select, task,
+    rand, task,
 };
-use norn_protocol::{
-    types::{PartitionIndex, TopicId},
-    ErrorCode,
-};
+use norn_protocol::{types::TopicId, ErrorCode};
+use tokio::sync::watch;
 use tracing::{info, warn};
 use uuid::Uuid;
 
-use super::Context;
-use crate::{controller::RequestError, coordinator::OFFSETS_TOPIC};
+use crate::{
+    config::{Config, Offsets},
+    controller::{Controller, RequestError},
+    coordinator::OFFSETS_TOPIC,
+    partition::PartitionTable,
+};
 
 /// The minimum of `segment.bytes`. Smaller segments need `internal.segment.bytes`, which has a minimum of its own. As in
 /// Kafka, `offsets.topic.segment.bytes` may be smaller than both.
 const SEGMENT_BYTES_MIN: i32 = 1 << 20;
 const INTERNAL_SEGMENT_BYTES_MIN: i32 = 256;
 
-/// Creates topics with the cluster's defaults. Returns those that could not be created. A topic that another client has
-/// created in the meantime counts as created.
-pub(super) async fn auto_create(
-    ctx: &Context,
-    names: Vec<String>,
-    deadline: Instant,
-) -> Vec<(String, ErrorCode)> {
-    let (internal, names): (Vec<_>, Vec<_>) = names.into_iter().partition(|name| name == OFFSETS_TOPIC);
-    let topics = names.iter().map(|name| automatically_placed(name, -1, -1, vec![])).collect();
-    let mut results: Vec<(String, Result<(), ErrorCode>)> =
-        match create_topics(ctx, topics, CreateOptions::for_broker(deadline)).await {
-            Ok(created) => names
-                .into_iter()
-                .zip(created)
-                .map(|(name, created)| (name, created.map(drop).map_err(|failure| failure.code)))
-                .collect(),
-            Err(error) => names.into_iter().map(|name| (name, Err(error.code()))).collect(),
-        };
-    for name in internal {
-        results.push((name, create_offsets_topic(ctx, deadline).await));
-    }
-    let mut failed = vec![];
-    for (name, created) in results {
-        match created {
-            Ok(()) | Err(ErrorCode::TopicAlreadyExists) => wait_until_usable(ctx, &name, deadline).await,
-            // Clients retry after this error.
-            Err(ErrorCode::RequestTimedOut | ErrorCode::NotController) => {
-                failed.push((name, ErrorCode::LeaderNotAvailable));
-            }
-            Err(error) => failed.push((name, error)),
-        }
-    }
-    failed
+/// Sends requests for new topics to the controller, and follows their partitions on this broker.
+pub(crate) struct TopicCreator {
+    controller: Controller,
+    tables: watch::Receiver<Arc<PartitionTable>>,
+    /// The settings of the offsets topic.
+    offsets: Offsets,
 }
 
-/// Creates the topic for committed offsets and group metadata, unless it exists.
-pub(super) async fn create_offsets_topic(ctx: &Context, deadline: Instant) -> Result<(), ErrorCode> {
-    let offsets = &ctx.config.offsets;
-    let segment_bytes = match offsets.topic_segment_bytes {
-        ..SEGMENT_BYTES_MIN => "internal.segment.bytes",
-        _ => "segment.bytes",
-    };
-    let configs = vec![
-        ("cleanup.policy".to_owned(), Some("compact".to_owned())),
-        ("compression.type".to_owned(), Some("producer".to_owned())),
-        (
-            segment_bytes.to_owned(),
-            Some(offsets.topic_segment_bytes.max(INTERNAL_SEGMENT_BYTES_MIN).to_string()),
-        ),
-    ];
-    let (partitions, factor) = (offsets.topic_num_partitions, offsets.topic_replication_factor);
-    let topic = automatically_placed(OFFSETS_TOPIC, partitions, factor, configs);
-    let created = create_topics(ctx, vec![topic], CreateOptions::for_broker(deadline)).await;
-    let failure = match created.map(|mut created| created.pop()) {
-        Ok(None | Some(Ok(_))) => {
-            wait_until_usable(ctx, OFFSETS_TOPIC, deadline).await;
-            return Ok(());
+impl TopicCreator {
+    pub fn new(
+        controller: Controller,
+        tables: watch::Receiver<Arc<PartitionTable>>,
+        config: &Config,
+    ) -> Self {
+        TopicCreator { controller, tables, offsets: config.offsets.clone() }
+    }
+
+    /// Creates topics with the cluster's defaults. Returns those that could not be created. A topic that another client has
+    /// created in the meantime counts as created.
+    pub(super) async fn auto_create(
+        &self,
+        names: Vec<String>,
+        deadline: Instant,
+    ) -> Vec<(String, ErrorCode)> {
+        let (internal, names): (Vec<_>, Vec<_>) = names.into_iter().partition(|name| name == OFFSETS_TOPIC);
+        let topics = names.iter().map(|name| automatically_placed(name, -1, -1, vec![])).collect();
+        let mut results: Vec<(String, Result<(), ErrorCode>)> =
+            match self.create_topics(topics, CreateOptions::for_broker(deadline)).await {
+                Ok(created) => names
+                    .into_iter()
+                    .zip(created)
+                    .map(|(name, created)| (name, created.map(drop).map_err(|failure| failure.code)))
+                    .collect(),
+                Err(error) => names.into_iter().map(|name| (name, Err(error.code()))).collect(),
+            };
+        for name in internal {
+            results.push((name, self.create_offsets_topic(deadline).await));
         }
-        Ok(Some(Err(failure))) if failure.code == ErrorCode::TopicAlreadyExists => return Ok(()),
-        Ok(Some(Err(failure))) => failure,
-        Err(error) => error.into(),
-    };
-    info!(
-        "could not create the topic {OFFSETS_TOPIC}, so consumer groups have no coordinator yet: {failure}"
-    );
-    Err(ErrorCode::CoordinatorNotAvailable)
+        let mut failed = vec![];
+        for (name, created) in results {
+            match created {
+                Ok(()) | Err(ErrorCode::TopicAlreadyExists) => self.wait_until_usable(&name, deadline).await,
+                // Clients retry after this error.
+                Err(ErrorCode::RequestTimedOut | ErrorCode::NotController) => {
+                    failed.push((name, ErrorCode::LeaderNotAvailable));
+                }
+                Err(error) => failed.push((name, error)),
+            }
+        }
+        failed
+    }
+
+    /// Creates the topic for committed offsets and group metadata, unless it exists.
+    pub(super) async fn create_offsets_topic(&self, deadline: Instant) -> Result<(), ErrorCode> {
+        let offsets = &self.offsets;
+        let segment_bytes = match offsets.topic_segment_bytes {
+            ..SEGMENT_BYTES_MIN => "internal.segment.bytes",
+            _ => "segment.bytes",
+        };
+        let configs = vec![
+            ("cleanup.policy".to_owned(), Some("compact".to_owned())),
+            ("compression.type".to_owned(), Some("producer".to_owned())),
+            (
+                segment_bytes.to_owned(),
+                Some(offsets.topic_segment_bytes.max(INTERNAL_SEGMENT_BYTES_MIN).to_string()),
+            ),
+        ];
+        let (partitions, factor) = (offsets.topic_num_partitions, offsets.topic_replication_factor);
+        let topic = automatically_placed(OFFSETS_TOPIC, partitions, factor, configs);
+        let created = self.create_topics(vec![topic], CreateOptions::for_broker(deadline)).await;
+        let failure = match created.map(|mut created| created.pop()) {
+            Ok(None | Some(Ok(_))) => {
+                self.wait_until_usable(OFFSETS_TOPIC, deadline).await;
+                return Ok(());
+            }
+            Ok(Some(Err(failure))) if failure.code == ErrorCode::TopicAlreadyExists => return Ok(()),
+            Ok(Some(Err(failure))) => failure,
+            Err(error) => error.into(),
+        };
+        info!(
+            "could not create the topic {OFFSETS_TOPIC}, so consumer groups have no coordinator yet: {failure}"
+        );
+        Err(ErrorCode::CoordinatorNotAvailable)
+    }
+
+    /// Creates topics, and returns one result for each, in their order. Does not wait until their partitions are open.
+    pub(super) async fn create_topics(
+        &self,
+        topics: Vec<CreatableTopic>,
+        options: CreateOptions,
+    ) -> Result<Vec<Result<CreatedTopic, Failure>>, RequestError> {
+        if topics.is_empty() {
+            return Ok(vec![]);
+        }
+        let CreateOptions { validate_only, protect_internal, deadline } = options;
+        let request = Request::CreateTopics { topics, validate_only, protect_internal };
+        match self.controller.request_with(self.log_capacity(), request, deadline).await? {
+            Response::Topics(created) => {
+                warn_if_limited(&created);
+                Ok(created)
+            }
+            other => Err(RequestError::unexpected(&other)),
+        }
+    }
+
+    /// How many logs this broker can have open. `None` if the operating system does not say; then nothing is rejected.
+    ///
+    /// The limit applies to all logs of the broker. The controller compares it with all replicas that the image assigns to this
+    /// broker, so partitions created in the meantime do not invalidate it.
+    pub(super) fn log_capacity(&self) -> Option<LogCapacity> {
+        // In this order, a log that opens in between is counted once and not twice.
+        let open = self.tables.borrow().open_count();
+        let left = usize::try_from(descriptors::left(Share::NewLogs)?).unwrap_or(usize::MAX);
+        Some(LogCapacity { node: self.controller.node(), logs_max: open.saturating_add(left) })
+    }
+
+    /// Waits until all partitions of a new topic lead, on this broker and on others, or until the deadline.
+    pub(super) async fn wait_until_usable(&self, name: &str, deadline: Instant) {
+        self.wait_until_topic_open(name, deadline).await;
+        let id = self.controller.image().topic_by_name(name).map(|topic| topic.id);
+        self.controller.await_leaders(id.as_slice(), deadline).await;
+    }
+
+    /// Waits until all partitions of the topic on this broker are open, or until the deadline.
+    pub(super) async fn wait_until_topic_open(&self, name: &str, deadline: Instant) {
+        let mut tables = self.tables.clone();
+        let opened = tables.wait_for(|table| {
+            let (image, node) = (self.controller.image(), self.controller.node());
+            image.topic_by_name(name).is_none_or(|topic| {
+                let mut here = topic.partitions().filter(|(_, p)| p.replicas.contains(&node));
+                here.all(|(index, _)| table.is_open_or_offline(topic.id, index.0))
+            })
+        });
+        // After the deadline, clients retry until the partitions are open.
+        let what = || format!("the partitions of {name} to open");
+        let _ = task::wait(what, clock::timeout_at(deadline, opened)).await;
+    }
 }
 
 /// A topic whose replicas the controller places. -1 stands for the cluster's default.
@@ -119,43 +194,12 @@ impl CreateOptions {
     }
 }
 
-/// Creates topics, and returns one result for each, in their order. Does not wait until their partitions are open.
-pub(super) async fn create_topics(
-    ctx: &Context,
-    topics: Vec<CreatableTopic>,
-    options: CreateOptions,
-) -> Result<Vec<Result<CreatedTopic, Failure>>, RequestError> {
-    if topics.is_empty() {
-        return Ok(vec![]);
-    }
-    let CreateOptions { validate_only, protect_internal, deadline } = options;
-    let request = Request::CreateTopics { topics, validate_only, protect_internal };
-    match ctx.controller.request_with(log_capacity(ctx), request, deadline).await? {
-        Response::Topics(created) => {
-            warn_if_limited(&created);
-            Ok(created)
-        }
-        other => Err(RequestError::unexpected(&other)),
-    }
-}
-
 /// Logs a warning if a limit of this broker has prevented new partitions, since only its operator can raise that limit.
 pub(super) fn warn_if_limited<T>(results: &[Result<T, Failure>]) {
     let failures = results.iter().filter_map(|result| result.as_ref().err());
     if let Some(failure) = failures.into_iter().find(|failure| failure.code == ErrorCode::PolicyViolation) {
         warn!("rejected a request for new partitions: {}", failure.message);
     }
-}
-
-/// How many logs this broker can have open. `None` if the operating system does not say; then nothing is rejected.
-///
-/// The limit applies to all logs of the broker. The controller compares it with all replicas that the image assigns to this
-/// broker, so partitions created in the meantime do not invalidate it.
-pub(super) fn log_capacity(ctx: &Context) -> Option<LogCapacity> {
-    // In this order, a log that opens in between is counted once and not twice.
-    let open = ctx.partitions().open_count();
-    let left = usize::try_from(descriptors::left(Share::NewLogs)?).unwrap_or(usize::MAX);
-    Some(LogCapacity { node: ctx.node, logs_max: open.saturating_add(left) })
 }
 
 /// Up to this many new partitions, the response to a creation waits until they are open, which spares clients a retry.
@@ -171,60 +215,4 @@ pub(super) fn open_deadline(deadline: Instant, partitions: i32) -> Instant {
         ..=AWAITED_PARTITIONS_MAX => deadline.min(clock::now() + OPEN_TIMEOUT),
         _ => deadline.min(clock::now() + Duration::from_millis(100)),
     }
-}
-
-/// Waits until all partitions of a new topic lead, on this broker and on others, or until the deadline.
-pub(super) async fn wait_until_usable(ctx: &Context, name: &str, deadline: Instant) {
-    wait_until_topic_open(ctx, name, deadline).await;
-    let id = ctx.controller.image().topic_by_name(name).map(|topic| topic.id);
-    ctx.controller.await_leaders(id.as_slice(), deadline).await;
-}
-
-/// Waits until all partitions of the topic on this broker are open, or until the deadline.
-pub(super) async fn wait_until_topic_open(ctx: &Context, name: &str, deadline: Instant) {
-    let mut partitions = ctx.partitions.clone();
-    let opened = partitions.wait_for(|table| {
-        let image = ctx.controller.image();
-        image.topic_by_name(name).is_none_or(|topic| {
-            let mut here = topic.partitions().filter(|(_, p)| p.replicas.contains(&ctx.node));
-            here.all(|(index, _)| table.is_open_or_offline(topic.id, index.0))
-        })
-    });
-    // After the deadline, clients retry until the partitions are open.
-    let _ =
-        task::wait(|| format!("the partitions of {name} to open"), clock::timeout_at(deadline, opened)).await;
-}
-
-/// If this broker leads the partition according to the image, waits until the partition has been opened or could not be
-/// opened, or until the deadline. Returns false without waiting if another broker leads it or it does not exist.
-pub(super) async fn wait_for_led_partition(
-    ctx: &Context,
-    name: Option<&str>,
-    id: TopicId,
-    index: i32,
-    deadline: Instant,
-) -> bool {
-    let image = ctx.controller.image();
-    let topic = match name {
-        Some(name) => image.topic_by_name(name),
-        None => image.topic(id),
-    };
-    let assigned = topic.and_then(|topic| topic.partition(PartitionIndex(index)));
-    let (Some(topic), Some(assigned)) = (topic, assigned) else { return false };
-    if assigned.leader != Some(ctx.node) {
-        return false;
-    }
-    let (mut partitions, mut stopping) = (ctx.partitions.clone(), ctx.stopping.clone());
-    let mut images = ctx.controller.images();
-    let opened = async {
-        select! {
-            _ = stopping.signaled() => {}
-            // These also end with an error, when no further table or image will be published.
-            _ = partitions.wait_for(|table| table.is_open_or_offline(topic.id, index)) => {}
-            _ = images.wait_for(|image| image.topic(topic.id).is_none()) => {}
-        }
-    };
-    let what = || format!("partition {}-{index} to open", topic.name);
-    let _ = task::wait(what, clock::timeout_at(deadline, opened)).await;
-    true
 }

@@ -10,12 +10,12 @@ use norn_core::admin::{check_updates, FeatureUpdate};
 use norn_protocol::ErrorCode;
 
 use super::{strings::str_bytes, Call};
-use crate::server::Reply;
+use crate::{controller::Controller, server::Reply};
 
 /// From this version on, the response has one result for all features.
 const WITHOUT_RESULTS_SINCE: i16 = 2;
 
-pub(super) async fn handle(call: Call, request: UpdateFeaturesRequest) -> Reply {
+pub(super) async fn handle(call: Call, request: UpdateFeaturesRequest, controller: &Controller) -> Reply {
     // If a feature has several updates, the last one counts.
     let updates: BTreeMap<&str, FeatureUpdate> = request
         .feature_updates
@@ -26,7 +26,7 @@ pub(super) async fn handle(call: Call, request: UpdateFeaturesRequest) -> Reply 
         })
         .collect();
     let response = UpdateFeaturesResponse::default();
-    call.ready(&match check_updates(call.ctx.node, &updates) {
+    call.ready(&match check_updates(controller.node(), &updates) {
         Ok(()) if call.version < WITHOUT_RESULTS_SINCE => {
             let result = |update: &FeatureUpdateKey| {
                 UpdatableFeatureResult::default()

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use norn_core::group::{self, Coordinator, Event, Response, Slot};
 use norn_env::{
     clock::{self, Instant},
-    task,
+    task::{self, Shutdown},
 };
 use norn_protocol::ErrorCode;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -42,11 +42,21 @@ pub(crate) type CoordinatorTable = BTreeMap<i32, CoordinatorHandle>;
 pub(crate) struct Coordinators {
     table: watch::Receiver<Arc<CoordinatorTable>>,
     controller: Controller,
+    stopping: Shutdown,
 }
 
 impl Coordinators {
-    pub fn new(table: watch::Receiver<Arc<CoordinatorTable>>, controller: Controller) -> Self {
-        Coordinators { table, controller }
+    pub fn new(
+        table: watch::Receiver<Arc<CoordinatorTable>>,
+        controller: Controller,
+        stopping: Shutdown,
+    ) -> Self {
+        Coordinators { table, controller, stopping }
+    }
+
+    /// Signaled when the broker stops serving clients. Requests that wait for other members of their group end then.
+    pub fn stopping(&self) -> Shutdown {
+        self.stopping.clone()
     }
 
     /// The coordinator of a group. The error is NOT_COORDINATOR if it runs on another broker, COORDINATOR_LOAD_IN_PROGRESS

@@ -53,7 +53,7 @@ pub(super) async fn serve(
     stream: Stream,
     peer: SocketAddr,
     listener: Arc<str>,
-    ctx: &Arc<Context>,
+    ctx: &Context,
     shutdown: Shutdown,
 ) {
     let idle_timeout = ctx.config.network.connections_max_idle.unwrap_or(NEVER);
@@ -128,7 +128,7 @@ async fn read_requests(
     queue: mpsc::Sender<QueuedReply>,
     last_sent: watch::Receiver<Instant>,
     client: &Arc<Client>,
-    ctx: &Arc<Context>,
+    ctx: &Context,
     mut shutdown: Shutdown,
 ) -> ReadEnd {
     let mut frames = FrameReader::new(ctx.config.network.socket_request_max_bytes);
@@ -191,7 +191,7 @@ async fn admit_large(
     shutdown: &mut Shutdown,
 ) -> Result<Option<LargeRequest>, ReadEnd> {
     let Some((len, frame_start)) = frames.large() else { return Ok(None) };
-    let budget = match api::memory_budget(frame_start, &ctx.partitions(), &ctx.budgets) {
+    let budget = match api::memory_budget(frame_start, &ctx.replicas.table(), &ctx.budgets) {
         Some(budget) => budget,
         None if frame_start.len() < FIRST_PARTITION_WITHIN => return Ok(None),
         None => ctx.budgets.large(),
@@ -236,7 +236,7 @@ async fn read_some(
     frames: &mut FrameReader,
     arriving: Option<&LargeRequest>,
     used_at: Instant,
-    ctx: &Arc<Context>,
+    ctx: &Context,
     shutdown: &mut Shutdown,
 ) -> Result<(), ReadEnd> {
     let idle_deadline = used_at + ctx.config.network.connections_max_idle.unwrap_or(NEVER);

@@ -24,7 +24,7 @@ use super::{
     ActiveSession, Limits, READS_TIMEOUT,
 };
 use crate::{
-    api::{new_leader::new_leader, partition_lookup::missing_here, Context, Yielder},
+    api::{new_leader::new_leader, partition_lookup::missing_here, Replicas, Yielder},
     partition::Partition,
 };
 
@@ -61,14 +61,14 @@ struct Round {
 
 impl Collector {
     /// Reads the partitions that changed since the last round. Returns whether the response is ready to be sent.
-    pub async fn collect(&mut self, ctx: &Context, active: &ActiveSession, limits: Limits) -> bool {
+    pub async fn collect(&mut self, replicas: &Replicas, active: &ActiveSession, limits: Limits) -> bool {
         let pending = lock(&active.session).subscriptions.take_pending();
         let mut round = Round::default();
         for slot in pending {
             self.yielder.tick().await;
             let current = lock(&active.session).subscriptions.current(slot);
             if let Some(subscription) = current {
-                self.collect_one(ctx, active, limits, slot, subscription, &mut round).await;
+                self.collect_one(replicas, active, limits, slot, subscription, &mut round).await;
             }
         }
         // If all partitions have errors, waiting cannot help. As in Kafka, the client then gets its new errors at once.
@@ -85,7 +85,7 @@ impl Collector {
 
     async fn collect_one(
         &mut self,
-        ctx: &Context,
+        replicas: &Replicas,
         active: &ActiveSession,
         limits: Limits,
         slot: u32,
@@ -95,7 +95,7 @@ impl Collector {
         let error_before = self.remove(slot);
         let bytes_left = limits.max_bytes.saturating_sub(self.bytes);
         let request = subscription.request;
-        let (read, available) = self.read(ctx, limits, &subscription, bytes_left).await;
+        let (read, available) = self.read(replicas, limits, &subscription, bytes_left).await;
         round.available_bytes = round.available_bytes.saturating_add(available);
         let read_bytes = record_bytes(&read);
         self.bytes += read_bytes;
@@ -135,7 +135,7 @@ impl Collector {
     /// Reads one partition, as [`read_partition`]. A disk that hangs must not keep the records of other disks from the client.
     async fn read(
         &mut self,
-        ctx: &Context,
+        replicas: &Replicas,
         limits: Limits,
         subscription: &Subscription,
         bytes_left: u64,
@@ -143,7 +143,7 @@ impl Collector {
         let Subscription { key, request, partition, .. } = subscription;
         let dir = partition.as_ref().ok().map(|partition| partition.dir());
         if dir.is_none_or(|dir| !self.hanging.contains(&dir)) {
-            let read = read_partition(ctx, partition, key, *request, bytes_left, self.bytes == 0);
+            let read = read_partition(replicas, partition, key, *request, bytes_left, self.bytes == 0);
             let until = (limits.deadline + READS_TIMEOUT).max(clock::now() + READ_TIMEOUT_MIN);
             if let Ok(read) = clock::timeout_at(until, read).await {
                 return read;
@@ -169,7 +169,7 @@ pub(super) fn reported_state(read: &FetchedPartition<File>) -> ReportedState {
 
 /// Reads one partition. Also returns how many bytes it has for the client in total.
 async fn read_partition(
-    ctx: &Context,
+    replicas: &Replicas,
     partition: &Result<Arc<Partition>, ErrorCode>,
     key: &PartitionKey,
     request: PartitionRequest,
@@ -179,20 +179,21 @@ async fn read_partition(
     match partition {
         Ok(partition) => {
             let view = partition.view();
-            let is_deleted = || ctx.controller.image().topic(partition.topic_id()).is_none();
+            let is_deleted = || replicas.controller.image().topic(partition.topic_id()).is_none();
             if view.unavailable.is_some() && is_deleted() {
                 // The partition has been closed, and the table still contains it for a moment.
                 let error = ErrorCode::UnknownTopicOrPartition;
                 return (FetchedPartition::failed(PartitionIndex(key.index), error), 0);
             }
-            let read = read(ctx, partition, &view, key, request, bytes_left, at_least_one_batch).await;
+            let read = read(replicas, partition, &view, key, request, bytes_left, at_least_one_batch).await;
             let available = available_bytes(&read, view.high_watermark_at, request);
             (read, available)
         }
         Err(error) => {
             let (topic, index) = ((key.name.as_deref(), key.id), PartitionIndex(key.index));
-            let error = missing_here(&ctx.controller.image(), ctx.node, *error, topic, key.index);
-            let current_leader = new_leader(ctx, error, topic, index);
+            let controller = &replicas.controller;
+            let error = missing_here(&controller.image(), controller.node(), *error, topic, key.index);
+            let current_leader = new_leader(controller, error, topic, index);
             (FetchedPartition { current_leader, ..FetchedPartition::failed(index, error) }, 0)
         }
     }

@@ -32,8 +32,9 @@ use self::{
     sessions::{lock, FetchSession},
     subscription::{PartitionKey, PartitionRequest, Subscriptions},
 };
-use super::{new_leader::client_endpoint, Call, Client, Context, Responder, Yielder};
+use super::{new_leader::client_endpoint, Call, Client, Replicas, Responder, Yielder};
 use crate::{
+    config::Config,
     partition::{PartitionTable, ReadySet},
     server::{Reply, Response},
 };
@@ -48,20 +49,25 @@ const TOPIC_IDS_SINCE: i16 = 13;
 /// Partitions of one session. A client with more gets responses without a session.
 const SESSION_PARTITIONS_MAX: usize = 100_000;
 
-pub(super) async fn handle(call: Call, request: FetchRequest) -> Reply {
+pub(super) async fn handle(
+    call: Call,
+    request: FetchRequest,
+    replicas: &Arc<Replicas>,
+    config: &Config,
+) -> Reply {
     let responder = call.responder();
-    let max_bytes = (request.max_bytes.max(0) as u64).min(call.ctx.config.network.fetch_max_bytes as u64);
+    let max_bytes = (request.max_bytes.max(0) as u64).min(config.network.fetch_max_bytes as u64);
     let limits = Limits {
         deadline: call.deadline(request.max_wait_ms),
         min_bytes: (request.min_bytes.max(0) as u64).min(max_bytes),
         max_bytes,
     };
-    let (ctx, client) = (call.ctx.clone(), call.client.clone());
+    let (replicas, client) = (replicas.clone(), call.client.clone());
     // The session is read here and not on arrival: a connection makes its responses one after another, so two requests of
     // one session never change it at the same time.
     Reply::Pending(Box::pin(async move {
-        match active_session(&ctx, responder.version, &client, &request).await {
-            Ok(active) => long_poll(&ctx, responder, &client.listener, active, limits).await,
+        match active_session(&replicas, responder.version, &client, &request).await {
+            Ok(active) => long_poll(&replicas, responder, &client.listener, active, limits).await,
             Err(error) => encode(responder, FetchResponse { error: Some(error), ..FetchResponse::default() }),
         }
     }))
@@ -88,7 +94,7 @@ struct ActiveSession {
 }
 
 async fn active_session(
-    ctx: &Context,
+    replicas: &Replicas,
     version: i16,
     client: &Client,
     request: &FetchRequest,
@@ -96,13 +102,13 @@ async fn active_session(
     let by_id = version >= TOPIC_IDS_SINCE;
     // A request before version 7 has no epoch, and decodes with the final one.
     if !matches!(request.session_epoch, INITIAL_EPOCH | FINAL_EPOCH) {
-        return update_session(ctx, by_id, client, request).await;
+        return update_session(replicas, by_id, client, request).await;
     }
     let mut yielder = Yielder::default();
     if request.session_id != 0 {
         lock(&client.fetch_sessions).close(request.session_id);
     }
-    let mut subscriptions = Subscriptions::new(ctx.partitions());
+    let mut subscriptions = Subscriptions::new(replicas.table());
     for (key, partition) in requested_partitions(request, by_id) {
         yielder.tick().await;
         subscriptions.set(key, partition);
@@ -121,7 +127,7 @@ async fn active_session(
 
 /// Applies an incremental request to its session.
 async fn update_session(
-    ctx: &Context,
+    replicas: &Replicas,
     by_id: bool,
     client: &Client,
     request: &FetchRequest,
@@ -134,7 +140,7 @@ async fn update_session(
         if locked.by_id != by_id {
             return Err(ErrorCode::FetchSessionTopicIdError);
         }
-        locked.subscriptions.update_table(ctx.partitions())
+        locked.subscriptions.update_table(replicas.table())
     };
     let mut yielder = Yielder::default();
     for slot in changed_slots {
@@ -179,7 +185,7 @@ fn requested_partitions(request: &FetchRequest, by_id: bool) -> Vec<(PartitionKe
 
 /// Reads until the response has enough data or the deadline passes.
 async fn long_poll(
-    ctx: &Context,
+    replicas: &Replicas,
     responder: Responder,
     listener: &str,
     active: ActiveSession,
@@ -187,11 +193,11 @@ async fn long_poll(
 ) -> Response {
     let ready = lock(&active.session).subscriptions.ready();
     // The cloned receiver also reports tables published since the partitions were looked up.
-    let mut wakeup = Wakeup { ready, table: ctx.partitions.clone(), stopping: ctx.stopping.clone() };
+    let mut wakeup = Wakeup { ready, table: replicas.tables.clone(), stopping: replicas.stopping.clone() };
     let mut collector = Collector::default();
     let mut yielder = Yielder::default();
     loop {
-        let enough = collector.collect(ctx, &active, limits).await;
+        let enough = collector.collect(replicas, &active, limits).await;
         if enough || clock::now() >= limits.deadline {
             break;
         }
@@ -199,13 +205,13 @@ async fn long_poll(
         if !wakeup.wait(has_unresolved, limits.deadline).await {
             break;
         }
-        let unresolved = lock(&active.session).subscriptions.update_table_while_waiting(ctx.partitions());
+        let unresolved = lock(&active.session).subscriptions.update_table_while_waiting(replicas.table());
         for slot in unresolved {
             yielder.tick().await;
             lock(&active.session).subscriptions.resolve(slot);
         }
     }
-    respond(ctx, responder, listener, &active, collector)
+    respond(replicas, responder, listener, &active, collector)
 }
 
 /// The events that wake a waiting Fetch.
@@ -236,7 +242,7 @@ impl Wakeup {
 }
 
 fn respond(
-    ctx: &Context,
+    replicas: &Replicas,
     responder: Responder,
     listener: &str,
     active: &ActiveSession,
@@ -249,7 +255,7 @@ fn respond(
         session.subscriptions.set_reported(slot, reported_state(&read));
         leaders.extend(read.current_leader.map(|(node, _)| node));
         if read.error.is_some() {
-            ctx.metrics.fetch_failed();
+            replicas.metrics.fetch_failed();
         }
         let name = key.name.unwrap_or_else(|| Arc::from(""));
         match topics.last_mut().filter(|topic| topic.name == name && topic.id == key.id) {
@@ -258,14 +264,14 @@ fn respond(
         }
     }
     drop(session);
-    ctx.metrics.fetched(collector.bytes);
+    replicas.metrics.fetched(collector.bytes);
     // KIP-951: an error that names the new leader also contains its address.
-    let endpoints = leaders.into_iter().filter_map(|node| endpoint(ctx, listener, node)).collect();
+    let endpoints = leaders.into_iter().filter_map(|node| endpoint(replicas, listener, node)).collect();
     encode(responder, FetchResponse { session_id: active.id, topics, endpoints, ..FetchResponse::default() })
 }
 
-fn endpoint(ctx: &Context, listener: &str, node: NodeId) -> Option<NodeEndpoint> {
-    let (Endpoint { host, port }, rack) = client_endpoint(ctx, listener, node)?;
+fn endpoint(replicas: &Replicas, listener: &str, node: NodeId) -> Option<NodeEndpoint> {
+    let (Endpoint { host, port }, rack) = client_endpoint(&replicas.controller, listener, node)?;
     Some(NodeEndpoint { node, host, port: port.into(), rack })
 }
 

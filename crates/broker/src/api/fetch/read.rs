@@ -12,7 +12,7 @@ use norn_protocol::{
 
 use super::subscription::{PartitionKey, PartitionRequest};
 use crate::{
-    api::{new_leader::new_leader, Context},
+    api::{new_leader::new_leader, Replicas},
     partition::{Partition, View},
 };
 
@@ -29,7 +29,7 @@ fn without_records(index: i32, view: &View) -> FetchedPartition<File> {
 
 /// Reads at most `bytes_left`. With `at_least_one_batch`, the first batch is returned even if it is larger (KIP-74).
 pub(super) async fn read(
-    ctx: &Context,
+    replicas: &Replicas,
     partition: &Partition,
     view: &View,
     key: &PartitionKey,
@@ -39,7 +39,7 @@ pub(super) async fn read(
 ) -> FetchedPartition<File> {
     let index = PartitionIndex(key.index);
     if let Some(error) = view.unavailable.or_else(|| check_epoch(view.epoch, request.leader_epoch).err()) {
-        let current_leader = new_leader(ctx, error, (key.name.as_deref(), key.id), index);
+        let current_leader = new_leader(&replicas.controller, error, (key.name.as_deref(), key.id), index);
         return FetchedPartition { current_leader, ..FetchedPartition::failed(index, error) };
     }
     let bounds = Bounds { start: view.log_start, high_watermark: view.last_stable, end: view.log_end };
@@ -72,7 +72,7 @@ pub(super) async fn read(
         // The broker has become a follower.
         Err(ReadError::Truncated) => ErrorCode::NotLeaderOrFollower,
         Err(cause @ ReadError::Corrupt { first, .. }) => {
-            ctx.metrics.corrupt_batch();
+            replicas.metrics.corrupt_batch();
             partition.log_read_error(&cause);
             view.corrupt_code(first)
         }

@@ -31,8 +31,11 @@ use norn_protocol::{
 use rejection::Rejection;
 use tokio::sync::oneshot;
 
-use super::{partition_lookup::missing_here, topics, Call, Context, FrameMemory, Yielder, REQUEST_TIMEOUT};
+use super::{partition_lookup::missing_here, Call, FrameMemory, Replicas, Yielder, REQUEST_TIMEOUT};
 use crate::{
+    budgets::Budgets,
+    config::Config,
+    metrics::Metrics,
     partition::{Acks, Origin, Partition, PartitionTable, Produce, Produced},
     server::Reply,
 };
@@ -44,7 +47,12 @@ const GRACE: Duration = Duration::from_millis(250);
 /// Invalid records that one response lists. A few kilobytes of compressed records may contain millions of them.
 const RECORD_ERRORS_MAX: usize = 1000;
 
-pub(super) async fn handle(call: Call) -> Reply {
+pub(super) async fn handle(
+    call: Call,
+    replicas: &Arc<Replicas>,
+    budgets: &Budgets,
+    config: &Config,
+) -> Reply {
     let request = match call.head.decode_produce() {
         Ok(request) => request,
         Err(error) => return Reply::Close(error.to_string()),
@@ -55,7 +63,8 @@ pub(super) async fn handle(call: Call) -> Reply {
         Ok(Acks::All) => call.deadline_of_replicas(request.timeout_ms),
         _ => call.deadline(request.timeout_ms).max(call.received + REQUEST_TIMEOUT),
     };
-    let mut table = call.ctx.partitions();
+    let appender = Appender { call: &call, budgets, config, deadline };
+    let mut table = replicas.table();
     let (mut yielder, mut record_errors_left) = (Yielder::default(), RECORD_ERRORS_MAX);
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
@@ -63,26 +72,19 @@ pub(super) async fn handle(call: Call) -> Reply {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for data in topic.partitions {
             yielder.tick().await;
+            let index = data.index.0;
             let found = match acks {
                 Err(error) => Err(error),
-                Ok(acks) => match resolve(&call.ctx, &mut table, name, id, data.index.0, open_deadline).await
-                {
+                Ok(acks) => match resolve(replicas, &mut table, name, id, index, open_deadline).await {
                     Ok(partition) => Ok((partition, acks)),
                     Err(Unresolved::Error(error)) => Err(error),
-                    // The client may have sent the next batch already, which must not be appended without this one.
-                    Err(Unresolved::StillOpening) => {
-                        let (topic, index) = (&topic.topic, data.index.0);
-                        return Reply::Close(format!(
-                            "partition {index} of {topic:?} was not opened within the timeout of a Produce request"
-                        ));
-                    }
+                    Err(Unresolved::StillOpening) => return close_for_unopened(&topic.topic, index),
                 },
             };
             let (partition, enqueued) = match found {
                 Err(error) => (None, Err(error.into())),
                 Ok((partition, acks)) => {
-                    let enqueued =
-                        enqueue(&call, &partition, data.records, acks, deadline, record_errors_left).await;
+                    let enqueued = appender.enqueue(&partition, data.records, acks, record_errors_left).await;
                     (Some(partition), enqueued)
                 }
             };
@@ -90,28 +92,41 @@ pub(super) async fn handle(call: Call) -> Reply {
             if let Append::Rejected(rejection) = &append {
                 record_errors_left = record_errors_left.saturating_sub(rejection.record_errors());
             }
-            partitions.push(PartitionAppend { index: data.index.0, partition, append });
+            partitions.push(PartitionAppend { index, partition, append });
         }
         // The response future keeps no slice of the frame, so the frame's memory is released once its records are written.
         topics.push(TopicAppends { topic: topic.topic.into_owned(), partitions });
     }
-    reply(&call, topics, acks == Ok(Acks::None), deadline + GRACE)
+    reply(&call, replicas.clone(), topics, acks == Ok(Acks::None), deadline + GRACE)
+}
+
+/// Closes the connection: the client may have sent the next batch already, which must not be appended without this one.
+fn close_for_unopened(topic: &TopicRef, index: i32) -> Reply {
+    Reply::Close(format!(
+        "partition {index} of {topic:?} was not opened within the timeout of a Produce request"
+    ))
 }
 
 /// Awaits the acknowledgements in the response.
-fn reply(call: &Call, topics: Vec<TopicAppends>, is_unanswered: bool, deadline: Instant) -> Reply {
-    let (responder, ctx) = (call.responder(), call.ctx.clone());
+fn reply(
+    call: &Call,
+    replicas: Arc<Replicas>,
+    topics: Vec<TopicAppends>,
+    is_unanswered: bool,
+    deadline: Instant,
+) -> Reply {
+    let responder = call.responder();
     if is_unanswered {
         return Reply::NoResponse(Box::pin(async move {
-            let response = await_appends(topics, deadline, &ctx).await;
+            let response = await_appends(topics, deadline, &replicas.metrics).await;
             first_error(&response).map_or(Ok(()), Err)
         }));
     }
     let client = call.client.clone();
     Reply::Pending(Box::pin(async move {
-        let response = await_appends(topics, deadline, &ctx).await;
+        let response = await_appends(topics, deadline, &replicas.metrics).await;
         responder.respond(&match responder.version {
-            new_leaders::SINCE.. => new_leaders::add(response, &ctx, &client.listener),
+            new_leaders::SINCE.. => new_leaders::add(response, &replicas.controller, &client.listener),
             _ => response,
         })
     }))
@@ -145,7 +160,7 @@ enum Unresolved {
 /// Looks up a partition. If this broker leads it and its log is still being opened, waits for that: rejecting one batch and
 /// accepting the next would leave a gap in the records of an idempotent producer.
 async fn resolve(
-    ctx: &Context,
+    replicas: &Replicas,
     table: &mut Arc<PartitionTable>,
     name: Option<&str>,
     id: TopicId,
@@ -153,83 +168,92 @@ async fn resolve(
     deadline: Instant,
 ) -> Result<Arc<Partition>, Unresolved> {
     let mut found = table.resolve(name, id, index);
-    if found.is_err() && topics::wait_for_led_partition(ctx, name, id, index, deadline).await {
-        *table = ctx.partitions();
+    if found.is_err() && replicas.wait_for_led_partition(name, id, index, deadline).await {
+        *table = replicas.table();
         found = table.resolve(name, id, index);
         if found.is_err() && clock::now() >= deadline {
             return Err(Unresolved::StillOpening);
         }
     }
     found.map_err(|error| {
-        let image = ctx.controller.image();
-        Unresolved::Error(missing_here(&image, ctx.node, error, (name, id), index))
+        let (image, node) = (replicas.controller.image(), replicas.controller.node());
+        Unresolved::Error(missing_here(&image, node, error, (name, id), index))
     })
 }
 
-/// Validates one partition's batch and puts it into the partition's queue. Waits while the memory budget of the log
-/// directory is exhausted or the queue is full. A rejection lists at most `record_errors_max` invalid records.
-async fn enqueue(
-    call: &Call,
-    partition: &Arc<Partition>,
-    records: Option<Bytes>,
-    acks: Acks,
+/// Passes the batches of one request to their partitions.
+struct Appender<'a> {
+    call: &'a Call,
+    budgets: &'a Budgets,
+    config: &'a Config,
     deadline: Instant,
-    record_errors_max: usize,
-) -> Result<oneshot::Receiver<Result<Produced, ErrorCode>>, Rejection> {
-    let batch = produced_batch(records, call.version)?;
-    if partition.is_internal() {
-        return Err(ErrorCode::InvalidTopicException.into());
-    }
-    // Transactions are not supported, and InitProducerId returns no transactional producer ids.
-    if batch.header.is_transactional() {
-        return Err(ErrorCode::InvalidTxnState.into());
-    }
-    let batch = validate(&call.ctx, partition, batch, deadline, record_errors_max).await?;
-    let bytes = match call.memory {
-        FrameMemory::Buffer => batch.bytes,
-        FrameMemory::Call { .. } => {
-            let charged = call.ctx.budgets.charge(partition.dir(), batch.bytes);
-            clock::timeout_at(deadline, charged).await.map_err(|_| ErrorCode::RequestTimedOut)?
-        }
-    };
-    let batch = Batch { bytes, ..batch };
-    let (reply, answered) = oneshot::channel();
-    let produce = Produce { batch, acks, deadline, origin: Origin::Client, reply };
-    partition.produce(produce, deadline).await?;
-    Ok(answered)
 }
 
-/// Validates the records of a batch by the topic's current settings. Compressed records are decompressed as a stream, in
-/// bounded memory. The connection reads no further request meanwhile, which preserves their order.
-async fn validate(
-    ctx: &Context,
-    partition: &Partition,
-    batch: Batch,
-    deadline: Instant,
-    record_errors_max: usize,
-) -> Result<Batch, Rejection> {
-    let (rules, now) = (partition.view().record_rules, Millis(clock::wall_ms()));
-    if batch.bytes.len() > rules.batch_bytes_max {
-        return Err(ErrorCode::MessageTooLarge.into());
+impl Appender<'_> {
+    /// Validates one partition's batch and puts it into the partition's queue. Waits while the memory budget of the log
+    /// directory is exhausted or the queue is full. A rejection lists at most `record_errors_max` invalid records.
+    async fn enqueue(
+        &self,
+        partition: &Arc<Partition>,
+        records: Option<Bytes>,
+        acks: Acks,
+        record_errors_max: usize,
+    ) -> Result<oneshot::Receiver<Result<Produced, ErrorCode>>, Rejection> {
+        let Appender { call, budgets, deadline, .. } = *self;
+        let batch = produced_batch(records, call.version)?;
+        if partition.is_internal() {
+            return Err(ErrorCode::InvalidTopicException.into());
+        }
+        // Transactions are not supported, and InitProducerId returns no transactional producer ids.
+        if batch.header.is_transactional() {
+            return Err(ErrorCode::InvalidTxnState.into());
+        }
+        let batch = self.validate(partition, batch, record_errors_max).await?;
+        let bytes = match call.memory {
+            FrameMemory::Buffer => batch.bytes,
+            FrameMemory::Call { .. } => {
+                let charged = budgets.charge(partition.dir(), batch.bytes);
+                clock::timeout_at(deadline, charged).await.map_err(|_| ErrorCode::RequestTimedOut)?
+            }
+        };
+        let batch = Batch { bytes, ..batch };
+        let (reply, answered) = oneshot::channel();
+        let produce = Produce { batch, acks, deadline, origin: Origin::Client, reply };
+        partition.produce(produce, deadline).await?;
+        Ok(answered)
     }
-    let compressed = batch.header.compression() != Ok(Compression::None);
-    let validated = if compressed && ctx.config.producers.trust_compressed_batches {
-        rules.trust(batch, now)
-    } else {
-        let records = batch.clone();
-        let validating = ctx
-            .budgets
-            .decoding()
-            .run(&batch, move |limit| rules.validate(&records, now, record_errors_max, limit));
-        let validated = clock::timeout_at(deadline + GRACE, validating).await;
-        let validated = validated.map_err(|_| ErrorCode::RequestTimedOut)?;
-        validated.unwrap_or(Err(Invalid::Batch(BatchError::Oversized(CLIENT_BUFFER_MAX))))
-    };
-    validated.map_err(|invalid| Rejection::invalid(invalid, partition))
+
+    /// Validates the records of a batch by the topic's current settings. Compressed records are decompressed as a stream, in
+    /// bounded memory. The connection reads no further request meanwhile, which preserves their order.
+    async fn validate(
+        &self,
+        partition: &Partition,
+        batch: Batch,
+        record_errors_max: usize,
+    ) -> Result<Batch, Rejection> {
+        let (rules, now) = (partition.view().record_rules, Millis(clock::wall_ms()));
+        if batch.bytes.len() > rules.batch_bytes_max {
+            return Err(ErrorCode::MessageTooLarge.into());
+        }
+        let compressed = batch.header.compression() != Ok(Compression::None);
+        let validated = if compressed && self.config.producers.trust_compressed_batches {
+            rules.trust(batch, now)
+        } else {
+            let records = batch.clone();
+            let validating = self
+                .budgets
+                .decoding()
+                .run(&batch, move |limit| rules.validate(&records, now, record_errors_max, limit));
+            let validated = clock::timeout_at(self.deadline + GRACE, validating).await;
+            let validated = validated.map_err(|_| ErrorCode::RequestTimedOut)?;
+            validated.unwrap_or(Err(Invalid::Batch(BatchError::Oversized(CLIENT_BUFFER_MAX))))
+        };
+        validated.map_err(|invalid| Rejection::invalid(invalid, partition))
+    }
 }
 
 /// Waits until all batches are acknowledged or rejected.
-async fn await_appends(topics: Vec<TopicAppends>, deadline: Instant, ctx: &Context) -> ProduceResponse {
+async fn await_appends(topics: Vec<TopicAppends>, deadline: Instant, metrics: &Metrics) -> ProduceResponse {
     let mut failed = false;
     let mut responses = Vec::with_capacity(topics.len());
     for topic in topics {
@@ -260,7 +284,7 @@ async fn await_appends(topics: Vec<TopicAppends>, deadline: Instant, ctx: &Conte
         });
     }
     if failed {
-        ctx.metrics.produce_failed();
+        metrics.produce_failed();
     }
     ProduceResponse::default().with_responses(responses)
 }
