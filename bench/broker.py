@@ -31,7 +31,7 @@ class Broker:
         self._data = data
 
     @staticmethod
-    def start(flush_mode, folder):
+    def start(flush_mode, folder, binary=BINARY):
         """A fresh norn with its data below `folder`, whose disk is what `flush.mode=sync` is measured on."""
         folder.mkdir(parents=True, exist_ok=True)
         data = tempfile.mkdtemp(prefix="norn-", dir=folder)
@@ -43,13 +43,13 @@ class Broker:
         }
         arguments = [argument for setting in settings.items() for argument in ("--set", "=".join(setting))]
         with open(f"{data}/log", "w") as log:
-            process = subprocess.Popen([BINARY, "serve", *arguments], stdout=subprocess.PIPE, stderr=log, text=True)
+            process = subprocess.Popen([binary, "serve", *arguments], stdout=subprocess.PIPE, stderr=log, text=True)
         for line in process.stdout:
             if line.startswith("kafka "):
                 return Broker(line.split()[1], process.pid, process, data)
         reason = Path(f"{data}/log").read_text()
         shutil.rmtree(data, ignore_errors=True)
-        raise SystemExit(f"{BINARY} did not start:\n{reason}")
+        raise SystemExit(f"{binary} did not start:\n{reason}")
 
     @property
     def log_dir(self):

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from kafka.record.default_records import DefaultRecordBatchBuilder
 
-from broker import ROOT, Broker
+from broker import BINARY, ROOT, Broker
 
 PRODUCE, CREATE_TOPICS = 0, 19
 PARTITIONS = 128
@@ -99,11 +99,12 @@ def main():
     parser.add_argument("--rounds", type=int, default=5, help="each with a new broker")
     parser.add_argument("--samples", type=int, default=500)
     parser.add_argument("--data", type=Path, default=ROOT / "target/bench", help="where brokers keep their data")
+    parser.add_argument("--binary", type=Path, default=BINARY)
     options = parser.parse_args()
     print("p50 / p99 in ms (p99 as a multiple of the first)\n     " + "".join(f"{name:>25}" for name in ["one partition", "one to each", "during creation"]))
     together = [[], [], []]
     for number in range(options.rounds):
-        broker = Broker.start("sync", options.data)
+        broker = Broker.start("sync", options.data, options.binary)
         try:
             kinds, created_s = measure(broker, options.samples)
         finally:
