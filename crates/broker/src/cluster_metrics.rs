@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use crate::controller::Controller;
 
-/// Only the controller counts brokers and partitions, as in Kafka: dashboards add up what all nodes say.
+/// Only the controller counts brokers and partitions, as in Kafka: dashboards add up the values of all nodes.
 pub(crate) struct ClusterMetrics {
     node: NodeId,
     images: watch::Receiver<Arc<Image>>,

@@ -115,7 +115,7 @@ async fn start_in_order(
     if listening.is_ok() {
         membership.can_serve.send_replace(true);
         progress.step_or_stop(StartStep::Unfence, wait_until_unfenced(&ctx.controller, &ctx.replicas)).await;
-        // Whoever is served also finds the broker ready.
+        // A client that is served also finds the broker ready.
         progress.step.send_replace(StartStep::Done);
         norn_env::sometimes!("broker started");
         let node = ctx.controller.node();

@@ -22,7 +22,7 @@ pub enum DecodeError {
     /// Written by a version of Norn that this one does not know.
     #[error("format version {found} is not known, the newest known is {newest}")]
     UnknownVersion { found: u16, newest: u16 },
-    /// The CRC-32C does not match: the bytes were damaged.
+    /// The CRC-32C does not match: the bytes are corrupt.
     #[error("checksum {found:08x} does not match, computed {computed:08x}")]
     Checksum { found: u32, computed: u32 },
     /// A tag names no variant of the type.
@@ -69,7 +69,7 @@ pub(crate) fn seal<T: Wire>(version: u16, value: &T) -> Vec<u8> {
     out
 }
 
-/// Opens what [`seal`] made with `version`, the only one that is known yet.
+/// Verifies and decodes the output of [`seal`], which must have this `version`.
 pub(crate) fn unseal<T: Wire>(version: u16, bytes: &[u8]) -> Result<T, DecodeError> {
     let (found, body) = sealed_body(bytes)?;
     if found != version {

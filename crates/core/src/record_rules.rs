@@ -112,7 +112,7 @@ impl InvalidRecords {
         }
     }
 
-    /// What Kafka says of the batch; `partition` as `topic-0`.
+    /// Kafka's error message for the batch. `partition` has the form `topic-0`.
     pub fn message(&self, partition: &str) -> String {
         if self.timestamps {
             return "One or more records have been rejected due to invalid timestamp".to_owned();
@@ -146,7 +146,7 @@ enum FaultKind {
 }
 
 impl RecordFault {
-    /// What Kafka says of the record; `partition` as `topic-0`.
+    /// Kafka's error message for the record. `partition` has the form `topic-0`.
     pub fn message(&self, partition: &str) -> String {
         let offset = self.offset;
         match self.kind {

@@ -1,5 +1,5 @@
-//! A limit on what may be in flight at once: bytes that are held, or operations that are under way. Whoever has a part of it
-//! holds a [`Permit`], which travels with the bytes until they are gone.
+//! A limit on what may be in flight at once: bytes that are held, or operations that are under way. A task that has a part of
+//! it holds a [`Permit`], which travels with the bytes until they are gone.
 
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};

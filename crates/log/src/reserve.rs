@@ -1,5 +1,5 @@
-//! The reserve of a data directory: a file that holds nothing but space. It is removed once the disk is full, so that what the
-//! broker cannot do without can still be written: the metadata log and the clean shutdown.
+//! The reserve of a data directory: a file that holds nothing but space. It is removed once the disk is full, so that the
+//! metadata log and a clean shutdown can still be written.
 
 use std::future::Future;
 use std::io;
@@ -11,11 +11,11 @@ use crate::error::is_full;
 
 const FILE: &str = ".norn-reserve";
 
-/// The pauses between the attempts of an operation that finds no space, in ms. Without the metadata log the broker ends. So it is
-/// patient: others may use the reserve's space first, until they notice that the disk is full.
+/// The pauses between the attempts of an operation that finds no space, in ms. They are long, since the broker ends if the
+/// metadata log cannot be written. Other writers may use the freed space first, until they notice that the disk is full.
 const PAUSES_MS: [u64; 7] = [0, 1, 10, 100, 500, 1000, 2000];
 
-/// Keeps a reserve of so many bytes, if there is none yet.
+/// Creates the reserve file with this size, unless it is large enough already.
 pub async fn keep(disk: &Disk, bytes: u64) -> io::Result<()> {
     let file = disk.open_file(FILE, Open::Create).await?;
     if file.len().await? >= bytes {
@@ -43,8 +43,8 @@ pub async fn free(disk: &Disk) -> io::Result<bool> {
     }
 }
 
-/// Runs an operation that the broker cannot do without. If the disk is full, the reserve makes room: soon, since another task may
-/// have it open for a moment, or be about to free it.
+/// Runs an operation that the broker cannot do without. If the disk is full, frees the reserve and retries after pauses. The
+/// space may return late, since another task may have the file open or be about to free it.
 pub(crate) async fn with<T, F: Future<Output = io::Result<T>>>(
     disk: &Disk,
     operation: impl Fn() -> F,

@@ -51,7 +51,7 @@ pub struct Status {
 #[derive(Clone)]
 pub struct Quorum {
     pub(crate) proposals: mpsc::Sender<Proposal>,
-    /// Whether a command with a term did not reach the driver since the last one without.
+    /// Whether a command of `propose_in` has failed to reach the driver since the last call of `propose`.
     pub(crate) has_refused: Arc<AtomicBool>,
     pub(crate) reads: mpsc::Sender<Read>,
     pub(crate) proposal_bytes_max: usize,

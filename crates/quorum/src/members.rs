@@ -1,4 +1,4 @@
-//! Who takes part in the quorum, under which Raft ids. Replicated with the log, beside what raft-rs keeps of the voters.
+//! The members of the quorum and their Raft ids. They are replicated with the log, beside the `ConfState` of raft-rs.
 //!
 //! raft-rs names a peer by one number. A voter whose disk was replaced has forgotten its votes and entries, so it must not
 //! return under its former number. A Raft id therefore belongs to one pair of node id and directory id (Kafka: KIP-853), and
@@ -10,8 +10,8 @@ use prost::Message as _;
 use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
-/// The voters that a metadata log begins with: by node id the id of the data directory that holds the log. Two
-/// clusters never have the same, as a directory id is random.
+/// The voters that a metadata log begins with: for each node id, the id of the data directory that holds the log. They are
+/// unique to a cluster, since directory ids are random.
 pub type Founders = BTreeMap<u64, Uuid>;
 
 /// The layout of the encoding.
@@ -73,7 +73,8 @@ impl Members {
         &self.founders
     }
 
-    /// The highest Raft id that was ever given. Each change of the members gives one, so it tells which of two are newer.
+    /// The highest Raft id that was ever given. Each new member gets a higher one, so it shows which of two sets of members is
+    /// newer.
     pub fn last_raft_id(&self) -> u64 {
         self.last_raft_id
     }
@@ -114,9 +115,8 @@ impl Members {
         self.by_raft_id.iter().find(|(_, found)| **found == member).map(|(raft_id, _)| *raft_id)
     }
 
-    /// What the leader does about a directory that asks to follow: a learner under a new Raft id, which replaces the learner
-    /// that the node was before. A voter that it was before stays until [`Members::replacements`]. `None` if the
-    /// directory is a member.
+    /// The members with this directory as a new learner, under a new Raft id. It replaces an earlier learner of the same node.
+    /// An earlier voter of the node stays until [`Members::replacements`]. `None` if the directory is a member already.
     pub fn admit(&self, node: u64, directory: Uuid) -> Option<Admission> {
         if self.raft_id(node, directory).is_some() {
             return None;

@@ -165,8 +165,8 @@ impl Reader {
     }
 }
 
-/// Writes a snapshot, chunk by chunk. When this returns, the snapshot is durable under its name. After an error, nothing of it
-/// takes up space.
+/// Writes a snapshot, chunk by chunk. When this returns, the snapshot is durable under its name. After an error, the file
+/// occupies no space.
 pub(crate) async fn store(
     disk: Disk,
     dir: String,
@@ -367,8 +367,8 @@ pub(crate) async fn remove_unfinished(disk: &Disk, dir: &str) -> Result<(), Quor
     Ok(())
 }
 
-/// Removes snapshots older than the one at `index`, and received ones that Raft cannot install any more: it ignores those up to
-/// that index. Before that, two leaders may send the same snapshot, so that nobody else may remove it. After a power loss some may
+/// Removes the snapshots that are older than the one at `index`, and received ones up to that index, which Raft would ignore.
+/// No other function may remove a received snapshot, since two leaders may send the same one. After a power loss some may
 /// reappear, which does no harm.
 pub(crate) async fn remove_older(disk: &Disk, dir: &str, index: u64) -> Result<(), QuorumError> {
     let is_old = |name: &str| {

@@ -23,7 +23,7 @@ impl RaftMessage {
         self.0.write_to_bytes().expect("a protobuf message encodes").into()
     }
 
-    /// Whether its sender would like to lead, as a node that does not hear the leader does.
+    /// Whether the message requests a vote, which shows that its sender hears no leader.
     pub fn asks_for_vote(&self) -> bool {
         matches!(self.0.get_msg_type(), MessageType::MsgRequestVote | MessageType::MsgRequestPreVote)
     }
@@ -51,7 +51,7 @@ impl PeerQueues {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends what is for this member to the queue from now on.
+    /// Routes the messages for this member to the queue from now on.
     pub fn insert(&self, raft_id: u64, queue: mpsc::Sender<Outgoing>) {
         self.queues().insert(raft_id, queue);
     }

@@ -72,7 +72,7 @@ impl Responder {
     }
 }
 
-/// Who holds the memory permit of a request's frame.
+/// The holder of the memory permit of a request's frame.
 pub(crate) enum FrameMemory {
     /// The [`Call`]. The permit is released when the handler returns, not when the response is sent: a peer that reads no
     /// responses must not keep the broker from reading the requests of others.

@@ -22,7 +22,7 @@ const PRODUCERS_MAX: usize = ELEMENTS_MAX;
 pub(super) async fn handle(call: Call, request: DescribeProducersRequest, replicas: &Arc<Replicas>) -> Reply {
     let (responder, replicas) = (call.responder(), replicas.clone());
     Reply::Pending(Box::pin(async move {
-        // The time begins when it is this request's turn.
+        // The time begins when the connection's earlier responses are complete.
         let deadline = clock::now() + REQUEST_TIMEOUT;
         let mut description =
             Description { replicas, deadline, producers_left: PRODUCERS_MAX, seen: BTreeSet::new() };

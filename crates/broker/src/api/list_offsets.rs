@@ -48,7 +48,8 @@ pub(super) async fn handle(
 ) -> Reply {
     let (responder, replicas, decoding) = (call.responder(), replicas.clone(), budgets.decoding().clone());
     Reply::Pending(Box::pin(async move {
-        // The time begins when it is this request's turn. An earlier Fetch of the connection may have waited long.
+        // The time begins when the connection's earlier responses are complete. An earlier Fetch of the connection may have
+        // waited long.
         let now = clock::now();
         let lookup = Lookup {
             partitions: PartitionLookup::new(&replicas),

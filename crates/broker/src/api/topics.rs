@@ -208,8 +208,8 @@ const AWAITED_PARTITIONS_MAX: i32 = 100;
 /// How long it waits for them. The topic exists by now: a client that got no response in time would try to create it again.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// When the response to a creation is sent at the latest, though some of the new `partitions` are not open yet. Kafka does
-/// not wait for them at all.
+/// The deadline for new `partitions` to open. The response is sent then, even if some are not open yet. Kafka does not wait for
+/// them at all.
 pub(super) fn open_deadline(deadline: Instant, partitions: i32) -> Instant {
     match partitions {
         ..=AWAITED_PARTITIONS_MAX => deadline.min(clock::now() + OPEN_TIMEOUT),

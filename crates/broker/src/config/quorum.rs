@@ -50,7 +50,7 @@ pub(super) fn quorum(values: &Values) -> Result<Option<Quorum>, Box<ConfigError>
     Ok(Some(Quorum { voters, listener }))
 }
 
-/// Sets what follows from the number of voters, where nobody has set it.
+/// Sets the defaults that depend on the number of voters. Stated values remain.
 pub(super) fn set_defaults(values: &mut Values) {
     let replicas = list(values.value(VOTERS).unwrap_or_default()).len().min(REPLICAS_MAX);
     if replicas > 1 {

@@ -281,7 +281,8 @@ impl ControllerActor {
         self.confirmations.push(confirmation.boxed());
     }
 
-    /// Tells the state machine what a connection says about a broker, if it is of the registered process.
+    /// Passes a connection's report about a broker to the state machine, unless it concerns another process than the registered
+    /// one.
     fn report(&mut self, report: PeerReport) {
         let (node, incarnation, event) = match report {
             PeerReport::Heard { node, incarnation } => (node, incarnation, SessionEvent::Heard),

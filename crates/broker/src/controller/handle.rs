@@ -133,7 +133,7 @@ impl Controller {
         self.inner.quorum.members().borrow().clone()
     }
 
-    /// Whether clients are to see the broker: it is not fenced, or its process has just ended.
+    /// Whether responses to clients list the broker: it is not fenced, or its process has just ended.
     pub fn is_listed(&self, broker: &Broker) -> bool {
         let remote = self.inner.sender.remote.as_ref();
         !broker.fenced || remote.is_some_and(|remote| remote.has_just_ended(broker))
@@ -189,8 +189,8 @@ impl Controller {
         }
     }
 
-    /// An image with every change that was acknowledged before, on whatever node. A change looks up its names
-    /// here: in an older image it would call a topic unknown that exists.
+    /// An image with every change that any node has acknowledged before this call. Requests for changes look up their topics in
+    /// it, since an older image might lack a topic that exists.
     pub async fn current_image(&self, deadline: Instant) -> Result<Arc<Image>, RequestError> {
         while self.inner.sender.remote.is_some() && self.inner.quorum.read(deadline).await.is_err() {
             if clock::now() >= deadline {
@@ -238,16 +238,16 @@ impl Controller {
         }
     }
 
-    /// Keeps this broker's session alive while the controller runs on this node. Another node hears this one's messages of
-    /// Raft, which stop when the metadata log cannot be written.
+    /// Keeps this broker's session alive while the controller runs on this node. A controller on another node renews the
+    /// session with each Raft message of this node. Those messages stop when the metadata log cannot be written.
     pub fn heartbeat(&self) {
         let (node, incarnation) = (self.inner.node.0 as u64, self.inner.incarnation);
         // A full queue contains recent news of the brokers.
         let _ = self.inner.sender.reports.try_send(PeerReport::Heard { node, incarnation });
     }
 
-    /// Moves leadership to other brokers where possible. After that this broker is elected for no further partition. Returns when
-    /// the other brokers know the new leaders, which they tell to the clients of this one, or after a second.
+    /// Moves leadership to other brokers where possible. After that this broker is elected for no further partition. Returns
+    /// when the other brokers know the new leaders and can redirect this broker's clients, or after a second.
     pub async fn begin_shutdown(&self, deadline: Instant) -> Result<(), RequestError> {
         let (node, broker_epoch) = (self.inner.node, self.inner.broker_epoch);
         self.request(Request::BeginShutdown { node, broker_epoch }, deadline).await?;

@@ -219,8 +219,8 @@ impl Remote {
         Some(NodeId(leader as i32)).filter(|leader| *leader != self.node)
     }
 
-    /// Asks whether the other processes run. Then waits while the image names a broker whose process has just ended, until it is
-    /// fenced or reached again. A broker that only this node cannot reach is waited for once.
+    /// Checks that the other nodes' processes are alive. If a broker's process has just ended, waits until the controller has
+    /// fenced that broker, or until it is reachable again. A broker that only this node cannot reach causes one such wait.
     pub async fn await_elections(&self) {
         self.peers.liveness.ask_all().await;
         let (mut lost, mut images) = (self.peers.liveness.lost_processes(), self.image.clone());
@@ -271,7 +271,8 @@ impl Remote {
         self.await_brokers(&image, topics_of, deadline).await;
     }
 
-    /// Waits until all brokers know that this one shuts down, and who leads instead, or until the deadline.
+    /// Waits until all brokers know that this one shuts down, and know the new leaders of its partitions, or until the
+    /// deadline.
     pub async fn await_handover(&self, deadline: Instant) {
         let image = self.image.borrow().clone();
         let others = image.brokers().filter(|broker| broker.node != self.node && !broker.fenced);
@@ -294,8 +295,8 @@ impl Remote {
         join_all(calls).await;
     }
 
-    /// The batches from `offset` on that another replica of the partition has. Empty if it lacks them. `None` if it cannot tell now.
-    /// The permit is for their memory.
+    /// The batches from `offset` on that another replica of the partition has. Empty if that replica lacks them, and `None` if
+    /// it cannot answer now. The permit covers the memory of the batches.
     pub async fn read_replica(
         &self,
         node: NodeId,
@@ -328,8 +329,8 @@ impl Remote {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// Hands the request to another node, and returns once this node has applied what it has changed. After any error the
-    /// sender asks again, under the same id.
+    /// Forwards the request to another node, and returns once this node has applied the resulting changes. After any error the
+    /// caller repeats the request under the same id.
     async fn forward(&self, leader: NodeId, request: &Forwarded, deadline: Instant) -> Reply {
         let endpoint = self.peers.endpoint_of(leader.0 as u64).ok_or(NotController)?;
         let request = serde_json::to_vec(request).expect("a request has a form in JSON").into();

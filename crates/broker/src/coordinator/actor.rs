@@ -217,11 +217,12 @@ impl Actor {
         });
     }
 
-    /// Answers all who wait. If the partition cannot be read, has another replica lead, whose records may be readable: without one, this
-    /// broker remains the leader.
+    /// Answers all pending requests. If a storage error made the partition unreadable, also resigns the partition's leadership,
+    /// since another replica may be readable. Without another eligible replica, this broker remains the leader.
     async fn end(mut self, end: &CoordinatorEnd) {
         self.unload();
-        // Whoever sent these learns at once that there is no coordinator.
+        // Dropping the queued requests closes their reply channels, so their handlers report at once that there is no
+        // coordinator.
         while self.setup.queue.try_recv().is_ok() {}
         let Setup { partition, epoch, controller, .. } = &self.setup;
         if !matches!(end, CoordinatorEnd::Shutdown) {

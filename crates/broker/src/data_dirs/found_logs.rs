@@ -25,10 +25,10 @@ pub(crate) struct LogsOnDisk {
     pub unidentified: Vec<(LogId, usize)>,
 }
 
-/// Whether this node had a metadata log before, which a new one must not replace: all topics would seem deleted.
+/// Whether this node had a metadata log before. A new, empty log must not replace it, since all topics would seem deleted.
 ///
-/// Other nodes can have the metadata too. Then only the first directory counts: if its disk was replaced, the node follows the
-/// others, as one that never voted.
+/// If other nodes have the metadata too, only the first directory counts. After its disk was replaced, the node follows the
+/// others as a learner.
 pub(crate) fn had_metadata(dirs: &[LogDir], logs: &[FoundLogs], is_alone: bool) -> bool {
     let was_used = |dir: &LogDir| dir.meta().had_metadata_log || dir.meta().cluster_id.is_some();
     let has_data = dirs.iter().any(was_used)
@@ -89,8 +89,8 @@ async fn discard_unfinished(dirs: &[LogDir], unfinished: Vec<(LogId, usize)>) {
     }
 }
 
-/// Has each directory know what others have recorded of the logs that an operator has moved there. A log without a flushed offset
-/// would be truncated at its first corrupt record.
+/// Transfers the recorded state of each log that an operator has moved, from its former data directory to its new one. Without
+/// its flushed offset, recovery would truncate the log at its first corrupt record.
 async fn pass_on_states(dirs: &mut [LogDir], logs: &BTreeMap<LogId, usize>) {
     if dirs.len() == 1 {
         return;

@@ -40,8 +40,8 @@ impl FreeSpace {
         self.0.bytes.load(Relaxed) >= self.0.min
     }
 
-    /// Whether coordinators may append, and leaders on other brokers. Their limit is lower, since coordinators write little and
-    /// consumers depend on them.
+    /// Whether there is space for the appends of coordinators, and for records from leaders on other brokers. Their limit is
+    /// lower than that of producers, since coordinators write little and consumers depend on them.
     pub fn admits_brokers(&self) -> bool {
         self.0.bytes.load(Relaxed) >= self.0.min / 2
     }

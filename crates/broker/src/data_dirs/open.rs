@@ -61,8 +61,8 @@ pub(crate) async fn open_all(config: &Config, open: &mut OpenDirs) -> Result<(),
     Ok(())
 }
 
-/// Closes the directories of a start that ends before it has opened a log. So they keep their clean-shutdown markers. One that
-/// hangs does not cost the others theirs.
+/// Closes the directories of a start that ends before it has opened a log. So they keep their clean-shutdown markers, even if
+/// one of the other directories hangs.
 pub(crate) async fn close_unused(dirs: &[LogDir]) {
     let closed = join_all(dirs.iter().map(LogDir::close));
     let _result = task::wait(
@@ -135,8 +135,8 @@ pub(crate) fn ids(dirs: &[LogDir]) -> Vec<Uuid> {
     dirs.iter().map(|dir| dir.meta().directory_id).collect()
 }
 
-/// Notes in the directories that the controller knows what this start may have lost. Without the note the next start reports
-/// the loss once more, which does no harm: so the start does not wait long for a disk that hangs.
+/// Records in each directory that the controller knows of a possible loss of unsynced records; see [`LogDir::note_boot`]. If
+/// this fails, the next start reports the loss again, which is harmless. So the start waits only briefly for a disk that hangs.
 pub(crate) async fn note_boot(dirs: &[LogDir]) {
     let noted = join_all(dirs.iter().map(|dir| async {
         if let Err(error) = dir.note_boot().await {

@@ -1,4 +1,4 @@
-//! The waits of a starting broker: until its partitions are open, and later until they lead. Only then clients may connect, so
+//! Lets a starting broker wait until its partitions are open, and later until they lead. Clients are served only after that, so
 //! that they meet no avoidable errors.
 
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub(crate) async fn wait_until_all_open(
     }
 }
 
-/// Waits until all partitions lead whose leader in the image is this node. Does not wait for offline ones.
+/// Waits until this node leads all partitions whose leader it is in the image. Does not wait for offline ones.
 pub(crate) async fn wait_until_led(image: &Image, node: NodeId, partitions: &PartitionTable) {
     let led = clock::timeout_at(clock::now() + TIMEOUT, all_lead(image, node, partitions));
     if task::wait(|| "the partitions to lead".into(), led).await.is_err() {
@@ -54,7 +54,7 @@ async fn all_lead(image: &Image, node: NodeId, partitions: &PartitionTable) {
     }
 }
 
-/// Waits until these topics' partitions lead whose leader in the image is this node.
+/// Waits until this node leads all partitions of these topics whose leader it is in the image.
 pub(crate) async fn wait_until_topics_led(
     image: &Image,
     node: NodeId,

@@ -1,5 +1,5 @@
-//! Tells a reader which of its partitions changed, as epoll's ready list does for sockets: a long poll costs what changed, not
-//! what it watches.
+//! Lists the partitions of a reader that have changed, as epoll's ready list does for sockets. So the cost of a long poll
+//! depends on the changes, not on the number of watched partitions.
 
 use std::{
     collections::BTreeSet,

@@ -1,5 +1,5 @@
-//! Notices that a consumer gets the same records again and again. It may find them corrupt: a log sends what this process has
-//! written or verified before from the page cache, without another look at it.
+//! Detects that a consumer fetches the same records repeatedly, which suggests that it finds them corrupt. The broker might not
+//! notice otherwise: it does not verify records again that this process has written or verified.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 

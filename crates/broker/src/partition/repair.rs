@@ -42,7 +42,8 @@ pub(super) struct Repairs {
     deadline: Option<Instant>,
     /// The first corrupt record that the producers' states lack.
     hidden_from: Option<Offset>,
-    /// Whether another replica may have such a record: its producer would write it twice.
+    /// Whether idempotent producers must wait: another replica may have a record that their states lack, and a retry would
+    /// duplicate it.
     pub blocks_producers: bool,
     /// The replica that had the last records.
     source: Option<NodeId>,
@@ -110,7 +111,7 @@ impl Repairs {
 }
 
 impl PartitionState {
-    /// Adds offsets of corrupt records that the producers' states lack, since these were read from the log.
+    /// Adds the offsets of corrupt records that were skipped when the producers' states were read from the log.
     pub(super) fn hide_producers(&mut self, corrupt: BTreeSet<Offset>) {
         let Some(first) = corrupt.first().copied() else { return };
         let repairs = &mut self.repairs;

@@ -277,7 +277,8 @@ async fn write_received(log: &mut PartitionLog, batches: &[(Batch, Offset)]) -> 
     Ok(())
 }
 
-/// Adds what a log has of its producers to their states, and the offsets of corrupt records, which these lack, to `hidden`.
+/// Adds a producer snapshot or a batch of the log to the producers' states. The offsets of corrupt records, which the states
+/// then lack, are added to `hidden`.
 pub(super) fn visit_producers(
     (producers, hidden): (&mut ProducerTable, &mut BTreeSet<Offset>),
     found: Visit<'_>,

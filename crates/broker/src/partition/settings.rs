@@ -35,7 +35,7 @@ pub(super) fn log_config(config: &TopicConfig) -> LogConfig {
 /// The broker's settings that apply to all of its replicas.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReplicaTimeouts {
-    /// `log.dir.stall.timeout.ms`, after which a leader resigns whose disk does not respond.
+    /// `log.dir.stall.timeout.ms`, after which a leader resigns if its disk does not respond.
     pub stall: Duration,
     /// `replica.lag.time.max.ms`, after which a follower that lags leaves the ISR.
     pub lag: Duration,

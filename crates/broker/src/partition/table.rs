@@ -13,8 +13,8 @@ use super::Partition;
 
 type Id = (TopicId, i32);
 
-/// Contains a partition once its task has taken up its role, so that no request meets an error only because the partition is
-/// starting.
+/// Contains a partition once its task has become leader or follower, so that no request meets an error only because the
+/// partition is starting.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PartitionTable {
     by_id: OrdMap<Id, Arc<Partition>>,

@@ -1,4 +1,4 @@
-//! What a partition publishes for its readers, who never send messages to its task.
+//! The state that a partition publishes for its readers. Reads never send a message to the partition's task.
 //!
 //! The [`View`] is one value that the task replaces as a whole. So its offsets, its segments and the file position of the high
 //! watermark always belong together; if they were read one by one, they would race (KAFKA-9835).
@@ -105,7 +105,7 @@ impl PublishedView {
         self.view.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Whether the partition's task has taken up its role as leader or follower.
+    /// Whether the partition's task has become leader or follower.
     pub fn has_started(&self) -> bool {
         self.has_started.load(Ordering::Acquire)
     }

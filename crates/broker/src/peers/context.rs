@@ -27,7 +27,7 @@ use crate::{controller::RequestSender, replication::Receiver};
 const GREETINGS_MAX: usize = 64;
 /// Messages that wait for the quorum at most. Then their connections are not read.
 const INCOMING_MAX: usize = 256;
-/// The length of the queue for the controller's news. When it is full, it contains recent ones.
+/// The length of the queue for reports to the controller. A full queue already contains recent reports.
 pub(crate) const REPORTS_MAX: usize = 256;
 /// How long a node may take to answer a greeting.
 pub(super) const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
@@ -60,7 +60,7 @@ pub(crate) struct PeerContext {
     /// What this node says of itself now.
     hello: Mutex<Hello>,
     greetings: mpsc::Sender<Greeted>,
-    /// Who has greeted this process, by the Raft id that it takes part under.
+    /// The nodes that have greeted this process, by Raft id.
     greeted: watch::Sender<BTreeMap<u64, Member>>,
     pub(super) incoming: mpsc::Sender<Incoming>,
     pub(super) files: SnapshotFiles,
@@ -111,7 +111,7 @@ impl PeerContext {
         (context, Received { greetings: greeted, incoming: received })
     }
 
-    /// The process that counts as the node's, unless its broker is fenced.
+    /// The incarnation of the node's registered broker, unless that broker is fenced.
     pub(super) fn incarnation_of(&self, node: u64) -> Option<Uuid> {
         let image = self.image.borrow();
         image.broker(NodeId(node as i32)).filter(|broker| !broker.fenced).map(|broker| broker.incarnation)
@@ -156,22 +156,22 @@ impl PeerContext {
         self.hello().from.directory
     }
 
-    /// Where the node accepts connections. One that does not vote says it in its greeting, and in its registration for those that
-    /// it has not greeted.
+    /// The endpoint at which the node accepts connections of other nodes. A node that is not a voter states it in its greeting
+    /// and in its registration.
     pub fn endpoint_of(&self, node: u64) -> Option<Endpoint> {
         let known = self.endpoints.lock().unwrap_or_else(PoisonError::into_inner).get(&node).cloned();
         known.or_else(|| self.image.borrow().broker(NodeId(node as i32))?.rpc.clone())
     }
 
-    /// Remembers where a node accepts connections now. The settings say it for voters.
+    /// Remembers where a node accepts connections now. The endpoints of voters come from the settings.
     pub(super) fn set_endpoint(&self, node: u64, endpoint: Endpoint) {
         if !self.voters.contains(&node) {
             self.endpoints.lock().unwrap_or_else(PoisonError::into_inner).insert(node, endpoint);
         }
     }
 
-    /// Remembers who takes part under a Raft id. A node whose metadata log lags may not know it as a member yet, and still has to
-    /// answer it: it may be the leader.
+    /// Remembers which node has a Raft id. If this node's metadata log lags, the other node may not be a known member yet. It
+    /// must be answered nevertheless, since it may be the leader.
     pub(super) fn set_greeted(&self, raft_id: u64, member: Member) {
         self.greeted.send_if_modified(|greeted| greeted.insert(raft_id, member.clone()) != Some(member));
     }

@@ -1,4 +1,4 @@
-//! The first frames of a connection of the quorum: who connects and where it can be reached, and who answers.
+//! The first frames of a connection of the quorum. They identify both nodes, and state the endpoint of the connecting one.
 
 use std::io;
 
@@ -22,7 +22,8 @@ pub(super) struct Greeting {
 #[derive(Clone, Debug)]
 pub(super) struct Answer {
     pub hello: Hello,
-    /// Otherwise it closes the connection. The connecting node finds the reason in the Hello.
+    /// Whether the answering node accepts the connection. If not, it closes the connection, and the connecting node finds the
+    /// reason in the Hello.
     pub is_accepted: bool,
 }
 

@@ -1,4 +1,4 @@
-//! How this node comes into the quorum, as [`Founding`] decides it: this task asks the stated voters, and answers them.
+//! Joins the quorum: exchanges Hellos with the configured voters, and executes the decisions of [`Founding`].
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Which other nodes' processes run, as the connections for Raft's messages show.
+//! Tracks which other nodes' processes are alive, by the connections for Raft's messages.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(50);
 /// Since when each of these processes cannot be reached, by node id and incarnation.
 pub(crate) type LostProcesses = BTreeMap<(u64, Uuid), Instant>;
 
-/// Shared by the connections, which report, and by those who must know.
+/// The tasks of the connections update this state. The controller's handle reads it for Metadata and FindCoordinator.
 #[derive(Default)]
 pub(crate) struct Liveness {
     /// Processes whose connections have ended or were refused, and that this node has not reached since.
@@ -33,8 +33,8 @@ impl Liveness {
         self.lost.subscribe()
     }
 
-    /// Returns once each connected process has answered a message that was sent after this call, or cannot be reached any more, or
-    /// has taken too long. The connections to a process that ends close one by one, and clients may be the first to notice.
+    /// Pings all connected processes. Returns once each has answered or become unreachable, or after a timeout. The connections
+    /// of a dying process close one by one, so a client may notice its end before this node does.
     pub async fn ask_all(&self) {
         let mut number = 0;
         self.question.send_modify(|question| {
@@ -66,7 +66,8 @@ impl Liveness {
         self.answers.send_modify(|answers| _ = answers.insert(raft_id, question));
     }
 
-    /// The connection to the process has ended. The node may have another process by now: the next attempt to connect tells.
+    /// The connection to the process has ended. The node may have another process by now: the next attempt to connect finds
+    /// out.
     pub(super) fn disconnected(&self, node: u64, incarnation: Uuid) {
         self.lost.send_modify(|lost| _ = lost.insert((node, incarnation), clock::now()));
     }

@@ -25,8 +25,8 @@ pub(super) async fn greeted(
     Ok(answer.is_accepted.then_some(greeting))
 }
 
-/// Passes messages to the quorum until the connection ends. Confirms them as soon as they are here, with the number of frames
-/// so far, so that the other node knows that this process lives. A frame without content only asks for that.
+/// Passes messages to the quorum until the connection ends. Confirms each on arrival with the number of frames so far, which
+/// shows the sender that this process is alive. An empty frame is a ping, and is only confirmed.
 pub(super) async fn run(
     mut source: FrameSource,
     mut sink: FrameSink,

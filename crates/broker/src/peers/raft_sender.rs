@@ -20,8 +20,8 @@ use super::{
     snapshot,
 };
 
-/// How long the peer may take to confirm what it was sent. Its process or the way to it hangs then, and a new connection may
-/// find another way.
+/// How long the peer may take to confirm a frame. After that its process or the network counts as hanging, and the sender
+/// reconnects, which may take another route.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 /// The messages that are written together.
 const MESSAGES_PER_WRITE: usize = 64;

@@ -1,5 +1,5 @@
-//! The start of the connections to other nodes, in the order that the quorum needs: first this node is reachable, then it is
-//! decided how it takes part, and then the quorum runs.
+//! Starts the connections to other nodes in three steps: opens this node's port, joins or founds the quorum, and starts the
+//! quorum.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{component::Component, config, error::BrokerError, listeners};
 
-/// What other nodes are told of this one, and where they are.
+/// What this node needs to connect to the other nodes and to identify itself to them.
 pub(crate) struct PeerSetup<'a> {
     pub settings: &'a config::Quorum,
     pub port: Port,
@@ -83,8 +83,8 @@ pub(crate) async fn join<S: StateMachine>(
     }
 }
 
-/// Compares the voters of the settings with those that the cluster was founded with. They never change: further ones would only seem to
-/// take part.
+/// Compares the voters of the settings with those that the cluster was founded with. The voters never change, so a voter that
+/// is added to the settings would have no vote.
 pub(crate) fn check_voters(
     founders: &Founders,
     stated: impl IntoIterator<Item = i32>,

@@ -49,7 +49,8 @@ struct Backlog {
 }
 
 impl Backlogs {
-    /// Without an Append. So many data directories send to the same broker.
+    /// Creates an empty set of backlogs. `dirs` data directories send to the same broker, and share the limit on unacknowledged
+    /// parts.
     pub fn new(dirs: usize) -> Self {
         let (backlogs, turns) = Default::default();
         let unacknowledged_max = (ALL_PARTS_MAX / dirs.max(1)).max(1);
@@ -96,7 +97,7 @@ impl Backlogs {
         self.backlogs.is_empty()
     }
 
-    /// The Append whose turn it is, for its next part.
+    /// The Append whose next part is sent now. Partitions are served round-robin.
     pub fn next(&mut self) -> Option<ToReplica> {
         if !self.can_send() {
             return None;

@@ -60,7 +60,7 @@ impl Links {
         Links { dir, ..self.clone() }
     }
 
-    /// Tells the partition of each connection to this broker from now on, and of the present one.
+    /// Notifies the partition of the current connection to this broker, and of each later one.
     pub fn watch(&self, node: NodeId, partition: &Arc<ControlMailbox>) {
         let mut links = self.links();
         let link = links.entry(node).or_default();

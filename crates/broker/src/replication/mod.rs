@@ -1,8 +1,8 @@
 //! Replication of partitions between brokers.
 //!
-//! A broker connects to each other one, and sends it what the leaders among its partitions have for their followers there.
-//! Acknowledgements come back on the same connection. The tasks here only carry messages: what to send, to truncate and to
-//! acknowledge decides `norn_core::replica` in the partitions' tasks.
+//! A broker connects to each other one, and sends the messages of its own leaders to their followers there. Acknowledgements
+//! come back on the same connection. The tasks here only carry messages: `norn_core::replica`, in the partitions' tasks,
+//! decides what to send, truncate and acknowledge.
 //!
 //! - `links` has the queue of each connection, and tells partitions when one of their replicas can be reached.
 //! - `sender` owns a connection to a follower's broker, `receiver` one from a leader's. `delivery` passes what arrives on either to
@@ -45,7 +45,7 @@ fn continues(batch: &BatchHeader, first: Offset, end: Offset) -> bool {
     batch.base_offset == end || starts_within
 }
 
-/// Who this broker is, in the first frame of a connection.
+/// The identity of this broker, in the first frame of a connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Identity {
     pub node: NodeId,

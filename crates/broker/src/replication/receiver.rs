@@ -21,8 +21,8 @@ use crate::{
     peers::{FrameSink, FrameSource},
 };
 
-/// Bytes of records that followers have not written yet. Beyond it, records are dropped, and their leader sends them again. The data
-/// directories share it, so that one that hangs costs the others nothing.
+/// Bytes of records that followers have not written yet. Beyond it, records are dropped, and their leader sends them again. The
+/// limit is divided among the data directories, so that one that hangs does not delay the others.
 const UNWRITTEN_BYTES_MAX: u64 = 128 << 20;
 
 /// The least share of a data directory.
@@ -79,8 +79,8 @@ impl Receiver {
         .await;
     }
 
-    /// The committed batches from `offset` on of a replica here, for one that has lost them. Empty if this one lacks them too.
-    /// `None` if it is not open, or has not come so far.
+    /// Reads the committed batches from `offset` on, for a replica on another broker that has lost them. Empty if the replica
+    /// here lacks them too. `None` if it is not open, or has not reached that offset yet.
     pub async fn read_records(&self, topic: TopicId, index: i32, offset: Offset) -> Option<Bytes> {
         let partition = self.connections.partitions.borrow().resolve(None, topic, index).ok()?;
         let view = partition.view();

@@ -32,7 +32,7 @@ use crate::{
 
 /// Frames that are written together, up to so many bytes.
 const BYTES_PER_WRITE: usize = 1 << 20;
-/// How long a broker may take to accept a connection and to say who it is.
+/// How long a broker may take to accept a connection and to identify itself.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Keeps a connection to each other registered broker. Runs until the quorum ends.

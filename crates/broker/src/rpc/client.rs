@@ -54,7 +54,7 @@ impl Clients {
         self.channels.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Hands a request to a node. After an error it may have been carried out or not.
+    /// Forwards a request to a node. After an error it is unknown whether the request was carried out.
     pub async fn forward(
         &self,
         node: NodeId,
@@ -65,7 +65,7 @@ impl Clients {
         self.call((node, endpoint), FORWARD, request, deadline).await
     }
 
-    /// Waits until a broker leads what is its own of new partitions.
+    /// Waits until a broker leads the new partitions whose leader it is in the image.
     pub async fn await_leaders(
         &self,
         node: NodeId,

@@ -22,8 +22,8 @@ use crate::api;
 /// records are charged to their log directories.
 const IN_FLIGHT_BYTES_MAX: u64 = 1 << 20;
 
-/// How far a peer may fall behind the rate of [`REQUEST_TIMEOUT`] while others wait for the memory. This allows for some
-/// lost packets, and is short compared with the timeouts of those who wait.
+/// How far a peer may fall behind the rate of [`REQUEST_TIMEOUT`] while others wait for the memory. This allows for some lost
+/// packets, and is short compared with the timeouts of the waiting requests.
 const LAG_MAX: Duration = Duration::from_secs(5);
 
 /// How long a large request may take to arrive while others wait for the memory, and how long it may wait for memory itself.
@@ -36,7 +36,7 @@ pub(super) struct Admission {
     responses: Budget,
 }
 
-/// A large request that is still arriving, with its permits.
+/// A large request that is not read completely yet, with its permits.
 pub(super) struct LargeRequest {
     pub in_flight: Permit,
     pub memory: Permit,

@@ -229,8 +229,8 @@ async fn admit(
     }
 }
 
-/// Reads more bytes from the socket. `arriving` is the large request to which they belong, if any. The connection is not used since
-/// `used_at`.
+/// Reads more bytes from the socket. `arriving` is the large request to which they belong, if any. The connection has been idle
+/// since `used_at`.
 async fn read_some(
     rd: &mut ReadHalf,
     frames: &mut FrameReader,

@@ -18,8 +18,8 @@ pub struct Feature {
 
 const METADATA_VERSION: &str = "metadata.version";
 
-/// Features that clients look at. `metadata.version` is Kafka 4.0's: clients take it as "modern", and nothing newer is
-/// promised.
+/// The features that clients examine. `metadata.version` is that of Kafka 4.0, so that clients use current APIs and expect
+/// nothing newer.
 pub const FEATURES: [Feature; 1] = [Feature { name: METADATA_VERSION, min: 7, max: 25, level: 25 }];
 
 /// One update of a request.
@@ -34,8 +34,8 @@ const UPGRADE: i8 = 1;
 const SAFE_DOWNGRADE: i8 = 2;
 const UNSAFE_DOWNGRADE: i8 = 3;
 
-/// Whether all of these updates are possible; else why the first that is not is refused with INVALID_UPDATE_VERSION, in
-/// Kafka's words. What is possible changes nothing: only the level that there is.
+/// Checks updates of feature levels. Only an update to the current level is valid, so a valid update changes nothing. The error
+/// is Kafka's message for the first invalid update (INVALID_UPDATE_VERSION).
 pub fn check_updates(node: NodeId, updates: &BTreeMap<&str, FeatureUpdate>) -> Result<(), String> {
     updates.iter().try_for_each(|(name, update)| check(node, name, *update))
 }

@@ -21,7 +21,7 @@ impl Pager {
         Pager { from, remaining: limit.clamp(1, PARTITIONS_PER_PAGE_MAX), next: None }
     }
 
-    /// Whether the page has room for another topic. If not, the next page begins with it.
+    /// Whether the page has space for another topic. If not, the next page begins with it.
     pub fn begin(&mut self, topic: &str) -> bool {
         if self.remaining == 0 && self.next.is_none() {
             self.next = Some((topic.to_owned(), 0));

@@ -44,8 +44,8 @@ impl ReassignmentError {
     }
 }
 
-/// Whether the partition has these replicas already, which is the one reassignment that can be made; `None` cancels the
-/// one that is in progress, of which there is none.
+/// Checks a reassignment. Only one to the partition's current replicas succeeds. `None` asks to cancel a reassignment, but none
+/// is ever in progress.
 pub fn alter_reassignment(
     image: &Image,
     topic: &str,

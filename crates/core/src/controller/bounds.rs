@@ -30,7 +30,7 @@ pub(super) fn check_cluster_id(cluster_id: &str) -> Result<(), ControllerError> 
     check_text("the cluster id", cluster_id, TEXT_BYTES_MAX)
 }
 
-/// Checks the lengths of the texts in a registration. The image has room for any number of brokers that an operator starts.
+/// Checks the lengths of the texts in a registration. The number of brokers is not limited.
 pub(super) fn check_registration(asked: &Registration) -> Result<(), ControllerError> {
     let endpoints = asked.endpoints.values().chain(&asked.replication).chain(&asked.rpc);
     for endpoint in endpoints {
@@ -49,7 +49,7 @@ pub(super) fn check_directories(directories: &[Uuid]) -> Result<(), ControllerEr
     check_count("the list of data directories", directories.len(), DIRECTORIES_MAX)
 }
 
-/// Checks that the image has room for a new topic.
+/// Checks that the image stays within its bound with a new topic.
 pub(super) fn check_topic(
     image: &Image,
     name: &str,
@@ -60,12 +60,12 @@ pub(super) fn check_topic(
     check_image(image, size_of_topic(name, partitions(assignments), configs))
 }
 
-/// Checks that the image has room for new partitions of a topic.
+/// Checks that the image stays within its bound with new partitions of a topic.
 pub(super) fn check_partitions(image: &Image, assignments: &[Vec<NodeId>]) -> Result<(), ControllerError> {
     check_image(image, partitions(assignments))
 }
 
-/// Checks changes of the settings in `present`: the length of each value, and room in the image.
+/// Checks changes of the settings in `present`: the length of each value, and the size of the image.
 pub(super) fn check_configs(
     image: &Image,
     present: &ConfigMap,

@@ -211,8 +211,8 @@ pub(super) fn remove_ineligible(draft: &mut Draft<'_>) {
     });
 }
 
-/// The partition without the members of its ISR that are not `eligible`, and under another leader if the present one is among
-/// them; `None` if nothing changes. A leader that still `serves` stays where nobody can follow it.
+/// The partition without the ISR members that are not `eligible`, with a new leader if the current one is among them. `None` if
+/// nothing changes. A leader that still `serves` remains if no other replica can lead.
 fn without_ineligible(
     partition: &Partition,
     eligible: impl Fn(NodeId) -> bool,

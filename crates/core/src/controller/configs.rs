@@ -70,7 +70,7 @@ pub struct ResourceEdits {
 }
 
 impl ResourceEdits {
-    /// Whether they concern one topic, and not a broker with all topics that have no value of their own.
+    /// Whether the settings belong to one topic. Those of a broker affect all topics without a value of their own.
     pub(super) fn is_of_topic(&self) -> bool {
         matches!(self.target, ConfigTarget::Topic(_))
     }

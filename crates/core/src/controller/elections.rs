@@ -1,6 +1,6 @@
-//! Elections beside those that a failure causes: on request (ElectLeaders, KIP-460), of preferred leaders from time to time, so
-//! that they lead again after their restart (Kafka's `ReplicationControlManager.maybeBalancePartitionLeaders`), and unclean
-//! ones where the settings permit them (`maybeElectUncleanLeaders`).
+//! Elections other than failovers. There are three kinds: on request (ElectLeaders, KIP-460); periodic ones that return
+//! leadership to preferred leaders (Kafka's `ReplicationControlManager.maybeBalancePartitionLeaders`); and unclean ones where
+//! the settings permit them (`maybeElectUncleanLeaders`).
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -19,8 +19,8 @@ use crate::metadata::{ConfigLayers, Image, Partition, Record, Topic, TopicConfig
 /// The most leaders that are moved at once. The rest follows with the next tick.
 const MOVES_MAX: usize = 1_000;
 
-/// How often partitions without a leader are looked for, though no broker came or went: their settings may have changed
-/// (Kafka's default of `unclean.leader.election.interval.ms`).
+/// How often the controller searches for leaderless partitions while the set of live brokers is unchanged, since their settings
+/// may have changed (Kafka's default of `unclean.leader.election.interval.ms`).
 const UNCLEAN_INTERVAL: Duration = Duration::from_secs(300);
 
 /// When unclean elections are due.

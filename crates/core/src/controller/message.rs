@@ -65,7 +65,7 @@ pub enum Action {
     /// Answer that this node is not the controller. If the request was proposed, whether it is carried out is unknown; its
     /// sender may send it again under the same id.
     NotController { ticket: Ticket },
-    /// Connect to a broker after a pause, and report who answers: a refusal, or a Hello.
+    /// Connect to a broker after a pause, and report the result: a refused connection, or a Hello.
     Dial { node: NodeId, broker_epoch: BrokerEpoch, pause: Duration },
     /// Ask on the stream to a broker whether this incarnation lives, and report whether it answers within [`PROBE_TIMEOUT`].
     Probe { node: NodeId, broker_epoch: BrokerEpoch, incarnation: Uuid },
@@ -125,7 +125,7 @@ const ITEMS_AT_ONCE: usize = 32;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Ticket(pub u64);
 
-/// A request with its ticket and what its sender says of itself.
+/// A request with its ticket, and the header and log capacity of its sender.
 #[derive(Clone, Debug)]
 pub struct Asked {
     pub ticket: Ticket,
@@ -144,8 +144,8 @@ pub struct RequestHeader {
     pub lowest_unanswered: u64,
 }
 
-/// How many logs a broker can have open: those that are, and those that its file descriptors leave room for. It is newer than
-/// what the broker has registered.
+/// How many logs a broker can have open: those that are open now, plus those for which it has file descriptors left. A request
+/// carries this number because the one in the broker's registration may be out of date.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LogCapacity {
     pub node: NodeId,
@@ -247,7 +247,7 @@ pub enum Request {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Registration {
     pub node: NodeId,
-    /// Drawn at each start of the process: tells a retried registration from a new start.
+    /// Random for each start of the process. Distinguishes a retried registration from a new start.
     pub incarnation: Uuid,
     /// The epoch of the node's last registration, as a linearizable read has shown it; `None` if there was none. Once another
     /// incarnation is registered, a registration that was delayed on its way names an older one and is rejected.
@@ -267,8 +267,8 @@ pub struct Registration {
     pub logs_max: Option<u32>,
     /// The `min.insync.replicas` of its own settings.
     pub min_insync_replicas: u32,
-    /// Set if its machine has started anew without a clean shutdown of the broker, so that records may be lost that were not
-    /// synced. The value is the `flush.mode` of its own settings.
+    /// Set if the machine has rebooted without a clean shutdown of the broker, so that unsynced records may be lost. The value
+    /// is the `flush.mode` of the broker's own settings.
     pub lost_unsynced: Option<FlushMode>,
 }
 

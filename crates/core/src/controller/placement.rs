@@ -47,7 +47,7 @@ impl Placement {
         self.placed
     }
 
-    /// Replicas for so many new partitions, `factor` each.
+    /// Assigns replicas to new partitions, `factor` to each.
     pub fn assign(&mut self, partitions: usize, factor: usize) -> Result<Vec<Vec<NodeId>>, ControllerError> {
         let alive = self.brokers.values().filter(|load| load.active).count();
         if factor > alive {
@@ -56,8 +56,8 @@ impl Placement {
         Ok((0..partitions).map(|_| self.next(factor)).collect())
     }
 
-    /// Counts a partition with these replicas, and gives each the data directory of its broker that has the fewest; a nil id
-    /// where none works.
+    /// Adds a partition with these replicas to the load. Returns for each replica the data directory of its broker with the
+    /// fewest replicas, or a nil id if the broker has none online.
     pub fn place(&mut self, replicas: &[NodeId]) -> Vec<Uuid> {
         self.placed += 1;
         let mut directories = vec![Uuid::nil(); replicas.len()];

@@ -47,10 +47,10 @@ pub(super) fn alter_partition(
     change(draft, topic, index, next)
 }
 
-/// Takes the lead from a leader that cannot write any more. One whose disk only hangs keeps it if nobody else can lead: the
-/// ISR may have become smaller while its request was on its way.
+/// Replaces a leader that cannot write any more. A leader whose disk only hangs remains if no other replica can lead: the ISR
+/// may have shrunk since it sent its request.
 ///
-/// `is_offline` says which other replicas have resigned as offline: of two such replicas neither is to follow the other.
+/// `is_offline` says which other replicas have resigned as offline. They are not elected.
 pub(super) fn resign(
     draft: &mut Draft<'_>,
     topic: TopicId,
@@ -165,7 +165,8 @@ pub(super) fn min_insync_replicas(image: &Image, topic: TopicId) -> usize {
     own.unwrap_or_else(|| default_min_insync_replicas(image))
 }
 
-/// Whether a broker with this value in its own settings lowers what topics without one may have to do with.
+/// Whether a broker that registers with this value lowers the `min.insync.replicas` that may apply to topics without a value of
+/// their own.
 pub(super) fn lowers_min_insync_replicas(image: &Image, node: NodeId, registered: u32) -> bool {
     applied_by(image, node, registered) < default_min_insync_replicas(image)
 }
@@ -199,9 +200,9 @@ fn min_insync_replicas_in(configs: &ConfigMap) -> Option<usize> {
     configs.get(MIN_INSYNC_REPLICAS)?.parse().ok()
 }
 
-/// Clears the eligible replicas (ELR) before one of two settings changes. Under a lower `min.insync.replicas` a leader may commit
-/// records with the present ISR alone, and replicas outside it lack them. And after a change of `flush.mode` the registration of a
-/// broker that has lost power tells no longer whether its replicas were synced.
+/// Clears the eligible replicas (ELR) before one of two settings changes. Under a lower `min.insync.replicas` a leader may
+/// commit records with the present ISR alone, and replicas outside it lack them. After a change of `flush.mode`, the controller
+/// cannot know whether the replicas of a broker that has lost power were synced.
 pub(super) fn clear_eligible(draft: &mut Draft<'_>, target: ConfigResource) {
     let image = draft.image().clone();
     let topics: Vec<_> = match target {

@@ -101,7 +101,8 @@ struct Epochs {
 }
 
 impl Response {
-    /// As [`Response::decode`] reads it, on this node or another. Texts are dropped where all of them are too long.
+    /// Encodes the response for [`Response::decode`] on any node. If it is too long, error messages and the settings of topics
+    /// are dropped.
     pub fn encode(&self) -> Bytes {
         let mut fields = ResponseFields { kind: Some(kind(self)) };
         if fields.encoded_len() > OUTCOME_BYTES_MAX {
@@ -115,7 +116,8 @@ impl Response {
         fields.encode_to_vec().into()
     }
 
-    /// Reads what [`Response::encode`] wrote. What a newer build wrote and this one cannot read is a failure that says so.
+    /// Decodes the output of [`Response::encode`]. A response of a newer build that this one cannot read becomes a failure with
+    /// that reason.
     pub fn decode(bytes: &[u8]) -> Response {
         let kind = ResponseFields::decode(bytes).ok().and_then(|fields| fields.kind);
         kind.and_then(response).unwrap_or_else(|| {

@@ -1,4 +1,4 @@
-//! The sessions of brokers with this controller, which decide who is alive (Kafka's `BrokerHeartbeatManager`).
+//! The sessions of brokers with this controller, which decide which brokers are alive (Kafka's `BrokerHeartbeatManager`).
 //!
 //! A session belongs to one registration, and only this controller knows it: the next one gives every broker a full time-out.
 //! Any frame of a broker renews its session, so load never ends one (KAFKA-15019). Silence is counted in ticks, and a late tick
@@ -21,8 +21,8 @@ pub const SESSION_TICK: Duration = Duration::from_millis(250);
 /// Pause before a broker is dialed again that refused the first dial: its host may be about to open the port.
 const REDIAL_PAUSE: Duration = Duration::from_millis(20);
 
-/// Pause before a broker is dialed again whose frames still arrive although its stream has ended. Those that its process sent
-/// before its end have arrived by then.
+/// The pause before a broker is dialed again if its frames still arrive after its connection has ended. By then, all frames
+/// that a dead process had sent have arrived.
 const LATE_FRAMES_PAUSE: Duration = Duration::from_millis(100);
 
 /// How often a broker may refuse dials while its frames arrive. Then it counts as alive, and its address as wrong.
@@ -50,7 +50,8 @@ struct Session {
     suspicion: Option<Suspicion>,
     /// The registration of another incarnation, which waits for the answer of this one to a probe.
     successor: Option<Asked>,
-    /// Replicas that have resigned since their logs are offline. No other record tells: their data directory works.
+    /// Replicas that have resigned because their logs are offline. The image does not show this, since their data directory
+    /// works.
     offline: BTreeSet<(TopicId, PartitionIndex)>,
 }
 
@@ -135,7 +136,7 @@ impl Sessions {
 }
 
 impl Lead {
-    /// Dials every broker: one that died with the controller before this one is noticed at once.
+    /// Dials every broker, so that one that died together with the previous controller is noticed at once.
     pub(super) fn dial_all(&self, actions: &mut Vec<Action>) {
         let dials = self.sessions.sessions.iter().map(|(node, session)| Action::Dial {
             node: *node,
@@ -194,9 +195,9 @@ impl Lead {
         }
     }
 
-    /// One refusal may be that of a port that is about to open. The second in a row proves that no process has it, unless a
-    /// frame arrived in between. Such a frame may have been on its way when the process ended, so that the controller dials
-    /// again.
+    /// Handles a refused connection. One refusal may come from a port that is about to open. A second in a row proves that the
+    /// process has ended, unless a frame arrived in between. That frame may have been sent before the end, so the controller
+    /// then dials again.
     fn dial_refused(
         &mut self,
         config: &ControllerConfig,
@@ -254,7 +255,7 @@ impl Lead {
         };
         let (node, broker_epoch, incarnation) = (*node, present.epoch, present.incarnation);
         let Some(session) = self.sessions.of(node, broker_epoch) else { return false };
-        // The newest one counts; whoever sent the one before may ask again.
+        // The newest one counts; the sender of an earlier one may retry.
         match session.successor.replace(asked.clone()) {
             Some(Asked { ticket, .. }) => actions.push(Action::NotController { ticket }),
             None => actions.push(Action::Probe { node, broker_epoch, incarnation }),

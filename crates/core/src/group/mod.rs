@@ -1,8 +1,8 @@
 //! Consumer groups: the classic group protocol as a pure state machine.
 //!
-//! A [`Coordinator`] keeps all groups of one partition of `__consumer_offsets`. Its interface is `step`, which turns
-//! [`Event`]s into [`Action`]s, and `next_deadline`. A reply that depends on records is sent only once they are
-//! committed, and so long an offset is not visible either.
+//! A [`Coordinator`] keeps all groups of one partition of `__consumer_offsets`. Its interface is `step`, which turns [`Event`]s
+//! into [`Action`]s, and `next_deadline`. A reply that depends on records is sent only once they are committed, and a committed
+//! offset becomes visible only then.
 //!
 //! The rules are Kafka's (`ClassicGroup`, `GroupMetadataManager`, `OffsetMetadataManager` of 4.3). Where Norn
 //! differs, the code says why.

@@ -1,5 +1,4 @@
-//! The existing topics, which tell whether a committed offset belongs to a deleted topic or to one that has its name
-//! now.
+//! The existing topics. Their ids show whether a committed offset belongs to the current topic of a name or to a deleted one.
 
 use norn_protocol::TopicId;
 

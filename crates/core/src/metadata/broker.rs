@@ -33,7 +33,7 @@ pub struct Broker {
     pub node: NodeId,
     /// Rises with each registration of any broker.
     pub epoch: BrokerEpoch,
-    /// Drawn at each start of the process: tells a retried registration from a new start.
+    /// Random for each start of the process. Distinguishes a retried registration from a new start.
     pub incarnation: Uuid,
     /// The ids of its data directories that work, from their `meta.properties`.
     pub directories: Vec<Uuid>,

@@ -1,7 +1,7 @@
-//! What a setting is: name, type, default, what is allowed. Topics and brokers share it.
+//! The definition of a topic or broker setting: name, type, default, and allowed values.
 //!
-//! A value is kept and sent as the text that was given; these rules say whether the text is a value
-//! and what it is as a number, a flag or a list. Names, types and bounds are Kafka's `ConfigDef`.
+//! Values are stored and sent as text. This module validates the text, and parses it as a number, a flag or a list. Names,
+//! types and bounds are Kafka's `ConfigDef`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -93,7 +93,7 @@ pub enum UpdateMode {
     Dynamic,
 }
 
-/// Another name under which a broker sets a setting's default, and what one unit of it is worth.
+/// Another name under which a broker sets a setting's default, with the factor between their units.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Synonym {
     pub name: &'static str,
@@ -218,8 +218,8 @@ impl ConfigDef {
         number.filter(|number| self.in_bounds(*number, |bound| bound)).ok_or_else(|| self.refuse(value))
     }
 
-    /// The value as it is kept: as Kafka's `ConfigDef.convertToString` writes what it has read. A password is kept as it is,
-    /// blanks around it may be meant.
+    /// The value in its stored form, as Kafka's `ConfigDef.convertToString` writes it. A password is not trimmed, since its
+    /// blanks may be intended.
     pub fn canonical(&self, value: &str) -> String {
         match self.kind {
             ConfigType::Password => value.to_owned(),
@@ -283,7 +283,7 @@ pub fn list(value: &str) -> Vec<&str> {
 /// Settings as they were set: name to text.
 pub type ConfigMap = BTreeMap<String, String>;
 
-/// A setting that cannot be. All are INVALID_CONFIG.
+/// An invalid setting. Clients get INVALID_CONFIG for all variants.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error("Unknown {what} config name: {name}")]

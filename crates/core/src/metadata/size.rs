@@ -1,4 +1,5 @@
-//! The sizes by which the image is bounded: about the bytes of each part in a snapshot. Memory grows in proportion.
+//! The approximate size of each part of the image in a snapshot. The bound on the image counts these sizes, and memory grows in
+//! proportion.
 
 use super::broker::Broker;
 use super::config_def::ConfigMap;

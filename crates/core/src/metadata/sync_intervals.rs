@@ -11,7 +11,7 @@ use super::topic_config_table::TOPIC_CONFIGS;
 /// The topic settings that the rule is about.
 const NAMES: [&str; 3] = ["flush.mode", "flush.messages", "flush.ms"];
 
-/// Whether a topic or broker setting is one of those.
+/// Whether a topic or broker setting is `flush.mode` or an interval between syncs.
 pub(crate) fn bears_on_them(name: &str) -> bool {
     let named = |def: &str| {
         TOPIC_CONFIGS.get(def).is_ok_and(|def| def.synonyms.iter().any(|synonym| synonym.name == name))
@@ -19,7 +19,7 @@ pub(crate) fn bears_on_them(name: &str) -> bool {
     NAMES.iter().any(|def| *def == name || named(def))
 }
 
-/// An interval that is set under these layers though `flush.mode` is `async`, as the error that says so.
+/// Returns an error if these layers set an interval between syncs although `flush.mode` is `async`.
 pub fn unkept(layers: &ConfigLayers<'_>) -> Result<(), ConfigError> {
     let value = |name| TOPIC_CONFIGS.get(name).ok().and_then(|def| layers.value(def));
     if value("flush.mode").is_none_or(|set| set.value.trim() != "async") {

@@ -1,4 +1,4 @@
-//! Keeps the first batches of a producer in order when the first of them is rejected for a passing reason.
+//! Keeps the first batches of a producer in order when the first of them is rejected with a transient error.
 //!
 //! A producer without a state may begin with any sequence (KIP-360). If its first batch finds too few replicas, and its second finds
 //! enough, the second would be appended, and the first never could. Apache Kafka does that. Here the second gets the error of the first,
@@ -32,7 +32,8 @@ impl Rejections {
         }
     }
 
-    /// The error for a batch that would overtake a rejected one. It gets that only once: the client may have abandoned the other.
+    /// The error for a batch that would overtake a rejected one. The error is returned only once, since the client may have
+    /// abandoned the rejected batch.
     pub fn overtaken_by(&mut self, table: &ProducerTable, batch: &BatchHeader) -> Option<ErrorCode> {
         let (epoch, next, error) = self.0.remove(&batch.producer_id)?;
         let follows = (epoch, next) == (batch.producer_epoch, batch.base_sequence);

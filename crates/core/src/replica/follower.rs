@@ -98,7 +98,7 @@ impl Follower {
         }
     }
 
-    /// When the leader must learn that the disk does not respond, unless it does before.
+    /// The time at which the follower reports a stalled disk to the leader, unless the disk responds before.
     pub fn next_deadline(&self, shared: &Shared) -> Option<Instant> {
         self.exchange.as_ref().filter(|exchange| !exchange.is_stalled).and_then(|_| shared.stalls_at())
     }
@@ -185,8 +185,8 @@ fn apply_bounds(shared: &mut Shared, high_watermark: Offset, log_start: Offset, 
     }
 }
 
-/// Removes what the leader does not have. Below this replica's high watermark only an unclean election since its last record,
-/// or `flush.mode=async`, explains that the leader lacks records.
+/// Truncates the records that the leader lacks. The leader may lack records below this replica's high watermark only after an
+/// unclean election since the last record, or under `flush.mode=async`.
 fn truncate(
     shared: &mut Shared,
     common: EpochEnd,

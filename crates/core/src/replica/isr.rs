@@ -19,10 +19,10 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub(super) struct IsrRequests {
     /// The request that is pending, or committed and not yet in the image.
     current: Option<Current>,
-    /// Whether an earlier request without an answer may still be carried out, and whom it would add.
+    /// Whether an earlier request without an answer may still be carried out, and which replicas it would add.
     is_unknown: bool,
     maybe_added: BTreeSet<NodeId>,
-    /// Whom the last rejected request would have added.
+    /// The replicas that the last rejected request would have added.
     refused: BTreeSet<NodeId>,
     not_before: Option<Instant>,
 }

@@ -237,8 +237,8 @@ impl Leader {
         Some(least)
     }
 
-    /// Limits the next high watermark to what replicas have that are about to join the ISR. Under a steady load each
-    /// acknowledgement would else come too late: more records would be committed by then (Kafka's
+    /// Holds the high watermark back for replicas that are about to join the ISR. Under a steady load they would otherwise
+    /// never reach it, since it advances before each of their acknowledgements arrives (Kafka's
     /// `Partition.shouldWaitForReplicaToJoinIsr`).
     fn wait_for_joiners(&mut self, end: Offset, shared: &Shared, now: Instant) -> Offset {
         let is_member =
@@ -259,6 +259,9 @@ impl Leader {
         least
     }
 
+    /// Decides acknowledgements. `acks=1` is answered once the flushed offset has passed its records, `acks=all` once the high
+    /// watermark has, and DeleteRecords once each replica in sync has raised its log start. While the ISR is smaller than
+    /// `min.insync.replicas`, requests with `acks=all` that are still pending fail.
     fn answer(&mut self, shared: &Shared, actions: &mut Vec<Action>) {
         let mut answer = |pending: &mut PendingAcks, end| {
             while let Some((slot, first)) = pending.pop_below(end) {

@@ -129,8 +129,8 @@ pub enum Action {
     AdvanceHighWatermark(Offset),
     /// Answer a waiting request: with the base offset of its records or the log start, or an error. Each slot once.
     Answer { slot: Slot, result: Result<Offset, ErrorCode> },
-    /// Ask the controller to take the lead in this epoch away (`ResignLeadership`), until it has decided. A replica that is not
-    /// offline keeps the lead where no other can take it.
+    /// Ask the controller to elect another leader for this partition (`ResignLeadership`), until it has decided. A replica that
+    /// is not offline remains the leader if no other one can lead.
     Resign { epoch: LeaderEpoch, is_offline: bool },
     /// Write the records of the Append that was just received; all others are dropped.
     AppendReceived,

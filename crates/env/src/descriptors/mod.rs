@@ -1,4 +1,4 @@
-//! File descriptors: how many this process may have open (`ulimit -n`), and who may use the last of them.
+//! File descriptors: how many this process may have open (`ulimit -n`), and which uses may take the last of them.
 //!
 //! A rejected connection tries again, but a log that cannot open its next file goes offline. So each kind of use has
 //! a [`Share`] of the descriptors, which leaves some for more important ones.

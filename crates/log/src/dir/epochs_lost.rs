@@ -1,7 +1,7 @@
-//! The note that a corrupt journal has lost leader epochs of unknown logs.
+//! A file that records that a corrupt journal may have lost leader epochs, of any log.
 //!
-//! Each log verifies its epochs against its records when it is opened next. The journal that the start begins does not show any more
-//! that the former one was corrupt. So the note remains until a shutdown at which all logs had been opened: a start may end before.
+//! Each log must then verify its epochs against its records when it is opened. The start replaces the corrupt journal, and may
+//! end before all logs were opened. So this file remains until a shutdown at which all logs had been opened.
 
 use super::error::DirError;
 use super::files::Files;

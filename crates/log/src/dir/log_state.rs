@@ -48,7 +48,7 @@ impl LogState {
         self.high_watermark = self.high_watermark.max(to);
     }
 
-    /// Takes over the high watermark that the journal has recorded.
+    /// Sets the high watermark that the journal has recorded.
     pub fn set_high_watermark(&mut self, to: Offset) {
         self.high_watermark = to;
     }

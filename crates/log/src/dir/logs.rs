@@ -91,7 +91,7 @@ impl LogDir {
         Ok(Some(moved))
     }
 
-    /// Takes over what another directory had recorded of a log that is here now.
+    /// Imports the state that another data directory had recorded of a log that was moved here.
     pub fn take_over(&mut self, id: &LogId, moved: MovedLog) {
         Arc::make_mut(&mut self.moved_here).insert(id.clone(), moved);
     }
@@ -158,8 +158,8 @@ impl LogDir {
         self.disk().remove_dir(name).await.map_err(LogError::io("remove", name))
     }
 
-    /// Removes a log without renaming it first, for where [`LogDir::rename_log`] fails. `partition.metadata` is
-    /// removed last, so that what a crash leaves is not taken for another topic's log.
+    /// Removes a log without renaming it first, if [`LogDir::rename_log`] has failed. `partition.metadata` is removed last, so
+    /// that what a crash leaves is not taken for another topic's log.
     pub async fn remove_in_place(&self, id: &LogId) -> Result<(), LogError> {
         let name = id.dir_name();
         let io = |operation| LogError::io(operation, name.as_str());

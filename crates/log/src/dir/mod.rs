@@ -43,8 +43,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{oneshot, watch};
 
-/// The file that a process keeps locked while it uses the directory, as in Kafka. It contains the [`Disk::boot_id`] of the last
-/// process that had lost nothing, or had made its loss known.
+/// The file that a process keeps locked while it uses the directory, as in Kafka. It contains a [`Disk::boot_id`], by which a
+/// start detects a reboot; see [`LogDir::note_boot`].
 const LOCK: &str = ".lock";
 
 /// How a data directory is opened.
@@ -63,7 +63,7 @@ pub struct DirReport {
     pub new: bool,
     /// The last shutdown was clean: logs that it closed need no scan.
     pub clean: bool,
-    /// The last shutdown was not clean, and the machine has started anew since: what was not synced may be lost.
+    /// The last shutdown was not clean, and the machine has rebooted since. Unsynced writes may be lost.
     pub lost_unsynced: bool,
     pub journal_frames: u64,
     /// Bytes that the replay of the journal wrote to segments.
@@ -187,8 +187,9 @@ impl LogDir {
         self.change_meta(|meta| meta.had_metadata_log = true).await
     }
 
-    /// Notes that the loss which [`DirReport::lost_unsynced`] stands for is known to those who have to know. A directory that
-    /// is closed before gets no marker, which would say that nothing was lost.
+    /// Records the machine's current boot, so that the next start does not report [`DirReport::lost_unsynced`] again. Call it
+    /// once the controller knows of the possible loss. A directory that is closed before gets no clean-shutdown marker, which
+    /// would hide the loss.
     pub async fn note_boot(&self) -> Result<(), DirError> {
         note_boot(&self.files).await
     }
@@ -229,8 +230,8 @@ impl LogDir {
         &self.group_commit
     }
 
-    /// Records, durably where it matters, that the log's directory is about to be removed. The journal never replays
-    /// its ranges into another log of that name.
+    /// Records in the journal that the log's directory is about to be removed, so that no replay writes its ranges into another
+    /// log of that name.
     async fn forget_log(&self, log: LogKey) -> Result<(), SyncError> {
         let (reply, answer) = oneshot::channel();
         self.queue.push(log, Submission::Delete(reply));

@@ -31,7 +31,8 @@ pub(crate) fn is_unfinished(files: &[DirEntry]) -> bool {
     !files.iter().any(has_offsets)
 }
 
-/// Whether a directory has files, and only such as the creation of a log makes. With others it may be the operator's.
+/// Whether a directory is not empty, and contains only files that the creation of a log writes. Any other file may belong to
+/// the operator.
 pub(crate) fn has_only_first_files(files: &[DirEntry]) -> bool {
     let first = [file_name(Offset::ZERO, LOG_SUFFIX), format!("{METADATA_FILE}{TEMPORARY_SUFFIX}")];
     !files.is_empty() && files.iter().all(|file| !file.is_dir && first.contains(&file.name))

@@ -19,7 +19,7 @@ const SNAPSHOTS_KEPT: usize = 2;
 /// A new snapshot is due after this many bytes, which bounds what a start has to scan.
 const SNAPSHOT_BYTES: u64 = 64 << 20;
 
-/// What a log has of its producers: first a snapshot, if there is one, then the batches after it, in order.
+/// One step in the recovery of a log's producer states: first a snapshot, if there is one, then the batches after it, in order.
 #[derive(Clone, Debug)]
 pub enum Visit<'a> {
     /// The snapshot that [`PartitionLog::store_producer_snapshot`] stored when the log ended at `at`.

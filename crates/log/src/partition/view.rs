@@ -127,7 +127,7 @@ impl LogView {
     }
 }
 
-/// A log between two operations: what is known of it while the next operation has it.
+/// The state of a log between two operations. Its owner reads this copy while the next operation borrows the log.
 #[derive(Clone, Debug)]
 pub struct LogSnapshot {
     pub view: LogView,

@@ -395,8 +395,8 @@ async fn largest_timestamp_since(batch: Batch, from: Offset, decoding: &Decoding
     decoding.run(&batch, search).await.flatten()
 }
 
-/// The first record of a batch at or after `from` with a timestamp of at least `ts`. Records that do not decode were
-/// sent so by their producer: the search ends at the first of them.
+/// The first record of a batch at or after `from` with a timestamp of at least `ts`. The search ends at the first record that
+/// cannot be decoded, which its producer must have sent malformed.
 async fn first_record_since(
     batch: Batch,
     ts: i64,

@@ -62,7 +62,7 @@ pub async fn run(mut config: Config) -> Result<(), NodeError> {
         started => started?,
     };
     let monitor = Arc::new(broker.monitor());
-    // Before the addresses are printed: whoever waits for them asks for metrics at once.
+    // Before the addresses are printed: a script that waits for them asks for metrics at once.
     stages.send_replace(Stage::Serving(monitor.clone()));
     print_addresses(&broker, http_address);
     let _stages = task::spawn("stages", publish_stop(stages, monitor, shutdown));

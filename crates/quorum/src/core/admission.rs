@@ -34,8 +34,11 @@ impl<S: StateMachine> Core<S> {
         self.propose_change(ConfChangeTransition::Auto, changes, Some(&members));
     }
 
-    /// Has a learner vote in place of a directory that its node no longer has. Called once in an election timeout, before
-    /// raft-rs forgets who was active in it: two processes may have one node id by mistake, and then the voter is.
+    /// Begins a joint change that gives a learner the vote of its node's former data directory. The learner must have caught
+    /// up, and the former voter must have been silent for an election timeout. If both are active, two processes have the same
+    /// node id by mistake.
+    ///
+    /// Called once per election timeout, just before raft-rs resets its record of active peers.
     pub(super) fn replace_voter(&mut self) {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader || raft.has_pending_conf() {
@@ -59,8 +62,9 @@ impl<S: StateMachine> Core<S> {
         }
     }
 
-    /// Ends the change that [`Core::replace_voter`] has begun, or another leader before this one. Until then the former voter counts
-    /// too, so that the members have the new one only from here on: another disk must not be lost before.
+    /// Leaves the joint configuration that [`Core::replace_voter`] has entered, on this leader or an earlier one. Until then
+    /// quorums still count the former voter, so the cluster may not survive the loss of another disk. The members therefore
+    /// list the new voter only from this change on.
     pub(super) fn finish_replacement(&mut self) {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader || raft.has_pending_conf() {

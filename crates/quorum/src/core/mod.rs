@@ -65,8 +65,8 @@ pub(crate) enum Event {
     Chunk(Bytes),
     /// All chunks of the installed snapshot were passed.
     Restored,
-    /// A command to replicate. If a term is given, it may be proposed in that term only, and only if all commands before it were:
-    /// it was decided on the state that they lead to.
+    /// A command to replicate. If a term is given, the command is proposed only in that term, and only if all earlier commands
+    /// were proposed, since it depends on their results.
     Propose { token: Token, command: Bytes, term: Option<u64> },
     /// A linearizable read, which fails after this number of ticks.
     Read { token: Token, ticks: u64 },

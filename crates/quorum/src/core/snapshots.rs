@@ -72,7 +72,7 @@ impl Snapshots {
         !matches!(self.install, Install::None)
     }
 
-    /// Ends the local snapshot, whose file could not be written. The WAL has everything, so another time will do.
+    /// Abandons a local snapshot whose file could not be written. The WAL still has all entries, and a later attempt is enough.
     pub fn postpone(&mut self, now: u64) {
         if let Local::Storing { index, former_index, former_bytes } = self.local {
             // Otherwise a snapshot was installed in the meantime.

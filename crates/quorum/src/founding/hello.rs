@@ -1,4 +1,4 @@
-//! What two nodes say of themselves when they connect, and why one refuses the other.
+//! The Hello with which two nodes identify themselves when they connect, and the reasons to reject one.
 
 use crate::members::{Founders, Members};
 use std::collections::BTreeSet;

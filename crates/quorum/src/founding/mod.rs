@@ -1,9 +1,9 @@
 //! Decides how a node comes into its quorum: by founding it with all other stated voters, or by following one that exists.
-//! Pure: whoever owns a [`Founding`] connects, keeps time and writes.
+//! Pure: the owner of a [`Founding`] has the connections, the clock and the disk.
 //!
-//! A node that has its metadata log first hears of the members from a majority of the voters, itself among them if it votes.
-//! Meanwhile the node may have had another data directory, and this one has then lost its Raft id and needs a new one. A node
-//! without a log has nothing to vote with, and waits:
+//! A node that has its metadata log first learns the current members from a majority of the voters, which may include itself.
+//! The node may have run with another data directory in the meantime. Then the present directory has lost its Raft id, and
+//! needs a new one. A node without a log has nothing to vote with, and waits:
 //!
 //! - If a stated voter has a log, the node takes its members. If they list this directory, it begins with the same founding
 //!   snapshot as all others; if not, the leader admits it first, as a learner under a new Raft id.
@@ -11,8 +11,8 @@
 //!   with them once every other says the same. Without that second exchange one voter could found with a directory that
 //!   another voter has already seen replaced, and there would be two clusters.
 //!
-//! So neither does a majority of empty disks found a second cluster while the third voter is down, nor does a voter whose disk
-//! was replaced vote as its former self.
+//! So two voters with empty disks never found a second cluster while the third is down. And a voter whose disk was replaced
+//! never votes under its former Raft id.
 
 mod encoding;
 mod hello;
@@ -166,8 +166,9 @@ impl Founding {
         }
     }
 
-    /// The members that list this directory, and its Raft id. The newest count that the node has heard of: one voter of any
-    /// majority has them, since a majority has agreed to them.
+    /// The newest members that this node has heard of, and this directory's Raft id among them. `None` if they do not list the
+    /// directory. A node with a log first needs answers from a majority of the voters, since any majority includes one with the
+    /// newest members.
     fn listed(&self) -> Option<(Members, u64)> {
         let own_log = match &self.log {
             LogAtStart::Founded(members) => Some(members),
@@ -188,8 +189,8 @@ impl Founding {
         Some((newest.clone(), raft_id))
     }
 
-    /// The members that stated voters with a log have said. None if they are of two clusters: a node without a log cannot
-    /// know which is its own.
+    /// The members according to each stated voter that has a log. Empty if these voters belong to two clusters: a node without
+    /// a log cannot know which is its own.
     fn members_of_others(&self) -> Vec<&Members> {
         let logs = self.answers.values().flatten().filter_map(|hello| match &hello.log {
             HelloLog::Founded(members) => Some(members),

@@ -1,4 +1,5 @@
-//! Why a node does not take part yet, for its log: each with what the operator can do, unless time mends it.
+//! The reasons why a node has not joined the quorum yet, as log messages. Each says what the operator can do, unless waiting is
+//! enough.
 
 use super::hello::{HelloError, HelloLog};
 use super::{Founding, LogAtStart};

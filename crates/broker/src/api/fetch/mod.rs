@@ -73,8 +73,8 @@ pub(super) async fn handle(
     }))
 }
 
-/// How long reads from disks may take together, after the time that the client wants to wait for records. Less than its own time
-/// limit, so that it gets the records of disks that work.
+/// The time limit for all disk reads of one Fetch, in addition to its `max_wait_ms`. It is shorter than the client's request
+/// timeout, so that the client still gets the records on disks that work.
 const READS_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy)]

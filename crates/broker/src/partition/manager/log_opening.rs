@@ -33,7 +33,7 @@ pub(super) struct OpenedLog {
     pub hidden: BTreeSet<Offset>,
 }
 
-/// What became of the opening of a log. Data directories are named by their index.
+/// The result of opening a log. Data directories are named by their index.
 pub(super) struct OpenOutcome {
     pub log: LogId,
     /// The directory that was tried first.
@@ -50,7 +50,8 @@ pub(super) struct LogOpening {
 }
 
 impl LogOpening {
-    /// Opens a log that `exists` in the only one of `dirs`, or creates it in the first of them that has space. There is at least one.
+    /// Prepares to open a log. If the log `exists`, `dirs` contains only its directory. Otherwise the log is created in the
+    /// first of `dirs` that has space. `dirs` is never empty.
     pub fn new(dirs: Vec<(usize, LogDir)>, exists: bool, log: LogId, config: TopicConfig) -> Self {
         let id = log.clone();
         let first_dir = dirs[0].0;

@@ -79,7 +79,7 @@ struct OpenPartition {
     assignment: Arc<metadata::Partition>,
     /// The settings that were last sent to the task.
     config: TopicConfig,
-    /// Whether the task was told that its topic is deleted.
+    /// Whether the task was ordered to stop because its topic is deleted.
     is_deleted: bool,
 }
 
@@ -94,14 +94,14 @@ pub(crate) struct PartitionManager {
     logs_on_disk: BTreeMap<LogId, usize>,
     names: NameReservations,
 
-    /// Partitions whose logs have to be opened, the latest last. It comes first: a client may wait for a new topic while
-    /// thousands of others are being opened.
+    /// Partitions whose logs have to be opened. The newest is opened first: a client may wait for a new topic while thousands
+    /// of other logs are being opened.
     to_open: OpenQueue,
     /// Logs that are being opened. A shutdown drops them, except for those of deleted topics.
     opening: FuturesUnordered<LogOpening>,
     open: BTreeMap<Id, OpenPartition>,
     tasks: Tasks<(Id, PartitionExit)>,
-    /// Open partitions that have not taken up their roles yet, by their slots in `started`.
+    /// Open partitions that are neither leader nor follower yet, by their slots in `started`.
     starting: BTreeMap<u32, Id>,
     next_slot: u32,
     started: Arc<ReadySet>,

@@ -46,8 +46,8 @@ impl PartitionManager {
         self.resign_offline(id);
     }
 
-    /// Resigns if an offline replica is the leader, so that the controller informs clients and elects another one. The controller
-    /// may also elect it later: it knows whether a broker lives, and not whether each of its logs is open.
+    /// Resigns if an offline replica is the leader, so that the controller informs clients and elects another one. The
+    /// controller may also elect it later: it knows which brokers are alive, but not which logs are open.
     pub(super) fn resign_offline(&mut self, id: Id) {
         let led = assigned(&self.image, id).filter(|assigned| assigned.leader == Some(self.setup.node));
         let (Some(epoch), Some(offline)) =

@@ -43,8 +43,8 @@ impl OpenQueue {
         self.next.swap_remove(&id) || self.dirs.iter_mut().any(|dir| dir.waiting.swap_remove(&id))
     }
 
-    /// The next partition whose log may be opened, if its directory permits; see [`Self::begin`]. One that has waited for a directory may
-    /// be opened in another by now, which leaves the free place to the next.
+    /// The next partition to open; the caller then calls [`Self::begin`]. A partition that has waited for one directory may be
+    /// opened in another by now. The next call then returns another partition that waits for the first directory.
     pub fn pop(&mut self) -> Option<Id> {
         if self.next.is_empty() {
             let released = |dir: &usize| self.has_place(*dir) && !self.dirs[*dir].waiting.is_empty();

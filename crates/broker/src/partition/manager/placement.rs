@@ -11,9 +11,9 @@ use super::{assigned, PartitionManager};
 impl PartitionManager {
     /// The data directories where a log may be created, best first: the one in the image, then those with the fewest logs.
     ///
-    /// Returns none if the directory in the image is missing and may contain the only replica: an empty log would hide the
-    /// loss of its records. A replica that is not in sync is copied from the others, unless its directory is one of `log.dirs` that
-    /// did not open.
+    /// Returns none if the directory in the image is missing and may contain the only replica: an empty log would hide the loss
+    /// of its records. A replica that is not in sync gets a new log, unless one of `log.dirs` could not be opened: that
+    /// directory may contain the log.
     pub(super) fn dirs_for_new_log(&self, log: &LogId) -> Vec<usize> {
         let partition = assigned(&self.image, (log.topic_id, log.partition));
         let is_in_sync = partition.is_some_and(|partition| partition.isr.contains(&self.setup.node));

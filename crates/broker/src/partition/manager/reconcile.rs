@@ -104,8 +104,8 @@ impl PartitionManager {
         }
     }
 
-    /// Whether an offline partition whose data directory is missing can be copied from other replicas by now: another one may have
-    /// been elected uncleanly. Then it is no longer offline.
+    /// Whether a replica that is offline because its data directory is missing may now begin with an empty log, as after an
+    /// unclean election of another replica. If so, it no longer counts as offline.
     fn can_begin_anew(&mut self, id: Id) -> bool {
         let missing = self.offline.get(&id).filter(|offline| offline.dir.is_none());
         let can = missing.is_some_and(|offline| !self.dirs_for_new_log(&offline.log).is_empty());

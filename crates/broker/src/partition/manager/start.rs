@@ -1,4 +1,4 @@
-//! The start of a partition: its log is opened, its task started, and once that has taken up its role, requests can find it.
+//! Starts a partition: opens its log, spawns its task, and adds it to the partition table once it is leader or follower.
 
 use std::sync::Arc;
 
@@ -143,7 +143,7 @@ impl PartitionManager {
         self.open.insert(id, open);
     }
 
-    /// Wakes the manager when the partition has taken up its role.
+    /// Wakes the manager when the partition has become leader or follower.
     fn watch_start(&mut self, id: Id, published: &PublishedView) {
         let slot = self.next_slot;
         self.next_slot = slot.wrapping_add(1);
@@ -151,7 +151,7 @@ impl PartitionManager {
         self.starting.insert(slot, id);
     }
 
-    /// Adds partitions to the table that have taken up their roles. Before, they would reject each request.
+    /// Adds the partitions that have become leader or follower to the table. Until then they would reject each request.
     pub(super) fn publish_started(&mut self) {
         for slot in self.started.take() {
             let Some(id) = self.starting.get(&slot).copied() else { continue };

@@ -1,7 +1,7 @@
 //! The binary form of records: kind, version and length of each, and tagged fields (protobuf's wire format).
 //!
-//! A node refuses by name what it does not know: a kind, a version, or a field. Skipping any of them would let its image
-//! differ from the others'. One record has one encoding, so equal states have equal bytes.
+//! A node rejects an unknown kind, version or field, and names it in the error. Skipping any of them would let its image differ
+//! from the others'. One record has one encoding, so equal states have equal bytes.
 
 use bytes::Bytes;
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
@@ -19,7 +19,7 @@ pub struct Batch {
     pub records: Vec<Record>,
 }
 
-/// Bytes that are no records. The node that finds them committed must halt, with this text.
+/// Why bytes cannot be decoded as records. If they are committed, the node halts with this message.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecordError {
     #[error(
@@ -47,7 +47,7 @@ impl Batch {
         out.into()
     }
 
-    /// The beginning of a batch whose records are put behind it one by one.
+    /// The header of an encoded batch, to which records are then appended one by one.
     pub(crate) fn begin() -> Vec<u8> {
         FORMAT.to_be_bytes().to_vec()
     }

@@ -1,5 +1,5 @@
-//! The fields of each kind of record and their tags. Kinds and tags are never used again for something else; what is added
-//! takes a new tag or kind, and a new feature level that allows it to be written.
+//! The fields of each kind of record and their tags. Kinds and tags are never reused. An addition gets a new tag or kind, and a
+//! new feature level from which on it may be written.
 
 use bytes::Bytes;
 use norn_protocol::topic::TopicName;
@@ -14,7 +14,7 @@ use super::values::{
 };
 use super::{ConfigResource, Record, RecordError, RequestId};
 
-/// Why fields that are well formed are no record.
+/// Why well-formed fields are not a valid record.
 pub(super) struct Invalid(pub String);
 
 /// Each kind: its number, its newest version, its name in errors, and the message that holds its fields.

@@ -49,8 +49,9 @@ pub(in crate::dir) async fn replay(
     Ok((plan, report))
 }
 
-/// Frames that are corrupt, and followed by valid ones. Only those that count were surely durable: a file with old frames may
-/// have been written again by a process that was killed before the sync, and have lost a part of that with the power.
+/// Corrupt frames that valid ones follow. They are reported only if the replay needs them, since only those were surely
+/// durable. Older frames may be torn: a process may have begun to overwrite their file, and the power may have failed before
+/// the sync.
 struct Damage {
     file: String,
     at: u64,
@@ -138,8 +139,9 @@ impl JournalContent {
     }
 }
 
-/// The writes that only fill in bytes which the file lacks. A journal that has lost frames may do no more: a lost frame may have
-/// recorded that the segment was truncated and written anew. A write that continues a stale one is stale too.
+/// The writes that only fill in bytes which the file lacks. The replay of a journal with lost frames performs only these, since
+/// a lost frame may have recorded that the segment was truncated and written anew. A write that continues a stale one is stale
+/// too.
 async fn without_stale<'a>(
     file: &File,
     operations: &'a [FileOperation],

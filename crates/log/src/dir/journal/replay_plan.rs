@@ -28,8 +28,8 @@ pub(in crate::dir) struct ReplayPlan {
     pub logs: LogStates,
     /// Sequence of the next frame.
     pub next_sequence: u64,
-    /// The oldest frame that counts. Older ones may be damaged: a ring's file may have been written again, and lost a part of
-    /// that with the power.
+    /// The oldest frame that the replay needs. Older ones may be torn, if the power failed while their file was being
+    /// overwritten.
     pub live_from: u64,
 }
 

@@ -19,8 +19,8 @@ use std::sync::Arc;
 /// Identifies a segment's file: the log's directory name and the segment's base offset.
 pub(in crate::dir) type SegmentKey = (Arc<str>, Offset);
 
-/// Frames that may follow the latest valid frame that a start finds, none of them synced: one that recorded flushed
-/// offsets, and two of a write that begins a file.
+/// The most unsynced frames that may follow the latest valid frame at a start: one with flushed offsets, and the two of a write
+/// that begins a file.
 pub(super) const SEQUENCES_UNSURE: u64 = 3;
 
 /// One file of the ring.
@@ -128,9 +128,9 @@ impl Ring {
         }
     }
 
-    /// Plans the write of a frame that will not be synced; `None` if the active file has no space. The next frame
-    /// overwrites it: an unsynced frame before a synced one would look like corruption after a power loss. So the
-    /// frame may only have what a start can do without.
+    /// Plans the write of a frame that will not be synced; `None` if the active file has no space. The next frame overwrites
+    /// it: an unsynced frame before a synced one would look like corruption after a power loss. So the frame may contain only
+    /// entries that recovery does not depend on.
     pub fn plan_unsynced(&mut self, pieces: Vec<Bytes>) -> Option<PlannedWrite> {
         let write = self.plan_here(&pieces)?;
         self.unsynced_tail = true;
@@ -192,7 +192,7 @@ impl Ring {
         })
     }
 
-    /// Takes over that a write is durable, with the entries of its group commit and the segments of their ranges.
+    /// Records that a write is durable, with the entries of its group commit and the segments of their ranges.
     pub fn written(&mut self, write: &PlannedWrite, entries: &[Entry], files: &BTreeMap<SegmentKey, File>) {
         if let Some((first_sequence, live_from)) = write.checkpoint {
             self.active = Some(write.index);
@@ -227,14 +227,14 @@ impl Ring {
         }
     }
 
-    /// Takes over that a segment was synced. `before` is the next sequence at the time when the sync began.
+    /// Records that a segment was synced. `before` is the next sequence at the time when the sync began.
     pub fn synced(&mut self, key: &SegmentKey, before: u64) {
         for file in self.files.iter_mut().filter(|file| file.first_sequence < before) {
             file.dirty.remove(key);
         }
     }
 
-    /// Takes over that a segment's sync has failed: the ring keeps the only durable copy of its ranges.
+    /// Records that a segment's sync has failed: the ring keeps the only durable copy of its ranges.
     pub fn sync_failed(&mut self, key: SegmentKey) {
         self.unsyncable.insert(key);
     }

@@ -150,7 +150,7 @@ async fn empty(disk: &norn_env::disk::Disk, path: &str) -> std::io::Result<()> {
     file.sync_data().await
 }
 
-/// Preallocates a file of the ring; see [`fill`]. After an error, nothing of it takes up space.
+/// Preallocates a file of the ring; see [`fill`]. After an error, the file occupies no space.
 pub(in crate::dir) async fn prepare(
     disk: &norn_env::disk::Disk,
     index: usize,
