@@ -161,7 +161,7 @@ impl SegmentRecovery<'_> {
 
         let has_entries_beyond = last_stored.is_some_and(|e| u64::from(e.position) >= size);
         if !was_flushed || next.is_none() {
-            self.make_durable(&file, len, size, verified_from).await?;
+            self.truncate_and_sync_tail(&file, len, size, verified_from).await?;
         }
         if has_entries_beyond {
             // The index has entries beyond the segment's end. They would be taken for those of the next batches
@@ -192,10 +192,16 @@ impl SegmentRecovery<'_> {
         self.report.corrupt.extend(ranges);
     }
 
-    /// Truncates the file to its valid part, and makes that durable from `verified_from` on.
-    async fn make_durable(&mut self, file: &File, len: u64, size: u64, verified_from: u64) -> io::Result<()> {
+    /// Truncates a torn tail after the first `size` bytes, and makes those durable from `verified_from` on.
+    async fn truncate_and_sync_tail(
+        &mut self,
+        file: &File,
+        len: u64,
+        size: u64,
+        verified_from: u64,
+    ) -> io::Result<()> {
         if size < len {
-            norn_env::sometimes!("segment-tail-cut");
+            norn_env::sometimes!("segments recovered by truncating a torn tail");
             tracing::info!(
                 file = file.path(),
                 bytes = len - size,

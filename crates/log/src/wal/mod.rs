@@ -78,7 +78,7 @@ impl Wal {
         // The last process may have died before it synced the name of a segment, or of a snapshot beside them.
         disk.sync_dir(dir).await.map_err(WalError::disk("syncing", dir))?;
         if let Some(last) = last.as_ref().filter(|last| last.length > 0) {
-            rewrite(last).await?;
+            truncate_and_sync_tail(last).await?;
         }
         let (active, file) = match (segments.pop_back(), last) {
             (Some(active), Some(last)) => (active, last.file),
@@ -225,10 +225,10 @@ async fn read_segments(
 ///
 /// After a failed sync, the operating system may have pages in its cache that are not on disk and count as clean. A
 /// sync alone would skip them, and leave a hole before the next frames. So the valid part is written again.
-async fn rewrite(last: &LastSegment) -> Result<(), WalError> {
+async fn truncate_and_sync_tail(last: &LastSegment) -> Result<(), WalError> {
     let LastSegment { file, path, length, valid } = last;
     if *length > valid.len() as u64 {
-        norn_env::sometimes!("wal-torn-tail-cut");
+        norn_env::sometimes!("write-ahead log recovered by truncating a torn tail");
         file.truncate(valid.len() as u64).await.map_err(WalError::disk("truncating", path))?;
     }
     file.write_at(0, vec![valid.clone()]).await.map_err(WalError::disk("writing", path))?;
