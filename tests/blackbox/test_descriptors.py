@@ -112,7 +112,7 @@ def test_partitions_beyond_the_descriptor_limit_are_rejected_with_the_reason(bro
     limit(broker, 300)
     create = [NORN, "topic", "create", "wide", "-p", "500", "-b", broker.bootstrap]
     refused = subprocess.run(create, capture_output=True, text=True, timeout=30)
-    assert refused.returncode == 1 and "(ulimit -n) leaves room for" in refused.stderr, refused
+    assert refused.returncode == 1 and "(ulimit -n) allows only" in refused.stderr, refused
     assert "created" not in refused.stdout
     listed = subprocess.run([NORN, "topic", "list", "-b", broker.bootstrap], capture_output=True, text=True, timeout=30)
     assert listed.stdout.split() == ["small"]

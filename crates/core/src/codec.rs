@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_count_beyond_the_bytes_is_refused_before_anything_is_reserved() {
+    fn a_count_beyond_the_bytes_is_rejected_before_anything_is_reserved() {
         let bytes = u32::MAX.to_be_bytes();
         assert!(matches!(take_all::<VecDeque<u64>>(&bytes), Err(DecodeError::Truncated { .. })));
     }
@@ -205,9 +205,9 @@ mod tests {
         let sealed = seal(3, &VecDeque::from([7_u64, 9]));
         assert!(unseal::<VecDeque<u64>>(3, &sealed).is_ok());
         for bit in 0..sealed.len() * 8 {
-            let mut damaged = sealed.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(matches!(unseal::<VecDeque<u64>>(3, &damaged), Err(DecodeError::Checksum { .. })));
+            let mut corrupted = sealed.clone();
+            corrupted[bit / 8] ^= 1 << (bit % 8);
+            assert!(matches!(unseal::<VecDeque<u64>>(3, &corrupted), Err(DecodeError::Checksum { .. })));
         }
     }
 

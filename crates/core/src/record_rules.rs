@@ -235,7 +235,7 @@ mod tests {
         Batch::split_all(bytes).unwrap().remove(0)
     }
 
-    fn refused(rules: &RecordRules, batch: &Batch) -> InvalidRecords {
+    fn rejected(rules: &RecordRules, batch: &Batch) -> InvalidRecords {
         match rules.validate(batch, NOW, 10, CLIENT_BUFFER_MAX).unwrap() {
             Err(Invalid::Records(records)) => records,
             other => panic!("{other:?}"),
@@ -254,11 +254,11 @@ mod tests {
         for codec in CODECS {
             let records =
                 batch(&[(0, false), (1001, false), (1000, false), (-500, false), (-501, false)], codec);
-            let refused = refused(&rules, &records);
-            assert_eq!((indexes(&refused), refused.count), (vec![1, 4], 2), "{codec:?}");
-            assert_eq!(refused.error_code(), ErrorCode::InvalidTimestamp);
+            let rejected = rejected(&rules, &records);
+            assert_eq!((indexes(&rejected), rejected.count), (vec![1, 4], 2), "{codec:?}");
+            assert_eq!(rejected.error_code(), ErrorCode::InvalidTimestamp);
             assert_eq!(
-                refused.named[1].message("t-0"),
+                rejected.named[1].message("t-0"),
                 "Timestamp 1700000000501 of message with offset 4 is out of range. The timestamp should be within \
                  [1699999999000, 1700000000500]"
             );
@@ -269,10 +269,10 @@ mod tests {
     fn a_compacted_topic_names_each_record_without_a_key() {
         let rules = rules(|config| config.cleanup_policy = CleanupPolicy { delete: false, compact: true });
         for codec in CODECS {
-            let refused = refused(&rules, &batch(&[(0, true), (0, false), (0, true), (0, false)], codec));
-            assert_eq!(indexes(&refused), [1, 3], "{codec:?}");
-            assert_eq!(refused.error_code(), ErrorCode::InvalidRecord);
-            let message = refused.message("t-0");
+            let rejected = rejected(&rules, &batch(&[(0, true), (0, false), (0, true), (0, false)], codec));
+            assert_eq!(indexes(&rejected), [1, 3], "{codec:?}");
+            assert_eq!(rejected.error_code(), ErrorCode::InvalidRecord);
+            let message = rejected.message("t-0");
             assert!(message.contains("2 record errors in total"), "{message}");
             assert!(message.contains("batchIndex=3, message='Compacted topic cannot accept message without key in topic partition t-0.'"), "{message}");
             assert!(rules.validate(&batch(&[(0, true)], codec), NOW, 10, CLIENT_BUFFER_MAX).unwrap().is_ok());
@@ -280,14 +280,14 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_timestamp_tells_over_a_missing_key_and_few_are_named() {
+    fn a_wrong_timestamp_takes_precedence_over_a_missing_key_and_few_are_named() {
         let rules = rules(|config| {
             config.cleanup_policy = CleanupPolicy { delete: false, compact: true };
             config.message_timestamp_before_max_ms = 1000;
         });
         // A record without a key is not asked for its time.
-        let refused = refused(&rules, &batch(&[(2000, false), (2000, true)], Compression::Lz4));
-        assert_eq!(refused.error_code(), ErrorCode::InvalidTimestamp);
+        let rejected = rejected(&rules, &batch(&[(2000, false), (2000, true)], Compression::Lz4));
+        assert_eq!(rejected.error_code(), ErrorCode::InvalidTimestamp);
         let keyless = batch(&[(2000, false); 50], Compression::Zstd);
         let Some(Err(Invalid::Records(many))) = rules.validate(&keyless, NOW, 3, CLIENT_BUFFER_MAX) else {
             panic!()
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mark_of_an_append_time_is_for_topics_that_set_it_to_refuse() {
+    fn only_topics_that_set_the_append_time_reject_batches_with_its_flag() {
         let relayed = |codec| {
             let stamped = batch(&[(7, false), (5, false)], codec).patched(
                 norn_protocol::types::Offset(30),
@@ -312,8 +312,11 @@ mod tests {
             assert_eq!(taken.header.timestamp_type(), TimestampType::Creation);
             assert_eq!(taken.header.max_timestamp, NOW.0 - 5);
             assert_eq!(norn_protocol::batch::verify_crc(&taken.bytes), Ok(()));
-            let refused = refused(&stamped, &relayed(codec));
-            assert_eq!((indexes(&refused), refused.error_code()), (vec![0, 1], ErrorCode::InvalidTimestamp));
+            let rejected = rejected(&stamped, &relayed(codec));
+            assert_eq!(
+                (indexes(&rejected), rejected.error_code()),
+                (vec![0, 1], ErrorCode::InvalidTimestamp)
+            );
         }
     }
 
@@ -323,8 +326,8 @@ mod tests {
         let hidden = batch(&[(0, false), (-600, false), (0, false)], Compression::Gzip);
         let hiding = hidden.clone().with_create_time(NOW.0);
         assert!(rules.trust(hiding.clone(), NOW).is_ok());
-        assert_eq!(indexes(&refused(&rules, &hiding)), [1]);
-        let Err(Invalid::Records(told)) = rules.trust(hidden, NOW) else { panic!() };
-        assert_eq!((told.named.len(), told.error_code()), (0, ErrorCode::InvalidTimestamp));
+        assert_eq!(indexes(&rejected(&rules, &hiding)), [1]);
+        let Err(Invalid::Records(invalid)) = rules.trust(hidden, NOW) else { panic!() };
+        assert_eq!((invalid.named.len(), invalid.error_code()), (0, ErrorCode::InvalidTimestamp));
     }
 }

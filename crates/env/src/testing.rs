@@ -48,7 +48,7 @@ impl HangingDisk {
         let _ = prefix;
     }
 
-    /// Lets the disk whose root this is take no more bytes until [`HangingDisk::make_room`].
+    /// Lets the disk whose root this is take no more bytes until [`HangingDisk::free_space`].
     pub fn fill(&self, root: &std::path::Path) {
         #[cfg(madsim)]
         {
@@ -61,7 +61,7 @@ impl HangingDisk {
     }
 
     /// Gives full disks space.
-    pub fn make_room(&self) {
+    pub fn free_space(&self) {
         #[cfg(madsim)]
         crate::sim::disk::DiskCtl::current().clear_capacity(crate::sim::node::current());
     }

@@ -238,21 +238,21 @@ mod tests {
         #[test]
         fn a_truncated_file_keeps_its_complete_frames_and_is_not_corrupt(
             data in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..60), 1..12),
-            cut in any::<prop::sample::Index>(),
+            truncate_at in any::<prop::sample::Index>(),
         ) {
             let bytes = file(5, &data);
-            let cut = cut.index(bytes.len() + 1);
-            let scan = scan(&Bytes::copy_from_slice(&bytes[..cut]), 0, Some(5));
+            let truncate_at = truncate_at.index(bytes.len() + 1);
+            let scan = scan(&Bytes::copy_from_slice(&bytes[..truncate_at]), 0, Some(5));
             let mut whole = 0;
             let mut end = 0;
             for payload in &data {
-                if end + HEADER_LEN + payload.len() > cut { break }
+                if end + HEADER_LEN + payload.len() > truncate_at { break }
                 end += HEADER_LEN + payload.len();
                 whole += 1;
             }
             prop_assert_eq!(payloads(&scan), &data[..whole]);
             prop_assert_eq!(scan.end, end);
-            let clean = bytes[end..cut].iter().all(|byte| *byte == 0);
+            let clean = bytes[end..truncate_at].iter().all(|byte| *byte == 0);
             prop_assert_eq!(scan.tail, if clean { Tail::Clean } else { Tail::Torn });
         }
 

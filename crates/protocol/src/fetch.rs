@@ -153,7 +153,7 @@ impl<F> FetchResponse<F> {
     /// Encodes the response for the socket. The first part starts with the size, which counts all parts.
     pub fn encode(self, correlation: i32, version: i16) -> Result<Vec<Part<F>>, EncodeError> {
         let mut writer =
-            Writer { buf: BytesMut::with_capacity(256), version, cuts: Vec::new(), records_len: 0 };
+            Writer { buf: BytesMut::with_capacity(256), version, splices: Vec::new(), records_len: 0 };
         writer.buf.put_i32(0);
         writer.buf.put_i32(correlation);
         if ApiKey::Fetch.response_header_version(version) >= 1 {
@@ -171,7 +171,7 @@ impl<F> FetchResponse<F> {
 struct Writer<F> {
     buf: BytesMut,
     version: i16,
-    cuts: Vec<(usize, Vec<Part<F>>)>,
+    splices: Vec<(usize, Vec<Part<F>>)>,
     records_len: u64,
 }
 
@@ -240,7 +240,7 @@ impl<F> Writer<F> {
         }
         if len > 0 {
             self.records_len += len as u64;
-            self.cuts.push((self.buf.len(), partition.records));
+            self.splices.push((self.buf.len(), partition.records));
         }
         if self.flexible() {
             self.partition_tags(partition.diverging, partition.current_leader);
@@ -329,12 +329,12 @@ impl<F> Writer<F> {
         let size = i32::try_from(size).map_err(|_| format!("{size} bytes are larger than a frame"))?;
         self.buf[..SIZE_LEN].copy_from_slice(&size.to_be_bytes());
         let around = std::mem::take(&mut self.buf).freeze();
-        let mut parts = Vec::with_capacity(2 * self.cuts.len() + 1);
+        let mut parts = Vec::with_capacity(2 * self.splices.len() + 1);
         let mut at = 0;
-        for (cut, records) in self.cuts.drain(..) {
-            parts.push(Part::Bytes(around.slice(at..cut)));
+        for (splice_at, records) in self.splices.drain(..) {
+            parts.push(Part::Bytes(around.slice(at..splice_at)));
             parts.extend(records.into_iter().filter(|part| !part.is_empty()));
-            at = cut;
+            at = splice_at;
         }
         if at < around.len() {
             parts.push(Part::Bytes(around.slice(at..)));

@@ -128,7 +128,7 @@ mod tests {
     fn fill(reader: &mut FrameReader, input: &mut &[u8], most: usize) {
         let buf = reader.buf();
         let spare = buf.capacity() - buf.len();
-        assert!(spare > 0, "a read needs room");
+        assert!(spare > 0, "a read needs space");
         let (now, later) = input.split_at(spare.min(most).min(input.len()));
         buf.put_slice(now);
         *input = later;

@@ -52,7 +52,7 @@ pub struct Status {
 pub struct Quorum {
     pub(crate) proposals: mpsc::Sender<Proposal>,
     /// Whether a command of `propose_in` has failed to reach the driver since the last call of `propose`.
-    pub(crate) has_refused: Arc<AtomicBool>,
+    pub(crate) has_rejected: Arc<AtomicBool>,
     pub(crate) reads: mpsc::Sender<Read>,
     pub(crate) proposal_bytes_max: usize,
     pub(crate) status: watch::Receiver<Status>,
@@ -89,11 +89,11 @@ impl Quorum {
         term: Option<u64>,
         deadline: Instant,
     ) -> impl Future<Output = Result<Bytes, ProposeError>> + Send + 'static {
-        let answer = match term.is_some() && self.has_refused.load(Relaxed) {
+        let answer = match term.is_some() && self.has_rejected.load(Relaxed) {
             true => Err(ProposeError::Busy),
             false => self.submit(command, term, deadline),
         };
-        self.has_refused.store(term.is_some() && answer.is_err(), Relaxed);
+        self.has_rejected.store(term.is_some() && answer.is_err(), Relaxed);
         async move {
             let answer = clock::timeout_at(deadline, answer?);
             match task::wait(|| "quorum: result of a proposal".to_owned(), answer).await {

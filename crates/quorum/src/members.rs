@@ -73,7 +73,7 @@ impl Members {
         &self.founders
     }
 
-    /// The highest Raft id that was ever given. Each new member gets a higher one, so it shows which of two sets of members is
+    /// The highest Raft id that was ever given. Each change of the members raises it, so it shows which of two sets of members is
     /// newer.
     pub fn last_raft_id(&self) -> u64 {
         self.last_raft_id
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn members_read_back_as_written_and_another_version_is_refused_by_name() {
+    fn members_read_back_as_written_and_another_version_is_rejected_by_name() {
         let members = Members::founded_by(&founders()).admit(6, Uuid::max()).unwrap().members;
         let encoded = members.encode();
         assert_eq!(Members::decode(&encoded), Ok(members));

@@ -173,7 +173,7 @@ fn metadata_go_on_while_the_disk_has_no_space_for_a_snapshot() {
             entries.into_iter().map(|entry| entry.name).filter(|name| name.starts_with("snapshot")).collect()
         };
         let before: Vec<String> = files().await;
-        disk.make_room();
+        disk.free_space();
         clock::sleep(Duration::from_secs(10)).await;
         quorum.propose("more".into(), soon()).await.unwrap();
         clock::sleep(Duration::from_secs(1)).await;

@@ -88,8 +88,8 @@ impl FaultInjector {
     pub(super) async fn disk_full(&self, fault: &Fault, broker: usize, room_bytes: u64, for_ms: u64) {
         let host = &self.brokers[broker];
         self.announce(fault);
-        let no_room = || DiskCtl::current().stats(host.key).no_room;
-        let no_room_before = no_room();
+        let no_space = || DiskCtl::current().stats(host.key).no_space;
+        let no_space_before = no_space();
         host.disk_is_full();
         let limit = |dir: String| {
             let used = DiskCtl::current().used(host.key, &dir);
@@ -99,7 +99,7 @@ impl FaultInjector {
         self.wait_ms(for_ms).await;
         limits.iter().for_each(|limit| DiskCtl::current().end_limit(host.key, *limit));
         host.disk_has_space();
-        if no_room() > no_room_before {
+        if no_space() > no_space_before {
             self.count(fault);
         }
     }

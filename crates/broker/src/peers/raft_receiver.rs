@@ -53,7 +53,7 @@ pub(super) async fn run(
             let message = message.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))?;
             follows |= !message.asks_for_vote();
             let passed = context.incoming.send(Incoming::Message(message));
-            if wait(|| "the quorum to take in a message".into(), passed).await.is_err() {
+            if wait(|| "the quorum to accept a message".into(), passed).await.is_err() {
                 return Ok(());
             }
         }

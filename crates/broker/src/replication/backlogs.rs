@@ -31,7 +31,7 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(3);
 pub(super) struct Backlogs {
     backlogs: BTreeMap<PartitionId, Backlog>,
     /// The partitions that may send a part, in this order.
-    turns: VecDeque<PartitionId>,
+    round_robin: VecDeque<PartitionId>,
     /// Parts that are not acknowledged.
     unacknowledged: usize,
     unacknowledged_max: usize,
@@ -52,9 +52,9 @@ impl Backlogs {
     /// Creates an empty set of backlogs. `dirs` data directories send to the same broker, and share the limit on unacknowledged
     /// parts.
     pub fn new(dirs: usize) -> Self {
-        let (backlogs, turns) = Default::default();
+        let (backlogs, round_robin) = Default::default();
         let unacknowledged_max = (ALL_PARTS_MAX / dirs.max(1)).max(1);
-        Backlogs { backlogs, turns, unacknowledged: 0, unacknowledged_max }
+        Backlogs { backlogs, round_robin, unacknowledged: 0, unacknowledged_max }
     }
 
     /// Returns a message that can be sent now. Keeps one that follows a long Append.
@@ -79,7 +79,7 @@ impl Backlogs {
 
     /// Whether [`Backlogs::next`] has something.
     pub fn can_send(&self) -> bool {
-        !self.turns.is_empty() && !self.is_full()
+        !self.round_robin.is_empty() && !self.is_full()
     }
 
     /// Ends the backlogs of partitions that this broker no longer leads, or that the follower has left.
@@ -102,7 +102,7 @@ impl Backlogs {
         if !self.can_send() {
             return None;
         }
-        let partition = self.turns.pop_front()?;
+        let partition = self.round_robin.pop_front()?;
         self.backlogs.get_mut(&partition)?.rest.take()
     }
 
@@ -130,7 +130,7 @@ impl Backlogs {
         backlog.unacknowledged.push_back(end);
         self.unacknowledged += 1;
         if backlog.unacknowledged.len() < PARTS_MAX {
-            self.turns.push_back(partition);
+            self.round_robin.push_back(partition);
         }
         VecDeque::new()
     }
@@ -143,7 +143,7 @@ impl Backlogs {
         self.unacknowledged -= before - backlog.unacknowledged.len();
         backlog.progress_at = clock::now();
         if before >= PARTS_MAX && backlog.unacknowledged.len() < PARTS_MAX {
-            self.turns.push_back(partition);
+            self.round_robin.push_back(partition);
         }
     }
 
@@ -151,7 +151,7 @@ impl Backlogs {
     pub fn remove(&mut self, partition: PartitionId) -> VecDeque<ToReplica> {
         let Some(backlog) = self.backlogs.remove(&partition) else { return VecDeque::new() };
         self.unacknowledged -= backlog.unacknowledged.len();
-        self.turns.retain(|turn| *turn != partition);
+        self.round_robin.retain(|other| *other != partition);
         backlog.later
     }
 }
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn partitions_take_turns_and_wait_for_acknowledgements() {
+    fn partitions_alternate_and_wait_for_acknowledgements() {
         run(|| async {
             let mut backlogs = Backlogs::new(1);
             for partition in [1, 2] {

@@ -59,9 +59,9 @@ impl Admission {
         }
     }
 
-    /// Whether any response is pending. `arriving` does not count, since the client does not expect its response yet.
-    pub fn has_pending_responses(&self, arriving: Option<&LargeRequest>) -> bool {
-        self.requests.in_flight() > arriving.map_or(0, |request| request.in_flight.amount())
+    /// Whether any response is pending. `incomplete` does not count, since the client does not expect its response yet.
+    pub fn has_pending_responses(&self, incomplete: Option<&LargeRequest>) -> bool {
+        self.requests.in_flight() > incomplete.map_or(0, |request| request.in_flight.amount())
     }
 
     /// Admits a request of `len` bytes. `frame_start` contains at least its API key.
@@ -123,14 +123,14 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_is_still_arriving_has_no_pending_response() {
+    fn an_incomplete_request_has_no_pending_response() {
         norn_env::testing::run(|| async {
             let (admission, memory) = (Admission::new(), Budget::new("memory", 1 << 20));
             let earlier = admission.admit(&[0, 1], 100).await;
-            let arriving = admission.admit_large(&[0, 1], 20_000, &memory).await;
-            assert!(admission.has_pending_responses(Some(&arriving)));
+            let incomplete = admission.admit_large(&[0, 1], 20_000, &memory).await;
+            assert!(admission.has_pending_responses(Some(&incomplete)));
             drop(earlier);
-            assert!(!admission.has_pending_responses(Some(&arriving)));
+            assert!(!admission.has_pending_responses(Some(&incomplete)));
         });
     }
 

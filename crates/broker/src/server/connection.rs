@@ -133,25 +133,25 @@ async fn read_requests(
 ) -> ReadEnd {
     let mut frames = FrameReader::new(ctx.config.network.socket_request_max_bytes);
     let admission = Admission::new();
-    let mut arriving: Option<LargeRequest> = None;
+    let mut large_request: Option<LargeRequest> = None;
     let mut used_at = clock::now();
     loop {
         let frame = match frames.next() {
             Err(error) => return ReadEnd::Malformed(error.to_string()),
             Ok(Some(frame)) => frame,
             Ok(None) => {
-                if arriving.is_none() {
-                    arriving = match admit_large(&frames, &admission, ctx, &mut shutdown).await {
+                if large_request.is_none() {
+                    large_request = match admit_large(&frames, &admission, ctx, &mut shutdown).await {
                         Ok(admitted) => admitted,
                         Err(end) => return end,
                     };
                 }
                 let since = used_at;
-                let read = read_some(&mut rd, &mut frames, arriving.as_ref(), since, ctx, &mut shutdown);
+                let read = read_some(&mut rd, &mut frames, large_request.as_ref(), since, ctx, &mut shutdown);
                 match read.await {
                     Ok(()) => used_at = clock::now(),
                     // The client waits for a response, such as that of a long poll, so the connection is not idle.
-                    Err(ReadEnd::Idle) if admission.has_pending_responses(arriving.as_ref()) => {
+                    Err(ReadEnd::Idle) if admission.has_pending_responses(large_request.as_ref()) => {
                         used_at = clock::now();
                     }
                     Err(ReadEnd::Idle) if *last_sent.borrow() > since => used_at = *last_sent.borrow(),
@@ -161,7 +161,7 @@ async fn read_requests(
             }
         };
         let timer = ctx.metrics.request_started(frame.get(..2));
-        let (permit, frame, memory) = admit(frame, arriving.take(), &admission, ctx).await;
+        let (permit, frame, memory) = admit(frame, large_request.take(), &admission, ctx).await;
         let reply = api::dispatch(frame, memory, client, ctx).await;
         let response = match &reply {
             Reply::Ready(response) => {
@@ -207,14 +207,14 @@ async fn admit_large(
     }
 }
 
-/// Admits a request that has arrived completely. A large one (`arriving`) already has its permits.
+/// Admits a request that has arrived completely. A large one already has its permits.
 async fn admit(
     frame: Bytes,
-    arriving: Option<LargeRequest>,
+    large_request: Option<LargeRequest>,
     admission: &Admission,
     ctx: &Context,
 ) -> (Permit, Bytes, FrameMemory) {
-    match arriving {
+    match large_request {
         Some(LargeRequest { in_flight, memory, budget, .. }) if budget.is(ctx.budgets.large()) => {
             (in_flight, frame, FrameMemory::Call { _permit: memory })
         }
@@ -229,20 +229,20 @@ async fn admit(
     }
 }
 
-/// Reads more bytes from the socket. `arriving` is the large request to which they belong, if any. The connection has been idle
+/// Reads more bytes from the socket. They belong to `large_request`, if there is one. The connection has been idle
 /// since `used_at`.
 async fn read_some(
     rd: &mut ReadHalf,
     frames: &mut FrameReader,
-    arriving: Option<&LargeRequest>,
+    large_request: Option<&LargeRequest>,
     used_at: Instant,
     ctx: &Context,
     shutdown: &mut Shutdown,
 ) -> Result<(), ReadEnd> {
     let idle_deadline = used_at + ctx.config.network.connections_max_idle.unwrap_or(NEVER);
-    let arriving = arriving.map(|request| (request, request.deadline(frames.received())));
+    let large_request = large_request.map(|request| (request, request.deadline(frames.received())));
     let too_slow = async {
-        let Some((LargeRequest { len, budget, .. }, deadline)) = arriving else {
+        let Some((LargeRequest { len, budget, .. }, deadline)) = large_request else {
             return std::future::pending().await;
         };
         clock::sleep_until(deadline).await;

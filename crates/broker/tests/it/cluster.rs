@@ -147,22 +147,22 @@ fn a_leader_gets_a_corrupt_record_from_another_replica() {
         for value in 0..5 {
             produce(&nodes, "t", 0, &format!("{value}")).await;
         }
-        let damaged = leader(&nodes[0]).await as usize;
-        nodes.remove(damaged - 1).stop().await;
-        let disk = Disk::open(&root.path().join(damaged.to_string())).unwrap();
+        let corrupted = leader(&nodes[0]).await as usize;
+        nodes.remove(corrupted - 1).stop().await;
+        let disk = Disk::open(&root.path().join(corrupted.to_string())).unwrap();
         let file = disk.open_file("t-0/00000000000000000000.log", Open::Write).await.unwrap();
         let whole = file.read_at(0, file.len().await.unwrap() as usize).await.unwrap();
         // The last byte of the second of five equal batches.
         let at = whole.len() as u64 / 5 * 2 - 1;
         file.write_at(at, vec![b"!".as_slice().into()]).await.unwrap();
         file.sync_data().await.unwrap();
-        nodes.insert(damaged - 1, start(root.path(), &voters, damaged).await);
+        nodes.insert(corrupted - 1, start(root.path(), &voters, corrupted).await);
         wait_for_isr(&nodes[0], "t", 3).await;
         assert_eq!(elect_preferred(&nodes[0]).await, [[0]]);
 
-        let node = &nodes[damaged - 1];
+        let node = &nodes[corrupted - 1];
         let deadline = clock::now() + TIMEOUT;
-        while leader(node).await != damaged as i32 {
+        while leader(node).await != corrupted as i32 {
             assert!(clock::now() < deadline, "it does not lead");
         }
         for offset in 0..5 {
@@ -178,7 +178,7 @@ fn a_leader_gets_a_corrupt_record_from_another_replica() {
                 }
             }
         }
-        assert_eq!(leader(node).await, damaged as i32);
+        assert_eq!(leader(node).await, corrupted as i32);
         assert_eq!(file.read_at(0, whole.len()).await.unwrap(), whole);
         for node in nodes {
             node.stop().await;

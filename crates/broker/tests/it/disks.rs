@@ -98,7 +98,7 @@ fn after_a_full_disk_has_space_again_its_partitions_lead_in_a_new_epoch() {
         assert!(node.monitor.health().is_err());
         // The metadata log still works, since it uses the reserve.
         client.create_topic("u", 1, &[]).await;
-        disk.make_room();
+        disk.free_space();
         let deadline = clock::now() + TIMEOUT;
         let offset = loop {
             match produce(&mut client, 1000).await {

@@ -91,32 +91,32 @@ mod tests {
         for upgrade_type in [UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE] {
             assert_eq!(check_one(METADATA_VERSION, 25, upgrade_type), Ok(()));
         }
-        let refused = |level, upgrade_type| check_one(METADATA_VERSION, level, upgrade_type).unwrap_err();
+        let rejected = |level, upgrade_type| check_one(METADATA_VERSION, level, upgrade_type).unwrap_err();
         let prefix = "Invalid update version";
         assert_eq!(
-            refused(26, UPGRADE),
+            rejected(26, UPGRADE),
             format!(
                 "{prefix} 26 for feature metadata.version. Local controller 1 only supports versions 7-25"
             )
         );
         assert_eq!(
-            refused(-1, UPGRADE),
+            rejected(-1, UPGRADE),
             format!("{prefix} -1 for feature metadata.version. A feature version cannot be less than 0.")
         );
-        assert!(refused(20, UPGRADE)
+        assert!(rejected(20, UPGRADE)
             .contains("without setting the upgrade type to either safe or unsafe downgrade."));
         assert_eq!(
-            refused(20, SAFE_DOWNGRADE),
+            rejected(20, SAFE_DOWNGRADE),
             "Unsupported metadata.version downgrade from 25 to 20. Refusing to perform the requested downgrade because \
              it might delete metadata information."
         );
-        assert!(refused(20, UNSAFE_DOWNGRADE)
+        assert!(rejected(20, UNSAFE_DOWNGRADE)
             .ends_with("Unsafe metadata downgrade is not supported in this version."));
-        assert!(refused(25, 0).ends_with("The controller does not support the given upgrade type."));
+        assert!(rejected(25, 0).ends_with("The controller does not support the given upgrade type."));
     }
 
     #[test]
-    fn a_feature_that_is_not_there_is_refused() {
+    fn a_feature_that_is_not_there_is_rejected() {
         assert_eq!(
             check_one("flying", 1, UPGRADE).unwrap_err(),
             "Invalid update version 1 for feature flying. Local controller 1 does not support this feature."

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use norn_protocol::ErrorCode;
 
-/// A filter that Kafka refuses, in its words.
+/// A filter that Kafka rejects, in its words.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum QuotaFilterError {
     #[error("Invalid empty entity type.")]

@@ -125,33 +125,33 @@ mod tests {
             altered.map_err(|error| (error.code(), error.to_string()))
         };
         assert_eq!(alter("t", 0, Some(&[1])), Ok(()));
-        let refused = |code, text: &str| Err((code, text.to_owned()));
+        let rejected = |code, text: &str| Err((code, text.to_owned()));
         let unknown = ErrorCode::UnknownTopicOrPartition;
-        assert_eq!(alter("u", 0, Some(&[1])), refused(unknown, "Unable to find a topic named u."));
-        assert_eq!(alter("t", 1, Some(&[1])), refused(unknown, "Unable to find partition t:1."));
+        assert_eq!(alter("u", 0, Some(&[1])), rejected(unknown, "Unable to find a topic named u."));
+        assert_eq!(alter("t", 1, Some(&[1])), rejected(unknown, "Unable to find partition t:1."));
         assert_eq!(
             alter("t", 0, None),
-            refused(ErrorCode::NoReassignmentInProgress, "No partition reassignment is in progress.")
+            rejected(ErrorCode::NoReassignmentInProgress, "No partition reassignment is in progress.")
         );
         let invalid = ErrorCode::InvalidReplicaAssignment;
         assert_eq!(
             alter("t", 0, Some(&[])),
-            refused(invalid, "The manual partition assignment includes an empty replica list.")
+            rejected(invalid, "The manual partition assignment includes an empty replica list.")
         );
         assert_eq!(
             alter("t", 0, Some(&[9, 1, 7])),
-            refused(
+            rejected(
                 invalid,
                 "The manual partition assignment includes broker 7, but no such broker is registered."
             )
         );
         assert_eq!(
             alter("t", 0, Some(&[1, 1])),
-            refused(invalid, "The manual partition assignment includes the broker 1 more than once.")
+            rejected(invalid, "The manual partition assignment includes the broker 1 more than once.")
         );
         assert_eq!(
             alter("t", 0, Some(&[1, 2])),
-            refused(ErrorCode::InvalidReplicationFactor, "The replication factor is changed from 1 to 2")
+            rejected(ErrorCode::InvalidReplicationFactor, "The replication factor is changed from 1 to 2")
         );
         assert_eq!(alter("t", 0, Some(&[2])).unwrap_err().0, invalid);
     }

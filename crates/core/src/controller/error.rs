@@ -76,10 +76,10 @@ pub enum ControllerError {
     BatchTooLarge,
     /// A log that cannot be opened would leave its partition offline from the start.
     #[error(
-        "The broker has too few file descriptors for {logs} more partition(s): the limit of open files (ulimit -n) leaves \
-         room for {room}."
+        "The broker has too few file descriptors for {logs} more partition(s): the limit of open files (ulimit -n) allows \
+         only {available} more."
     )]
-    TooFewDescriptors { logs: usize, room: usize },
+    TooFewDescriptors { logs: usize, available: usize },
     /// What only the setting allows.
     #[error("Topic {name} is internal: {what}. {INTERNAL_TOPICS_SETTING}=true on the broker allows it.")]
     InternalTopic { name: String, what: &'static str },

@@ -180,9 +180,9 @@ fn check_capacity(
             Some(now) if now.node == node => Some(now.logs_max),
             _ => registered(),
         };
-        let room = logs_max.map(|max| max.saturating_sub(image.replicas_on(node).all));
-        if let Some(room) = room.filter(|room| logs > *room) {
-            return Err(ControllerError::TooFewDescriptors { logs, room });
+        let available = logs_max.map(|max| max.saturating_sub(image.replicas_on(node).all));
+        if let Some(available) = available.filter(|available| logs > *available) {
+            return Err(ControllerError::TooFewDescriptors { logs, available });
         }
     }
     Ok(())

@@ -20,7 +20,7 @@ impl Group {
         if self.is_dead() {
             return ctx.reject_join(slot, request.member_id, ErrorCode::CoordinatorNotAvailable);
         }
-        if !self.has_room_for(&request.member_id, ctx) {
+        if !self.has_space_for(&request.member_id, ctx) {
             self.drop_member(&request.member_id, ctx);
             ctx.reject_join(slot, no_member(), ErrorCode::GroupMaxSizeReached);
             return self.maybe_complete_join(ctx);
@@ -43,7 +43,7 @@ impl Group {
 
     /// Whether the group is below its maximum size. During a rebalance only members that have joined count, so that
     /// the last to rejoin are rejected; otherwise all members do.
-    fn has_room_for(&self, member_id: &str, ctx: &StepContext) -> bool {
+    fn has_space_for(&self, member_id: &str, ctx: &StepContext) -> bool {
         match &self.state {
             State::Empty | State::Dead => true,
             State::PreparingRebalance(_) => {
@@ -97,7 +97,7 @@ impl Group {
     fn rejoin(&mut self, slot: Slot, request: JoinRequest, ctx: &mut StepContext) {
         let member = self.members.get(&request.member_id).expect("validated");
         let unchanged = member.protocols == request.protocols;
-        let tell_current = match &self.state {
+        let keeps_generation = match &self.state {
             // The first response may have been lost.
             State::CompletingRebalance { .. } => unchanged,
             // A leader that joins again requests a rebalance, since topics may have changed.
@@ -107,7 +107,7 @@ impl Group {
                 return ctx.reject_join(slot, request.member_id, ErrorCode::UnknownMemberId)
             }
         };
-        if tell_current {
+        if keeps_generation {
             let response = self.join_response(&request.member_id, false);
             ctx.reply(slot, Response::Join(response));
         } else {

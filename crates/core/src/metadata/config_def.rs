@@ -86,7 +86,7 @@ impl fmt::Display for Allowed {
 /// When a changed value of a broker's setting takes effect (KIP-226). Topic settings always do at once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum UpdateMode {
-    /// At the next start; AlterConfigs refuses it.
+    /// At the next start; AlterConfigs rejects it.
     ReadOnly,
     /// At once, set for one broker or for all. Kafka's documentation calls some of these settings cluster-wide; its
     /// brokers take a value for one broker all the same.
@@ -165,7 +165,7 @@ impl ConfigDef {
         self.kind == ConfigType::Password
     }
 
-    fn refuse(&self, value: &str) -> ConfigError {
+    fn invalid_value(&self, value: &str) -> ConfigError {
         let (name, value) = (self.name, if self.is_sensitive() { "[hidden]" } else { value }.to_owned());
         let allowed = match (self.kind, self.allowed) {
             (ConfigType::Boolean, Allowed::Any) => "true or false".to_owned(),
@@ -215,7 +215,9 @@ impl ConfigDef {
             ConfigType::Long => text.parse::<i64>().ok(),
             _ => None,
         };
-        number.filter(|number| self.in_bounds(*number, |bound| bound)).ok_or_else(|| self.refuse(value))
+        number
+            .filter(|number| self.in_bounds(*number, |bound| bound))
+            .ok_or_else(|| self.invalid_value(value))
     }
 
     /// The value in its stored form, as Kafka's `ConfigDef.convertToString` writes it. A password is not trimmed, since its
@@ -239,7 +241,7 @@ impl ConfigDef {
     /// The value as a flag.
     pub fn flag(&self, value: &str) -> Result<bool, ConfigError> {
         if self.kind != ConfigType::Boolean {
-            return Err(self.refuse(value));
+            return Err(self.invalid_value(value));
         }
         self.number(value).map(|number| number != 0)
     }
@@ -249,7 +251,7 @@ impl ConfigDef {
         let number = value.trim().parse::<f64>().ok().filter(|number| number.is_finite());
         number
             .filter(|number| self.in_bounds(*number, |bound| bound as f64))
-            .ok_or_else(|| self.refuse(value))
+            .ok_or_else(|| self.invalid_value(value))
     }
 
     /// Whether the text is a value of this setting.
@@ -261,13 +263,13 @@ impl ConfigDef {
             ConfigType::Double => self.fraction(value).map(drop),
             ConfigType::List => match self.allowed {
                 Allowed::EachOf(values) if !list(value).iter().all(|part| values.contains(part)) => {
-                    Err(self.refuse(value))
+                    Err(self.invalid_value(value))
                 }
                 _ => Ok(()),
             },
             ConfigType::String | ConfigType::Class | ConfigType::Password => {
                 if self.is_not_one_of(value.trim()) {
-                    return Err(self.refuse(value));
+                    return Err(self.invalid_value(value));
                 }
                 Ok(())
             }
@@ -325,7 +327,7 @@ mod tests {
         ConfigDef::new("some.bytes", ConfigType::Int, Some("7"), "").allowed(Allowed::AtLeast(4));
 
     #[test]
-    fn a_refusal_names_the_setting_the_value_and_what_is_allowed() {
+    fn the_error_names_the_setting_the_value_and_what_is_allowed() {
         for bad in ["", "abc", "3", "4.0", "1 2"] {
             let message = BYTES.check(bad).unwrap_err().to_string();
             assert_eq!(
@@ -339,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_above_its_type_is_told_both_bounds() {
+    fn the_error_for_a_number_above_its_type_has_both_bounds() {
         for bad in ["2147483648", "99999999999"] {
             let message = BYTES.check(bad).unwrap_err().to_string();
             assert!(message.ends_with("allowed is a whole number, 4 to 2147483647"), "{message}");

@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_that_lacks_a_chunk_or_has_one_too_many_is_refused() {
+    fn a_snapshot_that_lacks_a_chunk_or_has_one_too_many_is_rejected() {
         let state = state(3, 5, 10);
         let chunks: Vec<Bytes> = state.snapshot(64).collect();
         for missing in 0..chunks.len() {
@@ -288,9 +288,9 @@ mod tests {
     fn any_flipped_bit_and_any_missing_end_is_noticed() {
         let whole = state(2, 2, 3).snapshot(usize::MAX).next().unwrap();
         for bit in 0..whole.len() * 8 {
-            let mut damaged = whole.to_vec();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            let restored = State::restore([damaged]);
+            let mut corrupted = whole.to_vec();
+            corrupted[bit / 8] ^= 1 << (bit % 8);
+            let restored = State::restore([corrupted]);
             assert!(matches!(restored, Err(RestoreError::Checksum { .. })), "bit {bit}: {restored:?}");
         }
         (0..whole.len()).for_each(|end| assert!(State::restore([&whole[..end]]).is_err(), "{end} bytes"));

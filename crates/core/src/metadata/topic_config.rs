@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn contradicting_compaction_lags_are_refused() {
+    fn contradicting_compaction_lags_are_rejected() {
         let lags = overrides(&[("min.compaction.lag.ms", "20"), ("max.compaction.lag.ms", "10")]);
         let message = TopicConfig::with_overrides(&lags).unwrap_err().to_string();
         assert_eq!(message, "min.compaction.lag.ms (20) must not be more than max.compaction.lag.ms (10)");

@@ -23,7 +23,7 @@ pub(super) struct IsrRequests {
     is_unknown: bool,
     maybe_added: BTreeSet<NodeId>,
     /// The replicas that the last rejected request would have added.
-    refused: BTreeSet<NodeId>,
+    rejected: BTreeSet<NodeId>,
     not_before: Option<Instant>,
 }
 
@@ -57,14 +57,14 @@ impl IsrRequests {
         current.chain(&self.maybe_added).copied()
     }
 
-    /// Whether the controller has refused to add this replica when it was asked last.
-    pub fn has_refused(&self, node: NodeId) -> bool {
-        self.refused.contains(&node)
+    /// Whether the controller has rejected the request to add this replica when it was asked last.
+    pub fn was_rejected(&self, node: NodeId) -> bool {
+        self.rejected.contains(&node)
     }
 
-    /// Whether this replica cannot join now, because it was just refused.
+    /// Whether this replica cannot join now, because it was just rejected.
     pub fn is_pausing(&self, node: NodeId, now: Instant) -> bool {
-        self.has_refused(node) && self.not_before.is_some_and(|at| at > now)
+        self.was_rejected(node) && self.not_before.is_some_and(|at| at > now)
     }
 
     pub fn sent(&mut self, request: u64, added: BTreeSet<NodeId>) {
@@ -76,7 +76,7 @@ impl IsrRequests {
         match outcome {
             AlterOutcome::Committed => self.current = Some(current),
             AlterOutcome::Rejected => {
-                self.refused = current.added;
+                self.rejected = current.added;
                 self.not_before = Some(now + PAUSE);
             }
             AlterOutcome::Unknown => {

@@ -307,7 +307,7 @@ impl Leader {
                 None => isr.push((*node, KNOWN_MEMBER)),
                 Some(follower) if lags(follower) => {}
                 Some(_) if is_member => isr.push((*node, KNOWN_MEMBER)),
-                Some(_) if is_shrinking && self.isr_requests.has_refused(*node) => {}
+                Some(_) if is_shrinking && self.isr_requests.was_rejected(*node) => {}
                 Some(follower) => {
                     let Some(epoch) = follower.broker_epoch else { continue };
                     // A new leader's high watermark may be below committed records. Its log end at the epoch's start is not.

@@ -136,13 +136,13 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_refused_where_it_cannot_be_told_what_is_taken() {
+    fn nothing_is_rejected_if_the_number_in_use_is_unknown() {
         assert_eq!(taken(300, "/nowhere"), None);
         assert!((1..300).contains(&taken(300, OPEN).unwrap()));
     }
 
     #[test]
-    fn who_ran_out_is_told_of_the_limit() {
+    fn the_error_for_exhausted_descriptors_names_the_limit() {
         let error = explain(io::Error::from_raw_os_error(libc::EMFILE)).to_string();
         assert!(error.contains(&format!("(ulimit -n) is {}", limit().unwrap())), "{error}");
         let other = explain(io::Error::from_raw_os_error(libc::EIO));

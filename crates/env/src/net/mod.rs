@@ -26,7 +26,7 @@ use real as back;
 mod tests;
 
 /// Space that a read reserves if the buffer has none.
-const READ_ROOM: usize = 16 * 1024;
+const READ_RESERVE_BYTES: usize = 16 * 1024;
 
 /// A reserved address that does not accept connections yet. Clients are refused, and know that they can try again.
 /// With a listener that does not accept they would wait.
@@ -191,7 +191,7 @@ impl ReadHalf {
     /// number; 0 once the peer has ended its direction. Dropping the future loses nothing.
     pub async fn read_buf(&mut self, buf: &mut BytesMut) -> io::Result<usize> {
         if buf.len() == buf.capacity() {
-            buf.reserve(READ_ROOM);
+            buf.reserve(READ_RESERVE_BYTES);
         }
         idle(|| format!("bytes from {}", self.peer), self.half.read_buf(buf)).await
     }

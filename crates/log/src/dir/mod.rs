@@ -176,7 +176,7 @@ impl LogDir {
         &self.meta
     }
 
-    /// Makes the directory that of this cluster, durably, before it gets its first log. One that belongs to another is refused.
+    /// Makes the directory that of this cluster, durably, before it gets its first log. One that belongs to another is rejected.
     pub async fn join_cluster(&mut self, cluster_id: &str) -> Result<(), DirError> {
         meta_properties::check_cluster(&self.meta, self.files.dir(), cluster_id)?;
         self.change_meta(|meta| meta.cluster_id = Some(cluster_id.to_owned())).await

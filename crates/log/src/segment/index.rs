@@ -179,8 +179,8 @@ mod tests {
     #[test]
     fn a_torn_block_leaves_the_blocks_before_it() {
         let first = encode_block(&entries(0..10)).len();
-        for cut in first..file().len() - SEAL_LEN {
-            let decoded = decode(&file()[..cut]);
+        for truncate_at in first..file().len() - SEAL_LEN {
+            let decoded = decode(&file()[..truncate_at]);
             assert_eq!(decoded.entries, entries(0..10));
             assert_eq!(decoded.blocks_len as usize, first);
             assert_eq!(decoded.seal, None);

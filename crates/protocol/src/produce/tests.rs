@@ -85,14 +85,14 @@ proptest! {
         request in any_request(),
         version in 3i16..=13,
         flips in prop::collection::vec((any::<prop::sample::Index>(), 0u8..8), 0..3),
-        cut in any::<prop::sample::Index>(),
+        truncate_at in any::<prop::sample::Index>(),
     ) {
         let mut bytes = encoded(&request, version).to_vec();
         for (at, bit) in flips {
             let at = at.index(bytes.len());
             bytes[at] ^= 1 << bit;
         }
-        bytes.truncate(cut.index(bytes.len() + 1).max(bytes.len() / 2));
+        bytes.truncate(truncate_at.index(bytes.len() + 1).max(bytes.len() / 2));
         let body = Bytes::from(bytes);
         let ours = ProduceRequest::decode(version, &body);
         // The crate must not decode these bytes unchecked: it trusts lengths, and rejects strings that are not UTF-8.

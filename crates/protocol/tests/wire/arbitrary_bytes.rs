@@ -89,12 +89,12 @@ proptest! {
     }
 
     #[test]
-    fn damaged_requests(
+    fn corrupt_requests(
         (key, version) in any_api(),
         seed in any::<u64>(),
         flips in prop::collection::vec((any::<prop::sample::Index>(), 0u8..8), 0..4),
         lie in prop::option::of((any::<prop::sample::Index>(), prop::sample::select(&LIES[..]))),
-        cut in prop::option::of(any::<prop::sample::Index>()),
+        truncate_at in prop::option::of(any::<prop::sample::Index>()),
     ) {
         let mut frame = codec::frame(key, version, &codec::body(key, version, seed));
         let intact = frame.len();
@@ -106,16 +106,16 @@ proptest! {
         for (at, bit) in flips {
             frame[at.index(intact)] ^= 1 << bit;
         }
-        frame.truncate(cut.map_or(intact, |cut| cut.index(intact)));
+        frame.truncate(truncate_at.map_or(intact, |truncate_at| truncate_at.index(intact)));
         check_frame(frame)?;
     }
 
     #[test]
-    fn damaged_batches(
+    fn corrupt_batches(
         records in any_records(),
         codec in 0u8..5,
         flips in prop::collection::vec((any::<prop::sample::Index>(), 0u8..8), 0..4),
-        cut in prop::option::of(any::<prop::sample::Index>()),
+        truncate_at in prop::option::of(any::<prop::sample::Index>()),
         true_crc in any::<bool>(),
     ) {
         let compression = Compression::from_code(codec).unwrap();
@@ -124,7 +124,7 @@ proptest! {
         for (at, bit) in flips {
             bytes[at.index(batch.len())] ^= 1 << bit;
         }
-        bytes.truncate(cut.map_or(batch.len(), |cut| cut.index(batch.len())));
+        bytes.truncate(truncate_at.map_or(batch.len(), |truncate_at| truncate_at.index(batch.len())));
         if true_crc && bytes.len() > 21 {
             let crc = crc32c::crc32c(&bytes[21..]);
             bytes[17..21].copy_from_slice(&crc.to_be_bytes());

@@ -89,7 +89,7 @@ impl<S: StateMachine> Core<S> {
         proposal.set_transition(transition);
         proposal.set_changes(changes.into());
         proposal.context = members.map(Members::encode).unwrap_or_default();
-        // Refused while a leadership is being transferred.
+        // Rejected while a leadership is being transferred.
         let _ = self.node.propose_conf_change(Vec::new(), proposal);
     }
 }

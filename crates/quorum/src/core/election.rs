@@ -8,7 +8,7 @@ use raft::{Raft, StateRole};
 
 /// The ticks between the campaigns of two followers whose leader has ended. Both at once could split the vote, and then each
 /// waits for a whole election timeout.
-const TURN_TICKS: usize = 2;
+const STAGGER_TICKS: usize = 2;
 
 /// A small random number generator (SplitMix64), which is not for secrets.
 #[derive(Debug, Clone)]
@@ -59,8 +59,8 @@ impl Elections {
     pub fn campaign_soon(&mut self, raft: &mut Raft<Storage>, gone: u64) {
         self.replace_timeout(raft);
         let voters = raft.prs().conf().voters().ids();
-        let turn = voters.iter().filter(|voter| *voter != gone && *voter < raft.id).count();
-        raft.election_elapsed = self.timeout.saturating_sub(1 + turn * TURN_TICKS);
+        let rank = voters.iter().filter(|voter| *voter != gone && *voter < raft.id).count();
+        raft.election_elapsed = self.timeout.saturating_sub(1 + rank * STAGGER_TICKS);
     }
 
     /// Replaces raft-rs's timeout by this node's own. Returns whether role, term or leader have changed.

@@ -71,10 +71,10 @@ struct World {
     /// nobody else has a log by which it would be known.
     former: BTreeMap<u64, Rc<Disk>>,
     processes: BTreeMap<u64, Rc<Process>>,
-    /// By who asked, and whom.
+    /// By the node that asked, and the node that was asked.
     answers: BTreeMap<(u64, u64), Rc<Hello>>,
     faults: Faults,
-    /// Who has taken part under each Raft id of a founding.
+    /// The directory that has taken part under each Raft id of a founding.
     owners: Rc<BTreeMap<(Founders, u64), Member>>,
 }
 
@@ -197,9 +197,9 @@ impl World {
                 let hello = Hello::clone(&self.answers[&(node, other)]);
                 let answer = Event::Answer { asked: other, hello };
                 self.answers.remove(&(node, other));
-                self.tell(node, answer.clone())?;
+                self.pass_event(node, answer.clone())?;
                 let once = self.processes[&node].founding.clone();
-                self.tell(node, answer)?;
+                self.pass_event(node, answer)?;
                 return match self.processes[&node].founding == once {
                     true => Ok(()),
                     false => Err(format!("an answer of node {other} counts twice at node {node}")),
@@ -240,10 +240,10 @@ impl World {
         self.disk(node).is_used = true;
         let founding = Founding::new(own, NODES.collect(), log);
         self.processes.insert(node, Rc::new(Process { founding, start: None, takes_part: false }));
-        self.tell(node, Event::Tick)
+        self.pass_event(node, Event::Tick)
     }
 
-    fn tell(&mut self, node: u64, event: Event) -> Result<(), String> {
+    fn pass_event(&mut self, node: u64, event: Event) -> Result<(), String> {
         let Some(process) = self.process(node) else { return Ok(()) };
         let mut actions = vec![];
         process.founding.step(event, &mut actions);

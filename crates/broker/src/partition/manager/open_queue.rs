@@ -47,27 +47,27 @@ impl OpenQueue {
     /// opened in another by now. The next call then returns another partition that waits for the first directory.
     pub fn pop(&mut self) -> Option<Id> {
         if self.next.is_empty() {
-            let released = |dir: &usize| self.has_place(*dir) && !self.dirs[*dir].waiting.is_empty();
+            let released = |dir: &usize| self.is_below_limit(*dir) && !self.dirs[*dir].waiting.is_empty();
             let dir = (0..self.dirs.len()).find(released)?;
             return self.dirs[dir].waiting.pop();
         }
         self.next.pop()
     }
 
-    fn has_place(&self, dir: usize) -> bool {
+    fn is_below_limit(&self, dir: usize) -> bool {
         self.dirs[dir].opening < OPENING_MAX
     }
 
     /// Counts an opening in the directory, which must [`end`](Self::end). Returns false if there are too many: then
     /// [`Self::pop`] returns the partition again after one of them.
     pub fn begin(&mut self, id: Id, dir: usize) -> bool {
-        let has_place = self.has_place(dir);
-        if has_place {
+        let is_below_limit = self.is_below_limit(dir);
+        if is_below_limit {
             self.dirs[dir].opening += 1;
         } else {
             self.dirs[dir].waiting.insert(id);
         }
-        has_place
+        is_below_limit
     }
 
     pub fn end(&mut self, dir: usize) {

@@ -201,7 +201,7 @@ impl Cluster {
     }
 
     /// Commits all that a request led to, and takes its answer.
-    fn settle(&mut self, actions: Vec<Action>) -> Asking {
+    fn run_actions(&mut self, actions: Vec<Action>) -> Asking {
         let ticket = Ticket(self.tickets);
         let mut batches = vec![];
         let mut answers = vec![];
@@ -235,7 +235,7 @@ impl Cluster {
 
     fn ask_for(&mut self, header: Option<RequestHeader>, request: Request) -> Asking {
         let actions = self.request(header, request);
-        self.settle(actions)
+        self.run_actions(actions)
     }
 
     fn ask(&mut self, request: Request) -> Response {

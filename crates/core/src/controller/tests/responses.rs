@@ -86,11 +86,11 @@ proptest! {
     #[test]
     fn truncated_and_random_bytes_are_read_without_a_panic(
         response in any_response(),
-        cut in any::<prop::sample::Index>(),
+        truncate_at in any::<prop::sample::Index>(),
         bytes in prop::collection::vec(any::<u8>(), 0..100),
     ) {
         let encoded = response.encode();
-        let _ = Response::decode(&encoded[..cut.index(encoded.len())]);
+        let _ = Response::decode(&encoded[..truncate_at.index(encoded.len())]);
         let _ = Response::decode(&bytes);
     }
 }

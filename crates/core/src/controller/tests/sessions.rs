@@ -152,7 +152,7 @@ fn a_second_process_registers_only_if_the_first_does_not_answer() {
     assert!(probed(&mut cluster, false).is_empty(), "nobody waits for it any more");
     assert!(is_probe(&succeed(&mut cluster, 7, Some(1))));
     let actions = probed(&mut cluster, false);
-    assert_eq!(cluster.settle(actions).response, Response::BrokerRegistered { epoch: BrokerEpoch(2) });
+    assert_eq!(cluster.run_actions(actions).response, Response::BrokerRegistered { epoch: BrokerEpoch(2) });
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn a_registration_that_waits_is_decided_by_whatever_ends_the_session() {
     let first = Ticket(cluster.tickets - 1);
     assert!(matches!(replaced[..], [Action::NotController { ticket }] if ticket == first));
     let actions = cluster.silence(1);
-    assert_eq!(cluster.settle(actions).response, Response::BrokerRegistered { epoch: BrokerEpoch(2) });
+    assert_eq!(cluster.run_actions(actions).response, Response::BrokerRegistered { epoch: BrokerEpoch(2) });
     assert_eq!(cluster.image().broker(NodeId(1)).unwrap().incarnation, Uuid::from_u128(8));
     assert!(matches!(succeed(&mut cluster, 9, Some(2))[..], [Action::Probe { .. }]));
     let ticket = Ticket(cluster.tickets);
@@ -178,10 +178,10 @@ fn a_registration_that_was_delayed_does_not_replace_a_newer_one() {
     let stale = Response::Failed(failed(ControllerError::StaleRegistration { node: NodeId(1) }));
     for previous in [None, Some(1), Some(3)] {
         let actions = succeed(&mut cluster, 6, previous);
-        let asking = cluster.settle(actions);
+        let asking = cluster.run_actions(actions);
         assert_eq!((asking.response, asking.batches), (stale.clone(), vec![]), "{previous:?}");
     }
     let actions = succeed(&mut cluster, 7, Some(1));
     let again = Response::BrokerRegistered { epoch: BrokerEpoch(2) };
-    assert_eq!(cluster.settle(actions).response, again, "a retry has its epoch");
+    assert_eq!(cluster.run_actions(actions).response, again, "a retry has its epoch");
 }

@@ -176,7 +176,7 @@ fn no_more_logs_are_created_than_their_broker_can_open() {
         let (ticket, capacity) = (Ticket(cluster.tickets), LogCapacity { node: NodeId(1), logs_max: 3 });
         let actions =
             cluster.step(Event::Requested(Asked { ticket, header: None, capacity: Some(capacity), request }));
-        cluster.settle(actions).response
+        cluster.run_actions(actions).response
     };
     let of = |name: &str, topic, assignments| CreatableTopic {
         id: id(topic),
@@ -186,7 +186,7 @@ fn no_more_logs_are_created_than_their_broker_can_open() {
     let three = of("three", 2, &[&[1], &[1], &[1]]);
     let (one, other) = (of("one", 3, &[&[1]]), of("other", 4, &[&[2], &[2]]));
     let Response::Topics(topics) = ask(create_all(vec![three, one, other])) else { panic!() };
-    let few = |logs, room| failed(ControllerError::TooFewDescriptors { logs, room });
+    let few = |logs, available| failed(ControllerError::TooFewDescriptors { logs, available });
     assert_eq!(topics[0], Err(few(3, 2)));
     assert!(topics[1].is_ok() && topics[2].is_ok());
     assert_eq!(ask(grow("one", 3, Some(&[&[1], &[1]]))), Response::Items(vec![Err(few(2, 1))]));

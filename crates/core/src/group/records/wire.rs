@@ -156,7 +156,7 @@ impl Writer {
     /// Writes a string of at most `i16::MAX` bytes. The coordinator has checked its strings against `NAME_LEN_MAX`
     /// when they arrived.
     pub(super) fn string(&mut self, value: &str) {
-        let len = i16::try_from(value.len()).expect("names are bounded when a request is taken in");
+        let len = i16::try_from(value.len()).expect("names are bounded when a request is validated");
         self.i16(len);
         self.bytes.put_slice(value.as_bytes());
     }
@@ -170,7 +170,7 @@ impl Writer {
 
     /// Writes a string of a flexible version, which begins with its length + 1 as an unsigned varint.
     pub(super) fn compact_string(&mut self, value: &str) {
-        let len = u32::try_from(value.len()).expect("names are bounded when a request is taken in");
+        let len = u32::try_from(value.len()).expect("names are bounded when a request is validated");
         self.unsigned_varint(len + 1);
         self.bytes.put_slice(value.as_bytes());
     }

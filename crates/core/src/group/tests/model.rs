@@ -328,7 +328,7 @@ impl Model {
             Record::Group { group: of, value } if of == group => Some(value.as_ref()),
             _ => None,
         });
-        let value = latest.flatten().expect("an assignment is told only when it is in the log");
+        let value = latest.flatten().expect("an assignment is sent only when it is in the log");
         assert_eq!(value.generation, generation);
         let member = value.members.iter().find(|member| member.member_id == *member_id).expect("a member");
         assert_eq!(member.assignment, *assignment);

@@ -164,13 +164,13 @@ proptest! {
     #[test]
     fn a_truncated_or_changed_batch_is_read_without_a_panic(
         records in prop::collection::vec(any_record(), 1..5),
-        cut in any::<prop::sample::Index>(),
+        truncate_at in any::<prop::sample::Index>(),
         at in any::<prop::sample::Index>(),
         byte in any::<u8>(),
     ) {
         let batch = Batch { records };
         let mut bytes = batch.encode().to_vec();
-        match Batch::decode(&bytes[..cut.index(bytes.len())]) {
+        match Batch::decode(&bytes[..truncate_at.index(bytes.len())]) {
             // Truncated between two records. An entry of the metadata log has a checksum around it.
             Ok(read) => prop_assert!(batch.records.starts_with(&read.records)),
             Err(error) => prop_assert!(matches!(error, RecordError::Malformed { .. }), "{}", error),

@@ -211,14 +211,14 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_snapshot_is_refused(
+    fn a_corrupt_snapshot_is_rejected(
         records in prop::collection::vec(any_record(), 0..20),
         bit in any::<prop::sample::Index>(),
-        cut in any::<prop::sample::Index>(),
+        truncate_at in any::<prop::sample::Index>(),
     ) {
         let mut bytes = history(records).state.snapshot(usize::MAX).next().unwrap().to_vec();
         prop_assert!(State::restore([&bytes]).is_ok());
-        prop_assert!(State::restore([&bytes[..cut.index(bytes.len())]]).is_err());
+        prop_assert!(State::restore([&bytes[..truncate_at.index(bytes.len())]]).is_err());
         let bit = bit.index(bytes.len() * 8);
         bytes[bit / 8] ^= 1 << (bit % 8);
         let restored = State::restore([&bytes]);

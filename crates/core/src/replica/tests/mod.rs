@@ -195,7 +195,7 @@ fn what_recovery_kept_is_committed_on_the_only_replica() {
 }
 
 #[test]
-fn the_high_watermark_is_the_least_durable_end_in_sync() {
+fn the_high_watermark_is_the_lowest_flushed_offset_in_sync() {
     let mut node = Node::leading(sync(), &[1, 2], &[1, 2, 3]);
     node.append(10);
     assert_eq!(node.wait(1, Acks::Leader, 0, 9), []);
@@ -323,7 +323,7 @@ fn a_deadline_ends_the_wait_and_nothing_else() {
 }
 
 #[test]
-fn another_epoch_answers_all_who_wait() {
+fn another_epoch_answers_all_pending_requests() {
     let mut node = Node::leading(sync(), &[1], &[1]);
     node.append(5);
     node.wait(1, Acks::All, 0, 4);

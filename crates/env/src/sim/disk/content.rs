@@ -29,7 +29,7 @@ pub(super) struct Content {
     dirty: Vec<Change>,
     /// The number of changes ever removed from the front of `dirty`. With its length, this is the sequence number of
     /// the next change.
-    settled: u64,
+    completed: u64,
     dirty_bytes: u64,
     /// The allocated space, in bytes from the start of the file.
     reserved: u64,
@@ -67,12 +67,12 @@ impl Content {
 
     /// The number of changes so far, which a sync that begins now must make durable.
     pub(super) fn changes(&self) -> u64 {
-        self.settled + self.dirty.len() as u64
+        self.completed + self.dirty.len() as u64
     }
 
     /// Makes the first `changes` durable, and a random part of the later ones.
     pub(super) fn sync(&mut self, changes: u64, rng: &Stream) {
-        let due = (changes.saturating_sub(self.settled) as usize).min(self.dirty.len());
+        let due = (changes.saturating_sub(self.completed) as usize).min(self.dirty.len());
         let due = if due < self.dirty.len() && rng.chance(0.5) { self.dirty.len() } else { due };
         self.write_back(due);
     }
@@ -82,7 +82,7 @@ impl Content {
     pub(super) fn sync_failed(&mut self, rng: &Stream) -> Loss {
         let len = self.cache.len();
         let dirty = self.take_dirty();
-        let loss = crash::settle(&mut self.durable, dirty, rng);
+        let loss = crash::persist_some(&mut self.durable, dirty, rng);
         if rng.chance(0.5) {
             self.cache = self.durable.clone();
             self.cache.set_len(len);
@@ -97,7 +97,7 @@ impl Content {
     /// Acts as after a power loss: a part of the unwritten changes is lost, and the cache is empty.
     pub(super) fn power_lost(&mut self, rng: &Stream) -> Loss {
         let dirty = self.take_dirty();
-        let loss = crash::settle(&mut self.durable, dirty, rng);
+        let loss = crash::persist_some(&mut self.durable, dirty, rng);
         self.cache = self.durable.clone();
         self.reserved = self.reserved.min(self.cache.len());
         loss
@@ -125,7 +125,7 @@ impl Content {
     }
 
     fn take_dirty(&mut self) -> Vec<Change> {
-        self.settled = self.changes();
+        self.completed = self.changes();
         self.dirty_bytes = 0;
         std::mem::take(&mut self.dirty)
     }
@@ -134,7 +134,7 @@ impl Content {
     fn write_back(&mut self, count: usize) {
         let whole = count == self.dirty.len();
         for change in self.dirty.drain(..count) {
-            self.settled += 1;
+            self.completed += 1;
             match change {
                 Change::Len(len) => self.durable.set_len(len),
                 Change::Write { pos, bytes } => {

@@ -50,7 +50,7 @@ impl Luck {
 }
 
 /// Applies the surviving changes of `dirty` to `disk`.
-pub(super) fn settle(disk: &mut Image, dirty: Vec<Change>, rng: &Stream) -> Loss {
+pub(super) fn persist_some(disk: &mut Image, dirty: Vec<Change>, rng: &Stream) -> Loss {
     let mut loss = Loss::default();
     if dirty.is_empty() {
         return loss;
@@ -141,7 +141,11 @@ fn scatter(disk: &mut Image, dirty: Vec<Change>, survival: f64, rng: &Stream) ->
 
 /// Applies the surviving changes of names to the durable directories, which become the only view. A lost change also
 /// loses later ones of the same names and files.
-pub(super) fn settle_names(dirs: &mut BTreeMap<Ino, Dir>, changes: Vec<DirChange>, rng: &Stream) -> Loss {
+pub(super) fn persist_some_names(
+    dirs: &mut BTreeMap<Ino, Dir>,
+    changes: Vec<DirChange>,
+    rng: &Stream,
+) -> Loss {
     let mut loss = Loss::default();
     let luck = if changes.is_empty() { Luck::Nothing } else { Luck::draw(changes.len(), rng) };
     let mut lost_places: BTreeSet<Place> = BTreeSet::new();

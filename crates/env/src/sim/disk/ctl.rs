@@ -287,10 +287,10 @@ mod tests {
             let (first, second) = (ctl.fail(key, rule()), ctl.fail(key, rule()));
             let (low, _high) = (ctl.limit(key, "/data", 8 << 10), ctl.limit(key, "/data", 64 << 10));
             assert_eq!(write().await, Err(Some(libc::EIO)));
-            assert_eq!((ctl.end_failure(key, first), ctl.stats(key).no_room), (1, 0));
+            assert_eq!((ctl.end_failure(key, first), ctl.stats(key).no_space), (1, 0));
             assert_eq!(write().await, Err(Some(libc::EIO)));
             assert_eq!(write().await, Err(Some(libc::ENOSPC)));
-            assert_eq!((ctl.end_failure(key, second), ctl.stats(key).no_room), (1, 1));
+            assert_eq!((ctl.end_failure(key, second), ctl.stats(key).no_space), (1, 1));
             ctl.end_limit(key, low);
             assert_eq!(write().await, Ok(()));
         });

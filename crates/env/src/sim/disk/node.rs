@@ -27,7 +27,7 @@ pub struct DiskStats {
     /// Operations that an injected error has made fail.
     pub failures: u64,
     /// Operations that failed because the disk was full.
-    pub no_room: u64,
+    pub no_space: u64,
     /// Losses of power.
     pub power_losses: u64,
     /// Written bytes that power losses and failed syncs have destroyed.
@@ -117,7 +117,7 @@ impl Node {
     pub(super) fn count_failed(&mut self, failure: Option<i32>) {
         match failure {
             Some(_) => self.stats.failures += 1,
-            None => self.stats.no_room += 1,
+            None => self.stats.no_space += 1,
         }
     }
 

@@ -34,12 +34,12 @@ pub(in crate::dir) async fn replay(
     if !files.disk.exists(DIR).await.map_err(files.error("looking up", DIR))? {
         return Ok((ReplayPlan { next_sequence: 1, ..ReplayPlan::default() }, report));
     }
-    let JournalContent { frames, damages, newest } = read_files(files, config).await?;
+    let JournalContent { frames, corruptions, newest } = read_files(files, config).await?;
     report.newest_file = newest.map(|(_, path)| path);
     report.frames = frames.len() as u64;
     let plan = replay_plan::plan(frames);
-    let counts = |damage: &Damage| damage.before > plan.live_from;
-    report.corrupt = damages.into_iter().filter(counts).map(|damage| (damage.file, damage.at)).collect();
+    let counts = |found: &CorruptFrames| found.before > plan.live_from;
+    report.corrupt = corruptions.into_iter().filter(counts).map(|found| (found.file, found.at)).collect();
     for (key, operations) in &plan.segments {
         write_segment(files, key, operations, &mut report).await?;
     }
@@ -52,7 +52,7 @@ pub(in crate::dir) async fn replay(
 /// Corrupt frames that valid ones follow. They are reported only if the replay needs them, since only those were surely
 /// durable. Older frames may be torn: a process may have begun to overwrite their file, and the power may have failed before
 /// the sync.
-struct Damage {
+struct CorruptFrames {
     file: String,
     at: u64,
     /// All sequences of the lost frames are below this one.
@@ -64,7 +64,7 @@ struct Damage {
 struct JournalContent {
     /// The valid frames with their sequences, in order.
     frames: Vec<(u64, JournalFrame)>,
-    damages: Vec<Damage>,
+    corruptions: Vec<CorruptFrames>,
     /// The sequence of the latest frame, and its file.
     newest: Option<(u64, String)>,
 }
@@ -93,7 +93,7 @@ async fn read_files(files: &Files, config: JournalConfig) -> Result<JournalConte
     let lost = (0..config.files)
         .map(ring_files::path)
         .filter(|path| content.newest.is_some() && !paths.contains(path));
-    content.damages.extend(lost.map(|file| Damage { file, at: 0, before: u64::MAX }));
+    content.corruptions.extend(lost.map(|file| CorruptFrames { file, at: 0, before: u64::MAX }));
     content.frames.sort_by_key(|(sequence, _)| *sequence);
     Ok(content)
 }
@@ -101,7 +101,7 @@ async fn read_files(files: &Files, config: JournalConfig) -> Result<JournalConte
 impl JournalContent {
     /// Adds the frames of a file from position `at` on. Whatever is before it is corrupt.
     fn add_file(&mut self, files: &Files, path: &str, bytes: &Bytes, mut at: usize) -> Result<(), DirError> {
-        let mut damaged = (at > 0).then_some(0);
+        let mut corrupt_from = (at > 0).then_some(0);
         loop {
             let scan = frames::scan(bytes, at, None);
             tracing::debug!(
@@ -113,15 +113,15 @@ impl JournalContent {
                 tail = ?scan.tail,
                 "journal file read"
             );
-            if let (Some(at), Some(next)) = (damaged.take(), scan.frames.first()) {
-                self.damages.push(Damage { file: path.to_owned(), at, before: next.sequence });
+            if let (Some(at), Some(next)) = (corrupt_from.take(), scan.frames.first()) {
+                self.corruptions.push(CorruptFrames { file: path.to_owned(), at, before: next.sequence });
             }
             self.newest =
                 self.newest.take().max(scan.frames.last().map(|last| (last.sequence, path.to_owned())));
             for Frame { sequence, at, payload } in scan.frames {
                 match entry::decode(payload) {
                     Some(decoded) => self.frames.push((sequence, decoded)),
-                    None => self.damages.push(Damage {
+                    None => self.corruptions.push(CorruptFrames {
                         file: path.to_owned(),
                         at: at as u64,
                         before: sequence + 1,
@@ -133,7 +133,7 @@ impl JournalContent {
                 Tail::Newer { version } => {
                     return Err(DirError::NewerJournal { dir: files.dir(), file: path.to_owned(), version })
                 }
-                Tail::Corrupt { next } => (at, damaged) = (next, Some(scan.end as u64)),
+                Tail::Corrupt { next } => (at, corrupt_from) = (next, Some(scan.end as u64)),
             }
         }
     }

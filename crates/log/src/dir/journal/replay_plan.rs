@@ -200,8 +200,8 @@ mod tests {
     fn a_truncation_drops_writes_to_later_segments() {
         let later =
             Change::Range { segment: Offset(9), position: 0, bytes: vec![Bytes::from_static(b"old")] };
-        for cut in [truncating(2), truncated(2)] {
-            let plan = planned(vec![range(0, b"abcd"), later.clone(), cut]);
+        for truncation in [truncating(2), truncated(2)] {
+            let plan = planned(vec![range(0, b"abcd"), later.clone(), truncation]);
             assert_eq!(plan.segments.keys().map(|(_, base)| *base).collect::<Vec<_>>(), [SEGMENT]);
         }
     }
@@ -236,13 +236,13 @@ mod tests {
     #[derive(Debug, Clone)]
     enum Step {
         Append(Vec<u8>),
-        Cut(prop::sample::Index),
+        Truncate(prop::sample::Index),
     }
 
     fn step() -> impl Strategy<Value = Step> {
         prop_oneof![
             3 => prop::collection::vec(any::<u8>(), 1..8).prop_map(Step::Append),
-            1 => any::<prop::sample::Index>().prop_map(Step::Cut),
+            1 => any::<prop::sample::Index>().prop_map(Step::Truncate),
         ]
     }
 
@@ -262,7 +262,7 @@ mod tests {
                         changes.push(range(file.len() as u64, &bytes));
                         file.extend_from_slice(&bytes);
                     }
-                    Step::Cut(at) => {
+                    Step::Truncate(at) => {
                         let len = at.index(file.len() + 1);
                         changes.push(truncating(len as u64));
                         file.truncate(len);

@@ -344,32 +344,32 @@ mod tests {
         let config = JournalConfig { files: 2, file_bytes: 1000 };
         let mut ring = Ring::new(config, open, 0, 4);
         let mut files = Files::default();
-        let mut durable_end = 0;
-        for (end, (synced, others, cut)) in (1..).zip(steps) {
+        let mut flushed_offset = 0;
+        for (end, (synced, others, truncate_at)) in (1..).zip(steps) {
             // Entries of other logs make the frames of different lengths.
             let other =
                 |n| Entry { log: format!("other-{n}").into(), change: Change::Flushed(recovery_point(1)) };
             let mut entries: Vec<Entry> = (0..others).map(other).collect();
             entries.push(Entry { log: "t-0".into(), change: Change::Flushed(recovery_point(end)) });
             let pieces = encode_group_commit(&entries);
-            let logs = [("t-0".into(), flushed(durable_end))].into();
+            let logs = [("t-0".into(), flushed(flushed_offset))].into();
             let unsynced = if synced { None } else { ring.plan_unsynced(pieces.clone()) };
             let synced = unsynced.is_none();
             let write = unsynced.or_else(|| ring.plan(pieces, &logs)).expect("nothing is dirty");
-            let part = cut.index(write.buffers.concat().len() + 1);
+            let part = truncate_at.index(write.buffers.concat().len() + 1);
             // The power goes while it is written, with or without what was not synced before.
             for base in [&files.durable, &files.cached] {
                 let mut left = base.clone();
                 put(&mut left, &write, part);
-                assert!(found(&left) >= durable_end, "{} of {durable_end}", found(&left));
+                assert!(found(&left) >= flushed_offset, "{} of {flushed_offset}", found(&left));
             }
             put(&mut files.cached, &write, usize::MAX);
-            assert_eq!(found(&files.cached), end, "a kill leaves change was written last");
+            assert_eq!(found(&files.cached), end, "a kill leaves what was written last");
             if synced {
                 put(&mut files.durable, &write, usize::MAX);
                 files.durable.insert(write.file.path().to_owned(), files.cached[write.file.path()].clone());
                 ring.written(&write, &[], &BTreeMap::new());
-                durable_end = end;
+                flushed_offset = end;
             }
         }
     }

@@ -4,7 +4,7 @@ use super::*;
 use crate::dir::group_commit::queue::Submission;
 
 /// Changes a byte after the first frame of each journal file that `chosen` selects by its first sequence.
-async fn damage_journal(root: &Path, chosen: impl Fn(u64, u64) -> bool) {
+async fn corrupt_frames(root: &Path, chosen: impl Fn(u64, u64) -> bool) {
     let disk = Disk::open(root).unwrap();
     let mut files = vec![];
     for file in disk.list(".journal").await.unwrap() {
@@ -22,7 +22,7 @@ async fn damage_journal(root: &Path, chosen: impl Fn(u64, u64) -> bool) {
 }
 
 #[test]
-fn only_damage_to_frames_that_count_is_corruption() {
+fn only_corrupt_frames_that_the_replay_needs_are_reported() {
     run(|| async {
         let root = tempfile::tempdir().unwrap();
         let (dir, task) = open(root.path()).await;
@@ -30,12 +30,12 @@ fn only_damage_to_frames_that_count_is_corruption() {
         crash(dir, task).await;
         let (dir, task) = open(root.path()).await;
         crash(dir, task).await;
-        damage_journal(root.path(), |sequence, newest| sequence != newest).await;
+        corrupt_frames(root.path(), |sequence, newest| sequence != newest).await;
         let (dir, task) = open(root.path()).await;
         assert!(!dir.is_journal_corrupt);
         fill(&dir, 1, 5).await;
         crash(dir, task).await;
-        damage_journal(root.path(), |sequence, newest| sequence == newest).await;
+        corrupt_frames(root.path(), |sequence, newest| sequence == newest).await;
         assert!(open(root.path()).await.0.is_journal_corrupt);
     });
 }
@@ -47,7 +47,7 @@ fn logs_verify_their_epochs_until_all_were_opened_after_a_corrupt_journal() {
         let (dir, task) = open(root.path()).await;
         fill(&dir, 2, 5).await;
         crash(dir, task).await;
-        damage_journal(root.path(), |sequence, newest| sequence == newest).await;
+        corrupt_frames(root.path(), |sequence, newest| sequence == newest).await;
         let (dir, task) = open(root.path()).await;
         crash(dir, task).await;
         let (dir, _task) = open(root.path()).await;
