@@ -1,4 +1,4 @@
-//! Checks rules about the source tree: dependencies, the use of the two builds, banned words, lengths, probes, and
+//! Checks rules about the source tree: dependencies, the use of the two builds, banned and private words, lengths, probes, and
 //! the commands in documents.
 //!
 //! Each check is a function from text (or `cargo metadata`) to a list of violations, with tests beside it.
@@ -14,6 +14,7 @@ pub mod documents;
 pub mod lengths;
 pub mod probes;
 pub mod source;
+pub mod terms;
 pub mod words;
 
 use std::fmt;

@@ -4,7 +4,7 @@
 
 use std::fs;
 
-use norn_tidy::{builds, deps, documents, lengths, probes, source, words, Violation};
+use norn_tidy::{builds, deps, documents, lengths, probes, source, terms, words, Violation};
 
 #[track_caller]
 fn nothing(mut found: Vec<Violation>) {
@@ -39,6 +39,11 @@ fn every_select_is_biased() {
 #[test]
 fn banned_words_are_not_used() {
     nothing(words::check(&tree()));
+}
+
+#[test]
+fn the_crates_use_the_terms_of_the_field() {
+    nothing(terms::check(&tree()));
 }
 
 #[test]

@@ -1,0 +1,104 @@
+//! Checks that the crates use the terms of Kafka, Raft and storage engines instead of private words for the same things.
+//!
+//! Unlike [`crate::words`], this also finds a word inside a name, in any case. Words with a legitimate meaning too, such as
+//! *point*, *held* or *refused*, are left to review.
+
+use crate::{source::Source, Violation};
+
+/// The forms of each private word or phrase, in lower case, and the term to use instead.
+const TERMS: &[(&[&str], &str)] = &[
+    (&["damage", "damages", "damaged"], "corruption, corrupt"),
+    (&["misfit", "misfits"], "replay error"),
+    (&["room", "rooms"], "space, capacity, or module"),
+    (&["durable end"], "flushed offset"),
+    (&["untold"], "unrecorded"),
+    (&["sync round", "sync rounds"], "group commit"),
+    (&["settle", "settles", "settled"], "recovered, completed"),
+    (&["taken up"], "become leader or follower, or occupied"),
+    (&["parked"], "pending"),
+    (&["patience"], "timeout"),
+    (&["chore", "chores"], "background task"),
+    (&["judge", "judges", "judged"], "validate"),
+    (&["set aside", "sets aside"], "quarantine"),
+    (&["bury", "buries", "buried"], "write a tombstone"),
+    (&["cut off", "cuts off"], "truncate, or disconnect"),
+];
+
+/// Finds private words in names, comments and literals of the crates.
+pub fn check(tree: &[Source]) -> Vec<Violation> {
+    let mut found = vec![];
+    for source in tree.iter().filter(|source| source.is_in(&["crates/"])) {
+        let words = words(&source.text);
+        for (forms, instead) in TERMS {
+            for form in *forms {
+                let parts: Vec<&str> = form.split(' ').collect();
+                let matches =
+                    words.windows(parts.len()).filter(|window| is_phrase(&source.text, window, &parts));
+                let what = format!("{form}: better {instead}");
+                found.extend(matches.map(|window| Violation::new(source.at(window[0].0), what.clone())));
+            }
+        }
+    }
+    found
+}
+
+/// Whether these consecutive words of `text` are `parts`, with only blanks, underscores and comment signs between them.
+fn is_phrase(text: &str, words: &[(usize, &str)], parts: &[&str]) -> bool {
+    let is_joined = |pair: &[(usize, &str)]| {
+        text[pair[0].0 + pair[0].1.len()..pair[1].0].chars().all(|c| " \n_/!".contains(c))
+    };
+    words.iter().zip(parts).all(|((_, word), part)| word.eq_ignore_ascii_case(part))
+        && words.windows(2).all(is_joined)
+}
+
+/// The words of a text with their positions. Names in snake case and camel case are split into their words.
+fn words(text: &str) -> Vec<(usize, &str)> {
+    let mut words = vec![];
+    let (mut start, mut previous) = (0, b' ');
+    for (at, byte) in text.bytes().chain([b' ']).enumerate() {
+        let is_hump = previous.is_ascii_lowercase() && byte.is_ascii_uppercase();
+        if previous.is_ascii_alphabetic() && (is_hump || !byte.is_ascii_alphabetic()) {
+            words.push((start, &text[start..at]));
+        }
+        if is_hump || !previous.is_ascii_alphabetic() {
+            start = at;
+        }
+        previous = byte;
+    }
+    words
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn found(path: &str, text: &str) -> Vec<String> {
+        check(&[Source::new(path, text)]).iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn each_private_word_is_reported_with_its_replacement() {
+        for (forms, instead) in TERMS {
+            for form in *forms {
+                let found = found("crates/a.rs", &format!("\n// µs {form}"));
+                assert_eq!(found, [format!("crates/a.rs:2: {form}: better {instead}")]);
+            }
+        }
+    }
+
+    #[test]
+    fn a_private_word_is_found_in_names_and_literals_and_across_lines() {
+        for text in
+            ["fn make_room()", "struct FrameDamage;", "READ_ROOM", "\"Damaged\"", "// durable\n// end"]
+        {
+            assert_eq!(found("crates/a.rs", text).len(), 1, "{text}");
+        }
+    }
+
+    #[test]
+    fn longer_words_expressions_and_files_outside_the_crates_are_not_reported() {
+        assert_eq!(found("crates/a.rs", "let headroom = durable_endpoint;"), [""; 0]);
+        assert_eq!(found("crates/a.rs", "durable >= end"), [""; 0]);
+        assert_eq!(found("sim/src/a.rs", "let room = 1;"), [""; 0]);
+    }
+}
