@@ -1,27 +1,82 @@
-//! Performs the I/O that the planner orders.
+//! Performs the I/O that the planner orders, and turns its completions into the planner's events.
 
-use super::planner::{BackgroundDone, Synced, SYNCS_MAX};
-use crate::dir::journal::ring::{BackgroundTask, SegmentKey};
-use crate::dir::journal::ring_files;
-use crate::durability::{LogKey, SyncError};
-use bytes::Bytes;
-use futures::stream::StreamExt;
-use norn_env::disk::{Disk, File};
 use std::collections::BTreeMap;
 use std::io;
 
+use bytes::Bytes;
+use futures::future::{BoxFuture, FutureExt, OptionFuture};
+use futures::stream::{FuturesUnordered, StreamExt};
+use norn_env::disk::{Disk, File};
+
+use super::planner::{Action, BackgroundDone, Event, Synced, SYNCS_MAX};
+use crate::dir::journal::ring::{BackgroundTask, SegmentKey};
+use crate::dir::journal::ring_files;
+use crate::durability::{LogKey, SyncError};
+
+/// The I/O in flight on one disk. The planner bounds it.
+pub(super) struct InFlight {
+    disk: Disk,
+    /// The length of each file of the journal.
+    file_bytes: u64,
+    syncs: FuturesUnordered<BoxFuture<'static, Synced>>,
+    journal: Option<BoxFuture<'static, io::Result<()>>>,
+    background: Option<BoxFuture<'static, BackgroundDone>>,
+}
+
+impl InFlight {
+    pub fn new(disk: Disk, file_bytes: u64) -> Self {
+        InFlight { disk, file_bytes, syncs: FuturesUnordered::new(), journal: None, background: None }
+    }
+
+    /// Adds an operation, which [`Self::next`] drives.
+    pub fn begin(&mut self, action: Action) {
+        match action {
+            Action::Sync { log, key, file, before } => self.syncs.push(sync(log, key, file, before).boxed()),
+            Action::WriteJournal { file, position, buffers, synced } => {
+                self.journal = Some(write_journal(file, position, buffers, synced).boxed());
+            }
+            Action::Background(work) => {
+                self.background = Some(ready_next_file(work, self.disk.clone(), self.file_bytes).boxed());
+            }
+        }
+    }
+
+    /// Waits until an operation completes. Pending for ever if there is none. Cancel-safe.
+    pub async fn next(&mut self) -> Event {
+        let Self { syncs, journal, background, .. } = self;
+        norn_env::select! {
+            Some(synced) = syncs.next(), if !syncs.is_empty() => Event::Synced(synced),
+            Some(done) = OptionFuture::from(journal.as_mut()) => {
+                *journal = None;
+                Event::JournalWritten(done)
+            }
+            Some(done) = OptionFuture::from(background.as_mut()) => {
+                *background = None;
+                Event::Background(done)
+            }
+            never = std::future::pending() => never,
+        }
+    }
+
+    /// Waits for the background task, if there is one.
+    pub async fn finish_background(&mut self) -> Option<Event> {
+        Some(Event::Background(self.background.take()?.await))
+    }
+
+    /// Describes the present operations, for the wait-for report.
+    pub fn description(&self) -> impl Fn() -> String {
+        let (syncs, writes) = (self.syncs.len(), self.journal.is_some());
+        move || format!("group commit: {syncs} syncs, journal write: {writes}")
+    }
+}
+
 /// Syncs a segment in place.
-pub(super) async fn sync(log: LogKey, key: SegmentKey, file: File, before: u64) -> Synced {
+async fn sync(log: LogKey, key: SegmentKey, file: File, before: u64) -> Synced {
     Synced { log, key, before, result: file.sync_data().await }
 }
 
 /// Writes to the journal, followed by an fdatasync if `synced`.
-pub(super) async fn write_journal(
-    file: File,
-    position: u64,
-    buffers: Vec<Bytes>,
-    synced: bool,
-) -> io::Result<()> {
+async fn write_journal(file: File, position: u64, buffers: Vec<Bytes>, synced: bool) -> io::Result<()> {
     match synced {
         // One thread does both, since each change of threads takes as long as half a sync.
         true => {
@@ -33,7 +88,7 @@ pub(super) async fn write_journal(
 }
 
 /// Frees or prepares the next file of the journal's ring.
-pub(super) async fn make_room(work: BackgroundTask, disk: Disk, file_bytes: u64) -> BackgroundDone {
+async fn ready_next_file(work: BackgroundTask, disk: Disk, file_bytes: u64) -> BackgroundDone {
     match work {
         BackgroundTask::Prepare(index) => {
             BackgroundDone::Prepared(index, ring_files::prepare(&disk, index, file_bytes).await)

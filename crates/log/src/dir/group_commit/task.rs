@@ -8,13 +8,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, FutureExt, OptionFuture};
-use futures::stream::{FuturesUnordered, StreamExt};
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::disk::Disk;
 use norn_env::task::{self, Shutdown};
 
-use super::io;
-use super::planner::{Action, BackgroundDone, Event, Planner, Synced};
+use super::io::{self, InFlight};
+use super::planner::{Event, Planner};
 use super::queue::Queue;
 use crate::dir::clean_shutdown::CleanShutdown;
 use crate::dir::journal::ring::Ring;
@@ -28,14 +27,9 @@ const GATHERING: Duration = Duration::from_millis(20);
 
 /// The task's state; see the module.
 pub(in crate::dir) struct GroupCommitTask {
-    disk: Disk,
-    config: JournalConfig,
     queue: Arc<Queue>,
     planner: Planner,
-    actions: Vec<Action>,
-    syncs: FuturesUnordered<BoxFuture<'static, Synced>>,
-    journal: Option<BoxFuture<'static, std::io::Result<()>>>,
-    background: Option<BoxFuture<'static, BackgroundDone>>,
+    in_flight: InFlight,
     timer: Option<(Instant, BoxFuture<'static, ()>)>,
     /// When pending changes of epochs are committed, if no caller waits for them before.
     gathering: Option<Instant>,
@@ -52,20 +46,8 @@ impl GroupCommitTask {
         recovered: BTreeSet<Arc<str>>,
     ) -> GroupCommitTask {
         let planner = Planner::new(disk.root().display().to_string(), config, ring, logs, recovered);
-        let (actions, syncs) = (Vec::new(), FuturesUnordered::new());
-        let (journal, background, timer, gathering) = (None, None, None, None);
-        GroupCommitTask {
-            disk,
-            config,
-            queue,
-            planner,
-            actions,
-            syncs,
-            journal,
-            background,
-            timer,
-            gathering,
-        }
+        let in_flight = InFlight::new(disk, config.file_bytes);
+        GroupCommitTask { queue, planner, in_flight, timer: None, gathering: None }
     }
 
     /// Runs until the directory is closed. Returns the clean-shutdown marker, or why the directory is offline. `None`
@@ -117,65 +99,38 @@ impl GroupCommitTask {
     }
 
     fn step(&mut self, event: Event) -> Result<(), SyncError> {
-        self.planner.step(event, clock::now(), &mut self.actions)?;
-        for action in std::mem::take(&mut self.actions) {
-            match action {
-                Action::Sync { log, key, file, before } => {
-                    self.syncs.push(io::sync(log, key, file, before).boxed());
-                }
-                Action::WriteJournal { file, position, buffers, synced } => {
-                    self.journal = Some(io::write_journal(file, position, buffers, synced).boxed());
-                }
-                Action::Background(work) => {
-                    let work = io::make_room(work, self.disk.clone(), self.config.file_bytes);
-                    self.background = Some(work.boxed());
-                }
-            }
-        }
+        let mut actions = Vec::new();
+        self.planner.step(event, clock::now(), &mut actions)?;
+        actions.into_iter().for_each(|action| self.in_flight.begin(action));
         Ok(())
     }
 
     async fn next_event(&mut self, closing: &mut Shutdown, closed: bool) -> Event {
-        let (syncs, writes) = (self.syncs.len(), self.journal.is_some());
         let at = [self.planner.next_deadline(), self.gathering].into_iter().flatten().min();
         if self.timer.as_ref().map(|(armed, _)| *armed) != at {
             self.timer = at.map(|at| (at, clock::sleep_until(at).boxed()));
         }
-        let GroupCommitTask { syncs: running, journal, background, timer, queue, .. } = self;
-        let timer = timer.as_mut().map(|(_, timer)| timer);
-        let mut has_fired = false;
+        let description = self.in_flight.description();
         let event = async {
             norn_env::select! {
-                Some(synced) = running.next(), if !running.is_empty() => Event::Synced(synced),
-                Some(done) = OptionFuture::from(journal.as_mut()), if journal.is_some() => Event::JournalWritten(done),
-                Some(done) = OptionFuture::from(background.as_mut()), if background.is_some() => Event::Background(done),
-                Some(()) = OptionFuture::from(timer), if at.is_some() => {
-                    has_fired = true;
+                done = self.in_flight.next() => done,
+                Some(()) = OptionFuture::from(self.timer.as_mut().map(|(_, timer)| timer)) => {
+                    self.timer = None;
                     Event::Tick
                 }
-                () = queue.added() => Event::Tick,
+                () = self.queue.added() => Event::Tick,
                 () = closing.signaled(), if !closed => Event::Closing,
             }
         };
-        let event =
-            task::idle(|| format!("group commit: {syncs} syncs, journal write: {writes}"), event).await;
-        if has_fired {
-            self.timer = None;
-        }
-        match event {
-            Event::JournalWritten(_) => self.journal = None,
-            Event::Background(_) => self.background = None,
-            _ => {}
-        }
-        event
+        task::idle(description, event).await
     }
 
     /// Syncs every segment with ranges that are durable only in the journal, which then has nothing to replay.
     async fn sync_all(&mut self) -> Result<(), SyncError> {
-        if let Some(background) = self.background.take() {
-            let done =
-                task::wait(|| "group commit: a background task, before closing".to_owned(), background).await;
-            self.step(Event::Background(done))?;
+        let background = self.in_flight.finish_background();
+        let done = task::wait(|| "group commit: a background task, before closing".to_owned(), background);
+        if let Some(done) = done.await {
+            self.step(done)?;
         }
         self.step(Event::HighWatermarks(self.queue.take_high_watermarks()))?;
         io::sync_all(self.planner.unsynced_segments()).await
