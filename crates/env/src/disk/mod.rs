@@ -267,6 +267,14 @@ impl File {
         Ok(())
     }
 
+    /// [`File::write_at`] followed by [`File::sync_data`], as one job for the disk's threads. The caller is woken once. An error
+    /// may be that of either.
+    pub async fn write_and_sync(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
+        self.early.change();
+        self.wait("sync", self.early.join()).await?;
+        self.wait("write and sync", self.back.write_and_sync(pos, bufs)).await
+    }
+
     /// Makes all completed writes, truncations and allocations durable, with the file's length (`fdatasync`). After
     /// an error their state is unknown, and a later success says nothing about them: never try again. What the cache
     /// shows of them is unknown too, so that all reads through this handle fail from then on.

@@ -349,6 +349,12 @@ impl File {
         self.0.disk.0.pool.run_then(Lane::Write, write, move || sync.sync_data()).await
     }
 
+    pub(super) async fn write_and_sync(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
+        let opened = self.0.clone();
+        let both = move || write_all(&opened.file, pos, bufs).and_then(|()| opened.sync_data());
+        self.0.disk.run(Lane::Write, both).await
+    }
+
     pub(super) async fn sync_data(&self) -> io::Result<()> {
         let opened = self.0.clone();
         self.0.disk.run(Lane::Sync, move || opened.sync_data()).await
@@ -413,8 +419,8 @@ mod tests {
         assert_eq!(refused(&link.join("below")), dangling);
         let own = dir.path().join("loop");
         std::os::unix::fs::symlink(&own, &own).unwrap();
-        let told = refused(&own);
-        assert!(told.contains("which cannot be followed: Too many levels of symbolic links"), "{told}");
+        let error = refused(&own);
+        assert!(error.contains("which cannot be followed: Too many levels of symbolic links"), "{error}");
         let no_directory = format!("{} is not a directory", file.display());
         assert_eq!(refused(&file), no_directory);
         assert_eq!(refused(&file.join("below")), no_directory);

@@ -25,7 +25,7 @@ fn run<F: Future>(f: impl FnOnce(Disk) -> F) -> F::Output {
 #[derive(Clone, Debug)]
 enum Op {
     Open(&'static str, Open),
-    Write { handle: usize, pos: u64, bufs: Vec<Vec<u8>>, begin_sync: bool },
+    Write { handle: usize, pos: u64, bufs: Vec<Vec<u8>>, sync: SyncWith },
     Read { handle: usize, pos: u64, len: usize },
     Truncate { handle: usize, len: u64 },
     Allocate { handle: usize, len: u64 },
@@ -40,6 +40,14 @@ enum Op {
     Exists(&'static str),
 }
 
+/// The sync that comes with a write.
+#[derive(Clone, Copy, Debug)]
+enum SyncWith {
+    None,
+    Begun,
+    Done,
+}
+
 const PATHS: [&str; 7] = ["a", "b", "d", "d/a", "d/b", "d/e", "d/e/a"];
 
 fn op() -> impl Strategy<Value = Op> {
@@ -50,8 +58,8 @@ fn op() -> impl Strategy<Value = Op> {
     let bufs = prop::collection::vec(prop::collection::vec(any::<u8>(), 0..3000), 0..4);
     prop_oneof![
         6 => (path(), how).prop_map(|(path, how)| Op::Open(path, how)),
-        8 => (handle(), place(), bufs, any::<bool>())
-            .prop_map(|(handle, pos, bufs, begin_sync)| Op::Write { handle, pos, bufs, begin_sync }),
+        8 => (handle(), place(), bufs, prop::sample::select(&[SyncWith::None, SyncWith::Begun, SyncWith::Done][..]))
+            .prop_map(|(handle, pos, bufs, sync)| Op::Write { handle, pos, bufs, sync }),
         6 => (handle(), place(), 0..9000usize).prop_map(|(handle, pos, len)| Op::Read { handle, pos, len }),
         2 => (handle(), place()).prop_map(|(handle, len)| Op::Truncate { handle, len }),
         2 => (handle(), place()).prop_map(|(handle, len)| Op::Allocate { handle, len }),
@@ -165,13 +173,14 @@ async fn write(
     writable: bool,
     pos: u64,
     bufs: Vec<Vec<u8>>,
-    begin_sync: bool,
+    sync: SyncWith,
 ) {
     let bytes: Vec<u8> = bufs.concat();
     let bufs = bufs.into_iter().map(Bytes::from).collect();
-    let got = match begin_sync {
-        true => file.write_and_begin_sync(pos, bufs).await,
-        false => file.write_at(pos, bufs).await,
+    let got = match sync {
+        SyncWith::None => file.write_at(pos, bufs).await,
+        SyncWith::Begun => file.write_and_begin_sync(pos, bufs).await,
+        SyncWith::Done => file.write_and_sync(pos, bufs).await,
     };
     if bytes.is_empty() {
         return;
@@ -208,10 +217,10 @@ async fn step(disk: &Disk, model: &mut Model, open: &mut Vec<Opened>, op: Op) {
                 open.push(Opened { file, number, writable: how != Open::Read });
             }
         }
-        Op::Write { handle, pos, bufs, begin_sync } => {
+        Op::Write { handle, pos, bufs, sync } => {
             let Some(Opened { file, number, writable }) = open.get(handle) else { return };
             let content = &mut model.files[*number];
-            write(file, content, *writable, pos, bufs, begin_sync).await;
+            write(file, content, *writable, pos, bufs, sync).await;
         }
         Op::Read { handle, pos, len } => {
             let Some(Opened { file, number, .. }) = open.get(handle) else { return };

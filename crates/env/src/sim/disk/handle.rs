@@ -284,6 +284,11 @@ impl File {
         Ok(async move { sync.await.unwrap_or_else(|stopped| Err(io::Error::other(stopped))) })
     }
 
+    pub(crate) async fn write_and_sync(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
+        self.write_at(pos, bufs).await?;
+        self.sync_data().await
+    }
+
     pub(crate) async fn sync_data(&self) -> io::Result<()> {
         let (ino, root, full) = (self.0.ino, self.0.root.clone(), self.0.full.clone());
         let sync_failed = self.0.sync_failed.clone();

@@ -78,11 +78,7 @@ async fn sync(log: LogKey, key: SegmentKey, file: File, before: u64) -> Synced {
 /// Writes to the journal, followed by an fdatasync if `synced`.
 async fn write_journal(file: File, position: u64, buffers: Vec<Bytes>, synced: bool) -> io::Result<()> {
     match synced {
-        // One thread does both, since each change of threads takes as long as half a sync.
-        true => {
-            file.write_and_begin_sync(position, buffers).await?;
-            file.sync_data().await
-        }
+        true => file.write_and_sync(position, buffers).await,
         false => file.write_at(position, buffers).await,
     }
 }
