@@ -13,8 +13,11 @@ use norn_env::disk::{File, Open};
 
 /// Directory of the ring's files. No log can have this name.
 pub(in crate::dir) const DIR: &str = ".journal";
-/// Bytes of zeros per write when a file is preallocated.
-const PREPARE_CHUNK_BYTES: usize = 1 << 20;
+/// Bytes of zeros per write when a file is preallocated. Linux caches a write in folios of up to its length, and each later sync
+/// of a frame goes through the whole folio. On ext4 that sync took 326 µs after writes of 64 KiB, and 371 µs after those of 1 MiB.
+const PREPARE_CHUNK_BYTES: usize = 128 << 10;
+/// Bytes of zeros per sync. Group commits wait behind it at the device: for 20 ms if a whole file is synced at once.
+const PREPARE_SYNC_BYTES: u64 = 1 << 20;
 
 pub(super) fn path(index: usize) -> String {
     format!("{DIR}/{index:04}")
@@ -175,8 +178,10 @@ async fn fill(disk: &norn_env::disk::Disk, index: usize, file_bytes: u64) -> std
         let length = zeros.len().min((file_bytes - position) as usize);
         file.write_at(position, vec![zeros.slice(..length)]).await?;
         position += length as u64;
+        if position.is_multiple_of(PREPARE_SYNC_BYTES) || position == file_bytes {
+            file.sync_data().await?;
+        }
     }
-    file.sync_data().await?;
     disk.sync_dir(DIR).await?;
     Ok(file)
 }
