@@ -16,6 +16,8 @@ pub const HEADER_LEN: usize = 17;
 pub const VERSION: u8 = 1;
 /// The largest payload of a frame, which bounds the memory of a reader. A longer length is corrupt.
 pub const PAYLOAD_MAX: usize = 256 << 20;
+/// Bytes that are compared with zeros at once.
+const ZEROS_AT_ONCE: usize = 4096;
 
 /// A valid frame of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -148,15 +150,16 @@ fn sequence_at(head: &[u8]) -> u64 {
 /// corrupt.
 fn classify_tail(bytes: &Bytes, at: usize, expected: Option<u64>) -> Tail {
     // Without an early exit, the compiler compares a whole block at once. A journal's file has megabytes of zeros.
-    if bytes[at..].chunks(4096).all(|block| block.iter().fold(0, |bits, byte| bits | byte) == 0) {
-        return Tail::Clean;
-    }
+    let is_used = |block: &[u8]| block.iter().fold(0, |bits, byte| bits | byte) != 0;
+    let Some(last_used) = bytes[at..].chunks(ZEROS_AT_ONCE).rposition(is_used) else { return Tail::Clean };
+    // A frame's version is not zero, so none begins in the zeros at the end.
+    let search_end = (at + (last_used + 1) * ZEROS_AT_ONCE).min(bytes.len().saturating_sub(HEADER_LEN - 1));
     // Without an expected sequence, the file's first frame is invalid: the file was never used.
     let Some(expected) = expected else { return Tail::Torn };
     // A later frame's sequence is higher by at most one for each header that fits. This filter keeps the search
     // linear, since few positions pass it and need their CRC computed.
     let highest = expected.saturating_add((bytes.len() - at) as u64 / HEADER_LEN as u64);
-    for next in at + 1..bytes.len().saturating_sub(HEADER_LEN - 1) {
+    for next in at + 1..search_end {
         let sequence = sequence_at(&bytes[next..next + HEADER_LEN]);
         if sequence > expected && sequence <= highest && !matches!(read_at(bytes, next), Read::Invalid) {
             return Tail::Corrupt { next };
@@ -193,6 +196,16 @@ mod tests {
         let scan = scan(&bytes.into(), 0, Some(7));
         assert_eq!((payloads(&scan), scan.end), (vec![b"one".to_vec(), vec![], b"three".to_vec()], end));
         assert_eq!(scan.tail, Tail::Clean);
+    }
+
+    #[test]
+    fn a_frame_after_a_corrupt_one_is_found_wherever_the_zeros_begin() {
+        for len in ZEROS_AT_ONCE - 3 * HEADER_LEN..ZEROS_AT_ONCE + HEADER_LEN {
+            let mut bytes = file(1, &[vec![0; len], vec![]]);
+            bytes[0] ^= 1;
+            bytes.resize(3 * ZEROS_AT_ONCE, 0);
+            assert_eq!(scan(&bytes.into(), 0, Some(1)).tail, Tail::Corrupt { next: HEADER_LEN + len });
+        }
     }
 
     #[test]
