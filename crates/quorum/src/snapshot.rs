@@ -197,6 +197,7 @@ async fn write(
     for pieces in std::iter::once(head(&metadata)).chain(counted) {
         at = write_frame(&file, temporary, at, sequence, pieces).await?;
         sequence += 1;
+        norn_env::sometimes!("chunk of a local snapshot written, before the next");
     }
     let mut end = BytesMut::new();
     end.put_u8(END);
@@ -206,6 +207,7 @@ async fn write(
     task::wait(|| "metadata snapshot: its sync".to_owned(), sync)
         .await
         .map_err(disk_error("syncing", temporary))?;
+    norn_env::sometimes!("local snapshot synced, before its rename");
     disk.rename(temporary, &path).await.map_err(disk_error("renaming", &path))?;
     disk.sync_dir(dir).await.map_err(disk_error("syncing the directory of", &path))?;
     Ok(metadata)

@@ -96,7 +96,10 @@ pub(crate) async fn run(setup: Setup) -> CoordinatorEnd {
                 Err(error) => break CoordinatorEnd::Unreadable(error),
             },
             Some(outcome) = actor.appends.next(), if !actor.appends.is_empty() => match outcome {
-                (token, Ok(())) => actor.step(Event::Appended { token, result: Ok(()) }).await,
+                (token, Ok(())) => {
+                    norn_env::sometimes!("group records committed, before their response");
+                    actor.step(Event::Appended { token, result: Ok(()) }).await;
+                }
                 (token, Err(AppendFailure::Rejected(error))) => {
                     actor.step(Event::Appended { token, result: Err(error) }).await;
                 }

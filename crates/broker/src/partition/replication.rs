@@ -231,6 +231,7 @@ impl Actor {
         norn_env::sometimes!("follower truncated its log");
         let mut hidden = BTreeSet::new();
         if matches!(self.state.producers.truncate_to(end), Rollback::Rebuild) {
+            norn_env::sometimes!("producers rebuilt after a truncation");
             let (now, id) = (Millis(clock::wall_ms()), self.state.id.clone());
             let mut producers = ProducerTable::new();
             let mut visit =

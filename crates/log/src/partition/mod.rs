@@ -295,6 +295,7 @@ impl PartitionLog {
         if self.config.flush == FlushMode::Async {
             self.sync_in_background();
         }
+        norn_env::sometimes!("segment sealed, before the next is created");
         let segments: Vec<_> = self.segments.to_vec();
         self.begin_segment(self.end, segments).await
     }
@@ -329,8 +330,8 @@ impl PartitionLog {
         view::indexed_position(&self.segments, offset)
     }
 
-    /// The log as it is now, with the positions of the last appends from offset `from` on: for whoever has to go on while an
-    /// operation has the log.
+    /// The log as it is now, with the positions of the last appends from offset `from` on. Its owner uses it while an
+    /// operation borrows the log.
     pub fn snapshot(&self, from: Offset) -> LogSnapshot {
         let known = self.recent.partition_point(|(at, _)| *at < from);
         let mut boundaries: Vec<_> = self.recent.range(known..).copied().collect();
