@@ -89,14 +89,7 @@ pub(super) struct Actor {
 
 /// Runs until the partition stops.
 pub(super) async fn run(setup: ActorSetup) -> PartitionExit {
-    let ActorSetup { log, dir, queue, retention, assignment, corrupt, hidden, state } = setup;
-    let state = PartitionState::new(state, &log);
-    // Opening the log has made all recovered records durable.
-    let sync_submitted = log.flushed_offset();
-    let mut actor = Actor { log, dir, queue, retention, sync_submitted, state };
-    actor.state.assign(assignment);
-    actor.state.add_corrupt(corrupt);
-    actor.state.hide_producers(hidden);
+    let mut actor = Actor::new(setup);
     loop {
         if let Some(reason) = actor.handle_next().await {
             return Box::pin(actor.stop(reason)).await;
@@ -105,6 +98,18 @@ pub(super) async fn run(setup: ActorSetup) -> PartitionExit {
 }
 
 impl Actor {
+    /// A partition that has its first assignment.
+    pub(super) fn new(setup: ActorSetup) -> Self {
+        let ActorSetup { log, dir, queue, retention, assignment, corrupt, hidden, state } = setup;
+        let mut state = PartitionState::new(state, &log);
+        state.assign(assignment);
+        state.add_corrupt(corrupt);
+        state.hide_producers(hidden);
+        // Opening the log has made all recovered records durable.
+        let sync_submitted = log.flushed_offset();
+        Actor { log, dir, queue, retention, sync_submitted, state }
+    }
+
     /// Waits for one event, and handles it. Returns the reason if the task has to stop.
     ///
     /// Operations on the log are boxed: an idle partition does not keep the memory that they need.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use norn_core::{
     controller::{ControllerConfig, CreatableTopic, Registration, Request},
     metadata::{ConfigLayers, ConfigMap, FeatureRange, TopicConfig},
-    producer::ProducerTable,
+    producer::{ProducerTable, Verdict},
 };
 use norn_env::{
     clock::{self, Duration},
@@ -19,7 +19,7 @@ use norn_log::{
 };
 use norn_protocol::{
     batch::{build_batch, Batch, BatchOptions, Record},
-    types::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId},
+    types::{LeaderEpoch, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, TopicId},
     ErrorCode,
 };
 use norn_quorum::QuorumConfig;
@@ -27,9 +27,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 use uuid::Uuid;
 
 use super::{
-    actor::{self, ActorSetup, PartitionExit},
+    actor::{self, Actor, ActorSetup, PartitionExit},
     control_mailbox::ControlMailbox,
     message::{CoordinatorIncarnation, Message, Origin, Produce, Produced, QUEUE_LEN},
+    replication::LogOrder,
     settings::{log_config, ReplicaTimeouts},
     state::{PartitionState, StateSetup},
     view::{PublishedView, View},
@@ -313,5 +314,37 @@ fn a_failed_log_frees_the_memory_of_written_records_without_a_sync() {
             clock::sleep(Duration::from_millis(1)).await;
         }
         senders.close(task).await;
+    });
+}
+
+#[test]
+fn a_truncation_rolls_the_states_of_producers_back_to_the_remaining_records() {
+    norn_env::testing::run(|| async {
+        let root = tempfile::tempdir().unwrap();
+        let (setup, _senders) = set_up(root.path(), 0).await;
+        let mut actor = Actor::new(setup);
+        let sequenced = |sequence| {
+            let (producer_id, producer_epoch) = (ProducerId(7), ProducerEpoch(0));
+            let options = BatchOptions {
+                producer_id,
+                producer_epoch,
+                base_sequence: Sequence(sequence),
+                ..BatchOptions::default()
+            };
+            Batch::split_all(build_batch(&[Record::default()], options).unwrap()).unwrap().remove(0)
+        };
+        // More batches than a state remembers are truncated, so only the log can tell which one is the last.
+        actor
+            .append((0..10).map(|sequence| produce(sequenced(sequence), Origin::Client, soon()).0).collect())
+            .await;
+        assert_eq!(actor.log.end(), Offset(10));
+        let truncation = LogOrder::Truncate { end: Offset(3), high_watermark: Offset::ZERO, lost: 0 };
+        actor.state.log_updates.orders.push(truncation);
+        actor.execute_log_orders().await;
+        assert_eq!(actor.log.end(), Offset(3));
+        let verdict = |sequence| actor.state.producers.check(&sequenced(sequence).header, Offset(3));
+        assert!(matches!(verdict(2), Verdict::Duplicate { first: Offset(2), .. }), "{:?}", verdict(2));
+        assert_eq!(verdict(3), Verdict::New);
+        assert_eq!(verdict(9), Verdict::Rejected(ErrorCode::OutOfOrderSequenceNumber));
     });
 }
