@@ -1,4 +1,4 @@
-//! ListPartitionReassignments (key 46): always empty, since a cluster has one node. Unknown topics are no error, as in
+//! ListPartitionReassignments (key 46): always empty, since replicas are never moved. Unknown topics are no error, as in
 //! Kafka's `ReplicationControlManager.listPartitionReassignments`.
 
 use kafka_protocol::messages::{ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse};
