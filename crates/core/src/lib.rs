@@ -4,7 +4,6 @@
 //! `Action`, an error code, a response). No module knows the log or the network: callers pass in what it needs of them.
 
 pub mod admin;
-mod codec;
 pub mod controller;
 pub mod group;
 pub mod metadata;
@@ -14,5 +13,4 @@ pub mod record_rules;
 pub mod replica;
 mod time;
 
-pub use codec::DecodeError;
 pub use time::Millis;

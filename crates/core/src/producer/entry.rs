@@ -6,7 +6,6 @@ use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::{Offset, ProducerEpoch, Sequence};
 
 use super::table::BATCHES_KEPT;
-use crate::codec::wire_structs;
 use crate::Millis;
 
 /// The sequences and offsets of a batch in the log.
@@ -98,9 +97,4 @@ impl ProducerEntry {
             (kept.first_sequence, kept.last_sequence) == (span.first_sequence, span.last_sequence)
         })
     }
-}
-
-wire_structs! {
-    BatchSpan { first_sequence, last_sequence, first_offset, last_offset, timestamp }
-    ProducerEntry { epoch, batches, appended_at, may_have_gap }
 }

@@ -1,53 +1,209 @@
-//! Encodes the table as a producer snapshot, which the log stores as opaque bytes.
+//! Encodes the table as a producer snapshot, which the log stores as opaque bytes: a version, tagged fields (protobuf's wire
+//! format), and a CRC-32C of both. A tag is never used again for something else.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use norn_protocol::types::{Offset, ProducerId};
+use norn_protocol::types::{Offset, ProducerEpoch, ProducerId, Sequence};
+use prost::Message;
 
-use super::entry::ProducerEntry;
+use super::entry::{BatchSpan, ProducerEntry};
 use super::table::{ProducerTable, BATCHES_KEPT};
-use crate::codec::{seal, unseal, DecodeError, Wire};
+use crate::Millis;
 
-const VERSION: u16 = 2;
+/// Versions 1 and 2 had positional fields.
+const VERSION: u16 = 3;
 
-/// A corrupt snapshot. The caller uses an older one, or replays the whole log.
+/// A snapshot that cannot be decoded. The caller uses an older one, or replays the whole log.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the producer snapshot is corrupt: {0}")]
-pub struct SnapshotError(#[from] DecodeError);
+pub enum SnapshotError {
+    #[error("checksum {found:08x} does not match, computed {computed:08x}")]
+    Checksum { found: u32, computed: u32 },
+    #[error("it has version {found}, and this node reads version {VERSION} only")]
+    UnknownVersion { found: u16 },
+    #[error("it has fields that this node does not know")]
+    UnknownFields,
+    #[error(transparent)]
+    Malformed(#[from] prost::DecodeError),
+    #[error("{0}")]
+    Inconsistent(&'static str),
+}
 
-impl Wire for ProducerTable {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.end.put(out);
-        self.producers.put(out);
+#[derive(Clone, PartialEq, prost::Message)]
+struct TableFields {
+    #[prost(int64, tag = "1")]
+    end: i64,
+    #[prost(message, repeated, tag = "2")]
+    producers: Vec<ProducerFields>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct ProducerFields {
+    #[prost(int64, tag = "1")]
+    id: i64,
+    #[prost(int32, tag = "2")]
+    epoch: i32,
+    #[prost(message, repeated, tag = "3")]
+    batches: Vec<BatchFields>,
+    #[prost(int64, tag = "4")]
+    appended_at: i64,
+    #[prost(bool, tag = "5")]
+    may_have_gap: bool,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct BatchFields {
+    #[prost(int32, tag = "1")]
+    first_sequence: i32,
+    #[prost(int32, tag = "2")]
+    last_sequence: i32,
+    #[prost(int64, tag = "3")]
+    first_offset: i64,
+    #[prost(int64, tag = "4")]
+    last_offset: i64,
+    #[prost(int64, tag = "5")]
+    timestamp: i64,
+}
+
+impl From<&BatchSpan> for BatchFields {
+    fn from(span: &BatchSpan) -> BatchFields {
+        BatchFields {
+            first_sequence: span.first_sequence.0,
+            last_sequence: span.last_sequence.0,
+            first_offset: span.first_offset.0,
+            last_offset: span.last_offset.0,
+            timestamp: span.timestamp.0,
+        }
+    }
+}
+
+impl From<BatchFields> for BatchSpan {
+    fn from(fields: BatchFields) -> BatchSpan {
+        BatchSpan {
+            first_sequence: Sequence(fields.first_sequence),
+            last_sequence: Sequence(fields.last_sequence),
+            first_offset: Offset(fields.first_offset),
+            last_offset: Offset(fields.last_offset),
+            timestamp: Millis(fields.timestamp),
+        }
+    }
+}
+
+impl ProducerFields {
+    fn of((id, entry): (&ProducerId, &ProducerEntry)) -> ProducerFields {
+        ProducerFields {
+            id: id.0,
+            epoch: entry.epoch.0.into(),
+            batches: entry.batches.iter().map(BatchFields::from).collect(),
+            appended_at: entry.appended_at.0,
+            may_have_gap: entry.may_have_gap,
+        }
     }
 
-    fn take(input: &mut &[u8]) -> Result<Self, DecodeError> {
-        let end = Offset::take(input)?;
-        let producers = BTreeMap::<ProducerId, ProducerEntry>::take(input)?;
-        for entry in producers.values() {
-            let Some(newest) = entry.batches.back() else {
-                return Err(DecodeError::Inconsistent("a producer has no batch"));
-            };
-            if entry.batches.len() > BATCHES_KEPT {
-                return Err(DecodeError::Inconsistent("a producer has too many batches"));
-            }
-            if newest.last_offset >= end {
-                return Err(DecodeError::Inconsistent("a batch lies beyond the snapshot's end"));
-            }
+    /// The producer's entry in a table that ends at `end`.
+    fn into_entry(self, end: Offset) -> Result<(ProducerId, ProducerEntry), SnapshotError> {
+        let batches: VecDeque<BatchSpan> = self.batches.into_iter().map(BatchSpan::from).collect();
+        let newest = batches.back().ok_or(SnapshotError::Inconsistent("a producer has no batch"))?;
+        if batches.len() > BATCHES_KEPT {
+            return Err(SnapshotError::Inconsistent("a producer has too many batches"));
         }
-        Ok(ProducerTable { producers, end })
+        if newest.last_offset >= end {
+            return Err(SnapshotError::Inconsistent("a batch lies beyond the snapshot's end"));
+        }
+        let epoch = i16::try_from(self.epoch).map(ProducerEpoch);
+        let epoch = epoch.map_err(|_| SnapshotError::Inconsistent("a producer epoch is out of bounds"))?;
+        let (appended_at, may_have_gap) = (Millis(self.appended_at), self.may_have_gap);
+        Ok((ProducerId(self.id), ProducerEntry { epoch, batches, appended_at, may_have_gap }))
     }
 }
 
 impl ProducerTable {
-    /// Encodes the table, with a version and a CRC-32C.
+    /// Encodes the table. Equal tables have equal bytes.
     pub fn encode(&self) -> Bytes {
-        seal(VERSION, self).into()
+        let producers = self.producers.iter().map(ProducerFields::of).collect();
+        seal(VERSION, &TableFields { end: self.end.0, producers }.encode_to_vec())
     }
 
-    /// Decodes a table.
+    /// Decodes what [`ProducerTable::encode`] wrote.
     pub fn decode(bytes: &[u8]) -> Result<ProducerTable, SnapshotError> {
-        Ok(unseal(VERSION, bytes)?)
+        let body = unseal(bytes)?;
+        let fields = TableFields::decode(body)?;
+        // A field that was skipped may change which batches are duplicates.
+        if fields.encoded_len() != body.len() {
+            return Err(SnapshotError::UnknownFields);
+        }
+        let end = Offset(fields.end);
+        let producers = fields.producers.into_iter().map(|producer| producer.into_entry(end));
+        Ok(ProducerTable { producers: producers.collect::<Result<BTreeMap<_, _>, _>>()?, end })
+    }
+}
+
+fn seal(version: u16, body: &[u8]) -> Bytes {
+    let mut out = [&version.to_be_bytes()[..], body].concat();
+    out.extend_from_slice(&crc32c::crc32c(&out).to_be_bytes());
+    out.into()
+}
+
+/// The fields between version and checksum.
+fn unseal(bytes: &[u8]) -> Result<&[u8], SnapshotError> {
+    let (checked, found) =
+        bytes.split_last_chunk().ok_or(SnapshotError::Inconsistent("it has no checksum"))?;
+    let (found, computed) = (u32::from_be_bytes(*found), crc32c::crc32c(checked));
+    if found != computed {
+        return Err(SnapshotError::Checksum { found, computed });
+    }
+    let (version, body) =
+        checked.split_first_chunk().ok_or(SnapshotError::Inconsistent("it has no version"))?;
+    match u16::from_be_bytes(*version) {
+        VERSION => Ok(body),
+        found => Err(SnapshotError::UnknownVersion { found }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// End 9, and producer 7 in epoch 2 with one batch.
+    const FIELDS: [u8; 24] =
+        [8, 9, 18, 20, 8, 7, 16, 2, 26, 10, 8, 3, 16, 4, 24, 5, 32, 6, 40, 50, 32, 60, 40, 1];
+
+    #[test]
+    fn fields_keep_their_tags() {
+        let span = BatchSpan {
+            first_sequence: Sequence(3),
+            last_sequence: Sequence(4),
+            first_offset: Offset(5),
+            last_offset: Offset(6),
+            timestamp: Millis(50),
+        };
+        let (epoch, appended_at) = (ProducerEpoch(2), Millis(60));
+        let entry = ProducerEntry { epoch, batches: [span].into(), appended_at, may_have_gap: true };
+        let table = ProducerTable { producers: [(ProducerId(7), entry)].into(), end: Offset(9) };
+        assert_eq!(table.encode(), seal(3, &FIELDS));
+        assert_eq!(ProducerTable::decode(&seal(3, &FIELDS)), Ok(table));
+    }
+
+    #[test]
+    fn a_snapshot_with_positional_fields_is_rejected() {
+        let (end, producers) = (9_i64.to_be_bytes(), 0_u32.to_be_bytes());
+        let former = seal(2, &[&end[..], &producers[..]].concat());
+        assert_eq!(ProducerTable::decode(&former), Err(SnapshotError::UnknownVersion { found: 2 }));
+    }
+
+    #[test]
+    fn an_unknown_field_is_rejected() {
+        let later = seal(VERSION, &[&FIELDS[..], &[24, 1]].concat());
+        assert_eq!(ProducerTable::decode(&later), Err(SnapshotError::UnknownFields));
+    }
+
+    #[test]
+    fn any_flipped_bit_is_noticed() {
+        let sealed = seal(VERSION, &FIELDS);
+        for bit in 0..sealed.len() * 8 {
+            let mut corrupt = sealed.to_vec();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert!(matches!(ProducerTable::decode(&corrupt), Err(SnapshotError::Checksum { .. })));
+        }
     }
 }
