@@ -287,17 +287,17 @@ pub(super) fn visit_producers(
     log: &LogId,
 ) {
     match found {
-        Visit::Snapshot { bytes, has_gap, .. } => match ProducerTable::decode(bytes) {
+        Visit::Snapshot { bytes, has_gap, is_rejected, .. } => match ProducerTable::decode(bytes) {
             Ok(snapshot) => {
                 *producers = snapshot;
                 if has_gap {
                     producers.accept_gaps();
                 }
             }
-            Err(cause) => warn!(
-                %log,
-                "the producer snapshot is corrupt: batches from before it that producers send again may be duplicated: {cause}"
-            ),
+            Err(cause) => {
+                *is_rejected = true;
+                warn!(%log, "a producer snapshot cannot be decoded: {cause}");
+            }
         },
         Visit::Batch(header) => producers.visit(header, now),
         Visit::Corrupt { at } => {

@@ -20,7 +20,7 @@ const SNAPSHOTS_KEPT: usize = 2;
 const SNAPSHOT_BYTES: u64 = 64 << 20;
 
 /// One step in the recovery of a log's producer states: first a snapshot, if there is one, then the batches after it, in order.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub enum Visit<'a> {
     /// The snapshot that [`PartitionLog::store_producer_snapshot`] stored when the log ended at `at`.
     Snapshot {
@@ -28,6 +28,9 @@ pub enum Visit<'a> {
         bytes: &'a Bytes,
         /// The log no longer has all batches from `at` on.
         has_gap: bool,
+        /// The visitor sets this if it cannot decode the bytes. The snapshot then counts as corrupt: an older one follows, or
+        /// all batches.
+        is_rejected: &'a mut bool,
     },
     Batch(&'a BatchHeader),
     /// Corrupt batches from this offset on, which any producer may have written.
@@ -76,18 +79,17 @@ impl PartitionLog {
         for at in self.snapshots.iter().rev().copied() {
             let name = file_name(at, SNAPSHOT_SUFFIX);
             let found = checkpoint_file::read(&self.disk, &self.dir, &name).await;
-            match found.map_err(LogError::io("read a producer snapshot in", &*self.dir))? {
-                Found::Body(bytes) => {
-                    let has_gap = at < self.segments[0].base();
-                    visit(Visit::Snapshot { at, bytes: &bytes, has_gap });
+            let found = found.map_err(LogError::io("read a producer snapshot in", &*self.dir))?;
+            if let Found::Body(bytes) = found {
+                let (has_gap, mut is_rejected) = (at < self.segments[0].base(), false);
+                visit(Visit::Snapshot { at, bytes: &bytes, has_gap, is_rejected: &mut is_rejected });
+                if !is_rejected {
                     used = Some(at);
                     break;
                 }
-                Found::Missing | Found::Corrupt => {
-                    norn_env::sometimes!("corrupt producer snapshot skipped");
-                    tracing::warn!(log = %self.id, offset = at.0, "a producer snapshot is missing or corrupt: an older one and more records are read instead");
-                }
             }
+            norn_env::sometimes!("corrupt producer snapshot skipped");
+            tracing::warn!(log = %self.id, offset = at.0, "a producer snapshot is missing or corrupt: an older one and more records are read instead");
         }
         let from = used.unwrap_or(self.segments[0].base());
         let first = view::segment_of(&self.segments, from).map_or(self.segments[0].base(), |s| s.base());

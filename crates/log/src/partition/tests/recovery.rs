@@ -304,6 +304,24 @@ fn the_visitor_gets_the_latest_producer_snapshot_and_the_batches_after_it() {
 }
 
 #[test]
+fn the_batches_before_a_producer_snapshot_follow_if_the_visitor_rejects_it() {
+    run(|root| async move {
+        let (mut log, _) = open(&root, &small(), None).await;
+        append_synced(&mut log, 2, 60, 0).await;
+        log.store_producer_snapshot(Bytes::from_static(b"of another format")).await.unwrap();
+        append_synced(&mut log, 2, 60, 0).await;
+        let mut batches = Vec::new();
+        let mut visit = |visit: Visit<'_>| match visit {
+            Visit::Snapshot { is_rejected, .. } => *is_rejected = true,
+            Visit::Batch(header) => batches.push(header.base_offset.0),
+            Visit::Corrupt { .. } => panic!("nothing is corrupt"),
+        };
+        assert_eq!(log.replay_producers(&mut visit).await.unwrap(), None);
+        assert_eq!(batches, [0, 2]);
+    });
+}
+
+#[test]
 fn a_producer_snapshot_of_lost_records_is_removed() {
     run(|root| async move {
         let mut log = filled(&root, 5).await;
