@@ -1,4 +1,4 @@
-//! A metadata log and a snapshot that a released build wrote. Every later build must come to the same state.
+//! Metadata logs and snapshots that a released build wrote. Every later build must come to the same state.
 //!
 //! If a test here fails, a record that is in the logs of running clusters has another encoding or another meaning than it
 //! had: nodes of two builds would disagree, and a restart would change the cluster. Do not write the files anew. Give the
@@ -6,14 +6,33 @@
 
 use super::*;
 
-const LOG: &[u8] = include_bytes!("golden/v1.log");
-const SNAPSHOT: &[u8] = include_bytes!("golden/v1.snapshot");
-const DIGEST: &str = include_str!("golden/v1.digest");
+/// A log, the snapshot of its state, and the digest of that state.
+struct Golden {
+    name: &'static str,
+    log: &'static [u8],
+    snapshot: &'static [u8],
+    digest: &'static str,
+    story: fn() -> Vec<Batch>,
+}
+
+macro_rules! golden {
+    ($name:literal, $story:ident) => {
+        Golden {
+            name: $name,
+            log: include_bytes!(concat!("golden/", $name, ".log")),
+            snapshot: include_bytes!(concat!("golden/", $name, ".snapshot")),
+            digest: include_str!(concat!("golden/", $name, ".digest")),
+            story: $story,
+        }
+    };
+}
+
+const GOLDEN: [Golden; 2] = [golden!("v1", story), golden!("v1-failover", failover_story)];
 
 /// The length of a snapshot's chunk, so that there are several.
 const CHUNK_BYTES: usize = 200;
 
-/// Batches with each kind of record of the log, and each way in which its fields are set.
+/// Batches with each kind of record of the log.
 fn story() -> Vec<Batch> {
     let fence = |node, epoch, fenced| Record::BrokerRegistrationChange {
         node: NodeId(node),
@@ -45,6 +64,66 @@ fn story() -> Vec<Batch> {
     batches.map(|records| Batch { records }).into()
 }
 
+/// The partition or change with these eligible leader replicas and this last unclean epoch.
+fn with_elr(mut record: Record, elr: &[i32], unclean: i32) -> Record {
+    let fields = match &mut record {
+        Record::Partition { partition, .. } => (&mut partition.elr, &mut partition.last_unclean_epoch),
+        Record::PartitionChange { change, .. } => (&mut change.elr, &mut change.last_unclean_epoch),
+        other => unreachable!("{} has no ELR", other.name()),
+    };
+    (*fields.0, *fields.1) = (elr.iter().copied().map(NodeId).collect(), LeaderEpoch(unclean));
+    record
+}
+
+/// A partition without a leader, in epochs above 0, whose directories are unknown.
+fn offline_partition(n: u128, index: i32) -> Record {
+    let partition = Partition {
+        isr: [NodeId(3)].into(),
+        leader: None,
+        leader_epoch: LeaderEpoch(5),
+        partition_epoch: PartitionEpoch(8),
+        ..Partition::create([3, 0, 1].map(NodeId).into(), |_| true)
+    };
+    Record::Partition { topic: id(n), index: PartitionIndex(index), partition }
+}
+
+/// The values that [`story`] lacks, or overwrites before its end. Each change that is checked is the last one of its partition
+/// or broker, since only the final state has a digest.
+fn failover_story() -> Vec<Batch> {
+    let fence = Record::BrokerRegistrationChange { node: NodeId(1), epoch: BrokerEpoch(2), fenced: true };
+    let (own, all) = (ConfigResource::Broker(NodeId(0)), ConfigResource::ClusterDefault);
+    let emptied = ConfigResource::Broker(NodeId(1));
+    let none = LeaderEpoch::NONE.0;
+    let batches = [
+        vec![Record::Cluster { cluster_id: "norns".to_owned() }, Record::FeatureLevel { level: 1 }],
+        vec![broker(0, 1), broker(1, 2), broker(2, 3), broker_with_all_fields(3, 4)],
+        [topic(1, "urd")].into_iter().chain((0..6).map(|index| partition(1, index, &[0, 1, 2]))).collect(),
+        vec![topic(2, "verdandi"), with_elr(offline_partition(2, 0), &[0, 1], 3), offline_partition(2, 1)],
+        // An ELR begins, changes and ends.
+        (0..3).map(|index| with_elr(change(1, index, Some(0), (0, 1), &[0]), &[1, 2], none)).collect(),
+        vec![with_elr(change(1, 1, Some(2), (1, 2), &[2]), &[0], none)],
+        vec![change(1, 2, Some(0), (0, 2), &[0, 1, 2])],
+        // Unclean elections: one in epoch 0, one that a clean one follows, and a partition that goes offline after one.
+        vec![with_elr(change(1, 3, Some(0), (0, 1), &[0]), &[], 0)],
+        vec![with_elr(change(1, 4, Some(1), (1, 1), &[1]), &[], 1)],
+        vec![with_elr(change(1, 4, Some(2), (2, 2), &[1, 2]), &[], 1)],
+        vec![with_elr(change(1, 5, Some(1), (1, 1), &[1]), &[], 1)],
+        vec![with_elr(change(1, 5, None, (4, 6), &[2]), &[0], 3)],
+        vec![in_directory(2, 0, 0, 100), in_directory(1, 0, 2, 0)],
+        vec![fence, shutdown(2, 3), directories(0, 1, &[]), directories(3, 4, &[104, 103])],
+        vec![config(own, "log.retention.ms", Some("")), config(all, "min.insync.replicas", Some("2"))],
+        vec![config(emptied, "log.segment.bytes", Some("1")), config(all, "log.retention.ms", Some("8"))],
+        vec![config(emptied, "log.segment.bytes", None), config(all, "log.retention.ms", None)],
+        vec![config(all, "min.insync.replicas", Some("3"))],
+        // The name of a removed topic is free.
+        vec![topic(3, "skuld"), partition(3, 0, &[1]), Record::RemoveTopic { id: id(3) }, topic(4, "skuld")],
+        vec![producer_ids(1_000), producer_ids(2_000)],
+        // Outcomes out of order, and one whose sender claims to have it already.
+        vec![outcome(0, 1, 3, 1), outcome(0, 1, 1, 0), outcome(0, 1, 4, 2), outcome(1, 2, 7, 9)],
+    ];
+    batches.map(|records| Batch { records }).into()
+}
+
 /// Entries or chunks, each behind its length.
 fn joined(parts: impl IntoIterator<Item = Bytes>) -> Vec<u8> {
     let mut out = vec![];
@@ -71,61 +150,62 @@ fn state_of(entries: &[Batch]) -> State {
     state
 }
 
-fn golden_state() -> State {
-    state_of(&split(LOG).into_iter().map(|entry| Batch::decode(entry).unwrap()).collect::<Vec<_>>())
-}
-
 fn text(state: &State) -> String {
     format!("{:08x}\n", state.digest())
 }
 
-/// Writes the files of a format anew, which is right only until a build that writes it is released.
-#[expect(clippy::disallowed_methods, reason = "it writes into the source tree")]
-fn write_the_golden_files() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/src/metadata/tests/golden");
-    let state = state_of(&story());
-    std::fs::create_dir_all(folder).unwrap();
-    std::fs::write(format!("{folder}/v1.log"), joined(story().iter().map(Batch::encode))).unwrap();
-    std::fs::write(format!("{folder}/v1.snapshot"), joined(state.snapshot(CHUNK_BYTES))).unwrap();
-    std::fs::write(format!("{folder}/v1.digest"), text(&state)).unwrap();
-}
-
-#[test]
-fn the_golden_log_makes_the_state_that_it_made_when_it_was_written() {
-    assert_eq!(text(&golden_state()), DIGEST);
-}
-
-#[test]
-fn the_golden_snapshot_holds_the_state_of_the_golden_log() {
-    let restored = State::restore(split(SNAPSHOT)).unwrap();
-    assert_eq!(text(&restored), DIGEST);
-    assert_eq!(restored, golden_state());
-    assert_eq!(joined(restored.snapshot(CHUNK_BYTES)), SNAPSHOT);
-}
-
-#[test]
-fn the_golden_log_is_the_story_and_has_each_kind_of_record() {
-    if option_env!("NORN_WRITE_GOLDEN_FILES").is_some() {
-        write_the_golden_files();
+impl Golden {
+    fn state(&self) -> State {
+        state_of(&split(self.log).into_iter().map(|entry| Batch::decode(entry).unwrap()).collect::<Vec<_>>())
     }
-    let entries: Vec<Bytes> = split(LOG).into_iter().map(Bytes::copy_from_slice).collect();
-    assert_eq!(entries, story().iter().map(Batch::encode).collect::<Vec<_>>());
-    let mut names: BTreeSet<_> = story().iter().flat_map(|batch| &batch.records).map(Record::name).collect();
+
+    /// Writes the files anew, which is right only until a build that writes their format is released.
+    #[expect(clippy::disallowed_methods, reason = "it writes into the source tree")]
+    fn write(&self) {
+        let path = format!("{}/src/metadata/tests/golden/{}", env!("CARGO_MANIFEST_DIR"), self.name);
+        let story = (self.story)();
+        let state = state_of(&story);
+        std::fs::write(format!("{path}.log"), joined(story.iter().map(Batch::encode))).unwrap();
+        std::fs::write(format!("{path}.snapshot"), joined(state.snapshot(CHUNK_BYTES))).unwrap();
+        std::fs::write(format!("{path}.digest"), text(&state)).unwrap();
+    }
+}
+
+#[test]
+fn each_golden_log_makes_the_state_that_it_made_when_it_was_written() {
+    for golden in GOLDEN {
+        let name = golden.name;
+        assert_eq!(text(&golden.state()), golden.digest, "a record of {name}.log has another meaning");
+    }
+}
+
+#[test]
+fn each_golden_snapshot_holds_the_state_of_its_log() {
+    for golden in GOLDEN {
+        let (name, restored) = (golden.name, State::restore(split(golden.snapshot)).unwrap());
+        assert_eq!(text(&restored), golden.digest, "a record of {name}.snapshot has another meaning");
+        assert_eq!(restored, golden.state(), "{name}");
+        assert_eq!(joined(restored.snapshot(CHUNK_BYTES)), golden.snapshot, "{name}");
+    }
+}
+
+/// A build with `NORN_WRITE_GOLDEN_FILES=name` first writes the files of that name.
+#[test]
+fn each_golden_log_is_its_story() {
+    for golden in GOLDEN {
+        if option_env!("NORN_WRITE_GOLDEN_FILES") == Some(golden.name) {
+            golden.write();
+        }
+        let entries: Vec<Bytes> = (golden.story)().iter().map(Batch::encode).collect();
+        assert_eq!(split(golden.log), entries, "{}", golden.name);
+    }
+}
+
+#[test]
+fn the_golden_logs_have_each_kind_of_record() {
+    let batches = GOLDEN.iter().flat_map(|golden| (golden.story)());
+    let mut names: BTreeSet<_> =
+        batches.flat_map(|batch| batch.records).map(|record| record.name()).collect();
     names.extend(["SnapshotHeaderRecord", "SnapshotFooterRecord"]);
     assert_eq!(names, one_of_each_kind().iter().map(Record::name).collect());
-}
-
-/// Fields that were added to the format keep their tags too: 8 and 9.
-#[test]
-fn eligible_replicas_and_unclean_epochs_are_encoded_as_they_were() {
-    let Record::Partition { topic, index, partition } = partition(1, 0, &[1, 2]) else { unreachable!() };
-    let (elr, last_unclean_epoch) = ([NodeId(2)].into(), LeaderEpoch(4));
-    let partition = Partition { elr, last_unclean_epoch, ..partition };
-    let change = partition.change_to(partition.clone());
-    for record in
-        [Record::PartitionChange { topic, index, change }, Record::Partition { topic, index, partition }]
-    {
-        let encoded = Batch { records: vec![record] }.encode();
-        assert!(encoded.windows(5).any(|bytes| bytes == [0x42, 1, 2, 0x48, 4]));
-    }
 }
