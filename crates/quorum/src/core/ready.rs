@@ -141,6 +141,9 @@ impl<S: StateMachine> Core<S> {
         records.extend(ready.entries().iter().map(|entry| Record::Entry(entry.clone()).encode()));
         let state = ready.hs().unwrap_or(self.node.store().hard_state());
         if ready.must_sync() && *state != self.written {
+            if state.vote != 0 && (state.term, state.vote) != (self.written.term, self.written.vote) {
+                norn_env::sometimes!("vote cast, before it is durable");
+            }
             records.push(Record::HardState(state.clone()).encode());
             self.written = state.clone();
         }
