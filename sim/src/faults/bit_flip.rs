@@ -1,10 +1,11 @@
-//! Flips bits on disk, in record batches of user topics below their recorded flushed offset. Above it, a broker cannot
+//! Flips bits in record batches on disk, and removes segments, below their recorded flushed offset. Above it, a broker cannot
 //! distinguish corruption from a torn write that was never acknowledged.
 //!
 //! A broker that is alone has no other copy: it must answer CORRUPT_MESSAGE at these offsets, and nothing else may go wrong. In a
 //! cluster each record stays valid in one replica, from which the others get it. Those of groups are flipped there too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use norn_clients::check::Flip;
@@ -21,7 +22,7 @@ use crate::world::topic_id;
 /// Position of the CRC within a batch. It covers everything after it.
 const CRC_AT: usize = 17;
 
-/// A batch with a flipped bit.
+/// A batch with a flipped bit, or the batches of a lost segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Corrupted {
     /// The index of the broker.
@@ -34,7 +35,7 @@ pub struct Corrupted {
     pub partition: i32,
     pub first_offset: i64,
     pub last_offset: i64,
-    /// The file; `position` is the byte with the flipped bit.
+    /// The file; `position` is the first wrong byte.
     pub path: String,
     pub position: u64,
 }
@@ -54,48 +55,95 @@ impl Corrupted {
     }
 }
 
-/// A segment of a user topic with durable batches.
+/// A segment with durable batches.
 struct Candidate {
     path: String,
     topic: String,
     partition: i32,
     durable_len: u64,
+    /// Whether the file has no other bytes.
+    is_all_durable: bool,
+}
+
+impl Candidate {
+    /// The durable batches on the disk of this node, with their positions.
+    fn batches(&self, key: u64) -> Vec<(usize, BatchHeader)> {
+        batches(&DiskCtl::current().read_raw(key, &self.path, 0, self.durable_len as usize))
+    }
 }
 
 impl FaultInjector {
     pub(super) fn bit_flip(&self, fault: &Fault, broker: usize, [file, batch, bit]: [u64; 3]) {
-        // A replica that is rebuilt needs the others, and a file that is rebuilt needs the records.
-        if self.fault_log().any(&["disk-replace", "disk-restore", "file-damage", "bad-start"]) {
+        if self.needs_all_records() {
             return;
         }
         let key = self.brokers[broker].key;
-        let disks = DiskCtl::current();
         let is_cluster = self.brokers.len() > 1;
-        let is_eligible = |file: &Candidate| !file.topic.starts_with("__") || is_cluster;
         let mut candidates = candidates(key);
-        candidates.retain(is_eligible);
+        candidates.retain(|file| !file.topic.starts_with("__") || is_cluster);
         let Some(file) = pick(&candidates, file) else { return };
-        let bytes = disks.read_raw(key, &file.path, 0, file.durable_len as usize);
-        let batches = batches(&bytes);
-        let Some((at, header)) =
-            pick(&batches, batch).filter(|(_, it)| !is_cluster || !self.is_last_valid(broker, file, it))
-        else {
-            return;
-        };
-        let covered = (header.total_len() - CRC_AT) as u64;
-        let position = *at as u64 + CRC_AT as u64 + bit / 8 % covered;
-        if !disks.flip_bit(key, &file.path, position, (bit % 8) as u8) {
+        let batches = file.batches(key);
+        let Some((at, header)) = pick(&batches, batch) else { return };
+        if is_cluster && !self.are_valid_elsewhere(broker, file, &[*header]) {
             return;
         }
-        self.note(fault);
+        let covered = (header.total_len() - CRC_AT) as u64;
+        let position = *at as u64 + CRC_AT as u64 + bit / 8 % covered;
+        if DiskCtl::current().flip_bit(key, &file.path, position, (bit % 8) as u8) {
+            self.note(fault);
+            self.note_corrupted(broker, file, header.base_offset.0..=header.last_offset().0, position);
+        }
+    }
+
+    pub(super) async fn segment_loss(
+        &self,
+        fault: &Fault,
+        broker: usize,
+        (of_offsets, file): (bool, u64),
+        down_ms: u64,
+    ) {
+        let (host, disks) = (&self.brokers[broker], DiskCtl::current());
+        if !host.is_running() || !host.served() || host.met_failing_disk() || self.needs_all_records() {
+            return;
+        }
+        self.announce(fault);
+        host.keep_stopped();
+        host.kill();
+        disks.sync_all(host.key);
+        let topic = if of_offsets { "__consumer_offsets" } else { "t0" };
+        let mut candidates = candidates(host.key);
+        candidates.retain(|file| file.topic == topic && file.is_all_durable);
+        if let Some(file) = pick(&candidates, file) {
+            let lost: Vec<BatchHeader> =
+                file.batches(host.key).into_iter().map(|(_, header)| header).collect();
+            let offsets =
+                lost.first().zip(lost.last()).map(|(first, last)| first.base_offset.0..=last.last_offset().0);
+            if let Some(offsets) = offsets.filter(|_| self.are_valid_elsewhere(broker, file, &lost)) {
+                self.count(fault);
+                self.note_corrupted(broker, file, offsets, 0);
+                disks.remove(host.key, &file.path);
+                disks.sync_all(host.key);
+            }
+        }
+        self.wait_ms(down_ms).await;
+        host.allow_start();
+    }
+
+    /// A replica that is rebuilt needs the records of the others, and a file that is rebuilt needs those of its log.
+    fn needs_all_records(&self) -> bool {
+        self.fault_log().any(&["disk-replace", "disk-restore", "file-damage", "bad-start"])
+    }
+
+    fn note_corrupted(&self, broker: usize, file: &Candidate, offsets: RangeInclusive<i64>, position: u64) {
+        let dir = file.path.rsplit_once('/').map_or("", |(dir, _)| dir);
         let corrupted = Corrupted {
             broker,
             at: world().elapsed(),
             topic: file.topic.clone(),
-            topic_id: topic_id(key, file.path.rsplit_once('/').map_or("", |(dir, _)| dir)),
+            topic_id: topic_id(self.brokers[broker].key, dir),
             partition: file.partition,
-            first_offset: header.base_offset.0,
-            last_offset: header.last_offset().0,
+            first_offset: *offsets.start(),
+            last_offset: *offsets.end(),
             path: file.path.clone(),
             position,
         };
@@ -103,23 +151,26 @@ impl FaultInjector {
         self.fault_log.lock().expect("no holder panics").corrupted.push(corrupted);
     }
 
-    /// Whether no other broker has the batch, durably and valid.
-    fn is_last_valid(&self, broker: usize, file: &Candidate, batch: &BatchHeader) -> bool {
-        let corrupted = self.fault_log().corrupted;
-        let mut others = self.brokers.iter().enumerate().filter(|(other, _)| *other != broker);
-        !others.any(|(other, host)| {
-            let is_flipped = corrupted.iter().any(|flip| {
-                let is_of_partition = flip.topic == file.topic && flip.partition == file.partition;
-                flip.broker == other && is_of_partition && flip.first_offset == batch.base_offset.0
-            });
-            let of_partition =
-                |it: &Candidate| it.topic == file.topic && it.partition == file.partition && !is_flipped;
-            candidates(host.key).iter().filter(|it| of_partition(it)).any(|it| {
-                let bytes = DiskCtl::current().read_raw(host.key, &it.path, 0, it.durable_len as usize);
-                let is_same = |it: &BatchHeader| it.base_offset == batch.base_offset && it.crc == batch.crc;
-                batches(&bytes).iter().any(|(_, header)| is_same(header))
-            })
-        })
+    /// Whether another broker has each of these batches of `file`, durably and valid.
+    fn are_valid_elsewhere(&self, broker: usize, file: &Candidate, wanted: &[BatchHeader]) -> bool {
+        let fault_log = self.fault_log();
+        let mut missing: BTreeSet<_> = wanted.iter().map(|header| (header.base_offset, header.crc)).collect();
+        for (other, host) in self.brokers.iter().enumerate().filter(|(other, _)| *other != broker) {
+            let is_corrupt = |offset| {
+                fault_log.corrupted_at(&file.topic, file.partition, offset).any(|it| it.broker == other)
+            };
+            for segment in candidates(host.key) {
+                if segment.topic == file.topic && segment.partition == file.partition {
+                    let valid =
+                        segment.batches(host.key).into_iter().filter(|(_, it)| !is_corrupt(it.base_offset.0));
+                    valid.for_each(|(_, header)| _ = missing.remove(&(header.base_offset, header.crc)));
+                }
+            }
+            if missing.is_empty() {
+                return true;
+            }
+        }
+        false
     }
 }
 
@@ -164,6 +215,7 @@ fn candidate(file: &DiskFile, recovery_points: &BTreeMap<String, RecoveryPoint>)
         topic: topic.to_owned(),
         partition,
         durable_len,
+        is_all_durable: durable_len == file.len,
     })
 }
 

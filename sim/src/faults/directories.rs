@@ -111,7 +111,7 @@ impl FaultInjector {
                 // Of several files, a start may not need all.
                 let [file] = <[_; 1]>::try_from(files).ok()?;
                 let position = choice.checked_rem(protected_len(key, &file))?;
-                Some(twice(move || _ = disks.flip_bit(key, &file.path, position, 0)))
+                Some(twice(move || _ = disks.flip_bit(key, &file.path, position, (choice >> 61) as u8)))
             }
         }
     }

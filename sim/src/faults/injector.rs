@@ -24,7 +24,7 @@ pub struct FaultLog {
     pub losses: Vec<(usize, RangeInclusive<Duration>)>,
     /// When each fault was active; for a current fault, its planned end.
     pub periods: Vec<FaultPeriod>,
-    /// Batches with flipped bits.
+    /// Batches with flipped bits, and lost segments.
     pub corrupted: Vec<Corrupted>,
     /// When all faults ended.
     pub healed: Duration,
@@ -33,9 +33,21 @@ pub struct FaultLog {
 }
 
 impl FaultLog {
-    /// Whether a bit was flipped in a replica of the partition.
+    /// Whether a replica of the partition got a flipped bit, or lost a segment.
     pub fn has_flipped(&self, topic: &str, partition: i32) -> bool {
         self.corrupted.iter().any(|flip| flip.topic == topic && flip.partition == partition)
+    }
+
+    /// The replicas of the partition in which this offset was corrupted.
+    pub fn corrupted_at<'a>(
+        &'a self,
+        topic: &'a str,
+        partition: i32,
+        offset: i64,
+    ) -> impl Iterator<Item = &'a Corrupted> {
+        let of_partition =
+            self.corrupted.iter().filter(move |it| it.topic == topic && it.partition == partition);
+        of_partition.filter(move |it| (it.first_offset..=it.last_offset).contains(&offset))
     }
 }
 
@@ -262,6 +274,9 @@ impl FaultInjector {
             }
             Fault::BitFlip { broker, file, batch, bit } => {
                 self.bit_flip(&fault, *broker, [*file, *batch, *bit])
+            }
+            Fault::SegmentLoss { broker, of_offsets, file, down_ms } => {
+                self.segment_loss(&fault, *broker, (*of_offsets, *file), *down_ms).await;
             }
             Fault::WriteStall { broker, dir, for_ms } => self.write_stall(&fault, *broker, *dir, *for_ms),
             Fault::FileDamage { broker, file, is_lost, choice, down_ms } => {

@@ -59,8 +59,11 @@ pub enum Fault {
     /// The process is killed, and the disk of one data directory is replaced by an empty one before it starts again, if no partition
     /// counts the broker as in sync by then.
     DiskReplace { broker: usize, dir: usize, down_ms: u64 },
-    /// A bit flips in a durable record batch of a user topic. The numbers select file, batch and bit.
+    /// A bit flips in a durable record batch. The numbers select file, batch and bit.
     BitFlip { broker: usize, file: u64, batch: u64, bit: u64 },
+    /// The process is killed, and a segment's file is gone before the next one starts, if other replicas have all its records. `file`
+    /// selects it among those of the offsets topic, or of the topic that keeps all records.
+    SegmentLoss { broker: usize, of_offsets: bool, file: u64, down_ms: u64 },
     /// The links between a broker and one client, or all, are slower.
     LinkSlow { broker: usize, client: Option<usize>, factor: u32, for_ms: u64 },
     /// Segments are lost and retransmitted.
@@ -168,7 +171,7 @@ pub enum Direction {
 
 impl Fault {
     /// The names of all kinds, for reports.
-    pub const KINDS: [&'static str; 31] = [
+    pub const KINDS: [&'static str; 32] = [
         "kill",
         "restart",
         "pause",
@@ -200,6 +203,7 @@ impl Fault {
         "client-pause",
         "at-probe",
         "peer-misresolved",
+        "segment-loss",
     ];
 
     /// Whether the fault ends at once, and so has no effect.
@@ -235,6 +239,7 @@ impl Fault {
             | Self::DiskFull { broker, .. }
             | Self::DiskReplace { broker, .. }
             | Self::BitFlip { broker, .. }
+            | Self::SegmentLoss { broker, .. }
             | Self::LinkSlow { broker, .. }
             | Self::LinkLoss { broker, .. }
             | Self::LinkCut { broker, .. }
@@ -320,6 +325,7 @@ impl Fault {
             | Self::Reconfigure { down_ms, .. }
             | Self::DiskReplace { down_ms, .. }
             | Self::FileDamage { down_ms, .. }
+            | Self::SegmentLoss { down_ms, .. }
             | Self::DiskRestore { down_ms, .. }
             | Self::PowerLoss { down_ms, .. }
             | Self::ClientCrash { down_ms, .. } => *down_ms,
@@ -365,6 +371,7 @@ impl Fault {
             Self::DiskFull { .. } => "disk-full",
             Self::DiskReplace { .. } => "disk-replace",
             Self::BitFlip { .. } => "bit-flip",
+            Self::SegmentLoss { .. } => "segment-loss",
             Self::LinkSlow { .. } => "link-slow",
             Self::LinkLoss { .. } => "link-loss",
             Self::LinkCut { .. } => "link-cut",

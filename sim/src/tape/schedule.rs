@@ -20,6 +20,9 @@ const SYNCS_INTERRUPTED: f64 = 0.3;
 const INTERRUPTION_EVERY_MS: u64 = 12_000;
 /// The probability that all hosts of a cluster lose power at once.
 const BLACKED_OUT: f64 = 0.15;
+/// The probability that all hosts of one rack do, and the longest time for which they stay without.
+const RACK_GONE: f64 = 0.5;
+const RACK_GONE_MS_MAX: u64 = 30_000;
 /// The probability that the brokers of a cluster fail one after the other, and the time between two such series.
 const SERIES: f64 = 0.5;
 const SERIES_EVERY_MS: u64 = 12_000;
@@ -67,6 +70,7 @@ pub(super) fn is_possible(kind: &str, world: &World) -> bool {
     match kind {
         "disk-replace" => replaceable(world).next().is_some(),
         "disk-restore" => world.brokers.len() > 1 && world.brokers[0].dir_count() > 1,
+        "segment-loss" => world.brokers.len() > 1,
         kind => world.brokers.len() > 1 || !kind.starts_with("peer-"),
     }
 }
@@ -124,7 +128,7 @@ pub fn interrupt_syncs(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
 /// The probability that a seed enables a kind of fault. Each kind shortens the times without faults, in which most can be checked.
 fn probability(kind: &str) -> f64 {
     match kind {
-        "write-stall" | "bad-start" | "accept-error" | "client-pause" => 0.15,
+        "write-stall" | "bad-start" | "accept-error" | "client-pause" | "segment-loss" => 0.15,
         // Few worlds can have it.
         "disk-restore" => 0.7,
         _ => 0.4,
@@ -196,7 +200,9 @@ fn peer_fault(kind: &str, rng: &Stream, (broker, other): (usize, usize), for_ms:
 
 /// In some clusters the power fails at once, for all hosts or for those of one rack.
 pub fn black_out(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
-    if world.brokers.len() < 2 || faults.is_empty() || !rng.chance(BLACKED_OUT) {
+    let probability =
+        if world.brokers[0].config.contains_key("broker.rack") { RACK_GONE } else { BLACKED_OUT };
+    if world.brokers.len() < 2 || faults.is_empty() || !rng.chance(probability) {
         return;
     }
     let end = world.phases.chaos_ms - CALM_MS;
@@ -205,8 +211,10 @@ pub fn black_out(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
         let rack = world.brokers[rng.below(world.brokers.len() as u64) as usize].config.get("broker.rack");
         let is_dark =
             |broker: &usize| rack.is_none() || world.brokers[*broker].config.get("broker.rack") == rack;
+        // The other rack has to go on without this one for longer than any session lasts.
+        let gone_ms = if rack.is_some() { rng.range(0..RACK_GONE_MS_MAX) } else { 0 };
         for broker in (0..world.brokers.len()).filter(is_dark) {
-            let down_ms = rng.range(50..4_000);
+            let down_ms = gone_ms + rng.range(50..4_000);
             faults.push(Timed { at_ms, fault: Fault::PowerLoss { broker, down_ms } });
         }
     }
@@ -366,6 +374,12 @@ fn other_fault(kind: &str, rng: &Stream, world: &World, broker: usize, for_ms: u
     match kind {
         "disk-replace" => disk_replace(rng, world),
         "bit-flip" => Fault::BitFlip { broker, file: rng.u64(), batch: rng.u64(), bit: rng.u64() },
+        "segment-loss" => Fault::SegmentLoss {
+            broker,
+            of_offsets: rng.chance(0.5),
+            file: rng.u64(),
+            down_ms: for_ms.min(1_000),
+        },
         "write-stall" => Fault::WriteStall { broker, dir: dir_from(0), for_ms: for_ms.min(8_000) },
         "file-damage" => {
             let (file, is_lost) = (*rng.pick(&FileKind::ALL), rng.chance(0.4));
