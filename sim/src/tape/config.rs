@@ -40,6 +40,12 @@ fn limits(rng: &Stream) -> BTreeMap<String, String> {
         ("producer.id.expiration.ms", "36000000"),
         ("trust.compressed.batches", "true"),
         ("offset.metadata.max.bytes", "16"),
+        ("max.connections", "1000"),
+        ("group.max.size", "16"),
+        // Only failed writes tell that the disk is full.
+        ("log.dir.min.free.bytes", "0"),
+        // A full index rolls the segment.
+        ("log.index.size.max.bytes", "256"),
     ];
     all.into_iter()
         .filter(|_| rng.chance(0.2))
@@ -96,6 +102,12 @@ pub fn draw_member(rng: &Stream, index: usize, voters: usize) -> BTreeMap<String
     }
     if rng.chance(0.5) {
         set("leader.imbalance.check.interval.seconds", rng.range(1..20).to_string());
+    }
+    if rng.chance(0.1) {
+        set("auto.leader.rebalance.enable", "false".to_owned());
+    }
+    if rng.chance(0.3) {
+        set("broker.heartbeat.interval.ms", rng.range(100..700).to_string());
     }
     config
 }
