@@ -10,6 +10,9 @@ use super::replicas::{AGREED_WITHIN, POLL_INTERVAL};
 use super::{metadata_logs, topic_id, BrokerHost};
 use crate::report::Finding;
 
+const OTHER_FILES_OF_A_LOG: [&str; 3] =
+    ["partition.metadata", "leader-epoch-checkpoint", "log-start-offset-checkpoint"];
+
 /// Waits until the disks of all brokers match their metadata, and reports what does not.
 pub async fn check(brokers: &[BrokerHost]) -> Option<Finding> {
     let deadline = clock::now() + AGREED_WITHIN;
@@ -42,7 +45,9 @@ fn compare(broker: &BrokerHost, mut replicas: BTreeMap<String, String>) -> Resul
         }
         let is_orphan = |name: &&&str| match name.rsplit_once('.') {
             Some((base, "index")) => !names.contains(format!("{base}.log").as_str()),
-            other => is_log && matches!(other, Some((_, "tmp"))),
+            Some((_, "tmp")) => true,
+            Some((_, "log" | "snapshot")) => false,
+            _ => is_log && !OTHER_FILES_OF_A_LOG.contains(name),
         };
         if let Some(name) = names.iter().find(is_orphan) {
             return Err(format!("nothing owns {dir}/{name}"));

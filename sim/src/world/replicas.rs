@@ -1,7 +1,7 @@
 //! `log-matching`: after the faults, the replicas of each partition have the same records, byte for byte. Compares the
 //! files on the brokers' disks, not what clients see.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
@@ -55,16 +55,19 @@ pub async fn differences(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Fi
 
 fn compare(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<String> {
     let logs: Vec<Logs> = brokers.iter().map(logs).collect();
-    let is_flipped = |name: &str| {
-        let id = LogId::parse_dir_name(name);
-        id.is_some_and(|(topic, partition)| fault_log.has_flipped(topic, partition))
-    };
     let mut different = vec![];
     for (first, of_first) in logs.iter().enumerate() {
-        for (key, one) in of_first.iter().filter(|((name, _), _)| !is_flipped(name)) {
+        for (key, one) in of_first {
+            let Some((topic, partition)) = LogId::parse_dir_name(&key.0) else { continue };
             let others = logs.iter().enumerate().skip(first + 1);
             for (second, other) in others.filter_map(|(at, logs)| Some((at, logs.get(key)?))) {
-                if let Some(how) = difference(one, other) {
+                let how = match fault_log.has_flipped(topic, partition) {
+                    false => difference(one, other),
+                    true => difference_beside(one, other, |offset| {
+                        fault_log.corrupted_at(topic, partition, offset).next().is_some()
+                    }),
+                };
+                if let Some(how) = how {
                     different.push(format!("{} on brokers {first} and {second}: {how}", key.0));
                 }
             }
@@ -80,6 +83,18 @@ fn difference(one: &Batches, other: &Batches) -> Option<String> {
     }
     let mut pairs = one.batches.iter().rev().zip(other.batches.iter().rev());
     pairs.find(|(one, other)| one != other).map(|(one, other)| format!("{one:?} is {other:?} there"))
+}
+
+/// How two logs differ in the offsets that both cover, except for corrupted batches. Those are repaired only when they are read, and may
+/// keep a replica from catching up.
+fn difference_beside(one: &Batches, other: &Batches, was_corrupted: impl Fn(i64) -> bool) -> Option<String> {
+    let valid = |log: &Batches| {
+        BTreeSet::from_iter(log.batches.iter().copied().filter(|batch| !was_corrupted(batch.0)))
+    };
+    let (one, other) = (valid(one), valid(other));
+    let covered = one.first()?.0.max(other.first()?.0)..=one.last()?.0.min(other.last()?.0);
+    let mut different = one.symmetric_difference(&other).filter(|batch| covered.contains(&batch.0));
+    different.next().map(|batch| format!("only one of them has {batch:?}"))
 }
 
 fn logs(broker: &BrokerHost) -> Logs {
@@ -127,5 +142,20 @@ mod tests {
         assert_eq!(difference(&log(&all, 3), &log(&[], 3)), None);
         assert!(difference(&log(&all, 3), &log(&all[..2], 2)).is_some());
         assert!(difference(&log(&all, 3), &log(&[batch(1, 0), batch(2, 2)], 3)).is_some());
+    }
+
+    #[test]
+    fn a_corrupted_batch_excuses_only_itself() {
+        let log = |batches: &[(i64, u64)]| Batches {
+            batches: batches.iter().map(|(first, hash)| (*first, first + 1, 0, *hash)).collect(),
+            end: 4,
+        };
+        let differs = |batches| {
+            difference_beside(&log(&[(0, 7), (1, 7), (2, 7), (3, 7)]), &log(batches), |at| at == 1).is_some()
+        };
+        assert!(!differs(&[(0, 7), (1, 8), (2, 7), (3, 7)]));
+        assert!(!differs(&[(0, 7), (2, 7)]));
+        assert!(differs(&[(0, 7), (1, 8), (2, 8), (3, 7)]));
+        assert!(differs(&[(0, 7), (3, 7)]));
     }
 }
