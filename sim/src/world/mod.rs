@@ -37,10 +37,14 @@ use crate::tape::{broker_ip, Tape};
 /// The time limit for the clean shutdown at the end.
 const STOP_MAX: Duration = Duration::from_secs(60);
 
-/// How long a response may take without faults: the base, the numbers of slow syncs and of lost packets that may be in its way,
-/// what each of the idle partitions adds while their logs are created, and what `buggify!` adds.
-const ANSWERED_WITHIN: Duration = Duration::from_millis(250);
+/// How long a response may take without faults. The base is for the broker's own pauses. The others are the numbers of steps that may
+/// be in the way: slow syncs, hops from host to host, their spikes and lost packets, and bytes on a link. Each idle partition adds
+/// time while the logs are created, and so does `buggify!`.
+const ANSWERED_WITHIN: Duration = Duration::from_millis(100);
 const SYNCS: u32 = 4;
+const HOPS: u32 = 16;
+const SPIKES: u32 = 3;
+const SENT_BYTES: u64 = 512 << 10;
 const OPENED_WITHIN: Duration = Duration::from_millis(15);
 const RESENT: u32 = 2;
 const BUGGIFY_DELAYS_BY: Duration = Duration::from_secs(2);
@@ -254,7 +258,12 @@ fn latencies_max(tape: &Tape) -> [Duration; 2] {
     let sync_us = world.brokers.iter().map(|broker| broker.disk.sync_us.end).max().unwrap_or_default();
     let slowest_sync = Duration::from_micros(sync_us) * Latency::SLOW;
     let resent = if world.net.loss > 0.0 { world.net.retransmit.end * RESENT } else { Duration::ZERO };
-    let healed = ANSWERED_WITHIN + slowest_sync * SYNCS + resent;
+    let spikes =
+        if world.net.spike_probability > 0.0 { world.net.spike.end * SPIKES } else { Duration::ZERO };
+    let sending =
+        world.net.bandwidth.map_or(Duration::ZERO, |per_s| Duration::from_millis(SENT_BYTES * 1_000 / per_s));
+    let network = world.net.latency.end * HOPS + spikes + resent + sending;
+    let healed = ANSWERED_WITHIN + slowest_sync * SYNCS + network;
     let created = OPENED_WITHIN * clients.idle_partitions.unsigned_abs();
     let buggified = if world.buggify { BUGGIFY_DELAYS_BY } else { Duration::ZERO };
     [healed + created + buggified, healed]
