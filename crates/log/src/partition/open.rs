@@ -83,11 +83,12 @@ impl PartitionLog {
         let is_quick = matches!(open.last_shutdown, LastShutdown::Clean(_));
         let (disk, dir) = (open.disk.clone(), open.dir.clone());
         let opened = LogOpener { open, report: Recovered::default() }.run();
-        let (log, mut report) = match is_quick {
+        let (mut log, mut report) = match is_quick {
             true => disk.run_together(opened).await.map_err(LogError::io("open", &*dir))??,
             false => opened.await?,
         };
         report.producer_snapshot = log.replay_producers(visit).await?;
+        log.note_used_snapshot(report.producer_snapshot);
         Ok((log, report))
     }
 }

@@ -19,7 +19,8 @@ const SNAPSHOTS_KEPT: usize = 2;
 /// A new snapshot is due after this many bytes, which bounds what a start has to scan.
 const SNAPSHOT_BYTES: u64 = 64 << 20;
 
-/// One step in the recovery of a log's producer states: first a snapshot, if there is one, then the batches after it, in order.
+/// One step in the recovery of a log's producer states: snapshots from the newest on, until the visitor accepts one, then the batches
+/// after that, in order.
 #[derive(Debug)]
 pub enum Visit<'a> {
     /// The snapshot that [`PartitionLog::store_producer_snapshot`] stored when the log ended at `at`.
@@ -46,6 +47,13 @@ impl PartitionLog {
     /// Whether a new snapshot is due.
     pub fn snapshot_due(&self) -> bool {
         self.bytes_since_snapshot >= SNAPSHOT_BYTES.min(self.config.segment_bytes)
+    }
+
+    /// Makes a snapshot due if the start could not use the newest. Otherwise each start of an idle log would read its records again.
+    pub(super) fn note_used_snapshot(&mut self, used: Option<Offset>) {
+        if used != self.snapshots.last().copied() {
+            self.bytes_since_snapshot = SNAPSHOT_BYTES;
+        }
     }
 
     /// Whether the latest snapshot was taken at the log end offset, or the log never had a record.

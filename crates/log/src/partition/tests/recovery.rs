@@ -322,6 +322,19 @@ fn the_batches_before_a_producer_snapshot_follow_if_the_visitor_rejects_it() {
 }
 
 #[test]
+fn a_corrupt_producer_snapshot_at_the_log_end_is_due_again() {
+    run(|root| async move {
+        let (mut log, _) = open(&root, &small(), None).await;
+        append_synced(&mut log, 2, 60, 0).await;
+        log.store_producer_snapshot(Bytes::from_static(b"state")).await.unwrap();
+        log.close().await.unwrap();
+        assert!(!open(&root, &small(), None).await.0.snapshot_due());
+        write_raw(&root, &format!("{:020}.snapshot", 2), b"rot".to_vec()).await;
+        assert!(open(&root, &small(), None).await.0.snapshot_due());
+    });
+}
+
+#[test]
 fn a_producer_snapshot_of_lost_records_is_removed() {
     run(|root| async move {
         let mut log = filled(&root, 5).await;
