@@ -370,8 +370,8 @@ pub(crate) async fn remove_unfinished(disk: &Disk, dir: &str) -> Result<(), Quor
 }
 
 /// Removes the snapshots that are older than the one at `index`, and received ones up to that index, which Raft would ignore.
-/// No other function may remove a received snapshot, since two leaders may send the same one. After a power loss some may
-/// reappear, which does no harm.
+/// While the quorum runs, nothing else may remove a received snapshot, since two leaders may send the same one. After a power loss
+/// some may reappear, which does no harm.
 pub(crate) async fn remove_older(disk: &Disk, dir: &str, index: u64) -> Result<(), QuorumError> {
     let is_old = |name: &str| {
         let stored = numbered_name::parse(PREFIX, name, "").is_some_and(|stored| stored < index);

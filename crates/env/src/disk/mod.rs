@@ -268,7 +268,7 @@ impl File {
     }
 
     /// [`File::write_at`] followed by [`File::sync_data`], as one job for the disk's threads. The caller is woken once. An error
-    /// may be that of either.
+    /// may be that of the sync, so the caller must never try again.
     pub async fn write_and_sync(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
         self.early.change();
         self.wait("sync", self.early.join()).await?;

@@ -1,7 +1,7 @@
 //! The worker threads of one disk.
 //!
-//! A [`Pool`] has a lane per kind of work, with a queue and a few threads each. So a write never waits behind a sync,
-//! nor a read behind a truncation. Threads start when there is work, and end after some idle time. The queues need no
+//! A [`Pool`] has a lane per kind of work, with a queue and a few threads each. So a write does not wait behind the syncs of
+//! segments, nor a read behind a truncation. Threads start when there is work, and end after some idle time. The queues need no
 //! limit, since a task waits for each job.
 
 use std::cell::Cell;
