@@ -10,6 +10,7 @@ use super::files::Files;
 use super::log_state::{self, LogStates};
 use crate::frames;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use norn_env::disk::TEMPORARY_SUFFIX;
 
 pub(super) const MARKER_FILE: &str = ".norn-clean-shutdown";
 const SEQUENCE: u64 = 1;
@@ -53,12 +54,14 @@ pub(super) async fn read(files: &Files) -> Result<Option<CleanShutdown>, DirErro
     Ok(files.read(MARKER_FILE).await?.and_then(|bytes| decode(&bytes)))
 }
 
-/// Removes the marker, if there is one.
+/// Removes the marker, and what an interrupted shutdown has written of one.
 pub(super) async fn remove(files: &Files) -> Result<(), DirError> {
-    match files.disk.exists(MARKER_FILE).await.map_err(files.error("looking up", MARKER_FILE))? {
-        true => files.remove(MARKER_FILE).await,
-        false => Ok(()),
+    for name in [MARKER_FILE, &format!("{MARKER_FILE}{TEMPORARY_SUFFIX}")] {
+        if files.disk.exists(name).await.map_err(files.error("looking up", name))? {
+            files.remove(name).await?;
+        }
     }
+    Ok(())
 }
 
 /// Writes the marker. Nothing else in the directory changes after it.
