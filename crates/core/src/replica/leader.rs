@@ -69,6 +69,11 @@ impl Leader {
         self.followers.values().map(|follower| missing(follower.flushed).max(0)).sum()
     }
 
+    #[cfg(test)]
+    pub fn flushed_on(&self, follower: NodeId) -> Option<Offset> {
+        self.followers.get(&follower)?.flushed
+    }
+
     /// The offsets on which the pending requests depend, for the wait-for report.
     pub fn describe_pending(&self, shared: &Shared) -> String {
         let members = shared.isr().copied().chain(self.isr_requests.added());

@@ -152,6 +152,12 @@ impl Replica {
         self.shared.log.epochs.of_records(self.shared.log.end)
     }
 
+    /// The flushed offset that this replica counts for a follower, if it leads.
+    #[cfg(test)]
+    pub(super) fn flushed_on(&self, follower: NodeId) -> Option<Offset> {
+        self.leader()?.flushed_on(follower)
+    }
+
     /// Whether a write or a truncation is in progress. Until it ends, the task starts no other and hands over no Append.
     pub fn is_writing(&self) -> bool {
         self.shared.log.write.is_some()

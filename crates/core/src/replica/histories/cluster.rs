@@ -215,8 +215,14 @@ impl Cluster {
 
     /// Checks what the controller has decided.
     pub fn check(&self) -> Result<(), String> {
-        match self.partition().leader.filter(|leader| self.is_fenced(*leader)) {
-            Some(leader) => Err(format!("liveness: node {leader} leads and is fenced")),
+        let partition = self.partition();
+        let Some(leader) = partition.leader else { return Ok(()) };
+        if self.is_fenced(leader) {
+            return Err(format!("liveness: node {leader} leads and is fenced"));
+        }
+        // A replica is a log in a data directory, and is gone with that directory.
+        match partition.isr.iter().find(|node| !self.state.image().has_directory(partition, **node)) {
+            Some(node) => Err(format!("isr-subset: node {node} is in the ISR, and its replica is gone")),
             None => Ok(()),
         }
     }

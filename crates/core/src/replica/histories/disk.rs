@@ -161,19 +161,20 @@ impl Disk {
         self.flushes.clear();
     }
 
-    /// The power was off: a part of what is not durable is lost.
+    /// The power was off: a part of what is not durable is lost. The stored high watermark may lie above the rest.
     pub fn lose_unsynced(&mut self, dice: &mut Dice) {
         let unflushed = (self.end() - self.durable).max(0) as u64;
         let end = self.durable.max(self.start) + dice.below(unflushed + 1) as i64;
         self.records.truncate((end - self.start) as usize);
-        self.high_watermark = self.high_watermark.min(end);
     }
 
-    /// A start makes durable what is there.
+    /// A start makes durable what is there, and stores a high watermark within the log.
     pub fn open(&mut self) -> OpenedLog {
         (self.durable, self.submitted) = (self.end(), self.end());
         let (start, end) = (Offset(self.start), Offset(self.end()));
-        OpenedLog { start, end, high_watermark: Offset(self.high_watermark), epochs: self.epochs() }
+        let high_watermark = Offset(self.high_watermark);
+        self.high_watermark = self.high_watermark.min(end.0);
+        OpenedLog { start, end, high_watermark, epochs: self.epochs() }
     }
 
     /// Where the epochs of the records begin.

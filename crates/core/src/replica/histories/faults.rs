@@ -1,9 +1,9 @@
-//! What happens to whole nodes: crashes, starts, failed disks, sessions that end.
+//! What happens to whole nodes: crashes, shutdowns, starts, failed disks, sessions that end.
 
 use super::disk::Disk;
 use super::node::Node;
 use super::world::World;
-use crate::controller::Registration;
+use crate::controller::{Registration, Request};
 use crate::metadata::FlushMode;
 use crate::replica::{Event, Replica};
 
@@ -19,6 +19,7 @@ impl World {
         let has_power = is_async || !node.has_failed && self.dice.one_in(3);
         node.disk.crash(!has_power, &mut self.dice);
         (node.producing, node.has_failed, node.hangs_until) = (None, false, 0);
+        node.is_shutting_down = false;
         node.slots.clear();
         self.note(|_| format!("node {} crashes", at + 1));
         for other in 0..self.nodes.len() {
@@ -80,6 +81,20 @@ impl World {
             format!("node {} starts, wiped: {is_wiped}: {:?}", at + 1, world.cluster.partition())
         });
         Ok(())
+    }
+
+    /// A node begins a controlled shutdown, and runs on for a while. It keeps only a leadership that nobody can take over.
+    pub fn begin_shutdown(&mut self, at: usize) -> Result<(), String> {
+        let Node { id, broker_epoch, .. } = self.nodes[at];
+        self.totals.shutdowns += 1;
+        self.nodes[at].is_shutting_down = true;
+        self.note(|_| format!("node {id} shuts down"));
+        self.cluster.ask(Request::BeginShutdown { node: id, broker_epoch });
+        let partition = self.cluster.partition();
+        match partition.leader == Some(id) && partition.isr.len() > 1 {
+            true => Err(format!("liveness: node {id} shuts down and leads, though others are in sync")),
+            false => Ok(()),
+        }
     }
 
     pub fn fail_storage(&mut self, at: usize) -> Result<(), String> {

@@ -6,6 +6,8 @@ use crate::replica::Replica;
 
 /// Rounds of 20 ms.
 const HEAL_ROUNDS: u64 = 500;
+/// Rounds in which a follower's disk hangs: it leaves the ISR, and its leader does not open the exchange again yet.
+const HUNG_ROUNDS: u64 = 25;
 
 impl World {
     /// Without faults a leader is found, a new record is committed, and all replicas are in sync and equal.
@@ -19,7 +21,7 @@ impl World {
         }
         for at in (0..self.nodes.len()).filter(|at| Some(*at) != absent) {
             self.nodes[at].hangs_until = 0;
-            if self.nodes[at].has_failed {
+            if self.nodes[at].needs_restart() {
                 self.crash(at, false)?;
             }
             if self.nodes[at].replica.is_none() {
@@ -41,6 +43,23 @@ impl World {
         let (difference, partition) = (self.difference(absent), self.cluster.partition());
         let has_acked = self.check.acked > acked;
         Err(format!("liveness: acknowledged a new record: {has_acked}; {difference:?}; {partition:?}"))
+    }
+
+    /// In some histories, DeleteRecords then overtakes a follower whose disk hangs, and the partition heals again. Random
+    /// steps hardly ever keep an exchange open for that long.
+    pub fn overtake_follower(&mut self) -> Result<(), String> {
+        let are_all_up = self.nodes.iter().all(|node| node.replica.is_some());
+        let leader = self.cluster.partition().leader.map(|leader| (leader.0 - 1) as usize);
+        let Some(leader) = leader.filter(|_| are_all_up && self.dice.one_in(16)) else { return Ok(()) };
+        let follower = (leader + 1) % self.nodes.len();
+        self.nodes[follower].hangs_until = u64::MAX;
+        for _ in 0..HUNG_ROUNDS {
+            self.now_ms += 20;
+            self.produce(leader)?;
+            self.quiet_round(None)?;
+        }
+        self.delete_records(leader)?;
+        self.heal()
     }
 
     /// One that never returns, where others are enough and one of them has every committed record (KIP-966).

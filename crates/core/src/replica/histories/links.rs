@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use super::disk::Record;
 use super::node::Node;
 use super::world::World;
+use crate::metadata::FlushMode;
 use crate::replica::{Body, Event, Message, Replica};
 
 /// Messages on one connection; beyond, they are lost.
@@ -61,7 +62,21 @@ impl World {
         }
         self.link(leader, follower).is_open = true;
         let Node { id: node, broker_epoch, .. } = self.nodes[follower];
-        self.event(leader, Event::Connected { node, broker_epoch })
+        self.event(leader, Event::Connected { node, broker_epoch })?;
+        self.check_acknowledged(leader, follower)
+    }
+
+    /// A follower that has just connected has the committed records that its leader counts as flushed there.
+    fn check_acknowledged(&self, leader: usize, follower: usize) -> Result<(), String> {
+        let Node { id, disk, .. } = &self.nodes[follower];
+        let flushed = self.nodes[leader].replica.as_ref().and_then(|replica| replica.flushed_on(*id));
+        let counted = flushed.map_or(0, |flushed| flushed.0 as usize).min(self.check.committed.len());
+        match disk.has_all(&self.check.committed[..counted], self.settings.flush_mode == FlushMode::Async) {
+            true => Ok(()),
+            false => {
+                Err(format!("acked-durable: node {} counts records that node {id} has lost", leader + 1))
+            }
+        }
     }
 
     /// Delivers or loses the oldest message of one connection, if there is any message.
@@ -118,20 +133,24 @@ impl World {
     }
 
     /// A message leaves on the connection of its leader, with the records that it names.
-    pub fn post(&mut self, from: usize, to: usize, message: Message) {
+    pub fn post(&mut self, from: usize, to: usize, message: Message) -> Result<(), String> {
         let records = match &message.body {
+            Body::Append(append) if append.prev.end.0 < self.nodes[from].disk.start => {
+                return Err(format!("log-start: node {} sends records that it has deleted", from + 1));
+            }
             Body::Append(append) => self.nodes[from].disk.read(append.prev.end.0, append.end.0),
             _ => vec![],
         };
         let is_leader = matches!(message.body, Body::Open { .. } | Body::Diverged { .. } | Body::Append(_));
         let link = if is_leader { self.link(from, to) } else { self.link(to, from) };
         if !link.is_open {
-            return;
+            return Ok(());
         }
         if is_leader && link.to_follower.len() < MESSAGES_MAX {
             link.to_follower.push_back((message, records));
         } else if !is_leader && link.to_leader.len() < MESSAGES_MAX {
             link.to_leader.push_back(message);
         }
+        Ok(())
     }
 }

@@ -1,9 +1,10 @@
 //! Whole partitions in memory: replicas with simulated logs, connections that lose messages and break, and the real
-//! controller. Random schedules of crashes, power losses, replaced disks, failing and hanging writes, fences and late images.
-//! A history depends on its seed alone.
+//! controller. Random schedules of crashes, controlled shutdowns, power losses, replaced disks, failing and hanging writes,
+//! fences and late images. A history depends on its seed alone.
 //!
-//! Checked are: `committed-prefix`, `log-matching`, `one-leader-per-epoch`, `hw-monotonic`, `acked-durable`, `log-start`, and
-//! `liveness`: once the faults have ended all replicas are in sync and equal, and new records are committed.
+//! Checked are: `committed-prefix`, `log-matching`, `one-leader-per-epoch`, `hw-monotonic`, `acked-durable`, `log-start`,
+//! `isr-subset`, and `liveness`: once the faults have ended all replicas are in sync and equal, and new records are
+//! committed.
 
 mod check;
 mod cluster;

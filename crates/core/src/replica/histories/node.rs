@@ -41,6 +41,8 @@ pub(super) struct Node {
     pub has_failed: bool,
     /// The controller knows that its log is offline, unless its session has ended since.
     pub has_resigned: bool,
+    /// It has begun a controlled shutdown, and its process ends soon.
+    pub is_shutting_down: bool,
     /// What the write under way was asked for, by a producer.
     pub producing: Option<(i64, Vec<u64>)>,
     pub slots: BTreeMap<u64, Asked>,
@@ -63,9 +65,15 @@ impl Node {
             hangs_until: 0,
             has_failed: false,
             has_resigned: false,
+            is_shutting_down: false,
             producing: None,
             slots: BTreeMap::new(),
             high_watermark: 0,
         }
+    }
+
+    /// Whether its process has to end before the replica can be in sync again.
+    pub fn needs_restart(&self) -> bool {
+        self.has_failed || self.is_shutting_down
     }
 }

@@ -6,7 +6,7 @@ use super::cluster::Cluster;
 use super::node::Node;
 use super::world::World;
 use crate::controller::{Request, Response};
-use crate::metadata::PartitionEpoch;
+use crate::metadata::{FlushMode, PartitionEpoch, KNOWN_MEMBER};
 use crate::replica::{AlterOutcome, Event};
 
 /// A request on its way.
@@ -57,7 +57,13 @@ impl World {
         let is_resignation = matches!(request, Request::ResignLeadership { .. });
         let is_offline = matches!(request, Request::ResignLeadership { is_offline: true, .. });
         self.note(|_| format!("the controller is asked for {request:?}"));
+        let restarted = self.restarted_joiner(&request);
         let is_done = !matches!(self.cluster.ask(request), Response::Failed(_));
+        if let Some(node) = restarted.filter(|_| is_done) {
+            return Err(format!(
+                "committed-prefix: node {node} joins the ISR for what its former process had"
+            ));
+        }
         if is_resignation && is_done {
             let partition = self.cluster.partition();
             if partition.isr.len() > 1 && partition.isr.contains(&self.nodes[from].id) {
@@ -76,6 +82,13 @@ impl World {
             false => AlterOutcome::Rejected,
         };
         self.answer(from, incarnation, number, outcome)
+    }
+
+    /// A node that an AlterPartition adds, and that has registered again since: it may have another disk (KIP-903).
+    fn restarted_joiner(&self, request: &Request) -> Option<NodeId> {
+        let Request::AlterPartition { isr, .. } = request else { return None };
+        let mut joiners = isr.iter().filter(|(_, epoch)| *epoch != KNOWN_MEMBER);
+        joiners.find(|(node, epoch)| *epoch != self.cluster.broker_epoch(*node)).map(|(node, _)| *node)
     }
 
     fn answer(
@@ -111,6 +124,21 @@ impl World {
         let request =
             Request::ResignLeadership { topic, partition, node, broker_epoch, leader_epoch, is_offline };
         self.requests.push(Pending { from: at, incarnation, request, number: None });
+    }
+
+    /// Each incarnation that the present leader asks to add to the ISR has all committed records.
+    pub fn check_joiners(&self, epoch: LeaderEpoch, isr: &[(NodeId, BrokerEpoch)]) -> Result<(), String> {
+        if epoch != self.cluster.partition().leader_epoch {
+            return Ok(());
+        }
+        let is_async = self.settings.flush_mode == FlushMode::Async;
+        let mut joiners = self.nodes.iter().filter(|node| isr.contains(&(node.id, node.broker_epoch)));
+        match joiners.find(|node| !node.disk.has_all(&self.check.committed, is_async)) {
+            Some(node) => {
+                Err(format!("committed-prefix: node {} is to join the ISR and lacks records", node.id))
+            }
+            None => Ok(()),
+        }
     }
 
     pub fn alter_partition(

@@ -22,8 +22,8 @@ const CHAOS_STEPS: u64 = 600;
 /// images, time, requests to the controller, records, writes and flushes.
 const STEP_KINDS: [u64; 7] = [30, 80, 160, 280, 330, 430, 680];
 
-/// Steps of which one comes often in a history: none, a crash, a failed disk, a hanging one, a session, corrupt records, a
-/// connection that breaks, and deleted records.
+/// Steps of which one comes often in a history: none, a crash, a failed disk, a hanging one, a session, a preferred election,
+/// a connection that breaks, and deleted records.
 const FREQUENT: [Option<u64>; 9] =
     [None, None, Some(0), Some(5), Some(10), Some(14), Some(23), Some(24), Some(330)];
 
@@ -47,6 +47,7 @@ macro_rules! totals {
 totals!(
     acked,
     crashes,
+    shutdowns,
     failures,
     leaders,
     truncations,
@@ -131,7 +132,8 @@ impl World {
             self.cluster.check()?;
             self.check_candidates()?;
         }
-        self.heal()
+        self.heal()?;
+        self.overtake_follower()
     }
 
     /// Whoever the controller may elect has every committed record, whatever happens next.
@@ -186,14 +188,15 @@ impl World {
             0..4 => self.crash(at, true),
             4..5 => (0..self.nodes.len()).try_for_each(|at| self.crash(at, true)),
             5..60 if !is_up => self.start_node(at),
-            // Its operator replaces the disk, or it only seemed to fail.
-            5..60 if self.nodes[at].has_failed => self.crash(at, true),
+            // Its shutdown ends, or its operator replaces the disk, or the disk only seemed to fail.
+            5..60 if self.nodes[at].needs_restart() => self.crash(at, true),
             5..10 => self.fail_storage(at),
             10..14 => {
                 self.nodes[at].hangs_until = self.now_ms + self.dice.below(1500);
                 Ok(())
             }
-            14..22 => self.change_session(at),
+            14..21 => self.change_session(at),
+            21..22 => self.begin_shutdown(at),
             22..24 => {
                 self.cluster.elect_preferred();
                 Ok(())
@@ -286,7 +289,7 @@ impl World {
         self.event(at, Event::WriteStarted)
     }
 
-    fn delete_records(&mut self, at: usize) -> Result<(), String> {
+    pub fn delete_records(&mut self, at: usize) -> Result<(), String> {
         let Some(replica) = self.nodes[at].replica.as_ref().filter(|replica| replica.leads_in().is_some())
         else {
             return Ok(());
@@ -437,8 +440,9 @@ impl World {
             Action::TakeOffline(reason) => {
                 return Err(format!("committed-prefix: node {}: {reason}", node.id))
             }
-            Action::Send { to, message } => self.post(at, (to.0 - 1) as usize, message),
+            Action::Send { to, message } => self.post(at, (to.0 - 1) as usize, message)?,
             Action::AlterPartition { request: number, leader_epoch, partition_epoch, isr } => {
+                self.check_joiners(leader_epoch, &isr)?;
                 self.alter_partition(at, number, (leader_epoch, partition_epoch), isr);
             }
         }
