@@ -51,8 +51,8 @@ clippy: ## lints of both builds, warnings denied
 unit: ## unit and property tests of the broker's build
 	$(CARGO) test --locked --workspace --exclude norn-sim
 
-unit-sim: ## unit tests of the simulation's build: the rooms that touch the world, and the simulator
-	$(SIM) test --locked -p norn-env -p norn-log -p norn-quorum -p norn-broker -p norn-sim
+unit-sim: ## unit tests of the simulation's build: the crates that touch the world, and the simulator
+	$(SIM) test --locked -p norn-env -p norn-log -p norn-quorum -p norn-broker -p norn-sim $(ARGS)
 
 tools: ## install what the tests drive: Python and Java clients, kcat, a browser
 	@tests/tools.sh
@@ -101,7 +101,7 @@ mutants: build-sim ## put each known bug back and count the seeds until it is fo
 	$(NSIM) mutants --jobs $(JOBS)
 
 mutants-quick: build-sim ## see that all known bugs can be put back, and hunt three of them
-	$(NSIM) mutants --quick --profile dev --jobs $(JOBS)
+	$(NSIM) mutants --quick --profile dev --jobs $(JOBS) $(ARGS)
 
 FUZZ  ?= frame_decoder
 fuzz: ## fuzz FUZZ=frame_decoder|record_batch|log_recovery|config_file (needs cargo-fuzz and nightly)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Everything that CI checks, in order of cost. Prints how long each part took; the first failure ends the run.
+# Everything that CI checks. Prints how long each part took; the first failure ends the run.
 set -uo pipefail
 cd "$(dirname "$0")/.."
 
@@ -31,16 +31,30 @@ lints_are_denied() {
   grep -q 'clippy::len-zero' target/lint.log
 }
 
+# Compiles for later parts on the cores that earlier ones leave idle, as linking and the black-box tests do. Only compilers run here,
+# since they have no time limits. The part that needs a build repeats it, and reports its errors.
+compile_ahead() {
+  renice -n 19 -p $BASHPID
+  make build-sim && with_lints make unit-sim ARGS=--no-run && make mutants-quick ARGS=--check
+}
+wait_for_compilers() {
+  wait $ahead || echo 'a compilation has failed: the next parts say why'
+}
+
 part 'format' tests/format.sh
 part 'promises of the tree' make --no-print-directory tidy
+# In a process group of its own, so that its compilers end with this script.
+set -m; compile_ahead > target/compile-ahead.log 2>&1 < /dev/null & ahead=$!; set +m
+trap 'kill -- -$ahead 2> /dev/null' EXIT
 part 'build' make --no-print-directory build
-part 'build of the simulation' make --no-print-directory build-sim
 part 'lints are denied' lints_are_denied
 part 'lints, unit and property tests' with_lints make --no-print-directory unit
-part 'lints and unit tests of the simulation' with_lints make --no-print-directory unit-sim
 part 'clients for the black-box tests' make --no-print-directory tools
+part 'build of the simulation' make --no-print-directory build-sim
 part 'black-box tests' make --no-print-directory blackbox
 part 'page of a run' make --no-print-directory page-test
+part 'compilation for the simulation' wait_for_compilers
+part 'lints and unit tests of the simulation' with_lints make --no-print-directory unit-sim
 part 'kept tapes' make --no-print-directory corpus
 part 'sweep' make --no-print-directory sweep-short
 part 'known bugs, put back' make --no-print-directory mutants-quick
