@@ -187,7 +187,7 @@ impl World {
                 self.disk(node).log = None;
             }
             Step::Ask(node, other) => {
-                self.ask(node, other);
+                self.ask(node, other)?;
                 let is_late = self.answers.len() <= self.faults.late_answers;
                 if !is_late && self.answers.contains_key(&(node, other)) {
                     return self.step(Step::Deliver(node, other));
@@ -271,9 +271,9 @@ impl World {
         Ok(())
     }
 
-    fn ask(&mut self, node: u64, other: u64) {
+    fn ask(&mut self, node: u64, other: u64) -> Result<(), String> {
         let hello = self.processes[&node].founding.hello();
-        let Some(asked) = self.process(other) else { return };
+        let Some(asked) = self.process(other) else { return Ok(()) };
         let mut actions = vec![];
         asked.founding.step(Event::Hello(hello), &mut actions);
         self.answers.remove(&(node, other));
@@ -283,10 +283,11 @@ impl World {
                 Action::Answer(hello) if !self.processes[&node].founding.knows(&hello) => {
                     self.answers.insert((node, other), Rc::new(hello));
                 }
-                Action::Admit(from) => self.admit(&from),
+                Action::Admit(from) => self.admit(&from)?,
                 _ => {}
             }
         }
+        Ok(())
     }
 
     /// The first durable write is the log, the second `meta.properties`; then the node takes part.
@@ -326,10 +327,14 @@ impl World {
         (voting >= MAJORITY).then(|| newest.clone())
     }
 
-    fn admit(&mut self, from: &Identity) {
-        let Some(members) = self.led() else { return };
+    fn admit(&mut self, from: &Identity) -> Result<(), String> {
+        let Some(members) = self.led() else { return Ok(()) };
         let admission = members.admit(from.node, from.directory);
+        if let Some(admission) = admission.as_ref().filter(|new| new.added <= members.last_raft_id()) {
+            return Err(format!("Raft id {} is given again", admission.added));
+        }
         self.replicate(admission.map(|admission| admission.members));
+        Ok(())
     }
 
     /// Gives these members, or the newest, to all that take part, if a majority does.
