@@ -89,7 +89,7 @@ chaos-real: build build-sim build-drive tools ## the simulator's clients and che
 outages: build tools ## how long clients wait when nodes of a cluster start, restart, end and freeze (see BENCHMARKS.md)
 	$(VENV)/bin/python cluster/outages.py
 
-.PHONY: sweep sim-coverage mutants mutants-quick bench fuzz
+.PHONY: sweep sim-coverage mutants mutants-quick model-mutants bench fuzz
 sweep: build-sim ## sweep SEEDS=A..B with JOBS=n (default 1..2001)
 	$(NSIM) sweep --seeds $(SEEDS) --jobs $(JOBS)
 
@@ -102,6 +102,10 @@ mutants: build-sim ## put each known bug back and count the seeds until it is fo
 
 mutants-quick: build-sim ## see that all known bugs can be put back, and hunt three of them
 	$(NSIM) mutants --quick --profile dev --jobs $(JOBS) $(ARGS)
+
+model-mutants: ## put each known bug of the pure cores back and count the in-memory histories until it is found
+	tests/model-mutants.sh core
+	tests/model-mutants.sh quorum
 
 FUZZ  ?= frame_decoder
 fuzz: ## fuzz FUZZ=frame_decoder|record_batch|log_recovery|config_file (needs cargo-fuzz and nightly)

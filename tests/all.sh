@@ -43,6 +43,7 @@ wait_for_compilers() {
 
 part 'format' tests/format.sh
 part 'promises of the tree' make --no-print-directory tidy
+part 'known bugs of the model tests apply' tests/model-mutants.sh --check
 # In a process group of its own, so that its compilers end with this script.
 set -m; compile_ahead > target/compile-ahead.log 2>&1 < /dev/null & ahead=$!; set +m
 trap 'kill -- -$ahead 2> /dev/null' EXIT

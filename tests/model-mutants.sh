@@ -1,52 +1,108 @@
 #!/bin/bash
-# Reintroduces the known bugs of a crate, each in a copy of the crate, and prints how many histories its model tests need to
-# detect each.
+# Puts the known bugs of a crate back one at a time, and prints how many histories its model tests need to find each.
 #
-# usage: tests/model-mutants.sh CRATE [TEST [NAMES...]]
+# usage: tests/model-mutants.sh core|quorum [NAMES...]
+#        tests/model-mutants.sh --check    only checks that the patches of both crates apply
 #
-# crates/CRATE/mutants/ contains the bugs as patches. TEST selects the tests (default: histories), which print the first
-# failed history as "history of seed N: what", or as "history of state N: what" where they enumerate all states. NAMES are
-# patterns of the patches (default: *). All copies share one build.
-# The run fails if a mutant is not detected, or if its patch does not apply.
-set -u
-crate=${1:?usage: tests/model-mutants.sh CRATE [TEST [NAMES...]]}
-filter=${2:-histories}
-names=("${@:3}")
+# crates/CRATE/mutants/ contains the bugs as patches. NAMES are patterns of these (default: *). One copy of the tree is
+# compiled incrementally for each patch. The tests print the first failed history as "history of seed N: what", or as
+# "history of state N: what" where they enumerate states. NORN_HISTORIES sets the number of seeds.
+# A patch whose bug no history finds names the unit test that does, in a line "test: NAME".
+# The run fails if the tests fail without a patch, or if a mutant does not apply, does not compile, or survives.
+set -uo pipefail
+crate=${1:?usage: tests/model-mutants.sh core|quorum [NAMES...]}
+names=("${@:2}")
 root=$(cd "$(dirname "$0")/.." && pwd)
-tree=$(mktemp -d)
-trap 'rm -rf "$tree"' EXIT
-(cd "$root" && git ls-files -z | tar --null -T - -cf -) | tar -xf - -C "$tree"
-cd "$tree" || exit 1
-failed=0
-packages=()
-patches=()
-for name in "${names[@]:-*}"; do
-    patches+=(crates/"$crate"/mutants/$name.patch)
-done
-for patch in "${patches[@]}"; do
-    name=$(basename "$patch" .patch)
-    copy=crates/mutant-$name
-    cp -r "crates/$crate" "$copy"
-    rm -rf "$copy/mutants"
-    if (cd "$copy" && patch -s -p3 <"$tree/$patch"); then
-        sed -i "s/^name = \"norn-$crate\"/name = \"mutant-$name\"/" "$copy/Cargo.toml"
-        # Optimising each copy would only take time.
-        printf '[profile.dev.package.mutant-%s]\nopt-level = 0\ndebug = false\n' "$name" >>Cargo.toml
-        packages+=(-p "mutant-$name")
+export CARGO_TARGET_DIR=$root/target/model-mutants CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=1 RUST_BACKTRACE=0
+tree=$CARGO_TARGET_DIR/tree
+log=$CARGO_TARGET_DIR/$crate.log
+
+apply() { # PATCH [OPTIONS...]
+    patch --silent --force --strip 1 --fuzz 0 --no-backup-if-mismatch --input "$@"
+}
+
+# Copies only files that differ, so that cargo compiles nothing else again.
+copy_tree() {
+    mkdir -p "$tree"
+    git ls-files -z --cached --others --exclude-standard -- '*.rs' '*.toml' Cargo.lock crates ':!*.patch' |
+        while IFS= read -rd '' file; do
+            [[ ! -e $file ]] || cmp -s "$file" "$tree/$file" || cp --parents "$file" "$tree" || exit 1
+        done
+}
+
+# Prints the tests that look for the bug of a patch, the most likely one first.
+tests_for() {
+    local raft=histories::raft_is_safe founding=(founding::histories::no_order founding::histories::nor_does)
+    if [[ $crate == core ]]; then
+        echo replica::histories::committed_records
+    elif grep -qE '^\+\+\+ .*/src/(founding/|members\.rs)' "$1"; then
+        echo "${founding[@]}" $raft
     else
-        printf '%-42s does not apply\n' "$name"
-        rm -rf "$copy"
-        failed=1
+        echo $raft "${founding[@]}"
     fi
+}
+
+# Prints the path of the test binary. Most mutants are found at once, so optimising each would only take time.
+build() {
+    local unoptimised=(--config "profile.dev.package.norn-$crate.opt-level=0")
+    "${CARGO:-cargo}" test --locked "${unoptimised[@]}" -p "norn-$crate" --lib --no-run >"$log" 2>&1 &&
+        sed -n 's/^ *Executable .*(\(.*\))$/\1/p' "$log" | grep .
+}
+
+# Runs the tests for a patch. Fails at the first one that does.
+passes() { # BINARY PATCH
+    local test
+    for test in $(tests_for "$2"); do
+        timeout 600 "$1" "$test" >"$log" 2>&1 || return 1
+    done
+}
+
+# Prints the first failed history of the log. The message of a panic stands in the line after its location.
+failed_history() {
+    awk '
+        /panicked at/ && !panic { getline; panic = $0 }
+        /^history of (seed|state) [0-9]+: / { sub(/(it|a node) panicked/, "panic: " panic); print substr($0, 12, 130); found = 1; exit }
+        END { exit !found }
+    ' "$log"
+}
+
+# Prints what became of the mutant in the copy. Fails unless a history found it.
+hunt() { # PATCH
+    local binary test
+    binary=$(build) || { echo 'does not compile'; cat "$log" >&2; return 1; }
+    test=$(sed -n 's/^test: //p' "$1")
+    if [[ $test ]] && ! "$binary" --exact "$test" >"$log" 2>&1; then
+        echo "no history; test $test"
+        return
+    fi
+    ! passes "$binary" "$1" || { echo survives; return 1; }
+    failed_history || { echo 'the tests failed or hung, but named no history'; return 1; }
+}
+
+failed=0
+cd "$root" || exit 1
+if [[ $crate == --check ]]; then
+    for patch in crates/*/mutants/*.patch; do
+        apply "$patch" --dry-run || { echo "$patch does not apply"; failed=1; }
+    done
+    exit $failed
+fi
+copy_tree && cd "$tree" || exit 1
+if ! { binary=$(build) && passes "$binary" /dev/null; }; then
+    cat "$log"
+    echo 'the tests fail without any mutant'
+    exit 1
+fi
+for name in "${names[@]:-*}"; do
+    for patch in "$root/crates/$crate"/mutants/$name.patch; do
+        if apply "$patch" --dry-run >"$log"; then
+            apply "$patch"
+            outcome=$(hunt "$patch") || failed=1
+            apply "$patch" --reverse || exit 1
+        else
+            outcome='does not apply' failed=1
+        fi
+        printf '%-44s %s\n' "$(basename "$patch" .patch)" "$outcome"
+    done
 done
-CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$root/target} "${CARGO:-cargo}" test --offline --no-fail-fast "${packages[@]}" \
-    --lib "$filter" >"$tree/log" 2>&1
-awk '
-    function told() { if (name != "") { printf "%-42s %s\n", name, why; if (why == "survives") bad = 1 } }
-    /Running unittests/ { told(); name = $NF; sub(/.*mutant_/, "", name); sub(/-[0-9a-f]+\)$/, "", name); gsub(/_/, "-", name); why = "survives"; n++ }
-    /^history of (seed|state) [0-9]+: / && why !~ /^(seed|state)/ { why = substr($0, 12, 110) }
-    /test result: FAILED/ && why == "survives" { why = "found, without a seed" }
-    /^error.*could not compile/ { print; bad = 1 }
-    END { told(); exit bad || n == 0 }
-' "$tree/log" || failed=1
 exit $failed

@@ -57,6 +57,12 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: make sim-coverage
+  model-mutants:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - run: make model-mutants
   summary:
     needs: sweep
     if: always()
