@@ -10,31 +10,31 @@ const HEAL_ROUNDS: u64 = 400;
 const VOTE_ROUNDS: u64 = 100;
 
 impl World {
-    /// Ends all faults. Then the nodes must elect a leader, apply a new command everywhere, and answer a read on each
-    /// node.
+    /// Ends all faults. Then the nodes must elect a leader, apply a new command everywhere, and answer each read from now
+    /// on, also one that begins while there is no leader.
     pub(super) fn heal(&mut self) -> Result<(), String> {
         self.partitioned.clear();
         self.loss = 0;
-        let (mut answered, mut reads) = (self.totals.answered, 0);
+        let mut answered = self.totals.answered;
+        self.reads.clear();
         for round in 0..HEAL_ROUNDS {
             self.start_all()?;
+            if round % 20 == 0 {
+                (0..self.nodes.len()).try_for_each(|at| self.read(at, HEAL_ROUNDS))?;
+            }
             self.round()?;
             if round == HEAL_ROUNDS / 2 {
                 answered = self.totals.answered;
-                reads = self.totals.reads;
             }
             if round >= HEAL_ROUNDS / 2 && round % 20 == 0 {
-                for at in 0..self.nodes.len() {
-                    self.propose(at, None)?;
-                    self.read(at)?;
-                }
+                (0..self.nodes.len()).try_for_each(|at| self.propose(at, None))?;
             }
         }
         let cores = || self.nodes.iter().filter_map(|node| node.core.as_ref());
         let applied: BTreeSet<u64> = cores().map(|core| core.status().applied).collect();
         let met = [
             self.totals.answered > answered,
-            self.totals.reads >= reads + self.nodes.len() as u64,
+            self.reads.is_empty(),
             applied.len() == 1,
             cores().all(|core| self.all_vote(&core.machine.members)),
         ];

@@ -78,7 +78,7 @@ pub(super) struct World {
     pub(super) check: Check,
     last_token: u64,
     /// By token of a read: the highest index that was acknowledged when it began.
-    reads: BTreeMap<u64, u64>,
+    pub(super) reads: BTreeMap<u64, u64>,
     last_read: u64,
     pub totals: Totals,
     pub trace: Vec<String>,
@@ -187,7 +187,7 @@ impl World {
             8..200 => self.event(at, Event::Tick),
             200..450 => self.work(at),
             450..500 => self.propose_any(at),
-            500..520 => self.read(at),
+            500..520 => self.read(at, 100),
             520..523 => self.event(at, Event::Resign),
             523..525 => {
                 let _ = self.wipe(at);
@@ -242,13 +242,14 @@ impl World {
         self.event(at, Event::Propose { token, command: Bytes::copy_from_slice(&token.to_le_bytes()), term })
     }
 
-    pub(super) fn read(&mut self, at: usize) -> Result<(), String> {
+    /// Begins a read that times out after so many ticks.
+    pub(super) fn read(&mut self, at: usize, ticks: u64) -> Result<(), String> {
         if self.nodes[at].core.is_none() {
             return Ok(());
         }
         self.last_token += 1;
         self.reads.insert(self.last_token, self.check.answered.max(self.last_read));
-        self.event(at, Event::Read { token: self.last_token, ticks: 100 })
+        self.event(at, Event::Read { token: self.last_token, ticks })
     }
 
     /// Delivers, drops or duplicates a random message in transit.
