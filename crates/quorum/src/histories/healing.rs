@@ -8,6 +8,8 @@ use std::collections::BTreeSet;
 const HEAL_ROUNDS: u64 = 400;
 /// Rounds within which a node with a new disk must vote.
 const VOTE_ROUNDS: u64 = 100;
+/// Rounds for which a leader is suspended: enough for the others to elect a successor, and to commit a command.
+const SUSPENDED_ROUNDS: u64 = 40;
 
 impl World {
     /// Ends all faults. Then the nodes must elect a leader, apply a new command everywhere, and answer each read from now
@@ -64,6 +66,18 @@ impl World {
         let second = (first + 1 + self.random.below(count - 1) as usize) % self.nodes.len();
         self.replace_disk(second);
         self.heal()
+    }
+
+    /// Suspends the leader, with its clock, while the others go on. Then it gets a read before it hears from any of them.
+    pub(super) fn read_on_a_suspended_leader(&mut self) -> Result<(), String> {
+        let Some(leader) = self.nodes.iter().position(Node::leads) else { return Ok(()) };
+        let suspended = self.nodes[leader].core.take();
+        for _ in 0..SUSPENDED_ROUNDS {
+            (0..self.nodes.len()).try_for_each(|at| self.propose(at, None))?;
+            self.round()?;
+        }
+        self.nodes[leader].core = suspended;
+        self.read(leader, 1)
     }
 
     fn start_all(&mut self) -> Result<(), String> {

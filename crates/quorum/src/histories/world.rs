@@ -56,7 +56,7 @@ pub(super) struct Node {
 }
 
 impl Node {
-    fn leads(&self) -> bool {
+    pub(super) fn leads(&self) -> bool {
         self.core.as_ref().is_some_and(|core| core.leads().is_some())
     }
 }
@@ -135,7 +135,8 @@ impl World {
         }
         self.totals.leaders = self.check.terms_led();
         self.heal()?;
-        self.replace_two_disks()
+        self.replace_two_disks()?;
+        self.read_on_a_suspended_leader()
     }
 
     fn note(&mut self, what: impl FnOnce() -> String) {
