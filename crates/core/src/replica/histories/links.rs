@@ -66,10 +66,13 @@ impl World {
         self.check_acknowledged(leader, follower)
     }
 
-    /// A follower that has just connected has the committed records that its leader counts as flushed there.
+    /// A follower that has just connected has the committed records that its leader counts as flushed there. A deposed leader
+    /// may count records that the follower has truncated since, but its successor keeps it from committing them.
     fn check_acknowledged(&self, leader: usize, follower: usize) -> Result<(), String> {
         let Node { id, disk, .. } = &self.nodes[follower];
-        let flushed = self.nodes[leader].replica.as_ref().and_then(|replica| replica.flushed_on(*id));
+        let epoch = self.cluster.partition().leader_epoch;
+        let current = self.nodes[leader].replica.as_ref().filter(|replica| replica.leads_in() == Some(epoch));
+        let flushed = current.and_then(|replica| replica.flushed_on(*id));
         let counted = flushed.map_or(0, |flushed| flushed.0 as usize).min(self.check.committed.len());
         match disk.has_all(&self.check.committed[..counted], self.settings.flush_mode == FlushMode::Async) {
             true => Ok(()),
