@@ -153,3 +153,18 @@ fn a_learner_whose_former_disk_returns_waits_for_a_new_raft_id() {
     assert!(matches!(node.obstacles()[..], [.., Obstacle::NotAdmitted { .. }]), "{:?}", node.obstacles());
     assert_eq!(step(&mut node, answer(2, &returned)), start(6));
 }
+
+#[test]
+fn a_voter_whose_replaced_disk_returns_does_not_vote_as_its_former_self() {
+    let voters = [1, 2, 3];
+    let founded = members(&voters);
+    let admitted = founded.admit(3, Uuid::max()).unwrap().members;
+    let replaced = admitted.replacements().next().unwrap().members;
+    let mut node = founding(identity(3), &voters, LogAtStart::Founded(founded));
+    let asked = step(&mut node, Event::Tick);
+    assert!(matches!(asked[..], [Action::Ask { .. }, Action::Ask { .. }]), "{asked:?}");
+    for asked in [1, 2] {
+        let hello = founding(identity(asked), &voters, LogAtStart::Founded(replaced.clone())).hello();
+        assert_eq!(step(&mut node, Event::Answer { asked, hello }), []);
+    }
+}
