@@ -55,13 +55,14 @@ impl Broker {
     }
 }
 
-/// Waits until no leader of the quorum has been known for a while, such as when all nodes shut down at once.
+/// Waits until no leader of the quorum has been known for a while, such as when all nodes shut down at once, or until the
+/// quorum has ended.
 async fn quorum_lost(quorum: &Quorum) {
     let mut status = quorum.status();
     // An error says that the quorum has ended.
     while status.wait_for(|status| status.leader.is_none()).await.is_ok() {
         let elected = status.wait_for(|status| status.leader.is_some());
-        if clock::timeout_at(clock::now() + LEADERLESS_MAX, elected).await.is_err() {
+        if !matches!(clock::timeout_at(clock::now() + LEADERLESS_MAX, elected).await, Ok(Ok(_))) {
             return;
         }
     }
