@@ -160,7 +160,8 @@ impl SegmentRecovery<'_> {
         self.report_corrupt(corrupt);
 
         let has_entries_beyond = last_stored.is_some_and(|e| u64::from(e.position) >= size);
-        if !was_flushed || next.is_none() {
+        // A closed segment has surplus bytes if a journal that lost the record of a truncation has restored them.
+        if !was_flushed || next.is_none() || size < len {
             self.truncate_and_sync_tail(&file, len, size, verified_from).await?;
         }
         if has_entries_beyond {

@@ -23,6 +23,27 @@ fn a_start_after_a_clean_shutdown_scans_nothing() {
 }
 
 #[test]
+fn batches_of_a_closed_segment_that_belong_to_the_next_one_are_truncated() {
+    run(|root| async move {
+        let mut log = filled(&root, 2).await;
+        let next = log.end().0;
+        log.roll().await.unwrap();
+        append_synced(&mut log, 1, 60, 0).await;
+        log.close().await.unwrap();
+        let own = read_raw(&root, &segment_name(0)).await;
+        write_raw(
+            &root,
+            &segment_name(0),
+            [own.clone(), read_raw(&root, &segment_name(next)).await].concat(),
+        )
+        .await;
+        let (log, _) = open(&root, &small(), None).await;
+        assert_eq!(offsets_from(&log, 0, 600).await, (0..=next).collect::<Vec<_>>());
+        assert_eq!(read_raw(&root, &segment_name(0)).await, own);
+    });
+}
+
+#[test]
 fn an_empty_log_is_opened_again() {
     run(|root| async move {
         open(&root, &small(), None).await.0.close().await.unwrap();
