@@ -84,21 +84,20 @@ async fn open_in_first(
     id: &LogId,
     config: &TopicConfig,
 ) -> (usize, Result<OpenedLog, LogError>) {
+    let has_choice = dirs.len() > 1;
     let mut dirs = full_disks_last(dirs).await.into_iter().peekable();
     loop {
         let (index, dir) = dirs.next().expect("there is a data directory to open a log in");
         let opened = open(&dir, exists, id, config).await;
-        match &opened {
-            Err(cause) if cause.is_full() && dirs.peek().is_some() => {
-                let root = dir.disk().root().display();
-                warn!(log = %id, "{root} has no space for a new log; trying the next data directory: {cause}");
-                // Otherwise the next start would find two logs of this partition.
-                if !matches!(dir.discard_empty(id).await, Ok(true)) {
-                    return (index, opened);
-                }
-            }
-            _ => return (index, opened),
+        let Some(cause) = opened.as_ref().err().filter(|cause| has_choice && cause.is_full()) else {
+            return (index, opened);
+        };
+        // The next attempt may succeed in another directory, also after the last one has failed. A start would then find two logs.
+        if !matches!(dir.discard_empty(id).await, Ok(true)) || dirs.peek().is_none() {
+            return (index, opened);
         }
+        let root = dir.disk().root().display();
+        warn!(log = %id, "{root} has no space for a new log; trying the next data directory: {cause}");
     }
 }
 
