@@ -7,6 +7,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use norn_env::disk::Open;
 use norn_protocol::batch::{BatchHeader, BatchIter};
 use norn_protocol::types::Offset;
 
@@ -105,9 +106,12 @@ impl PartitionLog {
         }
         self.begin_operation()?;
         if segment.base() != self.writer.segment().base() {
-            // It knows nothing of these batches. The next start scans the segment instead.
-            none_if_missing(self.disk.remove(&segment.index_path()).await)
-                .map_err(|e| self.failed("remove the index of", segment.file().path(), e))?;
+            // The index knows nothing of these batches, so the next start scans the segment instead. The empty file stays:
+            // by it, a start tells a lost first segment from a deleted one.
+            let emptied =
+                async { self.disk.open_file(&segment.index_path(), Open::Write).await?.truncate(0).await };
+            none_if_missing(emptied.await)
+                .map_err(|e| self.failed("empty the index of", segment.file().path(), e))?;
         }
         let Replacement { position, batches, resized, max_ts, first, .. } = replacement;
         let replaced =

@@ -170,6 +170,22 @@ fn a_corrupt_first_header_is_replaced_without_an_index() {
 }
 
 #[test]
+fn a_first_segment_that_is_lost_after_its_repair_is_a_loss_and_no_deletion() {
+    run(|root| async move {
+        let whole = Bytes::from(closed_log(&root).await);
+        let mut bytes = read_raw(&root, &segment_name(0)).await;
+        bytes[70] ^= 1;
+        write_raw(&root, &segment_name(0), bytes).await;
+        let (mut log, _) = open(&root, &small(), None).await;
+        assert_eq!(repair_all(&mut log, &whole, 0).await, 1);
+        log.close().await.unwrap();
+        Disk::open(&root).unwrap().remove(&format!("t-0/{}", segment_name(0))).await.unwrap();
+        let (log, report) = open(&root, &small(), None).await;
+        assert_eq!((log.start(), report.corrupt.len()), (Offset(0), 1));
+    });
+}
+
+#[test]
 fn a_truncation_keeps_corrupt_records_before_its_end() {
     run(|root| async move {
         let whole = Bytes::from(closed_log(&root).await);
