@@ -195,12 +195,14 @@ impl LogOpener {
             *first > start && was_flushed && indexes.any(|base: Offset| base < *first)
         });
         if is_missing {
-            let path = path(dir, start, LOG_SUFFIX);
+            let (index, path) = (path(dir, start, INDEX_SUFFIX), path(dir, start, LOG_SUFFIX));
             // A loss of power during the creation may leave the metadata file without the segment, whose name is synced with it.
             let is_new = files.is_empty()
                 && matches!(last_shutdown, LastShutdown::Unclean { flushed } if *flushed <= start);
             if !is_new {
                 tracing::error!(log = %id, "the first segment of the log is missing: {path} takes its place");
+                // The index shows a later start that the segment existed, if the segment is lost again.
+                disk.open_file(&index, Open::Create).await.map_err(LogError::io("create", index.as_str()))?;
             }
             disk.open_file(&path, Open::Create).await.map_err(LogError::io("create", path.as_str()))?;
             disk.sync_dir(dir).await.map_err(LogError::io("sync", &**dir))?;

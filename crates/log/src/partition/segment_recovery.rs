@@ -166,9 +166,11 @@ impl SegmentRecovery<'_> {
         }
         if has_entries_beyond {
             // The index has entries beyond the segment's end. They would be taken for those of the next batches
-            // there.
-            none_if_missing(self.open.disk.remove(&path(&self.open.dir, base, INDEX_SUFFIX)).await)?;
-            self.open.disk.sync_dir(&self.open.dir).await?;
+            // there. The empty file stays: by it, a start tells a lost first segment from a deleted one.
+            let index =
+                self.open.disk.open_file(&path(&self.open.dir, base, INDEX_SUFFIX), Open::Write).await?;
+            index.truncate(0).await?;
+            index.sync_data().await?;
         }
         let opened = Opened { size, next: reached, max_ts, verified_from, entries: Some(entries) };
         let segment = self.opened(file, base, opened);

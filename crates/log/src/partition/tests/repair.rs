@@ -179,9 +179,16 @@ fn a_first_segment_that_is_lost_after_its_repair_is_a_loss_and_no_deletion() {
         let (mut log, _) = open(&root, &small(), None).await;
         assert_eq!(repair_all(&mut log, &whole, 0).await, 1);
         log.close().await.unwrap();
-        Disk::open(&root).unwrap().remove(&format!("t-0/{}", segment_name(0))).await.unwrap();
-        let (log, report) = open(&root, &small(), None).await;
-        assert_eq!((log.start(), report.corrupt.len()), (Offset(0), 1));
+        // The segment that takes the place of a lost one can be lost too, before or after its own repair.
+        for repairs in [false, true, false] {
+            Disk::open(&root).unwrap().remove(&format!("t-0/{}", segment_name(0))).await.unwrap();
+            let (mut log, report) = open(&root, &small(), None).await;
+            assert_eq!((log.start(), report.corrupt.len()), (Offset(0), 1));
+            if repairs {
+                repair_all(&mut log, &whole, whole.len()).await;
+            }
+            log.close().await.unwrap();
+        }
     });
 }
 
