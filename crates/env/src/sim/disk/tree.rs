@@ -75,6 +75,14 @@ impl DirChange {
 struct Node {
     content: Content,
     opens: u64,
+    /// The number of names by which processes see the file. It saves a search of all directories at each close.
+    links: u64,
+}
+
+impl Node {
+    fn is_used(&self) -> bool {
+        self.opens > 0 || self.links > 0
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -124,7 +132,7 @@ impl Tree {
     pub(super) fn close(&mut self, ino: Ino) {
         let Some(node) = self.files.get_mut(&ino) else { return };
         node.opens -= 1;
-        if node.opens == 0 && !self.is_named(ino) {
+        if !node.is_used() && !self.is_named(ino) {
             self.files.remove(&ino);
         }
     }
@@ -298,9 +306,7 @@ impl Tree {
 
     /// Bytes of storage that all files use. Removed files use none, durably removed or not.
     pub(super) fn used(&self) -> u64 {
-        let named: BTreeSet<Ino> = self.dirs.values().flat_map(|dir| dir.names.values()).copied().collect();
-        let taking = self.files.iter().filter(|(ino, node)| node.opens > 0 || named.contains(ino));
-        taking.map(|(_, node)| node.content.used()).sum()
+        self.files.values().filter(|node| node.is_used()).map(|node| node.content.used()).sum()
     }
 
     /// Closes all handles, since the process is dead.
@@ -314,8 +320,12 @@ impl Tree {
         let mut loss = crash::persist_some_names(&mut self.dirs, std::mem::take(&mut self.changes), rng);
         for node in self.files.values_mut() {
             loss.add(node.content.power_lost(rng));
+            node.links = 0;
         }
         self.close_all();
+        for ino in self.dirs.values().flat_map(|dir| dir.names.values()) {
+            self.files.entry(*ino).and_modify(|node| node.links += 1);
+        }
         loss
     }
 
@@ -360,10 +370,16 @@ impl Tree {
 
     fn set_name(&mut self, (dir, name): &Place, ino: Option<Ino>) {
         let Some(dir) = self.dirs.get_mut(dir) else { return };
-        match ino {
-            Some(ino) => dir.names.insert(name.clone(), ino),
+        let former = match ino {
+            Some(ino) => {
+                self.files.entry(ino).and_modify(|node| node.links += 1);
+                dir.names.insert(name.clone(), ino)
+            }
             None => dir.names.remove(name),
         };
+        if let Some(node) = former.and_then(|ino| self.files.get_mut(&ino)) {
+            node.links -= 1;
+        }
     }
 
     fn change(&mut self, change: DirChange) {
