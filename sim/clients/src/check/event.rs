@@ -179,8 +179,9 @@ pub enum Event {
     TimeFound { tp: TopicPartition, asked: AskedTime, found: Option<(i64, i64)>, span: Span },
     /// ListOffsets reported the log as corrupt.
     TimeCorrupt { tp: TopicPartition, span: Span },
-    /// OffsetForLeaderEpoch returned the largest epoch up to the requested one, with its end offset.
-    EpochEnd { tp: TopicPartition, asked: i32, found: Option<(i32, i64)>, span: Span },
+    /// OffsetForLeaderEpoch returned the largest epoch up to the requested one, with its end offset. `current` is the leader epoch that
+    /// the request named, and that the broker was therefore in; -1 if the client knew none.
+    EpochEnd { tp: TopicPartition, current: i32, asked: i32, found: Option<(i32, i64)>, span: Span },
     /// A client requested to delete all records before this offset.
     DeleteRecordsAsked { tp: TopicPartition, before: i64 },
     /// A client requested to delete the topic.

@@ -56,14 +56,13 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let problem = || time_problem(known, *asked, *found, *span, start_of(&starts, tp));
                 (tp, span, what, judged.then(problem).flatten())
             }
-            Event::EpochEnd { tp, asked, found, span } => {
+            Event::EpochEnd { tp, current, asked, found, span } => {
                 let Some(known) = known.get(tp) else { continue };
-                (
-                    tp,
-                    span,
-                    format!("the end of epoch {asked}"),
-                    epoch_problem(known, *asked, *found, *span, start_of(&starts, tp)),
-                )
+                let here = known.by(span.sent, start_of(&starts, tp));
+                // A leader may have a successor that it does not know of, and then lacks the records of later epochs.
+                let newest = if ctx.known_by(span.sent).is_some() { i32::MAX } else { *current };
+                let here = &here[..here.partition_point(|seen| seen.epoch <= newest)];
+                (tp, span, format!("the end of epoch {asked}"), epoch_problem(here, *asked, *found))
             }
             Event::DeleteRecordsAsked { tp, before } => {
                 let start = starts.entry(tp).or_default();
@@ -159,15 +158,8 @@ fn time_problem(
     Some(format!("offset {offset} with timestamp {timestamp} was found, but {}", shown(better)))
 }
 
-/// The error in an epoch's end offset, if any.
-fn epoch_problem(
-    known: &Known<'_>,
-    asked: i32,
-    found: Option<(i32, i64)>,
-    span: Span,
-    start: i64,
-) -> Option<String> {
-    let here = known.by(span.sent, start);
+/// The error in an epoch's end offset, if any. `here` are the records that the broker had.
+fn epoch_problem(here: &[&Seen], asked: i32, found: Option<(i32, i64)>) -> Option<String> {
     let Some((epoch, end)) = found else {
         let missed = here.iter().find(|seen| seen.epoch == asked)?;
         return Some(format!("it is not known, but {}", shown(missed)));
@@ -192,6 +184,7 @@ fn shown(seen: &Seen) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::super::context::FaultSpan;
     use super::super::event::{Reader, Trim};
     use super::super::testing::*;
     use super::*;
@@ -272,7 +265,23 @@ mod tests {
     }
 
     fn end(asked: i32, found: Option<(i32, i64)>) -> usize {
-        verdict_in(world(), Event::EpochEnd { tp: tp(), asked, found, span: span(20, 21) }, &ctx())
+        verdict_in(
+            world(),
+            Event::EpochEnd { tp: tp(), current: 3, asked, found, span: span(20, 21) },
+            &ctx(),
+        )
+    }
+
+    #[test]
+    fn a_deposed_leader_need_not_know_later_epochs_during_faults() {
+        let faults = vec![FaultSpan { client: None, span: secs(15)..=secs(25) }];
+        let cluster = CheckContext { single_broker: false, fault_spans: faults, ..ctx() };
+        let unknown = |current, asked, sent| {
+            let end = Event::EpochEnd { tp: tp(), current, asked, found: None, span: span(sent, sent + 1) };
+            verdict_in(world(), end, &cluster)
+        };
+        assert_eq!((unknown(1, 3, 20), unknown(-1, 1, 20)), (0, 0));
+        assert_eq!((unknown(1, 1, 20), unknown(3, 3, 20), unknown(1, 3, 80)), (1, 1, 1));
     }
 
     #[test]

@@ -339,9 +339,10 @@ pub async fn epoch_end(
     tp: &TopicPartition,
     epoch: i32,
 ) -> Result<(), CallError> {
+    let current = actor.cluster.leader_epoch(&tp.topic, tp.partition);
     let part = OffsetForLeaderPartition::default()
         .with_partition(tp.partition)
-        .with_current_leader_epoch(-1)
+        .with_current_leader_epoch(current)
         .with_leader_epoch(epoch);
     let of_topic =
         OffsetForLeaderTopic::default().with_topic(topic_name(&tp.topic)).with_partitions(vec![part]);
@@ -354,7 +355,7 @@ pub async fn epoch_end(
         match answer.error_code {
             0 => {
                 let found = (answer.end_offset >= 0).then_some((answer.leader_epoch, answer.end_offset));
-                actor.record(Event::EpochEnd { tp: tp.clone(), asked: epoch, found, span });
+                actor.record(Event::EpochEnd { tp: tp.clone(), current, asked: epoch, found, span });
             }
             error if passes(error) => {}
             error => {
