@@ -327,6 +327,12 @@ impl BrokerHost {
         Duration::from_millis(ms.unwrap_or(10_000))
     }
 
+    /// `replica.lag.time.max.ms`.
+    pub fn lag_time_max(&self) -> Duration {
+        let ms = self.setting("replica.lag.time.max.ms").and_then(|ms| ms.parse().ok());
+        Duration::from_millis(ms.unwrap_or(30_000))
+    }
+
     /// Records the end of a disk fault.
     pub fn disk_fault_ended(&self) {
         self.with(|state| state.failing = state.failing.saturating_sub(1));

@@ -17,10 +17,14 @@ use super::{metadata_logs, BrokerHost};
 use crate::faults::injector::FaultLog;
 use crate::faults::Fault;
 use crate::report::Finding;
+use crate::tape::Tape;
 
 /// How long the producers run before the loss.
 const WHOLE_FOR: Duration = Duration::from_millis(500);
-/// How long a partition may be without an acknowledgement when a process ends.
+/// How long a partition may be without an acknowledgement when a process ends: the time in which the others notice it and elect a
+/// controller, and that of some responses in this world. It stays below the second that a client loses who is told the former leader.
+const NOTICED_WITHIN: Duration = Duration::from_millis(150);
+const RESPONSES: u32 = 2;
 const GAP_MAX: Duration = Duration::from_millis(1_000);
 /// The same when a process is suspended, which only a timeout tells: `broker.session.timeout.ms` (9 s), and two requests of a
 /// client that the process does not answer.
@@ -71,12 +75,12 @@ const LOSSES: [Loss; 8] = [
 ];
 
 impl Loss {
-    /// How long a partition may be without an acknowledgement. Asked before the broker is lost.
-    fn gap_max(self, brokers: &[BrokerHost], broker: &BrokerHost) -> Duration {
+    /// How long a partition may be without an acknowledgement. Asked before the broker is lost. A response takes at most `latency`.
+    fn gap_max(self, brokers: &[BrokerHost], broker: &BrokerHost, latency: Duration) -> Duration {
         let has_hard_disk = |broker: &BrokerHost| broker.spec.disk.sync_us.end > FAST_SYNC_US_MAX;
         let is_controller = || broker.monitor().is_some_and(|monitor| monitor.is_controller());
         match self {
-            Self::Killed | Self::Stopped => GAP_MAX,
+            Self::Killed | Self::Stopped => GAP_MAX.min(NOTICED_WITHIN + latency * RESPONSES),
             Self::Suspended => SUSPENDED_GAP_MAX,
             Self::Hung if is_controller() => HUNG_CONTROLLER_GAP_MAX,
             Self::Hung => broker.stall_timeout() + HUNG_GAP_MARGIN,
@@ -88,7 +92,7 @@ impl Loss {
 
 /// Loses one of the brokers, and reports if clients were without an acknowledgement for too long.
 pub async fn check(
-    seed: u64,
+    tape: &Tape,
     brokers: &[BrokerHost],
     bootstrap: Vec<SocketAddr>,
     fault_log: &FaultLog,
@@ -96,7 +100,7 @@ pub async fn check(
     if brokers.len() < usize::from(failover::REPLICATION_FACTOR.unsigned_abs()) {
         return vec![];
     }
-    let rng = Stream::detached(seed, "failover");
+    let rng = Stream::detached(tape.seed, "failover");
     let loss = LOSSES[rng.below(LOSSES.len() as u64) as usize];
     let controller =
         brokers.iter().position(|broker| broker.monitor().is_some_and(|monitor| monitor.is_controller()));
@@ -109,14 +113,14 @@ pub async fn check(
         part(brokers, index, Duration::from_millis(rng.range(OUTAGE_FOR_MS))).await;
     }
     let (stage, mut stages) = watch::channel(Stage::Prepare);
-    let producers = failover::longest_gap(seed, bootstrap, stage.clone());
+    let producers = failover::longest_gap(tape.seed, bootstrap, stage.clone());
     let mut producers = task::spawn("failover", super::client_hosts::on_host("failover", 3, producers));
     let lost = &brokers[index];
     let deadline = clock::now() + LASTS_MAX;
     let measured = async {
         let _ = stages.wait_for(|stage| *stage == Stage::Whole).await;
         clock::sleep(WHOLE_FOR).await;
-        let gap_max = loss.gap_max(brokers, lost);
+        let gap_max = loss.gap_max(brokers, lost, super::latencies_max(tape)[1]);
         tracing::info!(target: "norn_sim::failover", "broker {index} is {loss:?}");
         lose(brokers, index, loss).await;
         stage.send_replace(Stage::Lost);
@@ -138,7 +142,9 @@ pub async fn check(
             tracing::info!(target: "norn_sim::failover", "no acknowledgement for {gap:?} {when}");
             return vec![];
         }
-        Ok((_, Ok(Some(gap)))) => format!("a partition had no acknowledgement for {gap:?} {when}"),
+        Ok((gap_max, Ok(Some(gap)))) => {
+            format!("a partition had no acknowledgement for {gap:?} {when}; the limit is {gap_max:?}")
+        }
         _ => format!("clients do not go on within {LASTS_MAX:?} {when}"),
     };
     vec![Finding::new("failover", detail)]

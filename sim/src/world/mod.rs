@@ -11,6 +11,7 @@ mod orphans;
 mod permits;
 mod replicas;
 mod retention;
+mod stability;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -202,7 +203,7 @@ fn bootstrap(brokers: &[BrokerHost]) -> Vec<SocketAddr> {
 }
 
 /// Examines the healed brokers once the clients have ended: their disks, their answers to the scenarios, their remaining resources,
-/// and a failover.
+/// their stability meanwhile, and a failover.
 async fn inspect(
     tape: &Tape,
     brokers: &[BrokerHost],
@@ -213,15 +214,20 @@ async fn inspect(
 ) {
     findings.extend(replicas::differences(brokers, fault_log).await);
     findings.extend(metadata_logs::differences(brokers, fault_log).await);
+    let mut baseline = None;
     // Scenarios need healthy brokers.
     if findings.is_empty() {
+        baseline = stability::Baseline::take(brokers, latencies_max(tape)[1]);
         findings.extend(client_hosts::run_scenarios(workload.clone()).await);
     }
     findings.extend(retention::check(&tape.clients.topics, brokers, fault_log).await);
     disks::record_logs(brokers, &workload.history, began).await;
     findings.extend(orphans::check(brokers).await);
     permits::record_budgets(brokers, &workload.history).await;
-    findings.extend(failover::check(tape.seed, brokers, workload.bootstrap, fault_log).await);
+    if let Some(baseline) = baseline {
+        findings.extend(baseline.check(brokers).await);
+    }
+    findings.extend(failover::check(tape, brokers, workload.bootstrap, fault_log).await);
 }
 
 /// Stops the brokers like an operator. Each must shut down cleanly.

@@ -1,0 +1,65 @@
+//! `stable`: a healthy cluster keeps its controller, and no replica leaves an ISR, even if the connections between brokers are reset.
+//!
+//! Clients hardly notice a cluster that elects or shrinks without a reason, since it heals at once. Its operators get alerts, and a
+//! real failure at such a moment is the second one.
+
+use std::time::Duration;
+
+use norn_broker::Monitor;
+use norn_env::clock;
+use norn_env::sim::NetCtl;
+
+use super::BrokerHost;
+use crate::report::Finding;
+
+/// The metrics that must not rise, with what a rise means.
+const METRICS: [(&str, &str); 2] = [
+    ("kafka_server_raftmetrics_current_epoch", "the quorum began a new term"),
+    ("kafka_server_replicamanager_isrshrinks_total", "a replica left an ISR"),
+];
+/// How long the brokers are watched after their connections were reset.
+const WATCHED_FOR: Duration = Duration::from_secs(1);
+/// Twice the election timeout of the quorum: a world's latency counts each delay of its network at least twice.
+const LATENCY_MAX: Duration = Duration::from_millis(600);
+
+/// The brokers' metrics at a time at which all replicas were in sync.
+pub struct Baseline(Vec<(Monitor, [u64; 2])>);
+
+impl Baseline {
+    /// `None` for a single broker, and in a world where a response may take as long as one of the brokers' timeouts: `latency`.
+    pub fn take(brokers: &[BrokerHost], latency: Duration) -> Option<Self> {
+        let is_patient = |broker: &BrokerHost| {
+            latency < LATENCY_MAX.min(broker.stall_timeout()).min(broker.lag_time_max())
+        };
+        if brokers.len() < 2 || !brokers.iter().all(is_patient) {
+            return None;
+        }
+        let of = |broker: &BrokerHost| broker.monitor().map(|monitor| (monitor.clone(), values(&monitor)));
+        brokers.iter().map(of).collect::<Option<_>>().map(Self)
+    }
+
+    /// Resets all connections between the brokers, and reports a metric that has risen since the baseline.
+    pub async fn check(self, brokers: &[BrokerHost]) -> Option<Finding> {
+        for (index, broker) in brokers.iter().enumerate() {
+            for other in &brokers[..index] {
+                NetCtl::current().reset_connections(broker.key, Some(other.key));
+            }
+        }
+        clock::sleep(WATCHED_FOR).await;
+        self.0.iter().enumerate().find_map(|(broker, (monitor, before))| {
+            let risen = values(monitor).iter().zip(before).position(|(now, before)| now > before)?;
+            Some(Finding::new(
+                "stable",
+                format!("broker {broker}: {} in a healthy cluster", METRICS[risen].1),
+            ))
+        })
+    }
+}
+
+fn values(monitor: &Monitor) -> [u64; 2] {
+    let metrics = monitor.metrics();
+    METRICS.map(|(name, _)| {
+        let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+        value.unwrap_or_else(|| panic!("the broker has no metric {name}"))
+    })
+}
