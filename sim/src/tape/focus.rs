@@ -11,8 +11,10 @@ use super::schedule::{self, CALM_MS};
 use super::{Tape, Timed};
 use crate::faults::{Direction, Fault};
 
-/// The probability that a seed with faults has a focus, if its world permits the one that is drawn.
-const FOCUSED: f64 = 0.4;
+/// The rows of [`ALL`] are drawn in groups of this size, so that a new row changes only the seeds that get it.
+const GROUP_LEN: usize = 7;
+/// For each group, the probability that a seed with faults gets the row that is drawn, if its world permits that.
+const FOCUSED: [f64; ALL.len().div_ceil(GROUP_LEN)] = [0.4, 0.15];
 /// The share of its other faults that such a seed keeps. With all of them, the brokers would seldom be ready for the sequence.
 const OTHERS_KEPT: f64 = 0.15;
 
@@ -39,6 +41,9 @@ pub struct Focus {
 const MANY_SNAPSHOTS: (&str, &str) = ("internal.metadata.snapshot.entries", "5");
 const SHORT_LAG: (&str, &str) = ("replica.lag.time.max.ms", "400");
 const LEADERS_RETURN: (&str, &str) = ("leader.imbalance.check.interval.seconds", "1");
+const MANY_ROLLS: (&str, &str) = ("log.roll.ms", "3000");
+const PROMPT_RETENTION: (&str, &str) = ("log.retention.check.interval.ms", "1000");
+const LONG_SESSIONS: (&str, &str) = ("broker.session.timeout.ms", "8500");
 
 pub const ALL: &[Focus] = &[
     Focus {
@@ -104,15 +109,62 @@ pub const ALL: &[Focus] = &[
             ("kill", Others, 6_000),
         ],
     },
+    Focus {
+        name: "expiry-while-away",
+        settings: &[MANY_ROLLS, PROMPT_RETENTION],
+        has_contenders: false,
+        steps: &[("kill", First, 8_000)],
+    },
+    Focus {
+        name: "unsynced-roll",
+        settings: &[MANY_ROLLS],
+        has_contenders: false,
+        steps: &[("disk-slow", First, 4_000), ("power-loss", First, 300)],
+    },
+    Focus {
+        name: "clients-end-with-broker",
+        settings: &[],
+        has_contenders: false,
+        steps: &[
+            ("client-crash", First, 300),
+            ("client-crash", First, 300),
+            ("client-crash", First, 300),
+            ("restart", First, 100),
+        ],
+    },
+    Focus {
+        name: "lost-dial",
+        settings: &[LONG_SESSIONS],
+        has_contenders: false,
+        steps: &[("peer-cut", Others, 5_000), ("peer-reset", All, 100)],
+    },
+    Focus {
+        name: "failed-accept",
+        settings: &[],
+        has_contenders: false,
+        steps: &[("accept-error", All, 3_000), ("client-crash", First, 300)],
+    },
+    Focus {
+        name: "damaged-files",
+        settings: &[MANY_ROLLS],
+        has_contenders: false,
+        steps: &[
+            ("file-damage", Random, 1_500),
+            ("file-damage", Random, 1_500),
+            ("file-damage", Random, 1_500),
+        ],
+    },
 ];
 
 /// Gives some tapes a focus that their world permits.
 pub fn draw(rng: &Stream, tape: &mut Tape) {
-    let focus = rng.pick(ALL);
-    let is_possible = focus.steps.iter().all(|(kind, ..)| schedule::is_possible(kind, &tape.world));
-    if is_possible && !tape.faults.is_empty() && rng.chance(FOCUSED) {
-        tape.focus = Some(focus.name.to_owned());
-        focus.apply(rng, tape);
+    for (group, probability) in ALL.chunks(GROUP_LEN).zip(FOCUSED) {
+        let Some(focus) = group.get(rng.below(GROUP_LEN as u64) as usize) else { continue };
+        let is_possible = focus.steps.iter().all(|(kind, ..)| schedule::is_possible(kind, &tape.world));
+        if is_possible && !tape.faults.is_empty() && rng.chance(probability) {
+            tape.focus = Some(focus.name.to_owned());
+            return focus.apply(rng, tape);
+        }
     }
 }
 
