@@ -20,6 +20,8 @@ use super::WorldShape;
 
 /// The probability that a world runs a certain scenario.
 const DRAWN: f64 = 0.15;
+/// The same for one that only reads the metadata, and so depends little on its world.
+const LOOKUPS_DRAWN: f64 = 0.05;
 
 /// A script; the function that [`Scenario::run`] calls describes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +39,7 @@ pub enum Scenario {
     ConnectionLimit,
     IdleConnection,
     SlowRequests,
+    TopicLookups,
 }
 
 impl Scenario {
@@ -57,6 +60,7 @@ impl Scenario {
         all.extend(shape.settings.get(connections::IDLE_MAX).map(|_| Self::IdleConnection));
         all.push(Self::SegmentExpiry);
         all.retain(|_| rng.chance(DRAWN));
+        all.extend(rng.chance(LOOKUPS_DRAWN).then_some(Self::TopicLookups));
         all
     }
 
@@ -76,6 +80,7 @@ impl Scenario {
             Self::ConnectionLimit => connections::limit(session).await,
             Self::IdleConnection => connections::idle(session).await,
             Self::SlowRequests => connections::slow_requests(session).await,
+            Self::TopicLookups => topics::lookups(session).await,
         };
         session.restore_defaults().await;
         match outcome.err()? {

@@ -1,11 +1,14 @@
-//! Creations, extensions, deletions and elections that cannot be carried out.
+//! Creations, extensions, deletions and elections that cannot be carried out, and lookups of topics that do not exist.
 
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsAssignment;
 use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopicConfig};
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::describe_topic_partitions_request::Cursor;
 use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
-use kafka_protocol::messages::{BrokerId, DescribeTopicPartitionsRequest, ElectLeadersRequest};
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::{
+    BrokerId, DescribeTopicPartitionsRequest, ElectLeadersRequest, MetadataRequest,
+};
 use kafka_protocol::ResponseError::*;
 use uuid::Uuid;
 
@@ -44,6 +47,32 @@ pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
         .as_ref()
         .is_some_and(|first| first.name == Some(topic_name(&name)) && first.partitions.len() == 2);
     ensure(is_unchanged, format!("the topics from {name} on begin with {first:?}"))
+}
+
+/// Metadata finds a topic by its name and by its id, has Kafka's error for any other, and creates none unless it is asked to.
+pub async fn lookups(session: &mut Session) -> Result<(), Stop> {
+    let name = session.name.clone();
+    let by_name = |name: &str| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
+    let by_id = |id| MetadataRequestTopic::default().with_name(None).with_topic_id(id);
+    let request = |topic| {
+        let request = MetadataRequest::default().with_topics(Some(vec![topic]));
+        (12, request.with_allow_auto_topic_creation(false))
+    };
+    let named = session.expect(None, request(by_name(&name)), |r| r.topics[0].error_code).await?;
+    let found =
+        session.expect(None, request(by_id(named.topics[0].topic_id)), |r| r.topics[0].error_code).await?;
+    ensure(
+        found.topics[0].name == Some(topic_name(&name)),
+        format!("the id of {name} is that of {found:?}"),
+    )?;
+    for (error, topic) in [
+        (UnknownTopicOrPartition, by_name("never")),
+        (InvalidTopicException, by_name("no topic")),
+        (UnknownTopicId, by_id(Uuid::from_u128(7))),
+    ] {
+        session.expect(Some(error), request(topic), |r| r.topics[0].error_code).await?;
+    }
+    Ok(())
 }
 
 async fn creations(session: &mut Session, name: &str) -> Result<(), Stop> {
