@@ -21,10 +21,12 @@ use crate::tape::Tape;
 
 /// How long the producers run before the loss.
 const WHOLE_FOR: Duration = Duration::from_millis(500);
-/// How long a partition may be without an acknowledgement when a process ends: the time in which the others notice it and elect a
-/// controller, and that of some responses in this world. It stays below the second that a client loses who is told the former leader.
+/// How long the other brokers may need to notice that a process has ended, apart from their disks and network.
 const NOTICED_WITHIN: Duration = Duration::from_millis(150);
+/// How many of the world's slowest responses a failover may take in addition: an election, and the request that is repeated.
 const RESPONSES: u32 = 2;
+/// How long a partition may be without an acknowledgement in any world when a process ends. A client that is sent to the former
+/// leader waits for a second, and must exceed this.
 const GAP_MAX: Duration = Duration::from_millis(1_000);
 /// The same when a process is suspended, which only a timeout tells: `broker.session.timeout.ms` (9 s), and two requests of a
 /// client that the process does not answer.

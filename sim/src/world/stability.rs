@@ -19,7 +19,7 @@ const METRICS: [(&str, &str); 2] = [
 ];
 /// How long the brokers are watched after their connections were reset.
 const WATCHED_FOR: Duration = Duration::from_secs(1);
-/// Twice the election timeout of the quorum: a world's latency counts each delay of its network at least twice.
+/// Twice the election timeout of the quorum: a world's latency counts each spike and each lost packet at least twice.
 const LATENCY_MAX: Duration = Duration::from_millis(600);
 
 /// The brokers' metrics at a time at which all replicas were in sync.
@@ -28,10 +28,10 @@ pub struct Baseline(Vec<(Monitor, [u64; 2])>);
 impl Baseline {
     /// `None` for a single broker, and in a world where a response may take as long as one of the brokers' timeouts: `latency`.
     pub fn take(brokers: &[BrokerHost], latency: Duration) -> Option<Self> {
-        let is_patient = |broker: &BrokerHost| {
+        let has_time = |broker: &BrokerHost| {
             latency < LATENCY_MAX.min(broker.stall_timeout()).min(broker.lag_time_max())
         };
-        if brokers.len() < 2 || !brokers.iter().all(is_patient) {
+        if brokers.len() < 2 || !brokers.iter().all(has_time) {
             return None;
         }
         let of = |broker: &BrokerHost| broker.monitor().map(|monitor| (monitor.clone(), values(&monitor)));
