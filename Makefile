@@ -97,7 +97,7 @@ sim-coverage: ## the lines and functions of the broker that COVERED=1..201 reach
 	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/sim/coverage/instrument.sh $(SIM) build --release --locked -p norn-sim --target-dir target/coverage
 	python3 sim/coverage/report.py --seeds $(COVERED) $(RATCHET)
 
-mutants: build-sim ## put each known bug back and count the seeds until it is found
+mutants: build-sim ## put each known bug back and find a seed that detects it
 	$(NSIM) mutants --jobs $(JOBS)
 
 mutants-quick: build-sim ## see that all known bugs can be put back, and hunt three of them

@@ -3,6 +3,9 @@
 //! A seed detects a mutant if a listed check fails, and the same seed passes without the mutant. In addition, the
 //! mutant must pass a seed without faults, unless its header says that it fails at boot. Seeds that fail without the
 //! mutant are skipped. A seed in which only an insufficient check failed does not end the search.
+//!
+//! The seed in a mutant's header is tried first, and usually ends the search. If a change of the code has given that seed another
+//! schedule, the search goes through the budget.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,6 +21,7 @@ use crate::sweep::child::{Confirmed, Job};
 use crate::sweep::determinism;
 use crate::tape::Tape;
 
+const FIRST_SEED: u64 = 1;
 /// The number of seeds without faults of which the mutant must pass one, beside the one that detected it.
 const CALM_SEEDS: u64 = 8;
 
@@ -63,7 +67,8 @@ pub struct Hunt {
 /// The settings that all searches share.
 pub struct Hunter {
     pub jobs: usize,
-    pub first_seed: u64,
+    /// Where the search begins. Without it, the seed in a mutant's header is tried first.
+    pub first_seed: Option<u64>,
     /// The number of seeds, instead of the one in the headers.
     pub budget: Option<u64>,
     pub wall_limit: Duration,
@@ -81,9 +86,23 @@ impl Hunter {
 
     /// Searches for a seed that detects `mutant` in the build `exe`. `clean` is a build without mutants.
     pub fn hunt(&self, mutant: &Mutant, exe: &Path, clean: &Path) -> Hunt {
+        let seeds = self.seeds(mutant);
+        let known = mutant
+            .seed
+            .filter(|seed| self.first_seed.is_none() && !mutant.everywhere && seeds.contains(seed));
+        let hunt = known.map(|seed| self.search(mutant, exe, clean, &[seed]));
+        hunt.filter(|hunt| matches!(hunt.outcome, Outcome::Found { .. }))
+            .unwrap_or_else(|| self.search(mutant, exe, clean, &seeds))
+    }
+
+    /// The seeds of a mutant's budget.
+    fn seeds(&self, mutant: &Mutant) -> Vec<u64> {
         let suits = |seed: &u64| !mutant.needs_cluster || Tape::draw(*seed).world.brokers.len() > 1;
         let count = self.budget.unwrap_or(mutant.budget);
-        let seeds: Vec<u64> = (self.first_seed..).filter(suits).take(count as usize).collect();
+        (self.first_seed.unwrap_or(FIRST_SEED)..).filter(suits).take(count as usize).collect()
+    }
+
+    fn search(&self, mutant: &Mutant, exe: &Path, clean: &Path, seeds: &[u64]) -> Hunt {
         let mut hunt = Hunt {
             mutant: mutant.id.clone(),
             outcome: Outcome::Survived,
@@ -92,7 +111,7 @@ impl Hunter {
             cpu_s: 0.0,
             passed_over: vec![],
         };
-        let mut left = &seeds[..];
+        let mut left = seeds;
         while !left.is_empty() {
             let ran = self.sweep(mutant, exe, left);
             hunt.virtual_s += ran.values().map(|report| report.virtual_s).sum::<f64>();
@@ -176,7 +195,7 @@ impl Hunter {
             job.run_confirmed().verdict == Verdict::Pass
         };
         // The same seed without faults comes first, since it is the most similar.
-        let mut calm = std::iter::once(seed).chain(self.first_seed..self.first_seed + CALM_SEEDS);
+        let mut calm = std::iter::once(seed).chain(FIRST_SEED..FIRST_SEED + CALM_SEEDS);
         match mutant.at_boot || calm.any(passes) {
             true => Outcome::Found { seed, check },
             false => Outcome::Blunt { seed, check },
@@ -260,6 +279,7 @@ mod tests {
             quick: false,
             needs_cluster: false,
             budget: 1,
+            seed: None,
             own_build: false,
             path: "m.patch".into(),
         }

@@ -32,9 +32,9 @@ pub struct MutantsArgs {
     /// The number of seeds for each mutant, instead of the one in its header.
     #[arg(long)]
     budget: Option<u64>,
-    /// The first seed to try.
-    #[arg(long, default_value_t = 1)]
-    first_seed: u64,
+    /// Count the seeds from this one on until each mutant is detected. Without it, the seed in a mutant's header is tried first.
+    #[arg(long)]
+    first_seed: Option<u64>,
     /// Number of parallel processes; by default the number of cores.
     #[arg(long)]
     jobs: Option<usize>,
@@ -53,10 +53,10 @@ pub struct MutantsArgs {
     /// The limit on real time without progress of virtual time, in seconds.
     #[arg(long, default_value_t = 10)]
     stall_limit: u64,
-    /// Add a line of JSON for each mutant as soon as it is tested.
-    #[arg(long, value_name = "FILE")]
+    /// Add a line of JSON for each mutant as soon as it is tested, with the seeds that it took from `--first-seed` on.
+    #[arg(long, value_name = "FILE", requires = "first_seed")]
     json: Option<PathBuf>,
-    /// Test nothing: print the lines of such a file as the table of sim/mutants/README.md.
+    /// Test nothing: print the lines of such a file as a table in Markdown.
     #[arg(long, value_name = "FILE", exclusive = true)]
     table: Option<PathBuf>,
 }

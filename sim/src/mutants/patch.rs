@@ -7,8 +7,10 @@
 //! also: order             (optional: checks that may fail too, but do not suffice)
 //! found: at boot          (optional: the mutant may fail without faults; or `in every seed` of its budget)
 //! budget: 300             (optional: number of seeds)
+//! seed: 17                (optional: a seed of its budget that has detected it, which is tried first)
 //! needs: cluster          (optional: seeds with one broker cannot detect it, and are left out)
-//! likelier: full-disk     (optional: the focus that raises the odds of a rare bug; see `tape::focus`)
+//! likelier: full-disk     (with a budget above 300: the focus that raises its odds; see `tape::focus`)
+//! lacks: a check that …   (the same, if no focus suffices: the world or the check that would raise them)
 //! quick: yes              (optional: `--quick` tests this mutant)
 //! build: own              (optional: the bug cannot be enabled by `mutant!`)
 //!
@@ -45,6 +47,8 @@ pub struct Mutant {
     /// Whether only seeds with several brokers can detect the bug.
     pub needs_cluster: bool,
     pub budget: u64,
+    /// A seed that has detected the bug.
+    pub seed: Option<u64>,
     /// Whether it needs a build of its own.
     pub own_build: bool,
     pub path: PathBuf,
@@ -97,9 +101,11 @@ impl Mutant {
             quick: false,
             needs_cluster: false,
             budget: BUDGET,
+            seed: None,
             own_build: false,
             path: path.to_owned(),
         };
+        let mut names_remedy = false;
         for line in header.lines().filter(|line| !line.trim().is_empty()) {
             let (key, value) = line.split_once(':').ok_or_else(|| format!("not `key: value`: {line}"))?;
             let value = value.trim();
@@ -112,8 +118,10 @@ impl Mutant {
                 "found" if value == "in every seed" => (mutant.at_boot, mutant.everywhere) = (true, true),
                 "quick" if value == "yes" => mutant.quick = true,
                 "needs" if value == "cluster" => mutant.needs_cluster = true,
-                "likelier" if focus::ALL.iter().any(|focus| focus.name == value) => {}
+                "likelier" if focus::ALL.iter().any(|focus| focus.name == value) => names_remedy = true,
+                "lacks" if !value.is_empty() => names_remedy = true,
                 "budget" => mutant.budget = value.parse().map_err(|error| format!("budget: {error}"))?,
+                "seed" => mutant.seed = Some(value.parse().map_err(|error| format!("seed: {error}"))?),
                 "build" if value == "own" => mutant.own_build = true,
                 _ => return Err(format!("it does not understand: {line}")),
             }
@@ -123,6 +131,11 @@ impl Mutant {
         }
         if mutant.symptom.is_empty() || mutant.fires.is_empty() {
             return Err("symptom and fires are missing".to_owned());
+        }
+        if mutant.budget > BUDGET && !names_remedy {
+            return Err(format!(
+                "it takes more than {BUDGET} seeds; name a focus as `likelier`, or what the simulator `lacks`"
+            ));
         }
         Ok(mutant)
     }
@@ -174,6 +187,15 @@ mod tests {
         let text = TEXT.replace("budget: 7", "found: in every seed\nquick: yes");
         let mutant = Mutant::parse(Path::new("dir/m.patch"), &text).unwrap();
         assert!(mutant.at_boot && mutant.everywhere && mutant.quick);
+    }
+
+    #[test]
+    fn a_rare_bug_must_name_what_would_make_it_likelier() {
+        let parse = |lines| Mutant::parse(Path::new("dir/m.patch"), &TEXT.replace("budget: 7", lines));
+        assert!(parse("budget: 301").is_err());
+        assert!(parse("budget: 301\nlikelier: luck").is_err());
+        assert!(parse("budget: 301\nlikelier: full-disk").is_ok());
+        assert!(parse("budget: 301\nlacks: a check of the time").is_ok());
     }
 
     #[test]
