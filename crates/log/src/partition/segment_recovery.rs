@@ -137,7 +137,7 @@ impl SegmentRecovery<'_> {
         };
         let bound = offset_bound(base, next);
         let interval = self.open.config.index_interval_bytes;
-        let mut stored = index::decode(&self.stored_index(base).await?).entries;
+        let index::Decoded { entries: mut stored, seal, .. } = index::decode(&self.stored_index(base).await?);
         let last_stored = stored.last().copied();
         let begins = stored.first().is_some_and(|e| e.delta == 0 && e.position == 0);
         // Entries above the flushed offset may belong to lost batches. An index that should have a seal and lacks it
@@ -159,14 +159,16 @@ impl SegmentRecovery<'_> {
             scanned;
         self.report_corrupt(corrupt);
 
-        let has_entries_beyond = last_stored.is_some_and(|e| u64::from(e.position) >= size);
+        let is_index_longer = last_stored.is_some_and(|e| u64::from(e.position) >= size)
+            || seal.is_some_and(|seal| seal.size > size);
         // A closed segment has surplus bytes if a journal that lost the record of a truncation has restored them.
         if !was_flushed || next.is_none() || size < len {
             self.truncate_and_sync_tail(&file, len, size, verified_from).await?;
         }
-        if has_entries_beyond {
-            // The index has entries beyond the segment's end. They would be taken for those of the next batches
-            // there. The empty file stays: by it, a start tells a lost first segment from a deleted one.
+        if is_index_longer {
+            // The index has entries or a seal beyond the segment's end. They would be taken for those of the next batches
+            // there: retries have the same lengths, and other append times.
+            // The empty file stays: by it, a start tells a lost first segment from a deleted one.
             let index =
                 self.open.disk.open_file(&path(&self.open.dir, base, INDEX_SUFFIX), Open::Write).await?;
             index.truncate(0).await?;

@@ -44,6 +44,24 @@ fn batches_of_a_closed_segment_that_belong_to_the_next_one_are_truncated() {
 }
 
 #[test]
+fn the_seal_of_a_segment_that_has_lost_its_end_is_removed() {
+    run(|root| async move {
+        // With a single index entry, only the seal tells of the lost batch.
+        let config = LogConfig { index_interval_bytes: 1 << 20, ..small() };
+        let (mut log, _) = open(&root, &config, None).await;
+        append_synced(&mut log, 1, 60, 0).await;
+        append(&mut log, 1, 60, 0).await;
+        log.close().await.unwrap();
+        let index = segment_name(0).replace(".log", ".index");
+        assert!(!read_raw(&root, &index).await.is_empty());
+        resize(&root, &segment_name(0), -1).await;
+        let (log, _) = open(&root, &config, Some(1)).await;
+        assert_eq!(log.end(), Offset(1));
+        assert!(read_raw(&root, &index).await.is_empty());
+    });
+}
+
+#[test]
 fn an_empty_log_is_opened_again() {
     run(|root| async move {
         open(&root, &small(), None).await.0.close().await.unwrap();
