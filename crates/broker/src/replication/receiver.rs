@@ -80,7 +80,7 @@ impl Receiver {
     }
 
     /// Reads the committed batches from `offset` on, for a replica on another broker that has lost them. Empty if the replica
-    /// here lacks them too. `None` if it is not open, or has not reached that offset yet.
+    /// here lacks them too. `None` if it is not open, has not reached that offset, or cannot read them yet.
     pub async fn read_records(&self, topic: TopicId, index: i32, offset: Offset) -> Option<Bytes> {
         let partition = self.connections.partitions.borrow().resolve(None, topic, index).ok()?;
         let view = partition.view();
@@ -89,11 +89,16 @@ impl Receiver {
         }
         let records = Records { log: view.log.clone(), limit: view.high_watermark_at };
         let prev = EpochEnd { epoch: LeaderEpoch::NONE, end: offset };
-        let read = read_batches(&records, prev).await.unwrap_or_else(|cause| {
-            partition.log_read_error(&cause);
-            None
-        });
-        Some(read.map(|(batches, _)| batches).unwrap_or_default())
+        match read_batches(&records, prev).await {
+            Ok(Some((batches, _))) => Some(batches),
+            // The log has them. It was truncated meanwhile, or has just been opened and lacks the high watermark's position.
+            Ok(None) if offset >= view.log.start => None,
+            Ok(None) => Some(Bytes::new()),
+            Err(cause) => {
+                partition.log_read_error(&cause);
+                Some(Bytes::new())
+            }
+        }
     }
 
     /// Passes a message to its partition. Returns an Open whose partition is not open.
