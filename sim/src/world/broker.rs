@@ -312,6 +312,11 @@ impl BrokerHost {
         self.with(|state| state.settings.get(name).cloned())
     }
 
+    /// A setting of the next process that is a time in milliseconds.
+    pub fn duration(&self, name: &str, default_ms: u64) -> Duration {
+        Duration::from_millis(self.setting(name).and_then(|ms| ms.parse().ok()).unwrap_or(default_ms))
+    }
+
     /// The data directories, in configured order.
     pub fn data_dirs(&self) -> Vec<String> {
         self.spec
@@ -323,14 +328,7 @@ impl BrokerHost {
 
     /// `log.dir.stall.timeout.ms`.
     pub fn stall_timeout(&self) -> Duration {
-        let ms = self.spec.config.get("log.dir.stall.timeout.ms").and_then(|ms| ms.parse().ok());
-        Duration::from_millis(ms.unwrap_or(10_000))
-    }
-
-    /// `replica.lag.time.max.ms`.
-    pub fn lag_time_max(&self) -> Duration {
-        let ms = self.setting("replica.lag.time.max.ms").and_then(|ms| ms.parse().ok());
-        Duration::from_millis(ms.unwrap_or(30_000))
+        self.duration("log.dir.stall.timeout.ms", 10_000)
     }
 
     /// Records the end of a disk fault.

@@ -29,8 +29,7 @@ pub async fn record_logs(brokers: &[BrokerHost], history: &History, began: Durat
 }
 
 fn removed_after(broker: &BrokerHost) -> Duration {
-    let delay = broker.spec.config.get("log.segment.delete.delay.ms").and_then(|ms| ms.parse().ok());
-    Duration::from_millis(delay.unwrap_or(60_000))
+    broker.duration("log.segment.delete.delay.ms", 60_000)
 }
 
 /// The directories of all logs of a broker, with the topics' ids.

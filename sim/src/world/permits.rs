@@ -32,6 +32,5 @@ pub async fn record_budgets(brokers: &[BrokerHost], history: &History) {
 }
 
 fn idle_max(broker: &BrokerHost) -> Duration {
-    let max = broker.setting("connections.max.idle.ms").and_then(|ms| ms.parse().ok());
-    Duration::from_millis(max.unwrap_or(600_000))
+    broker.duration("connections.max.idle.ms", 600_000)
 }

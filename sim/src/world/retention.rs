@@ -1,8 +1,6 @@
 //! `retention`, on the disks: a log from which `retention.bytes` has removed segments still has so many bytes, and segments beyond
 //! `retention.bytes` or `retention.ms` go. What clients see does not tell it: they take whatever is gone for expired.
 
-use std::time::Duration;
-
 use norn_clients::workload::{TopicPlan, TrimPlan};
 use norn_env::clock;
 use norn_env::sim::disk::DiskFile;
@@ -29,8 +27,7 @@ pub async fn check(topics: &[TopicPlan], brokers: &[BrokerHost], fault_log: &Fau
     // Retention counts records at the end too, which a loss of power or another leader may take away.
     let can_lose = brokers.len() > 1 || !fault_log.losses.is_empty();
     let (began, now_ms) = (clock::now(), clock::wall_ms());
-    let interval_ms = brokers[0].setting("log.retention.check.interval.ms").and_then(|ms| ms.parse().ok());
-    let limit = Duration::from_millis(interval_ms.unwrap_or(300_000)) + AGREED_WITHIN;
+    let limit = brokers[0].duration("log.retention.check.interval.ms", 300_000) + AGREED_WITHIN;
     while let Some(detail) = logs().find_map(|log| log.keeps_too_much(now_ms)) {
         if began.elapsed() >= limit {
             return Some(Finding::new("retention", detail));

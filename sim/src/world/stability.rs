@@ -29,7 +29,8 @@ impl Baseline {
     /// `None` for a single broker, and in a world where a response may take as long as one of the brokers' timeouts: `latency`.
     pub fn take(brokers: &[BrokerHost], latency: Duration) -> Option<Self> {
         let has_time = |broker: &BrokerHost| {
-            latency < LATENCY_MAX.min(broker.stall_timeout()).min(broker.lag_time_max())
+            let lag_time_max = broker.duration("replica.lag.time.max.ms", 30_000);
+            latency < LATENCY_MAX.min(broker.stall_timeout()).min(lag_time_max)
         };
         if brokers.len() < 2 || !brokers.iter().all(has_time) {
             return None;
