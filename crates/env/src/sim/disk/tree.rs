@@ -132,7 +132,7 @@ impl Tree {
     pub(super) fn close(&mut self, ino: Ino) {
         let Some(node) = self.files.get_mut(&ino) else { return };
         node.opens -= 1;
-        if !node.is_used() && !self.is_named(ino) {
+        if !node.is_used() && !self.may_return(ino) {
             self.files.remove(&ino);
         }
     }
@@ -392,10 +392,10 @@ impl Tree {
         }
     }
 
-    /// Whether any name leads to the inode: visible or durable, now or after a pending change.
-    fn is_named(&self, ino: Ino) -> bool {
+    /// Whether a name may lead to the inode after a loss of power: a durable one, or that of a pending change.
+    fn may_return(&self, ino: Ino) -> bool {
         self.changes.iter().any(|change| change.ino() == ino)
-            || self.dirs.values().any(|dir| dir.names.values().chain(dir.durable.values()).any(|i| *i == ino))
+            || self.dirs.values().any(|dir| dir.durable.values().any(|i| *i == ino))
     }
 
     /// Removes inodes without a name or an open handle.
