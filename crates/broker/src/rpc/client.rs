@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    error::Error,
     future::Future,
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -22,6 +23,7 @@ use norn_protocol::types::NodeId;
 use tokio::sync::watch;
 use tonic::{body::Body, Request, Status};
 use tonic_prost::ProstCodec;
+use tracing::debug;
 
 use super::{
     runtime::{Clock, ConnectionTasks},
@@ -73,7 +75,7 @@ impl Clients {
         request: AwaitLeadersRequest,
         deadline: Instant,
     ) -> Result<AwaitLeadersResponse, Status> {
-        self.call((node, endpoint), AWAIT_LEADERS, request, deadline).await
+        self.query((node, endpoint), AWAIT_LEADERS, request, deadline).await
     }
 
     /// Asks a replica of a partition for records.
@@ -84,7 +86,7 @@ impl Clients {
         request: ReadRecordsRequest,
         deadline: Instant,
     ) -> Result<ReadRecordsResponse, Status> {
-        self.call((node, endpoint), READ_RECORDS, request, deadline).await
+        self.query((node, endpoint), READ_RECORDS, request, deadline).await
     }
 
     /// Asks a node where its metadata log ends.
@@ -94,7 +96,39 @@ impl Clients {
         endpoint: &Endpoint,
         deadline: Instant,
     ) -> Result<LogEndResponse, Status> {
-        self.call((node, endpoint), LOG_END, LogEndRequest {}, deadline).await
+        self.query((node, endpoint), LOG_END, LogEndRequest {}, deadline).await
+    }
+
+    /// A call that changes nothing, and so may be repeated.
+    ///
+    /// An idle connection outlives a node that has lost power, and breaks at the next call. That call says nothing about the node's
+    /// present process, so it is made once more, on a new connection.
+    async fn query<Asked, Answered>(
+        &self,
+        to: (NodeId, &Endpoint),
+        method: &'static str,
+        request: Asked,
+        deadline: Instant,
+    ) -> Result<Answered, Status>
+    where
+        Asked: prost::Message + Clone + 'static,
+        Answered: prost::Message + Default + 'static,
+    {
+        let (node, _) = to;
+        let was_connected = self.open_channel(node).is_some();
+        match self.call(to, method, request.clone(), deadline).await {
+            // An error that the other node has sent has no source.
+            Err(status) if was_connected && status.source().is_some() => {
+                debug!(%node, "a call is repeated on a new connection: {status}");
+                self.channels().remove(&node);
+                self.call(to, method, request, deadline).await
+            }
+            answer => answer,
+        }
+    }
+
+    fn open_channel(&self, node: NodeId) -> Option<Channel> {
+        self.channels().get(&node).filter(|channel| !channel.send.is_closed()).cloned()
     }
 
     async fn call<Asked, Answered>(
@@ -108,8 +142,7 @@ impl Clients {
         Asked: prost::Message + 'static,
         Answered: prost::Message + Default + 'static,
     {
-        let open = self.channels().get(&node).filter(|channel| !channel.send.is_closed()).cloned();
-        let channel = match open {
+        let channel = match self.open_channel(node) {
             Some(channel) => channel,
             None => {
                 let channel =
