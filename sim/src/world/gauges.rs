@@ -37,13 +37,17 @@ pub fn record(plan: &Plan, brokers: &[BrokerHost], history: &History) {
         CONNECTIONS_PER_CLIENT * (clients + count) * count,
     );
     gauge("tasks", wait_report::task_count() as u64, TASKS_MAX * count);
+    // A broker may be given the data directory of another one, with that one's journal.
+    let file_bytes =
+        |broker: &BrokerHost| broker.largest_setting("internal.journal.file.bytes", JOURNAL_FILE_BYTES);
+    let journal_bytes = JOURNAL_FILES * brokers.iter().map(file_bytes).max().unwrap_or_default();
     for broker in brokers {
-        of_disks(broker, gauge);
+        of_disks(broker, journal_bytes, gauge);
         of_memory(broker, gauge);
     }
 }
 
-fn of_disks(broker: &BrokerHost, gauge: impl Fn(&str, u64, u64)) {
+fn of_disks(broker: &BrokerHost, journal_bytes: u64, gauge: impl Fn(&str, u64, u64)) {
     let disks = DiskCtl::current();
     let files = disks.files(broker.key);
     let with = |part: &'static str| files.iter().filter(move |file| file.path.contains(part));
@@ -52,8 +56,6 @@ fn of_disks(broker: &BrokerHost, gauge: impl Fn(&str, u64, u64)) {
         disks.open_files(broker.key),
         HANDLES_PER_FILE * files.len() as u64 + HANDLES_UNDER_WAY,
     );
-    let journal_bytes =
-        JOURNAL_FILES * broker.largest_setting("internal.journal.file.bytes", JOURNAL_FILE_BYTES);
     gauge(
         "bytes of journals",
         with("/.journal/").map(|file| file.len).sum(),
