@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::context::CheckContext;
-use super::event::{Content, Event, Reader, TopicPartition, Trim};
+use super::event::{Content, Event, Reader, Span, TopicPartition, Trim};
 use super::log::Log;
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
@@ -126,10 +126,14 @@ impl<'a> Starts<'a> {
         Self(starts)
     }
 
-    /// The result of the first request after `at`.
-    fn after(&self, tp: &TopicPartition, at: Duration) -> Option<i64> {
+    /// The highest log start offset that a request in this span can have met; `None` if that is unknown. The offset only rises, so
+    /// a later request returns the same or more. But the successor of an isolated leader has not heard of its last deletions.
+    fn at_most(&self, tp: &TopicPartition, span: Span, ctx: &CheckContext) -> Option<i64> {
         let starts = self.0.get(tp)?;
-        starts.get(starts.partition_point(|(sent, _)| *sent < at)).map(|(_, start)| *start)
+        let (sent, start) = starts.get(starts.partition_point(|(sent, _)| *sent < span.done))?;
+        let mut isolations = ctx.isolations.iter().map(|(_, isolation)| isolation);
+        let was_isolated = isolations.any(|it| it.start() <= sent && span.sent <= *it.end());
+        (ctx.single_broker || !was_isolated).then_some(*start)
     }
 }
 
@@ -148,8 +152,7 @@ fn refusals(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let let_go = match facts.trim {
                     Trim::Never => false,
                     Trim::Records => *position < log.trimmed_below(tp),
-                    // The log start offset only rises, so it was at most the one that a later request returned.
-                    Trim::Retention => starts.after(tp, span.done).is_none_or(|start| *position < start),
+                    Trim::Retention => starts.at_most(tp, *span, ctx).is_none_or(|start| *position < start),
                 };
                 let since = got.get(&(*reader, tp)).copied().unwrap_or_default();
                 let lost = !facts.sync && ctx.lost_between(since, span.done);
@@ -315,6 +318,12 @@ mod tests {
         };
         assert_eq!((with(3), with(4), with(8)), (0, 1, 1));
         assert_eq!(verdict(vec![topic(true, Trim::Retention), out(8)]), 0);
+        let with_isolation = |from, to| {
+            let ctx =
+                CheckContext { single_broker: false, isolations: vec![(0, secs(from)..=secs(to))], ..ctx() };
+            verdict_in(vec![topic(true, Trim::Retention), out(8), start(4, 7)], &ctx)
+        };
+        assert_eq!((with_isolation(1, 4), with_isolation(1, 5), with_isolation(8, 9)), (1, 0, 1));
     }
 
     #[test]
