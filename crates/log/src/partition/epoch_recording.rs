@@ -68,8 +68,9 @@ impl PartitionLog {
                 LogError::from(error)
             })?;
         }
-        let is_save_due = self.epoch_changes > CHANGES_MAX
-            || (self.epoch_changes > 0 && self.group_commit.should_save_epochs());
+        let is_wanted =
+            || self.group_commit.should_save_epochs() || norn_env::buggify!("epochs are saved early", 0.5);
+        let is_save_due = self.epoch_changes > CHANGES_MAX || (self.epoch_changes > 0 && is_wanted());
         match is_recorded && !is_save_due {
             true => Ok(()),
             false => self.save_epochs().await,
