@@ -37,6 +37,7 @@ pub(crate) async fn run(
             return;
         }
         if fenced && *can_serve.borrow_and_update() && unfencing.is_none() {
+            norn_env::sometimes!("broker asks to be unfenced");
             unfencing = Some(unfence(controller.clone()).boxed());
         }
         select! {

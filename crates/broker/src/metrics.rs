@@ -300,8 +300,13 @@ impl ReplicationMetrics {
         self.under_min_isr.inc_by(difference(|it| (!it.has_min_isr).into()));
         match (before, now) {
             (Some(before), Some(now)) if before.epoch == now.epoch => {
-                self.isr_shrinks.inc_by(u64::from(now.in_sync < before.in_sync));
-                self.isr_expands.inc_by(u64::from(now.in_sync > before.in_sync));
+                if now.in_sync < before.in_sync {
+                    norn_env::sometimes!("ISR shrinks");
+                    self.isr_shrinks.inc();
+                } else if now.in_sync > before.in_sync {
+                    norn_env::sometimes!("ISR expands");
+                    self.isr_expands.inc();
+                }
             }
             (_, Some(_)) => _ = self.elections.inc(),
             (_, None) => {}

@@ -180,6 +180,7 @@ impl Actor {
             match action {
                 Action::Reply { slot, response } => {
                     debug!(partition = self.setup.partition.index(), slot = slot.0, "group request answered");
+                    probe(&response);
                     if let Some(reply) = self.pending.remove(&slot) {
                         // The receiver may be gone: its connection was closed, or its deadline has passed.
                         let _ = reply.send(response);
@@ -253,6 +254,22 @@ impl Actor {
                 }
             }
         }
+    }
+}
+
+/// Tells the simulator of the situations of a group that a response shows.
+fn probe(response: &Response) {
+    match response {
+        Response::Join(joined) if joined.members.len() > 1 => {
+            norn_env::sometimes!("leader of a group asked to assign")
+        }
+        Response::Heartbeat(Err(ErrorCode::RebalanceInProgress)) => {
+            norn_env::sometimes!("member told of a rebalance")
+        }
+        Response::Heartbeat(Err(ErrorCode::UnknownMemberId)) => {
+            norn_env::sometimes!("heartbeat of an unknown member")
+        }
+        _ => {}
     }
 }
 

@@ -264,7 +264,9 @@ impl Actor {
         }
         let ttl_ms = i64::try_from(producer_ttl.as_millis()).unwrap_or(i64::MAX);
         let now = clock::wall_ms();
-        self.state.producers.expire(Millis(now), ttl_ms);
+        if self.state.producers.expire(Millis(now), ttl_ms) > 0 {
+            norn_env::sometimes!("idle producers expired");
+        }
         let high_watermark = self.state.replica.bounds().high_watermark;
         match self.state.serve_during(self.log.retain(now, high_watermark)).await {
             Some(Ok(deleted)) if deleted.segments > 0 => {
