@@ -20,6 +20,18 @@ use crate::client::{CallError, Connection, Pending};
 /// The first version of OffsetFetch with several groups.
 const GROUPS: i16 = 8;
 
+/// The beginning of the names of groups that rewind.
+pub const REWINDING: &str = "offsets-";
+
+/// Converts between an offset of the history and the one that the broker gets, in both directions. The offsets of a history
+/// rise, which tells the checker their order. But a consumer may rewind, so for some groups and partitions the broker's fall.
+fn mirrored(group: &str, partition: i32, offset: i64) -> i64 {
+    match group.starts_with(REWINDING) && partition % 2 == 0 && offset >= 0 {
+        true => i64::MAX - offset,
+        false => offset,
+    }
+}
+
 /// The identity for a commit.
 #[derive(Clone, Debug)]
 pub struct Committer {
@@ -51,7 +63,7 @@ pub async fn send_commit<'a>(
     for (tp, offset) in offsets {
         let part = OffsetCommitRequestPartition::default()
             .with_partition_index(tp.partition)
-            .with_committed_offset(*offset)
+            .with_committed_offset(mirrored(&by.group, tp.partition, *offset))
             .with_committed_metadata(Some(StrBytes::from_string(format!("at {offset}"))));
         topics.entry(&tp.topic).or_default().push(part);
         let commit = actor.history().next_id();
@@ -196,6 +208,7 @@ pub async fn fetch_committed(
             actor.unexpected(format!("OffsetFetch brought {topic}-{partition}, which was not asked for"));
             continue;
         };
+        let offset = mirrored(group, partition, offset);
         if offset >= 0 && metadata.as_ref().is_none_or(|text| **text != *format!("at {offset}")) {
             actor.unexpected(format!("the commit of {offset} for {tp} has the metadata {metadata:?}"));
         }

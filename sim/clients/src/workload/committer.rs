@@ -1,4 +1,4 @@
-//! A client that commits rising offsets without being a member. Many commits are in flight on one connection, and the
+//! A client that commits rising and falling offsets without being a member. Many commits are in flight on one connection, and the
 //! last must take effect. After each restart the client checks its earlier commits.
 
 use std::collections::VecDeque;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::actor::Actor;
-use super::commits::{fetch_committed, send_commit, Commit, Committer};
+use super::commits::{fetch_committed, send_commit, Commit, Committer, REWINDING};
 use super::plan::Role;
 use crate::check::TopicPartition;
 
@@ -22,7 +22,7 @@ pub async fn run(actor: &mut Actor) {
         .map(|p| TopicPartition::new(&topic, p))
         .collect();
     let client = actor.cluster.client();
-    let name = |process: u32| -> Arc<str> { format!("offsets-{client}-{process}").into() };
+    let name = |process: u32| -> Arc<str> { format!("{REWINDING}{client}-{process}").into() };
     for process in 0..actor.process {
         check_committed(actor, &name(process), &partitions).await;
     }
