@@ -1,6 +1,5 @@
 //! The phases of a run against real brokers. The caller injects the faults, and reports each on standard input.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::future::Future;
 use std::io;
@@ -132,7 +131,7 @@ async fn drive(args: &Args) -> io::Result<HistoryFile> {
 /// The seed's topics and clients. No fault excuses a lost record, and no topic has `flush.mode`, which only Norn knows.
 fn plan(args: &Args) -> Plan {
     let mut rng = Stream::detached(args.seed, "tape/workload");
-    let mut plan = Plan::draw(&mut rng, &WorldShape { settings: BTreeMap::new() });
+    let mut plan = Plan::draw(&mut rng, &WorldShape::default());
     for topic in &mut plan.topics {
         topic.configs.remove("flush.mode");
         topic.sync = true;

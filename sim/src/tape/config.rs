@@ -53,6 +53,19 @@ fn limits(rng: &Stream) -> BTreeMap<String, String> {
         .collect()
 }
 
+/// Limits that no healthy world reaches, unless the broker takes them in a wrong unit or in too few bits.
+pub fn distant_limits(rng: &Stream) -> BTreeMap<String, String> {
+    let all = [
+        ("log.retention.ms", "4294967297"),
+        ("log.retention.bytes", "4294967297"),
+        ("offsets.commit.timeout.ms", "4000"),
+    ];
+    all.into_iter()
+        .filter(|_| rng.chance(0.03))
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect()
+}
+
 /// Settings that an operator may change between two processes of a broker: no checker relies on them.
 const CHANGEABLE: [&str; 15] = [
     "broker.session.timeout.ms",

@@ -22,7 +22,8 @@ impl Tape {
             buggify: stream("tape/buggify").chance(0.7),
             phases,
         };
-        let shape = WorldShape { settings: world.brokers[0].config.clone() };
+        let shape =
+            WorldShape { settings: world.brokers[0].config.clone(), has_fast_network: is_fast(&world.net) };
         let clients = Plan::draw(&mut stream("tape/workload"), &shape);
         let clients = match replication_factor(world.brokers.len()) {
             1 => clients,
@@ -75,6 +76,8 @@ fn brokers(seed: u64) -> Vec<BrokerNode> {
             }
         }
     }
+    let limits = config::distant_limits(&stream("tape/distant-limits"));
+    brokers.iter_mut().for_each(|broker| broker.config.extend(limits.clone()));
     brokers
 }
 
@@ -115,6 +118,11 @@ fn disk(rng: &Stream) -> DiskSpeed {
         _ => (1_000..12_000, 4..100, 3_000..20_000, 100..8_000, 0.01),
     };
     DiskSpeed { read_us, write_us, sync_us, meta_us, slow, cold_reads }
+}
+
+fn is_fast(net: &NetConfig) -> bool {
+    let is_steady = net.loss == 0.0 && net.spike_probability == 0.0;
+    is_steady && net.bandwidth.is_none() && net.latency.end < Duration::from_millis(1)
 }
 
 fn net(rng: &Stream) -> NetConfig {

@@ -193,7 +193,7 @@ async fn waits_at_failure(history: &History, waits: Vec<String>) -> Vec<String> 
 /// The tape's plan, completed with the broker's configuration.
 fn plan(tape: &Tape) -> Plan {
     let settings = tape.world.brokers.first().map(|broker| broker.config.clone()).unwrap_or_default();
-    let default_append_time = WorldShape { settings }.append_time();
+    let default_append_time = WorldShape { settings, ..WorldShape::default() }.append_time();
     Plan { default_append_time, ..tape.clients.clone() }
 }
 

@@ -52,6 +52,13 @@ pub async fn produce(actor: &mut Actor, tp: &TopicPartition) -> Result<(), CallE
     Ok(())
 }
 
+/// An uncompressed batch with one record, padded so that it has `len` bytes.
+pub fn padded_to(batch: BatchSpec, len: usize) -> BatchSpec {
+    let fit = |padding: usize| padding + len - encode_batch(&BatchSpec { padding, ..batch }).len();
+    // The lengths in a record are varints, which may get shorter with the first correction.
+    BatchSpec { padding: fit(fit(len)), ..batch }
+}
+
 /// A batch with one record: its description, its bytes, and the right error codes.
 fn draw_batch(actor: &Actor, first: Content) -> (String, Bytes, &'static [i16]) {
     let (rng, timestamp) = (actor.cluster.rng(), clock::wall_ms());
@@ -64,10 +71,7 @@ fn draw_batch(actor: &Actor, first: Content) -> (String, Bytes, &'static [i16]) 
         timestamp,
         scatter_ms: 0,
     };
-    let of_len = |len: usize| {
-        let overhead = encode_batch(&BatchSpec { padding: len, ..small }).len() - len;
-        encode_batch(&BatchSpec { padding: len - overhead, ..small })
-    };
+    let of_len = |len| encode_batch(&padded_to(small, len));
     match rng.below(6) {
         0 => ("a batch of the largest size".into(), of_len(BATCH_BYTES_MAX), &[0]),
         1 => (

@@ -379,7 +379,7 @@ mod tests {
     #[test]
     fn a_plan_can_be_saved_and_loaded() {
         for seed in 0..100 {
-            let shape = WorldShape { settings: BTreeMap::new() };
+            let shape = WorldShape::default();
             let plan = Plan::draw(&mut Stream::detached(seed, "plan"), &shape);
             let text = serde_json::to_string(&plan).unwrap();
             assert_eq!(serde_json::from_str::<Plan>(&text).unwrap(), plan);

@@ -63,7 +63,7 @@ mod tests {
     use crate::workload::WorldShape;
 
     fn plans() -> impl Iterator<Item = Plan> {
-        let shape = WorldShape { settings: Default::default() };
+        let shape = WorldShape::default();
         (0..50).map(move |seed| Plan::draw(&mut Stream::detached(seed, "plan"), &shape))
     }
 

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 /// The properties of a world.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct WorldShape {
     /// The first broker's configuration, by Kafka's names. Missing settings have their defaults.
     pub settings: BTreeMap<String, String>,
+    /// Whether the network carries a MiB in far less time than any timeout of the brokers.
+    pub has_fast_network: bool,
 }
 
 impl WorldShape {

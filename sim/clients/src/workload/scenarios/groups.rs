@@ -1,16 +1,17 @@
-//! Requests to a group's coordinator that the state of the group forbids.
+//! Requests to a group's coordinator that the state of the group forbids, and a member that changes its subscription.
 
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::{
-    DeleteGroupsRequest, GroupId, HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, ListGroupsRequest,
-    OffsetCommitRequest, OffsetDeleteRequest, SyncGroupRequest,
+    DeleteGroupsRequest, GroupId, HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest,
+    ListGroupsRequest, OffsetCommitRequest, OffsetDeleteRequest, SyncGroupRequest,
 };
 use kafka_protocol::ResponseError::{self, *};
+use norn_env::clock;
 
-use super::session::{ensure, Session, Stop};
+use super::session::{ensure, Session, Stop, KNOWN_WITHIN};
 use crate::client::topic_name;
 
 pub fn group_id(name: &str) -> GroupId {
@@ -121,4 +122,57 @@ async fn with_member(session: &mut Session, name: &str) -> Result<(), Stop> {
     let leave = LeaveGroupRequest::default().with_group_id(id()).with_member_id(member());
     session.expect(None, (2, leave), |r| r.error_code).await?;
     session.expect(None, (1, delete), |r| r.results[0].error_code).await.map(drop)
+}
+
+/// A member that joins again with other metadata begins a rebalance, and the group's leader gets that metadata. Consumers do so
+/// when they change their subscription, and after a cooperative revocation (KIP-429).
+pub async fn changed_subscription(session: &mut Session) -> Result<(), Stop> {
+    session.use_coordinator().await;
+    let name = session.name.clone();
+    let mut leader = session.expect(None, (3, join(&name)), |r| r.error_code).await?;
+    sync(session, &leader).await?;
+    let mut follower = join(&name);
+    for metadata in ["one topic", "two topics"] {
+        follower.protocols[0].metadata = metadata.into();
+        let joined;
+        (leader, joined) = rebalance(session, &leader, &follower).await?;
+        let is_told = leader.members.iter().any(|member| member.metadata == metadata);
+        ensure(is_told, format!("the leader is not told of a member with {metadata}"))?;
+        sync(session, &leader).await?;
+        sync(session, &joined).await?;
+        follower.member_id = joined.member_id;
+    }
+    for member in [leader.member_id, follower.member_id] {
+        let leave = LeaveGroupRequest::default().with_group_id(group_id(&name)).with_member_id(member);
+        session.expect(None, (2, leave), |r| r.error_code).await?;
+    }
+    Ok(())
+}
+
+async fn sync(session: &mut Session, joined: &JoinGroupResponse) -> Result<(), Stop> {
+    let request = SyncGroupRequest::default()
+        .with_group_id(group_id(&session.name))
+        .with_member_id(joined.member_id.clone())
+        .with_generation_id(joined.generation_id);
+    session.expect(None, (2, request), |r| r.error_code).await.map(drop)
+}
+
+/// Sends a JoinGroup that must begin a rebalance, and lets the leader join again. Returns the leader's response and the other.
+async fn rebalance(
+    session: &mut Session,
+    leader: &JoinGroupResponse,
+    request: &JoinGroupRequest,
+) -> Result<(JoinGroupResponse, JoinGroupResponse), Stop> {
+    let mut other = session.other_client().await?;
+    let connection = other.connect(session.address()).await?;
+    let pending = connection.send_at(3, request).await?;
+    clock::sleep(KNOWN_WITHIN).await;
+    let heartbeat = HeartbeatRequest::default()
+        .with_group_id(group_id(&session.name))
+        .with_member_id(leader.member_id.clone())
+        .with_generation_id(leader.generation_id);
+    session.expect(Some(RebalanceInProgress), (2, heartbeat), |r| r.error_code).await?;
+    let again = join(&session.name).with_member_id(leader.member_id.clone());
+    let leader = session.expect(None, (3, again), |r| r.error_code).await?;
+    Ok((leader, pending.answer(other.deadline()).await?.0))
 }

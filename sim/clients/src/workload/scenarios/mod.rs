@@ -3,6 +3,7 @@
 
 mod connections;
 mod expiry;
+mod fetches;
 mod groups;
 mod records;
 mod session;
@@ -20,8 +21,8 @@ use super::WorldShape;
 
 /// The probability that a world runs a certain scenario.
 const DRAWN: f64 = 0.15;
-/// The same for one that only reads the metadata, and so depends little on its world.
-const LOOKUPS_DRAWN: f64 = 0.05;
+/// The same for one that depends little on its world.
+const SELDOM_DRAWN: f64 = 0.05;
 
 /// A script; the function that [`Scenario::run`] calls describes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,28 +41,37 @@ pub enum Scenario {
     IdleConnection,
     SlowRequests,
     TopicLookups,
+    ChangedSubscription,
+    FetchShares,
+    LargestBatch,
 }
 
 impl Scenario {
-    /// Selects some of the scenarios. Two need a setting whose default would have them wait for ten minutes.
+    /// Selects some of the scenarios that the world permits. A new row at the end leaves the selection of the others as it is.
     pub fn draw(rng: &Stream, shape: &WorldShape) -> Vec<Self> {
-        let mut all = vec![
-            Self::InvalidTopics,
-            Self::InvalidSettings,
-            Self::LayeredSettings,
-            Self::InvalidMembers,
-            Self::InvalidRecords,
-            Self::UnsupportedFeatures,
-            Self::ProducerExpiry,
-            Self::ConnectionLimit,
-            Self::SlowRequests,
+        let has = |setting| shape.settings.contains_key(setting);
+        let all = [
+            (Self::InvalidTopics, DRAWN, true),
+            (Self::InvalidSettings, DRAWN, true),
+            (Self::LayeredSettings, DRAWN, true),
+            (Self::InvalidMembers, DRAWN, true),
+            (Self::InvalidRecords, DRAWN, true),
+            (Self::UnsupportedFeatures, DRAWN, true),
+            (Self::ProducerExpiry, DRAWN, true),
+            (Self::ConnectionLimit, DRAWN, true),
+            (Self::SlowRequests, DRAWN, true),
+            // With the defaults of their settings, these two would wait for ten minutes.
+            (Self::OffsetExpiry, DRAWN, has(expiry::CHECK_INTERVAL)),
+            (Self::IdleConnection, DRAWN, has(connections::IDLE_MAX)),
+            (Self::SegmentExpiry, DRAWN, true),
+            (Self::TopicLookups, SELDOM_DRAWN, true),
+            (Self::ChangedSubscription, SELDOM_DRAWN, true),
+            (Self::FetchShares, DRAWN, true),
+            (Self::LargestBatch, 1.0, shape.has_fast_network && !has("socket.request.max.bytes")),
         ];
-        all.extend(shape.settings.get(expiry::CHECK_INTERVAL).map(|_| Self::OffsetExpiry));
-        all.extend(shape.settings.get(connections::IDLE_MAX).map(|_| Self::IdleConnection));
-        all.push(Self::SegmentExpiry);
-        all.retain(|_| rng.chance(DRAWN));
-        all.extend(rng.chance(LOOKUPS_DRAWN).then_some(Self::TopicLookups));
-        all
+        let drawn =
+            all.into_iter().filter(|(_, probability, is_possible)| *is_possible && rng.chance(*probability));
+        drawn.map(|(scenario, ..)| scenario).collect()
     }
 
     /// Runs the script, and returns the first wrong outcome. A leader that moves meanwhile ends it without one.
@@ -81,6 +91,9 @@ impl Scenario {
             Self::IdleConnection => connections::idle(session).await,
             Self::SlowRequests => connections::slow_requests(session).await,
             Self::TopicLookups => topics::lookups(session).await,
+            Self::ChangedSubscription => groups::changed_subscription(session).await,
+            Self::FetchShares => fetches::shares(session).await,
+            Self::LargestBatch => fetches::largest_batch(session).await,
         };
         session.restore_defaults().await;
         match outcome.err()? {

@@ -31,8 +31,23 @@ pub async fn produce(
     expected: Option<ResponseError>,
     batch: BatchSpec,
 ) -> Result<i64, Stop> {
-    let request =
-        produce_request(9, -1, TIMEOUT_MS, (&session.name, Uuid::nil()), vec![(0, encode_batch(&batch))]);
+    produce_to(session, 0, expected, batch).await
+}
+
+/// Returns the batch's offset.
+pub async fn produce_to(
+    session: &mut Session,
+    partition: i32,
+    expected: Option<ResponseError>,
+    batch: BatchSpec,
+) -> Result<i64, Stop> {
+    let request = produce_request(
+        9,
+        -1,
+        TIMEOUT_MS,
+        (&session.name, Uuid::nil()),
+        vec![(partition, encode_batch(&batch))],
+    );
     let response =
         session.expect(expected, (9, request), |r| r.responses[0].partition_responses[0].error_code).await?;
     Ok(response.responses[0].partition_responses[0].base_offset)

@@ -1,9 +1,10 @@
 //! Dynamic settings: changes that must be rejected, and the precedence of topic, broker and cluster (KIP-226).
 
 use kafka_protocol::ResponseError::{self, *};
+use norn_env::clock;
 
-use super::session::{ensure, Session, Stop, CLUSTER};
-use crate::workload::requests::{self, Edit, Resource, APPEND, BROKER, SET, TOPIC};
+use super::session::{ensure, Session, Stop, CLUSTER, KNOWN_WITHIN};
+use crate::workload::requests::{self, Edit, Resource, APPEND, BROKER, SET, SUBTRACT, TOPIC};
 
 /// An invalid edit gets Kafka's error, and the valid edit before it has no effect.
 pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
@@ -59,6 +60,7 @@ pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
 }
 
 /// The topic's value hides the broker's, which hides the cluster's. Each appears again when the one above it is removed.
+/// An edit of a list begins with the value that the topic inherits.
 pub async fn layered(session: &mut Session) -> Result<(), Stop> {
     let (name, node) = (session.name.clone(), (session.broker + 1).to_string());
     let (topic, broker) = ((TOPIC, name.as_str()), (BROKER, node.as_str()));
@@ -81,6 +83,13 @@ pub async fn layered(session: &mut Session) -> Result<(), Stop> {
             found.as_deref() == Some(effective),
             format!("{of_topic} is {found:?}, not {effective}, after a change of {resource:?}"),
         )?;
+    }
+    for (operation, effective) in [(APPEND, "delete,compact"), (SUBTRACT, "delete")] {
+        let request = requests::alter(topic, &[(operation, "cleanup.policy", Some("compact"))]);
+        session.expect(None, (1, request), |r| r.responses[0].error_code).await?;
+        clock::sleep(KNOWN_WITHIN).await;
+        let found = session.setting(topic, "cleanup.policy").await?;
+        ensure(found.as_deref() == Some(effective), format!("cleanup.policy is {found:?}, not {effective}"))?;
     }
     Ok(())
 }
