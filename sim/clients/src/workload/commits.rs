@@ -9,7 +9,9 @@ use kafka_protocol::messages::offset_commit_request::{
 use kafka_protocol::messages::offset_fetch_request::{
     OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics,
 };
-use kafka_protocol::messages::{OffsetCommitRequest, OffsetCommitResponse, OffsetFetchRequest};
+use kafka_protocol::messages::{
+    OffsetCommitRequest, OffsetCommitResponse, OffsetFetchRequest, OffsetFetchResponse,
+};
 use kafka_protocol::protocol::StrBytes;
 
 use super::actor::Actor;
@@ -157,23 +159,11 @@ fn fetch_request(
     }
 }
 
-/// Fetches a group's committed offsets. `None` if the coordinator is not available.
-pub async fn fetch_committed(
-    actor: &mut Actor,
-    connection: &Connection,
-    group: &Arc<str>,
-    partitions: &[TopicPartition],
-) -> Result<Option<BTreeMap<TopicPartition, i64>>, CallError> {
-    let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
-    for tp in partitions {
-        topics.entry(&tp.topic).or_default().push(tp.partition);
-    }
-    let stable = actor.cluster.rng().chance(0.5);
-    // Only from version 2 on.
-    let all = actor.cluster.rng().chance(0.2);
-    let request =
-        |version: i16| fetch_request(version, group, Some(&topics).filter(|_| !all || version < 2), stable);
-    let (response, span) = actor.cluster.call(connection, 1, request).await?;
+/// The topic, partition, offset and metadata of a commit.
+type Found<'a> = (String, i32, i64, &'a Option<StrBytes>);
+
+/// The commits in a response of any version. `None` if it has an error.
+fn offsets_in(response: &OffsetFetchResponse) -> Option<Vec<Found<'_>>> {
     let mut found = vec![];
     let mut errors = vec![response.error_code];
     for topic in &response.topics {
@@ -196,9 +186,27 @@ pub async fn fetch_committed(
             }
         }
     }
-    if errors.iter().any(|error| *error != 0) {
-        return Ok(None);
+    errors.iter().all(|error| *error == 0).then_some(found)
+}
+
+/// Fetches a group's committed offsets. `None` if the coordinator is not available.
+pub async fn fetch_committed(
+    actor: &mut Actor,
+    connection: &Connection,
+    group: &Arc<str>,
+    partitions: &[TopicPartition],
+) -> Result<Option<BTreeMap<TopicPartition, i64>>, CallError> {
+    let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+    for tp in partitions {
+        topics.entry(&tp.topic).or_default().push(tp.partition);
     }
+    let stable = actor.cluster.rng().chance(0.5);
+    // Only from version 2 on.
+    let all = actor.cluster.rng().chance(0.2);
+    let request =
+        |version: i16| fetch_request(version, group, Some(&topics).filter(|_| !all || version < 2), stable);
+    let (response, span) = actor.cluster.call(connection, 1, request).await?;
+    let Some(found) = offsets_in(&response) else { return Ok(None) };
     let mut committed = BTreeMap::new();
     for (topic, partition, offset, metadata) in found {
         let Some(tp) = partitions.iter().find(|tp| *tp.topic == *topic && tp.partition == partition) else {
