@@ -38,6 +38,11 @@ pub(crate) struct LogState {
 }
 
 impl LogState {
+    /// Whether a recovery without this state could lose records or leader epochs.
+    pub fn is_needed(&self) -> bool {
+        self.flushed != RecoveryPoint::default() || !self.epochs.is_empty()
+    }
+
     /// The high watermark to record: never above the flushed offset.
     pub fn high_watermark(&self) -> Offset {
         self.high_watermark.min(self.flushed.end)

@@ -9,7 +9,7 @@ use crate::durability::{DirtyRange, FileChange, SyncRequest, SyncTicket};
 use crate::log_id::{LogId, RenameReason};
 use bytes::Bytes;
 use norn_env::disk::File;
-use norn_env::testing::run;
+use norn_env::testing::{run, run_on_hanging_disk};
 use norn_protocol::types::{Offset, TopicId};
 use std::path::Path;
 
@@ -377,6 +377,26 @@ fn flushed_offsets_survive_an_interrupted_start() {
             }
             assert_eq!(recorded_recovery_points(&left).len(), 1, "start {start}");
         }
+    });
+}
+
+#[test]
+fn flushed_offsets_survive_a_start_without_space_for_a_larger_journal() {
+    run_on_hanging_disk(|disk| async move {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, task) = open(root.path()).await;
+        Writer::open(&dir, "t-0").await.append(b"0123456789").await.await.unwrap();
+        await_recorded(root.path(), "t-0", 10).await;
+        crash(dir, task).await;
+        let (dir, task) = open(root.path()).await;
+        assert!(dir.close().await.unwrap().has_marker);
+        drop(task);
+        disk.fill(root.path());
+        let larger = DirConfig { journal: JournalConfig { files: 3, file_bytes: 1 << 20 }, ..config() };
+        let refused = LogDir::open(Disk::open(root.path()).unwrap(), larger).await.err().unwrap();
+        assert!(refused.to_string().contains("internal.journal.file.bytes"), "{refused}");
+        let (dir, _task) = open(root.path()).await;
+        assert_eq!(dir.recovery_point("t-0").map(|point| point.position), Some(10));
     });
 }
 

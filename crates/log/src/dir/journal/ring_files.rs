@@ -7,7 +7,7 @@ use super::ring::{Ring, SEQUENCES_UNSURE};
 use super::JournalConfig;
 use crate::dir::error::DirError;
 use crate::dir::files::Files;
-use crate::dir::log_state::LogStates;
+use crate::dir::log_state::{LogState, LogStates};
 use bytes::Bytes;
 use norn_env::disk::{File, Open};
 
@@ -28,7 +28,8 @@ pub(super) fn path(index: usize) -> String {
 /// the journal was read.
 ///
 /// # Errors
-/// Also if no file can be written, and leader epochs of logs are in the journal only. It stays as it was then.
+/// Also if no file can be written while something is known of a log. Without its flushed offset, a later start would take corrupt
+/// records for a torn write, and truncate them. The newest file, or the clean-shutdown marker, stays as it was then.
 pub(in crate::dir) async fn open_ring(
     files: &Files,
     config: JournalConfig,
@@ -49,9 +50,10 @@ pub(in crate::dir) async fn open_ring(
         write.file.sync_data().await.map_err(files.error("syncing", &path))?;
         ring.written(&write, &[], &Default::default());
     }
-    if !ring.is_used() && logs.values().any(|log| !log.epochs.is_empty()) {
+    if !ring.is_used() && logs.values().any(LogState::is_needed) {
         let error = std::io::Error::other(
-            "no journal file can be written, and leader epochs of logs are in the journal only",
+            "no journal file can be written to record how much of each log is durable; free as much space as \
+             internal.journal.file.bytes says, or lower that setting",
         );
         return Err(files.error("beginning", DIR)(error));
     }
