@@ -17,7 +17,7 @@ use norn_protocol::batch::{BatchHeader, HEADER_LEN};
 
 use super::injector::FaultInjector;
 use super::Fault;
-use crate::world::topic_id;
+use crate::world::{stored_batches, topic_id};
 
 /// Position of the CRC within a batch. It covers everything after it.
 const CRC_AT: usize = 17;
@@ -68,7 +68,10 @@ struct Candidate {
 impl Candidate {
     /// The durable batches on the disk of this node, with their positions.
     fn batches(&self, key: u64) -> Vec<(usize, BatchHeader)> {
-        batches(&DiskCtl::current().read_raw(key, &self.path, 0, self.durable_len as usize))
+        let bytes = DiskCtl::current().read_raw(key, &self.path, 0, self.durable_len as usize);
+        let mut batches = stored_batches(&bytes);
+        batches.retain(|(at, header)| at + header.total_len() <= bytes.len());
+        batches
     }
 }
 
@@ -217,19 +220,4 @@ fn candidate(file: &DiskFile, recovery_points: &BTreeMap<String, RecoveryPoint>)
         durable_len,
         is_all_durable: durable_len == file.len,
     })
-}
-
-/// The complete batches at the beginning of `bytes`, with their positions.
-fn batches(bytes: &[u8]) -> Vec<(usize, BatchHeader)> {
-    let mut found = vec![];
-    let mut at = 0;
-    while let Ok(header) = BatchHeader::parse(&bytes[at..]) {
-        let next = at + header.total_len();
-        if next > bytes.len() || next < at + HEADER_LEN {
-            break;
-        }
-        found.push((at, header));
-        at = next;
-    }
-    found
 }

@@ -1,12 +1,31 @@
-//! Records the logs on the brokers' disks at the end.
+//! Reads the logs on the brokers' disks, and records those that are left at the end.
 
 use std::time::Duration;
 
 use norn_clients::check::{Event, History, DELETED_FILES_LINGER};
 use norn_env::clock;
 use norn_env::sim::DiskCtl;
+use norn_protocol::batch::{BatchError, BatchHeader};
 
 use super::BrokerHost;
+
+/// The position of a batch's length, which counts the bytes after it.
+const LENGTH_AT: std::ops::Range<usize> = 8..12;
+
+/// The batches in the bytes of a segment, with their positions. The last may be incomplete. A batch whose header a flipped bit has
+/// made invalid is left out, and does not hide those after it.
+pub fn stored_batches(bytes: &[u8]) -> Vec<(usize, BatchHeader)> {
+    let (mut found, mut at) = (vec![], 0);
+    while let Some(rest) = bytes.get(at..) {
+        match BatchHeader::parse(rest) {
+            Ok(header) => found.push((at, header)),
+            Err(BatchError::BadCount(_) | BatchError::BadOffsetDelta(_)) => {}
+            Err(_) => break,
+        }
+        at += LENGTH_AT.end + u32::from_be_bytes(rest[LENGTH_AT].try_into().expect("four bytes")) as usize;
+    }
+    found
+}
 
 /// Waits until the files of deleted topics must have been removed, and records the remaining logs. `began` is the
 /// virtual time at which the history started.
@@ -52,4 +71,21 @@ pub fn topic_id(node: u64, dir: &str) -> String {
     let bytes = DiskCtl::current().read_raw(node, &format!("{dir}/partition.metadata"), 0, 256);
     let text = String::from_utf8_lossy(&bytes);
     text.lines().find_map(|line| line.strip_prefix("topic_id: ")).unwrap_or_default().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_protocol::batch::{build_batch, BatchOptions, Record, HEADER_LEN};
+
+    use super::*;
+
+    #[test]
+    fn a_flipped_bit_hides_no_later_batch() {
+        let batch = build_batch(&[Record::default()], BatchOptions::default()).unwrap();
+        for bit in 8 * 17..8 * HEADER_LEN {
+            let mut bytes = batch.repeat(2);
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(stored_batches(&bytes).last().map(|(at, _)| *at), Some(batch.len()), "bit {bit}");
+        }
+    }
 }

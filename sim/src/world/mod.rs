@@ -20,7 +20,7 @@ use std::time::Duration;
 use broker::Exit;
 pub use broker::{BrokerHost, ConfigRejected};
 pub use clients::Clients;
-pub use disks::topic_id;
+pub use disks::{stored_batches, topic_id};
 use norn_clients::check::{self, CheckContext, Event, FaultSpan, History, Stats};
 use norn_clients::workload::{Phase, Plan, Workload, WorldShape};
 use norn_env::sim::disk::Latency;

@@ -8,7 +8,6 @@ use std::time::Duration;
 use norn_env::clock;
 use norn_env::sim::DiskCtl;
 use norn_log::LogId;
-use norn_protocol::batch::BatchHeader;
 
 use super::{disks, BrokerHost};
 use crate::faults::injector::FaultLog;
@@ -114,14 +113,12 @@ fn logs(broker: &BrokerHost) -> Logs {
             let base =
                 segment.path.rsplit_once('/').and_then(|(_, name)| name.strip_suffix(".log")?.parse().ok());
             log.end = log.end.max(base.unwrap_or_default());
-            let mut at = 0;
-            while let Ok(header) = BatchHeader::parse(&bytes[at..]) {
+            for (at, header) in disks::stored_batches(&bytes) {
                 let (first, next) = (header.base_offset.0, header.next_offset().0);
                 let end = (at + header.total_len()).min(bytes.len());
                 let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&bytes[at..end]);
                 log.batches.push((first, next, header.leader_epoch.0, hash));
                 log.end = log.end.max(next);
-                at = end;
             }
         }
         logs.insert((name.to_owned(), id), log);
