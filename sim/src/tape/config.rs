@@ -32,6 +32,12 @@ fn expiry(rng: &Stream) -> BTreeMap<String, String> {
     config
 }
 
+/// Each of these settings with this probability.
+fn some_of(rng: &Stream, probability: f64, settings: &[(&str, &str)]) -> BTreeMap<String, String> {
+    let drawn = settings.iter().filter(|_| rng.chance(probability));
+    drawn.map(|&(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
 /// Limits that correct clients stay within. A limit that leaks locks them out.
 fn limits(rng: &Stream) -> BTreeMap<String, String> {
     let all = [
@@ -47,10 +53,7 @@ fn limits(rng: &Stream) -> BTreeMap<String, String> {
         // A full index rolls the segment.
         ("log.index.size.max.bytes", "256"),
     ];
-    all.into_iter()
-        .filter(|_| rng.chance(0.2))
-        .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .collect()
+    some_of(rng, 0.2, &all)
 }
 
 /// Limits that no healthy world reaches, unless the broker takes them in a wrong unit or in too few bits.
@@ -60,10 +63,7 @@ pub fn distant_limits(rng: &Stream) -> BTreeMap<String, String> {
         ("log.retention.bytes", "4294967297"),
         ("offsets.commit.timeout.ms", "4000"),
     ];
-    all.into_iter()
-        .filter(|_| rng.chance(0.03))
-        .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .collect()
+    some_of(rng, 0.03, &all)
 }
 
 /// Settings that an operator may change between two processes of a broker: no checker relies on them.

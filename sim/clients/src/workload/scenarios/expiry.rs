@@ -9,9 +9,9 @@ use kafka_protocol::messages::{DescribeProducersRequest, ListOffsetsRequest, Off
 use norn_env::clock::{self, Instant};
 
 use super::groups::{commit, commit_request, group_id};
-use super::records::{produce, sequenced};
+use super::records::{plain, produce, sequenced};
 use super::session::{ensure, Session, Stop, CLUSTER, KNOWN_WITHIN};
-use crate::client::{encode_batch, topic_name, BatchSpec, Compression};
+use crate::client::{encode_batch, topic_name, BatchSpec};
 use crate::workload::reading::EARLIEST;
 use crate::workload::requests::TOPIC;
 
@@ -90,8 +90,7 @@ pub async fn offsets(session: &mut Session) -> Result<(), Stop> {
 /// `retention.bytes` leaves exactly the segments that have so many bytes. After a fault, nobody knows which those are.
 pub async fn segments(session: &mut Session) -> Result<(), Stop> {
     let (name, written, kept) = (session.name.clone(), 9, 4);
-    let batch =
-        BatchSpec { padding: 1_000, compression: Compression::None, producer: None, ..sequenced(0, 0, 0) };
+    let batch = BatchSpec { padding: 1_000, ..plain() };
     let len = encode_batch(&batch).len() as i64;
     session.set((TOPIC, &name), "internal.segment.bytes", Some(&len.to_string())).await?;
     for _ in 0..written {

@@ -5,19 +5,15 @@ use std::collections::BTreeMap;
 use kafka_protocol::ResponseError::MessageTooLarge;
 use uuid::Uuid;
 
-use super::records::{produce, produce_to, sequenced};
+use super::records::{plain, produce, produce_to};
 use super::session::{ensure, Session, Stop};
-use crate::client::{decode_batches, BatchSpec, Compression, FetchFrom, FetchLimits, Fetcher};
+use crate::client::{decode_batches, FetchFrom, FetchLimits, Fetcher};
 use crate::workload::limits::padded_to;
 
 /// The last version that names topics.
 const VERSION: i16 = 12;
 /// The default of `message.max.bytes`.
 const BATCH_BYTES_MAX: usize = 1_048_588;
-
-fn plain() -> BatchSpec {
-    BatchSpec { compression: Compression::None, producer: None, ..sequenced(0, 0, 0) }
-}
 
 /// Fetches once from these positions, one for each partition, and advances them. Returns whether the broker keeps a session.
 async fn fetch(

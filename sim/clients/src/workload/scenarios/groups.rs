@@ -92,11 +92,9 @@ async fn with_member(session: &mut Session, name: &str) -> Result<(), Stop> {
         commit_request(name, 0).with_member_id(member()).with_generation_id_or_member_epoch(generation)
     };
     commit(session, Some(RebalanceInProgress), (8, of_member(generation))).await?;
-    let sync = SyncGroupRequest::default()
-        .with_group_id(id())
-        .with_member_id(member())
-        .with_generation_id(generation);
-    let sync = sync.with_protocol_type(Some("connect".into())).with_protocol_name(Some("default".into()));
+    let sync = sync_request(name, &joined)
+        .with_protocol_type(Some("connect".into()))
+        .with_protocol_name(Some("default".into()));
     for (error, request) in [
         (Some(IllegalGeneration), sync.clone().with_generation_id(generation + 1)),
         (Some(UnknownMemberId), sync.clone().with_member_id("stranger".into())),
@@ -149,11 +147,15 @@ pub async fn changed_subscription(session: &mut Session) -> Result<(), Stop> {
     Ok(())
 }
 
-async fn sync(session: &mut Session, joined: &JoinGroupResponse) -> Result<(), Stop> {
-    let request = SyncGroupRequest::default()
-        .with_group_id(group_id(&session.name))
+fn sync_request(name: &str, joined: &JoinGroupResponse) -> SyncGroupRequest {
+    SyncGroupRequest::default()
+        .with_group_id(group_id(name))
         .with_member_id(joined.member_id.clone())
-        .with_generation_id(joined.generation_id);
+        .with_generation_id(joined.generation_id)
+}
+
+async fn sync(session: &mut Session, joined: &JoinGroupResponse) -> Result<(), Stop> {
+    let request = sync_request(&session.name, joined);
     session.expect(None, (2, request), |r| r.error_code).await.map(drop)
 }
 

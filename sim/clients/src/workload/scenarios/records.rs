@@ -25,6 +25,11 @@ pub fn sequenced(id: i64, epoch: i16, base: i32) -> BatchSpec {
     }
 }
 
+/// An uncompressed batch without a producer id, with one old record.
+pub fn plain() -> BatchSpec {
+    BatchSpec { compression: Compression::None, producer: None, ..sequenced(0, 0, 0) }
+}
+
 /// Produces to partition 0. Returns the batch's offset.
 pub async fn produce(
     session: &mut Session,
