@@ -182,10 +182,15 @@ impl Actor {
                 Ok(())
             }
             LogOrder::Truncate { end, high_watermark, lost } => {
+                let removes_all = end == self.log.start();
                 let Some(truncated) = self.state.serve_during(self.log.truncate_to(end)).await else {
                     return Ok(());
                 };
                 let reached = truncated?;
+                if reached < end && removes_all {
+                    // Records were deleted up to an offset within a batch, and the truncation has removed the whole batch.
+                    return Box::pin(self.execute(LogOrder::Restart { start: end, lost })).await;
+                }
                 if reached < end {
                     // Corrupt records hide where the log must end. The next start finds out what it has.
                     let start = self.log.start();

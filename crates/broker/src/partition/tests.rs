@@ -348,3 +348,26 @@ fn a_truncation_rolls_the_states_of_producers_back_to_the_remaining_records() {
         assert_eq!(verdict(9), Verdict::Rejected(ErrorCode::OutOfOrderSequenceNumber));
     });
 }
+
+#[test]
+fn a_truncation_to_a_log_start_within_a_batch_empties_the_log_there() {
+    norn_env::testing::run(|| async {
+        let root = tempfile::tempdir().unwrap();
+        let (mut setup, _senders) = set_up(root.path(), 0).await;
+        let records = [Record::default(), Record::default()];
+        let batch =
+            Batch::split_all(build_batch(&records, BatchOptions::default()).unwrap()).unwrap().remove(0);
+        setup.log.append(&[(batch, Offset::ZERO)], LeaderEpoch(0), None).await.unwrap();
+        setup.log.sync().await.unwrap();
+        let start = setup.log.delete_before(Offset(1)).await.unwrap();
+        let mut actor = Actor::new(setup);
+        actor.state.log_updates.orders.push(LogOrder::Truncate {
+            end: start,
+            high_watermark: start,
+            lost: 0,
+        });
+        actor.execute_log_orders().await;
+        assert!(!actor.state.is_offline);
+        assert_eq!((actor.log.start(), actor.log.end()), (start, start));
+    });
+}
