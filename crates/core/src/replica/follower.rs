@@ -198,7 +198,7 @@ fn truncate(
     let own = log.epochs.end_of(common.epoch, log.end);
     let (is_anew, end) = match own {
         _ if common.epoch == LeaderEpoch::NONE => (true, common.end),
-        None => (false, log.start),
+        None => (false, log.start.min(common.end)),
         Some(own) if own.epoch == common.epoch => (false, own.end.min(common.end)),
         Some(own) => (false, own.end),
     };

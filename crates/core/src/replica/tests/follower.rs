@@ -58,7 +58,9 @@ fn an_unclean_election_since_or_async_explains_lost_records() {
 #[test]
 fn nothing_remains_of_a_log_that_starts_after_what_the_leader_has() {
     let restart = Action::Restart { start: Offset(8), lost: 1 };
-    assert_eq!(diverged_from((9, &[(1, 9)]), FlushMode::Async, 9, -1), [restart]);
+    assert_eq!(diverged_from((9, &[(1, 9)]), FlushMode::Async, 9, -1), std::slice::from_ref(&restart));
+    let without_common_epoch = diverged_from((9, &[(2, 9)]), FlushMode::Async, 9, -1);
+    assert_eq!(without_common_epoch, [restart]);
 }
 
 #[test]
