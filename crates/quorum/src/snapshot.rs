@@ -26,8 +26,6 @@ const TEMPORARY: &str = "snapshot.tmp";
 const RECEIVED: &str = "received-";
 /// The sequence of the first frame.
 const FIRST_SEQUENCE: u64 = 1;
-/// How many removed snapshots a power loss may bring back. Their removal is durable once the next snapshot syncs the directory.
-const UNSYNCED_REMOVALS_MAX: usize = 2;
 
 /// Bytes of one chunk, unless a part of the state is longer. A chunk is one write, and all that a snapshot needs in
 /// memory.
@@ -372,23 +370,19 @@ pub(crate) async fn remove_unfinished(disk: &Disk, dir: &str) -> Result<(), Quor
 }
 
 /// Removes the snapshots that are older than the one at `index`, and received ones up to that index, which Raft would ignore.
-/// While the quorum runs, nothing else may remove a received snapshot, since two leaders may send the same one. After a power loss
-/// up to [`UNSYNCED_REMOVALS_MAX`] may reappear, which does no harm.
+/// While the quorum runs, nothing else may remove a received snapshot, since two leaders may send the same one. The removal is
+/// durable: snapshots that return after each power loss would pile up.
 pub(crate) async fn remove_older(disk: &Disk, dir: &str, index: u64) -> Result<(), QuorumError> {
     let is_old = |name: &str| {
         let stored = numbered_name::parse(PREFIX, name, "").is_some_and(|stored| stored < index);
         stored || received_index(name).is_some_and(|received| received <= index)
     };
     let entries = disk.list(dir).await.map_err(disk_error("listing", dir))?;
-    let old: Vec<_> = entries.iter().filter(|entry| is_old(&entry.name)).collect();
-    for entry in &old {
+    for entry in entries.iter().filter(|entry| is_old(&entry.name)) {
         let path = format!("{dir}/{}", entry.name);
         disk.remove(&path).await.map_err(disk_error("removing", &path))?;
     }
-    if old.len() > UNSYNCED_REMOVALS_MAX {
-        disk.sync_dir(dir).await.map_err(disk_error("syncing", dir))?;
-    }
-    Ok(())
+    disk.sync_dir(dir).await.map_err(disk_error("syncing", dir))
 }
 
 #[cfg(test)]
