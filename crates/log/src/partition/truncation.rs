@@ -36,6 +36,11 @@ impl PartitionLog {
         if offset < self.start {
             return Err(LogError::OutOfRange { offset, start: self.start, end: self.end });
         }
+        self.remove_from(offset).await
+    }
+
+    /// Like [`PartitionLog::truncate_to`], also below the log start offset. That offset falls only once the records are gone.
+    async fn remove_from(&mut self, offset: Offset) -> Result<Offset, LogError> {
         self.begin_operation()?;
         if offset < self.end {
             self.truncate_segments(offset).await?;
@@ -52,17 +57,10 @@ impl PartitionLog {
     /// Removes all records. The next one gets the offset `start`, wherever the log was before: a replica that its leader cannot
     /// continue begins anew. Durable when it returns.
     ///
-    /// After a crash within it, the log is empty at its former start or at the new one.
+    /// After a crash within it, the log has only records that it had before, and none that were deleted.
     pub async fn restart(&mut self, start: Offset) -> Result<(), LogError> {
         let base = self.segments[0].base();
-        self.begin_operation()?;
-        if base < self.start {
-            // The first segment still has records from before the log start offset.
-            self.save_start(base).await?;
-            self.start = base;
-        }
-        self.in_operation = false;
-        self.truncate_to(base).await?;
+        self.remove_from(base).await?;
         self.begin_operation()?;
         self.remove_snapshots(|_| true).await?;
         if start != base {
