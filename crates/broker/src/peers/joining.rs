@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
 use norn_env::{
-    clock::{self, Duration},
+    clock::{self, Duration, Instant},
     select, task,
 };
 use norn_quorum::{
@@ -22,7 +22,7 @@ use super::{
 
 /// Pause between two questions to the same voter.
 const ASK_PAUSE: Duration = Duration::from_millis(50);
-/// Pause between two log messages about what the start waits for.
+/// Pause between two log messages about what the start waits for, or about refused nodes.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The answer of a voter; `None` if there was none in time.
@@ -36,6 +36,8 @@ pub(crate) struct Joining {
     asked: FuturesUnordered<Asked>,
     /// The voters in `asked`. Each is asked one question at a time, so that its answers come in their order.
     unanswered: BTreeSet<u64>,
+    /// When the next refusal may be logged. A refused node asks again after each [`ASK_PAUSE`].
+    next_warning: Instant,
 }
 
 /// How the node takes part.
@@ -48,7 +50,8 @@ pub(crate) enum Joined {
 
 impl Joining {
     pub fn new(founding: Founding, context: Arc<PeerContext>, greetings: mpsc::Receiver<Greeted>) -> Joining {
-        Joining { founding, context, greetings, asked: FuturesUnordered::new(), unanswered: BTreeSet::new() }
+        let (asked, unanswered) = Default::default();
+        Joining { founding, context, greetings, asked, unanswered, next_warning: clock::now() }
     }
 
     /// Waits until it is decided how this node takes part, without a time limit.
@@ -128,7 +131,10 @@ impl Joining {
             match action {
                 Action::Answer(hello) => answer = Some(hello),
                 Action::Refuse(error) => {
-                    warn!("refused the connection of another node: {error}");
+                    if clock::now() >= self.next_warning {
+                        self.next_warning = clock::now() + LOG_INTERVAL;
+                        warn!("refused the connection of another node: {error}");
+                    }
                     is_accepted = false;
                 }
                 Action::Admit(from) => {
