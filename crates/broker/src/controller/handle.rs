@@ -317,7 +317,7 @@ impl Inner {
         unanswered.counters.insert(counter);
         let lowest_unanswered = unanswered.counters.first().copied().unwrap_or(counter);
         let id = RequestId { node: self.node, broker_epoch: self.broker_epoch, counter };
-        (UnansweredRequest { inner: self, counter }, RequestHeader { id, lowest_unanswered })
+        (UnansweredRequest { inner: self, counter }, RequestHeader { id, lowest_unanswered, is_retry: false })
     }
 }
 

@@ -141,7 +141,7 @@ impl RequestSender {
     /// idempotent.
     pub async fn request(
         &self,
-        header: Option<RequestHeader>,
+        mut header: Option<RequestHeader>,
         capacity: Option<LogCapacity>,
         request: Request,
         deadline: Instant,
@@ -162,7 +162,9 @@ impl RequestSender {
             match reply.map(|decided| decided.response) {
                 Ok(Response::Failed(failure)) => return Err(failure.into()),
                 Ok(response) => return Ok(response),
-                Err(NotController) => {}
+                Err(NotController) => {
+                    header = header.map(|header| RequestHeader { is_retry: true, ..header })
+                }
             }
             wait(|| "the next attempt to reach the controller".into(), clock::sleep(RETRY_PAUSE)).await;
         }

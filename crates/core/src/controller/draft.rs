@@ -60,7 +60,9 @@ impl<'a> Draft<'a> {
 
     /// Writes the outcome of the request at the end of the last batch. An outcome is bounded, so the batch still fits an entry.
     pub fn write_last(&mut self, record: &Record) {
-        assert!(!self.last.is_empty(), "an outcome belongs to a batch");
+        if self.last.is_empty() {
+            self.last = Batch::begin();
+        }
         put_record(record, &mut self.last);
         self.apply(record);
     }

@@ -142,6 +142,9 @@ pub struct RequestHeader {
     pub id: RequestId,
     /// The sender has the outcomes of all its requests with lower counters.
     pub lowest_unanswered: u64,
+    /// Whether an earlier copy of the request may still be on its way.
+    #[serde(default)]
+    pub is_retry: bool,
 }
 
 /// How many logs a broker can have open: those that are open now, plus those for which it has file descriptors left. A request

@@ -226,7 +226,9 @@ impl Lead {
         };
         let mut draft = Draft::new(state);
         let response = decide(config, &mut draft, &mut self.sessions, capacity, request);
-        if draft.is_empty() || !writes {
+        // The sender takes a rejection for final. So a copy that this one has overtaken must get the same.
+        let may_have_overtaken = header.is_some_and(|header| header.is_retry);
+        if !writes || (draft.is_empty() && !may_have_overtaken) {
             self.answer(Answer { ticket, response, confirm: true }, actions);
             return;
         }

@@ -428,7 +428,7 @@ fn alter_isr(topic: u128, leader_epoch: i32, partition_epoch: i32, isr: &[(i32, 
 
 fn header(node: i32, broker_epoch: i64, counter: u64, lowest_unanswered: u64) -> Option<RequestHeader> {
     let id = RequestId { node: NodeId(node), broker_epoch: BrokerEpoch(broker_epoch), counter };
-    Some(RequestHeader { id, lowest_unanswered })
+    Some(RequestHeader { id, lowest_unanswered, is_retry: false })
 }
 
 /// The failure that an error becomes.

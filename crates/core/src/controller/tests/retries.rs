@@ -153,3 +153,14 @@ fn a_barrier_is_answered_after_all_before_it() {
     assert_eq!((barrier.response, barrier.confirm), (Response::Done, false));
     assert_eq!(barrier.batches, [Batch { records: vec![Record::NoOp] }]);
 }
+
+#[test]
+fn a_copy_that_a_rejected_retry_has_overtaken_is_rejected_too() {
+    let mut cluster = Cluster::of(1);
+    let first = header(1, 1, 1, 0);
+    let retry = first.map(|header| RequestHeader { is_retry: true, ..header });
+    let rejected = cluster.ask_for(retry, grow("t", 3, None));
+    cluster.ask_for(None, create_all(vec![CreatableTopic { id: id(1), ..plain("t") }]));
+    let late = cluster.ask_for(first, grow("t", 3, None));
+    assert_eq!((late.response, late.batches), (rejected.response, vec![]));
+}
