@@ -1,6 +1,6 @@
 //! The result of one seed: the verdict, as exit code and as JSON, and statistics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::process::ExitCode;
 
@@ -140,6 +140,9 @@ pub struct Report {
     /// How often each probe was reached.
     #[serde(default)]
     pub probes: BTreeMap<String, u64>,
+    /// The mutants whose `mutant!` was evaluated, in a build with mutants of which none is enabled.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub reached: BTreeSet<String>,
     #[serde(default)]
     pub acked_records: u64,
     /// The latencies of acknowledgements, by topic.
@@ -183,6 +186,7 @@ impl Report {
             aslr: false,
             faults: BTreeMap::new(),
             probes: BTreeMap::new(),
+            reached: BTreeSet::new(),
             acked_records: 0,
             acks: BTreeMap::new(),
             fetched_records: 0,

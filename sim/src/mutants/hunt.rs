@@ -6,8 +6,11 @@
 //!
 //! The seed in a mutant's header is tried first, and usually ends the search. If a change of the code has given that seed another
 //! schedule, the search goes through the budget.
+//!
+//! A run with a mutant equals the run without it until `mutant!` is evaluated. So one sweep without mutants, the *controls*, shows for
+//! all of them which seeds need no run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -62,18 +65,26 @@ pub struct Hunt {
     pub cpu_s: f64,
     /// Seeds that fail without the mutant too.
     pub passed_over: Vec<u64>,
+    /// The seed at which the search began.
+    #[serde(default)]
+    pub first_seed: u64,
+    /// The first line of the finding that has detected the mutant.
+    #[serde(default)]
+    pub finding: String,
 }
 
 /// The settings that all searches share.
 pub struct Hunter {
     pub jobs: usize,
-    /// Where the search begins. Without it, the seed in a mutant's header is tried first.
-    pub first_seed: Option<u64>,
     /// The number of seeds, instead of the one in the headers.
     pub budget: Option<u64>,
     pub wall_limit: Duration,
     pub stall_limit: Duration,
     pub confirmed: Arc<Confirmed>,
+    /// Runs of the shared build without a mutant, by seed.
+    pub controls: BTreeMap<u64, Report>,
+    /// The mutants that have passed a seed without faults.
+    pub passed_calm: Mutex<BTreeSet<String>>,
 }
 
 impl Hunter {
@@ -84,22 +95,22 @@ impl Hunter {
         job
     }
 
-    /// Searches for a seed that detects `mutant` in the build `exe`. `clean` is a build without mutants.
-    pub fn hunt(&self, mutant: &Mutant, exe: &Path, clean: &Path) -> Hunt {
-        let seeds = self.seeds(mutant);
-        let known = mutant
-            .seed
-            .filter(|seed| self.first_seed.is_none() && !mutant.everywhere && seeds.contains(seed));
+    /// Searches for a seed that detects `mutant` in the build `exe`. `clean` is a build without mutants. Without a
+    /// `first_seed`, the seed in the mutant's header is tried first.
+    pub fn hunt(&self, mutant: &Mutant, exe: &Path, clean: &Path, first_seed: Option<u64>) -> Hunt {
+        let seeds = self.seeds(mutant, first_seed.unwrap_or(FIRST_SEED));
+        let known =
+            mutant.seed.filter(|seed| first_seed.is_none() && !mutant.everywhere && seeds.contains(seed));
         let hunt = known.map(|seed| self.search(mutant, exe, clean, &[seed]));
         hunt.filter(|hunt| matches!(hunt.outcome, Outcome::Found { .. }))
             .unwrap_or_else(|| self.search(mutant, exe, clean, &seeds))
     }
 
     /// The seeds of a mutant's budget.
-    fn seeds(&self, mutant: &Mutant) -> Vec<u64> {
+    fn seeds(&self, mutant: &Mutant, first: u64) -> Vec<u64> {
         let suits = |seed: &u64| !mutant.needs_cluster || Tape::draw(*seed).world.brokers.len() > 1;
         let count = self.budget.unwrap_or(mutant.budget);
-        (self.first_seed.unwrap_or(FIRST_SEED)..).filter(suits).take(count as usize).collect()
+        (first..).filter(suits).take(count as usize).collect()
     }
 
     fn search(&self, mutant: &Mutant, exe: &Path, clean: &Path, seeds: &[u64]) -> Hunt {
@@ -110,10 +121,12 @@ impl Hunter {
             virtual_s: 0.0,
             cpu_s: 0.0,
             passed_over: vec![],
+            first_seed: seeds.first().copied().unwrap_or_default(),
+            finding: String::new(),
         };
         let mut left = seeds;
         while !left.is_empty() {
-            let ran = self.sweep(mutant, exe, left);
+            let ran = self.sweep(mutant, exe, exe == clean, left);
             hunt.virtual_s += ran.values().map(|report| report.virtual_s).sum::<f64>();
             hunt.cpu_s += ran.values().map(|report| report.cpu_s).sum::<f64>();
             let Some(report) = ran.values().find(|report| decides(mutant, report)) else {
@@ -132,6 +145,10 @@ impl Hunter {
             }
             if self.passes(mutant, &self.job(clean, report.seed, None)) {
                 hunt.outcome = self.evaluate(mutant, exe, report);
+                let listed = report.findings.iter().find(|finding| mutant.lists(&finding.checker));
+                let line =
+                    listed.or(report.findings.first()).and_then(|finding| finding.detail.lines().next());
+                hunt.finding = line.unwrap_or_default().to_owned();
                 return hunt;
             }
             hunt.passed_over.push(report.seed);
@@ -139,8 +156,8 @@ impl Hunter {
         hunt
     }
 
-    /// Runs seeds until the first conclusive one.
-    fn sweep(&self, mutant: &Mutant, exe: &Path, seeds: &[u64]) -> BTreeMap<u64, Report> {
+    /// Runs seeds until the first conclusive one. The controls are of use only if the mutant `is_shared` with others in one build.
+    fn sweep(&self, mutant: &Mutant, exe: &Path, is_shared: bool, seeds: &[u64]) -> BTreeMap<u64, Report> {
         let next = AtomicUsize::new(0);
         let decided = AtomicBool::new(false);
         let ran: Mutex<BTreeMap<u64, Report>> = Mutex::default();
@@ -150,7 +167,9 @@ impl Hunter {
                     while !decided.load(Relaxed) {
                         let Some(&seed) = seeds.get(next.fetch_add(1, Relaxed)) else { return };
                         let job = self.job(exe, seed, Some(&mutant.id));
-                        let report = run(mutant, &job);
+                        let control =
+                            self.controls.get(&seed).filter(|control| is_shared && !reaches(control, mutant));
+                        let report = control.cloned().unwrap_or_else(|| run(mutant, &job));
                         if decides(mutant, &report) {
                             decided.store(true, Relaxed);
                         }
@@ -159,11 +178,17 @@ impl Hunter {
                 });
             }
         });
-        ran.into_inner().expect("no holder panics")
+        let mut ran = ran.into_inner().expect("no holder panics");
+        // Other threads have run later seeds meanwhile, which are no part of the search.
+        let first =
+            ran.values().find(|report| decides(mutant, report)).map_or(u64::MAX, |report| report.seed);
+        ran.retain(|seed, _| *seed <= first);
+        ran
     }
 
     fn passes(&self, mutant: &Mutant, job: &Job) -> bool {
-        run(mutant, job).verdict == Verdict::Pass
+        let control = self.controls.get(&job.seed).filter(|_| !mutant.lists(Verdict::Nondeterminism.name()));
+        control.map_or_else(|| run(mutant, job).verdict, |control| control.verdict) == Verdict::Pass
     }
 
     /// Evaluates a mutant that every seed must detect: in each, a listed check must fail, and the build without the
@@ -196,10 +221,12 @@ impl Hunter {
         };
         // The same seed without faults comes first, since it is the most similar.
         let mut calm = std::iter::once(seed).chain(FIRST_SEED..FIRST_SEED + CALM_SEEDS);
-        match mutant.at_boot || calm.any(passes) {
-            true => Outcome::Found { seed, check },
-            false => Outcome::Blunt { seed, check },
+        let mut passed_calm = self.passed_calm.lock().expect("no holder panics");
+        if !(mutant.at_boot || passed_calm.contains(&mutant.id) || calm.any(passes)) {
+            return Outcome::Blunt { seed, check };
         }
+        passed_calm.insert(mutant.id.clone());
+        Outcome::Found { seed, check }
     }
 
     /// The command that reproduces the failure of `check`.
@@ -210,6 +237,11 @@ impl Hunter {
         };
         self.job(exe, seed, Some(mutant)).again(verdict)
     }
+}
+
+/// Whether the mutant may change this run. A run that has failed may have ended before it got there.
+fn reaches(control: &Report, mutant: &Mutant) -> bool {
+    control.verdict != Verdict::Pass || control.reached.contains(&mutant.id)
 }
 
 /// Whether a seed is conclusive: it fails by more than an insufficient check, or passes although every seed must
@@ -314,6 +346,30 @@ mod tests {
             &mutant(&["order"]),
             &Report { findings: vec![], ..Report::bare(1, Verdict::Pass, Finding::new("", "")) }
         ));
+    }
+
+    #[test]
+    fn a_seed_that_does_not_reach_the_mutant_is_not_run() {
+        let control = |seed, reached: &str| {
+            let passed = Report::bare(seed, Verdict::Pass, Finding::new("", ""));
+            (seed, Report { reached: [reached.to_owned()].into(), ..passed })
+        };
+        let hunter = Hunter {
+            jobs: 1,
+            passed_calm: Mutex::default(),
+            budget: None,
+            wall_limit: Duration::from_secs(1),
+            stall_limit: Duration::from_secs(1),
+            confirmed: Arc::default(),
+            controls: [control(1, "other"), control(2, "m")].into(),
+        };
+        // A run fails, since there is no such program.
+        let verdicts = |is_shared| {
+            let ran = hunter.sweep(&mutant(&["order"]), Path::new("/nowhere"), is_shared, &[1, 2, 3]);
+            Vec::from_iter(ran.values().map(|report| report.verdict))
+        };
+        assert_eq!(verdicts(true), [Verdict::Pass, Verdict::Harness]);
+        assert_eq!(verdicts(false), [Verdict::Harness]);
     }
 
     #[test]

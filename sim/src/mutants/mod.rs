@@ -20,8 +20,8 @@ pub use self::hunt::Builds;
 use self::hunt::{Hunt, Hunter, Outcome};
 use self::patch::{Mutant, PatchError};
 use self::tree::{Tree, TreeError};
-use crate::report::Verdict;
-use crate::sweep::jobs;
+use crate::report::{Report, Verdict};
+use crate::sweep::{self, jobs};
 
 /// Selects mutants, and the effort to detect them.
 #[derive(Debug, Args)]
@@ -32,9 +32,10 @@ pub struct MutantsArgs {
     /// The number of seeds for each mutant, instead of the one in its header.
     #[arg(long)]
     budget: Option<u64>,
-    /// Count the seeds from this one on until each mutant is detected. Without it, the seed in a mutant's header is tried first.
-    #[arg(long)]
-    first_seed: Option<u64>,
+    /// Count the seeds from this one on until each mutant is detected. Several, with commas, make as many searches. Without it, the
+    /// seed in a mutant's header is tried first.
+    #[arg(long, value_delimiter = ',')]
+    first_seed: Vec<u64>,
     /// Number of parallel processes; by default the number of cores.
     #[arg(long)]
     jobs: Option<usize>,
@@ -56,6 +57,10 @@ pub struct MutantsArgs {
     /// Add a line of JSON for each mutant as soon as it is tested, with the seeds that it took from `--first-seed` on.
     #[arg(long, value_name = "FILE", requires = "first_seed")]
     json: Option<PathBuf>,
+    /// What `sweep --json` has written with the mutants' build (target/mutants/bin/norn-sim). A seed that does not reach a mutant there
+    /// is counted without a run.
+    #[arg(long, value_name = "FILE")]
+    controls: Option<PathBuf>,
     /// Test nothing: print the lines of such a file as a table in Markdown.
     #[arg(long, value_name = "FILE", exclusive = true)]
     table: Option<PathBuf>,
@@ -72,6 +77,8 @@ pub enum MutantsError {
     Unknown(String),
     #[error("{path}: {source}")]
     Json { path: String, source: io::Error },
+    #[error("{path} is no sweep of this build: make one with `{exe} sweep --json {path}`")]
+    Controls { path: String, exe: String },
 }
 
 impl MutantsError {
@@ -108,24 +115,58 @@ pub fn run(args: &MutantsArgs) -> Result<Verdict, MutantsError> {
     }
     let hunter = Hunter {
         jobs: jobs(args.jobs),
-        first_seed: args.first_seed,
+        passed_calm: Default::default(),
         budget: args.budget,
         wall_limit: Duration::from_secs(args.wall_limit),
         stall_limit: Duration::from_secs(args.stall_limit),
         confirmed: Default::default(),
+        controls: args
+            .controls
+            .as_deref()
+            .map_or(Ok(BTreeMap::new()), |path| controls(path, &builds.together))?,
     };
-    let mut hunts = vec![];
-    for mutant in all.iter().filter(wanted) {
-        let hunt = hunter.hunt(mutant, builds.of(&mutant.id), &builds.together);
-        eprintln!("{}: {} ({} seeds)", hunt.mutant, describe(&hunt.outcome), hunt.seeds);
-        if let Some(path) = &args.json {
-            table::add(path, &hunt).map_err(MutantsError::json(path))?;
-        }
-        hunts.push(hunt);
-    }
+    let hunts = hunt_all(&hunter, all.iter().filter(wanted), &builds, args)?;
     print_board(&hunter, &hunts, &all, &builds);
     let found = hunts.iter().all(|hunt| matches!(hunt.outcome, Outcome::Found { .. }));
     Ok(if found { Verdict::Pass } else { Verdict::Harness })
+}
+
+/// Makes each search, and reports it at once.
+fn hunt_all<'a>(
+    hunter: &Hunter,
+    mutants: impl Iterator<Item = &'a Mutant>,
+    builds: &Builds,
+    args: &MutantsArgs,
+) -> Result<Vec<Hunt>, MutantsError> {
+    let first_seeds = match args.first_seed.is_empty() {
+        true => vec![None],
+        false => args.first_seed.iter().copied().map(Some).collect(),
+    };
+    let mut hunts = vec![];
+    for mutant in mutants {
+        for first_seed in &first_seeds {
+            let hunt = hunter.hunt(mutant, builds.of(&mutant.id), &builds.together, *first_seed);
+            eprintln!("{}: {} ({} seeds)", hunt.mutant, describe(&hunt.outcome), hunt.seeds);
+            if let Some(path) = &args.json {
+                table::add(path, &hunt).map_err(MutantsError::json(path))?;
+            }
+            hunts.push(hunt);
+        }
+    }
+    Ok(hunts)
+}
+
+/// The reports in the file of a sweep, which must be one of this build.
+fn controls(path: &Path, exe: &Path) -> Result<BTreeMap<u64, Report>, MutantsError> {
+    let build = sweep::build::id(exe).map_err(MutantsError::json(exe))?;
+    let (reports, of_others) = sweep::resumed(path, &(0..u64::MAX), &build);
+    if reports.is_empty() || of_others > 0 {
+        return Err(MutantsError::Controls {
+            path: path.display().to_string(),
+            exe: exe.display().to_string(),
+        });
+    }
+    Ok(reports.into_iter().map(|report| (report.seed, report)).collect())
 }
 
 /// Builds these mutants.
@@ -166,7 +207,7 @@ fn describe(outcome: &Outcome) -> String {
 
 fn print_board(hunter: &Hunter, hunts: &[Hunt], all: &[Mutant], builds: &Builds) {
     println!("\n{:<32} {:>6} {:>11} {:>8}  found by", "mutant", "seeds", "virtual s", "CPU s");
-    for Hunt { mutant, outcome, seeds, virtual_s, cpu_s, passed_over } in hunts {
+    for Hunt { mutant, outcome, seeds, virtual_s, cpu_s, passed_over, .. } in hunts {
         println!("{mutant:<32} {seeds:>6} {virtual_s:>11.0} {cpu_s:>8.1}  {}", describe(outcome));
         if !passed_over.is_empty() {
             println!("    passed over, as they fail without it too: {passed_over:?}");

@@ -11,17 +11,23 @@ use std::process::{Command, Output};
 
 use super::patch::Mutant;
 
-/// The crate with `mutant!`. It reads the environment variable once, at its first use.
+/// The crate with `mutant!`. It reads the environment variable once, at its first use. Without a mutant, each use says
+/// once that it was reached.
 const MACRO_CRATE: &str = r#"//! `mutant!("id")` is true in a process that was started with this mutant on.
 #[macro_export]
 macro_rules! mutant {
-    ($id:literal) => {
-        $crate::is_on($id)
-    };
+    ($id:literal) => {{
+        static REACHED: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
+        *REACHED.get_or_init(|| $crate::is_on($id))
+    }};
 }
 static ON: std::sync::OnceLock<String> = std::sync::OnceLock::new();
 pub fn is_on(id: &str) -> bool {
-    ON.get_or_init(|| std::env::var("NORN_MUTANT").unwrap_or_default()) == id
+    let on = ON.get_or_init(|| std::env::var("NORN_MUTANT").unwrap_or_default());
+    if on.is_empty() {
+        println!("reached={id}");
+    }
+    on == id
 }
 "#;
 

@@ -15,6 +15,9 @@ use crate::run::{seconds, ASK_PERSONA};
 /// The environment variable that enables a mutant.
 pub const MUTANT_VAR: &str = "NORN_MUTANT";
 
+/// The prefix of the lines in which a build with mutants names those that its run reaches.
+const REACHED_MARK: &str = "reached=";
+
 /// The real time between two checks of a running child.
 const LOOK: Duration = Duration::from_millis(2);
 /// How much of the end of a child's stderr is kept, in bytes.
@@ -121,6 +124,8 @@ impl Job {
             }
             (None, Some(status)) => died(self.seed, status, &tail(&stderr)),
         };
+        report.reached =
+            stdout.lines().filter_map(|line| line.strip_prefix(REACHED_MARK)).map(str::to_owned).collect();
         report.wall_s = began.elapsed().as_secs_f64();
         // A killed child has reported no CPU time.
         report.cpu_s = cpu_s;

@@ -1,6 +1,6 @@
 //! Runs many seeds, each in its own process. Shows progress and failures, and at the end a summary and a verdict.
 
-mod build;
+pub mod build;
 pub mod child;
 pub mod determinism;
 pub mod first_difference;
@@ -249,7 +249,7 @@ fn resume(path: &Path, seeds: &Range<u64>, build: &str) -> Vec<Report> {
 
 /// The passed seeds in an earlier sweep's file, and the number of results for other seeds or builds. Ignores other
 /// lines.
-fn resumed(path: &Path, seeds: &Range<u64>, build: &str) -> (Vec<Report>, usize) {
+pub fn resumed(path: &Path, seeds: &Range<u64>, build: &str) -> (Vec<Report>, usize) {
     let Ok(file) = File::open(path) else { return (vec![], 0) };
     let reports = BufReader::new(file).lines().map_while(Result::ok);
     let reports = reports.filter_map(|line| serde_json::from_str::<Report>(&line).ok());
