@@ -1,4 +1,4 @@
-//! `failover`: a healthy cluster loses a broker, and clients go on without it in time.
+//! `failover`: a healthy cluster loses a broker, and producers and administrators go on without it in time.
 //!
 //! Each world with three or more brokers ends with this, after all other checks, while a client produces to each partition: a process is
 //! killed, stopped or suspended, or its disks hang, or all brokers lose power and one of them does not return. Nothing else
@@ -50,7 +50,9 @@ const FAST_SYNC_US_MAX: u64 = 10_000;
 const OUTAGE: f64 = 0.3;
 const OUTAGE_FOR_MS: std::ops::Range<u64> = 500..7_000;
 const OUTAGE_AGO: Duration = Duration::from_secs(3);
-/// The time limit for the whole check.
+/// How long a change of the metadata may take once the producers go on. A controller whose disks hang leads for 10 s more.
+const CHANGED_WITHIN: Duration = Duration::from_secs(20);
+/// The time limit for the producers.
 const LASTS_MAX: Duration = Duration::from_secs(75);
 
 /// How a broker is lost.
@@ -104,18 +106,14 @@ pub async fn check(
     }
     let rng = Stream::detached(tape.seed, "failover");
     let loss = LOSSES[rng.below(LOSSES.len() as u64) as usize];
-    let controller =
-        brokers.iter().position(|broker| broker.monitor().is_some_and(|monitor| monitor.is_controller()));
-    // The loss of the controller costs the most, and one whose disks hang must notice it by itself.
-    let controller = controller.filter(|_| loss == Loss::Hung || rng.chance(0.4));
-    let index = controller.unwrap_or(rng.below(brokers.len() as u64) as usize);
+    let index = draw_lost(brokers, loss, &rng);
     let index = without_vote(brokers, fault_log).unwrap_or(index);
     let had_outage = rng.chance(OUTAGE);
     if had_outage {
         part(brokers, index, Duration::from_millis(rng.range(OUTAGE_FOR_MS))).await;
     }
     let (stage, mut stages) = watch::channel(Stage::Prepare);
-    let producers = failover::longest_gap(tape.seed, bootstrap, stage.clone());
+    let producers = failover::longest_gap(tape.seed, bootstrap.clone(), stage.clone());
     let mut producers = task::spawn("failover", super::client_hosts::on_host("failover", 3, producers));
     let lost = &brokers[index];
     let deadline = clock::now() + LASTS_MAX;
@@ -129,6 +127,7 @@ pub async fn check(
         (gap_max, (&mut producers).await)
     };
     let gap = clock::timeout_at(deadline, measured).await;
+    let is_changed = changes_metadata(tape.seed, bootstrap, index).await;
     match loss {
         Loss::Suspended => Handle::current().resume(lost.id),
         Loss::Hung => DiskCtl::current().clear_stalls(lost.key),
@@ -140,6 +139,7 @@ pub async fn check(
     }
     let when = format!("when broker {index} was {loss:?}");
     let detail = match gap {
+        Ok(_) if !is_changed => format!("no topic was created within {CHANGED_WITHIN:?} {when}"),
         Ok((gap_max, Ok(Some(gap)))) if gap <= gap_max => {
             tracing::info!(target: "norn_sim::failover", "no acknowledgement for {gap:?} {when}");
             return vec![];
@@ -150,6 +150,22 @@ pub async fn check(
         _ => format!("clients do not go on within {LASTS_MAX:?} {when}"),
     };
     vec![Finding::new("failover", detail)]
+}
+
+/// The loss of the controller costs the most, and one whose disks hang must notice it by itself.
+fn draw_lost(brokers: &[BrokerHost], loss: Loss, rng: &Stream) -> usize {
+    let controller =
+        brokers.iter().position(|broker| broker.monitor().is_some_and(|monitor| monitor.is_controller()));
+    let controller = controller.filter(|_| loss == Loss::Hung || rng.chance(0.4));
+    controller.unwrap_or(rng.below(brokers.len() as u64) as usize)
+}
+
+/// Whether the brokers other than the `lost` one change the metadata in time.
+async fn changes_metadata(seed: u64, mut bootstrap: Vec<SocketAddr>, lost: usize) -> bool {
+    bootstrap.remove(lost);
+    let changed =
+        super::client_hosts::on_host("failover-admin", 5, failover::change_metadata(seed, bootstrap));
+    clock::timeout_at(clock::now() + CHANGED_WITHIN, changed).await.is_ok()
 }
 
 /// The voter whose metadata log is gone with its disk. The quorum may need all others.

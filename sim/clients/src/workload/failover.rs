@@ -59,15 +59,8 @@ impl From<CallError> for Failure {
 /// Produces to each partition of a new topic until some time after [`Stage::Lost`]. Returns the longest time in which a partition
 /// had no acknowledgement.
 pub async fn longest_gap(seed: u64, bootstrap: Vec<SocketAddr>, stage: watch::Sender<Stage>) -> Duration {
-    let client = |number: u32| {
-        let options =
-            ClientOptions { versions: VersionChoice::Newest, request_timeout_ms: REQUEST_TIMEOUT_MS };
-        let name = format!("failover-{number}");
-        let rng = Stream::detached(seed, &name);
-        // The history of the world has ended.
-        Cluster::new(number, &name, bootstrap.clone(), &options, History::new(), rng)
-    };
-    create_topic(client(PARTITIONS)).await;
+    let client = |number| client(seed, number, bootstrap.clone());
+    create_topic(client(PARTITIONS), TOPIC, PARTITIONS as i32, REPLICATION_FACTOR).await;
     let start = |partition| {
         task::spawn("producer", produce(client(partition), bootstrap.clone(), partition, stage.subscribe()))
     };
@@ -80,15 +73,28 @@ pub async fn longest_gap(seed: u64, bootstrap: Vec<SocketAddr>, stage: watch::Se
     longest
 }
 
-async fn create_topic(mut cluster: Cluster) {
+/// Returns once one of these brokers has acknowledged a change of the metadata.
+pub async fn change_metadata(seed: u64, bootstrap: Vec<SocketAddr>) {
+    create_topic(client(seed, PARTITIONS + 1, bootstrap), "after-failover", 1, 1).await;
+}
+
+fn client(seed: u64, number: u32, bootstrap: Vec<SocketAddr>) -> Cluster {
+    let options = ClientOptions { versions: VersionChoice::Newest, request_timeout_ms: REQUEST_TIMEOUT_MS };
+    let name = format!("failover-{number}");
+    let rng = Stream::detached(seed, &name);
+    // The history of the world has ended.
+    Cluster::new(number, &name, bootstrap, &options, History::new(), rng)
+}
+
+async fn create_topic(mut cluster: Cluster, name: &str, partitions: i32, replication_factor: i16) {
     // Under `async`, a partition may have to wait for the one broker that is without power.
     let sync = CreatableTopicConfig::default()
         .with_name(StrBytes::from_static_str("flush.mode"))
         .with_value(Some(StrBytes::from_static_str("sync")));
     let topic = CreatableTopic::default()
-        .with_name(topic_name(TOPIC))
-        .with_num_partitions(PARTITIONS as i32)
-        .with_replication_factor(REPLICATION_FACTOR)
+        .with_name(topic_name(name))
+        .with_num_partitions(partitions)
+        .with_replication_factor(replication_factor)
         .with_configs(vec![sync]);
     loop {
         let connection = cluster.any().await;
