@@ -157,7 +157,8 @@ impl FaultInjector {
         host.kill();
         self.wait_ms(down_ms).await;
         // What another replica has may be corrupt there.
-        if metadata_logs::is_redundant(&self.brokers, broker).await && !corrupted() {
+        let has_new_id = matches!(fault, Fault::DiskReplace { .. });
+        if metadata_logs::is_redundant(&self.brokers, broker, has_new_id).await && !corrupted() {
             self.count(fault);
             lose_data();
         }

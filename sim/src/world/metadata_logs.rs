@@ -67,10 +67,12 @@ pub async fn differences(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Fi
     }
 }
 
-/// Whether the others can do without what the broker has on its disks: their metadata logs list it in no ISR and no ELR, so that no
+/// Whether the others can do without what the broker has on its disks: their metadata logs list it in no ISR, so that no
 /// replica there may be the last one with all records, and all of them vote that should. False if one of them cannot be read: it may
 /// have the newest entries.
-pub async fn is_redundant(brokers: &[BrokerHost], broker: usize) -> bool {
+///
+/// The broker may be in an ELR only if the controller `learns_of_loss`, as it does from the new id of a data directory.
+pub async fn is_redundant(brokers: &[BrokerHost], broker: usize, learns_of_loss: bool) -> bool {
     let node = NodeId(broker as i32 + 1);
     for (_, other) in brokers.iter().enumerate().filter(|(index, _)| *index != broker) {
         let lists_it_nowhere = move |stored: StoredMetadata| {
@@ -79,8 +81,9 @@ pub async fn is_redundant(brokers: &[BrokerHost], broker: usize) -> bool {
             }
             let state = stored.state(stored.last()).map_err(|error| error.to_string())?;
             let mut partitions = state.image().topics().flat_map(|topic| topic.partitions());
-            Ok(partitions
-                .all(|(_, partition)| !partition.isr.contains(&node) && !partition.elr.contains(&node)))
+            Ok(partitions.all(|(_, partition)| {
+                !partition.isr.contains(&node) && (learns_of_loss || !partition.elr.contains(&node))
+            }))
         };
         if !other.is_running() || !other.served() || read_stored(other, lists_it_nowhere).await != Ok(true) {
             return false;
