@@ -24,6 +24,7 @@ mod functions;
 #[cfg(madsim)]
 mod histories;
 #[cfg(madsim)]
+mod invariants;
 mod mutants;
 #[cfg(madsim)]
 mod probes;

@@ -113,6 +113,7 @@ async fn start_in_order(
     };
     let listeners = servers.iter().map(|server| (server.name().to_owned(), server.local_addr())).collect();
     if listening.is_ok() {
+        norn_env::observe!(crate::Observation::Listening(ctx.controller.broker_epoch()));
         membership.can_serve.send_replace(true);
         progress.step_or_stop(StartStep::Unfence, wait_until_unfenced(&ctx.controller, &ctx.replicas)).await;
         // A client that is served also finds the broker ready.

@@ -1,4 +1,4 @@
-//! Probes for the simulator: `sometimes!` and `buggify!`. They cost nothing in production.
+//! Probes for the simulator: `sometimes!`, `buggify!`, `fail_point!` and `observe!`. They cost nothing in production.
 
 /// Says that a rare situation was met. A large sweep that never meets it fails.
 #[cfg(madsim)]
@@ -43,6 +43,45 @@ macro_rules! buggify {
     }};
 }
 
+/// A place where a fault of the simulator can delay or lose something, as a busy machine or a network may. `Some` with the time that
+/// the fault has drawn, if it strikes here and now.
+#[cfg(madsim)]
+#[macro_export]
+macro_rules! fail_point {
+    ($name:literal) => {
+        $crate::sim::probes::fail_point($name)
+    };
+}
+
+/// A place where a fault of the simulator can delay or lose something. Always `None` in production.
+#[cfg(not(madsim))]
+#[macro_export]
+macro_rules! fail_point {
+    ($name:literal) => {
+        None::<::std::time::Duration>
+    };
+}
+
+/// Shows a value to the simulator, which checks its invariants at once. That changes nothing in the run.
+#[cfg(madsim)]
+#[macro_export]
+macro_rules! observe {
+    ($value:expr) => {
+        $crate::sim::probes::observe(&$value)
+    };
+}
+
+/// Shows a value to the simulator. Production does not evaluate the expression.
+#[cfg(not(madsim))]
+#[macro_export]
+macro_rules! observe {
+    ($value:expr) => {
+        if false {
+            let _ = &$value;
+        }
+    };
+}
+
 #[cfg(test)]
 mod tests {
     #[test]
@@ -50,5 +89,7 @@ mod tests {
         crate::sometimes!("no-world");
         assert!(!crate::buggify!("no-world"));
         assert!(!crate::buggify!("no-world", 1.0));
+        assert_eq!(crate::fail_point!("no-world"), None);
+        crate::observe!(1);
     }
 }

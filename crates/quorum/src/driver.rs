@@ -27,7 +27,7 @@ use crate::members::Members;
 use crate::snapshot::{self, Snapshot};
 use crate::transport::{Incoming, Outgoing, Peers, RaftMessage, SnapshotReport, SnapshotSend};
 use crate::writer::{Done, Job};
-use crate::StateMachine;
+use crate::{Observation, StateMachine};
 
 /// The most items that one wakeup takes from each source. For proposals, this is what one fdatasync covers when many
 /// are pending.
@@ -125,6 +125,7 @@ impl<S: StateMachine> Driver<S> {
 
     /// Runs until the quorum is closed or fails.
     pub async fn run(mut self) -> Result<(), QuorumError> {
+        norn_env::observe!(Observation::Members(self.core.machine.members.clone()));
         let mut tick = self.next_tick();
         let mut is_closing = false;
         loop {
@@ -357,6 +358,7 @@ impl<S: StateMachine> Driver<S> {
                     norn_env::sometimes!("voter-replaced");
                 }
                 published.clone_from(members);
+                norn_env::observe!(Observation::Members(members.clone()));
             }
             has_changed
         });
@@ -365,6 +367,7 @@ impl<S: StateMachine> Driver<S> {
         if moved {
             let Status { term, leader, commit, applied, .. } = now;
             tracing::debug!(term, ?leader, commit, applied, "quorum status changed");
+            norn_env::observe!(Observation::Status(now));
         }
     }
 

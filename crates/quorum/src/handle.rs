@@ -89,6 +89,7 @@ impl Quorum {
         term: Option<u64>,
         deadline: Instant,
     ) -> impl Future<Output = Result<Bytes, ProposeError>> + Send + 'static {
+        norn_env::observe!(crate::Observation::Proposed { term, command: command.clone() });
         let answer = match term.is_some() && self.has_rejected.load(Relaxed) {
             true => Err(ProposeError::Busy),
             false => self.submit(command, term, deadline),

@@ -15,6 +15,7 @@ mod handle;
 #[cfg(test)]
 mod histories;
 mod members;
+mod observation;
 mod opened;
 mod record;
 mod replay;
@@ -33,6 +34,7 @@ pub use config::QuorumConfig;
 pub use error::{Fatal, ProposeError, QuorumError, ReadError};
 pub use handle::{Quorum, Status};
 pub use members::{Admission, Founders, Member, Members};
+pub use observation::Observation;
 pub use opened::MetadataLog;
 pub use snapshot::{ReceivedSnapshot, SnapshotFiles};
 pub use stored::{StoredEntry, StoredLog};

@@ -252,6 +252,7 @@ impl FaultInjector {
             Fault::PeerMisresolved { broker, other, to, for_ms } => {
                 self.misresolve(&fault, [*broker, *other, *to], *for_ms).await
             }
+            Fault::FailPoint { .. } => self.fail_point(&fault).await,
             _ => self.apply_to_disk(fault).await,
         }
     }

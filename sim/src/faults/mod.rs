@@ -9,6 +9,7 @@ pub mod bit_flip;
 pub mod clean_shutdown;
 mod directories;
 mod disk;
+pub mod fail_points;
 mod files;
 pub mod injector;
 mod links;
@@ -104,6 +105,8 @@ pub enum Fault {
     ClientPause { client: usize, for_ms: u64 },
     /// The first broker that reaches this probe within `within_ms` is struck `after_us` later, in the middle of what it does.
     AtProbe { probe: String, within_ms: u64, after_us: u64, strike: Strike, for_ms: u64 },
+    /// A `fail_point!` of the broker strikes at this share of its passes, `count` times at most, each time for up to `delay_ms`.
+    FailPoint { broker: usize, point: String, percent: u32, count: u64, delay_ms: u64, for_ms: u64 },
 }
 
 /// The files beside a log's records.
@@ -171,7 +174,7 @@ pub enum Direction {
 
 impl Fault {
     /// The names of all kinds, for reports.
-    pub const KINDS: [&'static str; 32] = [
+    pub const KINDS: [&'static str; 33] = [
         "kill",
         "restart",
         "pause",
@@ -204,6 +207,7 @@ impl Fault {
         "at-probe",
         "peer-misresolved",
         "segment-loss",
+        "fail-point",
     ];
 
     /// Whether the fault ends at once, and so has no effect.
@@ -254,6 +258,7 @@ impl Fault {
             | Self::BadStart { broker, .. }
             | Self::DiskRestore { broker, .. }
             | Self::AcceptError { broker, .. }
+            | Self::FailPoint { broker, .. }
             | Self::ClockDrift { broker, .. } => Some(*broker),
             Self::ClientCrash { .. } | Self::ClientPause { .. } | Self::AtProbe { .. } => None,
         }
@@ -338,6 +343,7 @@ impl Fault {
             | Self::AcceptError { for_ms, .. }
             | Self::ClientPause { for_ms, .. }
             | Self::AtProbe { for_ms, .. }
+            | Self::FailPoint { for_ms, .. }
             | Self::PeerMisresolved { for_ms, .. }
             | Self::DiskError { for_ms, .. }
             | Self::DiskFull { for_ms, .. }
@@ -390,6 +396,7 @@ impl Fault {
             Self::AcceptError { .. } => "accept-error",
             Self::ClientPause { .. } => "client-pause",
             Self::AtProbe { .. } => "at-probe",
+            Self::FailPoint { .. } => "fail-point",
         }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use crate::faults::fail_points::FAIL_POINTS;
 use crate::faults::Fault;
 use crate::probes::KNOWN;
 use crate::report::{Finding, Report, Verdict};
@@ -96,7 +97,7 @@ impl Summary {
     pub fn of(reports: &[Report], default_seeds: bool, again: impl Fn(&Report) -> String) -> Self {
         let mut faults: BTreeMap<String, FaultCount> =
             Fault::KINDS.iter().map(|kind| ((*kind).to_owned(), FaultCount::default())).collect();
-        let mut probes: BTreeMap<String, u64> = KNOWN.iter().map(|name| ((*name).to_owned(), 0)).collect();
+        let mut probes: BTreeMap<String, u64> = probe_names().map(|name| (name.to_owned(), 0)).collect();
         let mut groups: BTreeMap<String, Vec<&Report>> = BTreeMap::new();
         for report in reports {
             for (kind, applied) in &report.faults {
@@ -300,6 +301,11 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
     }
 }
 
+/// The probes and fail points that a large sweep must reach.
+fn probe_names() -> impl Iterator<Item = &'static str> {
+    KNOWN.iter().copied().chain(FAIL_POINTS.map(|point| point.name))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -315,7 +321,7 @@ mod tests {
         report.virtual_s = 80.0;
         report.cpu_s = 0.5;
         report.faults = Fault::KINDS.iter().map(|kind| ((*kind).to_owned(), 1)).collect();
-        report.probes = KNOWN.iter().map(|name| ((*name).to_owned(), 1)).collect();
+        report.probes = probe_names().map(|name| (name.to_owned(), 1)).collect();
         report
     }
 

@@ -14,7 +14,7 @@ use crate::faults::{Direction, Fault};
 /// The rows of [`ALL`] are drawn in groups of this size, so that a new row changes only the seeds that get it.
 const GROUP_LEN: usize = 7;
 /// For each group, the probability that a seed with faults gets the row that is drawn, if its world permits that.
-const FOCUSED: [f64; ALL.len().div_ceil(GROUP_LEN)] = [0.4, 0.15];
+const FOCUSED: [f64; ALL.len().div_ceil(GROUP_LEN)] = [0.4, 0.15, 0.4];
 /// The share of its other faults that such a seed keeps. With all of them, the brokers would seldom be ready for the sequence.
 const OTHERS_KEPT: f64 = 0.15;
 
@@ -35,6 +35,7 @@ pub struct Focus {
     /// Whether clients change the metadata all the time.
     has_contenders: bool,
     /// Kinds of faults with their targets and their longest durations (ms). Each begins while the one before lasts, or soon after.
+    /// A kind may be the name of a fail point: the next step then begins at the same time.
     steps: &'static [(&'static str, Target, u64)],
 }
 
@@ -43,6 +44,7 @@ const SHORT_LAG: (&str, &str) = ("replica.lag.time.max.ms", "400");
 const LEADERS_RETURN: (&str, &str) = ("leader.imbalance.check.interval.seconds", "1");
 const MANY_ROLLS: (&str, &str) = ("log.roll.ms", "3000");
 const PROMPT_RETENTION: (&str, &str) = ("log.retention.check.interval.ms", "1000");
+const LONG_STALLS: (&str, &str) = ("log.dir.stall.timeout.ms", "5000");
 const LONG_SESSIONS: (&str, &str) = ("broker.session.timeout.ms", "8500");
 
 pub const ALL: &[Focus] = &[
@@ -154,6 +156,83 @@ pub const ALL: &[Focus] = &[
             ("file-damage", Random, 1_500),
         ],
     },
+    Focus {
+        name: "late-requests",
+        settings: &[],
+        has_contenders: false,
+        steps: &[
+            ("forwarded request is late", All, 12_000),
+            ("restart", First, 3_000),
+            ("power-loss", First, 1_500),
+            ("power-loss", First, 1_500),
+            ("restart", First, 1_500),
+        ],
+    },
+    Focus {
+        name: "moving-leaders",
+        settings: &[SHORT_LAG],
+        has_contenders: false,
+        steps: &[
+            ("followers get no high watermark", All, 5_000),
+            ("order to truncate is late", All, 5_000),
+            ("leader resigns", All, 5_000),
+            ("peer-slow", First, 2_000),
+            ("restart", Random, 300),
+            ("leader resigns", All, 2_000),
+            ("disk-slow", Random, 2_000),
+        ],
+    },
+    Focus {
+        name: "unknown-isr",
+        settings: &[],
+        has_contenders: false,
+        steps: &[
+            ("AlterPartition is lost", All, 8_000),
+            ("followers get no high watermark", All, 8_000),
+            ("restart", First, 3_000),
+            ("disk-stall", First, 1_500),
+            ("kill", First, 1_000),
+            ("kill", Random, 3_000),
+        ],
+    },
+    Focus {
+        name: "slow-controller",
+        settings: &[],
+        has_contenders: true,
+        steps: &[
+            ("controller is slow", All, 6_000),
+            ("quorum leader steps down", All, 6_000),
+            ("peer-cut", Others, 6_000),
+        ],
+    },
+    Focus {
+        name: "lost-snapshot",
+        settings: &[MANY_SNAPSHOTS],
+        has_contenders: true,
+        steps: &[("snapshot is lost", All, 12_000), ("kill", First, 4_000)],
+    },
+    Focus {
+        name: "stalled-coordinator",
+        settings: &[LONG_STALLS],
+        has_contenders: false,
+        steps: &[("coordinator has a short timeout", All, 2_000), ("write-stall", All, 2_000)],
+    },
+    Focus {
+        name: "replaced-disks",
+        settings: &[("internal.metadata.snapshot.entries", "40")],
+        has_contenders: false,
+        steps: &[("disk-replace", Random, 6_000)],
+    },
+    Focus {
+        name: "elected-while-writing",
+        settings: &[LEADERS_RETURN, LONG_STALLS],
+        has_contenders: false,
+        steps: &[
+            ("leader resigns", Others, 2_000),
+            ("write-stall", First, 3_000),
+            ("graceful-stop", First, 500),
+        ],
+    },
 ];
 
 /// Gives some tapes a focus that their world permits.
@@ -198,7 +277,9 @@ impl Focus {
                     _ => schedule::fault(kind, rng, world, clients.client_count(), (broker, for_ms)),
                 };
                 faults.extend(struck.map(fault).map(|fault| Timed { at_ms, fault }));
-                at_ms += rng.below(*ms_max);
+                if !schedule::is_fail_point(kind) {
+                    at_ms += rng.below(*ms_max);
+                }
             }
             at_ms += rng.range(2_000..8_000);
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use norn_env::sim::Stream;
 
 use super::{config, Timed, World};
+use crate::faults::fail_points::{self, FAIL_POINTS};
 use crate::faults::{Direction, DiskVerb, Fault, FileKind, Mistake, Strike};
 use crate::probes::KNOWN;
 
@@ -70,9 +71,15 @@ pub(super) fn is_possible(kind: &str, world: &World) -> bool {
     match kind {
         "disk-replace" => replaceable(world).next().is_some(),
         "disk-restore" => world.brokers.len() > 1 && world.brokers[0].dir_count() > 1,
-        "segment-loss" => world.brokers.len() > 1,
+        "segment-loss" | "fail-point" => world.brokers.len() > 1,
+        kind if is_fail_point(kind) => world.brokers.len() > 1,
         kind => world.brokers.len() > 1 || !kind.starts_with("peer-"),
     }
+}
+
+/// Whether this kind of fault is the name of one fail point.
+pub(super) fn is_fail_point(kind: &str) -> bool {
+    FAIL_POINTS.iter().any(|point| point.name == kind)
 }
 
 /// Kills some processes during a clean shutdown, while the marker is being written.
@@ -129,6 +136,7 @@ pub fn interrupt_syncs(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
 fn probability(kind: &str) -> f64 {
     match kind {
         "write-stall" | "bad-start" | "accept-error" | "client-pause" | "segment-loss" => 0.15,
+        "fail-point" => 0.25,
         // Few worlds can have it.
         "disk-restore" => 0.7,
         _ => 0.4,
@@ -144,7 +152,7 @@ fn pause_ms(kind: &str, rng: &Stream) -> u64 {
             25_000
         }
         // Most of these wait in vain.
-        "at-probe" => 3_000,
+        "at-probe" | "fail-point" => 3_000,
         _ => 15_000,
     };
     rng.range(mean / 10..mean * 2)
@@ -413,7 +421,9 @@ fn other_fault(kind: &str, rng: &Stream, world: &World, broker: usize, for_ms: u
             ]),
             for_ms: for_ms.min(4_000),
         },
-        kind => peer_fault(kind, rng, (broker, another(broker, rng, world)), for_ms),
+        "fail-point" => other_fault(rng.pick(&FAIL_POINTS).name, rng, world, broker, for_ms),
+        kind => fail_points::draw(kind, rng, broker, for_ms)
+            .unwrap_or_else(|| peer_fault(kind, rng, (broker, another(broker, rng, world)), for_ms)),
     }
 }
 

@@ -30,6 +30,7 @@ use tokio::sync::watch;
 
 use crate::faults::clean_shutdown;
 use crate::faults::injector::{FaultInjector, FaultLog};
+use crate::invariants::Invariants;
 use crate::report::Finding;
 use crate::run::logs::PHASES;
 use crate::run::waits;
@@ -79,12 +80,13 @@ pub async fn execute(
         brokers.push(BrokerHost::build(index, spec.clone())?);
     }
     let brokers = Arc::new(brokers);
+    let invariants = Invariants::watch(brokers.clone(), fault_log.clone());
     let mut managers = task::Tasks::new();
     for broker in brokers.iter() {
         managers.spawn(format!("manager of {}", sim::node::name(broker.key)), broker.clone().manage());
     }
     let run = run_phases(&tape, brokers.clone(), history, fault_log, began);
-    let outcome = match until {
+    let mut outcome = match until {
         None => run.await,
         Some(until) => {
             let now = world().elapsed();
@@ -93,6 +95,8 @@ pub async fn execute(
         }
     };
     drop(managers);
+    // A broken invariant is nearer to the cause than what clients have seen of it.
+    outcome.findings.splice(..0, invariants.findings());
     Ok(outcome)
 }
 

@@ -10,7 +10,7 @@ pub fn check(tree: &[Source]) -> Vec<Violation> {
     let mut found = vec![];
     // The crate that defines the macros uses arbitrary names in tests.
     for source in tree.iter().filter(|source| !source.is_in(&["crates/env/", "tests/tidy/"])) {
-        for kind in ["sometimes!(", "buggify!("] {
+        for kind in ["sometimes!(", "buggify!(", "fail_point!("] {
             for at in source.code_has(kind) {
                 let behind = source.text[at + kind.len()..].trim_start();
                 match behind.strip_prefix('"').and_then(|rest| rest.split('"').next()) {

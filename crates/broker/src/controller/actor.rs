@@ -194,7 +194,12 @@ impl ControllerActor {
                 Some((ticket, reply)) = self.confirmations.next(), if !self.confirmations.is_empty() => {
                     self.answer(ticket, reply);
                 }
-                Some(submission) = self.requests.recv(), if has_capacity => self.request(submission),
+                Some(submission) = self.requests.recv(), if has_capacity => {
+                    if let Some(delay) = norn_env::fail_point!("controller is slow") {
+                        clock::sleep(delay).await;
+                    }
+                    self.request(submission);
+                }
             }
         }
     }
@@ -212,6 +217,7 @@ impl ControllerActor {
         let state = self.state.borrow().clone();
         norn_env::sometimes!("controller elected");
         debug!(term, applied = state.image().applied(), "this node is the controller");
+        norn_env::observe!(crate::Observation::ControllerElected { term, applied: state.image().applied() });
         self.next_committed = 0;
         while self.reports.try_recv().is_ok() {}
         // The sessions' time-outs count from now.

@@ -191,6 +191,9 @@ impl RequestSender {
                 "a forwarded request cannot be read, upgrade this node: {error}"
             ))
         })?;
+        if let Some(delay) = norn_env::fail_point!("forwarded request is late") {
+            clock::sleep(delay).await;
+        }
         Ok(self.submit(forwarded, deadline).await?.ok())
     }
 

@@ -202,7 +202,7 @@ impl Actor {
         let timeout = if norn_env::buggify!("a coordinator gives up on an append early", 0.02) {
             Duration::from_millis(5)
         } else {
-            APPEND_TIMEOUT
+            norn_env::fail_point!("coordinator has a short timeout").unwrap_or(APPEND_TIMEOUT)
         };
         let deadline = clock::now() + timeout;
         let (reply, produced) = oneshot::channel();

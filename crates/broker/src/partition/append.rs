@@ -96,6 +96,9 @@ impl PartitionState {
                 ErrorCode::NotEnoughReplicas,
             ),
         };
+        if let (true, Origin::Coordinator { incarnation, .. }) = (is_current, &origin) {
+            self.observe(|| crate::ReplicaObservation::CoordinatorAppends(incarnation.0));
+        }
         // The Produce handler has validated the batches of clients, but not those of coordinators.
         let is_too_large = batch.bytes.len() > self.config.max_message_bytes.max(0) as usize;
         let verdict = match self.replica.admit(acks) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures::{future::BoxFuture, FutureExt};
 use norn_core::{metadata, replica::Event};
+use norn_env::clock;
 use norn_protocol::{
     types::{LeaderEpoch, NodeId, Offset},
     ErrorCode,
@@ -66,6 +67,7 @@ impl PartitionState {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
         self.coordinator = Some(incarnation);
+        self.observe(|| crate::ReplicaObservation::CoordinatorLoads(incarnation.0));
         Ok(self.next_offset)
     }
 
@@ -84,6 +86,14 @@ impl PartitionState {
             }
             .boxed(),
         );
+    }
+
+    /// Lets a simulation move leadership at any moment, as a disk that hangs for an instant would.
+    pub(super) fn resign_at_fail_point(&mut self) {
+        let Some(epoch) = self.replica.leads_in().filter(|_| self.resigning.is_none()) else { return };
+        let Some(delay) = norn_env::fail_point!("leader resigns") else { return };
+        self.resign(epoch, false);
+        self.resigning = self.resigning.take().map(|request| clock::sleep(delay).then(|()| request).boxed());
     }
 }
 

@@ -26,6 +26,7 @@ use super::{actor::Actor, repair::Repair, state::PartitionState};
 use crate::{
     controller::RequestError,
     replication::{Records, ToReplica},
+    ReplicaObservation,
 };
 
 /// How long the controller may take to answer an AlterPartition request. Its outcome is unknown then, and the leader asks again.
@@ -69,6 +70,11 @@ impl PartitionState {
         match action {
             Action::Send { to, message } => self.send(to, message),
             Action::AlterPartition { request, leader_epoch, partition_epoch, isr } => {
+                self.observe(|| ReplicaObservation::IsrRequested {
+                    request,
+                    partition_epoch,
+                    isr: isr.clone(),
+                });
                 let (topic, partition) = (self.id.topic_id, PartitionIndex(self.id.partition));
                 let alter = Request::AlterPartition { topic, partition, leader_epoch, partition_epoch, isr };
                 self.alter_partition(request, alter);
@@ -88,7 +94,13 @@ impl PartitionState {
         }
     }
 
-    fn send(&self, to: NodeId, message: ReplicaMessage) {
+    fn send(&self, to: NodeId, mut message: ReplicaMessage) {
+        if let Body::Append(append) = &mut message.body {
+            // A follower's high watermark may lag by any amount, as it does after a restart.
+            if norn_env::fail_point!("followers get no high watermark").is_some() {
+                append.high_watermark = append.log_start;
+            }
+        }
         let records = match &message.body {
             Body::Append(append) if append.end > append.prev.end => Some(Records {
                 log: self.log_snapshot.view.clone(),
@@ -105,6 +117,10 @@ impl PartitionState {
     fn alter_partition(&mut self, number: u64, request: Request) {
         let controller = self.controller.clone();
         let altered = async move {
+            if let Some(delay) = norn_env::fail_point!("AlterPartition is lost") {
+                clock::sleep(delay).await;
+                return (number, AlterOutcome::Unknown);
+            }
             let outcome = match controller.request(request, clock::now() + ALTER_TIMEOUT).await {
                 Ok(Response::PartitionChanged { .. }) => AlterOutcome::Committed,
                 Err(RequestError::Failed(_)) => AlterOutcome::Rejected,
@@ -113,6 +129,13 @@ impl PartitionState {
             (number, outcome)
         };
         self.altering.push(altered.boxed());
+    }
+
+    pub(super) fn alter_partition_answered(&mut self, request: u64, outcome: AlterOutcome) {
+        if outcome == AlterOutcome::Rejected {
+            self.observe(|| ReplicaObservation::IsrRejected { request });
+        }
+        self.step(Event::AlterPartitionAnswered { request, outcome });
     }
 
     /// A connection to another replica has opened or closed.

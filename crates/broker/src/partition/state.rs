@@ -40,6 +40,7 @@ use crate::{
     data_dirs::FreeSpace,
     metrics::{Metrics, PartitionCount},
     replication::Links,
+    Observation, ReplicaObservation,
 };
 
 /// How long a partition's task may take to stop, including its last write and sync. The manager waits a little longer.
@@ -127,6 +128,7 @@ pub(super) struct PartitionState {
 impl PartitionState {
     /// The state of a partition whose log was just opened.
     pub fn new(setup: StateSetup, log: &PartitionLog) -> Self {
+        norn_env::observe!(Observation::Replica(setup.id.clone(), ReplicaObservation::Opened));
         let settings = replica_settings(&setup.config, setup.timeouts);
         PartitionState {
             replica: Replica::new(setup.node, settings, opened_log(log)),
@@ -193,7 +195,7 @@ impl PartitionState {
             messages = self.control.receive() => self.handle_control(messages),
             synced = next_synced(&mut self.syncs), if !self.syncs.is_empty() => self.sync_ended(synced),
             Some((request, outcome)) = self.altering.next(), if !self.altering.is_empty() => {
-                self.step(Event::AlterPartitionAnswered { request, outcome });
+                self.alter_partition_answered(request, outcome);
             }
             epoch = decided(&mut self.resigning), if self.resigning.is_some() => {
                 self.resigning = None;
@@ -354,7 +356,13 @@ impl PartitionState {
         self.execute_actions();
     }
 
+    /// Shows something to the simulator's checks.
+    pub(super) fn observe(&self, observation: impl FnOnce() -> ReplicaObservation) {
+        norn_env::observe!(Observation::Replica(self.id.clone(), observation()));
+    }
+
     fn execute_actions(&mut self) {
+        self.observe(|| ReplicaObservation::State(self.replica.state()));
         let mut actions = std::mem::take(&mut self.actions);
         for action in actions.drain(..) {
             match action {
@@ -404,6 +412,7 @@ impl PartitionState {
         if !std::mem::take(&mut self.view_is_stale) {
             return;
         }
+        self.resign_at_fail_point();
         let bounds = self.replica.bounds();
         let unavailable = match self.replica.leads_in() {
             _ if self.is_offline => Some(ErrorCode::KafkaStorageError),

@@ -27,6 +27,9 @@ pub(super) async fn send(
     send: SnapshotSend,
     context: Arc<PeerContext>,
 ) {
+    if let Some(delay) = norn_env::fail_point!("snapshot is lost") {
+        return clock::sleep(delay).await;
+    }
     match try_send(&member, &message, &context).await {
         Ok(()) => send.delivered(),
         // Dropping `send` reports the failure, and Raft tries again.

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
+use norn_core::replica::Body;
 use norn_env::{clock, select};
 use norn_protocol::types::TopicId;
 use tokio::sync::watch;
@@ -56,8 +57,14 @@ pub(super) async fn pass_all(
         if frame.is_empty() {
             continue;
         }
+        let received = decode(frame)?;
+        if let Body::Diverged { .. } = received.message.body {
+            if let Some(delay) = norn_env::fail_point!("order to truncate is late") {
+                clock::sleep(delay).await;
+            }
+        }
         let table = partitions.borrow().clone();
-        early.arrived(decode(frame)?, |received| pass(received, &table));
+        early.arrived(received, |received| pass(received, &table));
     }
 }
 
@@ -65,7 +72,7 @@ pub(super) async fn pass_all(
 mod tests {
     use std::cell::RefCell;
 
-    use norn_core::replica::{Body, Message, OpenId};
+    use norn_core::replica::{Message, OpenId};
     use norn_protocol::types::LeaderEpoch;
 
     use super::*;

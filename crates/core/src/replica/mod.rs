@@ -25,4 +25,4 @@ pub use bounds::{check_epoch, fetch_answers_at_once, offset_lag, Bounds, FetchAt
 pub use epochs::{EpochEnd, EpochStart};
 pub use message::{Acks, Action, AlterOutcome, Event, OfflineReason, OpenedLog, Settings, Slot};
 pub use peer::{Append, Body, Message, OpenId};
-pub use state::{Replica, Replication};
+pub use state::{Replica, ReplicaState, Replication};

@@ -8,13 +8,14 @@ use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 use norn_protocol::ErrorCode;
 
 use super::bounds::Bounds;
+use super::epochs::EpochEnd;
 use super::follower::{answer_open, Follower, PendingOpen};
 use super::leader::Leader;
 use super::log::Log;
 use super::message::{Acks, Action, Event, OpenedLog, Settings};
 use super::offline::Offline;
 use super::peer::{Body, Message};
-use crate::metadata::{FlushMode, Partition};
+use crate::metadata::{FlushMode, Partition, PartitionEpoch};
 
 /// One partition's replica on this node. Owned by the partition's task, beside the log.
 ///
@@ -96,6 +97,21 @@ pub struct Replication {
     pub lag: i64,
 }
 
+/// What a replica has and does at one moment, for checks across all replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplicaState {
+    /// Of the newest image that the replica has applied.
+    pub partition_epoch: Option<PartitionEpoch>,
+    pub leads_in: Option<LeaderEpoch>,
+    /// The log end, and the epoch of the last record.
+    pub last: EpochEnd,
+    pub flushed: Offset,
+    pub high_watermark: Offset,
+    pub flush_mode: FlushMode,
+    /// Whether the files may have records beyond `last`: a write is in progress, or has failed.
+    pub may_have_more: bool,
+}
+
 impl Replica {
     /// The replica of a log that was just opened.
     pub fn new(node: NodeId, settings: Settings, log: OpenedLog) -> Replica {
@@ -115,6 +131,20 @@ impl Replica {
     pub fn bounds(&self) -> Bounds {
         let log = &self.shared.log;
         Bounds { start: log.start, high_watermark: log.high_watermark, end: log.end }
+    }
+
+    /// The replica's present state.
+    pub fn state(&self) -> ReplicaState {
+        let Shared { log, partition, settings, .. } = &self.shared;
+        ReplicaState {
+            partition_epoch: partition.as_ref().map(|partition| partition.partition_epoch),
+            leads_in: self.leads_in(),
+            last: log.last(),
+            flushed: log.flushed,
+            high_watermark: log.high_watermark,
+            flush_mode: settings.flush_mode,
+            may_have_more: self.is_writing() || matches!(self.role, Role::Offline(_)),
+        }
     }
 
     fn leader(&self) -> Option<&Leader> {

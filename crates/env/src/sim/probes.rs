@@ -1,8 +1,10 @@
-//! The implementation of `sometimes!` and `buggify!` in a simulation.
+//! The implementation of `sometimes!`, `buggify!`, `fail_point!` and `observe!` in a simulation.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
+use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
@@ -14,7 +16,26 @@ const POINTS_ON: f64 = 0.25;
 /// The default probability of a point that is on.
 const SAYS_YES: f64 = 0.05;
 
+/// Receives each value of `observe!`, on the node and in the task that shows it.
+type Observer = Box<dyn Fn(&dyn Any) + Send + Sync>;
+
+/// Lets a `fail_point!` strike on one node.
+#[derive(Clone, Debug)]
+pub struct FailRule {
+    pub node: u64,
+    pub point: String,
+    /// For each pass of the point.
+    pub probability: f64,
+    /// How often it may still strike.
+    pub count: u64,
+    /// The time of each strike is drawn below this, and ends by `until`.
+    pub delay_max: Duration,
+    pub until: Instant,
+}
+
 pub(crate) struct Probes {
+    observer: OnceLock<Observer>,
+    fail_rules: Mutex<Vec<FailRule>>,
     hits: Mutex<BTreeMap<&'static str, u64>>,
     /// The callers of [`next_hit`].
     waiting: Mutex<Vec<(String, oneshot::Sender<u64>)>>,
@@ -26,6 +47,8 @@ pub(crate) struct Probes {
 impl Probes {
     pub(crate) fn new(buggify: bool, seed: u64, random: Stream) -> Self {
         Self {
+            observer: OnceLock::new(),
+            fail_rules: Mutex::default(),
             hits: Mutex::default(),
             waiting: Mutex::default(),
             buggify: AtomicBool::new(buggify),
@@ -41,7 +64,7 @@ impl Probes {
     }
 }
 
-/// The number of hits of each probe, and of each `buggify!` point that was true.
+/// The number of hits of each probe, and of each `buggify!` point and fail point that took effect.
 pub fn probes() -> BTreeMap<&'static str, u64> {
     world().probes.hits.lock().expect("no holder panics").clone()
 }
@@ -80,4 +103,43 @@ pub fn buggify(name: &'static str, probability: Option<f64>) -> bool {
         *probes.hits.lock().expect("no holder panics").entry(name).or_default() += 1;
     }
     yes
+}
+
+/// Adds a rule, and returns its number.
+pub fn add_fail_rule(rule: FailRule) -> usize {
+    let world = world();
+    let mut rules = world.probes.fail_rules.lock().expect("no holder panics");
+    rules.push(rule);
+    rules.len() - 1
+}
+
+/// How often the rule with this number may still strike.
+pub fn strikes_left(rule: usize) -> u64 {
+    world().probes.fail_rules.lock().expect("no holder panics")[rule].count
+}
+
+/// The time for which the fail point `name` strikes now, if it does.
+pub fn fail_point(name: &'static str) -> Option<Duration> {
+    let world = try_world()?;
+    let probes = &world.probes;
+    let mut rules = probes.fail_rules.lock().expect("no holder panics");
+    let now = world.time().now_instant();
+    let mut active = rules.iter_mut().filter(|rule| rule.until > now && rule.count > 0 && rule.point == name);
+    let rule =
+        active.find(|rule| rule.node == super::node::current() && probes.random.chance(rule.probability))?;
+    rule.count -= 1;
+    *probes.hits.lock().expect("no holder panics").entry(name).or_default() += 1;
+    Some(rule.delay_max.min(rule.until - now).mul_f64(probes.random.unit()))
+}
+
+/// Sets the world's only observer.
+pub fn set_observer(observer: impl Fn(&dyn Any) + Send + Sync + 'static) {
+    assert!(world().probes.observer.set(Box::new(observer)).is_ok(), "a world has one observer");
+}
+
+/// Passes a value to the observer, if there is one.
+pub fn observe(value: &dyn Any) {
+    if let Some(observer) = try_world().as_ref().and_then(|world| world.probes.observer.get()) {
+        observer(value);
+    }
 }

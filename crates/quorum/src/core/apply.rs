@@ -3,7 +3,7 @@
 use super::{Action, Core};
 use crate::error::{Fatal, QuorumError};
 use crate::members::Members;
-use crate::StateMachine;
+use crate::{Observation, StateMachine};
 use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
@@ -21,6 +21,11 @@ impl<S: StateMachine> Core<S> {
         let mut results = Vec::new();
         for entry in entries {
             assert_eq!(entry.index, self.applied.0 + 1, "an entry was applied twice or skipped");
+            norn_env::observe!(Observation::Applied {
+                index: entry.index,
+                term: entry.term,
+                data: entry.data.clone()
+            });
             let result = self
                 .apply_one(&entry)
                 .map_err(|reason| QuorumError::Halted { index: entry.index, reason })?;

@@ -25,7 +25,7 @@ use crate::members::Member;
 use crate::replay::Replayed;
 use crate::replicated::Replicated;
 use crate::storage::Storage;
-use crate::StateMachine;
+use crate::{Observation, StateMachine};
 use bytes::Bytes;
 use norn_log::wal;
 use pending::Pending;
@@ -252,7 +252,9 @@ impl<S: StateMachine> Core<S> {
         self.ticks += 1;
         self.in_flight.tick();
         self.reads.expire(self.ticks, actions);
-        if self.write_stalled() && self.node.raft.state == StateRole::Leader {
+        let is_leader = self.node.raft.state == StateRole::Leader;
+        if is_leader && (self.write_stalled() || norn_env::fail_point!("quorum leader steps down").is_some())
+        {
             // As a leader, raft-rs would continue to send heartbeats, although none of its entries could become
             // durable here.
             let term = self.node.raft.term;
@@ -321,6 +323,11 @@ impl<S: StateMachine> Core<S> {
     fn message(&mut self, message: Message) {
         if message.to != self.node.raft.id || !self.accepts_messages() {
             return;
+        }
+        if message.has_snapshot() {
+            norn_env::observe!(Observation::SnapshotReceived {
+                index: message.get_snapshot().get_metadata().index
+            });
         }
         match message.get_msg_type() {
             // Only the leader's own node proposes. A forwarded proposal would be accepted in any term.

@@ -1,0 +1,42 @@
+//! What a broker shows to the simulator, which checks invariants across all brokers at the moment of each change.
+
+use std::sync::Arc;
+
+use norn_core::{
+    metadata::{Image, PartitionEpoch},
+    replica::ReplicaState,
+};
+use norn_log::LogId;
+use norn_protocol::types::{BrokerEpoch, NodeId};
+
+/// The value of an `observe!` in this crate.
+#[derive(Debug)]
+pub enum Observation {
+    /// The node has applied committed metadata.
+    Image(Arc<Image>),
+    /// The node begins to decide as the controller, on the metadata up to the entry `applied`.
+    ControllerElected {
+        term: u64,
+        applied: u64,
+    },
+    /// The incarnation with this epoch listens for clients.
+    Listening(BrokerEpoch),
+    Replica(LogId, ReplicaObservation),
+}
+
+/// What the task of a partition shows.
+#[derive(Debug)]
+pub enum ReplicaObservation {
+    /// The task begins with a log that was just opened.
+    Opened,
+    /// The state after an event, before the resulting actions.
+    State(ReplicaState),
+    /// The leader sends an AlterPartition request.
+    IsrRequested { request: u64, partition_epoch: PartitionEpoch, isr: Vec<(NodeId, BrokerEpoch)> },
+    /// The controller has rejected that request.
+    IsrRejected { request: u64 },
+    /// The group coordinator with this number begins to load the log.
+    CoordinatorLoads(u64),
+    /// The partition takes records of the group coordinator with this number.
+    CoordinatorAppends(u64),
+}

@@ -1,0 +1,69 @@
+//! Faults at one step of a broker's code. A fault of a link delays or loses all messages on it. Some bugs need one request to be late
+//! while all others are in time.
+
+use std::time::Duration;
+
+use norn_env::sim::probes::{self, FailRule};
+use norn_env::sim::{NetCtl, Stream};
+
+use super::injector::FaultInjector;
+use super::Fault;
+
+/// A `fail_point!` of the broker, and the faults that suit it.
+pub struct FailPoint {
+    pub name: &'static str,
+    /// The shares of its passes at which a fault may strike.
+    percents: &'static [u32],
+    /// The most strikes of one fault, and their longest time.
+    count: u64,
+    delay_ms: u64,
+}
+
+/// A leader sends a high watermark once on each connection. So this fault ends with new connections.
+const NO_HIGH_WATERMARK: &str = "followers get no high watermark";
+const SOME: &[u32] = &[20, 50, 90];
+
+/// A large sweep must reach each.
+pub const FAIL_POINTS: [FailPoint; 9] = [
+    FailPoint { name: "AlterPartition is lost", percents: SOME, count: 100, delay_ms: 200 },
+    FailPoint { name: "controller is slow", percents: SOME, count: 4, delay_ms: 4_000 },
+    FailPoint { name: "coordinator has a short timeout", percents: SOME, count: 100, delay_ms: 400 },
+    FailPoint { name: NO_HIGH_WATERMARK, percents: &[100], count: 10_000, delay_ms: 0 },
+    FailPoint { name: "forwarded request is late", percents: SOME, count: 100, delay_ms: 4_000 },
+    FailPoint { name: "leader resigns", percents: SOME, count: 24, delay_ms: 500 },
+    FailPoint { name: "order to truncate is late", percents: SOME, count: 100, delay_ms: 1_000 },
+    FailPoint { name: "quorum leader steps down", percents: &[5, 10], count: 4, delay_ms: 0 },
+    FailPoint { name: "snapshot is lost", percents: SOME, count: 3, delay_ms: 300 },
+];
+
+/// A fault at the fail point with this name; `None` if there is no such point.
+pub fn draw(name: &str, rng: &Stream, broker: usize, for_ms: u64) -> Option<Fault> {
+    let FailPoint { percents, count, delay_ms, .. } = *FAIL_POINTS.iter().find(|point| point.name == name)?;
+    let percent = *rng.pick(percents);
+    Some(Fault::FailPoint { broker, point: name.to_owned(), percent, count, delay_ms, for_ms })
+}
+
+impl FaultInjector {
+    pub(super) async fn fail_point(&self, fault: &Fault) {
+        let Fault::FailPoint { broker, ref point, percent, count, delay_ms, for_ms } = *fault else { return };
+        self.announce(fault);
+        let rule = probes::add_fail_rule(FailRule {
+            node: self.brokers[broker].key,
+            point: point.clone(),
+            probability: f64::from(percent) / 100.0,
+            count,
+            delay_max: Duration::from_millis(delay_ms),
+            until: self.after_ms(for_ms),
+        });
+        self.wait_ms(for_ms).await;
+        if probes::strikes_left(rule) == count {
+            return;
+        }
+        self.count(fault);
+        if point == NO_HIGH_WATERMARK {
+            let own = self.brokers[broker].key;
+            let others = self.brokers.iter().filter(|other| other.key != own);
+            others.for_each(|other| _ = NetCtl::current().reset_connections(own, Some(other.key)));
+        }
+    }
+}

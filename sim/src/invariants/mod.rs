@@ -1,0 +1,158 @@
+//! Invariants of a cluster, checked at the moment of each change.
+//!
+//! Clients see a replica that is in sync without the committed records only if it is elected before it has caught up. Such second
+//! failures are rare in a seed, and certain in a fleet. So brokers show their steps with `observe!`, and these checks fail at the
+//! first one. Each keeps its own account of the cluster, and takes no decision of a broker for granted.
+
+mod partition;
+mod quorum;
+#[cfg(test)]
+mod tests;
+
+use std::any::Any;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use norn_broker::Observation;
+use norn_core::metadata::{Image, ImageDelta};
+use norn_env::sim::{node, probes, world};
+use norn_protocol::types::{BrokerEpoch, NodeId, TopicId};
+
+use self::partition::PartitionCheck;
+use self::quorum::QuorumCheck;
+use crate::faults::injector::FaultLog;
+use crate::report::Finding;
+use crate::world::BrokerHost;
+
+/// A broken invariant is an error.
+type Checked = Result<(), Finding>;
+
+fn ensure(holds: bool, checker: &str, detail: impl FnOnce() -> String) -> Checked {
+    if holds {
+        Ok(())
+    } else {
+        Err(Finding::new(checker, detail()))
+    }
+}
+
+/// One process of a broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Process {
+    node: NodeId,
+    incarnation: u64,
+}
+
+/// The checks of one world.
+pub struct Invariants(Arc<Mutex<Cluster>>);
+
+#[derive(Default)]
+struct Cluster {
+    /// The newest image that any node has applied.
+    image: Arc<Image>,
+    partitions: BTreeMap<(TopicId, i32), PartitionCheck>,
+    quorum: QuorumCheck,
+    /// The incarnations that have begun to listen for clients.
+    listening: BTreeSet<BrokerEpoch>,
+    /// The first finding of each check.
+    findings: Vec<Finding>,
+}
+
+impl Invariants {
+    /// Checks these brokers from now on, if they are several. The clients of a single broker see all that it does.
+    pub fn watch(brokers: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<FaultLog>>) -> Self {
+        let voters = (1..).zip(brokers.iter()).filter(|(_, host)| host.spec.is_voter()).map(|(id, _)| id);
+        let quorum = QuorumCheck::new(voters.collect());
+        let cluster = Arc::new(Mutex::new(Cluster { quorum, ..Cluster::default() }));
+        if brokers.len() > 1 {
+            let cluster = cluster.clone();
+            probes::set_observer(move |value| {
+                let key = node::current();
+                let Some(index) = brokers.iter().position(|host| host.key == key) else { return };
+                let process =
+                    Process { node: NodeId(index as i32 + 1), incarnation: brokers[index].incarnation() };
+                cluster.lock().expect("no holder panics").observe(process, value, &fault_log);
+            });
+        }
+        Self(cluster)
+    }
+
+    /// The first finding of each check, in the order of their times.
+    pub fn findings(&self) -> Vec<Finding> {
+        self.0.lock().expect("no holder panics").findings.clone()
+    }
+}
+
+impl Cluster {
+    fn observe(&mut self, process: Process, value: &dyn Any, fault_log: &Mutex<FaultLog>) {
+        let checked = match value.downcast_ref() {
+            Some(observation) => self.of_broker(process, observation),
+            None => {
+                let observation = value.downcast_ref().expect("only brokers and their quorums show values");
+                let now = world().elapsed();
+                let is_delayed = |since| is_delayed(&fault_log.lock().expect("no holder panics"), since, now);
+                self.quorum.observe(process, observation, now, is_delayed)
+            }
+        };
+        let Err(Finding { checker, detail }) = checked else { return };
+        if self.findings.iter().all(|known| known.checker != checker) {
+            tracing::warn!(target: "norn_sim::invariant", "{checker}: {detail}");
+            let at = world().elapsed().as_secs_f64();
+            self.findings.push(Finding { checker, detail: format!("{detail} (at {at:.3}s)") });
+        }
+    }
+
+    fn of_broker(&mut self, process: Process, observation: &Observation) -> Checked {
+        match observation {
+            Observation::Image(image) if image.applied() > self.image.applied() => self.follow(image.clone()),
+            Observation::Image(_) => Ok(()),
+            Observation::ControllerElected { term, applied } => {
+                self.quorum.controller_elected(process.node, *term, *applied)
+            }
+            Observation::Listening(epoch) => {
+                self.listening.insert(*epoch);
+                Ok(())
+            }
+            Observation::Replica(log, observation) => {
+                let partition = self.partitions.entry((log.topic_id, log.partition)).or_default();
+                partition.observe(process, observation, &self.image).map_err(|finding| of(log, finding))
+            }
+        }
+    }
+
+    fn follow(&mut self, image: Arc<Image>) -> Checked {
+        let delta = ImageDelta::between(&self.image, &image);
+        let mut checked = Ok(());
+        for broker in delta.brokers.iter().filter_map(|node| image.broker(*node)) {
+            let is_ready = broker.fenced || self.listening.contains(&broker.epoch);
+            let detail = || format!("node {} is unfenced before it listens for clients", broker.node);
+            checked = checked.and(ensure(is_ready, "unfenced-listens", detail));
+        }
+        for changed in &delta.changed {
+            for index in &changed.partitions {
+                let partition = self.partitions.entry((changed.topic.id, index.0)).or_default();
+                let assigned = partition.assign(changed.topic.partition(*index).cloned(), &image);
+                let name = format_args!("{}-{}", changed.topic.name, index.0);
+                checked = checked.and(assigned.map_err(|finding| of(name, finding)));
+            }
+        }
+        for topic in &delta.deleted {
+            let partitions = self.partitions.range_mut((topic.id, 0)..=(topic.id, i32::MAX));
+            partitions.for_each(|(_, partition)| _ = partition.assign(None, &image));
+        }
+        self.image = image;
+        checked
+    }
+}
+
+/// The finding with the name of its partition.
+fn of(partition: impl std::fmt::Display, finding: Finding) -> Finding {
+    Finding { detail: format!("{partition}: {}", finding.detail), ..finding }
+}
+
+/// Whether a node may have missed what others did in this time, although it has heard from them. The check `failover` suspends
+/// nodes after the faults of the tape.
+fn is_delayed(fault_log: &FaultLog, since: Duration, until: Duration) -> bool {
+    let mut periods = fault_log.periods.iter().filter(|period| period.meets(since, until));
+    !fault_log.healed.is_zero() || periods.any(|period| matches!(period.fault.kind(), "pause" | "peer-slow"))
+}

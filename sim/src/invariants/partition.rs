@@ -1,0 +1,214 @@
+//! The invariants of one partition across its replicas and the controller.
+//!
+//! - `one-leader-per-epoch`: one process leads in a leader epoch, and no replica returns to an older state of the partition.
+//! - `log-matching`: a leader only appends, and each replica ends with a record that the leader of its epoch has written.
+//! - `committed-prefix`: each replica that the controller may elect has flushed all committed records (KIP-497, KIP-966), and no
+//!   follower takes more for committed than a leader has.
+//! - `isr-membership`: a replica joins the ISR only for what its present incarnation has acknowledged (KIP-903).
+//! - `one-coordinator`: once a group coordinator loads the log, no earlier one adds to it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use norn_broker::ReplicaObservation;
+use norn_core::metadata::{FlushMode, Image, Partition, PartitionEpoch};
+use norn_core::replica::ReplicaState;
+use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
+
+use super::{ensure, Checked, Process};
+
+/// What has happened to one partition.
+#[derive(Default)]
+pub(super) struct PartitionCheck {
+    /// In the newest image.
+    assignment: Option<Arc<Partition>>,
+    epochs: BTreeMap<LeaderEpoch, Epoch>,
+    replicas: BTreeMap<NodeId, Replica>,
+    /// The highest high watermark of any leader, and the newest epoch with records below it.
+    committed: Option<(Offset, Option<LeaderEpoch>)>,
+    /// AlterPartition requests that the controller may still carry out.
+    requests: Vec<IsrRequest>,
+    /// Whether committed records may be lost: under `flush.mode=async`, or after an unclean election.
+    may_lose: bool,
+}
+
+/// One leader epoch: its leader has written the records from `start` to `end`.
+struct Epoch {
+    leader: Process,
+    start: Offset,
+    end: Offset,
+}
+
+#[derive(Default)]
+struct Replica {
+    /// Kept after the end of its process: what is flushed stays.
+    state: Option<ReplicaState>,
+    /// The newest that its present task has applied.
+    partition_epoch: Option<PartitionEpoch>,
+    /// An epoch in which it has led, as long as a write of that epoch may still show up in its log.
+    wrote_in: Option<LeaderEpoch>,
+    /// The newest group coordinator that its present task knows.
+    coordinator: u64,
+}
+
+struct IsrRequest {
+    /// The sender, and its number for the request.
+    id: (NodeId, u64),
+    partition_epoch: PartitionEpoch,
+    isr: Vec<(NodeId, BrokerEpoch)>,
+}
+
+impl PartitionCheck {
+    pub fn observe(&mut self, process: Process, observation: &ReplicaObservation, image: &Image) -> Checked {
+        let replica = self.replicas.entry(process.node).or_default();
+        match observation {
+            ReplicaObservation::Opened => (replica.partition_epoch, replica.coordinator) = (None, 0),
+            ReplicaObservation::State(state)
+                if replica.state == Some(*state) && replica.partition_epoch.is_some() => {}
+            ReplicaObservation::State(state) => {
+                let (in_order, in_epoch) =
+                    (replica.advance(process.node, state), self.check_epochs(process, state));
+                let committed = self.check_high_watermark(process.node, state);
+                return in_order.and(in_epoch).and(committed).and_then(|()| self.check_electable(image));
+            }
+            ReplicaObservation::IsrRequested { request, partition_epoch, isr } => {
+                self.requests.push(IsrRequest {
+                    id: (process.node, *request),
+                    partition_epoch: *partition_epoch,
+                    isr: isr.clone(),
+                });
+                return self.check_electable(image);
+            }
+            ReplicaObservation::IsrRejected { request } => {
+                self.requests.retain(|sent| sent.id != (process.node, *request));
+            }
+            ReplicaObservation::CoordinatorLoads(number) => replica.coordinator = *number,
+            ReplicaObservation::CoordinatorAppends(number) => {
+                let (node, newest) = (process.node, replica.coordinator);
+                return ensure(*number >= newest, "one-coordinator", || {
+                    format!("node {node} appends for coordinator {number}, which its successor {newest} does not load")
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// The newest image has another state of the partition; `None` if its topic is deleted.
+    pub fn assign(&mut self, assignment: Option<Arc<Partition>>, image: &Image) -> Checked {
+        let former = std::mem::replace(&mut self.assignment, assignment.clone());
+        let Some(next) = assignment else { return Ok(()) };
+        self.may_lose |= next.last_unclean_epoch != LeaderEpoch::NONE;
+        let is_next_of_leader = |former: &Arc<Partition>| {
+            next.leader.is_some()
+                && former.leader_epoch == next.leader_epoch
+                && former.partition_epoch.0 + 1 == next.partition_epoch.0
+        };
+        let joined = former.filter(is_next_of_leader).map_or(Ok(()), |former| {
+            next.isr.difference(&former.isr).try_for_each(|node| {
+                ensure(self.joiners(&former, image).any(|joiner| joiner == *node), "isr-membership", || {
+                    format!("node {node} has joined the ISR, and its leader has not asked for its present incarnation")
+                })
+            })
+        });
+        self.requests.retain(|request| request.partition_epoch >= next.partition_epoch);
+        joined.and(self.check_electable(image))
+    }
+
+    /// The replicas that the controller may add to the ISR of this state of the partition.
+    fn joiners<'a>(
+        &'a self,
+        partition: &'a Partition,
+        image: &'a Image,
+    ) -> impl Iterator<Item = NodeId> + 'a {
+        let requests =
+            self.requests.iter().filter(|request| request.partition_epoch == partition.partition_epoch);
+        let named = requests.flat_map(|request| &request.isr);
+        named
+            .filter(|(node, epoch)| image.broker(*node).is_some_and(|broker| broker.epoch == *epoch))
+            .map(|(node, _)| *node)
+    }
+
+    fn check_epochs(&mut self, process: Process, state: &ReplicaState) -> Checked {
+        let (node, last) = (process.node, state.last);
+        let replica = self.replicas.entry(node).or_default();
+        if let Some(former) = replica
+            .wrote_in
+            .filter(|epoch| *epoch == last.epoch)
+            .and_then(|epoch| self.epochs.get_mut(&epoch))
+        {
+            former.end = former.end.max(last.end);
+        }
+        replica.wrote_in = state.leads_in.or(replica.wrote_in.filter(|_| state.may_have_more));
+        if let Some(number) = state.leads_in {
+            let epoch = self.epochs.entry(number).or_insert(Epoch {
+                leader: process,
+                start: last.end,
+                end: last.end,
+            });
+            ensure(epoch.leader == process, "one-leader-per-epoch", || {
+                format!("{:?} and {process:?} lead in epoch {number}", epoch.leader)
+            })?;
+            ensure(last.end >= epoch.end, "log-matching", || {
+                format!(
+                    "node {node} leads in epoch {number}, and has truncated its log from {} to {}",
+                    epoch.end, last.end
+                )
+            })?;
+        }
+        let written = self.epochs.get(&last.epoch).map(|epoch| epoch.start.0..epoch.end.0);
+        let is_written = written.as_ref().is_some_and(|written| written.contains(&(last.end.0 - 1)));
+        ensure(is_written || last.epoch == LeaderEpoch::NONE, "log-matching", || {
+            format!(
+                "the log of node {node} ends at {} in epoch {}, whose leader wrote {written:?}",
+                last.end, last.epoch
+            )
+        })
+    }
+
+    fn check_high_watermark(&mut self, node: NodeId, state: &ReplicaState) -> Checked {
+        self.may_lose |= state.flush_mode == FlushMode::Async;
+        let (committed, newest_epoch) = self.committed.unwrap_or((Offset::ZERO, None));
+        let high_watermark = state.high_watermark;
+        if high_watermark <= committed {
+            return Ok(());
+        }
+        ensure(state.leads_in.is_some(), "committed-prefix", || {
+            format!("node {node} follows with the high watermark {high_watermark}, and no leader has one above {committed}")
+        })?;
+        let own_epoch = state
+            .leads_in
+            .filter(|own| self.epochs.get(own).is_some_and(|epoch| epoch.start < high_watermark));
+        self.committed = Some((high_watermark, newest_epoch.max(own_epoch)));
+        Ok(())
+    }
+
+    fn check_electable(&self, image: &Image) -> Checked {
+        let (Some(partition), Some((committed, epoch)), false) =
+            (&self.assignment, self.committed, self.may_lose)
+        else {
+            return Ok(());
+        };
+        let members = partition.isr.iter().map(|node| (*node, "is in the ISR"));
+        let eligible = partition.elr.iter().map(|node| (*node, "is in the ELR"));
+        let joiners = self.joiners(partition, image).map(|node| (node, "is proposed for the ISR"));
+        members.chain(eligible).chain(joiners).try_for_each(|(node, role)| {
+            let state = self.replicas.get(&node).and_then(|replica| replica.state);
+            let (flushed, last) = state.map_or((Offset::ZERO, LeaderEpoch::NONE), |state| (state.flushed, state.last.epoch));
+            let has_all = flushed >= committed && (last == LeaderEpoch::NONE || Some(last) >= epoch);
+            ensure(has_all, "committed-prefix", || {
+                format!("node {node} {role} with records up to {flushed} in epoch {last}, and those up to {committed} are committed")
+            })
+        })
+    }
+}
+
+impl Replica {
+    fn advance(&mut self, node: NodeId, state: &ReplicaState) -> Checked {
+        let before = std::mem::replace(&mut self.partition_epoch, state.partition_epoch);
+        self.state = Some(*state);
+        let [before, now] = [before, state.partition_epoch].map(|epoch| epoch.map_or(-1, |epoch| epoch.0));
+        ensure(now >= before, "one-leader-per-epoch", || {
+            format!("node {node} has returned from partition epoch {before} to {now}")
+        })
+    }
+}

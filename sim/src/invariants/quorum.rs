@@ -1,0 +1,155 @@
+//! The invariants of the metadata quorum across its nodes.
+//!
+//! - `raft-safety`: a term has one leader, and all nodes apply the same entry at an index. A controller knows all that earlier terms
+//!   have committed, and its decisions take effect in its own term only. One cluster is founded, by all voters, and a Raft id belongs
+//!   to one data directory.
+//! - `check-quorum`: a leader that the majority has replaced resigns soon, also if it hears nothing of that (KAFKA-15489).
+//! - `snapshot-installed`: a node is not sent the same snapshot again and again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::time::Duration;
+
+use norn_protocol::types::NodeId;
+use norn_quorum::{Founders, Member, Members, Observation, Status};
+
+use super::{ensure, Checked, Process};
+
+/// How long a leader may outlast the election of its successor: two election timeouts, and time for late answers.
+const RESIGNS_WITHIN: Duration = Duration::from_secs(3);
+/// How often a process may get one snapshot. A leader sends it again if the confirmation is lost.
+const SAME_SNAPSHOT_MAX: u32 = 8;
+
+/// What has happened in the quorum.
+#[derive(Default)]
+pub(super) struct QuorumCheck {
+    /// The node ids of the configured voters.
+    voters: BTreeSet<u64>,
+    founders: Option<Founders>,
+    raft_ids: BTreeMap<u64, Member>,
+    /// By term: its leader, and when that began to lead.
+    leaders: BTreeMap<u64, (Process, Duration)>,
+    /// The processes that lead as far as they know, with their terms.
+    leading: BTreeMap<Process, u64>,
+    /// By term: the highest index that a node in that term knew to be committed.
+    committed: BTreeMap<u64, u64>,
+    /// By index: term and hash of the entry.
+    entries: BTreeMap<u64, (u64, u64)>,
+    /// By the hash of a command: the terms for which it was proposed. `None` stands for any.
+    proposed: BTreeMap<u64, BTreeSet<Option<u64>>>,
+    /// How often a process has got the snapshot at an index.
+    snapshots: BTreeMap<(Process, u64), u32>,
+}
+
+impl QuorumCheck {
+    pub fn new(voters: BTreeSet<u64>) -> Self {
+        Self { voters, ..Self::default() }
+    }
+
+    /// `is_delayed` says whether a fault since a given time excuses a leader that resigns late.
+    pub fn observe(
+        &mut self,
+        process: Process,
+        observation: &Observation,
+        now: Duration,
+        is_delayed: impl FnOnce(Duration) -> bool,
+    ) -> Checked {
+        let node = process.node;
+        match observation {
+            Observation::Status(status) => {
+                let resigned = self.check_resignation(process, status, now, is_delayed);
+                self.check_leader(process, status, now).and(resigned)
+            }
+            Observation::Members(members) => self.check_members(node, members),
+            Observation::Proposed { term, command } => {
+                self.proposed.entry(hash(command)).or_default().insert(*term);
+                Ok(())
+            }
+            Observation::Applied { index, term, data } => self.check_entry(node, *index, *term, hash(data)),
+            Observation::SnapshotReceived { index } => {
+                let count = self.snapshots.entry((process, *index)).or_default();
+                *count += 1;
+                ensure(*count <= SAME_SNAPSHOT_MAX, "snapshot-installed", || {
+                    format!("node {node} has got the snapshot at entry {index} {count} times")
+                })
+            }
+        }
+    }
+
+    pub fn controller_elected(&self, node: NodeId, term: u64, applied: u64) -> Checked {
+        let committed = self.committed.range(..term).map(|(_, index)| *index).max().unwrap_or_default();
+        ensure(applied >= committed, "raft-safety", || {
+            format!("node {node} decides in term {term} on the metadata of entry {applied}, and {committed} was committed before")
+        })
+    }
+
+    fn check_leader(&mut self, process: Process, status: &Status, now: Duration) -> Checked {
+        let committed = self.committed.entry(status.term).or_default();
+        *committed = status.commit.max(*committed);
+        if status.leader != Some(process.node.0 as u64) {
+            return Ok(());
+        }
+        self.leading.insert(process, status.term);
+        let (first, _) = *self.leaders.entry(status.term).or_insert((process, now));
+        ensure(first == process, "raft-safety", || {
+            format!("{first:?} and {process:?} lead in term {}", status.term)
+        })
+    }
+
+    fn check_resignation(
+        &mut self,
+        process: Process,
+        status: &Status,
+        now: Duration,
+        is_delayed: impl FnOnce(Duration) -> bool,
+    ) -> Checked {
+        let Some(term) = self.leading.remove(&process) else { return Ok(()) };
+        let leads_on = status.term == term && status.leader == Some(process.node.0 as u64);
+        let replaced_at = self.leaders.range(term + 1..).map(|(_, (_, since))| *since).min();
+        let Some(replaced_at) = replaced_at.filter(|_| !leads_on) else { return Ok(()) };
+        let outlasted = now - replaced_at;
+        ensure(outlasted <= RESIGNS_WITHIN || is_delayed(replaced_at), "check-quorum", || {
+            format!("node {} has led in term {term} for {outlasted:.1?} beside its successor", process.node)
+        })
+    }
+
+    fn check_entry(&mut self, node: NodeId, index: u64, term: u64, hash: u64) -> Checked {
+        let first = *self.entries.entry(index).or_insert((term, hash));
+        ensure(first == (term, hash), "raft-safety", || {
+            format!("node {node} applies an entry {index} of term {term}, and another one of term {} was applied before", first.0)
+        })?;
+        let Some(terms) = self.proposed.get(&hash) else { return Ok(()) };
+        ensure(terms.contains(&None) || terms.contains(&Some(term)), "raft-safety", || {
+            let terms = Vec::from_iter(terms.iter().flatten());
+            format!(
+                "entry {index} takes effect in term {term}, and a controller has decided on it in {terms:?}"
+            )
+        })
+    }
+
+    fn check_members(&mut self, node: NodeId, members: &Members) -> Checked {
+        let founders = members.founders();
+        ensure(founders.keys().eq(&self.voters), "raft-safety", || {
+            format!(
+                "node {node} is in a cluster that {:?} have founded, and the voters are {:?}",
+                founders.keys(),
+                self.voters
+            )
+        })?;
+        let first = self.founders.get_or_insert_with(|| founders.clone());
+        ensure(first == founders, "raft-safety", || format!("node {node} is in a second cluster"))?;
+        members.raft_ids().filter_map(|id| Some((id, members.get(id)?))).try_for_each(|(id, member)| {
+            let first = self.raft_ids.entry(id).or_insert_with(|| member.clone());
+            ensure(first == member, "raft-safety", || {
+                format!(
+                    "Raft id {id} was given to a data directory of node {}, and to another one of node {}",
+                    first.node, member.node
+                )
+            })
+        })
+    }
+}
+
+fn hash(bytes: &[u8]) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(bytes)
+}

@@ -1,0 +1,176 @@
+//! Each check with a short history that keeps its invariant, and the step that breaks it.
+
+use norn_broker::ReplicaObservation;
+use norn_core::metadata::{FlushMode, Partition, PartitionEpoch};
+use norn_core::replica::{EpochEnd, ReplicaState};
+use norn_protocol::types::{LeaderEpoch, Offset};
+use norn_quorum::{Members, Observation as OfQuorum, Status};
+use uuid::Uuid;
+
+use super::*;
+
+fn process(node: i32) -> Process {
+    Process { node: NodeId(node), incarnation: 1 }
+}
+
+fn failed(checked: Checked) -> Option<String> {
+    checked.err().map(|finding| finding.checker)
+}
+
+/// A follower that has flushed the records of epoch 0 up to `end`.
+fn follower(end: i64, high_watermark: i64) -> ReplicaState {
+    ReplicaState {
+        partition_epoch: Some(PartitionEpoch(1)),
+        leads_in: None,
+        last: EpochEnd { epoch: if end == 0 { LeaderEpoch::NONE } else { LeaderEpoch(0) }, end: Offset(end) },
+        flushed: Offset(end),
+        high_watermark: Offset(high_watermark),
+        flush_mode: FlushMode::Sync,
+        may_have_more: false,
+    }
+}
+
+fn leader(end: i64, high_watermark: i64) -> ReplicaState {
+    ReplicaState { leads_in: Some(LeaderEpoch(0)), ..follower(end, high_watermark) }
+}
+
+fn show(check: &mut PartitionCheck, node: i32, state: ReplicaState) -> Option<String> {
+    failed(check.observe(process(node), &ReplicaObservation::State(state), &Image::default()))
+}
+
+fn assign(check: &mut PartitionCheck, partition_epoch: i32, isr: &[i32], elr: &[i32]) -> Option<String> {
+    let nodes = |ids: &[i32]| ids.iter().copied().map(NodeId).collect();
+    let partition = Partition {
+        replicas: vec![NodeId(1), NodeId(2), NodeId(3)],
+        directories: vec![Uuid::nil(); 3],
+        isr: nodes(isr),
+        leader: Some(NodeId(1)),
+        leader_epoch: LeaderEpoch(0),
+        partition_epoch: PartitionEpoch(partition_epoch),
+        elr: nodes(elr),
+        last_unclean_epoch: LeaderEpoch::NONE,
+    };
+    failed(check.assign(Some(Arc::new(partition)), &Image::default()))
+}
+
+/// Node 1 has written 9 records. Node 2 has 5 of them, which are committed, and node 3 has 2.
+fn partition() -> PartitionCheck {
+    let mut check = PartitionCheck::default();
+    assert_eq!(assign(&mut check, 1, &[1, 2], &[]), None);
+    let steps =
+        [(1, leader(0, 0)), (1, leader(9, 0)), (2, follower(5, 0)), (3, follower(2, 0)), (1, leader(9, 5))];
+    steps.into_iter().for_each(|(node, state)| assert_eq!(show(&mut check, node, state), None));
+    check
+}
+
+#[test]
+fn a_step_of_a_replica_fails_the_check_that_it_breaks() {
+    let cases = [
+        (2, follower(9, 5), None),
+        (1, leader(9, 6), Some("committed-prefix")),
+        (1, ReplicaState { flush_mode: FlushMode::Async, ..leader(9, 6) }, None),
+        (2, follower(4, 0), Some("committed-prefix")),
+        (2, follower(9, 6), Some("committed-prefix")),
+        (2, follower(10, 5), Some("log-matching")),
+        (1, leader(8, 5), Some("log-matching")),
+        (2, leader(9, 5), Some("one-leader-per-epoch")),
+        (
+            3,
+            ReplicaState { partition_epoch: Some(PartitionEpoch(0)), ..follower(2, 0) },
+            Some("one-leader-per-epoch"),
+        ),
+    ];
+    for (node, state, expected) in cases {
+        assert_eq!(show(&mut partition(), node, state).as_deref(), expected, "{state:?}");
+    }
+}
+
+#[test]
+fn a_former_leader_gains_records_of_its_epoch_only_from_its_last_write() {
+    for (may_have_more, expected) in [(true, None), (false, Some("log-matching"))] {
+        let mut check = partition();
+        assert_eq!(show(&mut check, 1, ReplicaState { may_have_more, ..follower(9, 5) }), None);
+        assert_eq!(show(&mut check, 1, follower(12, 5)).as_deref(), expected);
+    }
+}
+
+#[test]
+fn the_controller_counts_only_on_replicas_with_all_committed_records() {
+    assert_eq!(assign(&mut partition(), 2, &[1], &[2]), None);
+    assert_eq!(assign(&mut partition(), 2, &[1], &[3]).as_deref(), Some("committed-prefix"));
+    let mut caught_up = partition();
+    show(&mut caught_up, 3, follower(9, 5));
+    assert_eq!(assign(&mut caught_up, 2, &[1, 2, 3], &[]).as_deref(), Some("isr-membership"));
+}
+
+#[test]
+fn a_replaced_coordinator_does_not_append() {
+    let mut check = partition();
+    let mut observe = |observation| failed(check.observe(process(1), &observation, &Image::default()));
+    observe(ReplicaObservation::CoordinatorLoads(2));
+    assert_eq!(observe(ReplicaObservation::CoordinatorAppends(2)), None);
+    assert_eq!(observe(ReplicaObservation::CoordinatorAppends(1)).as_deref(), Some("one-coordinator"));
+}
+
+/// The check that fails at the last of these steps, each with its node and its second. No earlier one may fail.
+fn quorum(steps: Vec<(i32, u64, OfQuorum)>) -> Option<String> {
+    let mut check = QuorumCheck::new([1, 2].into());
+    steps.iter().fold(None, |before, (node, at_s, observation)| {
+        assert_eq!(before, None, "before {observation:?}");
+        failed(check.observe(process(*node), observation, Duration::from_secs(*at_s), |_| false))
+    })
+}
+
+fn status(term: u64, leader: u64) -> OfQuorum {
+    OfQuorum::Status(Status { term, leader: Some(leader), commit: 7, ..Status::default() })
+}
+
+#[test]
+fn a_term_has_one_leader_who_resigns_in_time() {
+    assert_eq!(quorum(vec![(1, 0, status(1, 1)), (2, 0, status(1, 2))]).as_deref(), Some("raft-safety"));
+    let resigns_at =
+        |at_s| quorum(vec![(1, 0, status(1, 1)), (2, 10, status(2, 2)), (1, at_s, status(2, 2))]);
+    assert_eq!((resigns_at(12), resigns_at(14).as_deref()), (None, Some("check-quorum")));
+}
+
+#[test]
+fn an_entry_is_the_same_everywhere_and_of_the_term_of_its_decision() {
+    let applied = |term, data: &'static str| OfQuorum::Applied { index: 3, term, data: data.into() };
+    let after = |first, second| quorum(vec![(1, 0, first), (2, 0, second)]).is_some();
+    assert!(!after(applied(1, "a"), applied(1, "a")));
+    assert!(after(applied(1, "a"), applied(1, "b")) && after(applied(1, "a"), applied(2, "a")));
+    let proposed = |term| OfQuorum::Proposed { term, command: "a".into() };
+    assert_eq!(
+        [Some(2), None, Some(1)].map(|term| after(proposed(term), applied(2, "a"))),
+        [false, false, true]
+    );
+}
+
+#[test]
+fn a_controller_knows_what_earlier_terms_have_committed() {
+    let mut check = QuorumCheck::default();
+    assert_eq!(check.observe(process(1), &status(1, 1), Duration::ZERO, |_| false), Ok(()));
+    assert_eq!([6, 7].map(|applied| check.controller_elected(NodeId(2), 2, applied).is_ok()), [false, true]);
+}
+
+#[test]
+fn all_voters_found_one_cluster_whose_raft_ids_are_unique() {
+    let founded = |nodes: &[u64], id| {
+        Members::founded_by(&nodes.iter().map(|node| (*node, Uuid::from_u128(id))).collect())
+    };
+    let with_learner = |id| founded(&[1, 2], 1).admit(3, Uuid::from_u128(id)).unwrap().members;
+    let after = |members| {
+        quorum(vec![(1, 0, OfQuorum::Members(with_learner(5))), (2, 0, OfQuorum::Members(members))])
+    };
+    assert_eq!(after(founded(&[1, 2], 1)), None);
+    assert!([founded(&[1], 1), founded(&[1, 2], 2), with_learner(6)]
+        .into_iter()
+        .all(|members| after(members).is_some()));
+}
+
+#[test]
+fn a_snapshot_is_not_sent_for_ever() {
+    let received =
+        |times| quorum((0..times).map(|_| (1, 0, OfQuorum::SnapshotReceived { index: 9 })).collect());
+    assert_eq!((received(8), received(9).as_deref()), (None, Some("snapshot-installed")));
+}
