@@ -25,6 +25,7 @@ mod functions;
 mod histories;
 #[cfg(madsim)]
 mod invariants;
+#[cfg(madsim)]
 mod mutants;
 #[cfg(madsim)]
 mod probes;
