@@ -198,17 +198,23 @@ impl Actor {
     async fn execute(&mut self, order: LogOrder) -> Result<(), LogError> {
         let from = self.log.end();
         match order {
-            LogOrder::Truncate { end, lost, .. } if end <= self.log.start() => {
-                // Nothing remains. The log start may lie within a batch, or have passed `end` in the meantime.
+            LogOrder::Truncate { end, lost, .. } if end < self.log.start() => {
+                // Records were deleted in the meantime, up to an offset that the leader does not have.
                 Box::pin(self.execute(LogOrder::Restart { start: end, lost })).await?;
                 self.state.log_start_changed(&self.log);
                 Ok(())
             }
             LogOrder::Truncate { end, high_watermark, lost } => {
+                let removes_all = end == self.log.start();
                 let Some(truncated) = self.state.serve_during(self.log.truncate_to(end)).await else {
                     return Ok(());
                 };
                 let reached = truncated?;
+                if reached < end && removes_all {
+                    // Records were deleted up to an offset within a batch, and the truncation has removed the whole batch. A restart
+                    // is for this case only, since it forgets the producers of the deleted records.
+                    return Box::pin(self.execute(LogOrder::Restart { start: end, lost })).await;
+                }
                 if reached < end {
                     // Corrupt records hide where the log must end. The next start finds out what it has.
                     let start = self.log.start();

@@ -36,12 +36,18 @@ impl PartitionLog {
         if offset < self.start {
             return Err(LogError::OutOfRange { offset, start: self.start, end: self.end });
         }
-        self.remove_from(offset).await
+        self.begin_operation()?;
+        self.remove_from(offset).await?;
+        if self.end < self.start {
+            self.save_start(self.end).await?;
+            self.start = self.end;
+        }
+        self.in_operation = false;
+        Ok(self.end)
     }
 
-    /// Like [`PartitionLog::truncate_to`], also below the log start offset. That offset falls only once the records are gone.
-    async fn remove_from(&mut self, offset: Offset) -> Result<Offset, LogError> {
-        self.begin_operation()?;
+    /// Removes records and epochs. The log start offset stays, even if it lies above the new end.
+    async fn remove_from(&mut self, offset: Offset) -> Result<(), LogError> {
         if offset < self.end {
             self.truncate_segments(offset).await?;
         }
@@ -50,24 +56,26 @@ impl PartitionLog {
             self.flush_epochs().await?;
         }
         self.high_watermark = self.high_watermark.min(self.end);
-        self.in_operation = false;
-        Ok(self.end)
+        Ok(())
     }
 
     /// Removes all records. The next one gets the offset `start`, wherever the log was before: a replica that its leader cannot
     /// continue begins anew. Durable when it returns.
     ///
-    /// After a crash within it, the log has only records that it had before, and none that were deleted.
+    /// After a crash within it, the log begins at its former start or at the new one.
     pub async fn restart(&mut self, start: Offset) -> Result<(), LogError> {
         let base = self.segments[0].base();
-        self.remove_from(base).await?;
         self.begin_operation()?;
+        self.remove_from(base).await?;
         self.remove_snapshots(|_| true).await?;
-        if start != base {
+        if start != base || start != self.start {
             self.save_start(start).await?;
+            self.start = start;
+        }
+        if start != base {
             norn_env::sometimes!("log begins anew at its leader's start");
             self.writer.seal().await;
-            (self.start, self.end, self.flushed_offset) = (start, start, start);
+            (self.end, self.flushed_offset) = (start, start);
             self.shared.truncations().push(start);
             self.begin_segment(start, vec![]).await?;
             self.dirty.remove(base);
@@ -93,10 +101,6 @@ impl PartitionLog {
         segment.truncate(len, end, max_ts);
         self.dirty.truncate(segment.base(), len);
         self.recent.retain(|(at, _)| *at <= end);
-        if end < self.start {
-            self.save_start(end).await?;
-            self.start = end;
-        }
         self.end = end;
         self.flushed_offset = self.flushed_offset.min(end);
         self.shared.truncations().push(end);

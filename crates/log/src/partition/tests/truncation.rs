@@ -94,6 +94,36 @@ fn a_log_that_begins_anew_is_empty_wherever_it_begins() {
 }
 
 #[test]
+fn an_interrupted_restart_never_moves_the_start_back() {
+    run(|root| async move {
+        for steps in 1.. {
+            let (mut log, _) = open(&root, &small(), None).await;
+            let start = log.end().plus(2);
+            append_synced(&mut log, 2, 60, steps).await;
+            append_synced(&mut log, 2, 60, steps).await;
+            log.delete_before(start).await.unwrap();
+            // Each wakeup is the end of an operation on a file.
+            let (mut restart, mut left) = (Box::pin(log.restart(start)), steps);
+            let has_ended = std::future::poll_fn(move |cx| {
+                left -= 1;
+                if left < 0 {
+                    return false.into();
+                }
+                restart.as_mut().poll(cx).map(|restarted| restarted.is_ok())
+            });
+            let has_ended = has_ended.await;
+            drop(log);
+            let (log, _) = open(&root, &small(), None).await;
+            assert_eq!(log.start(), start, "after {steps} steps");
+            log.close().await.unwrap();
+            if has_ended {
+                break;
+            }
+        }
+    });
+}
+
+#[test]
 fn a_truncation_without_records_still_removes_later_epochs() {
     run(|root| async move {
         let mut log = filled(&root, &small()).await;
