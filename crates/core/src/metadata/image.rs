@@ -190,6 +190,12 @@ impl Image {
         self.broker(node).is_some_and(|broker| !broker.fenced)
     }
 
+    /// Whether each replica that an AlterPartition request for this ISR adds is on a live broker. A leader need not send another one
+    /// (Kafka's `Partition.isReplicaIsrEligible`).
+    pub fn are_joiners_alive(&self, isr: &[(NodeId, BrokerEpoch)]) -> bool {
+        isr.iter().all(|(node, epoch)| *epoch == super::KNOWN_MEMBER || self.is_alive(*node))
+    }
+
     /// All topics, by id.
     pub fn topics(&self) -> impl Iterator<Item = &Arc<Topic>> {
         self.topics.values()
