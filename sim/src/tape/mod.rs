@@ -108,6 +108,9 @@ pub struct DiskSpeed {
     pub cold_reads: f64,
 }
 
+/// A disk that is slowed down by more has no very slow operations beside that. One would outlast its fault by a minute.
+const SLOW_UP_TO_FACTOR: u32 = 30;
+
 impl DiskSpeed {
     /// Converts to the simulated disk's type, `factor` times slower.
     pub fn latency(&self, factor: u32) -> Latency {
@@ -119,7 +122,7 @@ impl DiskSpeed {
             write: range(&self.write_us),
             sync: range(&self.sync_us),
             meta: range(&self.meta_us),
-            slow: self.slow,
+            slow: if factor > SLOW_UP_TO_FACTOR { 0.0 } else { self.slow },
         }
     }
 }

@@ -25,7 +25,7 @@ const WHOLE_FOR: Duration = Duration::from_millis(500);
 const NOTICED_WITHIN: Duration = Duration::from_millis(150);
 /// How many of the world's slowest responses a failover may take in addition: an election, and the request that is repeated.
 const RESPONSES: u32 = 2;
-/// How long a partition may be without an acknowledgement in any world when a process ends. A client that is sent to the former
+/// How long a partition may be without an acknowledgement when a process ends. A client that is sent to the former
 /// leader waits for a second, and must exceed this.
 const GAP_MAX: Duration = Duration::from_millis(1_000);
 /// The same when a process is suspended, which only a timeout tells: `broker.session.timeout.ms` (9 s), and two requests of a
@@ -84,6 +84,10 @@ impl Loss {
         let has_hard_disk = |broker: &BrokerHost| broker.spec.disk.sync_us.end > FAST_SYNC_US_MAX;
         let is_controller = || broker.monitor().is_some_and(|monitor| monitor.is_controller());
         match self {
+            // One slow sync of a vote takes most of the time for which a broker lets clients wait for the new leaders.
+            Self::Killed | Self::Stopped if is_controller() && brokers.iter().any(has_hard_disk) => {
+                2 * GAP_MAX
+            }
             Self::Killed | Self::Stopped => GAP_MAX.min(NOTICED_WITHIN + latency * RESPONSES),
             Self::Suspended => SUSPENDED_GAP_MAX,
             Self::Hung if is_controller() => HUNG_CONTROLLER_GAP_MAX,
