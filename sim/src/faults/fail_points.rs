@@ -63,7 +63,7 @@ impl FaultInjector {
         if point == NO_HIGH_WATERMARK {
             let own = self.brokers[broker].key;
             let others = self.brokers.iter().filter(|other| other.key != own);
-            others.for_each(|other| _ = NetCtl::current().reset_connections(own, Some(other.key)));
+            others.for_each(|other| NetCtl::current().reset_connections(own, Some(other.key)));
         }
     }
 }
