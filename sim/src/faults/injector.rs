@@ -243,6 +243,10 @@ impl FaultInjector {
             Fault::PeerSlow { broker, other, factor, for_ms } => {
                 self.link_slow(&fault, *broker, Peers::Broker(*other), *factor, *for_ms).await;
             }
+            Fault::PeerLoss { broker, other, percent, for_ms } => {
+                self.link_loss(&fault, *broker, Peers::Broker(*other), *percent, *for_ms).await;
+            }
+            Fault::AddressChange { broker, for_ms } => self.address_change(&fault, *broker, *for_ms).await,
             Fault::PeerCut { broker, other, cut, for_ms } => {
                 self.link_cut(&fault, *broker, Peers::Broker(*other), *cut, *for_ms).await;
             }

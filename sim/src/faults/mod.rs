@@ -75,6 +75,8 @@ pub enum Fault {
     LinkReset { broker: usize, client: Option<usize> },
     /// The link between two brokers is slower.
     PeerSlow { broker: usize, other: usize, factor: u32, for_ms: u64 },
+    /// Segments between two brokers are lost and retransmitted.
+    PeerLoss { broker: usize, other: usize, percent: u32, for_ms: u64 },
     /// No bytes arrive from one broker at another, in one direction or both.
     PeerCut { broker: usize, other: usize, cut: Direction, for_ms: u64 },
     /// The connections between two brokers are reset.
@@ -82,6 +84,9 @@ pub enum Fault {
     /// For one broker, the name of another resolves to the address of the broker `to`, as when containers have swapped addresses. The
     /// connections between the first two are reset.
     PeerMisresolved { broker: usize, other: usize, to: usize, for_ms: u64 },
+    /// The broker restarts with another port for clients, and one that is no voter also with another for its peers. Later it restarts with
+    /// the former ones.
+    AddressChange { broker: usize, for_ms: u64 },
     /// A client's process is killed and restarted later.
     ClientCrash { client: usize, down_ms: u64 },
     /// The broker's wall clock jumps.
@@ -174,7 +179,7 @@ pub enum Direction {
 
 impl Fault {
     /// The names of all kinds, for reports.
-    pub const KINDS: [&'static str; 33] = [
+    pub const KINDS: [&'static str; 35] = [
         "kill",
         "restart",
         "pause",
@@ -208,6 +213,8 @@ impl Fault {
         "peer-misresolved",
         "segment-loss",
         "fail-point",
+        "peer-loss",
+        "address-change",
     ];
 
     /// Whether the fault ends at once, and so has no effect.
@@ -221,6 +228,8 @@ impl Fault {
             | Self::LinkSlow { for_ms, .. }
             | Self::LinkLoss { for_ms, .. }
             | Self::PeerSlow { for_ms, .. }
+            | Self::PeerLoss { for_ms, .. }
+            | Self::AddressChange { for_ms, .. }
             | Self::PeerCut { for_ms, .. }
             | Self::LinkCut { for_ms, .. } => *for_ms == 0,
             _ => false,
@@ -249,6 +258,8 @@ impl Fault {
             | Self::LinkCut { broker, .. }
             | Self::LinkReset { broker, .. }
             | Self::PeerSlow { broker, .. }
+            | Self::PeerLoss { broker, .. }
+            | Self::AddressChange { broker, .. }
             | Self::PeerCut { broker, .. }
             | Self::PeerReset { broker, .. }
             | Self::PeerMisresolved { broker, .. }
@@ -276,6 +287,7 @@ impl Fault {
             Self::Pause { broker, .. } | Self::AcceptError { broker, .. } => vec![*broker],
             Self::PeerCut { broker, other, .. }
             | Self::PeerSlow { broker, other, .. }
+            | Self::PeerLoss { broker, other, .. }
             | Self::PeerMisresolved { broker, other, .. } => {
                 vec![*broker, *other]
             }
@@ -350,6 +362,8 @@ impl Fault {
             | Self::LinkSlow { for_ms, .. }
             | Self::LinkLoss { for_ms, .. }
             | Self::PeerSlow { for_ms, .. }
+            | Self::PeerLoss { for_ms, .. }
+            | Self::AddressChange { for_ms, .. }
             | Self::PeerCut { for_ms, .. }
             | Self::LinkCut { for_ms, .. } => *for_ms,
             Self::Restart { .. }
@@ -383,6 +397,8 @@ impl Fault {
             Self::LinkCut { .. } => "link-cut",
             Self::LinkReset { .. } => "link-reset",
             Self::PeerSlow { .. } => "peer-slow",
+            Self::PeerLoss { .. } => "peer-loss",
+            Self::AddressChange { .. } => "address-change",
             Self::PeerCut { .. } => "peer-cut",
             Self::PeerReset { .. } => "peer-reset",
             Self::PeerMisresolved { .. } => "peer-misresolved",

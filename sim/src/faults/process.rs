@@ -58,6 +58,25 @@ impl FaultInjector {
         self.graceful_stop(&Fault::GracefulStop { broker, down_ms }, broker, down_ms).await;
     }
 
+    pub(super) async fn address_change(&self, fault: &Fault, broker: usize, for_ms: u64) {
+        let host = &self.brokers[broker];
+        let mut usual = host.spec.config.clone();
+        usual.retain(|name, _| name.ends_with("listeners"));
+        // The addresses of voters are in the settings of all nodes.
+        let peer_port = if host.spec.is_voter() { ":5001" } else { ":5002" };
+        let mut moved = usual.clone();
+        moved
+            .values_mut()
+            .for_each(|value| *value = value.replace(":9092", ":9093").replace(":5001", peer_port));
+        self.note(fault);
+        let restart = Fault::Restart { broker };
+        host.change_settings(&moved);
+        self.kill(&restart, broker, 0).await;
+        self.wait_ms(for_ms).await;
+        host.change_settings(&usual);
+        self.kill(&restart, broker, 0).await;
+    }
+
     pub(super) async fn graceful_stop(&self, fault: &Fault, broker: usize, down_ms: u64) {
         let host = &self.brokers[broker];
         if !host.tell_to_stop() {

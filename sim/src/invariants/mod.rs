@@ -154,5 +154,6 @@ fn of(partition: impl std::fmt::Display, finding: Finding) -> Finding {
 /// nodes after the faults of the tape.
 fn is_delayed(fault_log: &FaultLog, since: Duration, until: Duration) -> bool {
     let mut periods = fault_log.periods.iter().filter(|period| period.meets(since, until));
-    !fault_log.healed.is_zero() || periods.any(|period| matches!(period.fault.kind(), "pause" | "peer-slow"))
+    !fault_log.healed.is_zero()
+        || periods.any(|period| matches!(period.fault.kind(), "pause" | "peer-slow" | "peer-loss"))
 }

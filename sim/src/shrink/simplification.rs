@@ -97,7 +97,10 @@ fn keep_brokers(tape: &mut Tape, count: usize) {
         *voters = voters.split(',').take(count).collect::<Vec<_>>().join(",");
     }
     tape.faults.retain(|timed| match timed.fault {
-        Fault::PeerCut { other, .. } | Fault::PeerSlow { other, .. } | Fault::PeerReset { other, .. }
+        Fault::PeerCut { other, .. }
+        | Fault::PeerSlow { other, .. }
+        | Fault::PeerLoss { other, .. }
+        | Fault::PeerReset { other, .. }
             if other >= count =>
         {
             false

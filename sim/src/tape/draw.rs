@@ -35,6 +35,7 @@ impl Tape {
         schedule::black_out(&stream("tape/black-outs"), &world, &mut faults);
         schedule::fail_in_series(&stream("tape/series"), &world, &mut faults);
         schedule::part(&stream("tape/partings"), &world, &mut faults);
+        schedule::flap(&stream("tape/flaps"), &world, &mut faults);
         schedule::roll(&stream("tape/rolls"), &world, &mut faults);
         let mut tape = Self { seed, focus: None, world, faults, clients };
         focus::draw(&stream("tape/focus"), &mut tape);

@@ -33,6 +33,9 @@ const PARTED_EVERY_MS: u64 = 15_000;
 /// The probability that the brokers of a cluster are restarted in turn, and the time between two such rounds.
 const ROLLED: f64 = 0.3;
 const ROLLED_EVERY_MS: u64 = 30_000;
+/// The probability that the links of a broker flap, and the time between two such episodes.
+const FLAPPING: f64 = 0.2;
+const FLAPPING_EVERY_MS: u64 = 25_000;
 /// The longest time that a process continues after a disk fault.
 const STAYS_MS_MAX: u64 = 20_000;
 /// The longest duration of a fault.
@@ -71,7 +74,7 @@ pub(super) fn is_possible(kind: &str, world: &World) -> bool {
     match kind {
         "disk-replace" => replaceable(world).next().is_some(),
         "disk-restore" => world.brokers.len() > 1 && world.brokers[0].dir_count() > 1,
-        "segment-loss" | "fail-point" => world.brokers.len() > 1,
+        "segment-loss" | "fail-point" | "address-change" => world.brokers.len() > 1,
         kind if is_fail_point(kind) => world.brokers.len() > 1,
         kind => world.brokers.len() > 1 || !kind.starts_with("peer-"),
     }
@@ -136,6 +139,7 @@ pub fn interrupt_syncs(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
 fn probability(kind: &str) -> f64 {
     match kind {
         "write-stall" | "bad-start" | "accept-error" | "client-pause" | "segment-loss" => 0.15,
+        "peer-loss" | "address-change" => 0.2,
         "fail-point" => 0.25,
         // Few worlds can have it.
         "disk-restore" => 0.7,
@@ -146,7 +150,7 @@ fn probability(kind: &str) -> f64 {
 /// The time between two faults of a kind. Faults that make the broker unavailable for long are rarer.
 fn pause_ms(kind: &str, rng: &Stream) -> u64 {
     let mean = match kind {
-        "disk-error" | "disk-full" | "reconfigure" | "clock-drift" | "disk-slow" => 45_000,
+        "disk-error" | "disk-full" | "reconfigure" | "clock-drift" | "disk-slow" | "address-change" => 45_000,
         "disk-replace" | "kill" | "graceful-stop" | "power-loss" | "pause" | "disk-stall" | "log-stall"
         | "link-cut" | "peer-cut" | "client-crash" | "write-stall" | "accept-error" | "disk-restore" => {
             25_000
@@ -197,6 +201,7 @@ fn another(broker: usize, rng: &Stream, world: &World) -> usize {
 fn peer_fault(kind: &str, rng: &Stream, (broker, other): (usize, usize), for_ms: u64) -> Fault {
     match kind {
         "peer-slow" => Fault::PeerSlow { broker, other, factor: rng.range(2..100) as u32, for_ms },
+        "peer-loss" => Fault::PeerLoss { broker, other, percent: rng.range(1..40) as u32, for_ms },
         "peer-cut" => {
             let cut = [Direction::Both, Direction::ToBroker, Direction::FromBroker][rng.below(3) as usize];
             Fault::PeerCut { broker, other, cut, for_ms }
@@ -314,6 +319,26 @@ pub fn part(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
     });
 }
 
+/// In some clusters the link between two brokers, or all links of one, go down and up again and again, at about the pace of an election.
+pub fn flap(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
+    add_episodes(rng, world, faults, (FLAPPING, FLAPPING_EVERY_MS), |mut at_ms, faults| {
+        let broker = rng.below(world.brokers.len() as u64) as usize;
+        let only = rng.chance(0.5).then(|| another(broker, rng, world));
+        let others = (0..world.brokers.len())
+            .filter(|other| *other != broker && only.is_none_or(|only| only == *other));
+        for _ in 0..rng.range(4..12) {
+            let for_ms = rng.range(50..1_000);
+            let cut = |other| Timed {
+                at_ms,
+                fault: Fault::PeerCut { broker, other, cut: Direction::Both, for_ms },
+            };
+            faults.extend(others.clone().map(cut));
+            at_ms += for_ms + rng.range(50..1_000);
+        }
+        at_ms
+    });
+}
+
 /// A fault of this kind. It strikes `broker` for at most `for_ms`, as far as its kind has a broker and a duration.
 pub(super) fn fault(
     kind: &str,
@@ -402,6 +427,7 @@ fn other_fault(kind: &str, rng: &Stream, world: &World, broker: usize, for_ms: u
         "disk-restore" => {
             Fault::DiskRestore { broker, dir: dir_from(1), age_ms: for_ms, down_ms: rng.range(1_000..5_000) }
         }
+        "address-change" => Fault::AddressChange { broker, for_ms },
         "accept-error" => Fault::AcceptError { broker, for_ms: for_ms.min(5_000) },
         "peer-misresolved" => {
             let other = another(broker, rng, world);

@@ -172,7 +172,10 @@ impl Cluster {
             VersionChoice::Oldest => 0,
             VersionChoice::Any => [0, 1, 2, 3, 4, 99][self.rng.below(6) as usize],
         };
-        let broker = self.bootstrap.iter().position(|known| *known == addr).unwrap_or_default();
+        // A broker may have moved to another port.
+        let on_host = || self.bootstrap.iter().position(|known| known.ip() == addr.ip());
+        let broker =
+            self.bootstrap.iter().position(|known| *known == addr).or_else(on_host).unwrap_or_default();
         let connection = Arc::new(Connection::open(addr, broker, &self.who, version).await?);
         self.connections.insert(addr, connection.clone());
         Ok(connection)
