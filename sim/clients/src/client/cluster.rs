@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::{FindCoordinatorRequest, MetadataRequest};
+use kafka_protocol::messages::{FindCoordinatorRequest, MetadataRequest, ProduceResponse};
 use kafka_protocol::protocol::Request;
 use kafka_protocol::protocol::StrBytes;
 use norn_env::seeded::Stream as Rng;
@@ -16,6 +16,7 @@ use uuid::Uuid;
 
 use super::connection::{Connection, Identity};
 use super::error::CallError;
+use super::ProduceAnswer;
 use crate::check::{History, Span};
 
 /// The pause between attempts doubles from minimum to maximum.
@@ -46,6 +47,8 @@ pub struct Topic {
     pub id: Uuid,
     /// The leader of each partition; -1 for none.
     pub leaders: BTreeMap<i32, i32>,
+    /// Whether an error has named a new leader since the last retry.
+    has_new_leader: bool,
 }
 
 /// One client's view of the cluster, owned by a single task.
@@ -214,7 +217,10 @@ impl Cluster {
             false => 4,
         };
         let (response, _) = self.call(connection, floor, request).await?;
-        self.learn_brokers(&response.brokers);
+        response
+            .brokers
+            .iter()
+            .for_each(|broker| self.learn_broker(broker.node_id.0, &broker.host, broker.port));
         let Some(found) = response.topics.into_iter().find(|found| found.name.as_ref() == Some(&name)) else {
             return Ok(3);
         };
@@ -228,20 +234,41 @@ impl Cluster {
             }
             let old = self.topics.get(topic).map_or(Uuid::nil(), |old| old.id);
             let id = if found.topic_id.is_nil() { old } else { found.topic_id };
-            self.topics.insert(topic.to_owned(), Topic { id, leaders });
+            self.topics.insert(topic.to_owned(), Topic { id, leaders, has_new_leader: false });
             self.worked();
         }
         Ok(found.error_code)
     }
 
-    fn learn_brokers(
-        &mut self,
-        brokers: &[kafka_protocol::messages::metadata_response::MetadataResponseBroker],
-    ) {
-        for broker in brokers {
-            let Ok(ip) = broker.host.parse() else { continue };
-            let Ok(port) = u16::try_from(broker.port) else { continue };
-            self.brokers.insert(broker.node_id.0, SocketAddr::new(ip, port));
+    fn learn_broker(&mut self, node: i32, host: &str, port: i32) {
+        if let (Ok(ip), Ok(port)) = (host.parse(), u16::try_from(port)) {
+            self.brokers.insert(node, SocketAddr::new(ip, port));
+        }
+    }
+
+    /// The answers of a response for one topic. The client follows the new leaders that its errors name (KIP-951).
+    pub fn take_answers(&mut self, topic: &str, response: &ProduceResponse) -> Vec<ProduceAnswer> {
+        response
+            .node_endpoints
+            .iter()
+            .for_each(|node| self.learn_broker(node.node_id.0, &node.host, node.port));
+        if let Some(known) = self.topics.get_mut(topic) {
+            for part in response.responses.iter().flat_map(|topic| &topic.partition_responses) {
+                let newest = self.epochs.entry((known.id, part.index)).or_insert(-1);
+                if part.current_leader.leader_epoch > *newest {
+                    *newest = part.current_leader.leader_epoch;
+                    known.leaders.insert(part.index, part.current_leader.leader_id.0);
+                    known.has_new_leader = true;
+                }
+            }
+        }
+        ProduceAnswer::all(response)
+    }
+
+    /// Discards the metadata of a topic before a retry, unless an error has named a new leader.
+    pub fn prepare_retry(&mut self, topic: &str) {
+        if !self.topics.get_mut(topic).is_some_and(|known| std::mem::take(&mut known.has_new_leader)) {
+            self.forget(topic);
         }
     }
 

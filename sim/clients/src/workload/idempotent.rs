@@ -224,7 +224,7 @@ impl Producer<'_> {
             let deadline = self.actor.cluster.deadline();
             match pending.answer(deadline).await {
                 Ok((response, span)) => {
-                    let answers = ProduceAnswer::all(&response);
+                    let answers = self.actor.cluster.take_answers(topic, &response);
                     for batch in batches {
                         if let Err((batch, why)) = self.record_response(batch, &answers, span, &failed) {
                             failed.push(batch);
@@ -254,7 +254,7 @@ impl Producer<'_> {
         self.pending.extend(failed.into_iter().map(|batch| Batch { is_retry: true, ..batch }));
         self.pending.make_contiguous().sort_by_key(|batch| batch.number);
         if matches!(end, SessionEnd::Retry) {
-            self.actor.cluster.forget(topic);
+            self.actor.cluster.prepare_retry(topic);
         }
         end
     }
