@@ -1,60 +1,93 @@
-//! Assigns producer ids to clients (Kafka's `ProducerIdManager`). The controller allocates them to brokers in blocks.
+//! Assigns producer ids to clients (Kafka's `RPCProducerIdManager`). The controller allocates them to brokers in blocks.
+//!
+//! One task owns the block, and requests the next one before it is used up. So a producer gets its id without the controller.
 
-use std::sync::{Mutex, PoisonError};
+use std::ops::Range;
 
 use norn_core::controller::{Request, Response};
-use norn_env::clock::Instant;
-use norn_protocol::{
-    types::{NodeId, ProducerId},
-    ErrorCode,
+use norn_env::{
+    clock::{self, Duration, Instant},
+    task::{self, Handle},
 };
-use tracing::warn;
+use norn_protocol::{types::ProducerId, ErrorCode};
+use tokio::sync::{mpsc, oneshot};
+use tracing::{debug, warn};
 
 use crate::controller::Controller;
 
 /// The ids in a block, as in Kafka: one metadata change for every thousand producers.
 const BLOCK_LEN: i32 = 1000;
+/// The next block is requested when one in this many ids is left, as in Kafka.
+const LEFT_ONE_IN: i64 = 10;
+/// How long the controller may take to allocate a block, and the pause before the next attempt.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Callers whose requests the task has not taken yet. Further ones wait for space.
+const QUEUE: usize = 256;
 
 /// Assigns each id only once in the cluster.
 pub(crate) struct ProducerIds {
-    controller: Controller,
-    node: NodeId,
-    /// The unused rest of the current block: its first id, and the end of the block. Never locked across an await.
-    unused: Mutex<(i64, i64)>,
+    callers: mpsc::Sender<oneshot::Sender<ProducerId>>,
+    _task: Handle<()>,
 }
 
 impl ProducerIds {
-    pub fn new(controller: Controller, node: NodeId) -> Self {
-        ProducerIds { controller, node, unused: Mutex::new((0, 0)) }
+    /// Starts the task, which requests the first block at once.
+    pub fn start(controller: Controller) -> Self {
+        let (callers, queue) = mpsc::channel(QUEUE);
+        ProducerIds { callers, _task: task::spawn("producer ids", run(controller, queue)) }
     }
 
-    /// Returns the next id. If two callers find the block used up, both may request a new one, and some ids stay unused.
+    /// Returns the next id.
+    ///
+    /// # Errors
+    /// COORDINATOR_LOAD_IN_PROGRESS, which clients retry, if this broker has no block by the deadline.
     pub async fn next(&self, deadline: Instant) -> Result<ProducerId, ErrorCode> {
-        if let Some(id) = self.take_unused() {
-            return Ok(id);
-        }
-        let broker_epoch = self.controller.broker_epoch();
-        let request = Request::AllocateProducerIds { node: self.node, broker_epoch, count: BLOCK_LEN };
-        match self.controller.request(request, deadline).await {
-            Ok(Response::ProducerIds { first, count }) => {
-                let mut unused = self.unused.lock().unwrap_or_else(PoisonError::into_inner);
-                *unused = (first.0 + 1, first.0 + i64::from(count));
-                Ok(first)
-            }
-            Ok(_) => Err(ErrorCode::UnknownServerError),
-            Err(error) => {
-                warn!("a producer has to wait for its id, because the controller allocated no new ones: {error}");
-                Err(ErrorCode::CoordinatorLoadInProgress)
-            }
+        let (reply, id) = oneshot::channel();
+        let assigned = async {
+            self.callers.send(reply).await.ok()?;
+            id.await.ok()
+        };
+        let assigned = task::wait(|| "a block of producer ids".into(), clock::timeout_at(deadline, assigned));
+        assigned.await.ok().flatten().ok_or_else(|| {
+            warn!("a producer has to wait for its id, because the controller has allocated no new ones");
+            ErrorCode::CoordinatorLoadInProgress
+        })
+    }
+}
+
+async fn run(controller: Controller, mut callers: mpsc::Receiver<oneshot::Sender<ProducerId>>) {
+    let mut block = allocate(&controller).await;
+    loop {
+        let rest = block.end - ((block.end - block.start) / LEFT_ONE_IN).max(1);
+        assign(block.start..rest, &mut callers).await;
+        (block, ()) = futures::join!(allocate(&controller), assign(rest..block.end, &mut callers));
+    }
+}
+
+/// Returns when callers have taken all of these ids.
+async fn assign(mut ids: Range<i64>, callers: &mut mpsc::Receiver<oneshot::Sender<ProducerId>>) {
+    while !ids.is_empty() {
+        let caller = task::idle(|| "a producer that needs an id".into(), callers.recv()).await;
+        // The task ends together with the sender.
+        let Some(caller) = caller else { return std::future::pending().await };
+        // The caller may have timed out.
+        if caller.send(ProducerId(ids.start)).is_ok() {
+            ids.start += 1;
         }
     }
+}
 
-    fn take_unused(&self) -> Option<ProducerId> {
-        let mut unused = self.unused.lock().unwrap_or_else(PoisonError::into_inner);
-        let (next, end) = *unused;
-        (next < end).then(|| {
-            unused.0 += 1;
-            ProducerId(next)
-        })
+/// Requests a block until the controller allocates one.
+async fn allocate(controller: &Controller) -> Range<i64> {
+    let (node, broker_epoch) = (controller.node(), controller.broker_epoch());
+    let count = if norn_env::buggify!("a block of one producer id", 0.9) { 1 } else { BLOCK_LEN };
+    loop {
+        let request = Request::AllocateProducerIds { node, broker_epoch, count };
+        match controller.request(request, clock::now() + REQUEST_TIMEOUT).await {
+            Ok(Response::ProducerIds { first, count }) => return first.0..first.0 + i64::from(count),
+            other => debug!("the controller has allocated no producer ids: {other:?}"),
+        }
+        task::wait(|| "the next request for producer ids".into(), clock::sleep(RETRY_PAUSE)).await;
     }
 }

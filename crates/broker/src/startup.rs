@@ -231,7 +231,7 @@ fn context(
         replicas: Arc::new(replicas),
         coordinators: Arc::new(coordinators),
         data_dirs: Arc::new(DataDirs::new(&config.storage.log_dirs, &dirs.dirs)),
-        producer_ids: ProducerIds::new(controller.clone(), controller.node()),
+        producer_ids: ProducerIds::start(controller.clone()),
         controller,
         metrics: partitions.metrics.clone(),
         budgets,

@@ -8,7 +8,7 @@ use kafka_protocol::messages::{
     describe_quorum_response::{self, ReplicaState},
     elect_leaders_response::PartitionResult,
     fetch_request::{FetchPartition, FetchTopic},
-    CreateTopicsRequest, DescribeQuorumRequest, ElectLeadersRequest, FetchRequest,
+    CreateTopicsRequest, DescribeQuorumRequest, ElectLeadersRequest, FetchRequest, InitProducerIdRequest,
 };
 use norn_env::{
     clock,
@@ -89,6 +89,29 @@ fn each_of_three_nodes_creates_topics_and_all_know_them() {
         for node in nodes {
             node.stop().await;
         }
+    });
+}
+
+#[test]
+fn producer_ids_are_unique_and_need_no_controller_for_a_while() {
+    run(|| async {
+        let root = tempfile::tempdir().unwrap();
+        let mut nodes = start_three(root.path(), &voters()).await;
+        let request = InitProducerIdRequest::default().with_transactional_id(None);
+        let mut ids = std::collections::BTreeSet::new();
+        let mut take_ids = async |node: &Node, count| {
+            let mut client = node.connect().await;
+            for _ in 0..count {
+                let response = client.ask(4, &request).await;
+                assert!(response.error_code == 0 && ids.insert(response.producer_id.0), "{response:?}");
+            }
+        };
+        take_ids(&nodes[1], 1).await;
+        take_ids(&nodes[0], 950).await;
+        // The request for the next block came before this one.
+        create_replicated(&nodes[0], "t", 1).await;
+        nodes.truncate(1);
+        take_ids(&nodes[0], 1_000).await;
     });
 }
 
