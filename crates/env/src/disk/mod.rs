@@ -157,7 +157,12 @@ impl Disk {
     pub async fn replace_file(&self, path: &str, content: Vec<Bytes>) -> io::Result<()> {
         let path = relative(path)?;
         let temporary = format!("{path}{TEMPORARY_SUFFIX}");
-        self.wait("replace", path, self.back.replace_file(path, &temporary, content)).await
+        let replaced = self.wait("replace", path, self.back.replace_file(path, &temporary, content)).await;
+        if replaced.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
+            // A process goes on after a full disk. After other errors the next start removes the temporary file.
+            let _ = self.remove(&temporary).await;
+        }
+        replaced
     }
 
     /// The content of the file at `path`; `None` if there is no such file.
