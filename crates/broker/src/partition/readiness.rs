@@ -54,17 +54,19 @@ async fn all_lead(image: &Image, node: NodeId, partitions: &PartitionTable) {
     }
 }
 
-/// Waits until this node leads all partitions of these topics whose leader it is in the image.
+/// Waits until this node leads all partitions of these topics whose leader it is in the latest image, or until they are deleted.
 pub(crate) async fn wait_until_topics_led(
-    image: &Image,
+    images: watch::Receiver<Arc<Image>>,
     node: NodeId,
     mut partitions: watch::Receiver<Arc<PartitionTable>>,
     topics: impl IntoIterator<Item = TopicId>,
 ) {
-    let changes = Arc::new(ReadySet::default());
+    let (image, changes) = (images.borrow().clone(), Arc::new(ReadySet::default()));
     for topic in topics.into_iter().filter_map(|id| image.topic(id)) {
         for (index, assigned) in topic.partitions().filter(|(_, assigned)| assigned.leader == Some(node)) {
-            let open = partitions.wait_for(|table| table.is_open_or_offline(topic.id, index.0));
+            let open = partitions.wait_for(|table| {
+                table.is_open_or_offline(topic.id, index.0) || images.borrow().topic(topic.id).is_none()
+            });
             let Ok(table) = open.await.map(|table| table.clone()) else { return };
             if let Ok(partition) = table.resolve(None, topic.id, index.0) {
                 wait_until_leads(&partition, assigned, &changes).await;

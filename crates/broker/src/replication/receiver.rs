@@ -66,17 +66,11 @@ impl Receiver {
     /// Waits until this broker leads those partitions of the topics that the metadata log gives it up to this index.
     pub async fn wait_until_led(&self, topics: Vec<TopicId>, applied: u64) {
         let mut images = self.connections.images.clone();
-        let Ok(image) = images.wait_for(|image| image.applied() >= applied).await.map(|image| image.clone())
-        else {
+        if images.wait_for(|image| image.applied() >= applied).await.is_err() {
             return;
-        };
-        wait_until_topics_led(
-            &image,
-            self.connections.identity.node,
-            self.connections.partitions.clone(),
-            topics,
-        )
-        .await;
+        }
+        let Connections { identity, partitions, .. } = &self.connections;
+        wait_until_topics_led(images, identity.node, partitions.clone(), topics).await;
     }
 
     /// Reads the committed batches from `offset` on, for a replica on another broker that has lost them. Empty if the replica
