@@ -264,6 +264,7 @@ struct ReplicationMetrics {
     isr_shrinks: Counter,
     isr_expands: Counter,
     elections: Counter,
+    unclean_elections: Counter,
 }
 
 impl ReplicationMetrics {
@@ -284,6 +285,13 @@ impl ReplicationMetrics {
         r.register(format!("{replicas}isrexpands"), expands, self.isr_expands.clone());
         let elections = "Times that this broker has become a partition's leader";
         r.register("norn_leader_elections", elections, self.elections.clone());
+        let unclean =
+            "Times that this broker has become a partition's leader although it may lack committed records";
+        r.register(
+            "kafka_controller_controllerstats_uncleanleaderelections",
+            unclean,
+            self.unclean_elections.clone(),
+        );
         let lag = "Records of partitions led here that followers have not acknowledged";
         r.register("norn_replication_lag_records", lag, self.lag.clone());
     }
@@ -308,7 +316,10 @@ impl ReplicationMetrics {
                     self.isr_expands.inc();
                 }
             }
-            (_, Some(_)) => _ = self.elections.inc(),
+            (_, Some(now)) => {
+                self.elections.inc();
+                self.unclean_elections.inc_by(now.is_unclean.into());
+            }
             (_, None) => {}
         }
     }

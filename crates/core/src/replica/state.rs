@@ -95,6 +95,8 @@ pub struct Replication {
     pub has_min_isr: bool,
     /// Records that followers have not acknowledged, added up over all followers.
     pub lag: i64,
+    /// Whether the epoch began with an unclean election.
+    pub is_unclean: bool,
 }
 
 /// What a replica has and does at one moment, for checks across all replicas.
@@ -173,6 +175,7 @@ impl Replica {
             in_sync: partition.isr.len(),
             has_min_isr: self.shared.has_min_isr(),
             lag: leader.lag(&self.shared.log),
+            is_unclean: partition.last_unclean_epoch == leader.epoch(),
         })
     }
 
