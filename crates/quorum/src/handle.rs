@@ -128,7 +128,8 @@ impl Quorum {
         let (reply, answer) = oneshot::channel();
         permit.send(Read { deadline, reply });
         let answer = task::wait(|| "quorum: a read".to_owned(), clock::timeout_at(deadline, answer));
-        match answer.await {
+        let leader = || self.status.borrow().leader.map(|leader| leader as i32).into_iter().collect();
+        match answer.on_nodes(leader).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_)) => Err(ReadError::Stopped),
             Err(_) => Err(ReadError::DeadlineExceeded),

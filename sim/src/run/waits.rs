@@ -1,14 +1,21 @@
-//! The wait-for report of a world.
+//! The wait-for report of a world: how nodes wait for each other, and what each task waits for.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 use norn_env::sim::node;
-use norn_env::wait_report::{snapshot, summarise};
+use norn_env::wait_report::{snapshot, summarise, TaskWait};
 
 /// The lines of the report that show the cause and the tasks next to it.
 const CULPRITS: usize = 8;
+/// A shorter wait for another node is normal. Most have deadlines, and begin again every few seconds.
+const HELD_UP_AFTER: Duration = Duration::from_millis(100);
 
-/// The current waits of all nodes, one line for each kind, with the most important first.
+/// The chains of waits from node to node, and then the current waits of all nodes: one line for each kind, with the most important first.
 pub async fn lines() -> Vec<String> {
-    summarise(snapshot().await)
+    let waits = snapshot().await;
+    [chains(&waits), summarise(waits)].concat()
 }
 
 /// The most important waits of one node.
@@ -16,4 +23,102 @@ pub async fn culprits(node: u64) -> String {
     let (mut waits, name) = (snapshot().await, node::name(node));
     waits.retain(|wait| wait.node == name);
     summarise(waits).into_iter().take(CULPRITS).collect::<Vec<_>>().join("\n")
+}
+
+/// A wait of one node for another.
+#[derive(Clone)]
+struct Edge<'a> {
+    wait: &'a TaskWait,
+    to: String,
+}
+
+/// Follows the oldest wait of each node for another one, until a node waits for none, or the waits form a cycle. A chain that would
+/// add no broker to the report is left out.
+fn chains(waits: &[TaskWait]) -> Vec<String> {
+    let held_up = waits.iter().filter(|wait| !wait.is_idle && wait.age >= HELD_UP_AFTER);
+    let edges = held_up
+        .flat_map(|wait| wait.on_nodes.iter().map(move |id| Edge { wait, to: format!("broker-{id}") }));
+    let mut edges: Vec<Edge> = edges.filter(|edge| edge.to != edge.wait.node).collect();
+    // A chain begins best at a client, for which nobody waits.
+    edges.sort_by_key(|edge| (edge.wait.node.starts_with("broker-"), Reverse(edge.wait.age)));
+    let (mut lines, mut shown) = (vec![], BTreeSet::new());
+    for first in &edges {
+        if shown.contains(&first.to) {
+            continue;
+        }
+        let mut chain = vec![first];
+        let is_cycle = loop {
+            let at = &chain[chain.len() - 1].to;
+            shown.insert(at.clone());
+            if chain.iter().any(|edge| edge.wait.node == *at) {
+                break true;
+            }
+            let Some(next) = edges.iter().find(|edge| edge.wait.node == *at) else { break false };
+            chain.push(next);
+        };
+        lines.extend(describe(&chain, is_cycle, waits));
+    }
+    lines
+}
+
+/// A line with the nodes of a chain, and one for each of its waits. The last node of an open chain has its most important one.
+fn describe(chain: &[&Edge], is_cycle: bool, waits: &[TaskWait]) -> Vec<String> {
+    let nodes: Vec<&str> = chain.iter().map(|edge| &*edge.wait.node).collect();
+    let last = &chain[chain.len() - 1].to;
+    let mut steps: Vec<String> = chain.iter().flat_map(|edge| summarise(vec![edge.wait.clone()])).collect();
+    if !is_cycle {
+        let of_last = summarise(waits.iter().filter(|wait| wait.node == *last).cloned().collect());
+        steps.push(match of_last.into_iter().next() {
+            None => format!("{last} has no process"),
+            Some(line) if line.starts_with("idle") => format!("{last} waits only for work"),
+            Some(line) => line,
+        });
+    }
+    let title = format!("{}   {} -> {last}", if is_cycle { "cycle" } else { "chain" }, nodes.join(" -> "));
+    [title].into_iter().chain(steps.iter().map(|step| format!("    {step}"))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::panic::Location;
+
+    use super::*;
+
+    fn wait(node: &str, what: &str, on_nodes: &[i32], age_ms: u64) -> TaskWait {
+        TaskWait {
+            node: node.to_owned(),
+            task: "task".to_owned(),
+            spawned_at: Location::caller(),
+            waits_at: Some(Location::caller()),
+            waits_for: Some(what.to_owned()),
+            on_nodes: on_nodes.to_vec(),
+            is_idle: false,
+            age: Duration::from_millis(age_ms),
+        }
+    }
+
+    #[test]
+    fn a_cycle_is_shown_once_from_a_client_on() {
+        let lines = chains(&[
+            wait("broker-1", "an ack", &[3], 9_000),
+            wait("broker-1", "a call", &[2], 50),
+            wait("broker-3", "a call", &[1], 4_000),
+            wait("client-0", "Produce", &[1], 2_000),
+            wait("client-1", "Produce", &[3], 1_000),
+        ]);
+        assert_eq!(lines[0], "cycle   client-0 -> broker-1 -> broker-3 -> broker-1");
+        assert!(lines.len() == 4 && lines[3].contains("broker-3: task waits for a call"), "{lines:#?}");
+    }
+
+    #[test]
+    fn a_chain_ends_with_what_its_last_node_waits_for() {
+        let lines = chains(&[
+            wait("broker-1", "an ack", &[2, 3], 9_000),
+            wait("broker-2", "a permit", &[], 9_000),
+            wait("broker-2", "disk: sync", &[], 8_000),
+        ]);
+        assert_eq!(lines[0], "chain   broker-1 -> broker-2");
+        assert!(lines[2].contains("broker-2: task waits for disk: sync"), "{lines:#?}");
+        assert_eq!(lines[5], "    broker-3 has no process");
+    }
 }

@@ -205,7 +205,7 @@ impl PartitionState {
             end = self.repairs.search_ended(), if self.repairs.is_searching() => self.search_ended(end),
             _ = clock::sleep_until(deadline.unwrap_or_else(clock::now)), if deadline.is_some() => self.tick(),
             // Only for the wait-for report: the other arms bring what pending acks wait for.
-            () = task::wait(|| self.replica.describe_pending(), std::future::pending()), if self.replica.waiting() > 0 => {}
+            () = pending_acks(&self.replica), if self.replica.waiting() > 0 => {}
         }
     }
 
@@ -459,4 +459,10 @@ async fn next_synced(syncs: &mut FuturesOrdered<SyncTicket>) -> Result<Offset, S
         Some(synced) => synced,
         None => std::future::pending().await,
     }
+}
+
+/// Shows in the wait-for report what the pending acks wait for. Pending forever.
+fn pending_acks(replica: &Replica) -> impl Future<Output = ()> + '_ {
+    let followers = || replica.awaited_followers().iter().map(|node| node.0).collect();
+    task::wait(|| replica.describe_pending(), std::future::pending()).on_nodes(followers)
 }

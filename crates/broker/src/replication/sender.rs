@@ -185,7 +185,7 @@ async fn send_all(
             push(append, &mut frames, &mut backlogs, context).await;
         }
         let sent = async { frames.frames.is_empty() || writer.send(frames).await.is_ok() };
-        if !task::wait(|| format!("the connection to node {node}"), sent).await {
+        if !task::wait(|| format!("the connection to node {node}"), sent).on_nodes(|| vec![node.0]).await {
             return;
         }
     }

@@ -165,8 +165,9 @@ impl Clients {
             let codec = ProstCodec::<Asked, Answered>::default();
             grpc.unary(request, PathAndQuery::from_static(method), codec).await
         };
-        match task::wait(|| format!("node {node} to answer a call"), clock::timeout_at(deadline, call)).await
-        {
+        let answered =
+            task::wait(|| format!("node {node} to answer a call"), clock::timeout_at(deadline, call));
+        match answered.on_nodes(|| vec![node.0]).await {
             Ok(Err(status)) if status.code() == MISDIRECTED => {
                 norn_env::sometimes!("call reaches another node");
                 // The next call resolves the name again.

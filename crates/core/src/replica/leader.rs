@@ -86,12 +86,20 @@ impl Leader {
             }
         });
         format!(
-            "the ISR to flush up to offset {} in leader epoch {}: it has {}{}",
+            "the ISR to flush up to offset {} in leader epoch {}, at the high watermark {}: it has {}{}",
             shared.log.end,
             self.lead.epoch,
+            shared.log.high_watermark,
             flushed.collect::<Vec<_>>().join(", "),
             if shared.has_min_isr() { "" } else { ", and is below min.insync.replicas" },
         )
+    }
+
+    /// The members of the maximal ISR that have flushed nothing beyond the high watermark.
+    pub fn awaited_followers(&self, shared: &Shared) -> Vec<NodeId> {
+        let is_behind = |follower: &Progress| follower.flushed <= Some(shared.log.high_watermark);
+        let members = shared.isr().copied().chain(self.isr_requests.added());
+        members.filter(|node| self.followers.get(node).is_some_and(is_behind)).collect()
     }
 
     pub fn epoch(&self) -> LeaderEpoch {

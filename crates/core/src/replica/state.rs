@@ -206,6 +206,11 @@ impl Replica {
         self.leader().map(|leader| leader.describe_pending(&self.shared)).unwrap_or_default()
     }
 
+    /// The followers whose acknowledgements the high watermark waits for. Empty unless this replica leads.
+    pub fn awaited_followers(&self) -> Vec<NodeId> {
+        self.leader().map(|leader| leader.awaited_followers(&self.shared)).unwrap_or_default()
+    }
+
     /// When [`Event::Tick`] is due.
     pub fn next_deadline(&self) -> Option<Instant> {
         match &self.role {

@@ -36,6 +36,8 @@ pub struct TaskWait {
     pub waits_at: Option<&'static Location<'static>>,
     /// The description of the wait; `None` if the task has named no wait, or did not run to describe it.
     pub waits_for: Option<String>,
+    /// The ids of the nodes that have to act for the wait to end ([`Wait::on_nodes`]).
+    pub on_nodes: Vec<i32>,
     /// Whether the task only waits for work ([`crate::task::idle`]), or has named no wait.
     pub is_idle: bool,
     /// The time since the wait began; without a named wait, since the task last ran.
@@ -55,9 +57,12 @@ pub async fn snapshot() -> Vec<TaskWait> {
     }
     let answered = questions.into_iter().filter_map(|(wait, answer)| {
         let is_pending = Arc::strong_count(&answer) > 1;
-        let waits_for = answer.get().cloned();
-        (is_pending || waits_for.is_some() || wait.waits_at.is_none())
-            .then_some(TaskWait { waits_for, ..wait })
+        let (waits_for, on_nodes) = answer.get().cloned().unzip();
+        (is_pending || waits_for.is_some() || wait.waits_at.is_none()).then_some(TaskWait {
+            waits_for,
+            on_nodes: on_nodes.unwrap_or_default(),
+            ..wait
+        })
     });
     answered.collect()
 }

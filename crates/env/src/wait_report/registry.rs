@@ -18,8 +18,8 @@ thread_local! {
     static CURRENT: RefCell<Option<Arc<Task>>> = const { RefCell::new(None) };
 }
 
-/// Where a wait writes its description for one reader.
-pub(super) type Answer = Arc<OnceLock<String>>;
+/// Where a wait writes its description, and the nodes that it waits on, for one reader.
+pub(super) type Answer = Arc<OnceLock<(String, Vec<i32>)>>;
 
 /// The tasks of a process, or of a simulated world.
 #[derive(Default)]
@@ -76,6 +76,7 @@ impl Task {
             spawned_at: self.spawned_at,
             waits_at,
             waits_for: None,
+            on_nodes: vec![],
             is_idle,
             age: lived.saturating_sub(Duration::from_nanos(since_ns)),
         };

@@ -74,6 +74,7 @@ mod tests {
             spawned_at: Location::caller(),
             waits_at: Some(Location::caller()),
             waits_for: Some(what.to_owned()),
+            on_nodes: vec![],
             is_idle: false,
             age: Duration::from_secs(age_s),
         }

@@ -254,7 +254,8 @@ impl<R: Request> Pending<'_, R> {
     pub async fn answer(self, deadline: Instant) -> Result<(R::Response, Span), CallError> {
         let who = &self.connection.who;
         let what = || name(R::KEY, self.version);
-        let reply = task::wait(what, clock::timeout_at(deadline, self.reply)).await;
+        let node = || vec![self.connection.broker as i32 + 1];
+        let reply = task::wait(what, clock::timeout_at(deadline, self.reply)).on_nodes(node).await;
         let span = who.history.since(self.sent);
         let ended = match &reply {
             Ok(Ok(_)) => "",
