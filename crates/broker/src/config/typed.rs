@@ -100,6 +100,10 @@ pub struct Storage {
     pub reserve_bytes: u64,
     /// How long a write or a sync may take before the disk counts as stalled.
     pub stall_timeout: Duration,
+    /// How many times slower than those of the other replicas a disk may be; 0 for no limit.
+    pub slow_factor: u32,
+    /// How long a write of the metadata log may take before this node gives up its part in the quorum.
+    pub metadata_stall_timeout: Duration,
     /// The length of each file in a data directory's journal.
     pub journal_file_bytes: u64,
     /// The number of metadata commands between two snapshots.
@@ -209,6 +213,8 @@ impl Config {
                 min_free_bytes: v.number("log.dir.min.free.bytes") as u64,
                 reserve_bytes: v.number("internal.reserve.bytes") as u64,
                 stall_timeout: v.millis("log.dir.stall.timeout.ms"),
+                slow_factor: v.number("log.dir.slow.factor") as u32,
+                metadata_stall_timeout: v.millis("metadata.log.stall.timeout.ms"),
                 journal_file_bytes: v.number("internal.journal.file.bytes") as u64,
                 metadata_snapshot_entries: v.number("internal.metadata.snapshot.entries") as u64,
             },

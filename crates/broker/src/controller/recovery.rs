@@ -70,6 +70,7 @@ pub(crate) async fn recover(
     let quorum_config = QuorumConfig {
         snapshot_entries,
         tail_entries: snapshot_entries / SNAPSHOT_TO_TAIL,
+        write_stall_timeout: config.storage.metadata_stall_timeout,
         had_log: had_metadata(dirs, &logs, config.quorum.is_none()),
         ..QuorumConfig::new(config.node_id as u64, dirs[0].meta().directory_id)
     };

@@ -94,6 +94,14 @@ impl PartitionState {
             Action::DeleteRecords { start } => {
                 self.log_updates.orders.push(LogOrder::DeleteRecords { start });
             }
+            Action::ReportSlowDisk { time, others } => {
+                norn_env::sometimes!("disk is slower than those of the other replicas");
+                warn!(
+                    log = %self.id,
+                    "the disk is slow: it flushes records in {time:?}, and those of the other replicas in {others:?}. This replica \
+                     leaves the ISR while enough others are in it; check the disk, or raise log.dir.slow.factor"
+                );
+            }
             Action::TakeOffline(reason) => self.take_offline(&reason),
             other => unreachable!("{other:?} concerns this node alone"),
         }

@@ -34,18 +34,21 @@ pub(super) fn log_config(config: &TopicConfig) -> LogConfig {
 
 /// The broker's settings that apply to all of its replicas.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ReplicaTimeouts {
+pub(super) struct ReplicaLimits {
     /// `log.dir.stall.timeout.ms`, after which a leader resigns if its disk does not respond.
     pub stall: Duration,
     /// `replica.lag.time.max.ms`, after which a follower that lags leaves the ISR.
     pub lag: Duration,
+    /// `log.dir.slow.factor`, by which a disk may be slower than those of the other replicas.
+    pub slow_factor: u32,
 }
 
-pub(super) fn replica_settings(config: &TopicConfig, timeouts: ReplicaTimeouts) -> Settings {
+pub(super) fn replica_settings(config: &TopicConfig, limits: ReplicaLimits) -> Settings {
     Settings {
         flush_mode: config.flush_mode,
         min_insync_replicas: config.min_insync_replicas.max(1) as usize,
-        lag_time_max: timeouts.lag,
-        write_time_max: timeouts.stall,
+        lag_time_max: limits.lag,
+        write_time_max: limits.stall,
+        slow_disk_factor: limits.slow_factor,
     }
 }

@@ -31,7 +31,7 @@ use super::{
     pending_acks::PendingAcks,
     repair::Repairs,
     replication::{Altering, LogOrder},
-    settings::{replica_settings, ReplicaTimeouts},
+    settings::{replica_settings, ReplicaLimits},
     stall::{Stall, StallDetector},
     view::{PublishedView, View},
 };
@@ -60,7 +60,7 @@ pub(super) struct StateSetup {
     pub controller: Controller,
     pub metrics: Arc<Metrics>,
     pub free_space: FreeSpace,
-    pub timeouts: ReplicaTimeouts,
+    pub limits: ReplicaLimits,
     pub links: Links,
 }
 
@@ -99,7 +99,7 @@ pub(super) struct PartitionState {
     actions: Vec<Action>,
     syncs: FuturesOrdered<SyncTicket>,
     stalls: StallDetector,
-    timeouts: ReplicaTimeouts,
+    limits: ReplicaLimits,
     /// An assignment that starts a leader epoch, deferred until the write in progress ends.
     pub(super) deferred_assignment: Option<Arc<metadata::Partition>>,
     /// Connections to other replicas.
@@ -129,7 +129,7 @@ impl PartitionState {
     /// The state of a partition whose log was just opened.
     pub fn new(setup: StateSetup, log: &PartitionLog) -> Self {
         norn_env::observe!(Observation::Replica(setup.id.clone(), ReplicaObservation::Opened));
-        let settings = replica_settings(&setup.config, setup.timeouts);
+        let settings = replica_settings(&setup.config, setup.limits);
         PartitionState {
             replica: Replica::new(setup.node, settings, opened_log(log)),
             id: setup.id,
@@ -140,9 +140,9 @@ impl PartitionState {
             published: setup.published,
             controller: setup.controller,
             count: PartitionCount::new(setup.metrics.clone()),
-            stalls: StallDetector::new(setup.timeouts.stall, setup.metrics.clone()),
+            stalls: StallDetector::new(setup.limits.stall, setup.metrics.clone()),
             free_space: setup.free_space,
-            timeouts: setup.timeouts,
+            limits: setup.limits,
             metrics: setup.metrics,
             log_snapshot: log.snapshot(log.start()),
             log_is_busy: false,
@@ -231,7 +231,7 @@ impl PartitionState {
             self.config = *config;
             self.log_updates.config = true;
             self.view_is_stale = true;
-            self.step(Event::Configured(replica_settings(&self.config, self.timeouts)));
+            self.step(Event::Configured(replica_settings(&self.config, self.limits)));
         }
         if let Some(partition) = assignment {
             self.assign(partition);

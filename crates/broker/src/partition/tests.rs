@@ -31,7 +31,7 @@ use super::{
     control_mailbox::ControlMailbox,
     message::{CoordinatorIncarnation, Message, Origin, Produce, Produced, QUEUE_LEN},
     replication::LogOrder,
-    settings::{log_config, ReplicaTimeouts},
+    settings::{log_config, ReplicaLimits},
     state::{PartitionState, StateSetup},
     view::{PublishedView, View},
     Acks, Partition,
@@ -155,7 +155,11 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
         metrics: Metrics::new(HANDLED),
         free_space: FreeSpace::new(0),
         links: Links::default(),
-        timeouts: ReplicaTimeouts { stall: Duration::from_secs(10), lag: Duration::from_secs(30) },
+        limits: ReplicaLimits {
+            stall: Duration::from_secs(10),
+            lag: Duration::from_secs(30),
+            slow_factor: 10,
+        },
     };
     let setup = ActorSetup {
         log,

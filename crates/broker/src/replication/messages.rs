@@ -1,11 +1,11 @@
 //! The frames of a replication connection: messages between replicas with tagged fields, followed by the records of an Append.
 
-use std::io;
+use std::{io, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use norn_core::{
     metadata::PartitionEpoch,
-    replica::{Append, Body, EpochEnd, EpochStart, Message, OpenId},
+    replica::{Append, Body, DiskReport, EpochEnd, EpochStart, Message, OpenId},
 };
 use norn_protocol::{
     batch::Batch,
@@ -54,6 +54,11 @@ struct MessageFields {
     high_watermark: i64,
     #[prost(int64, tag = "9")]
     log_start: i64,
+    /// The sender's own disk time in an Ack, and that of the others in an Append.
+    #[prost(uint32, optional, tag = "10")]
+    disk_time_us: Option<u32>,
+    #[prost(uint32, optional, tag = "11")]
+    slow_for_us: Option<u32>,
 }
 
 const OPEN: u32 = 1;
@@ -70,6 +75,14 @@ const STALLED: u32 = 11;
 
 fn invalid(what: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.into())
+}
+
+fn to_us(time: Option<Duration>) -> Option<u32> {
+    time.map(|time| u32::try_from(time.as_micros()).unwrap_or(u32::MAX))
+}
+
+fn from_us(us: Option<u32>) -> Option<Duration> {
+    us.map(|us| Duration::from_micros(us.into()))
 }
 
 impl Identity {
@@ -128,9 +141,11 @@ pub(super) fn encode((topic, partition): (TopicId, i32), message: &Message, reco
             fields.kind = APPEND;
             (fields.epoch, fields.offset) = position(&append.prev);
             (fields.high_watermark, fields.log_start) = (append.high_watermark.0, append.log_start.0);
+            fields.disk_time_us = to_us(append.others_disk_time);
         }
         Body::Mismatch => fields.kind = MISMATCH,
-        Body::Ack { flushed, log_start } => {
+        Body::Ack { flushed, log_start, disk } => {
+            (fields.disk_time_us, fields.slow_for_us) = (to_us(disk.time), to_us(disk.slow_for));
             (fields.kind, fields.offset, fields.log_start) = (ACK, flushed.0, log_start.0);
         }
     }
@@ -168,10 +183,15 @@ pub(super) fn decode(mut frame: Bytes) -> io::Result<Received> {
         DIVERGED => Body::Diverged { common: position },
         APPEND => {
             batches = Batch::split_all(frame).map_err(|error| invalid(error.to_string()))?;
-            Body::Append(append(position, &batches, Offset(fields.high_watermark), Offset(fields.log_start))?)
+            let append = append(position, &batches, Offset(fields.high_watermark), Offset(fields.log_start))?;
+            Body::Append(Append { others_disk_time: from_us(fields.disk_time_us), ..append })
         }
         MISMATCH => Body::Mismatch,
-        ACK => Body::Ack { flushed: Offset(fields.offset), log_start: Offset(fields.log_start) },
+        ACK => {
+            let disk =
+                DiskReport { time: from_us(fields.disk_time_us), slow_for: from_us(fields.slow_for_us) };
+            Body::Ack { flushed: Offset(fields.offset), log_start: Offset(fields.log_start), disk }
+        }
         kind => return Err(invalid(format!("a message of the unknown kind {kind}: upgrade this node"))),
     };
     Ok(Received { partition: (TopicId(topic), fields.partition), message: Message { id, body }, batches })
@@ -195,7 +215,7 @@ fn append(
         }
         end = batch.header.next_offset();
     }
-    Ok(Append { prev, end, epochs, high_watermark, log_start })
+    Ok(Append { prev, end, epochs, high_watermark, log_start, others_disk_time: None })
 }
 
 #[cfg(test)]
@@ -216,6 +236,7 @@ mod tests {
     fn each_message_reads_back_as_written() {
         let at = EpochEnd { epoch: LeaderEpoch::NONE, end: Offset(9) };
         let partition_epoch = PartitionEpoch(4);
+        let disk = DiskReport { time: Some(Duration::ZERO), slow_for: Some(Duration::from_secs(20)) };
         for body in [
             Body::Open { partition_epoch },
             Body::Stale { leader_epoch: LeaderEpoch(8) },
@@ -226,7 +247,8 @@ mod tests {
             Body::Ready { last: at },
             Body::Diverged { common: at },
             Body::Mismatch,
-            Body::Ack { flushed: Offset(9), log_start: Offset(2) },
+            Body::Ack { flushed: Offset(9), log_start: Offset(2), disk: DiskReport::default() },
+            Body::Ack { flushed: Offset(9), log_start: Offset(2), disk },
         ] {
             read_back(body, &[]);
         }
@@ -244,6 +266,7 @@ mod tests {
             epochs: vec![EpochStart { epoch: LeaderEpoch(2), start: Offset(12) }],
             high_watermark: Offset(5),
             log_start: Offset(3),
+            others_disk_time: Some(Duration::from_micros(350)),
         };
         let records = [at(10, 1), at(12, 2), at(14, 2)].concat();
         assert_eq!(read_back(Body::Append(append), &records).batches.len(), 3);

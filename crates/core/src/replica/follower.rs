@@ -91,7 +91,7 @@ impl Follower {
                 let (flushed, log_start) = (shared.flushed_offset(), shared.log.start);
                 if *acknowledged != Some((flushed, log_start)) {
                     *acknowledged = Some((flushed, log_start));
-                    exchange.send(Body::Ack { flushed, log_start }, actions);
+                    exchange.send(Body::Ack { flushed, log_start, disk: shared.disk.report(now) }, actions);
                 }
             }
             _ => {}
@@ -162,6 +162,9 @@ impl Exchange {
             Stage::Replicating { acknowledged, .. } => acknowledged,
             _ => None,
         };
+        // A replica that catches up writes far more at once than the others do.
+        let is_compared = shared.disk.is_slow(now) || shared.isr().any(|node| *node == shared.node);
+        shared.disk.others = append.others_disk_time.filter(|_| is_compared);
         let mut appending = None;
         if append.end > append.prev.end {
             // An epoch that this replica led without a record would claim those that follow.

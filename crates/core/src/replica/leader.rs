@@ -1,7 +1,7 @@
 //! The leader's role: replicates to followers, advances the high watermark, maintains the ISR, and answers pending requests.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 use norn_protocol::ErrorCode;
@@ -15,6 +15,9 @@ use super::pending::PendingAcks;
 use super::progress::{Lead, Progress};
 use super::state::Shared;
 use crate::metadata::{Partition, KNOWN_MEMBER};
+
+/// A replica with a slow disk stays in the ISR rather than leave fewer, whatever `min.insync.replicas` permits.
+const REPLICAS_BESIDE_SLOW_MIN: usize = 2;
 
 /// The state of one leader epoch.
 #[derive(Clone, Debug)]
@@ -33,7 +36,7 @@ pub(super) struct Leader {
     until_deleted: PendingAcks,
     /// When the high watermark no longer waits for replicas that are about to join the ISR; `None` if it does not.
     waits_for_joiners_until: Option<Instant>,
-    /// Whether this leader has resigned because its disk hangs. It leads on until the image shows another leader.
+    /// Whether this leader has resigned because its disk hangs or is slow. It leads on until the image shows another leader.
     has_resigned: bool,
 }
 
@@ -205,6 +208,7 @@ impl Leader {
         let pending = [&self.until_durable, &self.until_committed, &self.until_deleted];
         let acks = pending.into_iter().filter_map(PendingAcks::next_deadline);
         let retries = self.followers.values().filter_map(Progress::retry_at);
+        let retries = retries.chain(self.followers.values().filter_map(|follower| follower.slow_until));
         let isr = [self.isr_requests.next_deadline(), self.next_lag(shared), self.resigns_at(shared)];
         acks.chain(retries).chain(isr.into_iter().flatten()).chain(self.waits_for_joiners_until).min()
     }
@@ -234,10 +238,51 @@ impl Leader {
             }
         }
         self.answer(shared, actions);
-        for follower in self.followers.values_mut() {
-            follower.replicate(self.lead, &shared.log, now, actions);
+        self.replicate(shared, now, actions);
+        if !self.has_resigned && self.is_spared(shared.node, shared, now) {
+            self.has_resigned = true;
+            actions.push(Action::Resign { epoch: self.lead.epoch, is_offline: false });
         }
         self.alter_isr(shared, now, actions);
+    }
+
+    /// Sends followers what they lack. Each replica learns the longest disk time of the others in sync, and so does this one.
+    fn replicate(&mut self, shared: &mut Shared, now: Instant, actions: &mut Vec<Action>) {
+        // An unknown time counts as the longest.
+        let time_of =
+            |node| self.followers.get(&node).map_or(shared.disk.time, |follower| follower.disk_time);
+        let times = shared.isr().map(|node| (time_of(*node).unwrap_or(Duration::MAX), *node));
+        let [longest, second] =
+            times.map(Some).fold([None; 2], |[a, b], time| [a.max(time), b.max(a.min(time))]);
+        let others = |node| {
+            let longest = longest.filter(|(_, of)| *of != node).or(second);
+            longest.map(|(time, _)| time).filter(|time| *time < Duration::MAX)
+        };
+        shared.disk.others = others(shared.node);
+        for (node, follower) in &mut self.followers {
+            follower.replicate(self.lead, &shared.log, others(*node), now, actions);
+        }
+    }
+
+    /// Whether a replica belongs outside the ISR because of its slow disk: enough others are in it. The replica still gets all records.
+    ///
+    /// A member leaves only on a recent verdict, and only for replicas that have shown to be there. Otherwise, of disks that stalled
+    /// together, the one whose verdict ends last would have to leave.
+    fn is_spared(&self, node: NodeId, shared: &Shared, now: Instant) -> bool {
+        let slow_until =
+            |node| self.followers.get(&node).map_or(shared.disk.slow_until, |follower| follower.slow_until);
+        let Some(until) = slow_until(node).filter(|until| now < *until) else { return false };
+        let is_member = shared.isr().any(|member| *member == node);
+        if is_member && until <= now + shared.settings.write_time_max {
+            return false;
+        }
+        let is_there = |follower: &Progress| {
+            !lags(follower, shared, now)
+                && (!is_member || follower.broker_epoch.is_some() && follower.flushed.is_some())
+        };
+        let fast = shared.isr().filter(|member| slow_until(**member).is_none_or(|until| until <= now));
+        let others = fast.filter(|member| self.followers.get(member).is_none_or(is_there));
+        others.count() >= shared.settings.min_insync_replicas.max(REPLICAS_BESIDE_SLOW_MIN)
     }
 
     /// The lowest flushed offset over the maximal ISR; `None` until each member has acknowledged in this epoch.
@@ -258,7 +303,10 @@ impl Leader {
             |node| shared.partition.as_ref().is_some_and(|partition| partition.isr.contains(node));
         let mut least = end;
         for (node, follower) in &self.followers {
-            if is_member(node) || self.isr_requests.is_pausing(*node, now) {
+            if is_member(node)
+                || self.isr_requests.is_pausing(*node, now)
+                || self.is_spared(*node, shared, now)
+            {
                 continue;
             }
             let joins_until = follower.joins_until().filter(|until| *until > now);
@@ -306,19 +354,17 @@ impl Leader {
             return;
         }
         let Some(partition) = &shared.partition else { return };
-        let lag_time_max = shared.settings.lag_time_max;
-        let lags = |follower: &Progress| {
-            follower.is_offline || follower.lags_at(shared.log.end, lag_time_max).is_some_and(|at| at <= now)
-        };
+        let leaves =
+            |follower: &Progress| lags(follower, shared, now) || self.is_spared(follower.node, shared, now);
         // A member that has to leave must not wait for a replica that the controller does not admit.
-        let is_shrinking = partition.isr.iter().any(|member| self.followers.get(member).is_some_and(&lags));
+        let is_shrinking = partition.isr.iter().any(|member| self.followers.get(member).is_some_and(&leaves));
         let mut isr: Vec<(NodeId, BrokerEpoch)> = vec![];
         let mut added = BTreeSet::new();
         for node in &partition.replicas {
             let is_member = partition.isr.contains(node);
             match self.followers.get(node) {
                 None => isr.push((*node, KNOWN_MEMBER)),
-                Some(follower) if lags(follower) => {}
+                Some(follower) if leaves(follower) => {}
                 Some(_) if is_member => isr.push((*node, KNOWN_MEMBER)),
                 Some(_) if is_shrinking && self.isr_requests.was_rejected(*node) => {}
                 Some(follower) => {
@@ -353,4 +399,10 @@ impl Leader {
             }
         }
     }
+}
+
+/// Whether the follower is offline, or has not been caught up for `replica.lag.time.max.ms`.
+fn lags(follower: &Progress, shared: &Shared, now: Instant) -> bool {
+    let lags_at = follower.lags_at(shared.log.end, shared.settings.lag_time_max);
+    follower.is_offline || lags_at.is_some_and(|at| at <= now)
 }

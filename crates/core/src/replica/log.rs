@@ -115,9 +115,14 @@ impl Log {
         self.epochs.delete_before(self.start);
     }
 
+    /// When the oldest flush in progress began.
+    pub fn oldest_flush(&self) -> Option<Instant> {
+        self.flushes.front().map(|flush| flush.began)
+    }
+
     /// When the oldest operation in progress began.
     pub fn oldest_operation(&self) -> Option<Instant> {
         let write = self.write.as_ref().map(|write| write.began);
-        write.into_iter().chain(self.flushes.front().map(|flush| flush.began)).min()
+        write.into_iter().chain(self.oldest_flush()).min()
     }
 }

@@ -48,13 +48,16 @@ pub struct Settings {
     pub lag_time_max: Duration,
     /// A leader whose oldest write or flush takes longer resigns, if another replica is in sync. A follower leaves the ISR.
     pub write_time_max: Duration,
+    /// A replica whose disk is this many times slower than those of the others, for `write_time_max`, leaves the ISR if enough of them
+    /// remain. 0: never.
+    pub slow_disk_factor: u32,
 }
 
 impl Settings {
     /// With Kafka's default of `replica.lag.time.max.ms`.
     pub fn new(flush_mode: FlushMode, min_insync_replicas: usize) -> Settings {
         let (lag_time_max, write_time_max) = (Duration::from_secs(30), Duration::from_secs(10));
-        Settings { flush_mode, min_insync_replicas, lag_time_max, write_time_max }
+        Settings { flush_mode, min_insync_replicas, lag_time_max, write_time_max, slow_disk_factor: 10 }
     }
 }
 
@@ -143,6 +146,8 @@ pub enum Action {
     DeleteRecords { start: Offset },
     /// Close the log and report the reason: it may lack committed records.
     TakeOffline(OfflineReason),
+    /// Tell the operator that the disk counts as slow from now on: it took `time` to flush records, and no other more than `others`.
+    ReportSlowDisk { time: Duration, others: Duration },
     /// Send a message to another replica, if a connection to it is open.
     Send { to: NodeId, message: Message },
     /// Ask the controller for another ISR (AlterPartition). The broker epoch of a member is -1 if it is one already.

@@ -5,6 +5,7 @@
 //! they use the [`Bounds`] that the task publishes, and [`check_epoch`].
 
 mod bounds;
+mod disk_speed;
 mod epochs;
 mod follower;
 #[cfg(test)]
@@ -24,5 +25,5 @@ mod tests;
 pub use bounds::{check_epoch, fetch_answers_at_once, offset_lag, Bounds, FetchAt};
 pub use epochs::{EpochEnd, EpochStart};
 pub use message::{Acks, Action, AlterOutcome, Event, OfflineReason, OpenedLog, Settings, Slot};
-pub use peer::{Append, Body, Message, OpenId};
+pub use peer::{Append, Body, DiskReport, Message, OpenId};
 pub use state::{Replica, ReplicaState, Replication};

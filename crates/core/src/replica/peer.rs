@@ -5,6 +5,8 @@
 //! of the largest common epoch, and the follower truncates (KIP-101, KIP-279). After that, Appends go one way and Acks the
 //! other.
 
+use std::time::Duration;
+
 use norn_protocol::types::{LeaderEpoch, Offset};
 
 use super::epochs::{EpochEnd, EpochStart};
@@ -50,7 +52,16 @@ pub enum Body {
     /// Follower: an Append did not begin at its log end. It ignores all Appends until the next Open.
     Mismatch,
     /// Follower: its log is durable up to `flushed`, and starts at `log_start`.
-    Ack { flushed: Offset, log_start: Offset },
+    Ack { flushed: Offset, log_start: Offset, disk: DiskReport },
+}
+
+/// How fast a follower's disk is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct DiskReport {
+    /// How long its latest records took to be flushed.
+    pub time: Option<Duration>,
+    /// How much longer the disk counts as slow, if it does.
+    pub slow_for: Option<Duration>,
 }
 
 /// Records of the leader's log, which the connection takes from there: those from `prev.end` to `end`.
@@ -63,4 +74,6 @@ pub struct Append {
     pub epochs: Vec<EpochStart>,
     pub high_watermark: Offset,
     pub log_start: Offset,
+    /// The longest [`DiskReport::time`] of the other replicas in sync, with which the follower compares its own.
+    pub others_disk_time: Option<Duration>,
 }

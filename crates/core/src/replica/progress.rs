@@ -30,7 +30,7 @@ pub(super) struct Lead {
 /// One follower, since this replica leads in its epoch.
 #[derive(Clone, Debug)]
 pub(super) struct Progress {
-    node: NodeId,
+    pub node: NodeId,
     /// The broker epoch of the follower's open connection; `None` without one.
     pub broker_epoch: Option<BrokerEpoch>,
     /// The broker epoch of the follower that acknowledged `flushed` and `log_start`.
@@ -40,6 +40,9 @@ pub(super) struct Progress {
     pub log_start: Offset,
     /// Whether the follower reported that its log is offline.
     pub is_offline: bool,
+    /// The follower's latest disk time, and until when its disk counts as slow.
+    pub disk_time: Option<Duration>,
+    pub slow_until: Option<Instant>,
     attempt: u32,
     state: State,
     retry_at: Option<Instant>,
@@ -78,6 +81,8 @@ impl Progress {
             flushed: None,
             log_start: Offset::NONE,
             is_offline: false,
+            disk_time: None,
+            slow_until: None,
             attempt: 0,
             state: State::Idle,
             retry_at: None,
@@ -147,7 +152,10 @@ impl Progress {
         match message.body {
             Body::Ready { last } => self.ready(last, lead, log, now, actions),
             Body::Mismatch => self.open(lead, now, actions),
-            Body::Ack { flushed, log_start } => self.acknowledged(flushed, log_start, log, now),
+            Body::Ack { flushed, log_start, disk } => {
+                (self.disk_time, self.slow_until) = (disk.time, disk.slow_for.map(|time| now + time));
+                self.acknowledged(flushed, log_start, log, now);
+            }
             // The follower has a newer image. When this node gets it, it stops leading or opens the exchange again.
             Body::Stale { .. } | Body::NotReplica { .. } => (self.state, self.retry_at) = (State::Idle, None),
             Body::Offline => {
@@ -196,7 +204,14 @@ impl Progress {
     }
 
     /// Sends new records, or on an idle partition a new high watermark or log start.
-    pub fn replicate(&mut self, lead: Lead, log: &Log, now: Instant, actions: &mut Vec<Action>) {
+    pub fn replicate(
+        &mut self,
+        lead: Lead,
+        log: &Log,
+        others_disk_time: Option<Duration>,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
         if matches!(&self.state, State::Replicating { next, .. } if next.end < log.start) {
             // The records that the follower needs next are deleted: it begins again at the log start.
             self.open(lead, now, actions);
@@ -213,6 +228,7 @@ impl Progress {
             epochs: log.epochs.between(*next, log.end),
             high_watermark: log.high_watermark,
             log_start: log.start,
+            others_disk_time,
         };
         if has_records {
             *next = log.last();
@@ -226,8 +242,9 @@ impl Progress {
         self.send(lead, Body::Append(append), actions);
     }
 
-    /// Opens the exchange again after too long without progress.
+    /// Ends an old verdict on the disk, and opens the exchange again after too long without progress.
     pub fn tick(&mut self, lead: Lead, now: Instant, actions: &mut Vec<Action>) {
+        self.slow_until = self.slow_until.filter(|until| now < *until);
         if self.retry_at.is_some_and(|at| at <= now) {
             self.open(lead, now, actions);
         }

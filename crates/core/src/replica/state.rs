@@ -8,6 +8,7 @@ use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 use norn_protocol::ErrorCode;
 
 use super::bounds::Bounds;
+use super::disk_speed::DiskSpeed;
 use super::epochs::EpochEnd;
 use super::follower::{answer_open, Follower, PendingOpen};
 use super::leader::Leader;
@@ -47,6 +48,7 @@ pub(super) struct Shared {
     pub pending_open: Option<PendingOpen>,
     /// The number of the last AlterPartition request.
     pub last_request: u64,
+    pub disk: DiskSpeed,
 }
 
 impl Shared {
@@ -125,6 +127,7 @@ impl Replica {
             connections: BTreeMap::new(),
             pending_open: None,
             last_request: 0,
+            disk: DiskSpeed::default(),
         };
         Replica { shared, role: Role::Follower(Follower::default()) }
     }
@@ -247,7 +250,7 @@ impl Replica {
             Event::Appended { end } => self.appended(end, now, actions),
             Event::Truncated => self.shared.log.write = None,
             Event::FlushStarted => self.shared.log.flush_started(now),
-            Event::Flushed { end } => self.shared.log.flushed(end),
+            Event::Flushed { end } => self.flushed(end, now, actions),
             Event::StorageFailed => self.take_offline(ErrorCode::KafkaStorageError, actions),
             Event::LogStartMoved { start } => self.log_start_moved(start, actions),
             Event::Connected { node, broker_epoch } => {
@@ -328,6 +331,10 @@ impl Replica {
             // A flush failed during this write, which ended both for the replica.
             return;
         }
+        let Shared { log, disk, settings, .. } = &mut self.shared;
+        if let Some(write) = &log.write {
+            disk.written(now - write.began, settings, now, actions);
+        }
         if let Role::Leader(leader) = &mut self.role {
             leader.before_append(self.shared.log.end, now);
         }
@@ -335,6 +342,14 @@ impl Replica {
         if let Role::Follower(follower) = &mut self.role {
             follower.appended(&mut self.shared, actions);
         }
+    }
+
+    fn flushed(&mut self, end: Offset, now: Instant, actions: &mut Vec<Action>) {
+        let Shared { log, disk, settings, .. } = &mut self.shared;
+        if let Some(began) = log.oldest_flush() {
+            disk.flushed(now - began, settings, now, actions);
+        }
+        log.flushed(end);
     }
 
     fn log_start_moved(&mut self, start: Offset, actions: &mut Vec<Action>) {

@@ -9,7 +9,7 @@ use super::{dynamic, nullable, synonym, with_default};
 const MINUTE_MS: i64 = 60_000;
 const HOUR_MS: i64 = 3_600_000;
 
-pub(super) const STORAGE: [ConfigDef; 7] = [
+pub(super) const STORAGE: [ConfigDef; 9] = [
     nullable(
         "log.dirs",
         List,
@@ -40,6 +40,24 @@ pub(super) const STORAGE: [ConfigDef; 7] = [
         Allowed::AtLeast(1),
         "How long a write or sync of a partition may take. Then the disk counts as stalled: /healthz reports it, and another \
          in-sync replica becomes the leader. Not a setting of Kafka.",
+    ),
+    with_default(
+        "log.dir.slow.factor",
+        Int,
+        "10",
+        Allowed::AtLeast(0),
+        "How many times longer than each other in-sync replica a replica may take to flush records. One that takes longer, and more \
+         than 20 ms, throughout log.dir.stall.timeout.ms leaves the ISR and the leadership, if min.insync.replicas and at least two \
+         replicas remain. 0: no limit. Not a setting of Kafka.",
+    ),
+    with_default(
+        "metadata.log.stall.timeout.ms",
+        Long,
+        "10000",
+        Allowed::AtLeast(1),
+        "How long a write of the metadata log may take. Then a node of a cluster resigns as the controller, is fenced, and closes \
+         the connections of clients until the write ends. \
+         Not a setting of Kafka.",
     ),
     dynamic(with_default(
         "flush.mode",

@@ -21,7 +21,7 @@ use crate::partition::{
     actor::{self, ActorSetup},
     control_mailbox::ControlMailbox,
     message::QUEUE_LEN,
-    settings::ReplicaTimeouts,
+    settings::ReplicaLimits,
     state::StateSetup,
     view::{PublishedView, View},
     Partition,
@@ -121,9 +121,10 @@ impl PartitionManager {
             controller: self.setup.controller.clone(),
             metrics: self.setup.metrics.clone(),
             free_space: self.free_space[dir].clone(),
-            timeouts: ReplicaTimeouts {
+            limits: ReplicaLimits {
                 stall: self.setup.storage.stall_timeout,
                 lag: self.setup.lag_time_max,
+                slow_factor: self.setup.storage.slow_factor,
             },
             links: self.setup.links.in_dir(dir),
         };

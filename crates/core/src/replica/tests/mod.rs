@@ -2,6 +2,7 @@
 
 mod follower;
 mod model;
+mod slow_disk;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +12,8 @@ use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 use norn_protocol::ErrorCode;
 
 use super::{
-    Acks, Action, AlterOutcome, Body, EpochEnd, Event, Message, OpenId, OpenedLog, Replica, Settings, Slot,
+    Acks, Action, AlterOutcome, Body, DiskReport, EpochEnd, Event, Message, OpenId, OpenedLog, Replica,
+    Settings, Slot,
 };
 use crate::metadata::{FlushMode, Partition, PartitionEpoch, KNOWN_MEMBER};
 
@@ -115,7 +117,7 @@ impl Node {
         // Each acknowledgement may have more records sent.
         for _ in 0..3 {
             let flushed = self.sent.get(&from).map_or(log_start, |sent| Offset(end).min(*sent));
-            say(self, Body::Ack { flushed, log_start });
+            say(self, Body::Ack { flushed, log_start, disk: DiskReport::default() });
         }
         actions
     }

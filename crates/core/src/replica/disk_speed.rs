@@ -1,0 +1,104 @@
+//! Detects a gray failure of a replica's disk: it works, but much more slowly than those of the other replicas.
+//!
+//! `acks=all` waits for the slowest replica in sync, so one such disk slows down all producers of its partitions. Each replica compares
+//! its own *disk time*, which the latest records took to be flushed, with the longest of the other replicas in sync. The verdict stays with
+//! the replica when leaders change, and outlasts its cause: a disk that fails on and off does not get its partitions back in between.
+
+use std::time::{Duration, Instant};
+
+use super::message::{Action, Settings};
+use super::peer::DiskReport;
+use crate::metadata::FlushMode;
+
+/// A healthy hard disk needs so long. No shorter time is slow, however fast the other disks are.
+const SLOW_FROM: Duration = Duration::from_millis(20);
+/// The least number of flushes that a verdict rests on.
+const FLUSHES_MIN: u64 = 5;
+/// A verdict lasts for this many times [`Settings::write_time_max`], so that a new series can renew it in time.
+const VERDICT_LASTS: u32 = 2;
+
+/// How fast the disk of one replica is.
+#[derive(Clone, Debug, Default)]
+pub(super) struct DiskSpeed {
+    /// How long the latest write took.
+    write_time: Duration,
+    /// The latest disk time; `None` before the first.
+    pub time: Option<Duration>,
+    /// The longest disk time of the other replicas in sync; `None` if one is unknown, or if this replica is not compared with them.
+    pub others: Option<Duration>,
+    series: Option<Series>,
+    /// When the verdict that the disk is slow ends.
+    pub slow_until: Option<Instant>,
+}
+
+/// Flushes of which three quarters were slow, at each moment since the first. Single flushes of healthy disks vary too much.
+#[derive(Clone, Copy, Debug)]
+struct Series {
+    began: Instant,
+    last: Instant,
+    all: u64,
+    slow: u64,
+}
+
+impl DiskSpeed {
+    /// A write has ended after this time.
+    pub fn written(&mut self, took: Duration, settings: &Settings, now: Instant, actions: &mut Vec<Action>) {
+        self.write_time = took;
+        self.check_stall(took, settings, now);
+        if settings.flush_mode == FlushMode::Async {
+            self.compare(took, settings, now, actions);
+        }
+    }
+
+    /// A flush has ended after this time.
+    pub fn flushed(&mut self, took: Duration, settings: &Settings, now: Instant, actions: &mut Vec<Action>) {
+        self.check_stall(took, settings, now);
+        if settings.flush_mode == FlushMode::Sync {
+            self.compare(self.write_time + took, settings, now, actions);
+        }
+    }
+
+    pub fn is_slow(&self, now: Instant) -> bool {
+        self.slow_until.is_some_and(|until| now < until)
+    }
+
+    /// What a follower tells its leader.
+    pub fn report(&self, now: Instant) -> DiskReport {
+        let slow_for = self.slow_until.filter(|until| now < *until).map(|until| until - now);
+        DiskReport { time: self.time, slow_for }
+    }
+
+    /// A disk that has stalled counts as slow without any comparison.
+    fn check_stall(&mut self, took: Duration, settings: &Settings, now: Instant) {
+        if took >= settings.write_time_max && settings.slow_disk_factor > 0 {
+            self.slow_until = Some(now + settings.write_time_max * VERDICT_LASTS);
+        }
+    }
+
+    fn compare(&mut self, time: Duration, settings: &Settings, now: Instant, actions: &mut Vec<Action>) {
+        self.time = Some(time);
+        let Some(others) = self.others.filter(|_| settings.slow_disk_factor > 0) else {
+            self.series = None;
+            return;
+        };
+        let is_slow = time >= SLOW_FROM.max(others.saturating_mul(settings.slow_disk_factor));
+        let series = self.series.filter(|series| now < series.last + settings.write_time_max);
+        let Series { began, all, slow, .. } =
+            series.unwrap_or(Series { began: now, last: now, all: 0, slow: 0 });
+        let series = Series { began, last: now, all: all + 1, slow: slow + u64::from(is_slow) };
+        self.series = Some(series).filter(|series| series.slow * 4 >= series.all * 3);
+        if !is_slow
+            || self.series.is_none()
+            || series.all < FLUSHES_MIN
+            || now < began + settings.write_time_max
+        {
+            return;
+        }
+        // Further slow flushes renew the verdict, but a long history of them does not outweigh fast ones.
+        self.series = Some(Series { all: FLUSHES_MIN, slow: FLUSHES_MIN, ..series });
+        if !self.is_slow(now) {
+            actions.push(Action::ReportSlowDisk { time, others });
+        }
+        self.slow_until = Some(now + settings.write_time_max * VERDICT_LASTS);
+    }
+}
