@@ -216,7 +216,7 @@ impl ControllerActor {
         }
         let state = self.state.borrow().clone();
         norn_env::sometimes!("controller elected");
-        debug!(term, applied = state.image().applied(), "this node is the controller");
+        info!(term, applied = state.image().applied(), "this node is the controller");
         norn_env::observe!(crate::Observation::ControllerElected { term, applied: state.image().applied() });
         self.next_committed = 0;
         while self.reports.try_recv().is_ok() {}
