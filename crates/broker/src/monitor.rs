@@ -51,6 +51,11 @@ impl Monitor {
             ),
         ];
         reasons.extend(counts.iter().filter(|(n, _)| *n > 0).map(|(n, what)| format!("{n} {what}")));
+        if self.quorum.borrow().is_stalled {
+            reasons.push(
+                "the metadata log waits for a disk that does not respond: clients are turned away".to_owned(),
+            );
+        }
         if reasons.is_empty() {
             Ok(())
         } else {

@@ -45,6 +45,8 @@ pub struct Status {
     pub last: u64,
     /// Highest index that the state machine has applied.
     pub applied: u64,
+    /// Whether a write hangs, so that this node hears nothing of the other voters, who may go on without it.
+    pub is_stalled: bool,
 }
 
 /// A handle of the running quorum. Clones are cheap, and dropping the last one closes the quorum.

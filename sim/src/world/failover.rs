@@ -117,7 +117,7 @@ pub async fn check(
         part(brokers, index, Duration::from_millis(rng.range(OUTAGE_FOR_MS))).await;
     }
     let (stage, mut stages) = watch::channel(Stage::Prepare);
-    let producers = failover::longest_gap(tape.seed, bootstrap.clone(), stage.clone());
+    let producers = failover::longest_gap(tape.seed, bootstrap.clone(), stage.clone(), loss == Loss::Hung);
     let mut producers = task::spawn("failover", super::client_hosts::on_host("failover", 3, producers));
     let lost = &brokers[index];
     let deadline = clock::now() + LASTS_MAX;

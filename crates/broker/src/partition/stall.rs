@@ -56,6 +56,10 @@ impl StallDetector {
         self.oldest().filter(|_| self.stalled.is_none()).map(|oldest| oldest + self.timeout)
     }
 
+    pub fn is_stalled(&self) -> bool {
+        self.stalled.is_some()
+    }
+
     /// Returns what changed since the last call.
     pub fn check(&mut self, now: Instant) -> Option<Stall> {
         let oldest = self.oldest();

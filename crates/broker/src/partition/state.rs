@@ -199,6 +199,7 @@ impl PartitionState {
             }
             epoch = decided(&mut self.resigning), if self.resigning.is_some() => {
                 self.resigning = None;
+                self.view_is_stale |= self.stalls.is_stalled();
                 norn_env::sometimes!("leadership resigned");
                 debug!(log = %self.id, %epoch, "resigned leadership");
             }
@@ -306,7 +307,9 @@ impl PartitionState {
 
     /// Logs when the disk stops or resumes responding. The replica decides whether to resign because of that.
     fn check_stall(&mut self) {
-        match self.stalls.check(clock::now()) {
+        let change = self.stalls.check(clock::now());
+        self.view_is_stale |= change.is_some();
+        match change {
             Some(Stall::Began) => {
                 norn_env::sometimes!("partition stalled by its disk");
                 warn!(
@@ -388,7 +391,10 @@ impl PartitionState {
                         response.send(result, self.log_snapshot.view.start);
                     }
                 }
-                Action::Resign { epoch, is_offline } => self.resign(epoch, is_offline),
+                Action::Resign { epoch, is_offline } => {
+                    self.resign(epoch, is_offline);
+                    self.view_is_stale |= self.stalls.is_stalled();
+                }
                 other => self.execute_for_replicas(other),
             }
         }
@@ -414,9 +420,15 @@ impl PartitionState {
         }
         self.resign_at_fail_point();
         let bounds = self.replica.bounds();
+        // The image with the new leader never arrives if the metadata log is on the same disk. So a resignation counts at once.
+        let is_abandoned =
+            self.stalls.is_stalled() && (self.resigning.is_some() || self.replica.leads_in().is_none());
+        if is_abandoned {
+            self.acks.clear();
+        }
         let unavailable = match self.replica.leads_in() {
             _ if self.is_offline => Some(ErrorCode::KafkaStorageError),
-            Some(_) if self.stopping.is_none() => None,
+            Some(_) if self.stopping.is_none() && !is_abandoned => None,
             _ => Some(ErrorCode::NotLeaderOrFollower),
         };
         self.count.set(unavailable.is_none(), self.is_offline);
@@ -425,6 +437,7 @@ impl PartitionState {
             epoch: self.replica.leads_in().unwrap_or(LeaderEpoch::NONE),
             epoch_start: self.replica.epoch_start().unwrap_or(bounds.start),
             unavailable,
+            is_abandoned,
             log_start: bounds.start,
             last_stable: bounds.high_watermark,
             high_watermark: bounds.high_watermark,

@@ -29,6 +29,8 @@ pub(crate) struct View {
     pub epoch_start: Offset,
     /// The error for reads and writes, if the partition serves none now.
     pub unavailable: Option<ErrorCode>,
+    /// Whether the disk hangs, and another replica leads or is about to. Producers must not wait in this partition's queue then.
+    pub is_abandoned: bool,
     pub log_start: Offset,
     /// The last stable offset. Equal to the high watermark, as there are no transactions.
     pub last_stable: Offset,
@@ -50,6 +52,7 @@ impl View {
             epoch: LeaderEpoch::NONE,
             epoch_start: log.start(),
             unavailable: Some(ErrorCode::NotLeaderOrFollower),
+            is_abandoned: false,
             log_start: log.start(),
             last_stable: log.start(),
             high_watermark: log.start(),

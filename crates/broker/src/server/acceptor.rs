@@ -8,7 +8,7 @@ use norn_env::{
     select,
     task::{Shutdown, Tasks},
 };
-use tracing::{debug, warn};
+use tracing::{debug, info, warn};
 
 use super::{connection, connection_limits::OpenConnections};
 use crate::api::Context;
@@ -66,6 +66,13 @@ impl Acceptor {
             let accepted = select! {
                 _ = shutdown.signaled() => break,
                 Some(_) = connections.join_next(), if !connections.is_empty() => continue,
+                () = until_stalled(&ctx, true) => {
+                    connections.abort_all();
+                    select! {
+                        _ = shutdown.signaled() => break,
+                        () = self.turn_clients_away(&ctx) => continue,
+                    }
+                }
                 accepted = self.listener.accept() => accepted,
             };
             let (stream, peer) = match accepted {
@@ -98,6 +105,35 @@ impl Acceptor {
         let deadline = clock::now() + DRAIN_TIMEOUT;
         while let Ok(Some(_)) = clock::timeout_at(deadline, connections.join_next()).await {}
         connections.abort_all();
+    }
+
+    /// Closes each new connection while the metadata log hangs. This broker cannot learn who has taken over its partitions, and would
+    /// name itself as their leader. A client asks another broker only when it has lost this one.
+    async fn turn_clients_away(&self, ctx: &Context) {
+        warn!(
+            listener = &*self.name,
+            "a write of the metadata log takes longer than metadata.log.stall.timeout.ms. This broker closes the connections of \
+             clients until it ends; check the disk of the first data directory"
+        );
+        ctx.metrics.connections(0);
+        loop {
+            select! {
+                () = until_stalled(ctx, false) => break,
+                accepted = self.listener.accept() => {
+                    if accepted.is_err() {
+                        clock::sleep(ACCEPT_PAUSE).await;
+                    }
+                }
+            }
+        }
+        info!(listener = &*self.name, "the metadata log is written again, and this broker serves clients");
+    }
+}
+
+/// Waits until the metadata log hangs, or until it no longer does. Pending forever once the quorum has ended.
+async fn until_stalled(ctx: &Context, is_stalled: bool) {
+    if ctx.controller.quorum_status().wait_for(|status| status.is_stalled == is_stalled).await.is_err() {
+        std::future::pending().await
     }
 }
 

@@ -194,6 +194,7 @@ impl<S: StateMachine> Core<S> {
             commit: raft.raft_log.committed,
             last: raft.raft_log.last_index(),
             applied: self.applied.0,
+            is_stalled: self.write_stalled() && !self.alone(),
         }
     }
 

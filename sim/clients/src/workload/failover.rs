@@ -11,7 +11,7 @@ use norn_env::seeded::Stream;
 use norn_env::{clock, task};
 use tokio::sync::watch;
 
-use super::errors::TOPIC_ALREADY_EXISTS;
+use super::errors::{REQUEST_TIMED_OUT, TOPIC_ALREADY_EXISTS};
 use crate::check::{Content, History};
 use crate::client::topic_name;
 use crate::client::Compression;
@@ -24,6 +24,8 @@ const PARTITIONS: u32 = 6;
 pub const REPLICATION_FACTOR: i16 = 3;
 /// The time limit of a request, which a suspended broker costs a client at each attempt.
 const REQUEST_TIMEOUT_MS: u64 = 1_000;
+/// That of a patient client, which gets the broker's REQUEST_TIMED_OUT before it gives up the connection.
+const PATIENT_TIMEOUT_MS: u64 = 2_000;
 /// The pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// How long a client that finds nobody at the leader's address dials it again, before it asks once more who leads. librdkafka
@@ -47,6 +49,8 @@ pub enum Stage {
 enum Failure {
     /// The leader that the client knows accepts no connection.
     NobodyThere,
+    /// The broker has answered REQUEST_TIMED_OUT, which real clients retry without asking who leads.
+    TimedOut,
     Other,
 }
 
@@ -57,9 +61,15 @@ impl From<CallError> for Failure {
 }
 
 /// Produces to each partition of a new topic until some time after [`Stage::Lost`]. Returns the longest time in which a partition
-/// had no acknowledgement.
-pub async fn longest_gap(seed: u64, bootstrap: Vec<SocketAddr>, stage: watch::Sender<Stage>) -> Duration {
-    let client = |number| client(seed, number, bootstrap.clone());
+/// had no acknowledgement. A patient client leaves a broker that answers only if an error tells it to.
+pub async fn longest_gap(
+    seed: u64,
+    bootstrap: Vec<SocketAddr>,
+    stage: watch::Sender<Stage>,
+    is_patient: bool,
+) -> Duration {
+    let timeout_ms = if is_patient { PATIENT_TIMEOUT_MS } else { REQUEST_TIMEOUT_MS };
+    let client = |number| client(seed, number, bootstrap.clone(), timeout_ms);
     create_topic(client(PARTITIONS), TOPIC, PARTITIONS as i32, REPLICATION_FACTOR).await;
     let start = |partition| {
         task::spawn("producer", produce(client(partition), bootstrap.clone(), partition, stage.subscribe()))
@@ -75,11 +85,11 @@ pub async fn longest_gap(seed: u64, bootstrap: Vec<SocketAddr>, stage: watch::Se
 
 /// Returns once one of these brokers has acknowledged a change of the metadata.
 pub async fn change_metadata(seed: u64, bootstrap: Vec<SocketAddr>) {
-    create_topic(client(seed, PARTITIONS + 1, bootstrap), "after-failover", 1, 1).await;
+    create_topic(client(seed, PARTITIONS + 1, bootstrap, REQUEST_TIMEOUT_MS), "after-failover", 1, 1).await;
 }
 
-fn client(seed: u64, number: u32, bootstrap: Vec<SocketAddr>) -> Cluster {
-    let options = ClientOptions { versions: VersionChoice::Newest, request_timeout_ms: REQUEST_TIMEOUT_MS };
+fn client(seed: u64, number: u32, bootstrap: Vec<SocketAddr>, request_timeout_ms: u64) -> Cluster {
+    let options = ClientOptions { versions: VersionChoice::Newest, request_timeout_ms };
     let name = format!("failover-{number}");
     let rng = Stream::detached(seed, &name);
     // The history of the world has ended.
@@ -142,6 +152,7 @@ async fn produce(
             }
             // The first time it asks at once.
             Err(Failure::NobodyThere) if asked_at >= last_ack && sent < asked_at + REFRESH_PAUSE => {}
+            Err(Failure::TimedOut) => {}
             Err(_) => cluster.forget(TOPIC),
         }
         clock::sleep(RETRY_PAUSE).await;
@@ -181,6 +192,7 @@ async fn produce_one(
     let (response, _) = answer.inspect_err(|_| connection.close())?;
     match ProduceAnswer::all(&response).first() {
         Some(answer) if answer.error == 0 => Ok(()),
+        Some(answer) if answer.error == REQUEST_TIMED_OUT => Err(Failure::TimedOut),
         _ => Err(Failure::Other),
     }
 }

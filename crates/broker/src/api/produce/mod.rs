@@ -231,7 +231,11 @@ impl Appender<'_> {
         batch: Batch,
         record_errors_max: usize,
     ) -> Result<Batch, Rejection> {
-        let (rules, now) = (partition.view().record_rules, Millis(clock::wall_ms()));
+        let (rules, now) = match partition.view() {
+            // After REQUEST_TIMED_OUT a client would not look for the new leader.
+            view if view.is_abandoned => return Err(ErrorCode::NotLeaderOrFollower.into()),
+            view => (view.record_rules, Millis(clock::wall_ms())),
+        };
         if batch.bytes.len() > rules.batch_bytes_max {
             return Err(ErrorCode::MessageTooLarge.into());
         }
