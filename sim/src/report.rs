@@ -104,6 +104,15 @@ impl Finding {
     }
 }
 
+/// The Raft terms that a cluster has spent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Terms {
+    /// The term of its first leader.
+    pub first: u64,
+    /// The term of its last leader.
+    pub last: u64,
+}
+
 /// The result of one seed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Report {
@@ -152,6 +161,8 @@ pub struct Report {
     pub fetched_records: u64,
     #[serde(default)]
     pub commits: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub terms: Option<Terms>,
     /// The wait-for report of a failed seed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waits: Vec<String>,
@@ -191,6 +202,7 @@ impl Report {
             acks: BTreeMap::new(),
             fetched_records: 0,
             commits: 0,
+            terms: None,
             waits: vec![],
             errors: vec![],
             timeline: None,

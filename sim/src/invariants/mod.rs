@@ -22,7 +22,7 @@ use norn_protocol::types::{BrokerEpoch, NodeId, TopicId};
 use self::partition::PartitionCheck;
 use self::quorum::QuorumCheck;
 use crate::faults::injector::FaultLog;
-use crate::report::Finding;
+use crate::report::{Finding, Terms};
 use crate::world::BrokerHost;
 
 /// A broken invariant is an error.
@@ -80,6 +80,11 @@ impl Invariants {
     /// The first finding of each check, in the order of their times.
     pub fn findings(&self) -> Vec<Finding> {
         self.0.lock().expect("no holder panics").findings.clone()
+    }
+
+    /// The Raft terms of a cluster so far.
+    pub fn terms(&self) -> Option<Terms> {
+        self.0.lock().expect("no holder panics").quorum.terms()
     }
 }
 

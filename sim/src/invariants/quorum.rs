@@ -14,6 +14,7 @@ use norn_protocol::types::NodeId;
 use norn_quorum::{Founders, Member, Members, Observation, Status};
 
 use super::{ensure, Checked, Process};
+use crate::report::Terms;
 
 /// How long a leader may outlast the election of its successor: two election timeouts, and time for late answers.
 const RESIGNS_WITHIN: Duration = Duration::from_secs(3);
@@ -74,6 +75,12 @@ impl QuorumCheck {
                 })
             }
         }
+    }
+
+    /// The first and the last term that had a leader.
+    pub fn terms(&self) -> Option<Terms> {
+        let (first, last) = (self.leaders.keys().next()?, self.leaders.keys().next_back()?);
+        Some(Terms { first: *first, last: *last })
     }
 
     pub fn controller_elected(&self, node: NodeId, term: u64, applied: u64) -> Checked {

@@ -226,6 +226,7 @@ pub fn report_of(seed: u64, outcome: Result<Outcome, ConfigRejected>) -> Report 
     report.acks = outcome.stats.acks;
     report.fetched_records = outcome.stats.fetched_records;
     report.commits = outcome.stats.commits;
+    report.terms = outcome.terms;
     report.waits = outcome.waits;
     report
 }

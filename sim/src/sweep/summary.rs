@@ -61,6 +61,37 @@ pub struct Cost {
     pub cpu_s: f64,
 }
 
+/// The Raft terms that clusters have spent.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub struct TermsSpent {
+    /// By term: the number of clusters that had their first leader in it.
+    pub first_leader: BTreeMap<u64, u32>,
+    /// The terms of a whole run, in the median cluster and at most.
+    pub median: f64,
+    pub most: u64,
+}
+
+impl TermsSpent {
+    fn of(reports: &[Report]) -> Self {
+        let terms = || reports.iter().filter_map(|report| report.terms);
+        let mut first_leader = BTreeMap::new();
+        terms().for_each(|terms| *first_leader.entry(terms.first).or_default() += 1);
+        let most = terms().map(|terms| terms.last).max().unwrap_or_default();
+        Self { first_leader, median: median(terms().map(|terms| terms.last as f64)), most }
+    }
+
+    fn print(&self) {
+        let Self { first_leader, median, most } = self;
+        let firsts = Vec::from_iter(first_leader.iter().map(|(term, seeds)| format!("{term} in {seeds}")));
+        if !firsts.is_empty() {
+            println!(
+                "Raft terms: {median} in the median cluster, {most} at most; term of the first leader: {}",
+                firsts.join(", ")
+            );
+        }
+    }
+}
+
 /// The statistics of a sweep.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Summary {
@@ -78,6 +109,7 @@ pub struct Summary {
     pub fetched_median: f64,
     pub commits_median: f64,
     pub faults_median: f64,
+    pub terms: TermsSpent,
     pub virtual_s: f64,
     pub cpu_s: f64,
     /// Of all seeds.
@@ -133,6 +165,7 @@ impl Summary {
             virtual_per_cpu: virtual_s / cpu_s.max(1e-9),
             virtual_per_cpu_median: median(whole().map(|report| report.virtual_s / report.cpu_s.max(1e-9))),
             worlds: costs(reports),
+            terms: TermsSpent::of(reports),
             faults,
             probes,
             ..Self::default()
@@ -213,6 +246,7 @@ impl Summary {
         }
         let Self { acked_median, fetched_median, commits_median, faults_median, .. } = self;
         println!("median seed: {acked_median} records acknowledged, {fetched_median} fetched, {commits_median} offset commits, {faults_median} faults");
+        self.terms.print();
         println!(
             "loaded: {:.0} virtual s in {:.0} CPU s: {:.0} virtual s per CPU s (median seed {:.0})",
             self.virtual_s, self.cpu_s, self.virtual_per_cpu, self.virtual_per_cpu_median

@@ -31,7 +31,7 @@ use tokio::sync::watch;
 use crate::faults::clean_shutdown;
 use crate::faults::injector::{FaultInjector, FaultLog};
 use crate::invariants::Invariants;
-use crate::report::Finding;
+use crate::report::{Finding, Terms};
 use crate::run::logs::PHASES;
 use crate::run::waits;
 use crate::tape::{broker_ip, Tape};
@@ -62,6 +62,8 @@ pub struct Outcome {
     /// What the checkers knew beside the history.
     pub context: CheckContext,
     pub stats: Stats,
+    /// `None` for a single broker.
+    pub terms: Option<Terms>,
     /// The wait-for report at the time of a failure.
     pub waits: Vec<String>,
 }
@@ -97,6 +99,7 @@ pub async fn execute(
     drop(managers);
     // A broken invariant is nearer to the cause than what clients have seen of it.
     outcome.findings.splice(..0, invariants.findings());
+    outcome.terms = invariants.terms();
     Ok(outcome)
 }
 
@@ -180,7 +183,7 @@ async fn conclude(
     findings.extend(stop_brokers(brokers, &fault_log).await);
     let exits = brokers.iter().flat_map(BrokerHost::exits);
     findings.extend(exits.filter(|exit| !exit.explained).map(|exit| unexplained(&exit)));
-    Outcome { judged: true, findings, fault_log, context, stats: history.with(Stats::of), waits }
+    Outcome { judged: true, findings, fault_log, context, stats: history.with(Stats::of), terms: None, waits }
 }
 
 /// The wait-for report for the findings: that of the first overdue operation, or of a phase's time limit (`waits`),
