@@ -89,9 +89,12 @@ chaos-real: build build-sim build-drive tools ## the simulator's clients and che
 outages: build tools ## how long clients wait when nodes of a cluster start, restart, end and freeze (see BENCHMARKS.md)
 	$(VENV)/bin/python cluster/outages.py
 
+degraded: build tools ## what a dead, slow or blackholed peer and a slow or hanging disk cost the rest of a cluster (see BENCHMARKS.md)
+	$(VENV)/bin/python cluster/degraded.py
+
 .PHONY: sweep sim-coverage mutants mutants-quick model-mutants bench fuzz
-sweep: build-sim ## sweep SEEDS=A..B with JOBS=n (default 1..2001)
-	$(NSIM) sweep --seeds $(SEEDS) --jobs $(JOBS)
+sweep: build-sim ## sweep SEEDS=A..B (default 1..2001) on all cores, or as many of them as fit into MINUTES=n
+	$(NSIM) sweep --seeds $(SEEDS) --jobs $(JOBS) $(if $(filter command line,$(origin MINUTES)),--minutes $(MINUTES))
 
 sim-coverage: ## the lines and functions of the broker that COVERED=1..201 reach, against sim/coverage
 	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/sim/coverage/instrument.sh $(SIM) build --release --locked -p norn-sim --target-dir target/coverage

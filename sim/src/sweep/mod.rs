@@ -70,9 +70,27 @@ pub struct SweepArgs {
     /// Run without faults.
     #[arg(long)]
     pub no_faults: bool,
+    /// Leave out the seeds whose world has a single broker.
+    #[arg(long)]
+    pub clusters: bool,
     /// Stop after the first failure.
     #[arg(long)]
     pub fail_fast: bool,
+}
+
+impl SweepArgs {
+    /// Whether this sweep runs a seed of its range.
+    fn selects(&self, seed: u64) -> bool {
+        self.shard.contains(seed) && (!self.clusters || crate::tape::broker_count(seed) > 1)
+    }
+
+    /// How many of these seeds the sweep runs.
+    fn count_in(&self, seeds: &Range<u64>) -> u64 {
+        match self.clusters {
+            true => seeds.clone().filter(|seed| self.selects(*seed)).count() as u64,
+            false => self.shard.count_in(seeds),
+        }
+    }
 }
 
 /// Why a sweep cannot run.
@@ -113,7 +131,7 @@ pub fn run(args: &SweepArgs) -> Result<Verdict, SweepError> {
     let skip: BTreeSet<u64> = done.iter().map(|report| report.seed).collect();
     let until = args.minutes.map(|minutes| began + Duration::from_secs(minutes * 60));
     let mut twice = 0;
-    let total = args.minutes.is_none().then(|| args.shard.count_in(&seeds));
+    let total = args.minutes.is_none().then(|| args.count_in(&seeds));
     let mut progress = Progress::new();
     each_seed(args, &exe, seeds, &skip, until, |mut report, was_twice| {
         twice += usize::from(was_twice);
@@ -162,7 +180,7 @@ fn each_seed(
 ) -> Result<(), SweepError> {
     let (next, failed) = (AtomicU64::new(seeds.start), AtomicBool::new(false));
     let confirmed: Arc<Confirmed> = Arc::default();
-    let is_left_out = |seed| skip.contains(&seed) || !args.shard.contains(seed);
+    let is_left_out = |seed| skip.contains(&seed) || !args.selects(seed);
     let first = seeds.clone().find(|seed| !is_left_out(*seed));
     let (sender, receiver) = mpsc::sync_channel(0);
     std::thread::scope(|threads| {
@@ -307,6 +325,7 @@ mod tests {
             stall_limit: 1,
             twice_one_in: one_in,
             no_faults: false,
+            clusters: false,
             fail_fast: false,
         };
         let twice = |one_in, seeds: Range<u64>| {

@@ -58,9 +58,14 @@ const SIZES: [usize; 20] = [1, 1, 1, 1, 1, 1, 1, 1, 1, 2, 3, 3, 3, 3, 3, 3, 4, 5
 /// The probability that the brokers of a larger cluster are in two racks.
 const RACKS: f64 = 0.5;
 
+/// The number of brokers in the world of a seed.
+pub fn broker_count(seed: u64) -> usize {
+    SIZES[Stream::detached(seed, "tape/size").below(SIZES.len() as u64) as usize]
+}
+
 fn brokers(seed: u64) -> Vec<BrokerNode> {
     let stream = |name: &str| Stream::detached(seed, name);
-    let count = SIZES[stream("tape/size").below(SIZES.len() as u64) as usize];
+    let count = broker_count(seed);
     let mut brokers: Vec<BrokerNode> =
         (0..count).map(|index| broker(&stream(&format!("tape/broker/{index}")), index)).collect();
     if count > 1 {

@@ -15,6 +15,7 @@ use std::path::Path;
 use std::time::Duration;
 
 pub use config::broker_ip;
+pub use draw::broker_count;
 use norn_clients::workload::Plan;
 use norn_env::sim::disk::Latency;
 use norn_env::sim::net::NetConfig;
