@@ -3,6 +3,8 @@
 mod broker;
 mod client_hosts;
 mod clients;
+#[cfg(test)]
+mod degraded;
 mod disks;
 mod failover;
 mod gauges;

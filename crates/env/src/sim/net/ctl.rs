@@ -98,6 +98,11 @@ impl NetCtl {
         self.with(|state| state.links.lose(a, b, probability));
     }
 
+    /// Lets each connection from `a` to `b` deliver only so many bytes per second, one by one.
+    pub fn throttle(&self, a: u64, b: u64, bytes_per_s: u64) {
+        self.with(|state| state.links.throttle(a, b, bytes_per_s));
+    }
+
     /// The links that are cut.
     pub fn cuts(&self) -> Vec<Cut> {
         let elapsed = self.0.elapsed();

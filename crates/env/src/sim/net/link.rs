@@ -16,9 +16,11 @@ struct Link {
     cut_since: Option<Instant>,
     slower: f64,
     loss: f64,
+    /// The bytes per second of each connection, which then delivers them one by one.
+    throttle: Option<u64>,
 }
 
-const PLAIN: Link = Link { cut_since: None, slower: 1.0, loss: 0.0 };
+const PLAIN: Link = Link { cut_since: None, slower: 1.0, loss: 0.0, throttle: None };
 
 /// The links with faults, by (from, to).
 #[derive(Default)]
@@ -53,6 +55,14 @@ impl Links {
 
     pub(super) fn lose(&mut self, src: u64, dst: u64, loss: f64) {
         self.change(src, dst).loss = loss;
+    }
+
+    pub(super) fn throttle(&mut self, src: u64, dst: u64, bytes_per_s: u64) {
+        self.change(src, dst).throttle = Some(bytes_per_s);
+    }
+
+    pub(super) fn throttled_to(&self, src: u64, dst: u64) -> Option<u64> {
+        self.get(src, dst).throttle
     }
 
     pub(super) fn clear(&mut self) {

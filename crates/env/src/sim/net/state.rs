@@ -144,7 +144,8 @@ impl State {
     fn send(&mut self, id: u64, side: Side, bufs: &mut VecDeque<Bytes>, n: usize) {
         let (src, dst) = self.conns[&id].route(side);
         self.trace.record(|| Recorded::Sent { conn: id, side, src, dst, len: n as u64 });
-        let mut cuts = self.cuts(n);
+        let mut cuts =
+            if self.links.throttled_to(src, dst).is_some() { (1..n).collect() } else { self.cuts(n) };
         cuts.push(n);
         let mut at = 0;
         for cut in cuts {
@@ -192,7 +193,7 @@ impl State {
     fn arrival(&mut self, id: u64, side: Side, len: usize) -> Instant {
         let (src, dst) = self.conns[&id].route(side);
         let mut delay = self.delay(src, dst);
-        let bandwidth = self.config.bandwidth.filter(|_| src != dst);
+        let bandwidth = self.links.throttled_to(src, dst).or(self.config.bandwidth).filter(|_| src != dst);
         let pipe = &mut self.conns.get_mut(&id).expect("looked up above").pipes[side];
         if let Some(bandwidth) = bandwidth {
             let on_wire = Duration::from_secs_f64(len as f64 / bandwidth.max(1) as f64);

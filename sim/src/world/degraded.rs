@@ -1,0 +1,277 @@
+//! What one degraded node of three costs: a peer that is dead, slow or behind a black hole, and a disk that is a hundred times slower.
+//!
+//! The world is fixed and has little jitter, since these tests compare latencies. With much jitter a quorum of two is slower than the
+//! faster two of three, whatever the brokers do.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
+use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+use kafka_protocol::messages::{BrokerId, CreateTopicsRequest, IncrementalAlterConfigsRequest};
+use norn_clients::check::{Event, History};
+use norn_clients::client::{
+    produce_request, topic_name, ClientOptions, Cluster, ProduceAnswer, VersionChoice,
+};
+use norn_env::clock::{self, Instant};
+use norn_env::sim::net::NetConfig;
+use norn_env::sim::{simulate, world, DiskCtl, NetCtl, Options, Stream};
+use norn_protocol::batch::{build_batch, BatchOptions, Record};
+
+use super::{bootstrap, client_hosts, gauges, BrokerHost};
+use crate::tape::{broker_ip, Tape};
+
+/// The defaults of `replica.lag.time.max.ms` and `log.dir.stall.timeout.ms`.
+const LAG_TIME_MAX: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time from one request of a client to its next, and the clients that take turns in it.
+const PERIOD_MS: u64 = 100;
+const TURNS: u64 = 4;
+/// Kafka's resource type of topics.
+const TOPIC: i8 = 2;
+
+/// Three brokers with default settings, by their parts.
+struct World {
+    brokers: Arc<Vec<BrokerHost>>,
+    controller: usize,
+    second: usize,
+    third: usize,
+}
+
+/// When each request of a client was answered, and after how long.
+struct Answers(Vec<(Instant, Duration)>);
+
+impl Answers {
+    fn p99(&self) -> Duration {
+        let mut latencies = Vec::from_iter(self.0.iter().map(|(_, latency)| *latency));
+        latencies.sort();
+        latencies[latencies.len() * 99 / 100]
+    }
+
+    fn longest(&self) -> Duration {
+        self.0.iter().map(|(_, latency)| *latency).max().unwrap()
+    }
+
+    fn since(&self, at: Instant) -> Answers {
+        Answers(self.0.iter().copied().filter(|(answered, _)| *answered >= at).collect())
+    }
+}
+
+/// Runs a test on a client's host.
+fn in_world<F: Future<Output = ()> + Send + 'static>(test: impl FnOnce(World) -> F + Send + 'static) {
+    let latency = Duration::from_micros(250)..Duration::from_micros(350);
+    let net = NetConfig { latency, spike_probability: 0.0, ..NetConfig::default() };
+    simulate(1, Options { net, ..Options::default() }, || async {
+        let brokers = Arc::new(Vec::from_iter((0..3).map(broker)));
+        clock::sleep(Duration::from_secs(3)).await;
+        let controller = brokers.iter().position(|broker| broker.monitor().unwrap().is_controller()).unwrap();
+        let world = World { brokers, controller, second: (controller + 1) % 3, third: (controller + 2) % 3 };
+        client_hosts::on_host("client", 1, test(world)).await.unwrap();
+    });
+}
+
+fn broker(index: usize) -> BrokerHost {
+    let mut spec = Tape::idle(1).world.brokers.remove(0);
+    let voters = "1@broker-1:5001,2@broker-2:5001,3@broker-3:5001".to_owned();
+    let listeners = format!("PLAINTEXT://{}:9092", broker_ip(index));
+    let own = [
+        ("node.id", (index + 1).to_string()),
+        ("listeners", listeners),
+        ("controller.quorum.voters", voters),
+    ];
+    spec.config.extend(own.map(|(name, value)| (name.to_owned(), value)));
+    spec.disk.sync_us = 400..600;
+    BrokerHost::build(index, spec).unwrap()
+}
+
+/// Clients take turns: otherwise a p99 would tell how often their requests meet at a disk.
+async fn await_turn(turn: u64) {
+    let since_ms = (world().elapsed().as_millis() as u64 - turn * PERIOD_MS / TURNS) % PERIOD_MS;
+    clock::sleep(Duration::from_millis(PERIOD_MS - since_ms)).await;
+}
+
+impl World {
+    fn client(&self) -> Cluster {
+        let options = ClientOptions { versions: VersionChoice::Newest, request_timeout_ms: 5_000 };
+        let controller = vec![bootstrap(&self.brokers)[self.controller]];
+        Cluster::new(0, "client", controller, &options, History::new(), Stream::detached(1, "client"))
+    }
+
+    /// Creates a topic with one partition, which the first of these brokers leads.
+    async fn create(&self, name: &str, replicas: &[usize]) {
+        let ids = replicas.iter().map(|index| BrokerId(*index as i32 + 1)).collect();
+        let topic = CreatableTopic::default()
+            .with_name(topic_name(name))
+            .with_num_partitions(-1)
+            .with_replication_factor(-1)
+            .with_assignments(vec![CreatableReplicaAssignment::default().with_broker_ids(ids)]);
+        let mut client = self.client();
+        let request = |_| CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(5_000);
+        let connection = client.any().await;
+        assert_eq!(client.call(&connection, 2, request).await.unwrap().0.topics[0].error_code, 0);
+        clock::sleep(Duration::from_secs(1)).await;
+    }
+
+    /// Produces records of this length one after the other, each until it is acknowledged.
+    async fn produce(&self, turn: u64, topic: &str, acks: i16, len: usize, until: Instant) -> Answers {
+        let record = Record { value: Some(vec![0; len].into()), ..Record::default() };
+        let batch = build_batch(&[record], BatchOptions::default()).unwrap();
+        let (mut client, mut answers) = (self.client(), vec![]);
+        client.leader(topic, 0).await;
+        while clock::now() < until {
+            await_turn(turn).await;
+            let sent = clock::now();
+            loop {
+                let (connection, id) = client.leader(topic, 0).await;
+                let request =
+                    |version| produce_request(version, acks, 2_000, (topic, id), vec![(0, batch.clone())]);
+                let answered = client.call(&connection, 7, request).await;
+                if answered.is_ok_and(|(response, _)| ProduceAnswer::all(&response)[0].error == 0) {
+                    break;
+                }
+                assert!(clock::now() < until + LAG_TIME_MAX, "{topic} takes no records");
+                client.forget(topic);
+                client.pause().await;
+            }
+            answers.push((clock::now(), clock::now() - sent));
+        }
+        Answers(answers)
+    }
+
+    /// Changes a setting again and again. Each change is one Raft commit.
+    async fn commit(&self, turn: u64, topic: &'static str, until: Instant) -> Answers {
+        let (mut client, mut answers) = (self.client(), vec![]);
+        let connection = client.any().await;
+        while clock::now() < until {
+            let value = (1_000_000_000 + answers.len()).to_string();
+            let config =
+                AlterableConfig::default().with_name("retention.ms".into()).with_value(Some(value.into()));
+            let resource =
+                AlterConfigsResource::default().with_resource_type(TOPIC).with_resource_name(topic.into());
+            let resources = vec![resource.with_configs(vec![config])];
+            let request = |_| IncrementalAlterConfigsRequest::default().with_resources(resources);
+            await_turn(turn).await;
+            let sent = clock::now();
+            assert_eq!(client.call(&connection, 0, request).await.unwrap().0.responses[0].error_code, 0);
+            answers.push((clock::now(), clock::now() - sent));
+        }
+        Answers(answers)
+    }
+
+    /// Raft commits, records of a partition without the third broker, and records of one with it. A further producer does not wait for
+    /// that broker, so that what it lacks piles up.
+    async fn measure(&self) -> [Answers; 3] {
+        let until = clock::now() + LAG_TIME_MAX + Duration::from_secs(10);
+        let (commits, without, with, _, ()) = tokio::join!(
+            self.commit(0, "without", until),
+            self.produce(1, "without", -1, 100, until),
+            self.produce(2, "with", -1, 100, until),
+            self.produce(3, "bulk", 1, 50_000, until),
+            self.check_bounds(until),
+        );
+        [commits, without, with]
+    }
+
+    async fn check_bounds(&self, until: Instant) {
+        let history = History::new();
+        while clock::now() < until {
+            gauges::record(&Tape::idle(1).clients, &self.brokers, &history);
+            clock::sleep(Duration::from_secs(2)).await;
+        }
+        for event in history.with(<[_]>::to_vec) {
+            assert!(!matches!(event, Event::Gauge { value, limit, .. } if value > limit), "{event:?}");
+        }
+    }
+}
+
+/// Compares a healthy cluster with one in which `strike` has met the third broker, and each link from and to it.
+fn costs_the_others_nothing(strike: fn(&BrokerHost, (u64, u64))) {
+    in_world(move |world| async move {
+        let World { controller, second, third, .. } = world;
+        world.create("without", &[controller, second]).await;
+        world.create("with", &[second, controller, third]).await;
+        world.create("bulk", &[controller, second, third]).await;
+        let healthy = world.measure().await;
+        let peer = &world.brokers[third];
+        for other in [controller, second].map(|index| world.brokers[index].key) {
+            strike(peer, (peer.key, other));
+            strike(peer, (other, peer.key));
+        }
+        let struck = world.measure().await;
+        for (what, at) in [("Raft commits", 0), ("a partition without it", 1)] {
+            let (healthy, struck) = (healthy[at].p99(), struck[at].p99());
+            println!("p99 of {what}: {struck:?}, and {healthy:?} in a healthy cluster");
+            assert!(struck <= healthy.mul_f64(1.1));
+        }
+        println!("a partition with it waits for {:?}", struck[2].longest());
+        assert!(struck[2].longest() <= LAG_TIME_MAX);
+    });
+}
+
+#[test]
+fn a_dead_peer_costs_the_others_nothing() {
+    costs_the_others_nothing(|peer, _| peer.kill());
+}
+
+#[test]
+fn a_peer_with_one_byte_per_second_costs_the_others_nothing() {
+    costs_the_others_nothing(|_, (from, to)| NetCtl::current().throttle(from, to, 1));
+}
+
+#[test]
+fn a_peer_behind_a_black_hole_costs_the_others_nothing() {
+    costs_the_others_nothing(|_, (from, to)| NetCtl::current().cut(from, to));
+}
+
+/// The only disk of a partition's leader is a hundred times slower for a minute.
+fn partitions_leave_a_slow_disk(is_controller: bool) {
+    in_world(move |world| async move {
+        let slow = if is_controller { world.controller } else { world.third };
+        world.create("led", &[slow, (slow + 1) % 3, (slow + 2) % 3]).await;
+        world.create("followed", &[(slow + 1) % 3, (slow + 2) % 3, slow]).await;
+        let world = &world;
+        let measure = |seconds| {
+            let until = clock::now() + Duration::from_secs(seconds);
+            let produce = move |turn, topic| world.produce(turn, topic, -1, 100, until);
+            async move { <[Answers; 2]>::from(tokio::join!(produce(0, "led"), produce(2, "followed"))) }
+        };
+        let healthy = measure(10).await;
+        let host = &world.brokers[slow];
+        DiskCtl::current().set_latency(host.key, host.spec.disk.latency(100));
+        let moved = clock::now() + STALL_TIMEOUT + Duration::from_secs(1);
+        for (healthy, struck) in healthy.iter().zip(measure(60).await) {
+            let (healthy, later) = (healthy.longest(), struck.since(moved).longest());
+            println!("longest ack: {healthy:?} before, {:?} at first, {later:?} later", struck.longest());
+            assert!(struck.longest() > healthy * 10 && later < healthy * 2);
+        }
+    });
+}
+
+#[test]
+fn partitions_leave_the_slow_disk_of_a_broker() {
+    partitions_leave_a_slow_disk(false);
+}
+
+#[test]
+fn partitions_leave_the_slow_disk_of_the_controller() {
+    partitions_leave_a_slow_disk(true);
+}
+
+#[test]
+fn a_controller_whose_disk_hangs_turns_clients_away_until_it_responds() {
+    in_world(|world| async move {
+        let World { controller, second, third, .. } = world;
+        world.create("led", &[controller, second, third]).await;
+        let (host, mut client) = (&world.brokers[controller], world.client());
+        let connection = client.any().await;
+        let ends = clock::now() + Duration::from_secs(60);
+        DiskCtl::current().stall(host.key, "", ends);
+        let answers = world.produce(0, "led", -1, 100, clock::now() + 3 * STALL_TIMEOUT).await;
+        assert!(answers.longest() < 2 * STALL_TIMEOUT + Duration::from_secs(2), "{:?}", answers.longest());
+        assert!(!connection.is_open() && client.random().await.is_err());
+        assert!(host.monitor().unwrap().health().unwrap_err().contains("clients are turned away"));
+        clock::sleep_until(ends + Duration::from_secs(1)).await;
+        assert!(client.random().await.is_ok());
+    });
+}
