@@ -76,7 +76,7 @@ tidy: ## what the tree promises about itself: dependencies, bans, lengths, docum
 ratchet: ## lower the lengths that tests/tidy allows to what the tree needs
 	NORN_RATCHET=write $(CARGO) test --locked -p norn-tidy --test tree files_and_functions
 
-.PHONY: cluster chaos chaos-real outages
+.PHONY: cluster chaos chaos-real outages degraded
 cluster: build ## start three brokers on this machine as one cluster, until Ctrl-C
 	exec python3 cluster/cluster.py run
 

@@ -8,6 +8,8 @@ from contextlib import contextmanager
 
 INSIDE = "IN_PRIVATE_NETWORK"
 PREFIX = "127.77.0"
+# The address of the clients.
+SWITCH = f"{PREFIX}.254"
 # Loopback addresses pass a virtual cable only if `lo` does not claim them all, and if the kernel may route them.
 PREPARE = ("ip link set lo up && ip addr del 127.0.0.1/8 dev lo && ip addr add 127.0.0.1/32 dev lo"
            " && echo 1 > /proc/sys/net/ipv4/conf/all/route_localnet")
@@ -16,7 +18,7 @@ PREPARE = ("ip link set lo up && ip addr del 127.0.0.1/8 dev lo && ip addr add 1
 def enter():
     """Starts this program again in new namespaces, unless it is in them. When it ends, so do all processes that it has started."""
     if INSIDE in os.environ:
-        shell(f"{PREPARE} && ip link add name switch type bridge && ip addr add {PREFIX}.254/24 dev switch && ip link set switch up")
+        shell(f"{PREPARE} && ip link add name switch type bridge && ip addr add {SWITCH}/24 dev switch && ip link set switch up")
         return
     unshare = ["unshare", "--map-root-user", "--net", "--pid", "--kill-child", "--mount-proc"]
     if subprocess.run([*unshare, "true"]).returncode != 0:

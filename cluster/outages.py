@@ -3,6 +3,7 @@
 
 import argparse
 import json
+import random
 import re
 import signal
 import sys
@@ -34,6 +35,7 @@ def main():
     parser.add_argument("--restarts", type=int, default=5, help="times that each node is stopped and started under load")
     parser.add_argument("--kills", type=int, default=10, help="SIGKILLs of the controller's node, and as many of another")
     parser.add_argument("--freezes", type=int, default=2, help="SIGSTOPs of the controller's node, and as many of another")
+    parser.add_argument("--mixed", type=int, default=50, help="kills, freezes and kills of two nodes at once, of one cluster under one load")
     parser.add_argument("--data", type=Path, default=ROOT / "target/bench", help="where the nodes keep their data")
     options = parser.parse_args()
     options.data.mkdir(parents=True, exist_ok=True)
@@ -42,6 +44,7 @@ def main():
     for how, count in [(signal.SIGKILL, options.kills), (signal.SIGSTOP, options.freezes)]:
         for whose in ["controller", "another"]:
             outages(how, count, whose, options.data)
+    mixed(options.mixed, options.data)
 
 
 def starts(count, data):
@@ -98,6 +101,29 @@ def outages(how, count, whose, data):
     show("    the others", others)
 
 
+def mixed(count, data):
+    """Random nodes end or freeze for a random time, and the next fault does not wait until all replicas are in sync again."""
+    rng = random.Random(count)
+    kinds = rng.choices(["kill", "freeze", "double kill"], k=count)
+    with folder(data) as path, Cluster(3, Path(path)) as cluster, load(cluster) as producer:
+        gaps = []
+        for kind in kinds:
+            nodes = rng.sample(cluster.nodes, 2 if kind == "double kill" else 1)
+            for node in nodes:
+                node.process.send_signal(signal.SIGSTOP if kind == "freeze" else signal.SIGKILL)
+            time.sleep(rng.uniform(0, FROZEN_S if kind == "freeze" else 2 * QUIET_S))
+            if kind == "freeze":
+                nodes.pop().process.send_signal(signal.SIGCONT)
+            for node in nodes:
+                node.process.wait()
+                node.start()
+            for node in nodes:
+                node.wait_until_served()
+            wait_for(lambda: min(producer.last_acks.values()) > time.monotonic() - 0.1)
+            gaps.append(max(producer.take_gaps().values(), default=0))
+    show("kills, freezes and double kills", gaps, kinds={kind: kinds.count(kind) for kind in kinds}, records=len(producer.acked))
+
+
 def folder(data):
     """For the data of one cluster, which go with it."""
     return tempfile.TemporaryDirectory(prefix="norn-cluster-", dir=data, ignore_cleanup_errors=True)
@@ -117,7 +143,10 @@ def load(cluster):
     reader = Reader(cluster.bootstrap, TOPIC)
     reader.catch_up()
     reader.assert_each_once_in_order()
-    assert (producer.failed, reader.missing(producer.acked)) == (0, [])
+    # librdkafka knows no offset of a batch that timed out, if the next one is acknowledged. The k-th record belongs at offset k.
+    acked = {(partition, value if offset is None else offset): value for (partition, offset), value in producer.acked.items()}
+    missing = reader.missing(acked)
+    assert not producer.failed and not missing, f"{producer.failed} records have failed; acknowledged ones are missing at {missing[:10]}"
 
 
 def controller(cluster):
