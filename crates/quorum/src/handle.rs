@@ -45,7 +45,7 @@ pub struct Status {
     pub last: u64,
     /// Highest index that the state machine has applied.
     pub applied: u64,
-    /// Whether a write hangs, so that this node hears nothing of the other voters, who may go on without it.
+    /// Whether a write hangs, so that this node hears nothing of the other voters, who are enough to go on without it.
     pub is_stalled: bool,
 }
 

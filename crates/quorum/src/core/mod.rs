@@ -194,7 +194,7 @@ impl<S: StateMachine> Core<S> {
             commit: raft.raft_log.committed,
             last: raft.raft_log.last_index(),
             applied: self.applied.0,
-            is_stalled: self.write_stalled() && !self.alone(),
+            is_stalled: self.write_stalled() && self.is_dispensable(),
         }
     }
 
@@ -242,6 +242,13 @@ impl<S: StateMachine> Core<S> {
         let conf = self.node.raft.prs().conf();
         let alone = conf.voters().contains(id) && conf.voters().ids().iter().all(|voter| voter == id);
         alone
+    }
+
+    /// Whether the other voters are a majority.
+    fn is_dispensable(&self) -> bool {
+        let voters = self.node.raft.prs().conf().voters().ids();
+        let others = voters.iter().filter(|voter| *voter != self.node.raft.id).count();
+        2 * others > voters.iter().count()
     }
 
     /// Whether a write takes longer than it does on a healthy disk.

@@ -232,8 +232,10 @@ impl Appender<'_> {
         record_errors_max: usize,
     ) -> Result<Batch, Rejection> {
         let (rules, now) = match partition.view() {
-            // After REQUEST_TIMED_OUT a client would not look for the new leader.
-            view if view.is_abandoned => return Err(ErrorCode::NotLeaderOrFollower.into()),
+            // Only the task may reject a producer's first batch: it has to know of that, or it would accept the second one.
+            view if view.is_abandoned && batch.header.base_sequence.0 != 0 => {
+                return Err(ErrorCode::NotLeaderOrFollower.into())
+            }
             view => (view.record_rules, Millis(clock::wall_ms())),
         };
         if batch.bytes.len() > rules.batch_bytes_max {
@@ -270,10 +272,13 @@ async fn await_appends(topics: Vec<TopicAppends>, deadline: Instant, metrics: &M
                         TopicRef::Name(name) => format!("the acknowledgement of {name}-{index}"),
                         TopicRef::Id(id) => format!("the acknowledgement of partition {index} of topic {id}"),
                     };
+                    let is_abandoned = || partition.as_ref().is_some_and(|it| it.view().is_abandoned);
                     match task::wait(name, clock::timeout_at(deadline, outcome)).await {
                         Ok(Ok(result)) => result.map_err(Rejection::from),
                         // The partition's task has ended, so this broker no longer leads the partition.
                         Ok(Err(_)) => Err(ErrorCode::NotLeaderOrFollower.into()),
+                        // After REQUEST_TIMED_OUT a client would not look for the new leader.
+                        Err(_) if is_abandoned() => Err(ErrorCode::NotLeaderOrFollower.into()),
                         Err(_) => Err(ErrorCode::RequestTimedOut.into()),
                     }
                 }
