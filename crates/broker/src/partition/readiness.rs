@@ -6,7 +6,7 @@ use std::sync::Arc;
 use norn_core::metadata::{self, Image};
 use norn_env::{
     clock::{self, Duration},
-    task,
+    select, task,
 };
 use norn_protocol::types::{NodeId, TopicId};
 use tokio::sync::watch;
@@ -56,7 +56,7 @@ async fn all_lead(image: &Image, node: NodeId, partitions: &PartitionTable) {
 
 /// Waits until this node leads all partitions of these topics whose leader it is in the latest image, or until they are deleted.
 pub(crate) async fn wait_until_topics_led(
-    images: watch::Receiver<Arc<Image>>,
+    mut images: watch::Receiver<Arc<Image>>,
     node: NodeId,
     mut partitions: watch::Receiver<Arc<PartitionTable>>,
     topics: impl IntoIterator<Item = TopicId>,
@@ -64,10 +64,14 @@ pub(crate) async fn wait_until_topics_led(
     let (image, changes) = (images.borrow().clone(), Arc::new(ReadySet::default()));
     for topic in topics.into_iter().filter_map(|id| image.topic(id)) {
         for (index, assigned) in topic.partitions().filter(|(_, assigned)| assigned.leader == Some(node)) {
-            let open = partitions.wait_for(|table| {
-                table.is_open_or_offline(topic.id, index.0) || images.borrow().topic(topic.id).is_none()
-            });
-            let Ok(table) = open.await.map(|table| table.clone()) else { return };
+            let open = partitions.wait_for(|table| table.is_open_or_offline(topic.id, index.0));
+            // A topic that is deleted soon enough never changes the table.
+            let deleted = images.wait_for(|image| image.topic(topic.id).is_none());
+            let table = select! {
+                open = open => open.ok().map(|table| table.clone()),
+                _ = deleted => None,
+            };
+            let Some(table) = table else { break };
             if let Ok(partition) = table.resolve(None, topic.id, index.0) {
                 wait_until_leads(&partition, assigned, &changes).await;
             }
