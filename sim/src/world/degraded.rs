@@ -31,7 +31,7 @@ const TURNS: u64 = 4;
 /// Kafka's resource type of topics.
 const TOPIC: i8 = 2;
 
-/// Three brokers with default settings, by their parts.
+/// Three brokers, with the indexes of the controller and of the two others.
 struct World {
     brokers: Arc<Vec<BrokerHost>>,
     controller: usize,
@@ -58,12 +58,15 @@ impl Answers {
     }
 }
 
-/// Runs a test on a client's host.
-fn in_world<F: Future<Output = ()> + Send + 'static>(test: impl FnOnce(World) -> F + Send + 'static) {
+/// Runs a test on a client's host. The brokers have these settings beside the defaults.
+fn in_world<F: Future<Output = ()> + Send + 'static>(
+    settings: &'static [(&str, &str)],
+    test: impl FnOnce(World) -> F + Send + 'static,
+) {
     let latency = Duration::from_micros(250)..Duration::from_micros(350);
     let net = NetConfig { latency, spike_probability: 0.0, ..NetConfig::default() };
-    simulate(1, Options { net, ..Options::default() }, || async {
-        let brokers = Arc::new(Vec::from_iter((0..3).map(broker)));
+    simulate(1, Options { net, ..Options::default() }, move || async move {
+        let brokers = Arc::new(Vec::from_iter((0..3).map(|index| broker(index, settings))));
         clock::sleep(Duration::from_secs(3)).await;
         let controller = brokers.iter().position(|broker| broker.monitor().unwrap().is_controller()).unwrap();
         let world = World { brokers, controller, second: (controller + 1) % 3, third: (controller + 2) % 3 };
@@ -71,7 +74,7 @@ fn in_world<F: Future<Output = ()> + Send + 'static>(test: impl FnOnce(World) ->
     });
 }
 
-fn broker(index: usize) -> BrokerHost {
+fn broker(index: usize, settings: &[(&str, &str)]) -> BrokerHost {
     let mut spec = Tape::idle(1).world.brokers.remove(0);
     let voters = "1@broker-1:5001,2@broker-2:5001,3@broker-3:5001".to_owned();
     let listeners = format!("PLAINTEXT://{}:9092", broker_ip(index));
@@ -81,6 +84,7 @@ fn broker(index: usize) -> BrokerHost {
         ("controller.quorum.voters", voters),
     ];
     spec.config.extend(own.map(|(name, value)| (name.to_owned(), value)));
+    spec.config.extend(settings.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())));
     spec.disk.sync_us = 400..600;
     BrokerHost::build(index, spec).unwrap()
 }
@@ -187,7 +191,7 @@ impl World {
 
 /// Compares a healthy cluster with one in which `strike` has met the third broker, and each link from and to it.
 fn costs_the_others_nothing(strike: fn(&BrokerHost, (u64, u64))) {
-    in_world(move |world| async move {
+    in_world(&[], move |world| async move {
         let World { controller, second, third, .. } = world;
         world.create("without", &[controller, second]).await;
         world.create("with", &[second, controller, third]).await;
@@ -226,7 +230,7 @@ fn a_peer_behind_a_black_hole_costs_the_others_nothing() {
 
 /// The only disk of a partition's leader is a hundred times slower for a minute.
 fn partitions_leave_a_slow_disk(is_controller: bool) {
-    in_world(move |world| async move {
+    in_world(&[], move |world| async move {
         let slow = if is_controller { world.controller } else { world.third };
         world.create("led", &[slow, (slow + 1) % 3, (slow + 2) % 3]).await;
         world.create("followed", &[(slow + 1) % 3, (slow + 2) % 3, slow]).await;
@@ -259,8 +263,20 @@ fn partitions_leave_the_slow_disk_of_the_controller() {
 }
 
 #[test]
+fn a_disk_may_be_as_slow_as_the_setting_permits() {
+    in_world(&[("log.dir.slow.factor", "1000")], |world| async move {
+        world.create("followed", &[world.controller, world.second, world.third]).await;
+        let (host, moved) =
+            (&world.brokers[world.third], clock::now() + STALL_TIMEOUT + Duration::from_secs(2));
+        DiskCtl::current().set_latency(host.key, host.spec.disk.latency(100));
+        let answers = world.produce(0, "followed", -1, 100, moved + Duration::from_secs(2)).await;
+        assert!(answers.since(moved).longest() > Duration::from_millis(40));
+    });
+}
+
+#[test]
 fn a_controller_whose_disk_hangs_turns_clients_away_until_it_responds() {
-    in_world(|world| async move {
+    in_world(&[("metadata.log.stall.timeout.ms", "3000")], |world| async move {
         let World { controller, second, third, .. } = world;
         world.create("led", &[controller, second, third]).await;
         let (host, mut client) = (&world.brokers[controller], world.client());
@@ -268,7 +284,7 @@ fn a_controller_whose_disk_hangs_turns_clients_away_until_it_responds() {
         let ends = clock::now() + Duration::from_secs(60);
         DiskCtl::current().stall(host.key, "", ends);
         let answers = world.produce(0, "led", -1, 100, clock::now() + 3 * STALL_TIMEOUT).await;
-        assert!(answers.longest() < 2 * STALL_TIMEOUT + Duration::from_secs(2), "{:?}", answers.longest());
+        assert!(answers.longest() < STALL_TIMEOUT + Duration::from_secs(3 + 3), "{:?}", answers.longest());
         assert!(!connection.is_open() && client.random().await.is_err());
         assert!(host.monitor().unwrap().health().unwrap_err().contains("clients are turned away"));
         clock::sleep_until(ends + Duration::from_secs(1)).await;

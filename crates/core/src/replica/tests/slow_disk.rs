@@ -203,3 +203,17 @@ fn rare_flushes_bring_no_verdict_by_chance_and_renew_one() {
     all.produce(100, [FAST, FAST, SLOW * 80]);
     assert_eq!(all.partition_epoch, 2);
 }
+
+#[test]
+fn without_syncs_the_time_of_writes_counts() {
+    let mut all = Replicas::new(settings(FlushMode::Async, 1));
+    all.produce(11, [SLOW, FAST, FAST]);
+    while all.leader == 1 {
+        let end = all.nodes[0].bounds().end.plus(1);
+        assert!(end < Offset(200), "the leader stays");
+        all.step(1, Event::WriteStarted);
+        all.now += SLOW;
+        all.step(1, Event::Appended { end });
+    }
+    assert!(all.nodes[0].bounds().end > Offset(150), "slow flushes have counted");
+}
