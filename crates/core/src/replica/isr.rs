@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use norn_protocol::types::NodeId;
 
 use super::message::AlterOutcome;
+use super::state::Shared;
 
 /// Pause after a request that changed nothing.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -51,10 +52,10 @@ impl IsrRequests {
         self.is_unknown
     }
 
-    /// Replicas that pending requests may have added to the ISR.
-    pub fn added(&self) -> impl Iterator<Item = NodeId> + '_ {
+    /// The ISR of the image, and the replicas that pending requests may have added to it.
+    pub fn maximal_isr<'a>(&'a self, shared: &'a Shared) -> impl Iterator<Item = NodeId> + 'a {
         let current = self.current.iter().flat_map(|current| &current.added);
-        current.chain(&self.maybe_added).copied()
+        shared.isr().chain(current).chain(&self.maybe_added).copied()
     }
 
     /// Whether the controller has rejected the request to add this replica when it was asked last.

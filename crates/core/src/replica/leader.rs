@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 use norn_protocol::ErrorCode;
 
-use super::epochs::EpochStart;
+use super::epochs::{EpochEnd, EpochStart};
 use super::isr::IsrRequests;
 use super::log::Log;
 use super::message::{Acks, Action, AlterOutcome, Slot};
-use super::peer::Message;
+use super::peer::{Body, Message};
 use super::pending::PendingAcks;
 use super::progress::{Lead, Progress};
 use super::state::Shared;
@@ -79,7 +79,7 @@ impl Leader {
 
     /// The offsets on which the pending requests depend, for the wait-for report.
     pub fn describe_pending(&self, shared: &Shared) -> String {
-        let members = shared.isr().copied().chain(self.isr_requests.added());
+        let members = self.isr_requests.maximal_isr(shared);
         let flushed = members.map(|node| match self.followers.get(&node) {
             None => format!("{} here", shared.flushed_offset()),
             Some(follower) => {
@@ -101,7 +101,7 @@ impl Leader {
     /// The members of the maximal ISR that have flushed nothing beyond the high watermark.
     pub fn awaited_followers(&self, shared: &Shared) -> Vec<NodeId> {
         let is_behind = |follower: &Progress| follower.flushed <= Some(shared.log.high_watermark);
-        let members = shared.isr().copied().chain(self.isr_requests.added());
+        let members = self.isr_requests.maximal_isr(shared);
         members.filter(|node| self.followers.get(node).is_some_and(is_behind)).collect()
     }
 
@@ -157,9 +157,25 @@ impl Leader {
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
+        let may_skip =
+            matches!(message.body, Body::Ready { last } if self.may_skip_records(from, last, shared));
         if let Some(follower) = self.followers.get_mut(&from) {
-            follower.receive(message, self.lead, &shared.log, now, actions);
+            follower.receive(message, may_skip, self.lead, &shared.log, now, actions);
         }
+    }
+
+    /// Whether a follower with an empty log has to begin anew at this log's start. After an unclean election, this log may have new
+    /// records at offsets that the follower has deleted, and an empty log has no epoch that could show it. A replica keeps its end if the
+    /// controller may elect it, or if this leader counts its acknowledgement.
+    fn may_skip_records(&self, node: NodeId, last: EpochEnd, shared: &Shared) -> bool {
+        let is_suspect = |partition: &Partition| {
+            partition.last_unclean_epoch != LeaderEpoch::NONE && !partition.elr.contains(&node)
+        };
+        last.epoch == LeaderEpoch::NONE
+            && last.end > shared.log.start
+            && shared.partition.as_deref().is_some_and(is_suspect)
+            && self.isr_requests.maximal_isr(shared).all(|member| member != node)
+            && self.followers.get(&node).is_some_and(|follower| follower.flushed.is_none())
     }
 
     /// Notes which followers are caught up before new records arrive: their lag begins now, not at their last acknowledgement.
@@ -199,9 +215,14 @@ impl Leader {
         }
         self.followers.values_mut().for_each(|follower| follower.tick(self.lead, now, actions));
         if self.resigns_at(shared).is_some_and(|at| at <= now) {
-            self.has_resigned = true;
-            actions.push(Action::Resign { epoch: self.lead.epoch, is_offline: false });
+            self.resign(actions);
         }
+    }
+
+    /// Asks the controller for another leader, since this replica's disk hangs or is slow.
+    fn resign(&mut self, actions: &mut Vec<Action>) {
+        self.has_resigned = true;
+        actions.push(Action::Resign { epoch: self.lead.epoch, is_offline: false });
     }
 
     pub fn next_deadline(&self, shared: &Shared) -> Option<Instant> {
@@ -240,8 +261,7 @@ impl Leader {
         self.answer(shared, actions);
         self.replicate(shared, now, actions);
         if !self.has_resigned && self.is_spared(shared.node, shared, now) {
-            self.has_resigned = true;
-            actions.push(Action::Resign { epoch: self.lead.epoch, is_offline: false });
+            self.resign(actions);
         }
         self.alter_isr(shared, now, actions);
     }
@@ -287,7 +307,7 @@ impl Leader {
 
     /// The lowest flushed offset over the maximal ISR; `None` until each member has acknowledged in this epoch.
     fn in_sync_end(&self, shared: &Shared) -> Option<Offset> {
-        let members = shared.isr().copied().chain(self.isr_requests.added());
+        let members = self.isr_requests.maximal_isr(shared);
         let mut least = shared.flushed_offset();
         for node in members.filter(|node| *node != shared.node) {
             least = least.min(self.followers.get(&node)?.flushed?);
@@ -333,7 +353,7 @@ impl Leader {
         answer(&mut self.until_committed, shared.log.high_watermark);
         if shared.has_min_isr() {
             // Each replica that may be elected next has deleted the records too.
-            let members = shared.isr().copied().chain(self.isr_requests.added());
+            let members = self.isr_requests.maximal_isr(shared);
             let log_starts = members.filter_map(|node| Some(self.followers.get(&node)?.log_start));
             answer(
                 &mut self.until_deleted,

@@ -137,10 +137,11 @@ impl Progress {
         actions.push(Action::Send { to: self.node, message: Message { id, body } });
     }
 
-    /// Takes an answer of the follower.
+    /// Takes an answer of the follower. With `begins_anew`, a Ready is answered as if the logs had nothing in common.
     pub fn receive(
         &mut self,
         message: Message,
+        begins_anew: bool,
         lead: Lead,
         log: &Log,
         now: Instant,
@@ -150,7 +151,10 @@ impl Progress {
             return;
         }
         match message.body {
-            Body::Ready { last } => self.ready(last, lead, log, now, actions),
+            Body::Ready { last } => {
+                let common = if begins_anew { Some(nothing_in_common(log)) } else { divergence(log, last) };
+                self.ready(last, common, lead, now, actions);
+            }
             Body::Mismatch => self.open(lead, now, actions),
             Body::Ack { flushed, log_start, disk } => {
                 (self.disk_time, self.slow_until) = (disk.time, disk.slow_for.map(|time| now + time));
@@ -172,13 +176,20 @@ impl Progress {
         }
     }
 
-    fn ready(&mut self, last: EpochEnd, lead: Lead, log: &Log, now: Instant, actions: &mut Vec<Action>) {
+    fn ready(
+        &mut self,
+        last: EpochEnd,
+        common: Option<EpochEnd>,
+        lead: Lead,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
         if !matches!(self.state, State::Opening) {
             return;
         }
         self.retry_at = Some(now + RETRY);
         self.is_offline = false;
-        match divergence(log, last) {
+        match common {
             None => {
                 let unacknowledged = VecDeque::new();
                 self.state = State::Replicating { next: last, unacknowledged, bounds: None };
@@ -284,7 +295,7 @@ impl Progress {
 /// Compares a follower's position with the leader's log. `None` if the follower's log is a prefix. Otherwise the end of the
 /// largest common epoch; [`LeaderEpoch::NONE`] with the log start if there is none or the follower ends before the log start.
 fn divergence(log: &Log, last: EpochEnd) -> Option<EpochEnd> {
-    let anew = EpochEnd { epoch: LeaderEpoch::NONE, end: log.start };
+    let anew = nothing_in_common(log);
     if last.end < log.start {
         return Some(anew);
     }
@@ -294,4 +305,9 @@ fn divergence(log: &Log, last: EpochEnd) -> Option<EpochEnd> {
     }
     let common = log.epochs.end_of(last.epoch, log.end).unwrap_or(anew);
     (common.epoch != last.epoch || common.end < last.end).then_some(common)
+}
+
+/// The divergence that makes a follower begin anew at the leader's log start.
+fn nothing_in_common(log: &Log) -> EpochEnd {
+    EpochEnd { epoch: LeaderEpoch::NONE, end: log.start }
 }

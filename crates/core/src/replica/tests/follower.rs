@@ -123,3 +123,31 @@ fn a_deletion_that_ends_after_the_leader_had_its_records_truncated_changes_nothi
     node.step(Event::LogStartMoved { start: Offset(10) });
     assert_eq!((node.replica.bounds().start, node.replica.bounds().end), (Offset(9), Offset(9)));
 }
+
+/// Whether a leader with the offsets 0 to 11 makes follower 2 begin anew, which has an empty log at offset 9.
+fn empty_log_begins_anew(isr: &[i32], last_unclean_epoch: i32, has_acknowledged: bool) -> bool {
+    let mut node = Node::new(sync(), 0);
+    let Event::Assigned(partition) = partition(Some(1), 5, 0, isr, &[1, 2]) else { unreachable!() };
+    let last_unclean_epoch = LeaderEpoch(last_unclean_epoch);
+    node.step(Event::Assigned(Arc::new(Partition { last_unclean_epoch, ..(*partition).clone() })));
+    node.append(12);
+    node.flush(12);
+    if has_acknowledged {
+        node.acked(2, 5, 9);
+    }
+    let from = NodeId(2);
+    node.step(Event::Connected { node: from, broker_epoch: BrokerEpoch(7) });
+    let body = Body::Ready { last: EpochEnd { epoch: LeaderEpoch::NONE, end: Offset(9) } };
+    let (id, mut actions) = (node.opened[&from], vec![]);
+    node.replica.step(Event::Received { from, message: Message { id, body } }, node.now, &mut actions);
+    let body = Body::Diverged { common: EpochEnd { epoch: LeaderEpoch::NONE, end: Offset(0) } };
+    actions.contains(&Action::Send { to: from, message: Message { id, body } })
+}
+
+#[test]
+fn an_empty_log_begins_anew_if_an_unclean_leader_may_have_reused_its_offsets() {
+    assert!(empty_log_begins_anew(&[1], 5, false));
+    assert!(!empty_log_begins_anew(&[1], -1, false), "without an unclean election");
+    assert!(!empty_log_begins_anew(&[1, 2], 5, false), "as a member of the ISR");
+    assert!(!empty_log_begins_anew(&[1], 5, true), "after its acknowledgement");
+}
