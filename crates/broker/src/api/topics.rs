@@ -6,7 +6,7 @@ use norn_core::controller::{CreatableTopic, CreatedTopic, Failure, LogCapacity, 
 use norn_env::{
     clock::{self, Duration, Instant},
     descriptors::{self, Share},
-    rand, task,
+    rand, select, task,
 };
 use norn_protocol::{types::TopicId, ErrorCode};
 use tokio::sync::watch;
@@ -148,7 +148,7 @@ impl TopicCreator {
         self.controller.await_leaders(id.as_slice(), deadline).await;
     }
 
-    /// Waits until all partitions of the topic on this broker are open, or until the deadline.
+    /// Waits until all partitions of the topic on this broker are open, until it is deleted, or until the deadline.
     pub(super) async fn wait_until_topic_open(&self, name: &str, deadline: Instant) {
         let mut tables = self.tables.clone();
         let opened = tables.wait_for(|table| {
@@ -158,6 +158,15 @@ impl TopicCreator {
                 here.all(|(index, _)| table.is_open_or_offline(topic.id, index.0))
             })
         });
+        // A topic that is deleted soon enough never changes the table.
+        let mut images = self.controller.images();
+        let deleted = images.wait_for(|image| image.topic_by_name(name).is_none());
+        let opened = async {
+            select! {
+                _ = opened => {}
+                _ = deleted => {}
+            }
+        };
         // After the deadline, clients retry until the partitions are open.
         let what = || format!("the partitions of {name} to open");
         let _ = task::wait(what, clock::timeout_at(deadline, opened)).await;
