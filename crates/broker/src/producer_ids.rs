@@ -13,7 +13,7 @@ use norn_protocol::{types::ProducerId, ErrorCode};
 use tokio::sync::{mpsc, oneshot};
 use tracing::{debug, warn};
 
-use crate::controller::Controller;
+use crate::{controller::Controller, queue};
 
 /// The ids in a block, as in Kafka: one metadata change for every thousand producers.
 const BLOCK_LEN: i32 = 1000;
@@ -44,12 +44,12 @@ impl ProducerIds {
     /// COORDINATOR_LOAD_IN_PROGRESS, which clients retry, if this broker has no block by the deadline.
     pub async fn next(&self, deadline: Instant) -> Result<ProducerId, ErrorCode> {
         let (reply, id) = oneshot::channel();
+        let what = || "a block of producer ids".into();
         let assigned = async {
-            self.callers.send(reply).await.ok()?;
-            id.await.ok()
+            queue::send(&self.callers, reply, deadline, what).await.ok()?;
+            task::wait(what, clock::timeout_at(deadline, id)).await.ok()?.ok()
         };
-        let assigned = task::wait(|| "a block of producer ids".into(), clock::timeout_at(deadline, assigned));
-        assigned.await.ok().flatten().ok_or_else(|| {
+        assigned.await.ok_or_else(|| {
             warn!("a producer has to wait for its id, because the controller has allocated no new ones");
             ErrorCode::CoordinatorLoadInProgress
         })
