@@ -100,6 +100,7 @@ fn registration(config: &Config, incarnation: Uuid, dirs: &[LogDir]) -> Registra
     let descriptors = descriptors::left(Share::NewLogs);
     // One port serves everything between nodes.
     let endpoint = config.quorum.as_ref().map(|quorum| Endpoint::from(&quorum.listener.advertised));
+    let newer = u16::from(norn_env::buggify!("a newer build supports the next feature level", 0.5));
     Registration {
         node: NodeId(config.node_id),
         incarnation,
@@ -109,7 +110,7 @@ fn registration(config: &Config, incarnation: Uuid, dirs: &[LogDir]) -> Registra
         replication: endpoint.clone(),
         rpc: endpoint,
         rack: config.rack.clone(),
-        features: FeatureRange { min: FEATURE_LEVEL, max: FEATURE_LEVEL },
+        features: FeatureRange { min: FEATURE_LEVEL, max: FEATURE_LEVEL + newer },
         logs_max: descriptors.map(|left| u32::try_from(left).unwrap_or(u32::MAX)),
         min_insync_replicas: config.topics.min_insync_replicas,
         lost_unsynced: dirs.iter().any(|dir| dir.report().lost_unsynced).then_some(config.storage.flush_mode),

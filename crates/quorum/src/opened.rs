@@ -66,7 +66,9 @@ impl<S: StateMachine> MetadataLog<S> {
     /// What this node says of itself in a Hello. `cluster_id` is that of its data directories.
     pub fn identity(&self, incarnation: Uuid, cluster_id: Option<String>) -> Identity {
         let QuorumConfig { node_id, directory_id, .. } = self.config;
-        Identity { node: node_id, directory: directory_id, incarnation, protocol: PROTOCOL, cluster_id }
+        let newer = u16::from(norn_env::buggify!("a newer build speaks another version too", 0.5));
+        let protocol = ProtocolVersions { max: PROTOCOL.max + newer, ..PROTOCOL };
+        Identity { node: node_id, directory: directory_id, incarnation, protocol, cluster_id }
     }
 
     /// The error for a directory whose log, and with it its votes, is gone.
