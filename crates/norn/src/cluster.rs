@@ -98,6 +98,10 @@ impl Cluster {
             ));
         }
         let voters: BTreeSet<i32> = self.voters.iter().map(|voter| voter.replica_id.0).collect();
+        let is_registered = |node: i32| self.brokers.brokers.iter().any(|broker| broker.broker_id.0 == node);
+        for node in voters.iter().filter(|node| !is_registered(**node)) {
+            problems.push(format!("node {node} votes, and has not registered as a broker yet: wait for its start, or read its log"));
+        }
         for node in voters.into_iter().filter(|node| self.follows_without_vote(*node)) {
             problems.push(format!(
                 "node {node} has lost its metadata log, and does not vote before the controller has let it: that takes a few \
@@ -161,5 +165,32 @@ pub async fn health(client: &mut Client) -> Result<String, ClientError> {
             Ok(format!("healthy: {brokers}, {partitions}, all replicas in sync\n"))
         }
         problems => Err(ClientError::Unhealthy { problems }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
+
+    use super::*;
+
+    #[test]
+    fn a_cluster_is_healthy_only_when_each_voter_has_registered() {
+        let problems = |registered: &[i32]| {
+            let brokers =
+                registered.iter().map(|id| DescribeClusterBroker::default().with_broker_id((*id).into()));
+            let cluster = Cluster {
+                brokers: DescribeClusterResponse::default().with_brokers(brokers.collect()),
+                controller: Some((1, 2)),
+                voters: (1..=3).map(|id| ReplicaState::default().with_replica_id(id.into())).collect(),
+                observers: vec![],
+                partitions: BTreeMap::new(),
+            };
+            cluster.problems()
+        };
+        assert_eq!(problems(&[1, 2, 3]), [""; 0]);
+        assert!(
+            matches!(&problems(&[1, 2])[..], [only] if only.starts_with("node 3 votes, and has not registered"))
+        );
     }
 }
