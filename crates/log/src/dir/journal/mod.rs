@@ -3,6 +3,7 @@
 //! after a crash reads it.
 
 pub(super) mod entry;
+mod outdated;
 pub(super) mod replay;
 pub(super) mod replay_plan;
 pub(super) mod ring;

@@ -1,6 +1,7 @@
 //! Replays the journal at a start after a crash: reads its files, and writes their ranges into the segments.
 
 use super::entry::{self, JournalFrame};
+use super::outdated;
 use super::replay_plan::{self, FileOperation, ReplayPlan};
 use super::ring::SegmentKey;
 use super::ring_files::{self, DIR};
@@ -11,7 +12,7 @@ use crate::frames::{self, Frame, Tail};
 use crate::reserve;
 use crate::segment;
 use bytes::Bytes;
-use norn_env::disk::{File, Open};
+use norn_env::disk::Open;
 
 /// What the replay did, for the start's log line.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -37,9 +38,12 @@ pub(in crate::dir) async fn replay(
     let JournalContent { frames, corruptions, newest } = read_files(files, config).await?;
     report.newest_file = newest.map(|(_, path)| path);
     report.frames = frames.len() as u64;
-    let plan = replay_plan::plan(frames);
+    let mut plan = replay_plan::plan(frames);
     let counts = |found: &CorruptFrames| found.before > plan.live_from;
     report.corrupt = corruptions.into_iter().filter(counts).map(|found| (found.file, found.at)).collect();
+    if !report.corrupt.is_empty() {
+        outdated::remove(files, &mut plan).await?;
+    }
     for (key, operations) in &plan.segments {
         write_segment(files, key, operations, &mut report).await?;
     }
@@ -139,26 +143,6 @@ impl JournalContent {
     }
 }
 
-/// The writes that only fill in bytes which the file lacks. The replay of a journal with lost frames performs only these, since
-/// a lost frame may have recorded that the segment was truncated and written anew. A write that continues a stale one is stale
-/// too.
-async fn without_stale<'a>(
-    file: &File,
-    operations: &'a [FileOperation],
-) -> std::io::Result<Vec<&'a FileOperation>> {
-    let (mut kept, mut stale_end) = (vec![], None);
-    for operation in operations {
-        let FileOperation::Write { position, bytes } = operation else { continue };
-        let present = file.read_at(*position, bytes.len()).await?;
-        let differs = present.iter().zip(bytes).any(|(present, copied)| present != copied && *present != 0);
-        stale_end = (differs || stale_end == Some(*position)).then(|| position + bytes.len() as u64);
-        if stale_end.is_none() {
-            kept.push(operation);
-        }
-    }
-    Ok(kept)
-}
-
 /// Performs the operations on a segment's file.
 async fn write_segment(
     files: &Files,
@@ -173,10 +157,6 @@ async fn write_segment(
     }
     let file = files.disk.open_file(&path, Open::Write).await.map_err(files.error("opening", &path))?;
     let mut length = file.len().await.map_err(files.error("reading", &path))?;
-    let operations = match report.corrupt.is_empty() {
-        true => operations.iter().collect(),
-        false => without_stale(&file, operations).await.map_err(files.error("reading", &path))?,
-    };
     for operation in operations {
         match operation {
             FileOperation::Write { position, bytes } => {

@@ -99,8 +99,35 @@ fn frames_after_a_corrupt_checkpoint_are_replayed() {
         let newest = overwrite_in_second_process(root.path()).await;
         let file = Disk::open(root.path()).unwrap().open_file(newest, Open::Write).await.unwrap();
         file.write_at(0, vec![Bytes::from_static(b"rot!")]).await.unwrap();
+        // The power has failed.
         segment(root.path(), "u-0").await.truncate(0).await.unwrap();
+        Disk::open(root.path()).unwrap().remove(crate::dir::LOCK).await.unwrap();
         assert!(open(root.path()).await.0.is_journal_corrupt);
         assert_eq!(content(root.path(), "u-0").await, "new");
     });
+}
+
+#[test]
+fn a_log_gets_nothing_of_a_former_one_whose_deletion_the_journal_has_lost() {
+    for (len, has_power) in [(0, true), (150, true), (150, false)] {
+        run(move || async move {
+            let new = Bytes::from(vec![b'n'; len]);
+            let root = tempfile::tempdir().unwrap();
+            let (dir, task) = open(root.path()).await;
+            fill(&dir, 3, 5).await;
+            crash(dir, task).await;
+            let disk = Disk::open(root.path()).unwrap();
+            disk.remove(".journal/0002").await.unwrap();
+            if !has_power {
+                disk.remove(crate::dir::LOCK).await.unwrap();
+            }
+            let file = segment(root.path(), "t-0").await;
+            file.truncate(0).await.unwrap();
+            file.write_at(0, vec![new.clone()]).await.unwrap();
+            let (dir, _task) = open(root.path()).await;
+            assert_eq!(content(root.path(), "t-0").await, new);
+            let flushed = |log| dir.recovery_point(log).unwrap().position;
+            assert_eq!((flushed("t-0"), flushed("t-1") > 0), (0, true));
+        });
+    }
 }

@@ -1,0 +1,88 @@
+//! Compares a journal that has lost frames with the segments.
+//!
+//! A lost frame may have recorded that a log was truncated, or deleted and created again under its name. What the remaining frames say
+//! of that log is then outdated: they would give it records, a flushed offset and a high watermark that it never had.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use norn_env::disk::{File, Open};
+use norn_protocol::types::Offset;
+
+use super::replay_plan::{FileOperation, ReplayPlan};
+use crate::dir::error::DirError;
+use crate::dir::files::Files;
+use crate::dir::is_boot_noted;
+use crate::dir::log_state::{LogState, RecoveryPoint};
+use crate::segment::{self, parse_name, LOG_SUFFIX};
+
+/// Removes from the plan what the segments contradict.
+///
+/// While the machine has power, a file keeps its length. A segment that is too short then contradicts the journal too.
+pub(super) async fn remove(files: &Files, plan: &mut ReplayPlan) -> Result<(), DirError> {
+    let had_power = is_boot_noted(files).await?;
+    let mut contradicted = BTreeSet::new();
+    for ((log, base), operations) in &mut plan.segments {
+        let path = segment::path(log, *base, LOG_SUFFIX);
+        let compared = async {
+            match files.disk.open_file(&path, Open::Read).await {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+                opened => remove_writes(&opened?, operations, had_power).await,
+            }
+        };
+        if compared.await.map_err(files.error("reading", &path))? {
+            contradicted.insert(log.clone());
+        }
+    }
+    for (log, state) in &mut plan.logs {
+        let is_contradicted = contradicted.contains(log);
+        if is_contradicted {
+            state.set_high_watermark(Offset::ZERO);
+        }
+        if had_power || is_contradicted {
+            lower_flushed(files, log, state).await;
+        }
+    }
+    Ok(())
+}
+
+/// Keeps only the writes that repeat the file's bytes or fill in missing ones. A write that continues an outdated one is outdated too.
+/// Returns whether any was.
+async fn remove_writes(
+    file: &File,
+    operations: &mut Vec<FileOperation>,
+    had_power: bool,
+) -> io::Result<bool> {
+    let (mut outdated_end, mut has_outdated) = (None, false);
+    for operation in std::mem::take(operations) {
+        let FileOperation::Write { position, bytes } = &operation else { continue };
+        let present = file.read_at(*position, bytes.len()).await?;
+        let differs = present.iter().zip(bytes).any(|(present, copied)| present != copied && *present != 0);
+        let is_outdated =
+            differs || had_power && present.len() < bytes.len() || outdated_end == Some(*position);
+        outdated_end = is_outdated.then(|| position + bytes.len() as u64);
+        has_outdated |= is_outdated;
+        if !is_outdated {
+            operations.push(operation);
+        }
+    }
+    Ok(has_outdated)
+}
+
+/// Lowers a flushed offset that the log does not reach, to the base of its last segment before. The state of a log that cannot be listed
+/// stays: an operator may have moved it, and any other error shows when the log is opened.
+async fn lower_flushed(files: &Files, log: &str, state: &mut LogState) {
+    let Ok(listed) = files.disk.list(log).await else { return };
+    let RecoveryPoint { segment, position, end } = state.flushed;
+    let segments = listed.iter().filter_map(|file| Some((parse_name(&file.name, LOG_SUFFIX)?, file.len)));
+    let last = segments.filter(|(base, _)| *base <= segment).max();
+    if let Some((base, _)) = last.filter(|last| *last < (segment, position)) {
+        tracing::warn!(
+            log,
+            flushed = end.0,
+            "the log ends before the flushed offset in the corrupt journal, and counts as truncated or created again since. If it was \
+             neither, it has lost records"
+        );
+        state.truncate(RecoveryPoint { segment: base, position: 0, end: base });
+    }
+}
