@@ -2,6 +2,7 @@
 """Three brokers on this machine as one cluster: to try it out, or to see it survive the end of a leader."""
 
 import argparse
+import os
 import random
 import shutil
 import signal
@@ -100,9 +101,10 @@ _taken = set()
 
 def free_port():
     """A port that nobody listens on, and that this process has not given out before. It is below the range for outgoing connections,
-    which could take it while its node is down."""
+    which could take it while its node is down. Each of pytest's processes has a range of its own, for the same reason."""
+    first = 12000 + int(os.environ.get("PYTEST_XDIST_WORKER", "gw9").removeprefix("gw")) % 10 * 2000
     while True:
-        port = random.randrange(12000, 32000)
+        port = random.randrange(first, first + 2000)
         with socket.socket() as probe:
             try:
                 probe.bind(("127.0.0.1", port))

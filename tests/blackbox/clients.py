@@ -234,7 +234,7 @@ class Kcat(Client):
     def produce(self, topic, first, count, compression):
         text = "".join(f"{n % 100}:{n}\n" for n in range(first, first + count))
         subprocess.run(
-            [KCAT, "-b", self.bootstrap, "-P", "-t", topic, "-K:", "-z", compression, "-H", "h=kcat", "-X", "acks=all"],
+            [KCAT, "-b", self.bootstrap, "-P", "-t", topic, "-K:", "-z", compression, "-H", "h=kcat", "-X", "enable.idempotence=true"],
             input=text, text=True, check=True, timeout=60, capture_output=True,
         )
 

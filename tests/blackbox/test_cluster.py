@@ -46,11 +46,11 @@ def test_nodes_end_and_return_and_clients_notice_nothing(cluster):
     rolling_gap = max(load.take_gaps().values())
     victim = cluster.nodes[1]
     victim.kill()
-    time.sleep(1)
-    assert "broker 2 is fenced" in norn("cluster", "health", "-b", cluster.bootstrap).stderr
+    wait_for(lambda: "broker 2 is fenced" in norn("cluster", "health", "-b", cluster.bootstrap).stderr)
     victim.start()
     victim.wait_until_served()
     wait_until_healthy(cluster.bootstrap)
+    wait_for(lambda: len(load.acked) > 200 * PARTITIONS)
     load.stop()
     print(f"longest time without an acknowledgement: {rolling_gap:.3f} s in a rolling restart, "
           f"{max(load.take_gaps().values()):.3f} s after a kill")
@@ -75,9 +75,9 @@ def test_metrics_tell_what_a_cluster_lacks(cluster):
 
     replicas, controller = "kafka_server_replicamanager_", "kafka_controller_kafkacontroller_"
     wait_for(lambda: total(replicas + "underreplicatedpartitions") == 0)
-    assert total(controller + "activecontrollercount") == 1
-    assert (total(controller + "activebrokercount"), total(controller + "globalpartitioncount")) == (3, 6)
-    assert total("norn_leader_elections_total") == 6
+    counts = ("activecontrollercount", "activebrokercount", "globalpartitioncount")
+    wait_for(lambda: [total(controller + count) for count in counts] == [1, 3, 6])
+    wait_for(lambda: total("norn_leader_elections_total") == 6)
     victim, *rest = cluster.nodes
     victim.kill()
     wait_for(lambda: total(replicas + "underreplicatedpartitions", rest) == 6)
@@ -123,7 +123,7 @@ def test_replicas_repair_one_another(cluster):
     """Each disk has corrupted records of its own. Clients get all of them all the same, and no error."""
     wait_until_healthy(cluster.bootstrap)
     create_topics(cluster.bootstrap, "orders")
-    load = Load(cluster.bootstrap, "orders", QUEUE)
+    load = Load(cluster.bootstrap, "orders", QUEUE, **{"enable.idempotence": True})
     wait_for(lambda: len(load.acked) > 2000)
     load.stop()
     for node in cluster.nodes:
@@ -138,7 +138,7 @@ def test_replicas_repair_one_another(cluster):
             segment.write_bytes(content)
     cluster.start()
     assert_each_acked_once(cluster, load)
-    assert any("replaced corrupt records" in (node.data / "log").read_text() for node in cluster.nodes)
+    wait_for(lambda: any("replaced corrupt records" in (node.data / "log").read_text() for node in cluster.nodes))
 
 
 def test_a_former_disk_returns(cluster, tmp_path):
@@ -219,13 +219,26 @@ def test_a_replica_that_may_have_lost_records_with_the_power_is_not_elected(clus
     second.start()
     second.wait_until_served()
     wait_for(lambda: "broker 3 is fenced" in norn("cluster", "health", "-b", cluster.bootstrap).stderr)
-    if has_power:
-        wait_for(lambda: leader() == 2)
-    else:
-        assert leader() == -1
+    wait_for(lambda: leader() == (2 if has_power else -1))
     third.start()
     third.wait_until_served()
     wait_for(lambda: leader() == (2 if has_power else 3))
+
+
+def test_an_unclean_election_is_counted(cluster):
+    wait_until_healthy(cluster.bootstrap)
+    first, second, third = cluster.nodes
+    admin = AdminClient({"bootstrap.servers": first.address, "log_level": 0})
+    settings = {"unclean.leader.election.enable": "true", "min.insync.replicas": "1"}
+    admin.create_topics([NewTopic("orders", 1, replica_assignment=[[2, 3]], config=settings)])["orders"].result(30)
+    unclean = "kafka_controller_controllerstats_uncleanleaderelections_total"
+    second.kill()
+    wait_for(lambda: third.metric("norn_leader_elections_total") == 1)
+    assert third.metric(unclean) == 0
+    third.kill()
+    second.start()
+    second.wait_until_served()
+    wait_for(lambda: second.metric(unclean) == 1)
 
 
 @pytest.fixture(scope="module")

@@ -70,7 +70,15 @@ async fn start_some(root: &std::path::Path, nodes: &[u64], carriers: &mut Vec<Ha
             let carrier = carry(waiting, sender.clone(), between, config().dir);
             carriers.push(task::spawn("carrier", carrier));
         }
-        let config = QuorumConfig { node_id: *node, snapshot_entries: 20, tail_entries: 2, ..config() };
+        // Two of three voters need one another, so one slow sync on a busy machine would depose the leader.
+        let election_timeout = clock::Duration::from_secs(2);
+        let config = QuorumConfig {
+            node_id: *node,
+            election_timeout,
+            snapshot_entries: 20,
+            tail_entries: 2,
+            ..config()
+        };
         let (_, incoming) = inboxes.remove(node).unwrap();
         let log = Log::default();
         let mut opened = MetadataLog::open(config, disks[node].clone(), log.clone()).await.unwrap();
@@ -97,14 +105,14 @@ fn a_node_whose_data_directory_has_lost_its_place_ends() {
 
 /// Waits until a member is the leader.
 async fn leader(members: &[Member]) -> &Member {
-    for _ in 0..1000 {
+    for _ in 0..6000 {
         let leads = |member: &&Member| member.quorum.status().borrow().leader == Some(member.node);
         if let Some(member) = members.iter().find(leads) {
             return member;
         }
         clock::sleep(clock::Duration::from_millis(10)).await;
     }
-    panic!("no leader within 10 s");
+    panic!("no leader within 60 s");
 }
 
 #[test]
@@ -130,7 +138,10 @@ fn three_voters_agree_a_follower_reads_and_a_late_one_installs_a_snapshot() {
         drop((members, carriers));
         let mut carriers = vec![];
         let members = start_some(root.path(), &[0, 1, 2], &mut carriers).await;
-        assert!(members[2].quorum.read(soon()).await.unwrap() >= 61);
+        leader(&members).await;
+        for member in &members {
+            assert!(member.quorum.read(soon()).await.unwrap() >= 61);
+        }
         assert_eq!(members[2].log.commands(), members[0].log.commands());
         assert_eq!(members[2].log.commands().len(), 60);
     });

@@ -1,6 +1,6 @@
 //! Three brokers in this process form a cluster.
 
-use std::{net::SocketAddr, path::Path};
+use std::{fmt::Debug, net::SocketAddr, path::Path};
 
 use kafka_protocol::messages::{
     create_topics_request::CreatableTopic,
@@ -9,6 +9,7 @@ use kafka_protocol::messages::{
     elect_leaders_response::PartitionResult,
     fetch_request::{FetchPartition, FetchTopic},
     CreateTopicsRequest, DescribeQuorumRequest, ElectLeadersRequest, FetchRequest, InitProducerIdRequest,
+    MetadataResponse,
 };
 use norn_env::{
     clock,
@@ -16,9 +17,13 @@ use norn_env::{
     net::Port,
     testing::run,
 };
-use norn_protocol::client::topic_name;
+use norn_protocol::{
+    batch::BatchOptions,
+    client::topic_name,
+    types::{ProducerEpoch, ProducerId, Sequence},
+};
 
-use crate::support::{batch, fetch_request, Node, TIMEOUT};
+use crate::support::{batch, batch_with, fetch_request, Node, TIMEOUT};
 
 const KAFKA_STORAGE_ERROR: i16 = 56;
 const NOT_LEADER_OR_FOLLOWER: i16 = 6;
@@ -34,6 +39,9 @@ fn voters() -> String {
 }
 
 async fn start(root: &Path, voters: &str, id: usize) -> Node {
+    // The end of a process closes its ports. Within this one, the tasks of a stopped node are dropped a little later.
+    let (_, address) = voters.split(',').nth(id - 1).unwrap().split_once('@').unwrap();
+    eventually(async || Port::bind(address.parse().unwrap()).map(drop), Result::is_ok).await;
     let id = id.to_string();
     let settings = [("node.id", id.as_str()), ("controller.quorum.voters", voters)];
     Node::start(&root.join(&id), &settings).await
@@ -43,7 +51,11 @@ async fn start(root: &Path, voters: &str, id: usize) -> Node {
 async fn start_three(root: &Path, voters: &str) -> Vec<Node> {
     let (one, two, three) =
         futures::join!(start(root, voters, 1), start(root, voters, 2), start(root, voters, 3));
-    vec![one, two, three]
+    let nodes = vec![one, two, three];
+    for node in &nodes {
+        wait_for_metadata(node, "t", |metadata| metadata.brokers.len() == 3).await;
+    }
+    nodes
 }
 
 async fn create_replicated(node: &Node, name: &str, partitions: i32) {
@@ -58,11 +70,21 @@ async fn create_replicated(node: &Node, name: &str, partitions: i32) {
 }
 
 /// Produces one record with `acks=all` to the partition's leader, whichever it is by then. Returns its offset.
+///
+/// A leader that is deposed may reject a record that its successor has. So each record comes from an idempotent producer of its own.
 async fn produce(nodes: &[Node], topic: &str, partition: i32, value: &str) -> i64 {
+    let [a, b, c, d, ..] = norn_env::rand::uuid_bytes();
+    let options = BatchOptions {
+        producer_id: ProducerId(u32::from_be_bytes([a, b, c, d]).into()),
+        producer_epoch: ProducerEpoch(0),
+        base_sequence: Sequence(0),
+        ..BatchOptions::default()
+    };
+    let records = batch_with(&[value], options);
     let deadline = clock::now() + TIMEOUT;
     loop {
         for node in nodes {
-            let response = node.connect().await.produce(topic, partition, batch(&[value])).await;
+            let response = node.connect().await.produce(topic, partition, records.clone()).await;
             let response = &response.responses[0].partition_responses[0];
             if response.error_code == 0 {
                 return response.base_offset;
@@ -82,9 +104,10 @@ fn each_of_three_nodes_creates_topics_and_all_know_them() {
             node.connect().await.create_topic(&format!("t{at}"), 3, &[]).await;
         }
         for node in &nodes {
-            let metadata = node.connect().await.metadata("t1").await;
-            assert_eq!(metadata.brokers.len(), 3);
-            assert_eq!(metadata.topics[0].partitions.len(), 3);
+            wait_for_metadata(node, "t1", |all| {
+                (all.brokers.len(), all.topics[0].partitions.len()) == (3, 3)
+            })
+            .await;
         }
         for node in nodes {
             node.stop().await;
@@ -134,17 +157,31 @@ fn records_are_replicated_and_survive_the_end_of_any_node() {
     });
 }
 
-/// Waits until so many replicas of the topic's first partition are in sync.
-async fn wait_for_isr(node: &Node, topic: &str, replicas: usize) {
+/// Asks until the answer `is_expected`. A node answers from its own image, which may be behind, and on a busy machine the quorum may
+/// have an election at any time.
+async fn eventually<T: Debug>(mut ask: impl AsyncFnMut() -> T, is_expected: impl Fn(&T) -> bool) {
     let deadline = clock::now() + TIMEOUT;
     loop {
-        let isr = node.connect().await.metadata(topic).await.topics[0].partitions[0].isr_nodes.len();
-        if isr == replicas {
+        let answer = ask().await;
+        if is_expected(&answer) {
             return;
         }
-        assert!(clock::now() < deadline, "{isr} replicas are in sync");
+        assert!(clock::now() < deadline, "{answer:?}");
         clock::sleep(clock::Duration::from_millis(20)).await;
     }
+}
+
+/// Waits until the node's metadata of the topic `is_expected`.
+async fn wait_for_metadata(node: &Node, topic: &str, is_expected: impl Fn(&MetadataResponse) -> bool) {
+    eventually(async || node.connect().await.metadata(topic).await, is_expected).await;
+}
+
+/// Waits until so many replicas of the topic's first partition are in sync.
+async fn wait_for_isr(node: &Node, topic: &str, replicas: usize) {
+    wait_for_metadata(node, topic, |metadata| {
+        metadata.topics[0].partitions.first().is_some_and(|first| first.isr_nodes.len() == replicas)
+    })
+    .await;
 }
 
 /// The leader of the first partition of `t`.
@@ -184,10 +221,8 @@ fn a_leader_gets_a_corrupt_record_from_another_replica() {
         assert_eq!(elect_preferred(&nodes[0]).await, [[0]]);
 
         let node = &nodes[corrupted - 1];
+        eventually(async || leader(node).await, |leader| *leader == corrupted as i32).await;
         let deadline = clock::now() + TIMEOUT;
-        while leader(node).await != corrupted as i32 {
-            assert!(clock::now() < deadline, "it does not lead");
-        }
         for offset in 0..5 {
             loop {
                 let fetched = node.connect().await.ask(12, &fetch_request("t", offset, 0)).await;
@@ -218,8 +253,8 @@ fn a_preferred_leader_is_elected_on_request() {
         let preferred = leader(&nodes[0]).await;
         nodes.remove(preferred as usize - 1).stop().await;
         produce(&nodes, "t", 0, "meanwhile").await;
+        eventually(async || leader(&nodes[0]).await, |leader| *leader != preferred).await;
         let successor = leader(&nodes[0]).await;
-        assert_ne!(successor, preferred);
         nodes.push(start(root.path(), &voters, preferred as usize).await);
         wait_for_isr(&nodes[0], "t", 3).await;
         assert_eq!(leader(&nodes[0]).await, successor);
@@ -241,10 +276,8 @@ fn a_broker_without_a_replica_says_at_once_that_it_does_not_lead() {
         nodes[0].connect().await.create_topic("t", 1, &[]).await;
         let leader = leader(&nodes[0]).await;
         for (_, node) in (1..).zip(&nodes).filter(|(id, _)| *id != leader) {
+            wait_for_isr(node, "t", 1).await;
             let mut client = node.connect().await;
-            while client.metadata("t").await.topics[0].error_code != 0 {
-                clock::sleep(clock::Duration::from_millis(20)).await;
-            }
             let began = clock::now();
             let fetched = client.ask(12, &fetch_request("t", 0, 30_000)).await;
             assert_eq!(fetched.responses[0].partitions[0].error_code, NOT_LEADER_OR_FOLLOWER);
@@ -277,7 +310,6 @@ fn each_node_names_the_leaders_of_partitions_and_of_the_quorum() {
         let topic =
             FetchTopic::default().with_topic_id(metadata.topics[0].topic_id).with_partitions(vec![part]);
         let fetch = FetchRequest::default().with_max_bytes(1_000).with_topics(vec![topic]);
-        let mut controllers = vec![];
         for (node, id) in nodes.iter().zip(1..) {
             let fetched = node.connect().await.ask(16, &fetch).await;
             let partition = &fetched.responses[0].partitions[0];
@@ -293,12 +325,17 @@ fn each_node_names_the_leaders_of_partitions_and_of_the_quorum() {
                 assert_eq!((partition.error_code, partition.current_leader.leader_id), (6, leader));
                 assert_eq!(produced.node_endpoints[0].node_id, leader);
             }
-            let quorum = describe_quorum(node).await;
-            let ends: Vec<i64> = quorum.current_voters.iter().map(|voter| voter.log_end_offset).collect();
-            assert!(ends.len() == 3 && ends.iter().all(|end| *end > 1), "{ends:?}");
-            controllers.push(quorum.leader_id);
         }
-        assert!(controllers[0].0 > 0 && controllers.iter().all(|leader| *leader == controllers[0]));
+        eventually(
+            async || futures::future::join_all(nodes.iter().map(describe_quorum)).await,
+            |all| {
+                all.iter().all(|quorum| {
+                    let following = quorum.current_voters.iter().filter(|voter| voter.log_end_offset > 1);
+                    quorum.leader_id.0 > 0 && quorum.leader_id == all[0].leader_id && following.count() == 3
+                })
+            },
+        )
+        .await;
         for node in nodes {
             node.stop().await;
         }
@@ -319,15 +356,17 @@ fn a_node_with_an_empty_disk_follows_again_and_founds_no_other_cluster() {
         wait_for_isr(&nodes[2], "t", 3).await;
         // First the new directory has no vote. Then it gets that of the lost one.
         let ids = |replicas: &[ReplicaState]| replicas.iter().map(|it| it.replica_id.0).collect::<Vec<_>>();
-        loop {
-            let quorum = describe_quorum(&nodes[0]).await;
-            assert_eq!(ids(&quorum.current_voters), [1, 2, 3]);
-            if quorum.observers.is_empty() {
-                assert!(quorum.current_voters.iter().all(|voter| voter.log_end_offset >= 0));
-                break;
-            }
-            clock::sleep(clock::Duration::from_millis(20)).await;
-        }
+        eventually(
+            async || describe_quorum(&nodes[0]).await,
+            |quorum| {
+                let (has_leader, voters) = (quorum.error_code == 0, &quorum.current_voters);
+                assert!(!has_leader || ids(voters) == [1, 2, 3], "{voters:?}");
+                has_leader
+                    && quorum.observers.is_empty()
+                    && voters.iter().all(|voter| voter.log_end_offset >= 0)
+            },
+        )
+        .await;
         // The other copies are gone with their brokers, but a majority of the voters is there.
         nodes.remove(0).stop().await;
         assert_eq!(produce(&nodes, "t", 0, "after").await, 2);

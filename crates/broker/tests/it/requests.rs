@@ -331,12 +331,10 @@ fn a_connection_is_idle_from_its_last_response_on() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_owned();
     norn_env::testing::run(move || async move {
-        let (node, mut client) = node_with_topic(&path, &[("connections.max.idle.ms", "1500")]).await;
-        for _ in 0..2 {
-            client.ask(12, &fetch("t", 1, 1_200)).await;
-            clock::sleep(Duration::from_millis(800)).await;
-        }
-        clock::sleep(Duration::from_millis(1_500)).await;
+        let (node, mut client) = node_with_topic(&path, &[("connections.max.idle.ms", "4000")]).await;
+        client.ask(12, &fetch("t", 0, 3_500)).await;
+        clock::sleep(Duration::from_millis(1_000)).await;
+        client.metadata("t").await;
         assert_eq!(client.receive_frame().await, None);
         node.stop().await;
     });

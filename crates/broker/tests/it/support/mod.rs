@@ -182,6 +182,11 @@ impl Client {
 
 /// A batch with one record for each value. The keys are equal to the values.
 pub fn batch(values: &[&str]) -> Bytes {
+    batch_with(values, BatchOptions::default())
+}
+
+/// The same with other options, such as those of an idempotent producer.
+pub fn batch_with(values: &[&str], options: BatchOptions) -> Bytes {
     let records: Vec<Record> = values
         .iter()
         .map(|value| Record {
@@ -191,7 +196,7 @@ pub fn batch(values: &[&str]) -> Bytes {
             ..Record::default()
         })
         .collect();
-    build_batch(&records, BatchOptions::default()).unwrap()
+    build_batch(&records, options).unwrap()
 }
 
 pub fn produce_request(topic: &str, partition: i32, acks: i16, records: Bytes) -> ProduceRequest {
