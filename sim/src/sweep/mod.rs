@@ -311,9 +311,8 @@ mod tests {
         assert_eq!(aside, 3);
     }
 
-    #[test]
-    fn every_sweep_runs_a_seed_twice_by_default() {
-        let args = |one_in| SweepArgs {
+    fn args(one_in: u64) -> SweepArgs {
+        SweepArgs {
             seeds: None,
             shard: Shard::WHOLE,
             minutes: None,
@@ -327,7 +326,20 @@ mod tests {
             no_faults: false,
             clusters: false,
             fail_fast: false,
-        };
+        }
+    }
+
+    #[test]
+    fn a_sweep_of_clusters_leaves_out_exactly_the_single_brokers() {
+        let clusters = SweepArgs { clusters: true, ..args(0) };
+        let expected =
+            Vec::from_iter((1..21).filter(|seed| crate::tape::Tape::draw(*seed).world.brokers.len() > 1));
+        assert_eq!(Vec::from_iter((1..21).filter(|seed| clusters.selects(*seed))), expected);
+        assert_eq!([clusters, args(0)].map(|args| args.count_in(&(1..21))), [expected.len() as u64, 20]);
+    }
+
+    #[test]
+    fn every_sweep_runs_a_seed_twice_by_default() {
         let twice = |one_in, seeds: Range<u64>| {
             let first = Some(seeds.start);
             seeds.filter(|seed| is_twice(&args(one_in), *seed, first)).collect::<Vec<_>>()

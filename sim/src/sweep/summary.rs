@@ -387,6 +387,17 @@ mod tests {
     }
 
     #[test]
+    fn only_clusters_count_for_the_terms_spent() {
+        let terms = [None, Some((2, 2)), Some((2, 9)), Some((3, 5))];
+        let reports = terms.map(|terms| Report {
+            terms: terms.map(|(first, last)| crate::report::Terms { first, last }),
+            ..passed(1, 5_000)
+        });
+        let TermsSpent { first_leader, median, most } = TermsSpent::of(&reports);
+        assert_eq!((Vec::from_iter(first_leader), median, most), (vec![(2, 2), (3, 1)], 5.0, 9));
+    }
+
+    #[test]
     fn an_idle_world_is_timed_and_judged() {
         let mut idle = passed(1, 0);
         let mut summary = Summary::of(&[], false, again);

@@ -413,3 +413,14 @@ fn a_follower_leaves_the_isr_when_it_reports_that_its_disk_does_not_respond() {
     let alone = [(ME, KNOWN_MEMBER)];
     assert!(matches!(&actions[..], [Action::AlterPartition { isr, .. }] if isr[..] == alone), "{actions:?}");
 }
+
+#[test]
+fn a_leader_names_the_members_of_the_isr_that_hold_up_the_high_watermark() {
+    let mut node = Node::leading(sync(), &[1, 2, 3], &[1, 2, 3, 4]);
+    node.append(10);
+    node.flush(10);
+    assert_eq!(node.replica.awaited_followers(), [NodeId(2), NodeId(3)]);
+    node.acked(2, 5, 10);
+    node.acked(3, 5, 5);
+    assert_eq!(node.replica.awaited_followers(), [NodeId(3)]);
+}
