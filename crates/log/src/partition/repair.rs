@@ -47,10 +47,14 @@ impl Replacement {
 }
 
 impl LogView {
-    /// The corrupt range that contains `offset`; `None` if the batch there is valid, or if the log has no such record.
+    /// The corrupt range that contains `offset`; `None` if the batch there is valid, or if the log has no record of that range.
+    /// The log start may lie within the range, so that its first offset, by which readers report it, is a deleted one.
     pub async fn corrupt_range(&self, offset: Offset) -> Result<Option<CorruptRange>, ReadError> {
-        match self.segment_of(offset).filter(|_| (self.start..self.end).contains(&offset)) {
-            Some(segment) => segment.corrupt_range(offset, &self.epochs).await,
+        let kept = offset.max(self.start);
+        match self.segment_of(kept).filter(|segment| segment.base() <= offset && kept < self.end) {
+            Some(segment) => {
+                Ok(segment.corrupt_range(kept, &self.epochs).await?.filter(|range| range.first <= offset))
+            }
             None => Ok(None),
         }
     }

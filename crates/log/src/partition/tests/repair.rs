@@ -251,3 +251,19 @@ fn only_the_lost_records_are_accepted() {
         assert!(view.corrupt_range(Offset(5)).await.unwrap().is_some());
     });
 }
+
+#[test]
+fn a_corrupt_batch_is_found_by_its_first_offset_until_all_of_it_is_deleted() {
+    run(|root| async move {
+        let batch_len = closed_log(&root).await.len() / BATCHES as usize;
+        let name = files(&root, ".log").await.remove(0);
+        let mut bytes = read_raw(&root, &name).await;
+        bytes[batch_len - 1] ^= 1;
+        write_raw(&root, &name, bytes).await;
+        let (mut log, _) = open(&root, &small(), Some(2 * BATCHES)).await;
+        for (start, is_found) in [(1, true), (2, false)] {
+            log.delete_before(Offset(start)).await.unwrap();
+            assert_eq!(log.view().corrupt_range(Offset(0)).await.unwrap().is_some(), is_found);
+        }
+    });
+}
