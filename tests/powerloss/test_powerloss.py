@@ -6,6 +6,7 @@ produces more, and ends with the next loss. `NORN_TEST_SEED` repeats the random 
 
 import os
 import random
+import shutil
 import time
 
 import confluent_kafka
@@ -192,8 +193,8 @@ def test_acknowledged_records_survive_a_power_loss_of_all_nodes(tmp_path, record
 
 
 def lose_what_was_never_synced(machine):
-    """Runs a load against a broker with ineffective syncs, then simulates a power loss. Returns readers and loads, or
-    nothing if the broker reports corrupt metadata and does not start."""
+    """Runs a load against a broker with ineffective syncs, then simulates a power loss. Returns readers and loads.
+    The metadata log keeps everything, since the broker would often find it corrupt and not start."""
     broker = machine.broker
     broker.start()
     create_topics(broker.bootstrap, "idempotent", "plain")
@@ -205,16 +206,17 @@ def lose_what_was_never_synced(machine):
     for load in loads:
         load.await_ack()
     time.sleep(0.5)
+    broker.kill()
+    metadata, kept = machine.data / "__cluster_metadata", broker.directory / "metadata"
+    metadata.rename(kept)
     machine.lose_power()
+    shutil.rmtree(metadata)
+    kept.rename(metadata)
     for load in loads:
         load.stopping.set()
         load.thread.join()
     machine.watch()
-    try:
-        broker.start()
-    except AssertionError as refused:
-        assert "below what was durable" in str(refused) or "where it was durable" in str(refused)
-        return None
+    broker.start()
     return readers, loads
 
 
@@ -224,8 +226,6 @@ def test_ineffective_syncs_are_detected(tmp_path, recorder):
         (tmp_path / str(attempt)).mkdir()
         machine = Machine(tmp_path / str(attempt), recorder, random.Random(f"no syncs {attempt}"), **SMALL)
         started = lose_what_was_never_synced(machine)
-        if not started:
-            continue
         try:
             check(*started)
         except AssertionError as found:
@@ -233,4 +233,4 @@ def test_ineffective_syncs_are_detected(tmp_path, recorder):
             assert "are missing" in str(found) or "Invalid message" in str(found)
             return
         # What was never synced may also have reached the disk.
-    pytest.fail("the broker never started, or all its records were there each time")
+    pytest.fail("all records were there each time")
