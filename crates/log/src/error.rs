@@ -82,3 +82,12 @@ impl ReadError {
         move |source| ReadError::Io { path: path.to_owned(), source }
     }
 }
+
+/// Turns a missing file into `None`, and keeps other errors.
+pub(crate) fn none_if_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(e) => Err(e),
+    }
+}

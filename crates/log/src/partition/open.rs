@@ -1,7 +1,6 @@
 //! Opens a log: creates it, takes it over after a clean shutdown, or recovers it after a crash.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::sync::Arc;
 
 use norn_env::budget::Budget;
@@ -18,7 +17,7 @@ use crate::config::LogConfig;
 use crate::durability::{GroupCommitHandle, LogKey};
 use crate::epoch_cache::EpochCache;
 use crate::epoch_changes::EpochChanges;
-use crate::error::LogError;
+use crate::error::{none_if_missing, LogError};
 use crate::log_id::LogId;
 use crate::segment::recovery_scan::CorruptRange;
 use crate::segment::writer::Writer;
@@ -381,13 +380,4 @@ pub(super) enum Stored<T> {
     Missing,
     Corrupt,
     Valid(T),
-}
-
-/// Turns a missing file into `None`, and keeps other errors.
-pub(super) fn none_if_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Ok(value) => Ok(Some(value)),
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(e) => Err(e),
-    }
 }

@@ -11,9 +11,8 @@ use norn_env::disk::Open;
 use norn_protocol::batch::{BatchHeader, BatchIter};
 use norn_protocol::types::Offset;
 
-use super::open::none_if_missing;
 use super::{LogView, PartitionLog};
-use crate::error::{LogError, ReadError};
+use crate::error::{none_if_missing, LogError, ReadError};
 use crate::segment::recovery_scan::CorruptRange;
 use crate::segment::validation::{validate, Check, Validity};
 use crate::segment::SEGMENT_BYTES_MAX;

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use norn_env::disk::{File, Open};
 use norn_protocol::types::Offset;
 
-use super::open::{none_if_missing, LastShutdown, OpenLog, Recovered};
-use crate::error::LogError;
+use super::open::{LastShutdown, OpenLog, Recovered};
+use crate::error::{none_if_missing, LogError};
 use crate::segment::index::{self, Seal, SEAL_LEN};
 use crate::segment::recovery_scan::{recovery_scan, CorruptRange, KnownState, ScanResult};
 use crate::segment::writer::Writer;

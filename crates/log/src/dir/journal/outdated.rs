@@ -14,6 +14,7 @@ use crate::dir::error::DirError;
 use crate::dir::files::Files;
 use crate::dir::is_boot_noted;
 use crate::dir::log_state::{LogState, RecoveryPoint};
+use crate::error::none_if_missing;
 use crate::segment::{self, parse_name, LOG_SUFFIX};
 
 /// Removes from the plan what the segments contradict.
@@ -25,9 +26,9 @@ pub(super) async fn remove(files: &Files, plan: &mut ReplayPlan) -> Result<(), D
     for ((log, base), operations) in &mut plan.segments {
         let path = segment::path(log, *base, LOG_SUFFIX);
         let compared = async {
-            match files.disk.open_file(&path, Open::Read).await {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-                opened => remove_writes(&opened?, operations, had_power).await,
+            match none_if_missing(files.disk.open_file(&path, Open::Read).await)? {
+                Some(file) => remove_writes(&file, operations, had_power).await,
+                None => Ok(false),
             }
         };
         if compared.await.map_err(files.error("reading", &path))? {
