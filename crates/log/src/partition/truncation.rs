@@ -23,6 +23,8 @@ struct BatchEnd {
     offset: Offset,
     /// Largest timestamp of the segment up to here.
     max_ts: i64,
+    /// Corrupt bytes follow, up to this position. They hide the batch boundary that was asked for.
+    corrupt_until: Option<u64>,
 }
 
 impl PartitionLog {
@@ -62,10 +64,14 @@ impl PartitionLog {
     /// Removes all records. The next one gets the offset `start`, wherever the log was before: a replica that its leader cannot
     /// continue begins anew. Durable when it returns.
     ///
-    /// After a crash within it, the log begins at its former start or at the new one.
+    /// After a crash within it, the log begins at its former start or at the new one. A log that had reached `start` still does: its
+    /// replica may be eligible as leader, and must not give committed offsets to other records.
     pub async fn restart(&mut self, start: Offset) -> Result<(), LogError> {
-        let base = self.segments[0].base();
         self.begin_operation()?;
+        if self.start < start && start <= self.end {
+            self.empty_at(start).await?;
+        }
+        let base = self.segments[0].base();
         self.remove_from(base).await?;
         self.remove_snapshots(|_| true).await?;
         if start != base || start != self.start {
@@ -90,10 +96,29 @@ impl PartitionLog {
         Ok(())
     }
 
+    /// Removes the records from `start` on, and then all before it in one step: the saved log start offset. So the log never ends
+    /// before `start`, and never begins there with records or producers that the leader may lack.
+    async fn empty_at(&mut self, start: Offset) -> Result<(), LogError> {
+        self.remove_from(start).await?;
+        if self.end < start {
+            // A batch had records on both sides, so this log differed from the leader's before `start`.
+            return Ok(());
+        }
+        norn_env::sometimes!("log is emptied where it begins anew");
+        self.remove_snapshots(|_| true).await?;
+        if self.writer.segment().base() < start {
+            self.roll_segment().await?;
+        }
+        self.remove_first_segments(self.segments.len() - 1).await
+    }
+
     async fn truncate_segments(&mut self, offset: Offset) -> Result<(), LogError> {
         let kept = self.segments.partition_point(|s| s.base() <= offset).max(1);
         let segment = self.segments[kept - 1].clone();
-        let BatchEnd { position: len, offset: end, max_ts } = self.batch_end_before(&segment, offset).await?;
+        let BatchEnd { position, offset: valid_end, max_ts, corrupt_until } =
+            self.batch_end_before(&segment, offset).await?;
+        // Corrupt records before `offset` may be committed. They stay, until a repair replaces them.
+        let (len, end) = corrupt_until.map_or((position, valid_end), |len| (len, offset));
         self.truncations_begun.fetch_add(1, Relaxed);
         self.truncate_files(&segment, kept, len, end).await?;
         tracing::debug!(log = %self.id, from = self.end.0, to = end.0, "log truncated");
@@ -108,6 +133,10 @@ impl PartitionLog {
         let first_ts = first_ts.map_err(|e| self.failed("read", segment.file().path(), e))?;
         self.writer = Writer::resume(segment, &self.disk, first_ts, 0, 0);
         self.segments = self.segments[..kept].into();
+        if corrupt_until.is_some() {
+            // The base of the next segment says where the corrupt records end.
+            self.roll_segment().await?;
+        }
         Ok(())
     }
 
@@ -151,17 +180,22 @@ impl PartitionLog {
         let entries = segment.entries_from(0);
         let delta = u32::try_from(offset.0 - segment.base().0).unwrap_or(u32::MAX);
         let Some(entry) = floor_by_offset(&entries, delta).map(|at| entries[at]) else {
-            return Ok(BatchEnd { position: 0, offset: segment.base(), max_ts: -1 });
+            return Ok(BatchEnd { position: 0, offset: segment.base(), max_ts: -1, corrupt_until: None });
         };
         let position = u64::from(entry.position);
         let first = segment.base().plus(i64::from(entry.delta));
-        let mut end = BatchEnd { position, offset: first, max_ts: entry.max_ts_before };
+        let mut end = BatchEnd { position, offset: first, max_ts: entry.max_ts_before, corrupt_until: None };
         let mut scanner = BatchScanner::new(file, position, first, segment.size(), CHUNK_LONG);
         loop {
             match scanner.next(Check::Crc).await.map_err(io())? {
                 Next::Batch { header, .. } if header.next_offset() <= offset => {
                     let max_ts = end.max_ts.max(header.max_timestamp);
-                    end = BatchEnd { position: scanner.position(), offset: header.next_offset(), max_ts };
+                    end = BatchEnd {
+                        position: scanner.position(),
+                        offset: header.next_offset(),
+                        max_ts,
+                        ..end
+                    };
                 }
                 // Corrupt bytes stay in the log if valid batches below `offset` follow them.
                 Next::Corrupt if scanner.resync(offset).await.map_err(io())? => {}
@@ -170,10 +204,10 @@ impl PartitionLog {
                     let mut after =
                         BatchScanner::new(file, end.position, end.offset, segment.size(), CHUNK_LONG);
                     let is_found = after.resync(Offset(i64::MAX)).await.map_err(io())?;
-                    if is_found && after.expected_offset() == offset {
-                        end = BatchEnd { position: after.position(), offset, ..end };
-                    }
-                    return Ok(end);
+                    return Ok(match is_found && after.expected_offset() == offset {
+                        true => BatchEnd { position: after.position(), offset, ..end },
+                        false => BatchEnd { corrupt_until: Some(after.position()), ..end },
+                    });
                 }
                 Next::Batch { .. } | Next::Corrupt | Next::End => return Ok(end),
             }

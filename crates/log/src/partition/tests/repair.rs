@@ -210,6 +210,29 @@ fn a_truncation_keeps_corrupt_records_before_its_end() {
     });
 }
 
+#[test]
+fn a_truncation_within_corrupt_records_keeps_the_offsets_before_it() {
+    run(|root| async move {
+        let whole = Bytes::from(closed_log(&root).await);
+        let name = &files(&root, ".log").await[1];
+        let (base, mut bytes) = (parse_base(name), read_raw(&root, name).await);
+        let len = whole.len() / BATCHES as usize;
+        bytes[2 * len + 70] ^= 1;
+        bytes[3 * len + 70] ^= 1;
+        write_raw(&root, name, bytes).await;
+        let (mut log, _) = open(&root, &small(), None).await;
+        assert_eq!(log.truncate_to(Offset(base + 6)).await.unwrap(), Offset(base + 6));
+        drop(log);
+
+        let (mut log, _) = open(&root, &small(), None).await;
+        assert_eq!(log.end(), Offset(base + 6));
+        let range = log.view().corrupt_range(Offset(base + 4)).await.unwrap().unwrap();
+        let batches = whole.slice((base as usize / 2 + 2) * len..);
+        assert!(log.repair(log.view().replacement(&range, &batches).unwrap()).await.unwrap());
+        assert_eq!(log.view().corrupt_range(Offset(base + 4)).await.unwrap(), None);
+    });
+}
+
 fn parse_base(name: &str) -> i64 {
     name.strip_suffix(".log").unwrap().parse().unwrap()
 }

@@ -93,6 +93,20 @@ fn a_log_that_begins_anew_is_empty_wherever_it_begins() {
     });
 }
 
+/// Runs a restart for so many operations on files. Returns whether it has ended.
+async fn interrupt_restart(mut log: PartitionLog, start: Offset, mut steps: i32) -> bool {
+    let mut restart = Box::pin(log.restart(start));
+    // Each wakeup is the end of an operation on a file.
+    let has_ended = std::future::poll_fn(move |cx| {
+        steps -= 1;
+        if steps < 0 {
+            return false.into();
+        }
+        restart.as_mut().poll(cx).map(|restarted| restarted.is_ok())
+    });
+    has_ended.await
+}
+
 #[test]
 fn an_interrupted_restart_never_moves_the_start_back() {
     run(|root| async move {
@@ -102,19 +116,29 @@ fn an_interrupted_restart_never_moves_the_start_back() {
             append_synced(&mut log, 2, 60, steps).await;
             append_synced(&mut log, 2, 60, steps).await;
             log.delete_before(start).await.unwrap();
-            // Each wakeup is the end of an operation on a file.
-            let (mut restart, mut left) = (Box::pin(log.restart(start)), steps);
-            let has_ended = std::future::poll_fn(move |cx| {
-                left -= 1;
-                if left < 0 {
-                    return false.into();
-                }
-                restart.as_mut().poll(cx).map(|restarted| restarted.is_ok())
-            });
-            let has_ended = has_ended.await;
-            drop(log);
+            let has_ended = interrupt_restart(log, start, steps).await;
             let (log, _) = open(&root, &small(), None).await;
             assert_eq!(log.start(), start, "after {steps} steps");
+            log.close().await.unwrap();
+            if has_ended {
+                break;
+            }
+        }
+    });
+}
+
+#[test]
+fn an_interrupted_restart_never_leaves_the_end_before_the_new_start() {
+    run(|root| async move {
+        for steps in 1.. {
+            let (mut log, _) = open(&root, &small(), None).await;
+            append_synced(&mut log, 2, 60, steps).await;
+            let start = log.end();
+            append_synced(&mut log, 2, 60, steps).await;
+            let has_ended = interrupt_restart(log, start, steps).await;
+            let (log, _) = open(&root, &small(), None).await;
+            assert!(log.end() >= start, "after {steps} steps");
+            assert!(log.start() < start || log.end() == start, "former records after {steps} steps");
             log.close().await.unwrap();
             if has_ended {
                 break;
