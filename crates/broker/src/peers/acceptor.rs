@@ -19,7 +19,7 @@ use crate::rpc;
 
 /// Connections at once. Each node has a few to each other.
 const CONNECTIONS_MAX: usize = 1024;
-/// How long a new connection may take to say what it is for.
+/// How long a new connection may take to say what it is for, and how long it waits until this node can serve that.
 const PURPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept, such as for lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -75,10 +75,13 @@ async fn serve(stream: Stream, peer: SocketAddr, context: &Arc<PeerContext>) -> 
     let (source, sink) = frames(reader, writer);
     match purpose {
         Purpose::Snapshot => snapshot::receive(source, sink, context).await,
-        Purpose::Replication => match context.replication().await {
-            Some(receiver) => receiver.serve(source, sink).await,
-            None => Ok(()),
-        },
+        // A start may wait for other nodes for hours. Leaders dial again meanwhile, and their connections must not add up.
+        Purpose::Replication => {
+            match clock::timeout_at(clock::now() + PURPOSE_TIMEOUT, context.replication()).await? {
+                Some(receiver) => receiver.serve(source, sink).await,
+                None => Ok(()),
+            }
+        }
         Purpose::Raft | Purpose::Rpc => raft_receiver::run(source, sink, context).await,
     }
 }
