@@ -14,11 +14,7 @@ use norn_core::{
     metadata::{Image, Partition, Topic},
     operations,
 };
-use norn_protocol::{
-    topic,
-    types::{NodeId, PartitionIndex},
-    ErrorCode,
-};
+use norn_protocol::{topic, types::PartitionIndex, ErrorCode};
 
 use super::{metadata::offline_replicas, strings::str_bytes, Call, Yielder};
 use crate::{controller::Controller, server::Reply};
@@ -43,7 +39,7 @@ pub(super) async fn handle(
             if !pager.begin(&topic.name) {
                 break;
             }
-            topics.push(existing_topic(topic, &mut pager, &image, controller.node()));
+            topics.push(existing_topic(topic, &mut pager, &image));
         }
     } else {
         let names: BTreeSet<&str> = request.topics.iter().map(|topic| topic.name.as_str()).collect();
@@ -53,7 +49,7 @@ pub(super) async fn handle(
                 break;
             }
             topics.push(match image.topic_by_name(name) {
-                Some(topic) => existing_topic(topic, &mut pager, &image, controller.node()),
+                Some(topic) => existing_topic(topic, &mut pager, &image),
                 None => unknown_topic(name),
             });
         }
@@ -100,15 +96,10 @@ fn unknown_topic(name: &str) -> DescribeTopicPartitionsResponseTopic {
         .with_topic_authorized_operations(operations::TOPIC)
 }
 
-fn existing_topic(
-    topic: &Topic,
-    pager: &mut Pager,
-    image: &Image,
-    this_node: NodeId,
-) -> DescribeTopicPartitionsResponseTopic {
+fn existing_topic(topic: &Topic, pager: &mut Pager, image: &Image) -> DescribeTopicPartitionsResponseTopic {
     let range = pager.take(&topic.name, topic.partition_count() as usize);
     let page = topic.partitions_from(PartitionIndex(range.start as i32)).take(range.len());
-    let partitions = page.map(|(index, p)| partition(index.0, p, image, this_node));
+    let partitions = page.map(|(index, p)| partition(index.0, p, image));
     DescribeTopicPartitionsResponseTopic::default()
         .with_name(Some(TopicName(str_bytes(&topic.name))))
         .with_topic_id(topic.id.0)
@@ -117,12 +108,7 @@ fn existing_topic(
         .with_topic_authorized_operations(operations::TOPIC)
 }
 
-fn partition(
-    index: i32,
-    partition: &Partition,
-    image: &Image,
-    this_node: NodeId,
-) -> DescribeTopicPartitionsResponsePartition {
+fn partition(index: i32, partition: &Partition, image: &Image) -> DescribeTopicPartitionsResponsePartition {
     DescribeTopicPartitionsResponsePartition::default()
         .with_partition_index(index)
         .with_leader_id(BrokerId(partition.leader.map_or(-1, |node| node.0)))
@@ -131,5 +117,5 @@ fn partition(
         .with_isr_nodes(partition.isr.iter().map(|node| BrokerId(node.0)).collect())
         .with_eligible_leader_replicas(Some(partition.elr.iter().map(|node| BrokerId(node.0)).collect()))
         .with_last_known_elr(Some(vec![]))
-        .with_offline_replicas(offline_replicas(partition, image, this_node))
+        .with_offline_replicas(offline_replicas(partition, image))
 }

@@ -15,11 +15,7 @@ use norn_core::{
     operations,
 };
 use norn_env::clock::Duration;
-use norn_protocol::{
-    topic,
-    types::{NodeId, TopicId},
-    ErrorCode,
-};
+use norn_protocol::{topic, types::TopicId, ErrorCode};
 
 use super::{error_code, strings::str_bytes, Call, TopicCreator, Yielder};
 use crate::{config::Config, controller::Controller, server::Reply};
@@ -72,12 +68,12 @@ pub(super) async fn handle(
     if all {
         for topic in image.topics_by_name() {
             yielder.tick().await;
-            topics.push(existing_topic(topic, &image, controller.node()));
+            topics.push(existing_topic(topic, &image));
         }
     }
     for key in requested {
         yielder.tick().await;
-        topics.push(topic_response(key, &image, &failed, controller.node(), call.version));
+        topics.push(topic_response(key, &image, &failed, call.version));
     }
     let of_topic = operations::if_asked(request.include_topic_authorized_operations, operations::TOPIC);
     for topic in topics.iter_mut().filter(|topic| topic.error_code != ErrorCode::UnknownTopicId.code()) {
@@ -129,7 +125,6 @@ fn topic_response(
     key: TopicKey,
     image: &Image,
     failed: &BTreeMap<String, ErrorCode>,
-    this_node: NodeId,
     version: i16,
 ) -> MetadataResponseTopic {
     let existing = match &key {
@@ -137,7 +132,7 @@ fn topic_response(
         TopicKey::Id(id) => image.topic(*id),
     };
     if let Some(topic) = existing {
-        return existing_topic(topic, image, this_node);
+        return existing_topic(topic, image);
     }
     let response = MetadataResponseTopic::default();
     match key {
@@ -157,8 +152,8 @@ fn topic_response(
     }
 }
 
-fn existing_topic(topic: &Arc<Topic>, image: &Image, this_node: NodeId) -> MetadataResponseTopic {
-    let partitions = topic.partitions().map(|(index, p)| partition(index.0, p, image, this_node));
+fn existing_topic(topic: &Arc<Topic>, image: &Image) -> MetadataResponseTopic {
+    let partitions = topic.partitions().map(|(index, p)| partition(index.0, p, image));
     MetadataResponseTopic::default()
         .with_name(Some(TopicName(str_bytes(&topic.name))))
         .with_topic_id(topic.id.0)
@@ -167,19 +162,15 @@ fn existing_topic(topic: &Arc<Topic>, image: &Image, this_node: NodeId) -> Metad
 }
 
 /// The unavailable replicas of a partition.
-pub(super) fn offline_replicas(partition: &Partition, image: &Image, this_node: NodeId) -> Vec<BrokerId> {
-    // If a partition has no leader, its replica on this node has resigned because its disk failed.
-    let failed = |node: NodeId| node == this_node && partition.leader.is_none();
-    let offline = partition.replicas.iter().filter(|node| !image.serves(partition, **node) || failed(**node));
+pub(super) fn offline_replicas(partition: &Partition, image: &Image) -> Vec<BrokerId> {
+    // A replica on a live broker that could be elected, and is not, has resigned because its log is offline.
+    let failed =
+        |node| partition.leader.is_none() && (partition.isr.contains(node) || partition.elr.contains(node));
+    let offline = partition.replicas.iter().filter(|node| !image.serves(partition, **node) || failed(*node));
     offline.map(|node| BrokerId(node.0)).collect()
 }
 
-fn partition(
-    index: i32,
-    partition: &Partition,
-    image: &Image,
-    this_node: NodeId,
-) -> MetadataResponsePartition {
+fn partition(index: i32, partition: &Partition, image: &Image) -> MetadataResponsePartition {
     let error = partition.leader.is_none().then_some(ErrorCode::LeaderNotAvailable);
     MetadataResponsePartition::default()
         .with_error_code(error_code(error))
@@ -188,5 +179,5 @@ fn partition(
         .with_leader_epoch(partition.leader_epoch.0)
         .with_replica_nodes(partition.replicas.iter().map(|node| BrokerId(node.0)).collect())
         .with_isr_nodes(partition.isr.iter().map(|node| BrokerId(node.0)).collect())
-        .with_offline_replicas(offline_replicas(partition, image, this_node))
+        .with_offline_replicas(offline_replicas(partition, image))
 }
