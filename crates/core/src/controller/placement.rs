@@ -1,5 +1,5 @@
-//! Places new replicas: the preferred leader on the broker with the fewest preferred leaders, followers on other racks first,
-//! then on the brokers with the fewest replicas.
+//! Places new replicas: the preferred leader on the broker with the fewest preferred leaders, and followers on other racks first.
+//! The first follower, who leads after a failure, is each other broker in turn. The others go to the brokers with the fewest replicas.
 //!
 //! Without randomness, unlike Kafka's `StripedReplicaPlacer`: equal images give equal assignments.
 
@@ -87,11 +87,27 @@ impl Placement {
                     (shares_rack, load.replicas.all, load.replicas.preferred, **node)
                 }
             };
-            let Some((node, load)) = free.min_by_key(rank) else { break };
+            let chosen = match replicas[..] {
+                [leader] => self.successor_of(leader),
+                _ => free.min_by_key(rank),
+            };
+            let Some((node, load)) = chosen else { break };
             racks.extend(load.rack.clone());
             replicas.push(*node);
         }
         self.place(&replicas);
         replicas
+    }
+
+    /// The first follower of a broker's next partition. If it were always the same, one broker would get all leaderships of another
+    /// that fails.
+    fn successor_of(&self, leader: NodeId) -> Option<(&NodeId, &Load)> {
+        let own = self.brokers.get(&leader)?;
+        let others = self.brokers.range(leader..).skip(1).chain(self.brokers.range(..leader));
+        let (same_rack, other_racks): (Vec<_>, Vec<_>) = others
+            .filter(|(_, load)| load.active)
+            .partition(|(_, load)| own.rack.is_some() && load.rack == own.rack);
+        let candidates = if other_racks.is_empty() { same_rack } else { other_racks };
+        candidates.get(own.replicas.preferred.checked_rem(candidates.len())?).copied()
     }
 }

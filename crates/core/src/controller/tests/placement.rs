@@ -72,3 +72,17 @@ proptest! {
         prop_assert!(spread(&replicas) <= 2 || !even, "replicas {:?}", replicas);
     }
 }
+
+#[test]
+fn the_partitions_of_a_broker_have_each_other_one_as_successor_equally_often() {
+    for (brokers, replication_factor) in (3..8).flat_map(|brokers| [(brokers, 2), (brokers, 3)]) {
+        let mut cluster = Cluster::of(brokers);
+        let pairs = brokers * (brokers - 1);
+        cluster.create(CreatableTopic { partitions: 2 * pairs, replication_factor, ..plain("t") }).unwrap();
+        let mut counts: BTreeMap<&[NodeId], usize> = BTreeMap::new();
+        for (_, partition) in cluster.image().topic_by_name("t").unwrap().partitions() {
+            *counts.entry(&partition.replicas[..2]).or_default() += 1;
+        }
+        assert!(counts.values().all(|count| *count == 2), "{counts:?}");
+    }
+}
