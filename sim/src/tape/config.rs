@@ -107,6 +107,11 @@ pub fn draw_member(rng: &Stream, index: usize, voters: usize) -> BTreeMap<String
         set("controller.listener.names", "CONTROLLER".to_owned());
     }
     set("controller.quorum.voters", voters.join(","));
+    if voters.len() == 1 {
+        // The defaults count only voters, and the checkers expect two replicas on two brokers.
+        set("default.replication.factor", "2".to_owned());
+        set("offsets.topic.replication.factor", "2".to_owned());
+    }
     if rng.chance(0.5) {
         set("broker.session.timeout.ms", rng.range(1_500..9_000).to_string());
     }

@@ -69,7 +69,8 @@ fn brokers(seed: u64) -> Vec<BrokerNode> {
     let mut brokers: Vec<BrokerNode> =
         (0..count).map(|index| broker(&stream(&format!("tape/broker/{index}")), index)).collect();
     if count > 1 {
-        let voters = if stream("tape/voters").chance(0.5) { count.min(3) } else { count };
+        let fewest_voters = if count < 3 { 1 } else { 3 };
+        let voters = if stream("tape/voters").chance(0.5) { fewest_voters } else { count };
         // The settings of a cluster are the same on all nodes, but for who they are.
         for (index, broker) in brokers.iter_mut().enumerate() {
             broker.config = config::draw_member(&stream("tape/broker/0"), index, voters);

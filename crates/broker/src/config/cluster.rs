@@ -39,7 +39,7 @@ pub(super) fn node_id(values: &Values) -> i32 {
 
 /// The listeners to open, with their advertised endpoints.
 ///
-/// Without those for controllers, which only a cluster of several nodes opens (`has_others`).
+/// Without those for controllers, which only a node with stated voters opens (`has_others`).
 pub(super) fn listeners(
     values: &Values,
     has_others: bool,

@@ -23,7 +23,7 @@ pub struct Quorum {
     pub listener: Listener,
 }
 
-/// The quorum of a cluster of several nodes; `None` for a node that is alone.
+/// The quorum of a cluster; `None` for a node that is alone. A single voter is not: brokers without a vote may join it.
 pub(super) fn quorum(values: &Values) -> Result<Option<Quorum>, Box<ConfigError>> {
     let mut voters = BTreeMap::new();
     for voter in list(values.value(VOTERS).unwrap_or_default()) {
@@ -35,10 +35,10 @@ pub(super) fn quorum(values: &Values) -> Result<Option<Quorum>, Box<ConfigError>
             return Err(Box::new(invalid(values, VOTERS, allowed)));
         }
     }
-    let node = node_id(values);
-    if voters.is_empty() || voters.keys().eq([&node]) {
+    if voters.is_empty() {
         return Ok(None);
     }
+    let node = node_id(values);
     let listener = controller_listener(values).or_else(|| of_voter(voters.get(&node)?));
     let listener = listener.ok_or_else(|| {
         let reason = format!(

@@ -306,7 +306,8 @@ fn a_listener_on_all_interfaces_advertises_the_machines_name() {
 
 #[test]
 fn a_voter_listens_where_the_others_connect() {
-    assert_eq!(config(file("node.id=7\ncontroller.quorum.voters=7@h:9093")).quorum, None);
+    assert_eq!(config(file("node.id=7")).quorum, None);
+    assert!(config(file("node.id=7\ncontroller.quorum.voters=7@h:9093")).quorum.is_some());
     let quorum = |text: &str| config(file(text)).quorum.unwrap();
     let by_name = quorum("node.id=7\ncontroller.quorum.voters=7@h:9093,8@[::1]:9094").listener;
     assert_eq!((by_name.bind.to_string(), by_name.advertised.to_string()), (":9093".into(), "h:9093".into()));

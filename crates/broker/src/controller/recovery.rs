@@ -67,11 +67,13 @@ pub(crate) async fn recover(
 ) -> Result<(StartedController, LogsOnDisk), BrokerError> {
     let (machine, PublishedMetadata { image, state }) = MetadataMachine::new();
     let snapshot_entries = config.storage.metadata_snapshot_entries;
+    let is_only_voter =
+        config.quorum.as_ref().is_none_or(|quorum| quorum.voters.keys().eq([&config.node_id]));
     let quorum_config = QuorumConfig {
         snapshot_entries,
         tail_entries: snapshot_entries / SNAPSHOT_TO_TAIL,
         write_stall_timeout: config.storage.metadata_stall_timeout,
-        had_log: had_metadata(dirs, &logs, config.quorum.is_none()),
+        had_log: had_metadata(dirs, &logs, is_only_voter),
         ..QuorumConfig::new(config.node_id as u64, dirs[0].meta().directory_id)
     };
     let opening = MetadataLog::open(quorum_config, dirs[0].disk().clone(), machine);

@@ -27,20 +27,20 @@ pub(crate) struct LogsOnDisk {
 
 /// Whether this node had a metadata log before. A new, empty log must not replace it, since all topics would seem deleted.
 ///
-/// If other nodes have the metadata too, only the first directory counts. After its disk was replaced, the node follows the
+/// If other voters have the metadata too, only the first directory counts. After its disk was replaced, the node follows the
 /// others as a learner.
-pub(crate) fn had_metadata(dirs: &[LogDir], logs: &[FoundLogs], is_alone: bool) -> bool {
+pub(crate) fn had_metadata(dirs: &[LogDir], logs: &[FoundLogs], is_only_voter: bool) -> bool {
     let was_used = |dir: &LogDir| dir.meta().had_metadata_log || dir.meta().cluster_id.is_some();
     let has_data = dirs.iter().any(was_used)
         || logs.iter().any(|found| !found.logs.is_empty() || !found.unidentified.is_empty());
     let had_log = dirs.first().is_some_and(|dir| dir.meta().had_metadata_log);
-    if has_data && !had_log && !is_alone {
+    if has_data && !had_log && !is_only_voter {
         warn!(
             "the first data directory never had a metadata log, and others have data: this node copies the metadata from other nodes. \
              If the disk that was there still exists, stop this broker, mount it, and start again"
         );
     }
-    had_log || has_data && is_alone
+    had_log || has_data && is_only_voter
 }
 
 /// Identifies the logs in all directories.
