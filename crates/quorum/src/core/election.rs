@@ -42,6 +42,8 @@ pub(super) struct Elections {
     min: usize,
     timeout: usize,
     seen: (u64, StateRole, u64),
+    /// The term whose leader has ended, until this node campaigns or hears of a leader.
+    ended_in: Option<u64>,
 }
 
 impl Elections {
@@ -51,16 +53,18 @@ impl Elections {
             min,
             timeout: min,
             seen: (u64::MAX, StateRole::Follower, 0),
+            ended_in: None,
         }
     }
 
     /// Shortens the wait for a leader that is known to be gone. The followers campaign in the order of their ids, each only if
-    /// those before it were not elected.
+    /// those before it were not elected. Then each tries once more: a voter that has not noticed the end yet ignores a campaign.
     pub fn campaign_soon(&mut self, raft: &mut Raft<Storage>, gone: u64) {
         self.replace_timeout(raft);
         let voters = raft.prs().conf().voters().ids();
         let rank = voters.iter().filter(|voter| *voter != gone && *voter < raft.id).count();
         raft.election_elapsed = self.timeout.saturating_sub(1 + rank * STAGGER_TICKS);
+        self.ended_in = Some(raft.term);
     }
 
     /// Replaces raft-rs's timeout by this node's own. Returns whether role, term or leader have changed.
@@ -70,6 +74,10 @@ impl Elections {
         if changed {
             self.seen = now;
             self.timeout = self.min + self.random.below(self.min as u64) as usize;
+            if self.ended_in.take() == Some(raft.term) && raft.state == StateRole::PreCandidate {
+                let followers = raft.prs().conf().voters().ids().iter().count() - 1;
+                raft.election_elapsed = self.timeout.saturating_sub(followers * STAGGER_TICKS);
+            }
         }
         raft.set_randomized_election_timeout(self.timeout);
         changed

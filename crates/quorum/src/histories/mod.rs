@@ -76,3 +76,10 @@ fn a_leader_whose_end_is_reported_is_replaced_sooner() {
     let (reported, unreported) = (ticks(true), ticks(false));
     assert!(reported * 3 < unreported * 2, "{reported} and {unreported} ticks");
 }
+
+#[test]
+fn a_follower_whose_campaign_came_too_early_tries_again_before_its_timeout() {
+    for mut world in (1..30).map(World::new).filter(|world| world.size() == 3) {
+        assert_eq!(world.ticks_after_an_ignored_campaign(), Ok(4));
+    }
+}

@@ -403,8 +403,15 @@ impl World {
 
     /// One tick on all nodes, with enough time for their disks and messages.
     pub(super) fn round(&mut self) -> Result<(), String> {
+        self.round_with_ticks(|_| true)
+    }
+
+    /// The same with a tick on some nodes only.
+    fn round_with_ticks(&mut self, ticks: impl Fn(usize) -> bool) -> Result<(), String> {
         for at in 0..self.nodes.len() {
-            self.event(at, Event::Tick)?;
+            if ticks(at) {
+                self.event(at, Event::Tick)?;
+            }
             for _ in 0..40 {
                 self.work(at)?;
             }
@@ -440,6 +447,26 @@ impl World {
             self.round()?;
         }
         Err("the leader leads on without a disk".to_owned())
+    }
+
+    /// Ends the first leader's process. One follower campaigns before the others know of that, and is ignored. Returns the further
+    /// ticks until it leads, if the others do not campaign.
+    pub fn ticks_after_an_ignored_campaign(&mut self) -> Result<u64, String> {
+        let former = self.first_leader()?;
+        let (ended, first) = (self.nodes[former].id, usize::from(former == 0));
+        (0..3).try_for_each(|_| self.round())?;
+        self.nodes[former].core = None;
+        self.event(first, Event::PeerEnded(ended))?;
+        self.round_with_ticks(|at| at == first)?;
+        self.round_with_ticks(|_| false)?;
+        (0..self.nodes.len()).try_for_each(|at| self.event(at, Event::PeerEnded(ended)))?;
+        let mut ticks = 0;
+        while !self.nodes[first].leads() && ticks < 100 {
+            self.round_with_ticks(|at| at == first)?;
+            (0..8).try_for_each(|_| self.round_with_ticks(|_| false))?;
+            ticks += 1;
+        }
+        Ok(ticks)
     }
 
     /// Ends the first leader's process. Returns the ticks until another node leads.
