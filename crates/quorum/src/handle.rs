@@ -47,6 +47,8 @@ pub struct Status {
     pub applied: u64,
     /// Whether a write hangs, so that this node hears nothing of the other voters, who are enough to go on without it.
     pub is_stalled: bool,
+    /// Whether a write has taken a tenth of the time after which it makes this node stalled, or longer.
+    pub is_slow: bool,
 }
 
 /// A handle of the running quorum. Clones are cheap, and dropping the last one closes the quorum.

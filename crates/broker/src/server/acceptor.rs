@@ -15,6 +15,8 @@ use crate::api::Context;
 
 /// Pause after a failed accept. It usually means that no file descriptor is free, so an immediate retry would fail too.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// How often a listener checks whether a slow metadata log counts as hung.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The least time between two log messages about failed accepts.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -66,7 +68,7 @@ impl Acceptor {
             let accepted = select! {
                 _ = shutdown.signaled() => break,
                 Some(_) = connections.join_next(), if !connections.is_empty() => continue,
-                () = until_stalled(&ctx, true) => {
+                () = until_stalled(&ctx) => {
                     connections.abort_all();
                     select! {
                         _ = shutdown.signaled() => break,
@@ -112,13 +114,13 @@ impl Acceptor {
     async fn turn_clients_away(&self, ctx: &Context) {
         warn!(
             listener = &*self.name,
-            "a write of the metadata log takes longer than metadata.log.stall.timeout.ms. This broker closes the connections of \
-             clients until it ends; check the disk of the first data directory"
+            "a write of the metadata log hangs. This broker closes the connections of clients until it ends; check the disk of the \
+             first data directory"
         );
         ctx.metrics.connections(0);
         loop {
             select! {
-                () = until_stalled(ctx, false) => break,
+                () = until_slow(ctx, false) => break,
                 accepted = self.listener.accept() => {
                     if accepted.is_err() {
                         clock::sleep(ACCEPT_PAUSE).await;
@@ -130,9 +132,21 @@ impl Acceptor {
     }
 }
 
-/// Waits until the metadata log hangs, or until it no longer does. Pending forever once the quorum has ended.
-async fn until_stalled(ctx: &Context, is_stalled: bool) {
-    if ctx.controller.quorum_status().wait_for(|status| status.is_stalled == is_stalled).await.is_err() {
+/// Waits until the metadata log hangs. Its first write to a hung disk may be the resignation of a stalled partition. Then a slow
+/// write is evidence enough, and clients do not wait for a second timeout.
+async fn until_stalled(ctx: &Context) {
+    loop {
+        until_slow(ctx, true).await;
+        if ctx.controller.quorum().is_stalled || ctx.metrics.stalled_partitions() > 0 {
+            return;
+        }
+        clock::sleep(STALL_CHECK_INTERVAL).await;
+    }
+}
+
+/// Waits until a write of the metadata log is slow, or until none is. Pending forever once the quorum has ended.
+async fn until_slow(ctx: &Context, is_slow: bool) {
+    if ctx.controller.quorum_status().wait_for(|status| status.is_slow == is_slow).await.is_err() {
         std::future::pending().await
     }
 }

@@ -195,6 +195,8 @@ impl<S: StateMachine> Core<S> {
             last: raft.raft_log.last_index(),
             applied: self.applied.0,
             is_stalled: self.write_stalled() && self.is_dispensable(),
+            is_slow: 10 * self.in_flight.ticks_waiting >= self.config.write_stall_ticks()
+                && self.is_dispensable(),
         }
     }
 
