@@ -26,6 +26,8 @@ pub struct FaultLog {
     pub periods: Vec<FaultPeriod>,
     /// Batches with flipped bits, and lost segments.
     pub corrupted: Vec<Corrupted>,
+    /// When each broker lacked metadata that another one had applied, for longer than a few messages take.
+    pub metadata_lags: Vec<(usize, RangeInclusive<Duration>)>,
     /// When all faults ended.
     pub healed: Duration,
     /// Findings of the faults themselves, such as a broker that does not stop.

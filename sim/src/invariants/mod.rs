@@ -25,6 +25,9 @@ use crate::faults::injector::FaultLog;
 use crate::report::{Finding, Terms};
 use crate::world::BrokerHost;
 
+/// The shortest lag of a node's metadata that is noted.
+const NOTED_LAG_MIN: Duration = Duration::from_millis(20);
+
 /// A broken invariant is an error.
 type Checked = Result<(), Finding>;
 
@@ -50,6 +53,10 @@ pub struct Invariants(Arc<Mutex<Cluster>>);
 struct Cluster {
     /// The newest image that any node has applied.
     image: Arc<Image>,
+    /// By index, when each such image was applied first.
+    first_applied: BTreeMap<u64, Duration>,
+    /// The index of the newest image that each node has applied.
+    applied: BTreeMap<NodeId, u64>,
     partitions: BTreeMap<(TopicId, i32), PartitionCheck>,
     quorum: QuorumCheck,
     /// The incarnations that have begun to listen for clients.
@@ -91,7 +98,12 @@ impl Invariants {
 impl Cluster {
     fn observe(&mut self, process: Process, value: &dyn Any, fault_log: &Mutex<FaultLog>) {
         let checked = match value.downcast_ref() {
-            Some(observation) => self.of_broker(process, observation),
+            Some(observation) => {
+                if let Observation::Image(image) = observation {
+                    self.note_lag(process.node, image.applied(), fault_log);
+                }
+                self.of_broker(process, observation)
+            }
             None => {
                 let observation = value.downcast_ref().expect("only brokers and their quorums show values");
                 let now = world().elapsed();
@@ -104,6 +116,24 @@ impl Cluster {
             tracing::warn!(target: "norn_sim::invariant", "{checker}: {detail}");
             let at = world().elapsed().as_secs_f64();
             self.findings.push(Finding { checker, detail: format!("{detail} (at {at:.3}s)") });
+        }
+    }
+
+    /// Notes how long the node has lacked entries up to this index. Meanwhile it may have answered for a partition that another one led.
+    fn note_lag(&mut self, node: NodeId, index: u64, fault_log: &Mutex<FaultLog>) {
+        let (now, known) = (world().elapsed(), self.applied.entry(node).or_default());
+        if index <= *known {
+            return;
+        }
+        self.first_applied.entry(index).or_insert(now);
+        let since = self.first_applied.range(*known + 1..).map(|(_, at)| *at).next().unwrap_or(now);
+        *known = index;
+        if now - since >= NOTED_LAG_MIN {
+            fault_log
+                .lock()
+                .expect("no holder panics")
+                .metadata_lags
+                .push((node.0 as usize - 1, since..=now));
         }
     }
 

@@ -3,7 +3,8 @@
 //! - `one-leader-per-epoch`: one process leads in a leader epoch, and no replica returns to an older state of the partition.
 //! - `log-matching`: a leader only appends, and each replica ends with a record that the leader of its epoch has written.
 //! - `committed-prefix`: each replica that the controller may elect has flushed all committed records (KIP-497, KIP-966), and no
-//!   follower takes more for committed than a leader has.
+//!   follower takes more for committed than a leader has. Under `flush.mode=async`, a replica that has lost committed records with its
+//!   power stays electable only if no other one is.
 //! - `isr-membership`: a replica joins the ISR only for what its present incarnation has acknowledged (KIP-903).
 //! - `one-coordinator`: once a group coordinator loads the log, no earlier one adds to it.
 
@@ -43,6 +44,8 @@ struct Epoch {
 struct Replica {
     /// Kept after the end of its process: what is flushed stays.
     state: Option<ReplicaState>,
+    /// The process that has shown that state.
+    incarnation: u64,
     /// The newest that its present task has applied.
     partition_epoch: Option<PartitionEpoch>,
     /// An epoch in which it has led, as long as a write of that epoch may still show up in its log.
@@ -66,10 +69,17 @@ impl PartitionCheck {
             ReplicaObservation::State(state)
                 if replica.state == Some(*state) && replica.partition_epoch.is_some() => {}
             ReplicaObservation::State(state) => {
+                let former = replica.state.filter(|_| replica.incarnation != process.incarnation);
+                replica.incarnation = process.incarnation;
                 let (in_order, in_epoch) =
                     (replica.advance(process.node, state), self.check_epochs(process, state));
+                let kept = former.map_or(Ok(()), |former| self.check_restart(process.node, &former, state));
                 let committed = self.check_high_watermark(process.node, state);
-                return in_order.and(in_epoch).and(committed).and_then(|()| self.check_electable(image));
+                return in_order
+                    .and(in_epoch)
+                    .and(kept)
+                    .and(committed)
+                    .and_then(|()| self.check_electable(image));
             }
             ReplicaObservation::IsrRequested { request, partition_epoch, isr } => {
                 self.requests.push(IsrRequest {
@@ -180,6 +190,18 @@ impl PartitionCheck {
             .filter(|own| self.epochs.get(own).is_some_and(|epoch| epoch.start < high_watermark));
         self.committed = Some((high_watermark, newest_epoch.max(own_epoch)));
         Ok(())
+    }
+
+    /// A process shows its first state after it has registered, so the controller has decided by then whether the replica still counts.
+    fn check_restart(&self, node: NodeId, former: &ReplicaState, state: &ReplicaState) -> Checked {
+        let Some(partition) = &self.assignment else { return Ok(()) };
+        let is_async = [former, state].iter().all(|state| state.flush_mode == FlushMode::Async);
+        let electable = || partition.isr.union(&partition.elr);
+        let (had, has) = (former.high_watermark.min(former.flushed), state.last.end);
+        let is_rival = electable().any(|other| *other == node) && electable().any(|other| *other != node);
+        ensure(!is_async || has >= had || !is_rival, "committed-prefix", || {
+            format!("node {node} had committed records up to {had}, has started with those up to {has}, and is as electable as others")
+        })
     }
 
     fn check_electable(&self, image: &Image) -> Checked {

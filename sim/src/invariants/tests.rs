@@ -104,6 +104,21 @@ fn the_controller_counts_only_on_replicas_with_all_committed_records() {
 }
 
 #[test]
+fn a_replica_that_has_lost_unsynced_records_is_electable_only_alone() {
+    let unsynced = |end| ReplicaState { flush_mode: FlushMode::Async, ..follower(end, end) };
+    let cases: [(&[i32], &[i32], _); 3] =
+        [(&[1], &[2], Some("committed-prefix")), (&[1], &[], None), (&[2], &[], None)];
+    for (isr, elr, expected) in cases {
+        let mut check = partition();
+        assert_eq!(show(&mut check, 2, unsynced(5)), None);
+        assert_eq!(assign(&mut check, 3, isr, elr), None);
+        let restarted = Process { incarnation: 2, ..process(2) };
+        let checked = check.observe(restarted, &ReplicaObservation::State(unsynced(3)), &Image::default());
+        assert_eq!(failed(checked).as_deref(), expected, "{isr:?} {elr:?}");
+    }
+}
+
+#[test]
 fn a_replaced_coordinator_does_not_append() {
     let mut check = partition();
     let mut observe = |observation| failed(check.observe(process(1), &observation, &Image::default()));

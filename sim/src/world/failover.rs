@@ -1,8 +1,8 @@
 //! `failover`: a healthy cluster loses a broker, and producers and administrators go on without it in time.
 //!
 //! Each world with three or more brokers ends with this, after all other checks, while a client produces to each partition: a process is
-//! killed, stopped or suspended, or its disks hang, or all brokers lose power and one of them does not return. Nothing else
-//! bounds the time without an acknowledgement: a cluster that notices a dead process only by a timeout heals too.
+//! killed, stopped or suspended, or its disks hang, or it returns at once with an empty disk, or all brokers lose power and one of them
+//! does not return. Nothing else bounds the time without an acknowledgement: a cluster that notices a dead process only by a timeout heals too.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use norn_env::sim::{DiskCtl, NetCtl, Stream};
 use norn_env::{clock, task};
 use tokio::sync::watch;
 
-use super::{metadata_logs, BrokerHost};
+use super::{metadata_logs, stability, BrokerHost};
 use crate::faults::injector::FaultLog;
 use crate::faults::Fault;
 use crate::report::Finding;
@@ -50,6 +50,8 @@ const FAST_SYNC_US_MAX: u64 = 10_000;
 const OUTAGE: f64 = 0.3;
 const OUTAGE_FOR_MS: std::ops::Range<u64> = 500..7_000;
 const OUTAGE_AGO: Duration = Duration::from_secs(3);
+/// How long before an outage the controller may have had the last frame of a healthy broker.
+const SESSION_MARGIN: Duration = Duration::from_millis(500);
 /// How long a change of the metadata may take once the producers go on. A controller whose disks hang leads for 10 s more.
 const CHANGED_WITHIN: Duration = Duration::from_secs(20);
 /// The time limit for the producers.
@@ -63,11 +65,13 @@ enum Loss {
     Suspended,
     /// The disks do nothing any more.
     Hung,
+    /// The broker loses power, and returns with one empty disk while it is still in every ISR.
+    Wiped,
     /// All brokers lose power, and only this one stays without.
     LeftDark,
 }
 
-const LOSSES: [Loss; 8] = [
+const LOSSES: [Loss; 9] = [
     Loss::Killed,
     Loss::Killed,
     Loss::Killed,
@@ -75,6 +79,7 @@ const LOSSES: [Loss; 8] = [
     Loss::Stopped,
     Loss::Suspended,
     Loss::Hung,
+    Loss::Wiped,
     Loss::LeftDark,
 ];
 
@@ -89,7 +94,7 @@ impl Loss {
                 2 * GAP_MAX
             }
             Self::Killed | Self::Stopped => GAP_MAX.min(NOTICED_WITHIN + latency * RESPONSES),
-            Self::Suspended => SUSPENDED_GAP_MAX,
+            Self::Suspended | Self::Wiped => SUSPENDED_GAP_MAX,
             Self::Hung if is_controller() => HUNG_CONTROLLER_GAP_MAX,
             Self::Hung => broker.stall_timeout() + HUNG_GAP_MARGIN,
             Self::LeftDark if brokers.iter().any(has_hard_disk) => DARK_GAP_WITH_HARD_DISKS_MAX,
@@ -112,9 +117,12 @@ pub async fn check(
     let loss = LOSSES[rng.below(LOSSES.len() as u64) as usize];
     let index = draw_lost(brokers, loss, &rng);
     let index = without_vote(brokers, fault_log).unwrap_or(index);
-    let had_outage = rng.chance(OUTAGE);
+    let (had_outage, latency) = (rng.chance(OUTAGE), super::latencies_max(tape)[1]);
     if had_outage {
-        part(brokers, index, Duration::from_millis(rng.range(OUTAGE_FOR_MS))).await;
+        let outage = Duration::from_millis(rng.range(OUTAGE_FOR_MS));
+        if let Some(fenced_early) = part(brokers, index, (outage, rng.chance(0.5)), latency).await {
+            return vec![fenced_early];
+        }
     }
     let (stage, mut stages) = watch::channel(Stage::Prepare);
     let producers = failover::longest_gap(tape.seed, bootstrap.clone(), stage.clone(), loss == Loss::Hung);
@@ -124,7 +132,7 @@ pub async fn check(
     let measured = async {
         let _ = stages.wait_for(|stage| *stage == Stage::Whole).await;
         clock::sleep(WHOLE_FOR).await;
-        let gap_max = loss.gap_max(brokers, lost, super::latencies_max(tape)[1]);
+        let gap_max = loss.gap_max(brokers, lost, latency);
         tracing::info!(target: "norn_sim::failover", "broker {index} is {loss:?}");
         lose(brokers, index, loss).await;
         stage.send_replace(Stage::Lost);
@@ -180,13 +188,29 @@ fn without_vote(brokers: &[BrokerHost], fault_log: &FaultLog) -> Option<usize> {
     })
 }
 
-/// Parts the broker from the others for this time, and returns some time later.
-async fn part(brokers: &[BrokerHost], index: usize, outage: Duration) {
+/// Parts the broker from the others for this time, with or without a reset of its connections, and returns some time later. It must not be fenced while its session lasts.
+async fn part(
+    brokers: &[BrokerHost],
+    index: usize,
+    (outage, resets): (Duration, bool),
+    latency: Duration,
+) -> Option<Finding> {
     let others = || brokers.iter().enumerate().filter(|(other, _)| *other != index);
+    let fenced_before = stability::fenced_brokers(brokers);
     others().for_each(|(_, other)| NetCtl::current().cut_both(brokers[index].key, other.key));
+    if resets {
+        others()
+            .for_each(|(_, other)| NetCtl::current().reset_connections(brokers[index].key, Some(other.key)));
+    }
     clock::sleep(outage).await;
+    let session = brokers.iter().map(|broker| broker.duration("broker.session.timeout.ms", 9_000)).min()?;
+    let is_early =
+        outage + latency + SESSION_MARGIN < session && stability::fenced_brokers(brokers) > fenced_before;
     others().for_each(|(_, other)| NetCtl::current().heal_both(brokers[index].key, other.key));
     clock::sleep(OUTAGE_AGO).await;
+    let detail =
+        format!("a broker is fenced after {outage:?} without network, and a session lasts {session:?}");
+    is_early.then(|| Finding::new("stable", detail))
 }
 
 /// Returns when the broker is lost, and the others have power.
@@ -200,6 +224,13 @@ async fn lose(brokers: &[BrokerHost], index: usize, loss: Loss) {
             clock::sleep(DARK_FOR).await;
             let others = brokers.iter().enumerate().filter(|(other, _)| *other != index);
             others.for_each(|(_, broker)| broker.regain_power());
+        }
+        Loss::Wiped => {
+            broker.lose_power();
+            let last = broker.data_dirs().pop().expect("a broker has a data directory");
+            DiskCtl::current().replace(broker.key, &last);
+            broker.regain_power();
+            broker.allow_start();
         }
         Loss::Killed => broker.kill(),
         Loss::Suspended => Handle::current().pause(broker.id),

@@ -9,7 +9,7 @@ use super::BrokerHost;
 
 /// The limit on connections per client, including those whose end the broker has not noticed yet.
 const CONNECTIONS_PER_CLIENT: u64 = 40;
-/// The limit on tasks of a broker.
+/// The limit on tasks of a broker. Each idle partition adds one for its replica.
 const TASKS_MAX: u64 = 3_000;
 /// The limit on open handles: per existing file, and in addition for files that are being replaced or deleted.
 const HANDLES_PER_FILE: u64 = 2;
@@ -36,7 +36,11 @@ pub fn record(plan: &Plan, brokers: &[BrokerHost], history: &History) {
         NetCtl::current().connections() as u64,
         CONNECTIONS_PER_CLIENT * (clients + count) * count,
     );
-    gauge("tasks", wait_report::task_count() as u64, TASKS_MAX * count);
+    gauge(
+        "tasks",
+        wait_report::task_count() as u64,
+        (TASKS_MAX + u64::from(plan.idle_partitions.unsigned_abs())) * count,
+    );
     // A broker may be given the data directory of another one, with that one's journal.
     let file_bytes =
         |broker: &BrokerHost| broker.largest_setting("internal.journal.file.bytes", JOURNAL_FILE_BYTES);

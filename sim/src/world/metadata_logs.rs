@@ -71,19 +71,26 @@ pub async fn differences(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Fi
 /// replica there may be the last one with all records, and all of them vote that should. False if one of them cannot be read: it may
 /// have the newest entries.
 ///
-/// The broker may be in an ELR only if the controller `learns_of_loss`, as it does from the new id of a data directory.
+/// The broker may be in an ELR only if the controller `learns_of_loss`, as it does from the new id of a data directory. Under
+/// `flush.mode=async` not even then: if the others lose power first, the controller counts on this replica alone.
 pub async fn is_redundant(brokers: &[BrokerHost], broker: usize, learns_of_loss: bool) -> bool {
     let node = NodeId(broker as i32 + 1);
     for (_, other) in brokers.iter().enumerate().filter(|(index, _)| *index != broker) {
+        let is_sync_by_default = other.setting("flush.mode").is_none_or(|mode| mode == "sync");
         let lists_it_nowhere = move |stored: StoredMetadata| {
             if stored.members().replacements().any(|replacement| replacement.node != node.0 as u64) {
                 return Ok(false);
             }
             let state = stored.state(stored.last()).map_err(|error| error.to_string())?;
-            let mut partitions = state.image().topics().flat_map(|topic| topic.partitions());
-            Ok(partitions.all(|(_, partition)| {
-                !partition.isr.contains(&node) && (learns_of_loss || !partition.elr.contains(&node))
-            }))
+            let is_nowhere = state.image().topics().all(|topic| {
+                let is_sync =
+                    topic.configs.get("flush.mode").map_or(is_sync_by_default, |mode| mode == "sync");
+                topic.partitions().all(|(_, partition)| {
+                    !partition.isr.contains(&node)
+                        && (learns_of_loss && is_sync || !partition.elr.contains(&node))
+                })
+            });
+            Ok(is_nowhere)
         };
         if !other.is_running() || !other.served() || read_stored(other, lists_it_nowhere).await != Ok(true) {
             return false;

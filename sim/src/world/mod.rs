@@ -334,6 +334,11 @@ fn context(tape: &Tape, brokers: &[BrokerHost], fault_log: &FaultLog, began: Dur
                 period.fault.isolated().into_iter().map(move |broker| (broker, span.clone()))
             })
             .collect(),
+        metadata_lags: fault_log
+            .metadata_lags
+            .iter()
+            .map(|(broker, lag)| (*broker, since(*lag.start())..=since(*lag.end())))
+            .collect(),
         has_early_high_watermark: false,
         single_broker: brokers.len() == 1,
         is_replicated: brokers.len() > 1,

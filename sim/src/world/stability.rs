@@ -1,4 +1,5 @@
 //! `stable`: a healthy cluster keeps its controller, and no replica leaves an ISR, even if the connections between brokers are reset.
+//! A broker without network is not fenced before its session has ended.
 //!
 //! Clients hardly notice a cluster that elects or shrinks without a reason, since it heals at once. Its operators get alerts, and a
 //! real failure at such a moment is the second one.
@@ -57,10 +58,20 @@ impl Baseline {
     }
 }
 
+/// The most fenced brokers that any broker knows of.
+pub fn fenced_brokers(brokers: &[BrokerHost]) -> Option<u64> {
+    let monitors = brokers.iter().filter_map(BrokerHost::monitor);
+    monitors
+        .map(|monitor| value(&monitor.metrics(), "kafka_controller_kafkacontroller_fencedbrokercount"))
+        .max()
+}
+
 fn values(monitor: &Monitor) -> [u64; 2] {
     let metrics = monitor.metrics();
-    METRICS.map(|(name, _)| {
-        let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-        value.unwrap_or_else(|| panic!("the broker has no metric {name}"))
-    })
+    METRICS.map(|(name, _)| value(&metrics, name))
+}
+
+fn value(metrics: &str, name: &str) -> u64 {
+    let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+    value.unwrap_or_else(|| panic!("the broker has no metric {name}"))
 }

@@ -36,6 +36,9 @@ pub struct CheckContext {
     pub healed: Duration,
     /// When each broker was suspended, or had no good link to another one.
     pub isolations: Vec<(usize, RangeInclusive<Duration>)>,
+    /// When each broker lacked metadata that another one had applied. Only the simulator knows.
+    #[serde(default)]
+    pub metadata_lags: Vec<(usize, RangeInclusive<Duration>)>,
     /// Whether there is a single broker. Then high watermarks are compared across clients too, not only within each.
     pub single_broker: bool,
     /// Whether a Fetch may name the high watermark from before its records were read, as Apache Kafka's does. Norn's names the one
@@ -127,14 +130,16 @@ impl CheckContext {
         (sent >= healed + METADATA_LAG).then(|| sent - METADATA_LAG)
     }
 
-    /// Until when a broker that gave this answer had certainly heard who leads: until the request, or until it was isolated.
+    /// Until when a broker that gave this answer had certainly heard who leads: until the request, or until it was isolated or fell behind.
     pub fn informed_until(&self, broker: usize, span: Span) -> Duration {
         if self.single_broker {
             return span.sent;
         }
+        let lags = self.metadata_lags.iter().filter(|(of, lag)| *of == broker && lag.contains(&span.sent));
+        let current_until = lags.map(|(_, lag)| *lag.start()).min().unwrap_or(span.sent);
         // Backwards, since the next isolation may begin before the broker has heard what it missed in the last.
         let isolations = self.isolations.iter().rev().filter(|(of, _)| *of == broker);
-        isolations.fold(span.sent, |until, (_, isolation)| {
+        isolations.fold(current_until, |until, (_, isolation)| {
             let is_felt = *isolation.start() <= span.done && *isolation.end() + METADATA_LAG >= until;
             if is_felt {
                 until.min(*isolation.start())
