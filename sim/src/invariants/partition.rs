@@ -197,7 +197,7 @@ impl PartitionCheck {
         let Some(partition) = &self.assignment else { return Ok(()) };
         let is_async = [former, state].iter().all(|state| state.flush_mode == FlushMode::Async);
         let electable = || partition.isr.union(&partition.elr);
-        let (had, has) = (former.high_watermark.min(former.flushed), state.last.end);
+        let (had, has) = (former.high_watermark, state.last.end);
         let is_rival = electable().any(|other| *other == node) && electable().any(|other| *other != node);
         ensure(!is_async || has >= had || !is_rival, "committed-prefix", || {
             format!("node {node} had committed records up to {had}, has started with those up to {has}, and is as electable as others")

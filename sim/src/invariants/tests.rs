@@ -105,7 +105,8 @@ fn the_controller_counts_only_on_replicas_with_all_committed_records() {
 
 #[test]
 fn a_replica_that_has_lost_unsynced_records_is_electable_only_alone() {
-    let unsynced = |end| ReplicaState { flush_mode: FlushMode::Async, ..follower(end, end) };
+    let unsynced =
+        |end| ReplicaState { flush_mode: FlushMode::Async, flushed: Offset(0), ..follower(end, end) };
     let cases: [(&[i32], &[i32], _); 3] =
         [(&[1], &[2], Some("committed-prefix")), (&[1], &[], None), (&[2], &[], None)];
     for (isr, elr, expected) in cases {
