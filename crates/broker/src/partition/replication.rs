@@ -70,7 +70,7 @@ impl PartitionState {
         match action {
             Action::Send { to, message } => self.send(to, message),
             Action::AlterPartition { request, leader_epoch, partition_epoch, isr } => {
-                if !self.controller.image().are_joiners_alive(&isr) {
+                if !self.controller.image().are_joiners_active(&isr) {
                     // A broker that shuts down has all records, of thousands of partitions. Each would wait for it until the
                     // controller has answered them all.
                     return self.altering.push(std::future::ready((request, AlterOutcome::Rejected)).boxed());

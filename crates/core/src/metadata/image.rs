@@ -190,10 +190,11 @@ impl Image {
         self.broker(node).is_some_and(|broker| !broker.fenced)
     }
 
-    /// Whether each replica that an AlterPartition request for this ISR adds is on a live broker. A leader need not send another one
-    /// (Kafka's `Partition.isReplicaIsrEligible`).
-    pub fn are_joiners_alive(&self, isr: &[(NodeId, BrokerEpoch)]) -> bool {
-        isr.iter().all(|(node, epoch)| *epoch == super::KNOWN_MEMBER || self.is_alive(*node))
+    /// Whether each replica that an AlterPartition request for this ISR adds is on a broker that is neither fenced nor shutting down.
+    /// A leader need not send another one (Kafka's `Partition.isReplicaIsrEligible`).
+    pub fn are_joiners_active(&self, isr: &[(NodeId, BrokerEpoch)]) -> bool {
+        let is_active = |node| self.broker(node).is_some_and(|broker| broker.is_active());
+        isr.iter().all(|(node, epoch)| *epoch == super::KNOWN_MEMBER || is_active(*node))
     }
 
     /// All topics, by id.

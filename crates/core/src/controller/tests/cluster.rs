@@ -176,6 +176,15 @@ fn only_the_present_incarnation_can_ask_to_serve_or_to_shut_down() {
 }
 
 #[test]
+fn a_leader_need_not_propose_a_broker_that_shuts_down_for_the_isr() {
+    let mut cluster = Cluster::of(2);
+    let joiner = [(NodeId(1), BrokerEpoch(1))];
+    assert!(cluster.image().are_joiners_active(&joiner));
+    cluster.ask(shut_down(1, 1));
+    assert!(!cluster.image().are_joiners_active(&joiner));
+}
+
+#[test]
 fn a_broker_that_shuts_down_hands_over_what_others_can_lead_and_serves_the_rest() {
     let mut cluster = Cluster::of(2);
     cluster.assign("both", 1, &[&[1, 2]]).unwrap();
