@@ -7,7 +7,7 @@ use std::io;
 use norn_env::clock::{self, Duration};
 use norn_env::disk::{Disk, Open};
 
-use crate::error::is_full;
+use crate::error::{is_full, none_if_missing};
 
 const FILE: &str = ".norn-reserve";
 
@@ -32,15 +32,12 @@ pub async fn keep(disk: &Disk, bytes: u64) -> io::Result<()> {
 
 /// Gives the reserve's space back to the disk; false if there was none.
 pub async fn free(disk: &Disk) -> io::Result<bool> {
-    match disk.remove(FILE).await {
-        Ok(()) => {
-            norn_env::sometimes!("reserve of a full disk freed");
-            tracing::warn!(dir = %disk.root().display(), "the disk is full: its reserve is freed");
-            Ok(true)
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(error),
+    let existed = none_if_missing(disk.remove(FILE).await)?.is_some();
+    if existed {
+        norn_env::sometimes!("reserve of a full disk freed");
+        tracing::warn!(dir = %disk.root().display(), "the disk is full: its reserve is freed");
     }
+    Ok(existed)
 }
 
 /// Runs an operation that the broker cannot do without. If the disk is full, frees the reserve and retries after pauses. The

@@ -83,9 +83,7 @@ impl PartitionLog {
 
     /// Removes a file, which may be missing.
     pub(super) async fn remove_file(&self, path: &str) -> Result<(), LogError> {
-        match self.disk.remove(path).await {
-            Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(self.failed("remove", path, e)),
-            _ => Ok(()),
-        }
+        error::none_if_missing(self.disk.remove(path).await).map_err(|e| self.failed("remove", path, e))?;
+        Ok(())
     }
 }

@@ -19,6 +19,7 @@ use norn_env::disk::{Disk, File, Open};
 use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::Offset;
 
+use crate::error::none_if_missing;
 use crate::numbered_name;
 use index::{Entry, Seal};
 use recovery_scan::{recovery_scan, KnownState};
@@ -252,10 +253,8 @@ impl Segment {
     }
 
     async fn stored_index(&self, size: u64, next: Offset) -> io::Result<Option<Vec<Entry>>> {
-        let file = match self.disk.open_file(&self.index_path(), Open::Read).await {
-            Ok(file) => file,
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(e) => return Err(e),
+        let Some(file) = none_if_missing(self.disk.open_file(&self.index_path(), Open::Read).await)? else {
+            return Ok(None);
         };
         let len = file.len().await?;
         let bytes = file.read_at(0, usize::try_from(len).map_err(io::Error::other)?).await?;

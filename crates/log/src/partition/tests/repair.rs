@@ -192,15 +192,22 @@ fn a_first_segment_that_is_lost_after_its_repair_is_a_loss_and_no_deletion() {
     });
 }
 
+/// Makes a closed log, in whose second segment these batches are corrupt. Returns the base offset of that segment, and the log's
+/// original bytes from the first corrupt batch on.
+async fn corrupt_second_segment(root: &Path, batches: std::ops::Range<usize>) -> (i64, Bytes) {
+    let whole = Bytes::from(closed_log(root).await);
+    let name = &files(root, ".log").await[1];
+    let (base, mut bytes) = (parse_base(name), read_raw(root, name).await);
+    let len = whole.len() / BATCHES as usize;
+    batches.clone().for_each(|batch| bytes[batch * len + 70] ^= 1);
+    write_raw(root, name, bytes).await;
+    (base, whole.slice((base as usize / 2 + batches.start) * len..))
+}
+
 #[test]
 fn a_truncation_keeps_corrupt_records_before_its_end() {
     run(|root| async move {
-        let whole = Bytes::from(closed_log(&root).await);
-        let name = &files(&root, ".log").await[1];
-        let (base, mut bytes) = (parse_base(name), read_raw(&root, name).await);
-        let len = whole.len() / BATCHES as usize;
-        bytes[2 * len + 70] ^= 1;
-        write_raw(&root, name, bytes).await;
+        let (base, _) = corrupt_second_segment(&root, 2..3).await;
         let (mut log, _) = open(&root, &small(), None).await;
         // The batch before the new end is corrupt, then the one behind it.
         for end in [base + 6, base + 4] {
@@ -213,13 +220,7 @@ fn a_truncation_keeps_corrupt_records_before_its_end() {
 #[test]
 fn a_truncation_within_corrupt_records_keeps_the_offsets_before_it() {
     run(|root| async move {
-        let whole = Bytes::from(closed_log(&root).await);
-        let name = &files(&root, ".log").await[1];
-        let (base, mut bytes) = (parse_base(name), read_raw(&root, name).await);
-        let len = whole.len() / BATCHES as usize;
-        bytes[2 * len + 70] ^= 1;
-        bytes[3 * len + 70] ^= 1;
-        write_raw(&root, name, bytes).await;
+        let (base, batches) = corrupt_second_segment(&root, 2..4).await;
         let (mut log, _) = open(&root, &small(), None).await;
         assert_eq!(log.truncate_to(Offset(base + 6)).await.unwrap(), Offset(base + 6));
         drop(log);
@@ -227,7 +228,6 @@ fn a_truncation_within_corrupt_records_keeps_the_offsets_before_it() {
         let (mut log, _) = open(&root, &small(), None).await;
         assert_eq!(log.end(), Offset(base + 6));
         let range = log.view().corrupt_range(Offset(base + 4)).await.unwrap().unwrap();
-        let batches = whole.slice((base as usize / 2 + 2) * len..);
         assert!(log.repair(log.view().replacement(&range, &batches).unwrap()).await.unwrap());
         assert_eq!(log.view().corrupt_range(Offset(base + 4)).await.unwrap(), None);
     });
