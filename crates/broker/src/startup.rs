@@ -28,7 +28,7 @@ use crate::{
     config::Config,
     controller::Controller,
     coordinator::{CoordinatorManager, Coordinators},
-    data_dirs::{self, DataDirs, LogsOnDisk, OpenDirs},
+    data_dirs::{self, DataDirs, DirStalls, LogsOnDisk, OpenDirs},
     effective_config::EffectiveConfig,
     error::BrokerError,
     listeners, membership,
@@ -145,6 +145,7 @@ struct Partitions {
     table: watch::Receiver<Arc<PartitionTable>>,
     effective_config: Arc<EffectiveConfig>,
     metrics: Arc<Metrics>,
+    metadata_dir_stalls: DirStalls,
 }
 
 /// Starts the partition manager, which opens the logs of all partitions. None leads before the controller unfences the broker.
@@ -160,6 +161,8 @@ async fn start_partitions(
     metrics.offline_dirs(dirs.unavailable.len());
     let effective_config = Arc::new(EffectiveConfig::new(config));
     let (stop, shutdown) = task::shutdown();
+    let stalls = Vec::from_iter(dirs.dirs.iter().map(|_| DirStalls::default()));
+    let metadata_dir_stalls = stalls[0].clone();
     let setup = ManagerSetup {
         node: controller.node(),
         dirs: dirs.dirs.clone(),
@@ -167,6 +170,7 @@ async fn start_partitions(
         controller: controller.clone(),
         effective_config: effective_config.clone(),
         metrics: metrics.clone(),
+        stalls,
         links,
         storage: config.storage.clone(),
         lag_time_max: config.replication.lag_time_max,
@@ -178,7 +182,7 @@ async fn start_partitions(
     let cleaned_up = manager.clean_up(&image, logs.unidentified);
     progress.step_or_stop(StartStep::OpenPartitions, cleaned_up).await;
     let manager = Component::new("partition manager", stop, manager.run());
-    Partitions { manager, table, effective_config, metrics }
+    Partitions { manager, table, effective_config, metrics, metadata_dir_stalls }
 }
 
 /// Connects the replicas of partitions with each other.
@@ -234,6 +238,7 @@ fn context(
         producer_ids: ProducerIds::start(controller.clone()),
         controller,
         metrics: partitions.metrics.clone(),
+        metadata_dir_stalls: partitions.metadata_dir_stalls.clone(),
         budgets,
         fetch_session_slots: Budget::new("fetch sessions", config.network.fetch_session_slots as u64),
         stopping,

@@ -291,3 +291,24 @@ fn a_controller_whose_disk_hangs_turns_clients_away_until_it_responds() {
         assert!(client.random().await.is_ok());
     });
 }
+
+/// The partition's resignation is the first write of the metadata log that hangs.
+#[test]
+fn a_leader_whose_only_disk_hangs_turns_clients_away_soon_after_it_resigns() {
+    in_world(&[], |world| async move {
+        let World { controller, second, third, .. } = world;
+        world.create("led", &[controller, second, third]).await;
+        let (connection, began) = (world.client().any().await, clock::now());
+        DiskCtl::current().stall(world.brokers[controller].key, "", began + Duration::from_secs(60));
+        let is_open_after = |seconds| {
+            let connection = &connection;
+            async move {
+                clock::sleep_until(began + Duration::from_secs(seconds)).await;
+                connection.is_open()
+            }
+        };
+        let produced = world.produce(0, "led", -1, 100, began + STALL_TIMEOUT);
+        let (_, before, after) = tokio::join!(produced, is_open_after(9), is_open_after(12));
+        assert!(before && !after, "{before} {after}");
+    });
+}

@@ -6,8 +6,14 @@ use norn_env::{budget::Budget, task::Shutdown};
 
 use super::{Replicas, TopicCreator};
 use crate::{
-    budgets::Budgets, config::Config, controller::Controller, coordinator::Coordinators, data_dirs::DataDirs,
-    effective_config::EffectiveConfig, metrics::Metrics, producer_ids::ProducerIds,
+    budgets::Budgets,
+    config::Config,
+    controller::Controller,
+    coordinator::Coordinators,
+    data_dirs::{DataDirs, DirStalls},
+    effective_config::EffectiveConfig,
+    metrics::Metrics,
+    producer_ids::ProducerIds,
 };
 
 /// All connections share one. A handler clones the `Arc` of a component that its pending response needs.
@@ -32,6 +38,8 @@ pub(crate) struct Context {
     /// The slots for the fetch sessions of all connections.
     pub fetch_session_slots: Budget,
     pub metrics: Arc<Metrics>,
+    /// The stalled partitions in the data directory of the metadata log.
+    pub metadata_dir_stalls: DirStalls,
     /// Signaled when the broker stops serving clients.
     pub stopping: Shutdown,
 }

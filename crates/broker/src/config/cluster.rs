@@ -39,10 +39,10 @@ pub(super) fn node_id(values: &Values) -> i32 {
 
 /// The listeners to open, with their advertised endpoints.
 ///
-/// Without those for controllers, which only a node with stated voters opens (`has_others`).
+/// Without those for controllers, which only a node with stated voters opens.
 pub(super) fn listeners(
     values: &Values,
-    has_others: bool,
+    has_stated_voters: bool,
     warnings: &mut Vec<Warning>,
 ) -> Result<Vec<Listener>, Vec<ConfigError>> {
     let parse = |name: &str| match values.value(name) {
@@ -59,7 +59,7 @@ pub(super) fn listeners(
     let mut open = Vec::new();
     for listener in &stated {
         if controller_names.contains(&listener.name) {
-            if !has_others {
+            if !has_stated_voters {
                 let text = format!("{} is not opened: this node is its whole cluster", listener.name);
                 warnings.push(note(values, "listeners", text));
             }

@@ -5,6 +5,7 @@
 //! - `replicas`: are the replicas in the directories that the metadata image names (KIP-858)?
 //! - `status`: are they online, and how large are their volumes? For requests.
 //! - `free_space`: do they have space for more records?
+//! - `stalls`: do their disks respond?
 //!
 //! An open directory is identified by its index in [`OpenDirs::dirs`].
 
@@ -12,10 +13,12 @@ mod found_logs;
 mod free_space;
 mod open;
 mod replicas;
+mod stalls;
 mod status;
 
 pub(crate) use found_logs::{find_logs, had_metadata, LogsOnDisk};
 pub(crate) use free_space::FreeSpace;
 pub(crate) use open::{close_unused, ids, note_boot, open_all, OpenDirs};
 pub(crate) use replicas::{find_missing_dirs, report_moved};
+pub(crate) use stalls::{DirStall, DirStalls};
 pub(crate) use status::{DataDir, DataDirs};

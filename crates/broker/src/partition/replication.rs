@@ -229,7 +229,7 @@ impl Actor {
                     return Box::pin(self.execute(LogOrder::Restart { start: end, lost })).await;
                 }
                 if reached < end {
-                    // Corrupt records hide where the log must end. The next start finds out what it has.
+                    // `end` was within a batch, where no epoch of a sound log ends. The next start finds out what the log has.
                     let start = self.log.start();
                     return Err(LogError::OutOfRange { offset: end, start, end: reached });
                 }

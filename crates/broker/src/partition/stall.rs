@@ -4,18 +4,22 @@ use std::{collections::VecDeque, sync::Arc};
 
 use norn_env::clock::{Duration, Instant};
 
-use crate::metrics::{Metrics, StalledPartition};
+use crate::{
+    data_dirs::{DirStall, DirStalls},
+    metrics::{Metrics, StalledPartition},
+};
 
 /// Knows the start times of one partition's disk operations.
 pub(super) struct StallDetector {
     timeout: Duration,
     metrics: Arc<Metrics>,
+    dir: DirStalls,
     /// The start of the log operation in progress.
     operation: Option<Instant>,
     /// The starts of the syncs in progress, oldest first. Syncs end in this order.
     syncs: VecDeque<Instant>,
     /// While the disk is stalled: the start of the operation that exceeded the timeout.
-    stalled: Option<(Instant, StalledPartition)>,
+    stalled: Option<(Instant, StalledPartition, DirStall)>,
 }
 
 /// A change of the disk's state.
@@ -27,8 +31,8 @@ pub(super) enum Stall {
 }
 
 impl StallDetector {
-    pub fn new(timeout: Duration, metrics: Arc<Metrics>) -> Self {
-        StallDetector { timeout, metrics, operation: None, syncs: VecDeque::new(), stalled: None }
+    pub fn new(timeout: Duration, metrics: Arc<Metrics>, dir: DirStalls) -> Self {
+        StallDetector { timeout, metrics, dir, operation: None, syncs: VecDeque::new(), stalled: None }
     }
 
     pub fn operation_began(&mut self, now: Instant) {
@@ -64,9 +68,10 @@ impl StallDetector {
     pub fn check(&mut self, now: Instant) -> Option<Stall> {
         let oldest = self.oldest();
         let is_overdue = oldest.is_some_and(|oldest| oldest + self.timeout <= now);
-        match self.stalled.as_ref().map(|(since, _)| *since) {
+        match self.stalled.as_ref().map(|(since, ..)| *since) {
             None if is_overdue => {
-                self.stalled = oldest.map(|since| (since, StalledPartition::new(self.metrics.clone())));
+                self.stalled = oldest
+                    .map(|since| (since, StalledPartition::new(self.metrics.clone()), self.dir.begin()));
                 Some(Stall::Began)
             }
             Some(since) if !is_overdue => {
@@ -80,6 +85,7 @@ impl StallDetector {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
     use norn_env::clock;
 
     use super::*;
@@ -87,8 +93,9 @@ mod tests {
     #[test]
     fn a_disk_is_stalled_until_no_operation_exceeds_the_timeout() {
         norn_env::testing::run(|| async {
-            let metrics = Metrics::new(&[]);
-            let mut stalls = StallDetector::new(Duration::from_secs(10), metrics.clone());
+            let (metrics, dir) = (Metrics::new(&[]), DirStalls::default());
+            let is_dir_stalled = || dir.until_any().now_or_never().is_some();
+            let mut stalls = StallDetector::new(Duration::from_secs(10), metrics.clone(), dir.clone());
             let began = clock::now();
             let at = |seconds| began + Duration::from_secs(seconds);
             stalls.sync_began(at(0));
@@ -97,6 +104,7 @@ mod tests {
             assert_eq!(stalls.deadline(), Some(at(10)));
             assert_eq!(stalls.check(at(9)), None);
             assert_eq!(stalls.check(at(10)), Some(Stall::Began));
+            assert!(is_dir_stalled());
             assert_eq!(
                 (stalls.check(at(11)), stalls.deadline(), metrics.stalled_partitions()),
                 (None, None, 1)
@@ -106,6 +114,7 @@ mod tests {
             stalls.sync_ended();
             assert_eq!(stalls.check(at(13)), Some(Stall::Ended(Duration::from_secs(13))));
             assert_eq!((stalls.deadline(), metrics.stalled_partitions()), (Some(at(14)), 0));
+            assert!(!is_dir_stalled());
             stalls.operation_ended();
             assert_eq!((stalls.check(at(20)), stalls.deadline()), (None, None));
         });

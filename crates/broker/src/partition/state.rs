@@ -37,7 +37,7 @@ use super::{
 };
 use crate::{
     controller::Controller,
-    data_dirs::FreeSpace,
+    data_dirs::{DirStalls, FreeSpace},
     metrics::{Metrics, PartitionCount},
     replication::Links,
     Observation, ReplicaObservation,
@@ -60,6 +60,7 @@ pub(super) struct StateSetup {
     pub controller: Controller,
     pub metrics: Arc<Metrics>,
     pub free_space: FreeSpace,
+    pub dir_stalls: DirStalls,
     pub limits: ReplicaLimits,
     pub links: Links,
 }
@@ -140,7 +141,7 @@ impl PartitionState {
             published: setup.published,
             controller: setup.controller,
             count: PartitionCount::new(setup.metrics.clone()),
-            stalls: StallDetector::new(setup.limits.stall, setup.metrics.clone()),
+            stalls: StallDetector::new(setup.limits.stall, setup.metrics.clone(), setup.dir_stalls),
             free_space: setup.free_space,
             limits: setup.limits,
             metrics: setup.metrics,

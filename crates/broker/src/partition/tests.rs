@@ -40,7 +40,7 @@ use crate::{
     api::HANDLED,
     config::{effective_edits, BROKER_CONFIGS},
     controller::{self, Controller, ControllerSetup, MetadataMachine, PublishedMetadata},
-    data_dirs::FreeSpace,
+    data_dirs::{DirStalls, FreeSpace},
     metrics::Metrics,
     replication::Links,
 };
@@ -154,6 +154,7 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
         controller,
         metrics: Metrics::new(HANDLED),
         free_space: FreeSpace::new(0),
+        dir_stalls: DirStalls::default(),
         links: Links::default(),
         limits: ReplicaLimits {
             stall: Duration::from_secs(10),

@@ -8,6 +8,7 @@ use norn_env::{
     select,
     task::{Shutdown, Tasks},
 };
+use norn_quorum::Status;
 use tracing::{debug, info, warn};
 
 use super::{connection, connection_limits::OpenConnections};
@@ -15,8 +16,6 @@ use crate::api::Context;
 
 /// Pause after a failed accept. It usually means that no file descriptor is free, so an immediate retry would fail too.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// How often a listener checks whether a slow metadata log counts as hung.
-const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The least time between two log messages about failed accepts.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -120,7 +119,7 @@ impl Acceptor {
         ctx.metrics.connections(0);
         loop {
             select! {
-                () = until_slow(ctx, false) => break,
+                () = until_quorum(ctx, |status| !status.is_slow) => break,
                 accepted = self.listener.accept() => {
                     if accepted.is_err() {
                         clock::sleep(ACCEPT_PAUSE).await;
@@ -132,21 +131,22 @@ impl Acceptor {
     }
 }
 
-/// Waits until the metadata log hangs. Its first write to a hung disk may be the resignation of a stalled partition. Then a slow
-/// write is evidence enough, and clients do not wait for a second timeout.
+/// Waits until the metadata log hangs. Its first write to a hung disk may be the resignation of a stalled partition in the same
+/// directory. Then a slow write is evidence enough, and clients do not wait for a second timeout.
 async fn until_stalled(ctx: &Context) {
     loop {
-        until_slow(ctx, true).await;
-        if ctx.controller.quorum().is_stalled || ctx.metrics.stalled_partitions() > 0 {
-            return;
+        until_quorum(ctx, |status| status.is_slow).await;
+        select! {
+            () = until_quorum(ctx, |status| !status.is_slow) => {}
+            () = until_quorum(ctx, |status| status.is_stalled) => return,
+            () = ctx.metadata_dir_stalls.until_any() => return,
         }
-        clock::sleep(STALL_CHECK_INTERVAL).await;
     }
 }
 
-/// Waits until a write of the metadata log is slow, or until none is. Pending forever once the quorum has ended.
-async fn until_slow(ctx: &Context, is_slow: bool) {
-    if ctx.controller.quorum_status().wait_for(|status| status.is_slow == is_slow).await.is_err() {
+/// Waits until the quorum's status meets a condition. Pending forever once the quorum has ended.
+async fn until_quorum(ctx: &Context, condition: fn(&Status) -> bool) {
+    if ctx.controller.quorum_status().wait_for(condition).await.is_err() {
         std::future::pending().await
     }
 }

@@ -56,7 +56,8 @@ pub(super) const STORAGE: [ConfigDef; 9] = [
         "10000",
         Allowed::AtLeast(1),
         "How long a write of the metadata log may take. Then a node of a cluster resigns as the controller, is fenced, and closes \
-         the connections of clients until the write ends. \
+         the connections of clients until the write ends. If a partition in the same directory is stalled too, it closes them after a \
+         tenth of this time. \
          Not a setting of Kafka.",
     ),
     dynamic(with_default(

@@ -45,8 +45,12 @@ use tracing::error;
 
 use super::{actor::PartitionExit, ready_set::ReadySet, view::PublishedView, Partition, PartitionTable};
 use crate::{
-    config::Storage, controller::Controller, data_dirs::FreeSpace, effective_config::EffectiveConfig,
-    metrics::Metrics, replication::Links,
+    config::Storage,
+    controller::Controller,
+    data_dirs::{DirStalls, FreeSpace},
+    effective_config::EffectiveConfig,
+    metrics::Metrics,
+    replication::Links,
 };
 
 /// What the manager is started with.
@@ -59,6 +63,8 @@ pub(crate) struct ManagerSetup {
     pub controller: Controller,
     pub effective_config: Arc<EffectiveConfig>,
     pub metrics: Arc<Metrics>,
+    /// One for each of `dirs`.
+    pub stalls: Vec<DirStalls>,
     /// Connections to other replicas.
     pub links: Links,
     pub storage: Storage,

@@ -121,6 +121,7 @@ impl PartitionManager {
             controller: self.setup.controller.clone(),
             metrics: self.setup.metrics.clone(),
             free_space: self.free_space[dir].clone(),
+            dir_stalls: self.setup.stalls[dir].clone(),
             limits: ReplicaLimits {
                 stall: self.setup.storage.stall_timeout,
                 lag: self.setup.lag_time_max,
