@@ -6,6 +6,7 @@
 
 mod partition;
 mod quorum;
+mod restarts;
 #[cfg(test)]
 mod tests;
 
@@ -14,16 +15,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use norn_broker::Observation;
+use norn_broker::{Observation, ReplicaObservation};
 use norn_core::metadata::{Image, ImageDelta};
 use norn_env::sim::{node, probes, world};
 use norn_protocol::types::{BrokerEpoch, NodeId, TopicId};
 
 use self::partition::PartitionCheck;
 use self::quorum::QuorumCheck;
+use self::restarts::{RestartCheck, DAMAGES};
 use crate::faults::injector::FaultLog;
 use crate::report::{Finding, Terms};
-use crate::world::BrokerHost;
+use crate::world::{BrokerHost, Exit};
 
 /// The shortest lag of a node's metadata that is noted.
 const NOTED_LAG_MIN: Duration = Duration::from_millis(20);
@@ -59,6 +61,7 @@ struct Cluster {
     applied: BTreeMap<NodeId, u64>,
     partitions: BTreeMap<(TopicId, i32), PartitionCheck>,
     quorum: QuorumCheck,
+    restarts: RestartCheck,
     /// The incarnations that have begun to listen for clients.
     listening: BTreeSet<BrokerEpoch>,
     /// The first finding of each check.
@@ -76,9 +79,7 @@ impl Invariants {
             probes::set_observer(move |value| {
                 let key = node::current();
                 let Some(index) = brokers.iter().position(|host| host.key == key) else { return };
-                let process =
-                    Process { node: NodeId(index as i32 + 1), incarnation: brokers[index].incarnation() };
-                cluster.lock().expect("no holder panics").observe(process, value, &fault_log);
+                cluster.lock().expect("no holder panics").observe(&brokers[index], index, value, &fault_log);
             });
         }
         Self(cluster)
@@ -96,13 +97,20 @@ impl Invariants {
 }
 
 impl Cluster {
-    fn observe(&mut self, process: Process, value: &dyn Any, fault_log: &Mutex<FaultLog>) {
+    fn observe(&mut self, host: &BrokerHost, index: usize, value: &dyn Any, fault_log: &Mutex<FaultLog>) {
+        let process = Process { node: NodeId(index as i32 + 1), incarnation: host.incarnation() };
         let checked = match value.downcast_ref() {
             Some(observation) => {
                 if let Observation::Image(image) = observation {
                     self.note_lag(process.node, image.applied(), fault_log);
                 }
-                self.of_broker(process, observation)
+                let is_intact = |incarnation| {
+                    let is_clean = |exit: &Exit| exit.incarnation == incarnation && exit.error.is_none();
+                    let periods = &fault_log.lock().expect("no holder panics").periods;
+                    host.exits().iter().any(is_clean)
+                        && !periods.iter().any(|period| DAMAGES.contains(&period.fault.kind()))
+                };
+                self.of_broker(process, observation, is_intact)
             }
             None => {
                 let observation = value.downcast_ref().expect("only brokers and their quorums show values");
@@ -137,7 +145,12 @@ impl Cluster {
         }
     }
 
-    fn of_broker(&mut self, process: Process, observation: &Observation) -> Checked {
+    fn of_broker(
+        &mut self,
+        process: Process,
+        observation: &Observation,
+        is_intact: impl FnOnce(u64) -> bool,
+    ) -> Checked {
         match observation {
             Observation::Image(image) if image.applied() > self.image.applied() => self.follow(image.clone()),
             Observation::Image(_) => Ok(()),
@@ -149,8 +162,16 @@ impl Cluster {
                 Ok(())
             }
             Observation::Replica(log, observation) => {
-                let partition = self.partitions.entry((log.topic_id, log.partition)).or_default();
-                partition.observe(process, observation, &self.image).map_err(|finding| of(log, finding))
+                let id = (log.topic_id, log.partition);
+                let kept = match observation {
+                    ReplicaObservation::State(state) => self.restarts.observe(process, id, state, is_intact),
+                    _ => Ok(()),
+                };
+                let partition = self.partitions.entry(id).or_default();
+                partition
+                    .observe(process, observation, &self.image)
+                    .and(kept)
+                    .map_err(|finding| of(log, finding))
             }
         }
     }

@@ -120,6 +120,25 @@ fn a_replica_that_has_lost_unsynced_records_is_electable_only_alone() {
 }
 
 #[test]
+fn a_high_watermark_falls_only_with_an_unclean_end() {
+    for (incarnation, is_intact, high_watermark, expected) in
+        [(2, true, 5, None), (2, true, 4, Some("hw-monotonic")), (2, false, 0, None), (3, true, 0, None)]
+    {
+        let mut check = RestartCheck::default();
+        let mut show = |incarnation, state| {
+            failed(check.observe(
+                Process { incarnation, ..process(1) },
+                (TopicId(Uuid::nil()), 0),
+                &state,
+                |_| is_intact,
+            ))
+        };
+        assert_eq!(show(1, follower(9, 5)), None);
+        assert_eq!(show(incarnation, follower(9, high_watermark)).as_deref(), expected);
+    }
+}
+
+#[test]
 fn a_replaced_coordinator_does_not_append() {
     let mut check = partition();
     let mut observe = |observation| failed(check.observe(process(1), &observation, &Image::default()));

@@ -34,6 +34,7 @@ enum Process {
 #[derive(Clone, Debug)]
 pub struct Exit {
     pub broker: usize,
+    pub incarnation: u64,
     pub at: Duration,
     /// The process's error; `None` after a clean shutdown.
     pub error: Option<String>,
@@ -449,8 +450,9 @@ async fn process(index: usize, state: Arc<Mutex<State>>, changed: Arc<watch::Sen
         // A broker that serves goes on when its disk is full. One that starts or stops may not find the space that it needs.
         let found_no_space = state.met_full_disk && (!state.served || state.told_to_stop);
         let explained = state.disk_failed || found_no_space || (state.told_to_stop && error.is_none());
-        state.exits.push(Exit { broker: index, at: world().elapsed(), error, explained });
-        state.incarnation
+        let incarnation = state.incarnation;
+        state.exits.push(Exit { broker: index, incarnation, at: world().elapsed(), error, explained });
+        incarnation
     };
     changed.send_replace(incarnation);
 }

@@ -31,6 +31,8 @@ const GAP_MAX: Duration = Duration::from_millis(1_000);
 /// The same when a process is suspended, which only a timeout tells: `broker.session.timeout.ms` (9 s), and two requests of a
 /// client that the process does not answer.
 const SUSPENDED_GAP_MAX: Duration = Duration::from_secs(14);
+/// The same when a process loses power and its successor starts at once. That ends the session before its timeout.
+const SUCCEEDED_GAP_MAX: Duration = Duration::from_secs(7);
 /// How long a partition may be without an acknowledgement when the disks of the controller hang. Its next write to the metadata log may
 /// come only after 9 s, when followers have left an ISR. The log waits for the disk for 10 s, then its quorum elects another
 /// controller, whose session with the hung broker has to end (9 s). Clients learn of the new leaders within 2 s.
@@ -94,6 +96,7 @@ impl Loss {
                 2 * GAP_MAX
             }
             Self::Killed | Self::Stopped => GAP_MAX.min(NOTICED_WITHIN + latency * RESPONSES),
+            Self::Wiped if !brokers.iter().any(has_hard_disk) => SUCCEEDED_GAP_MAX,
             Self::Suspended | Self::Wiped => SUSPENDED_GAP_MAX,
             Self::Hung if is_controller() => HUNG_CONTROLLER_GAP_MAX,
             Self::Hung => broker.stall_timeout() + HUNG_GAP_MARGIN,
@@ -188,7 +191,8 @@ fn without_vote(brokers: &[BrokerHost], fault_log: &FaultLog) -> Option<usize> {
     })
 }
 
-/// Parts the broker from the others for this time, with or without a reset of its connections, and returns some time later. It must not be fenced while its session lasts.
+/// Parts the broker from the others for this time, with or without a reset of its connections, and returns some time later. It must not
+/// be fenced while its session lasts.
 async fn part(
     brokers: &[BrokerHost],
     index: usize,

@@ -19,8 +19,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use broker::Exit;
-pub use broker::{BrokerHost, ConfigRejected};
+pub use broker::{BrokerHost, ConfigRejected, Exit};
 pub use clients::Clients;
 pub use disks::{stored_batches, topic_id};
 use norn_clients::check::{self, CheckContext, Event, FaultSpan, History, Stats};
