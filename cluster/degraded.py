@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
-"""What one degraded node of three costs: a peer that is dead, slow or behind a black hole, and a disk that is slow or hangs.
+"""What one degraded node of three costs: a peer that is dead, slow or behind a black hole, a leader that is cut off, and a disk
+that is slow or hangs.
 
 The nodes are real processes with default settings, each in a network namespace. See BENCHMARKS.md.
 """
@@ -30,6 +31,9 @@ PAUSE_S = 0.01
 PEER_FAULT_S = 35
 DISK_FAULT_S = 60
 HEALTHY_S = 15
+# Longer than broker.session.timeout.ms.
+CUT_S = 12
+VICTIMS = ["the controller", "another node"]
 
 
 class Proxy:
@@ -190,11 +194,23 @@ def degraded_peer(how, hosts, data):
         show(f"{how} peer: memory of the others", healthy_peak_mb=before_mb, peak_mb=max(node.peak_mb() for node in others))
 
 
-def degraded_disk(how, whose, hosts, data):
+@contextmanager
+def victim(whose, hosts, data):
+    """Yields a node of a new cluster, and functions that produce to a partition that it leads and to one that it follows."""
     with cluster(hosts, data) as (nodes, _):
         node, *others = nodes if whose == "the controller" else reversed(nodes)
         create(AdminClient({"bootstrap.servers": bootstrap(others), "log_level": 0}), led=[node, *others], followed=[*others, node])
-        operations = {topic: producing(others, topic) for topic in ("led", "followed")}
+        yield node, {topic: producing(others, topic) for topic in ("led", "followed")}
+
+
+def silent_cut(whose, hosts, data):
+    with victim(whose, hosts, data) as (node, operations), node.host.dropping("ingress"), node.host.dropping("egress"):
+        for topic, calls in measure(operations, CUT_S).items():
+            show(f"silent cut of {whose}: partition {topic}", longest_s=longest_s(calls))
+
+
+def degraded_disk(how, whose, hosts, data):
+    with victim(whose, hosts, data) as (node, operations):
         healthy = measure(operations, HEALTHY_S)
         node.factor_file.write_text("100" if how == "slow" else "0")
         for topic, calls in measure(operations, DISK_FAULT_S).items():
@@ -213,6 +229,7 @@ def show(what, **figures):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--peers", nargs="*", choices=["dead", "slow", "blackholed"], default=["dead", "slow", "blackholed"])
+    parser.add_argument("--cuts", type=int, default=2, help="silent cuts of the controller's node, and as many of another")
     parser.add_argument("--disks", nargs="*", choices=["slow", "hanging"], default=["slow", "hanging"])
     parser.add_argument("--data", type=Path, default=ROOT / "target/bench", help="where the nodes keep their data")
     options = parser.parse_args()
@@ -221,7 +238,9 @@ def main():
     hosts = [network.Host(number) for number in (1, 2, 3)]
     for how in options.peers:
         degraded_peer(how, hosts, options.data)
-    for how, whose in itertools.product(options.disks, ["the controller", "another node"]):
+    for whose in VICTIMS * options.cuts:
+        silent_cut(whose, hosts, options.data)
+    for how, whose in itertools.product(options.disks, VICTIMS):
         degraded_disk(how, whose, hosts, options.data)
 
 

@@ -119,6 +119,35 @@ def test_partitions_serve_when_all_nodes_have_ended_and_one_never_returns(cluste
     assert_each_acked_once(cluster, load)
 
 
+def test_two_empty_nodes_found_no_second_cluster_while_the_third_is_down(cluster):
+    """They are a majority of the stated voters. A wiped node does not differ from one that starts for the first time."""
+    wait_until_healthy(cluster.bootstrap)
+    create_topics(cluster.bootstrap, "orders")
+    load = Load(cluster.bootstrap, "orders", QUEUE, **{"enable.idempotence": True})
+    load.await_ack()
+    load.stop()
+    for node in cluster.nodes:
+        node.kill()
+    first, second, third = cluster.nodes
+    for node in (second, third):
+        (node.data / "data").rename(node.data / "former")
+        (node.data / "log").unlink()
+        node.start()
+    # Several election timeouts.
+    time.sleep(3)
+    for node in (second, third):
+        assert node.process.poll() is None and "broker started" not in (node.data / "log").read_text()
+    second.kill()
+    shutil.rmtree(second.data / "data")
+    (second.data / "former").rename(second.data / "data")
+    for node in (first, second):
+        node.start()
+    for node in cluster.nodes:
+        node.wait_until_served()
+    wait_until_healthy(cluster.bootstrap)
+    assert_each_acked_once(cluster, load)
+
+
 def test_replicas_repair_one_another(cluster):
     """Each disk has corrupted records of its own. Clients get all of them all the same, and no error."""
     wait_until_healthy(cluster.bootstrap)

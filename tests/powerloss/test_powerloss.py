@@ -153,6 +153,7 @@ def test_acknowledged_records_survive_a_power_loss(tmp_path, recorder):
 
 @pytest.mark.slow
 def test_acknowledged_records_survive_a_power_loss_of_all_nodes(tmp_path, recorder):
+    """After the last loss, one node never returns."""
     rng = random_choices()
     voters = ",".join(f"{node}@127.0.0.1:{free_port()}" for node in NODES)
     machines = [
@@ -171,14 +172,17 @@ def test_acknowledged_records_survive_a_power_loss_of_all_nodes(tmp_path, record
     create_topics(bootstrap, "idempotent")
     load = Load(bootstrap, "idempotent", 50, **{"enable.idempotence": True, "message.timeout.ms": 300_000})
     reader, topics = Reader(bootstrap, "idempotent"), Topics(bootstrap, rng)
-    for _ in range(CLUSTER_ROUNDS):
+    for rounds_left in reversed(range(CLUSTER_ROUNDS + 1)):
         load.await_ack()
         topics.change_some(rng.uniform(0.05, 0.4))
         for machine in machines:
             machine.broker.process.kill()
         for machine in machines:
             machine.lose_power()
+        if not rounds_left:
+            machines.remove(rng.choice(machines))
         start()
+        load.await_ack()
         check([reader], [load])
         topics.check()
     load.stop()
@@ -186,7 +190,7 @@ def test_acknowledged_records_survive_a_power_loss_of_all_nodes(tmp_path, record
     reader.assert_each_once_in_order()
     assert load.failed == 0
     lost = [machine.lost for machine in machines]
-    print(f"{CLUSTER_ROUNDS} losses of three nodes: {lost} changes undone, acknowledged {len(load.acked)} records and {topics.count} topics")
+    print(f"{CLUSTER_ROUNDS + 1} losses of three nodes: {lost} changes undone, acknowledged {len(load.acked)} records and {topics.count} topics")
     assert min(lost) > CLUSTER_ROUNDS, "the losses took nothing away: the test proves nothing"
     for machine in machines:
         assert machine.broker.stop() == 0
