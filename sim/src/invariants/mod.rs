@@ -22,7 +22,7 @@ use norn_protocol::types::{BrokerEpoch, NodeId, TopicId};
 
 use self::partition::PartitionCheck;
 use self::quorum::QuorumCheck;
-use self::restarts::{RestartCheck, DAMAGES};
+use self::restarts::{RestartCheck, DISK_FAULTS};
 use crate::faults::injector::FaultLog;
 use crate::report::{Finding, Terms};
 use crate::world::{BrokerHost, Exit};
@@ -105,10 +105,11 @@ impl Cluster {
                     self.note_lag(process.node, image.applied(), fault_log);
                 }
                 let is_intact = |incarnation| {
-                    let is_clean = |exit: &Exit| exit.incarnation == incarnation && exit.error.is_none();
+                    let is_clean =
+                        |exit: &Exit| exit.incarnation == incarnation && exit.served && exit.error.is_none();
                     let periods = &fault_log.lock().expect("no holder panics").periods;
                     host.exits().iter().any(is_clean)
-                        && !periods.iter().any(|period| DAMAGES.contains(&period.fault.kind()))
+                        && !periods.iter().any(|period| DISK_FAULTS.contains(&period.fault.kind()))
                 };
                 self.of_broker(process, observation, is_intact)
             }

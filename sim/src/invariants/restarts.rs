@@ -10,21 +10,33 @@ use norn_protocol::types::{NodeId, Offset, TopicId};
 
 use super::{ensure, Checked, Process};
 
-/// The faults after which a start may not find what the shutdown has written.
-pub(super) const DAMAGES: [&str; 8] = [
+/// The faults after which a shutdown may leave no marker, or a start may not find what the shutdown has written.
+pub(super) const DISK_FAULTS: [&str; 13] = [
     "bad-start",
     "bit-flip",
     "disk-error",
     "disk-full",
     "disk-replace",
     "disk-restore",
+    "disk-slow",
+    "disk-stall",
+    "fail-point",
     "file-damage",
+    "log-stall",
     "segment-loss",
+    "write-stall",
 ];
 
-/// For each replica, the last incarnation that has shown it, and its high watermark then.
 #[derive(Default)]
-pub(super) struct RestartCheck(BTreeMap<(NodeId, TopicId, i32), (u64, Offset)>);
+pub(super) struct RestartCheck(BTreeMap<(NodeId, TopicId, i32), Replica>);
+
+/// What a replica has shown last.
+struct Replica {
+    incarnation: u64,
+    state: ReplicaState,
+    /// The high watermark that its log must keep.
+    kept: Offset,
+}
 
 impl RestartCheck {
     /// `is_intact` tells whether an incarnation has shut down cleanly, and nothing has changed its files since.
@@ -35,11 +47,29 @@ impl RestartCheck {
         state: &ReplicaState,
         is_intact: impl FnOnce(u64) -> bool,
     ) -> Checked {
-        let has = state.high_watermark;
-        let former = self.0.insert((node, topic, partition), (incarnation, has.min(state.flushed)));
-        let Some((ended, had)) = former.filter(|(ended, _)| ended + 1 == incarnation) else { return Ok(()) };
-        ensure(has >= had || !is_intact(ended), "hw-monotonic", || {
-            format!("node {node} has shut down with the high watermark {had}, and has started with {has}")
+        let (id, has) = ((node, topic, partition), state.high_watermark);
+        let former = self.0.remove(&id);
+        let kept = former.as_ref().filter(|former| former.incarnation == incarnation).map_or(
+            Offset::ZERO,
+            |former| {
+                // A data directory drops the high watermarks of a new log until its first group commit is done.
+                let is_recorded = has != former.state.high_watermark && former.state.flushed > Offset::ZERO;
+                if is_recorded {
+                    has
+                } else {
+                    former.kept
+                }
+            },
+        );
+        self.0.insert(id, Replica { incarnation, state: *state, kept: kept.min(has).min(state.flushed) });
+        let Some(former) = former.filter(|former| former.incarnation + 1 == incarnation) else {
+            return Ok(());
+        };
+        ensure(has >= former.kept || !is_intact(former.incarnation), "hw-monotonic", || {
+            format!(
+                "node {node} has shut down with the high watermark {}, and has started with {has}",
+                former.kept
+            )
         })
     }
 }

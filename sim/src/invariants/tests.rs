@@ -133,7 +133,7 @@ fn a_high_watermark_falls_only_with_an_unclean_end() {
                 |_| is_intact,
             ))
         };
-        assert_eq!(show(1, follower(9, 5)), None);
+        assert_eq!([show(1, follower(9, 2)), show(1, follower(9, 5))], [None, None]);
         assert_eq!(show(incarnation, follower(9, high_watermark)).as_deref(), expected);
     }
 }

@@ -35,6 +35,8 @@ enum Process {
 pub struct Exit {
     pub broker: usize,
     pub incarnation: u64,
+    /// Whether the process had finished its start.
+    pub served: bool,
     pub at: Duration,
     /// The process's error; `None` after a clean shutdown.
     pub error: Option<String>,
@@ -450,8 +452,15 @@ async fn process(index: usize, state: Arc<Mutex<State>>, changed: Arc<watch::Sen
         // A broker that serves goes on when its disk is full. One that starts or stops may not find the space that it needs.
         let found_no_space = state.met_full_disk && (!state.served || state.told_to_stop);
         let explained = state.disk_failed || found_no_space || (state.told_to_stop && error.is_none());
-        let incarnation = state.incarnation;
-        state.exits.push(Exit { broker: index, incarnation, at: world().elapsed(), error, explained });
+        let (incarnation, served) = (state.incarnation, state.served);
+        state.exits.push(Exit {
+            broker: index,
+            incarnation,
+            served,
+            at: world().elapsed(),
+            error,
+            explained,
+        });
         incarnation
     };
     changed.send_replace(incarnation);
