@@ -162,3 +162,14 @@ def create_topics(bootstrap, *names, partitions=PARTITIONS):
     admin = AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
     for created in admin.create_topics([NewTopic(name, partitions) for name in names]).values():
         created.result(30)
+
+
+def commit(consumer, *offsets, timeout=30):
+    """Commits for a group without members. librdkafka gives up soon while a new coordinator loads its log."""
+    deadline = time.monotonic() + timeout
+    while True:
+        try:
+            return consumer.commit(offsets=list(offsets), asynchronous=False)
+        except confluent_kafka.KafkaException as error:
+            if error.args[0].code() != confluent_kafka.KafkaError.COORDINATOR_LOAD_IN_PROGRESS or time.monotonic() > deadline:
+                raise

@@ -9,6 +9,7 @@ import urllib.request
 import confluent_kafka
 import pytest
 from broker import NORN, Broker, free_port, norn
+from load import commit
 
 
 def done(*args):
@@ -100,7 +101,7 @@ def test_a_group_is_listed_and_described_with_its_lag(broker):
         producer.produce("orders", str(n))
     assert producer.flush(20) == 0
     consumer = confluent_kafka.Consumer({"bootstrap.servers": broker.bootstrap, "group.id": "billing"})
-    consumer.commit(offsets=[confluent_kafka.TopicPartition("orders", 0, 7)], asynchronous=False)
+    commit(consumer, confluent_kafka.TopicPartition("orders", 0, 7))
     assert "billing" in done("group", "list", *at)
     shown = done("group", "describe", "billing", *at)
     row = next(line for line in shown.splitlines() if "orders" in line)

@@ -14,6 +14,7 @@ import pytest
 from broker import Broker
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
+from load import commit
 
 
 def create(broker, name, partitions=1):
@@ -363,7 +364,7 @@ def test_a_recreated_topic_does_not_inherit_committed_offsets(tmp_path):
     create(broker, "orders")
     create(broker, "filler")
     reader = consumer(broker)
-    reader.commit(offsets=[TopicPartition("orders", 0, 7), TopicPartition("kept", 0, 5)], asynchronous=False)
+    commit(reader, TopicPartition("orders", 0, 7), TopicPartition("kept", 0, 5))
     reader.close()
     assert "__consumer_offsets-0" in names(two), (names(one), names(two))
     stop(broker)
