@@ -69,6 +69,7 @@ pub struct DirEntry {
 pub struct Disk {
     back: back::Disk,
     root_sync: Arc<RootSync>,
+    cache_note: Option<Arc<CacheNote>>,
 }
 
 /// An open file. Clones share the descriptor. It remains usable after its path was renamed or removed.
@@ -76,6 +77,19 @@ pub struct Disk {
 pub struct File {
     back: back::File,
     early: Arc<EarlySync>,
+    cache_note: Option<Arc<CacheNote>>,
+}
+
+/// The file of [`Disk::with_cache_note`].
+struct CacheNote {
+    disk: back::Disk,
+    path: &'static str,
+}
+
+impl CacheNote {
+    async fn empty(&self) -> io::Result<()> {
+        self.disk.open_file(self.path, Open::Write).await?.truncate(0).await
+    }
 }
 
 /// The space of the file system that a data directory is on, in bytes.
@@ -96,7 +110,13 @@ pub struct DirLock {
 impl Disk {
     /// Opens the data directory `root`, and creates it and its parents if needed. Blocks; meant for start-up.
     pub fn open(root: &Path) -> io::Result<Disk> {
-        Ok(Disk { back: back::Disk::open(root)?, root_sync: Arc::default() })
+        Ok(Disk { back: back::Disk::open(root)?, root_sync: Arc::default(), cache_note: None })
+    }
+
+    /// Names a file in the root that tells the next process that the page cache still has all unsynced writes. A failed sync drops
+    /// such writes. So [`File::sync_data`] empties this file before it returns an error, as far as the disk still allows that.
+    pub fn with_cache_note(self, path: &'static str) -> Disk {
+        Disk { cache_note: Some(Arc::new(CacheNote { disk: self.back.clone(), path })), ..self }
     }
 
     /// The directory that all paths are relative to.
@@ -121,7 +141,7 @@ impl Disk {
     pub async fn open_file(&self, path: &str, how: Open) -> io::Result<File> {
         let path = relative(path)?;
         let back = self.wait("open", path, self.back.open_file(path, how)).await?;
-        Ok(File { back, early: Arc::default() })
+        Ok(File { back, early: Arc::default(), cache_note: self.cache_note.clone() })
     }
 
     /// Creates the directory and its missing parents.
@@ -284,6 +304,15 @@ impl File {
     /// an error their state is unknown, and a later success says nothing about them: never try again. What the cache
     /// shows of them is unknown too, so that all reads through this handle fail from then on.
     pub async fn sync_data(&self) -> io::Result<()> {
+        let synced = self.join_or_begin_sync().await;
+        if let (Err(_), Some(note)) = (&synced, &self.cache_note) {
+            // The caller reports the failed sync. A box keeps this rare path out of the future of each sync.
+            let _may_fail = Box::pin(self.wait("note the failed sync of", note.empty())).await;
+        }
+        synced
+    }
+
+    async fn join_or_begin_sync(&self) -> io::Result<()> {
         if self.wait("sync", self.early.join()).await? {
             return Ok(());
         }

@@ -44,7 +44,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::{oneshot, watch};
 
 /// The file that a process keeps locked while it uses the directory, as in Kafka. It contains a [`Disk::boot_id`], by which a
-/// start detects a reboot; see [`LogDir::note_boot`].
+/// start detects a reboot; see [`LogDir::note_boot`]. A failed sync empties it, since that loses unsynced writes too.
 const LOCK: &str = ".lock";
 
 /// How a data directory is opened.
@@ -63,7 +63,7 @@ pub struct DirReport {
     pub new: bool,
     /// The last shutdown was clean: logs that it closed need no scan.
     pub clean: bool,
-    /// The last shutdown was not clean, and the machine has rebooted since. Unsynced writes may be lost.
+    /// The last process has not synced all logs, and the machine has rebooted since, or a sync has failed. Unsynced writes may be lost.
     pub lost_unsynced: bool,
     pub journal_frames: u64,
     /// Bytes that the replay of the journal wrote to segments.
@@ -119,6 +119,7 @@ impl LogDir {
     /// Opens the directory. The returned handle's task ends when the directory is closed or goes offline, and frees
     /// the lock then. Dropping the handle stops the task at once, as a crash would.
     pub async fn open(disk: Disk, config: DirConfig) -> Result<(LogDir, Handle<DirExit>), DirError> {
+        let disk = disk.with_cache_note(LOCK);
         let files = Files { disk: disk.clone() };
         let lock = disk.lock(LOCK).await.map_err(|error| match error.kind() {
             std::io::ErrorKind::WouldBlock => DirError::InUse { dir: files.dir() },
@@ -130,7 +131,9 @@ impl LogDir {
         report.new = new;
         let LastProcess { next_sequence, logs, closed, newest_journal_file, is_journal_corrupt } =
             last_process(&files, config.journal, &mut report).await?;
-        report.lost_unsynced = !report.new && !report.clean && !is_boot_noted(&files).await?;
+        // A log that a clean shutdown has not closed may have unsynced writes of a process that was killed before.
+        let is_synced = report.new || report.clean && closed.len() == logs.len();
+        report.lost_unsynced = !is_synced && !is_boot_noted(&files).await?;
         let has_lost_epochs = epochs_lost::note(&files, is_journal_corrupt && !report.new).await?;
         let is_journal_corrupt = is_journal_corrupt || has_lost_epochs;
         let newest = newest_journal_file.as_deref();

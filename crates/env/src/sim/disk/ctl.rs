@@ -297,6 +297,22 @@ mod tests {
     }
 
     #[test]
+    fn only_a_failed_sync_empties_the_cache_note() {
+        simulate(1, Options::default(), || async {
+            let disk = Disk::open(Path::new("/data")).unwrap().with_cache_note("note");
+            disk.replace_file("note", vec!["boot".into()]).await.unwrap();
+            let file = disk.open_file("x", Open::Create).await.unwrap();
+            file.sync_data().await.unwrap();
+            assert_eq!(disk.read_file("note").await.unwrap().unwrap(), "boot");
+            let rule = Failure { op: DiskOp::Sync, path: "/x".into(), when: When::Next(1), errno: libc::EIO };
+            DiskCtl::current().fail(node::current(), rule);
+            file.write_at(0, vec!["lost".into()]).await.unwrap();
+            assert_eq!(file.sync_data().await.unwrap_err().raw_os_error(), Some(libc::EIO));
+            assert_eq!(disk.read_file("note").await.unwrap().unwrap(), "");
+        });
+    }
+
+    #[test]
     fn writes_of_a_dying_process_are_in_the_trace() {
         let hashes = |seed, byte| {
             simulate(seed, Options::default(), move || async move {

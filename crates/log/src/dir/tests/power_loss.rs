@@ -34,3 +34,25 @@ fn only_a_machine_that_starts_anew_loses_what_was_not_synced() {
         assert!(!lost(&dir), "a clean shutdown syncs everything");
     });
 }
+
+#[test]
+fn a_clean_shutdown_does_not_sync_a_log_that_it_has_not_opened() {
+    run(|| async {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, task) = open(root.path()).await;
+        let mut writer = Writer::open(&dir, "t-0").await;
+        writer.append(b"synced").await.await.unwrap();
+        await_recorded(root.path(), "t-0", 6).await;
+        writer.write(b"unsynced").await;
+        drop(writer);
+        crash(dir, task).await;
+        for _ in 0..2 {
+            let (dir, _task) = open(root.path()).await;
+            assert!(!dir.report().lost_unsynced, "the machine went on");
+            assert!(dir.close().await.unwrap().has_marker);
+        }
+        Disk::open(root.path()).unwrap().replace_file(LOCK, vec!["another boot".into()]).await.unwrap();
+        let (dir, _task) = open(root.path()).await;
+        assert!(dir.report().clean && dir.report().lost_unsynced);
+    });
+}
