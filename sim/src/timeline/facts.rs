@@ -41,7 +41,7 @@ pub fn of(event: &Event) -> Option<(u32, Duration, String)> {
         Event::Corrupt { reader, tp, offset, span } => {
             (reader.client, span.done, format!("{tp} is corrupt at offset {offset}{}", asked(span)))
         }
-        Event::OutOfRange { reader, tp, position, span } => {
+        Event::OutOfRange { reader, tp, position, span, .. } => {
             (reader.client, span.done, format!("{tp} has no offset {position}{}", asked(span)))
         }
         Event::BadBytes { reader, tp, offset, detail, span } => {

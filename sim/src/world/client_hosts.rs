@@ -60,8 +60,9 @@ pub async fn drive(workload: Workload, brokers: Arc<Vec<BrokerHost>>) {
     for client in &plan.clients {
         start(client.clone(), workload.clone(), finished.clone());
     }
+    let mut former_files = gauges::FormerFiles::default();
     while *phase.borrow_and_update() < Phase::Heal {
-        gauges::record(&plan, &brokers, &history);
+        gauges::record(&plan, &brokers, &history, &mut former_files);
         // If the sender is dropped, the phase no longer changes.
         if let Ok(Err(_)) = clock::timeout_at(clock::now() + GAUGE_EVERY, phase.changed()).await {
             return;
@@ -76,7 +77,7 @@ pub async fn drive(workload: Workload, brokers: Arc<Vec<BrokerHost>>) {
         }
         clock::sleep(Duration::from_millis(100)).await;
     }
-    gauges::record(&plan, &brokers, &history);
+    gauges::record(&plan, &brokers, &history, &mut former_files);
 }
 
 /// Runs a client outside the plan on a host that no fault strikes. `number` distinguishes the addresses of such hosts.

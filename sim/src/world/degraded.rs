@@ -178,9 +178,9 @@ impl World {
     }
 
     async fn check_bounds(&self, until: Instant) {
-        let history = History::new();
+        let (history, mut former_files) = (History::new(), gauges::FormerFiles::default());
         while clock::now() < until {
-            gauges::record(&Tape::idle(1).clients, &self.brokers, &history);
+            gauges::record(&Tape::idle(1).clients, &self.brokers, &history, &mut former_files);
             clock::sleep(Duration::from_secs(2)).await;
         }
         for event in history.with(<[_]>::to_vec) {

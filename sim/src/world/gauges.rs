@@ -1,5 +1,7 @@
 //! Measures what must stay bounded while the clients run, for the checker `bounded`.
 
+use std::collections::BTreeMap;
+
 use norn_clients::check::{budget_limits, used_budgets, Event, History};
 use norn_clients::workload::Plan;
 use norn_env::sim::{DiskCtl, NetCtl};
@@ -25,8 +27,12 @@ const SNAPSHOTS_MAX: u64 = 6;
 const REQUEST_BYTES: u64 = 64 << 20;
 const DECODED_BYTES: u64 = 256 << 20;
 
+/// How many files each broker had at the last measurement. Retention closes the segments that it removes only after the last one.
+#[derive(Default)]
+pub struct FormerFiles(BTreeMap<u64, usize>);
+
 /// Records all gauges once.
-pub fn record(plan: &Plan, brokers: &[BrokerHost], history: &History) {
+pub fn record(plan: &Plan, brokers: &[BrokerHost], history: &History, former: &mut FormerFiles) {
     let gauge = |name: &str, value, limit| {
         history.record(Event::Gauge { name: name.to_owned(), value, limit, at: history.now() })
     };
@@ -46,20 +52,22 @@ pub fn record(plan: &Plan, brokers: &[BrokerHost], history: &History) {
         |broker: &BrokerHost| broker.largest_setting("internal.journal.file.bytes", JOURNAL_FILE_BYTES);
     let journal_bytes = JOURNAL_FILES * brokers.iter().map(file_bytes).max().unwrap_or_default();
     for broker in brokers {
-        of_disks(broker, journal_bytes, gauge);
+        of_disks(broker, journal_bytes, former, gauge);
         of_memory(broker, gauge);
     }
 }
 
-fn of_disks(broker: &BrokerHost, journal_bytes: u64, gauge: impl Fn(&str, u64, u64)) {
+fn of_disks(
+    broker: &BrokerHost,
+    journal_bytes: u64,
+    former: &mut FormerFiles,
+    gauge: impl Fn(&str, u64, u64),
+) {
     let disks = DiskCtl::current();
     let files = disks.files(broker.key);
     let with = |part: &'static str| files.iter().filter(move |file| file.path.contains(part));
-    gauge(
-        "open files",
-        disks.open_files(broker.key),
-        HANDLES_PER_FILE * files.len() as u64 + HANDLES_UNDER_WAY,
-    );
+    let recent = former.0.insert(broker.key, files.len()).unwrap_or_default().max(files.len());
+    gauge("open files", disks.open_files(broker.key), HANDLES_PER_FILE * recent as u64 + HANDLES_UNDER_WAY);
     gauge(
         "bytes of journals",
         with("/.journal/").map(|file| file.len).sum(),

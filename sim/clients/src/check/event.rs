@@ -168,8 +168,14 @@ pub enum Event {
     BadBytes { reader: Reader, tp: TopicPartition, offset: i64, detail: String, span: Span },
     /// The broker reported this offset as corrupt.
     Corrupt { reader: Reader, tp: TopicPartition, offset: i64, span: Span },
-    /// The broker reported this offset as out of range.
-    OutOfRange { reader: Reader, tp: TopicPartition, position: i64, span: Span },
+    /// The broker reported this offset as out of range. `without_epoch_at` is its index, if the Fetch named no leader epoch.
+    OutOfRange {
+        reader: Reader,
+        tp: TopicPartition,
+        position: i64,
+        without_epoch_at: Option<usize>,
+        span: Span,
+    },
     /// A client received a partition's high watermark or latest offset, and possibly its log start offset.
     Bounds { client: u32, tp: TopicPartition, start: Option<i64>, hw: i64, span: Span },
     /// A client received a partition's log start offset: as earliest offset, or from DeleteRecords (`deleted`), which is

@@ -147,7 +147,7 @@ fn refusals(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     for event in log.events {
         match event {
             Event::Read { reader, tp, span, .. } => drop(got.insert((*reader, tp), span.sent)),
-            Event::OutOfRange { reader, tp, position, span } => {
+            Event::OutOfRange { reader, tp, position, without_epoch_at, span } => {
                 let facts = log.facts(&tp.topic);
                 let let_go = match facts.trim {
                     Trim::Never => false,
@@ -156,7 +156,10 @@ fn refusals(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 };
                 let since = got.get(&(*reader, tp)).copied().unwrap_or_default();
                 let lost = !facts.sync && ctx.lost_between(since, span.done);
-                if !let_go && !lost && !log.was_deleted(tp) {
+                // Only the epoch tells a deposed leader that the reader has records of its successor (KIP-320).
+                let deposed =
+                    without_epoch_at.is_some_and(|broker| ctx.informed_until(broker, *span) < span.sent);
+                if !let_go && !lost && !deposed && !log.was_deleted(tp) {
                     let who = format!("reader {}/{}", reader.client, reader.pass);
                     let at = span.done.as_secs_f64();
                     found.push(format!(
@@ -300,7 +303,7 @@ mod tests {
     fn a_position_within_bounds_is_in_range() {
         let out = |position| {
             let reader = Reader { client: 2, pass: 0 };
-            Event::OutOfRange { reader, tp: tp(), position, span: span(5, 6) }
+            Event::OutOfRange { reader, tp: tp(), position, without_epoch_at: None, span: span(5, 6) }
         };
         assert_eq!(verdict(vec![topic(true, Trim::Never), out(3)]), 1);
         let asked = || Event::DeleteRecordsAsked { tp: tp(), before: 4 };
@@ -309,9 +312,27 @@ mod tests {
     }
 
     #[test]
+    fn only_a_fetch_without_an_epoch_may_be_out_of_range_at_a_broker_that_lags() {
+        let at = |without_epoch_at| {
+            let reader = Reader { client: 2, pass: 0 };
+            let out = Event::OutOfRange { reader, tp: tp(), position: 3, without_epoch_at, span: span(5, 6) };
+            let ctx =
+                CheckContext { single_broker: false, metadata_lags: vec![(1, secs(4)..=secs(7))], ..ctx() };
+            verdict_in(vec![topic(true, Trim::Never), out], &ctx)
+        };
+        assert_eq!((at(Some(1)), at(Some(0)), at(None)), (0, 1, 1));
+    }
+
+    #[test]
     fn retention_removes_only_records_below_the_log_start() {
         let reader = Reader { client: 2, pass: 0 };
-        let out = |position| Event::OutOfRange { reader, tp: tp(), position, span: span(5, 6) };
+        let out = |position| Event::OutOfRange {
+            reader,
+            tp: tp(),
+            position,
+            without_epoch_at: None,
+            span: span(5, 6),
+        };
         let start = |start, sent| Event::Start { tp: tp(), start, deleted: true, span: span(sent, sent + 1) };
         let with = |position| {
             verdict(vec![topic(true, Trim::Retention), start(3, 1), out(position), start(4, 7), start(9, 9)])
@@ -329,7 +350,8 @@ mod tests {
     #[test]
     fn a_loss_excuses_only_earlier_positions_and_sequences() {
         let reader = Reader { client: 2, pass: 0 };
-        let out = Event::OutOfRange { reader, tp: tp(), position: 6, span: span(8, 9) };
+        let out =
+            Event::OutOfRange { reader, tp: tp(), position: 6, without_epoch_at: None, span: span(8, 9) };
         let rejected =
             Event::SequenceRejected { tp: tp(), first: content(3), error: "45".into(), at: secs(9) };
         let events =

@@ -31,6 +31,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// How long a client that finds nobody at the leader's address dials it again, before it asks once more who leads. librdkafka
 /// does so: whoever learns the former leader after a loss waits this long.
 const REFRESH_PAUSE: Duration = Duration::from_secs(1);
+/// A Metadata response that takes longer may have been true when it was sent.
+const PROMPT_RESPONSE: Duration = Duration::from_millis(5);
 /// How long the producers go on after the loss of a broker.
 const GOES_ON_FOR: Duration = Duration::from_millis(500);
 
@@ -51,6 +53,8 @@ enum Failure {
     NobodyThere,
     /// The broker has answered REQUEST_TIMED_OUT, which real clients retry without asking who leads.
     TimedOut,
+    /// The broker has answered with another error.
+    Refused,
     Other,
 }
 
@@ -131,6 +135,7 @@ async fn produce(
     // The first acknowledgement on a new topic must come in time too.
     let mut last_ack = clock::now();
     let (mut lost_at, mut asked_at) = (None, last_ack);
+    let mut was_refused = false;
     for counter in 0.. {
         if lost_at.is_none() && *stage.borrow() == Stage::Lost {
             lost_at = Some(clock::now());
@@ -141,7 +146,11 @@ async fn produce(
         if cluster.leader_of(TOPIC, partition as i32).is_none() {
             asked_at = sent;
         }
-        match produce_one(&mut cluster, asked, partition as i32, counter).await {
+        let produced = produce_one(&mut cluster, asked, partition as i32, counter).await;
+        // A broker that shuts down refuses records before all others know its successor, and ends once they do.
+        let is_overtaken = was_refused && clock::now() > sent + PROMPT_RESPONSE;
+        was_refused = matches!(produced, Err(Failure::Refused));
+        match produced {
             Ok(()) => {
                 let now = clock::now();
                 longest = longest.max(now - last_ack);
@@ -150,6 +159,7 @@ async fn produce(
                     break;
                 }
             }
+            Err(Failure::NobodyThere) if is_overtaken => cluster.forget(TOPIC),
             // The first time it asks at once.
             Err(Failure::NobodyThere) if asked_at >= last_ack && sent < asked_at + REFRESH_PAUSE => {}
             Err(Failure::TimedOut) => {}
@@ -193,6 +203,6 @@ async fn produce_one(
     match ProduceAnswer::all(&response).first() {
         Some(answer) if answer.error == 0 => Ok(()),
         Some(answer) if answer.error == REQUEST_TIMED_OUT => Err(Failure::TimedOut),
-        _ => Err(Failure::Other),
+        _ => Err(Failure::Refused),
     }
 }

@@ -24,6 +24,12 @@ pub const EARLIEST: i64 = -2;
 /// The special timestamp for the record with the largest timestamp, from version 7 on.
 pub const MAX_TIMESTAMP: i64 = -3;
 
+/// The first version of Fetch that names the leader epoch (KIP-320).
+const WITH_LEADER_EPOCH: i16 = 9;
+
+/// What a Fetch asks for, by topic and partition.
+type Wanted = BTreeMap<(String, i32), FetchFrom>;
+
 /// A reader's position in a partition.
 #[derive(Clone, Debug)]
 pub struct PartitionPosition {
@@ -123,15 +129,7 @@ impl Reading {
             let of_leader: &mut BTreeMap<_, _> = leaders.entry(leader).or_default();
             of_leader.insert(key.clone(), FetchFrom { topic_id, offset: partition.position, leader_epoch });
         }
-        let ends = &self.ends;
-        let is_behind = |want: &BTreeMap<_, FetchFrom>| {
-            want.iter().any(|(key, from)| ends.get(key).is_some_and(|end| from.offset < *end))
-        };
-        if leaders.values().any(is_behind) {
-            leaders.retain(|_, want| is_behind(want));
-        }
-        let next = leaders.range(self.last + 1..).next().or_else(|| leaders.iter().next());
-        let Some((leader, want)) = next.map(|(leader, want)| (*leader, want.clone())) else {
+        let Some((leader, mut want)) = self.next_leader(leaders) else {
             return Ok(Polled::default());
         };
         self.last = leader;
@@ -150,6 +148,9 @@ impl Reading {
             return Ok(Polled { records: 0, stale: true });
         }
         let pending = connection.send_at(fetcher.version(), &fetcher.request(&want, limits)).await?;
+        want.values_mut()
+            .filter(|_| fetcher.version() < WITH_LEADER_EPOCH)
+            .for_each(|from| from.leader_epoch = -1);
         let deadline = actor.cluster.deadline() + Duration::from_millis(limits.max_wait_ms.max(0) as u64);
         let (response, span) = pending.answer(deadline).await?;
         note_early(actor, &response, span, limits);
@@ -172,14 +173,21 @@ impl Reading {
         Ok(polled)
     }
 
+    /// The leader whose turn it is, with its partitions. Those with records to read come first.
+    fn next_leader(&self, mut leaders: BTreeMap<i32, Wanted>) -> Option<(i32, Wanted)> {
+        let ends = &self.ends;
+        let is_behind = |want: &Wanted| {
+            want.iter().any(|(key, from)| ends.get(key).is_some_and(|end| from.offset < *end))
+        };
+        if leaders.values().any(is_behind) {
+            leaders.retain(|_, want| is_behind(want));
+        }
+        let next = leaders.range(self.last + 1..).next().or_else(|| leaders.iter().next());
+        next.map(|(leader, want)| (*leader, want.clone()))
+    }
+
     /// Records that a fetch brought neither records nor errors.
-    fn note_empty(
-        &self,
-        actor: &Actor,
-        response: &FetchResponse,
-        span: Span,
-        asked: &BTreeMap<(String, i32), FetchFrom>,
-    ) {
+    fn note_empty(&self, actor: &Actor, response: &FetchResponse, span: Span, asked: &Wanted) {
         let mut parts = response.responses.iter().flat_map(|topic| &topic.partitions);
         if response.error_code == 0
             && parts.all(|part| part.error_code == 0 && part.records.as_ref().is_none_or(Bytes::is_empty))
@@ -196,7 +204,7 @@ impl Reading {
         connection: &Connection,
         part: Fetched,
         span: Span,
-        asked: &BTreeMap<(String, i32), FetchFrom>,
+        asked: &Wanted,
         polled: &mut Polled,
     ) -> Result<(), CallError> {
         let key = (part.topic.clone(), part.partition);
@@ -225,14 +233,14 @@ impl Reading {
                     actor.cluster.worked();
                 }
                 if let Some((offset, detail)) = decoded.bad {
-                    let next = partition.position;
-                    let offset = offset.max(next);
+                    let offset = offset.max(partition.position);
                     actor.record(Event::BadBytes { reader, tp: tp.clone(), offset, detail, span });
                     self.pass_corrupt(actor, &tp, offset, polled);
                 }
             }
             OFFSET_OUT_OF_RANGE => {
-                actor.record(Event::OutOfRange { reader, tp: tp.clone(), position, span });
+                let without_epoch_at = (asked[&key].leader_epoch < 0).then(|| connection.broker());
+                actor.record(Event::OutOfRange { reader, tp: tp.clone(), position, without_epoch_at, span });
                 let end = if self.all || actor.cluster.rng().chance(0.8) { EARLIEST } else { LATEST };
                 if let Some(offset) = list_offset(actor, connection, &tp, end).await? {
                     self.seek(actor, &tp, offset);
