@@ -20,6 +20,8 @@ from load import PARTITIONS, Reader, TimedLoad, create_topics  # noqa: E402
 
 TOPIC = "load"
 QUIET_S = 1
+# The partitions of each topic of a wide cluster.
+WIDE_TOPIC = 1000
 # Longer than broker.session.timeout.ms.
 FROZEN_S = 12
 # A client that asks for new leaders as soon as it needs them shows the brokers' share of an outage.
@@ -36,6 +38,8 @@ def main():
     parser.add_argument("--kills", type=int, default=10, help="SIGKILLs of the controller's node, and as many of another")
     parser.add_argument("--freezes", type=int, default=2, help="SIGSTOPs of the controller's node, and as many of another")
     parser.add_argument("--mixed", type=int, default=50, help="kills, freezes and kills of two nodes at once, of one cluster under one load")
+    parser.add_argument("--wide", type=int, default=9_000,
+                        help="partitions of a cluster whose nodes are killed in turn; it needs twice as many open files (ulimit -Hn)")
     parser.add_argument("--data", type=Path, default=ROOT / "target/bench", help="where the nodes keep their data")
     options = parser.parse_args()
     options.data.mkdir(parents=True, exist_ok=True)
@@ -45,6 +49,8 @@ def main():
         for whose in ["controller", "another"]:
             outages(how, count, whose, options.data)
     mixed(options.mixed, options.data)
+    if options.wide:
+        wide(options.wide, options.data)
 
 
 def starts(count, data):
@@ -122,6 +128,33 @@ def mixed(count, data):
             wait_for(lambda: min(producer.last_acks.values()) > time.monotonic() - 0.1)
             gaps.append(max(producer.take_gaps().values(), default=0))
     show("kills, freezes and double kills", gaps, kinds={kind: kinds.count(kind) for kind in kinds}, records=len(producer.acked))
+
+
+def wide(partitions, data):
+    """Seconds from a SIGKILL until another node's Metadata response has a living leader for each partition."""
+    from confluent_kafka.admin import AdminClient
+
+    with folder(data) as path, Cluster(3, Path(path)) as cluster:
+        wait_until_healthy(cluster.bootstrap)
+        for first in range(0, partitions, WIDE_TOPIC):
+            create_topics(cluster.bootstrap, f"wide-{first}", partitions=min(WIDE_TOPIC, partitions - first))
+        seconds = []
+        for node, other in zip(cluster.nodes, cluster.nodes[1:] + cluster.nodes):
+            wait_for(lambda: sum(node.metric("kafka_server_replicamanager_partitioncount") for node in cluster.nodes) == 3 * partitions)
+            wait_until_healthy(cluster.bootstrap)
+            admin = AdminClient({"bootstrap.servers": other.address, "log_level": 0})
+
+            def leaders():
+                return {partition.leader for topic in admin.list_topics(timeout=30).topics.values() for partition in topic.partitions.values()}
+
+            leaders()
+            began = time.monotonic()
+            node.kill()
+            wait_for(lambda: not leaders() & {node.id, -1})
+            seconds.append(time.monotonic() - began)
+            node.start()
+            node.wait_until_served()
+    show(f"SIGKILL with {partitions} partitions", seconds)
 
 
 def folder(data):
