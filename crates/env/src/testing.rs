@@ -24,7 +24,7 @@ pub fn run_on_real_disk<F: Future<Output = ()>>(main: impl FnOnce() -> F + Send 
     drop(main);
 }
 
-/// As [`run`], for a test with a disk that hangs or is full. It does nothing outside of a simulation.
+/// As [`run`], for a test with a disk that hangs, fails or is full. It does nothing outside of a simulation.
 pub fn run_on_hanging_disk<F: Future<Output = ()>>(main: impl FnOnce(HangingDisk) -> F + Send + 'static) {
     #[cfg(madsim)]
     run(|| main(HangingDisk(())));
@@ -64,6 +64,18 @@ impl HangingDisk {
     pub fn free_space(&self) {
         #[cfg(madsim)]
         crate::sim::disk::DiskCtl::current().clear_capacity(crate::sim::node::current());
+    }
+
+    /// Fails the next sync of a file whose path contains this text, with EIO.
+    pub fn fail_next_sync(&self, path: &str) {
+        #[cfg(madsim)]
+        {
+            use crate::sim::disk::{DiskCtl, DiskOp, Failure, When};
+            let rule = Failure { op: DiskOp::Sync, path: path.into(), when: When::Next(1), errno: libc::EIO };
+            DiskCtl::current().fail(crate::sim::node::current(), rule);
+        }
+        #[cfg(not(madsim))]
+        let _ = path;
     }
 
     /// Lets all operations continue.

@@ -56,3 +56,19 @@ fn a_clean_shutdown_does_not_sync_a_log_that_it_has_not_opened() {
         assert!(dir.report().clean && dir.report().lost_unsynced);
     });
 }
+
+#[test]
+fn a_failed_sync_loses_unsynced_writes_without_a_reboot() {
+    run_on_hanging_disk(|disk| async move {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, task) = open(root.path()).await;
+        let mut writer = Writer::open(&dir, "t-0").await;
+        writer.write(b"unsynced").await;
+        disk.fail_next_sync("t-0/");
+        writer.file.sync_data().await.unwrap_err();
+        drop(writer);
+        crash(dir, task).await;
+        let (dir, _task) = open(root.path()).await;
+        assert!(dir.report().lost_unsynced);
+    });
+}
