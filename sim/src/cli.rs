@@ -18,7 +18,7 @@ use crate::run::{run, RunOptions};
 use crate::shrink::{self, ShrinkArgs};
 use crate::sweep::shard::{self, MergeArgs};
 use crate::sweep::{self, SweepArgs};
-use crate::tape::{Tape, TapeError};
+use crate::tape::{Fork, Tape, TapeError};
 use crate::timeline::{self, ReportArgs};
 use crate::when::{self, WhenArgs};
 
@@ -47,7 +47,7 @@ enum Command {
     Report(ReportArgs),
     /// Find the time at which a run turns into a failure, and what happens then.
     When(WhenArgs),
-    /// Follow a record, a group or an entry of the metadata through all nodes of a run.
+    /// Follow a record, a request, a group or an entry of the metadata through all nodes of a run.
     Trace(TraceArgs),
     /// Remove faults, clients and topics from a seed's tape as long as the same check still fails.
     Shrink(ShrinkArgs),
@@ -73,6 +73,9 @@ pub struct Which {
     /// Run this tape (JSON) instead of generating one.
     #[arg(long, value_name = "FILE")]
     pub tape: Option<PathBuf>,
+    /// Make other random choices from this virtual time on, as a guided sweep does. With a probe, also strike each broker that hits it.
+    #[arg(long, value_name = "MS/SALT[/PROBE]")]
+    pub fork: Vec<Fork>,
     /// Run without faults.
     #[arg(long)]
     pub no_faults: bool,
@@ -84,7 +87,7 @@ pub struct Which {
 impl Which {
     /// The selected tape.
     pub fn tape(&self) -> Result<Tape, TapeError> {
-        let tape = match &self.tape {
+        let mut tape = match &self.tape {
             None if self.idle => Tape::idle(self.seed.unwrap_or(1)),
             Some(path) => {
                 let tape = Tape::load(path)?;
@@ -92,7 +95,18 @@ impl Which {
             }
             None => Tape::draw(self.seed.unwrap_or(1)),
         };
+        self.fork.iter().for_each(|fork| fork.apply(&mut tape));
         Ok(if self.no_faults { tape.without_faults() } else { tape })
+    }
+
+    /// The arguments that select the same world in another process, except for the seed.
+    pub fn args(&self) -> Vec<String> {
+        let tape = self.tape.iter().map(|path| format!("--tape={}", path.display()));
+        let forks = self.fork.iter().map(|fork| format!("--fork={fork}"));
+        let flags = [(self.no_faults, "--no-faults"), (self.idle, "--idle")];
+        tape.chain(forks)
+            .chain(flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| (*flag).to_owned()))
+            .collect()
     }
 }
 
@@ -112,12 +126,6 @@ struct RunArgs {
     /// Include these events of the trace in the report.
     #[arg(long, value_name = "FROM..TO", value_parser = range)]
     capture: Option<Range<u64>>,
-    /// Make other random choices from this virtual time on, in seconds.
-    #[arg(long, value_name = "SECONDS")]
-    reseed_at: Option<f64>,
-    /// The number of these other choices.
-    #[arg(long, default_value_t = 0, requires = "reseed_at")]
-    salt: u64,
 }
 
 /// Runs the program.
@@ -157,7 +165,6 @@ fn run_one(args: &RunArgs) -> ExitCode {
                 stall_limit: stall_limit(args.stall_limit),
                 chain: args.chain,
                 capture: args.capture.clone().unwrap_or_default(),
-                reseed: args.reseed_at.map(|at| (Duration::from_secs_f64(at.max(0.0)), args.salt)),
                 ..RunOptions::default()
             };
             run(tape, run_options)

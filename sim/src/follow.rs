@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use clap::Args;
+use norn_clients::workload::names;
 use tracing::Level;
 
 use crate::cli::{stall_limit, Which, STALL_LIMIT_S};
@@ -18,7 +19,8 @@ use crate::tape::TapeError;
 pub struct TraceArgs {
     #[command(flatten)]
     which: Which,
-    /// What to follow: record:TOPIC/PARTITION/OFFSET, group:NAME, or metadata:INDEX (an entry of the metadata log).
+    /// What to follow: record:TOPIC/PARTITION/OFFSET, request:CLIENT/SECONDS (the one that the client with this number has under way
+    /// then), group:NAME, or metadata:INDEX (an entry of the metadata log).
     #[arg(long, value_name = "THING")]
     follow: Thing,
 }
@@ -27,6 +29,7 @@ pub struct TraceArgs {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Thing {
     Record { topic: String, partition: i32, offset: i64 },
+    Request { client: u32, at_us: u64 },
     Group(String),
     Metadata(i64),
 }
@@ -35,7 +38,10 @@ impl FromStr for Thing {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || "expected record:TOPIC/PARTITION/OFFSET, group:NAME or metadata:INDEX".to_owned();
+        let wrong = || {
+            "expected record:TOPIC/PARTITION/OFFSET, request:CLIENT/SECONDS, group:NAME or metadata:INDEX"
+                .to_owned()
+        };
         let (kind, name) = text.split_once(':').ok_or_else(wrong)?;
         match kind {
             "record" => {
@@ -44,6 +50,11 @@ impl FromStr for Thing {
                 let (topic, partition, offset) = (next()?.to_owned(), next()?, next()?);
                 let partition = partition.parse().map_err(|_| wrong())?;
                 Ok(Thing::Record { topic, partition, offset: offset.parse().map_err(|_| wrong())? })
+            }
+            "request" => {
+                let (client, at_s) = name.split_once('/').ok_or_else(wrong)?;
+                let (client, at_s) = client.parse().ok().zip(at_s.parse::<f64>().ok()).ok_or_else(wrong)?;
+                Ok(Thing::Request { client, at_us: (at_s * 1e6).round() as u64 })
             }
             "group" => Ok(Thing::Group(name.to_owned())),
             "metadata" => name.parse().map(Thing::Metadata).map_err(|_| wrong()),
@@ -56,7 +67,7 @@ impl FromStr for Thing {
 pub fn trace(args: &TraceArgs) -> Result<Verdict, TapeError> {
     let history = match &args.follow {
         Thing::Record { topic, partition, offset } => Some(RecordPosition::new(topic, *partition, *offset)),
-        Thing::Group(_) | Thing::Metadata(_) => None,
+        Thing::Request { .. } | Thing::Group(_) | Thing::Metadata(_) => None,
     };
     let run_options = RunOptions {
         stall_limit: stall_limit(STALL_LIMIT_S),
@@ -73,6 +84,13 @@ pub fn trace(args: &TraceArgs) -> Result<Verdict, TapeError> {
         .filter(|(_, line)| follower.concerns(line))
         .map(|(node, line)| format!("{:11.6}s {node}: {}", line.at.as_secs_f64(), line.text()));
     let mut lines: Vec<String> = of_brokers.chain(report.history.iter().cloned()).collect();
+    if let Thing::Request { client, at_us } = args.follow {
+        lines =
+            timeline.and_then(|timeline| timeline.request(&names::node(client), at_us)).unwrap_or_default();
+    }
+    if lines.is_empty() {
+        println!("the run has no such thing; `norn-sim report` shows all that it has");
+    }
     // Each begins with its time, aligned to the right. Clients' lines come after the brokers' of the same time.
     lines.sort_by(|a, b| a.split('s').next().cmp(&b.split('s').next()));
     lines.iter().for_each(|line| println!("{line}"));
@@ -94,6 +112,8 @@ impl Follower {
                 line.field("log") == Some(&format!("{topic}-{partition}"))
                     && self.concerns_record(line, offset)
             }
+            // The timeline finds its lines, by their times.
+            Thing::Request { .. } => false,
             Thing::Group(name) => line.field("group") == Some(&name),
             Thing::Metadata(index) => ["commit", "applied"].iter().any(|field| {
                 number(line, field).is_some_and(|at| at >= index)
@@ -154,6 +174,7 @@ mod tests {
     fn things_are_parsed() {
         let record = Thing::Record { topic: "own-1".to_owned(), partition: 3, offset: 17 };
         assert_eq!("record:own-1/3/17".parse(), Ok(record));
+        assert_eq!("request:3/11.127".parse(), Ok(Thing::Request { client: 3, at_us: 11_127_000 }));
         assert_eq!("group:g0".parse(), Ok(Thing::Group("g0".to_owned())));
         assert_eq!("metadata:99".parse(), Ok(Thing::Metadata(99)));
         for wrong in ["record:t0/1", "record:t0/x/1", "metadata:x", "g0", "topic:t0"] {

@@ -9,6 +9,7 @@ use norn_clients::check::AckTimes;
 use serde::{Deserialize, Serialize};
 
 use crate::signature::masked;
+use crate::tape::Fork;
 use crate::timeline::Timeline;
 
 /// The commit of this binary; `unknown` without git.
@@ -113,10 +114,34 @@ pub struct Terms {
     pub last: u64,
 }
 
+/// Identifies a run of a sweep: a seed, or a fork of it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RunId {
+    pub seed: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fork: Option<Fork>,
+}
+
+impl From<u64> for RunId {
+    fn from(seed: u64) -> Self {
+        Self { seed, fork: None }
+    }
+}
+
+impl fmt::Display for RunId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "seed={}", self.seed)?;
+        self.fork.as_ref().map_or(Ok(()), |fork| write!(f, " fork={fork}"))
+    }
+}
+
 /// The result of one seed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Report {
     pub seed: u64,
+    /// Only in the reports of a guided sweep.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fork: Option<Fork>,
     /// The commit that the simulator was built from.
     #[serde(default)]
     pub commit: String,
@@ -149,6 +174,9 @@ pub struct Report {
     /// How often each probe was reached.
     #[serde(default)]
     pub probes: BTreeMap<String, u64>,
+    /// For each probe, the virtual time (ms) of the last heartbeat before its first hit during chaos.
+    #[serde(default)]
+    pub moments: BTreeMap<String, u64>,
     /// The mutants whose `mutant!` was evaluated, in a build with mutants of which none is enabled.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub reached: BTreeSet<String>,
@@ -182,6 +210,7 @@ impl Report {
     pub fn bare(seed: u64, verdict: Verdict, finding: Finding) -> Self {
         Self {
             seed,
+            fork: None,
             commit: COMMIT.to_owned(),
             build: String::new(),
             verdict,
@@ -197,6 +226,7 @@ impl Report {
             aslr: false,
             faults: BTreeMap::new(),
             probes: BTreeMap::new(),
+            moments: BTreeMap::new(),
             reached: BTreeSet::new(),
             acked_records: 0,
             acks: BTreeMap::new(),
@@ -210,6 +240,10 @@ impl Report {
         }
     }
 
+    pub fn id(&self) -> RunId {
+        RunId { seed: self.seed, fork: self.fork.clone() }
+    }
+
     /// The first finding with its original details.
     pub fn first_finding(&self) -> String {
         let shown = |finding: &Finding| {
@@ -221,8 +255,8 @@ impl Report {
 
     /// The last line of a run's output.
     pub fn line(&self) -> String {
-        let Self { seed, verdict, hash, events, virtual_s, wall_s, .. } = self;
-        format!("seed={seed} verdict={verdict} hash={hash}@{events} events={events} virtual={virtual_s:.1}s wall={wall_s:.2}s")
+        let (id, Self { verdict, hash, events, virtual_s, wall_s, .. }) = (self.id(), self);
+        format!("{id} verdict={verdict} hash={hash}@{events} events={events} virtual={virtual_s:.1}s wall={wall_s:.2}s")
     }
 
     /// The key that groups equal failures: the checker and its message, without numbers and names.

@@ -15,7 +15,7 @@ use crate::run::{run, RunOptions};
 use crate::shrink::Symptom;
 use crate::sweep::child::Job;
 use crate::sweep::{interrupt, jobs, pool};
-use crate::tape::TapeError;
+use crate::tape::{Fork, Reseed, TapeError};
 
 /// The limit on a run's real time.
 const WALL_LIMIT: Duration = Duration::from_secs(120);
@@ -73,16 +73,10 @@ impl fmt::Display for Point {
 pub fn find(args: &WhenArgs) -> Result<Verdict, WhenError> {
     let tape = args.which.tape()?;
     let exe = std::env::current_exe().map_err(WhenError::NoSelf)?;
-    let mut job = Job::new(exe, tape.seed, WALL_LIMIT, Duration::from_secs(STALL_LIMIT_S));
-    if let Some(path) = &args.which.tape {
-        job = job.arg("--tape").arg(path.display().to_string());
-    }
-    if args.which.no_faults {
-        job = job.arg("--no-faults");
-    }
-    if args.which.idle {
-        job = job.arg("--idle");
-    }
+    let job = Job {
+        args: args.which.args(),
+        ..Job::new(exe, tape.seed, WALL_LIMIT, Duration::from_secs(STALL_LIMIT_S))
+    };
     interrupt::watch();
     let first = job.run();
     let symptom = Symptom::of(&first, false).filter(|_| first.virtual_s > 0.0);
@@ -92,8 +86,11 @@ pub fn find(args: &WhenArgs) -> Result<Verdict, WhenError> {
         first.line()
     );
     let look = |at_s: f64| {
-        let job = job.clone().arg("--reseed-at").arg(at_s.to_string());
-        let fails = |salt: usize| symptom.shows_in(&job.clone().arg("--salt").arg(salt.to_string()).run());
+        let future = |salt: usize| Fork {
+            reseed: Reseed { at_ms: (at_s * 1e3) as u64, salt: salt as u64 },
+            aim: None,
+        };
+        let fails = |salt| symptom.shows_in(&Job { fork: Some(future(salt)), ..job.clone() }.run());
         let outcomes = pool::each(jobs(args.jobs), args.futures as usize, fails);
         let failed = outcomes.into_iter().filter(|fails| *fails).count() as u64;
         let point = Point { at_s, failed, futures: args.futures };
@@ -116,6 +113,7 @@ pub fn find(args: &WhenArgs) -> Result<Verdict, WhenError> {
     );
     let options = RunOptions {
         until: Some(Duration::from_secs_f64(after.at_s + RESOLUTION)),
+        stall_limit: Some(Duration::from_secs(STALL_LIMIT_S)),
         records: true,
         ..RunOptions::default()
     };

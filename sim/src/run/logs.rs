@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::fmt::{self, Write};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use madsim::time::TimeHandle;
@@ -55,14 +56,17 @@ impl LogLine {
     }
 }
 
+/// The recorded lines of a world. Another thread reads them if the world hangs.
+pub type Lines = Arc<Mutex<Vec<LogLine>>>;
+
 thread_local! {
     /// The errors of the world on this thread.
     static ERRORS: RefCell<Vec<Logged>> = const { RefCell::new(vec![]) };
     /// All lines, if the run is recorded.
-    static LINES: RefCell<Vec<LogLine>> = const { RefCell::new(vec![]) };
+    static LINES: Lines = Lines::default();
 }
 
-/// Installs the subscriber of this process. An invalid filter lets all lines through. `records` keeps lines for [`take_lines`].
+/// Installs the subscriber of this process. An invalid filter lets all lines through. `records` keeps lines for [`lines`].
 pub fn install(filter: Option<&str>, records: bool) {
     let errors = filter_fn(|metadata| metadata.is_event() && *metadata.level() == Level::ERROR);
     let errors = errors.with_max_level_hint(LevelFilter::ERROR);
@@ -88,9 +92,9 @@ fn recorder<S: Subscriber + for<'a> LookupSpan<'a>>() -> impl Layer<S> {
     Record.with_filter(targets)
 }
 
-/// Returns and removes the recorded lines of this thread.
-pub fn take_lines() -> Vec<LogLine> {
-    LINES.take()
+/// The recorded lines of this thread.
+pub fn lines() -> Lines {
+    LINES.with(Lines::clone)
 }
 
 /// Returns and removes the errors of this thread.
@@ -141,7 +145,7 @@ impl<S: Subscriber> Layer<S> for Record {
             fields: vec![],
         };
         event.record(&mut line);
-        LINES.with_borrow_mut(|lines| lines.push(line));
+        LINES.with(|lines| lines.lock().expect("no holder panics").push(line));
     }
 }
 

@@ -1,6 +1,7 @@
 //! Runs one seed in this process: creates the runtime, runs the world, and determines the verdict.
 
 mod errors;
+mod heartbeat;
 pub mod logs;
 mod panics;
 pub mod waits;
@@ -18,7 +19,9 @@ use norn_clients::workload::names::with_names;
 use norn_env::sim::{self, trace, Options};
 use norn_env::task;
 
+use self::heartbeat::{Heartbeat, Moments};
 use self::logs::Logged;
+use self::watchdog::{Pulse, Stopped};
 use crate::faults::injector::{FaultLog, FaultPeriod};
 use crate::replay::history::RecordPosition;
 use crate::report::{Finding, Report, Verdict};
@@ -35,13 +38,16 @@ pub const ASK_PERSONA: libc::c_ulong = 0xffff_ffff;
 /// The prefix of the names of simulation threads.
 const THREAD: &str = "seed ";
 
+/// The limit on real time for reading a world that hangs, whose thread may hold a lock of it.
+const READ_STUCK_MAX: Duration = Duration::from_secs(30);
+
 /// The logged errors in a report.
 const ERRORS_REPORTED_MAX: usize = 20;
 
 /// The options of a run.
 #[derive(Clone, Debug, Default)]
 pub struct RunOptions {
-    /// Ends the process with the verdict `hang` after this real time without progress of virtual time.
+    /// Gives the verdict `hang` after this real time without progress of virtual time. The process must then end, to stop the world.
     pub stall_limit: Option<Duration>,
     /// Ends the world at this virtual time, without running the checkers.
     pub until: Option<Duration>,
@@ -53,8 +59,6 @@ pub struct RunOptions {
     pub capture: Range<u64>,
     /// Includes what clients observed at this offset.
     pub history: Option<RecordPosition>,
-    /// Makes other random choices from this virtual time on, numbered by a salt.
-    pub reseed: Option<(Duration, u64)>,
     /// Includes the timeline, for a page.
     pub records: bool,
     /// Includes the whole history, if the checkers ran.
@@ -68,37 +72,57 @@ pub fn run(tape: Tape, run_options: RunOptions) -> Report {
     panics::record();
     // The filter of a replay creates hash maps. They must not influence the hash seeds of the simulation's thread.
     logs::install(run_options.trace.as_deref(), run_options.records);
+    let shared = SharedWorld::default();
+    let (kept, options) = (shared.clone(), run_options.clone());
     // madsim can seed only the hash maps of a thread that has not created any yet.
-    let simulation = std::thread::Builder::new()
-        .name(format!("{THREAD}{seed}"))
-        .spawn(move || simulate(tape, run_options));
-    let report = simulation.expect("the system has a thread for us").join();
-    let mut report = report.unwrap_or_else(|_| {
-        Report::bare(
-            seed,
-            Verdict::Crash,
-            Finding::new("no-panic", "the simulator panicked outside of the world"),
-        )
-    });
+    let simulation = move |pulse| simulate(tape, options, pulse, kept);
+    let mut report = match watchdog::watch(format!("{THREAD}{seed}"), run_options.stall_limit, simulation) {
+        Ok(report) => report,
+        Err(Stopped::Stuck { stack, node }) => hang(seed, &stack, node, shared, run_options),
+        Err(Stopped::Panicked) => {
+            let finding = Finding::new("no-panic", "the simulator panicked outside of the world");
+            Report::bare(seed, Verdict::Crash, finding)
+        }
+    };
     report.wall_s = began.elapsed().as_secs_f64();
     report.cpu_s = cpu_s();
     report.aslr = aslr();
     report
 }
 
-fn simulate(tape: Tape, run_options: RunOptions) -> Report {
+/// The report of a world whose thread is stuck in a task of `node`, with all that happened until then.
+fn hang(seed: u64, stack: &str, node: Option<u64>, shared: SharedWorld, run_options: RunOptions) -> Report {
+    let top = stack.lines().next().unwrap_or_default();
+    let (top, stack) = (format!("virtual time stands still in {top}"), stack.to_owned());
+    let bare = move |place: &str| {
+        Report::bare(seed, Verdict::Hang, Finding::new("hang", format!("{top}\nthe stack{place}:\n{stack}")))
+    };
+    let without_world = bare("");
+    let read = move |_| {
+        let started = shared.lock().expect("no holder panics").take()?;
+        let node = node.map_or("the executor".to_owned(), |node| started.world.node_name(node));
+        let mut report = bare(&format!(" of {node} at {:.6} s", started.world.elapsed().as_secs_f64()));
+        started.complete(&mut report, &run_options);
+        Some(report)
+    };
+    watchdog::watch("stuck world".to_owned(), Some(READ_STUCK_MAX), read)
+        .ok()
+        .flatten()
+        .unwrap_or(without_world)
+}
+
+fn simulate(tape: Tape, run_options: RunOptions, pulse: Pulse, shared: SharedWorld) -> Report {
     let seed = tape.seed;
-    watchdog::start(seed, run_options.stall_limit);
     let rt = runtime(&tape, &run_options);
-    let shared: Arc<Mutex<Option<Started>>> = Arc::default();
     let keep = shared.clone();
     let chain = run_options.chain;
     let result = std::panic::catch_unwind(AssertUnwindSafe(|| {
         rt.block_on(async move {
             let started = Started::now();
             let (history, faults) = (started.history.clone(), started.faults.clone());
+            let heartbeat = Heartbeat::new(&tape, pulse, started.moments.clone());
             *keep.lock().expect("no holder panics") = Some(started);
-            let heartbeat = task::spawn("watchdog's beat", watchdog::heartbeat(run_options.reseed));
+            let heartbeat = task::spawn("watchdog's beat", heartbeat.run());
             let outcome =
                 task::supervised("world", world::execute(tape, run_options.until, history, faults)).await;
             drop(heartbeat);
@@ -135,7 +159,6 @@ fn simulate(tape: Tape, run_options: RunOptions) -> Report {
     }
     // The runtime is not dropped: the destructors of the world prove nothing, and may panic after a panic.
     std::mem::forget(rt);
-    watchdog::stop();
     report
 }
 
@@ -153,19 +176,31 @@ fn runtime(tape: &Tape, run_options: &RunOptions) -> Runtime {
     rt
 }
 
-/// A world that has begun. It outlives a panic.
+/// Holds the world from its start until a report takes it.
+type SharedWorld = Arc<Mutex<Option<Started>>>;
+
+/// A world that has begun. It outlives a panic and a hang.
 struct Started {
     world: Arc<sim::World>,
     history: History,
     /// The virtual time at which the history began.
     history_began: Duration,
     faults: Arc<Mutex<FaultLog>>,
+    lines: logs::Lines,
+    moments: Moments,
 }
 
 impl Started {
     fn now() -> Self {
         let world = sim::world();
-        Started { history: History::new(), history_began: world.elapsed(), world, faults: Arc::default() }
+        Started {
+            history: History::new(),
+            history_began: world.elapsed(),
+            world,
+            faults: Arc::default(),
+            lines: logs::lines(),
+            moments: Arc::default(),
+        }
     }
 
     /// The history as the checkers saw it.
@@ -187,7 +222,8 @@ impl Started {
 
     /// Adds what was observed to the report.
     fn complete(self, report: &mut Report, run_options: &RunOptions) {
-        let Started { world, history, history_began, faults } = self;
+        let Started { world, history, history_began, faults, lines, moments } = self;
+        report.moments.clone_from(&moments.lock().expect("no holder panics"));
         let faults = &*faults.lock().unwrap_or_else(PoisonError::into_inner);
         let hash = world.trace().hash();
         report.hash = format!("{:016x}", hash.hash);
@@ -197,7 +233,7 @@ impl Started {
             let position = run_options.history.as_ref();
             report.history = position.map(|position| position.describe(history)).unwrap_or_default();
             report.timeline = run_options.records.then(|| {
-                let (world, lines) = (&*world, logs::take_lines());
+                let (world, lines) = (&*world, std::mem::take(&mut *lines.lock().expect("no holder panics")));
                 Box::new(Timeline::of(Recording { world, lines, faults, history, history_began }))
             });
         });

@@ -1,93 +1,118 @@
 //! Checks that virtual time makes progress.
 //!
-//! Deadlocks, blocking calls and endless loops stop the simulation's thread, and so every clock in the world. A
-//! separate OS thread detects this. It obtains the native stack of the blocked thread through a signal, and ends the
-//! process with the verdict `hang`.
+//! Deadlocks, blocking calls and endless loops stop the simulation's thread, and so every clock in the world. The thread that waits
+//! for the simulation detects this, and obtains the native stack of the blocked thread through a signal.
 
 use std::backtrace::Backtrace;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
+use std::os::unix::thread::JoinHandleExt;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, OnceLock};
+use std::thread::Builder;
+use std::time::{Duration, Instant};
 
-use norn_env::{clock, sim};
+use norn_env::sim::node;
 
 use super::panics::own_frames;
-use crate::report::{Finding, Report, Verdict, REPORT_MARK};
 
-/// The virtual time between two heartbeats.
-const BEAT: Duration = Duration::from_millis(500);
 /// The real time between two checks.
 const LOOK: Duration = Duration::from_millis(100);
 /// The time limit for obtaining the stack. A thread may be blocked where signals do not reach it.
 const STACK_MAX: Duration = Duration::from_secs(5);
 
-static BEATS: AtomicU64 = AtomicU64::new(0);
-static STOPPED: AtomicBool = AtomicBool::new(false);
-static SEED: AtomicU64 = AtomicU64::new(0);
+/// What the signal handler has found. A process ends after its first hang.
+static STACK: OnceLock<String> = OnceLock::new();
+static NODE: OnceLock<Option<u64>> = OnceLock::new();
 
-/// Starts the watchdog for the calling thread, before a runtime exists on it. Does nothing without a limit.
-pub fn start(seed: u64, limit: Option<Duration>) {
-    let Some(limit) = limit else { return };
-    SEED.store(seed, Relaxed);
-    // SAFETY: the handler is a function of the right type; pthread_self takes nothing.
-    let watched = unsafe {
-        libc::signal(libc::SIGUSR1, on_signal as extern "C" fn(libc::c_int) as usize);
-        libc::pthread_self()
-    };
-    let watch = move || {
-        let (mut last, mut since) = (0, std::time::Instant::now());
-        while !STOPPED.load(Relaxed) {
-            std::thread::sleep(LOOK);
-            let beats = BEATS.load(Relaxed);
-            if beats != last {
-                (last, since) = (beats, std::time::Instant::now());
-            } else if since.elapsed() >= limit {
-                // SAFETY: the thread lives as long as the process, which it has not ended.
-                unsafe { libc::pthread_kill(watched, libc::SIGUSR1) };
-                std::thread::sleep(STACK_MAX);
-                abort("the stuck thread does not take signals");
-            }
-        }
-    };
-    let watchdog = std::thread::Builder::new().name("watchdog".to_owned()).spawn(watch);
-    watchdog.expect("the system has a thread for us");
-}
+/// The sign of life of a watched thread.
+#[derive(Clone, Default)]
+pub struct Pulse(Arc<AtomicU64>);
 
-/// Stops the watchdog.
-pub fn stop() {
-    STOPPED.store(true, Relaxed);
-}
-
-/// A task in the world that increments the heartbeat counter. At the first beat after a time it changes the random choices of the
-/// world: a task of its own would change them before.
-pub async fn heartbeat(mut reseed: Option<(Duration, u64)>) {
-    loop {
-        BEATS.fetch_add(1, Relaxed);
-        if let Some((_, salt)) = reseed.take_if(|(at, _)| sim::world().elapsed() >= *at) {
-            sim::reseed(salt);
-        }
-        clock::sleep(BEAT).await;
+impl Pulse {
+    /// Shows that the thread makes progress.
+    pub fn beat(&self) {
+        self.0.fetch_add(1, Relaxed);
     }
 }
 
-extern "C" fn on_signal(_: libc::c_int) {
-    // This allocates, which a signal handler should not do. If the process hangs here, the watchdog ends it without a
-    // stack.
-    let stack = Backtrace::force_capture().to_string();
-    let own = own_frames(&stack);
-    abort(if own.is_empty() { &stack } else { &own });
+/// Why a watched thread has no result.
+#[derive(Debug)]
+pub enum Stopped {
+    Panicked,
+    /// The thread stays where it is, until the process ends.
+    Stuck {
+        stack: String,
+        /// The node of the running task, if there is one.
+        node: Option<u64>,
+    },
 }
 
-/// Reports the hang and ends the process.
-fn abort(stack: &str) -> ! {
-    let top = stack.lines().next().unwrap_or_default();
-    let finding = Finding::new("hang", format!("virtual time stands still in {top}\n{stack}"));
-    let mut report = Report::bare(SEED.load(Relaxed), Verdict::Hang, finding);
-    report.virtual_s = BEAT.as_secs_f64() * BEATS.load(Relaxed).saturating_sub(1) as f64;
-    let json = serde_json::to_string(&report).unwrap_or_default();
-    let out = format!("{REPORT_MARK}{json}\n{}\n", report.line());
-    // SAFETY: writes bytes that live until it returns, then ends the process without running anything else.
+/// Runs `work` on a new thread with this name. Gives up on it after the real time `limit` without a beat of its pulse.
+pub fn watch<T: Send + 'static>(
+    name: String,
+    limit: Option<Duration>,
+    work: impl FnOnce(Pulse) -> T + Send + 'static,
+) -> Result<T, Stopped> {
+    let (done, result) = mpsc::sync_channel(1);
+    let pulse = Pulse::default();
+    let beats = pulse.0.clone();
+    let thread = Builder::new().name(name).spawn(move || _ = done.send(work(pulse)));
+    let thread = thread.expect("the system has a thread for us");
+    let (mut last, mut since) = (0, Instant::now());
+    loop {
+        match result.recv_timeout(LOOK) {
+            Ok(value) => return Ok(value),
+            Err(RecvTimeoutError::Disconnected) => return Err(Stopped::Panicked),
+            Err(RecvTimeoutError::Timeout) => {}
+        }
+        let count = beats.load(Relaxed);
+        if count != last {
+            (last, since) = (count, Instant::now());
+        } else if limit.is_some_and(|limit| since.elapsed() >= limit) {
+            return Err(examine(thread.as_pthread_t()));
+        }
+    }
+}
+
+/// Asks a thread where it is.
+fn examine(thread: libc::pthread_t) -> Stopped {
+    // SAFETY: the handler is a function of the right type, and the caller has neither joined nor detached the thread.
     unsafe {
-        libc::write(libc::STDOUT_FILENO, out.as_ptr().cast(), out.len());
-        libc::_exit(i32::from(Verdict::Hang.code()))
+        libc::signal(libc::SIGUSR1, on_signal as extern "C" fn(libc::c_int) as usize);
+        libc::pthread_kill(thread, libc::SIGUSR1);
+    }
+    let deadline = Instant::now() + STACK_MAX;
+    while NODE.get().is_none() && Instant::now() < deadline {
+        std::thread::sleep(LOOK / 10);
+    }
+    let stack = STACK.get().map_or("a thread that does not take signals", String::as_str);
+    Stopped::Stuck { stack: stack.to_owned(), node: NODE.get().copied().flatten() }
+}
+
+extern "C" fn on_signal(_: libc::c_int) {
+    // This allocates, which a signal handler should not do. If the thread hangs here, its hang is reported without a stack.
+    let stack = Backtrace::force_capture().to_string();
+    let own = own_frames(&stack);
+    STACK.get_or_init(|| if own.is_empty() { stack } else { own });
+    // Outside of a task there is no node, and madsim panics.
+    NODE.get_or_init(|| std::panic::catch_unwind(node::current).ok());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_blocked_thread_is_reported_and_one_that_beats_is_awaited() {
+        let (_never_sends, message) = mpsc::sync_channel::<()>(0);
+        let blocked = watch("blocked".to_owned(), Some(LOOK), move |_| message.recv());
+        assert!(matches!(blocked, Err(Stopped::Stuck { node: None, .. })), "{blocked:?}");
+        let slow = |pulse: Pulse| {
+            for _ in 0..30 {
+                std::thread::sleep(LOOK);
+                pulse.beat();
+            }
+        };
+        assert!(watch("slow".to_owned(), Some(LOOK * 20), slow).is_ok());
     }
 }

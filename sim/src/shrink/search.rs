@@ -17,6 +17,9 @@ use crate::sweep::progress::Progress;
 use crate::sweep::{interrupt, pool};
 use crate::tape::Tape;
 
+/// The limit on real time without progress, once the place of a hang is known. A run that is merely slow stops at another place.
+const KNOWN_HANG_AFTER: Duration = Duration::from_secs(1);
+
 /// A search with its results so far.
 pub struct Search {
     /// The job that runs candidates, without their tapes.
@@ -57,6 +60,9 @@ impl Search {
     pub fn shrink(&mut self, tape: Tape, symptom: &Symptom) -> Result<Tape, ShrinkError> {
         let mut best = tape;
         best.save(&self.out)?;
+        if symptom.verdict == Verdict::Hang {
+            self.job.stall_limit = self.job.stall_limit.min(KNOWN_HANG_AFTER);
+        }
         loop {
             let before = sizes(&best);
             for part in Part::ALL {

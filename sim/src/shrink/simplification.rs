@@ -33,6 +33,7 @@ const NEEDED: [&str; 17] = [
 pub enum Simplification {
     /// Only so many brokers, with the faults among them.
     Brokers(usize),
+    NoReseeds,
     NoBuggify,
     /// The network loses and resets nothing by itself.
     ReliableNetwork,
@@ -53,7 +54,13 @@ impl Simplification {
         let (brokers, topics) = (&tape.world.brokers, &tape.clients.topics);
         // Topics keep their number of replicas.
         let mut all = Vec::from_iter((replication_factor(brokers.len())..brokers.len()).map(Self::Brokers));
-        all.extend([Self::NoIdlePartitions, Self::NoBuggify, Self::ReliableNetwork, Self::RightClocks]);
+        all.extend([
+            Self::NoIdlePartitions,
+            Self::NoReseeds,
+            Self::NoBuggify,
+            Self::ReliableNetwork,
+            Self::RightClocks,
+        ]);
         all.extend(tape.clients.scenarios.iter().copied().map(Self::NoScenario));
         all.extend(topics.iter().map(|topic| Self::OnePartition(topic.name.clone())));
         let settings = brokers[0].config.keys().chain(topics.iter().flat_map(|topic| topic.configs.keys()));
@@ -68,6 +75,7 @@ impl Simplification {
         let (brokers, topics) = (tape.world.brokers.iter_mut(), tape.clients.topics.iter_mut());
         match self {
             Self::Brokers(count) => keep_brokers(&mut tape, *count),
+            Self::NoReseeds => tape.reseeds.clear(),
             Self::NoBuggify => tape.world.buggify = false,
             Self::ReliableNetwork => tape.world.net.heal(),
             Self::RightClocks => {
@@ -114,6 +122,7 @@ impl fmt::Display for Simplification {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Brokers(count) => write!(f, "{count} brokers"),
+            Self::NoReseeds => f.write_str("the random choices of its seed"),
             Self::NoBuggify => f.write_str("no rare branches"),
             Self::ReliableNetwork => f.write_str("a reliable network"),
             Self::RightClocks => f.write_str("right clocks"),

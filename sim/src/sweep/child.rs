@@ -9,8 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use super::interrupt;
-use crate::report::{Finding, Report, Verdict, COMMIT, REPORT_MARK};
+use crate::report::{Finding, Report, RunId, Verdict, COMMIT, REPORT_MARK};
 use crate::run::{seconds, ASK_PERSONA};
+use crate::tape::Fork;
 
 /// The environment variable that enables a mutant.
 pub const MUTANT_VAR: &str = "NORN_MUTANT";
@@ -29,6 +30,7 @@ pub struct Job {
     /// The binary, possibly with mutants.
     pub exe: PathBuf,
     pub seed: u64,
+    pub fork: Option<Fork>,
     /// Whether addresses are randomised.
     pub aslr: bool,
     /// The limit on the child's real time.
@@ -58,7 +60,12 @@ impl Job {
     pub fn new(exe: PathBuf, seed: u64, wall_limit: Duration, stall_limit: Duration) -> Self {
         let mutant = std::env::var(MUTANT_VAR).ok();
         let confirmed = Arc::default();
-        Self { exe, seed, aslr: false, wall_limit, stall_limit, mutant, args: vec![], confirmed }
+        Self { exe, seed, fork: None, aslr: false, wall_limit, stall_limit, mutant, args: vec![], confirmed }
+    }
+
+    /// The same job for another seed or fork.
+    pub fn of(&self, id: &RunId) -> Self {
+        Self { seed: id.seed, fork: id.fork.clone(), ..self.clone() }
     }
 
     /// Adds an argument.
@@ -81,7 +88,7 @@ impl Job {
             Verdict::Nondeterminism => format!("sweep --seeds {seed}..{} --twice-one-in 1", seed + 1),
             _ => format!("replay --seed {seed}"),
         };
-        let args: String = self.args.iter().map(|arg| format!(" {arg}")).collect();
+        let args: String = self.all_args().map(|arg| format!(" {arg}")).collect();
         format!("{mutant}{exe} {how}{args}  # commit {COMMIT}")
     }
 
@@ -126,16 +133,22 @@ impl Job {
         };
         report.reached =
             stdout.lines().filter_map(|line| line.strip_prefix(REACHED_MARK)).map(str::to_owned).collect();
+        report.fork.clone_from(&self.fork);
         report.wall_s = began.elapsed().as_secs_f64();
         // A killed child has reported no CPU time.
         report.cpu_s = cpu_s;
         report
     }
 
+    fn all_args(&self) -> impl Iterator<Item = String> + '_ {
+        let fork = self.fork.iter().flat_map(|fork| ["--fork".to_owned(), fork.to_string()]);
+        self.args.iter().cloned().chain(fork)
+    }
+
     fn command(&self) -> Command {
         let mut command = Command::new(&self.exe);
         command.args(["run", "--report", "--seed", &self.seed.to_string()]);
-        command.args(["--stall-limit", &self.stall_limit.as_secs().max(1).to_string()]).args(&self.args);
+        command.args(["--stall-limit", &self.stall_limit.as_secs().max(1).to_string()]).args(self.all_args());
         command.env_clear();
         if let Some(mutant) = &self.mutant {
             command.env(MUTANT_VAR, mutant);
@@ -260,6 +273,8 @@ mod tests {
         assert_eq!(job().again(Verdict::Hang), at("norn-sim replay --seed 7"));
         let calm = job().arg("--no-faults").again(Verdict::Crash);
         assert_eq!(calm, at("norn-sim replay --seed 7 --no-faults"));
+        let forked = job().of(&RunId { seed: 8, fork: "9000/3".parse().ok() });
+        assert_eq!(forked.again(Verdict::Hang), at("norn-sim replay --seed 8 --fork 9000/3"));
         let mutant = Job { mutant: Some("canary".to_owned()), ..job() };
         assert_eq!(
             mutant.arg("--no-faults").again(Verdict::Nondeterminism),

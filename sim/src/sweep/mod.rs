@@ -1,9 +1,11 @@
 //! Runs many seeds, each in its own process. Shows progress and failures, and at the end a summary and a verdict.
 
+mod badge;
 pub mod build;
 pub mod child;
 pub mod determinism;
 pub mod first_difference;
+mod guide;
 pub mod interrupt;
 mod junit;
 pub mod pool;
@@ -16,17 +18,18 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{mpsc, Arc};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{mpsc, Mutex};
 use std::time::{Duration, Instant};
 
 use clap::Args;
 
-use self::child::{Confirmed, Job};
+use self::child::Job;
+use self::guide::Guide;
 use self::progress::Progress;
 use self::shard::{End, Shard};
 use self::summary::Summary;
-use crate::report::{Report, Verdict, COMMIT};
+use crate::report::{Report, RunId, Verdict, COMMIT};
 
 /// The end of a build's name if it ran without faults.
 const NO_FAULTS: &str = " no-faults";
@@ -57,6 +60,12 @@ pub struct SweepArgs {
     /// Write JUnit XML.
     #[arg(long, value_name = "FILE")]
     pub junit: Option<PathBuf>,
+    /// Write the verdict and the number of seeds as JSON for a badge (an endpoint of shields.io).
+    #[arg(long, value_name = "FILE")]
+    pub badge: Option<PathBuf>,
+    /// Prefer seeds whose worlds tend to meet rare probes, skip the others, and fork passed runs just before such probes.
+    #[arg(long, conflicts_with = "no_faults")]
+    pub guided: bool,
     /// The limit on a seed's real time, in seconds.
     #[arg(long, default_value_t = 180)]
     pub wall_limit: u64,
@@ -118,7 +127,7 @@ pub fn run(args: &SweepArgs) -> Result<Verdict, SweepError> {
         (None, None) => return Err(SweepError::NoSeeds),
     };
     let build = build(args, &exe)?;
-    let again = |report: &Report| job(args, &exe, report.seed).again(report.verdict);
+    let again = |report: &Report| job(args, &exe).of(&report.id()).again(report.verdict);
     let (mut done, mut json) = (vec![], None);
     if let Some(path) = &args.json {
         if args.resume {
@@ -128,12 +137,11 @@ pub fn run(args: &SweepArgs) -> Result<Verdict, SweepError> {
         options.create(true).write(true).append(args.resume).truncate(!args.resume);
         json = Some((path, options.open(path).map_err(|source| file_error(path, source))?));
     }
-    let skip: BTreeSet<u64> = done.iter().map(|report| report.seed).collect();
     let until = args.minutes.map(|minutes| began + Duration::from_secs(minutes * 60));
     let mut twice = 0;
-    let total = args.minutes.is_none().then(|| args.count_in(&seeds));
+    let total = (args.minutes.is_none() && !args.guided).then(|| args.count_in(&seeds));
     let mut progress = Progress::new();
-    each_seed(args, &exe, seeds, &skip, until, |mut report, was_twice| {
+    each_run(args, &exe, Runs::new(args, seeds, &done), until, |mut report, was_twice| {
         twice += usize::from(was_twice);
         report.build.clone_from(&build);
         if let Some((path, file)) = &mut json {
@@ -150,7 +158,7 @@ pub fn run(args: &SweepArgs) -> Result<Verdict, SweepError> {
         Ok(())
     })?;
     progress.clear();
-    done.sort_by_key(|report| report.seed);
+    done.sort_by_key(Report::id);
     let (idle, idle_again) = idle_world(args, &exe);
     let mut summary = Summary::of(&done, !args.no_faults, again);
     summary.add_idle(&idle, &idle_again);
@@ -165,41 +173,60 @@ pub fn run(args: &SweepArgs) -> Result<Verdict, SweepError> {
         junit::write(path, &done, (&idle, &idle_again), &summary, again)
             .map_err(|source| file_error(path, source))?;
     }
+    badge::write(args.badge.as_deref(), &summary)?;
     summary.print();
     Ok(summary.verdict())
 }
 
-/// Runs the seeds in parallel and passes each report to `take`, in the order of completion.
-fn each_seed(
+/// The runs that a sweep has not begun yet.
+struct Runs<'a> {
+    seeds: Box<dyn Iterator<Item = u64> + Send + 'a>,
+    guide: Option<Guide>,
+}
+
+impl<'a> Runs<'a> {
+    /// The runs after those that are `done`. A guided sweep goes on after its last seed, since it has skipped earlier ones on purpose.
+    fn new(args: &'a SweepArgs, mut seeds: Range<u64>, done: &[Report]) -> Self {
+        let skip: BTreeSet<u64> = done.iter().map(|report| report.seed).collect();
+        if let Some(last) = skip.last().filter(|_| args.guided) {
+            seeds.start = last + 1;
+        }
+        let mut guide = args.guided.then(|| Guide::new(seeds.start));
+        guide.iter_mut().for_each(|guide| done.iter().for_each(|report| guide.learn(report)));
+        Self { seeds: Box::new(seeds.filter(move |seed| !skip.contains(seed) && args.selects(*seed))), guide }
+    }
+
+    fn next(&mut self) -> Option<RunId> {
+        match &mut self.guide {
+            Some(guide) => guide.next(&mut self.seeds),
+            None => self.seeds.next().map(RunId::from),
+        }
+    }
+}
+
+/// Executes the runs in parallel and passes each report to `take`, in the order of completion.
+fn each_run(
     args: &SweepArgs,
     exe: &Path,
-    seeds: Range<u64>,
-    skip: &BTreeSet<u64>,
+    runs: Runs<'_>,
     until: Option<Instant>,
     mut take: impl FnMut(Report, bool) -> Result<(), SweepError>,
 ) -> Result<(), SweepError> {
-    let (next, failed) = (AtomicU64::new(seeds.start), AtomicBool::new(false));
-    let confirmed: Arc<Confirmed> = Arc::default();
-    let is_left_out = |seed| skip.contains(&seed) || !args.selects(seed);
-    let first = seeds.clone().find(|seed| !is_left_out(*seed));
+    let (runs, failed, is_first) = (Mutex::new(runs), AtomicBool::new(false), AtomicBool::new(true));
+    let job = job(args, exe);
     let (sender, receiver) = mpsc::sync_channel(0);
     std::thread::scope(|threads| {
         for _ in 0..jobs(args.jobs) {
-            let (next, failed, seeds, sender) = (&next, &failed, &seeds, sender.clone());
-            let confirmed = confirmed.clone();
+            let (runs, failed, is_first, job, sender) = (&runs, &failed, &is_first, &job, sender.clone());
             threads.spawn(move || {
+                let runs = || runs.lock().expect("no holder panics");
                 let goes_on = || !(args.fail_fast && failed.load(Relaxed));
                 while goes_on() && until.is_none_or(|until| Instant::now() < until) {
-                    let seed = next.fetch_add(1, Relaxed);
-                    if seed >= seeds.end {
-                        return;
-                    }
-                    if is_left_out(seed) {
-                        continue;
-                    }
-                    let job = Job { confirmed: confirmed.clone(), ..job(args, exe, seed) };
-                    let is_twice = is_twice(args, seed, first);
+                    let Some(id) = runs().next() else { return };
+                    let is_twice = is_twice(args, &id, is_first.swap(false, Relaxed));
+                    let job = job.of(&id);
                     let report = if is_twice { determinism::run(&job) } else { job.run_confirmed() };
+                    runs().guide.iter_mut().for_each(|guide| guide.learn(&report));
                     failed.fetch_or(report.verdict != Verdict::Pass, Relaxed);
                     if sender.send((report, is_twice)).is_err() {
                         return;
@@ -216,15 +243,16 @@ fn each_seed(
     })
 }
 
-/// Whether a seed is run twice. The first seed always is, so that each sweep compares at least one.
-fn is_twice(args: &SweepArgs, seed: u64, first: Option<u64>) -> bool {
-    args.twice_one_in > 0 && (first == Some(seed) || seed.is_multiple_of(args.twice_one_in))
+/// Whether a seed is run twice. The first always is, so that each sweep compares at least one. No fork is, since the command that
+/// reproduces a difference takes only seeds.
+fn is_twice(args: &SweepArgs, id: &RunId, is_first: bool) -> bool {
+    args.twice_one_in > 0 && id.fork.is_none() && (is_first || id.seed.is_multiple_of(args.twice_one_in))
 }
 
-/// The job for one seed.
-fn job(args: &SweepArgs, exe: &Path, seed: u64) -> Job {
+/// The job for any run of the sweep.
+fn job(args: &SweepArgs, exe: &Path) -> Job {
     let secs = Duration::from_secs;
-    let job = Job::new(exe.to_owned(), seed, secs(args.wall_limit), secs(args.stall_limit));
+    let job = Job::new(exe.to_owned(), 0, secs(args.wall_limit), secs(args.stall_limit));
     if args.no_faults {
         job.arg("--no-faults")
     } else {
@@ -320,6 +348,8 @@ mod tests {
             json: None,
             resume: false,
             junit: None,
+            badge: None,
+            guided: false,
             wall_limit: 1,
             stall_limit: 1,
             twice_one_in: one_in,
@@ -339,10 +369,23 @@ mod tests {
     }
 
     #[test]
+    fn a_resumed_sweep_runs_the_seeds_that_are_left() {
+        let done = [2, 4].map(|seed| Report::bare(seed, Verdict::Pass, Finding::new("", "")));
+        let left = |guided| {
+            let args = SweepArgs { guided, ..args(0) };
+            let mut runs = Runs::new(&args, 1..7, &done);
+            Vec::from_iter(std::iter::from_fn(|| runs.next()).map(|run| run.seed))
+        };
+        assert_eq!((left(false), left(true)), (vec![1, 3, 5, 6], vec![5, 6]));
+    }
+
+    #[test]
     fn every_sweep_runs_a_seed_twice_by_default() {
         let twice = |one_in, seeds: Range<u64>| {
-            let first = Some(seeds.start);
-            seeds.filter(|seed| is_twice(&args(one_in), *seed, first)).collect::<Vec<_>>()
+            let first = seeds.start;
+            seeds
+                .filter(|seed| is_twice(&args(one_in), &RunId::from(*seed), *seed == first))
+                .collect::<Vec<_>>()
         };
         assert_eq!(twice(20, 1..41), [1, 20, 40]);
         assert_eq!(twice(20, 21..30), [21]);

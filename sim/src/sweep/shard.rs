@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::child::Job;
 use super::summary::Summary;
-use super::{file_error, SweepError};
-use crate::report::{Report, Verdict};
+use super::{badge, file_error, SweepError};
+use crate::report::{Report, RunId, Verdict};
 
 /// The share of one machine: every seed whose remainder by `count` is `index - 1`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +62,9 @@ pub struct MergeArgs {
     /// What the sweeps have written with --json.
     #[arg(required = true)]
     files: Vec<PathBuf>,
+    /// Write the verdict and the number of seeds as JSON for a badge (an endpoint of shields.io).
+    #[arg(long, value_name = "FILE")]
+    badge: Option<PathBuf>,
 }
 
 /// The last lines in a sweep's file.
@@ -88,19 +91,20 @@ impl End {
 pub fn merge(args: &MergeArgs) -> Result<Verdict, SweepError> {
     let exe = std::env::current_exe().map_err(SweepError::NoSelf)?;
     let summary = summary_of(&args.files, &exe)?;
+    badge::write(args.badge.as_deref(), &summary)?;
     summary.print();
     Ok(summary.verdict())
 }
 
 fn summary_of(files: &[PathBuf], exe: &Path) -> Result<Summary, SweepError> {
     // A resumed sweep has run its failed seeds again: the later result counts.
-    let mut reports: BTreeMap<u64, Report> = BTreeMap::new();
+    let mut reports: BTreeMap<RunId, Report> = BTreeMap::new();
     let mut ends: Vec<End> = vec![];
     for path in files {
         let file = File::open(path).map_err(|source| file_error(path, source))?;
         let lines: Vec<String> = BufReader::new(file).lines().map_while(Result::ok).collect();
         let found = lines.iter().filter_map(|line| serde_json::from_str::<Report>(line).ok());
-        reports.extend(found.map(|report| (report.seed, report)));
+        reports.extend(found.map(|report| (report.id(), report)));
         let end = lines.iter().rev().find_map(|line| serde_json::from_str(line).ok());
         ends.push(end.ok_or_else(|| SweepError::Unfinished(path.display().to_string()))?);
     }
@@ -109,7 +113,7 @@ fn summary_of(files: &[PathBuf], exe: &Path) -> Result<Summary, SweepError> {
     }
     let reports: Vec<Report> = reports.into_values().collect();
     let again = |report: &Report| {
-        let job = Job::new(exe.to_owned(), report.seed, Duration::MAX, Duration::MAX);
+        let job = Job::new(exe.to_owned(), report.seed, Duration::MAX, Duration::MAX).of(&report.id());
         let job = if report.build.ends_with(super::NO_FAULTS) { job.arg("--no-faults") } else { job };
         job.again(report.verdict)
     };

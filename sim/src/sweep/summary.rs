@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::faults::fail_points::FAIL_POINTS;
 use crate::faults::Fault;
-use crate::probes::KNOWN;
 use crate::report::{Finding, Report, Verdict};
 use crate::tape::Tape;
 
@@ -129,7 +127,8 @@ impl Summary {
     pub fn of(reports: &[Report], default_seeds: bool, again: impl Fn(&Report) -> String) -> Self {
         let mut faults: BTreeMap<String, FaultCount> =
             Fault::KINDS.iter().map(|kind| ((*kind).to_owned(), FaultCount::default())).collect();
-        let mut probes: BTreeMap<String, u64> = probe_names().map(|name| (name.to_owned(), 0)).collect();
+        let mut probes: BTreeMap<String, u64> =
+            crate::probes::names().map(|name| (name.to_owned(), 0)).collect();
         let mut groups: BTreeMap<String, Vec<&Report>> = BTreeMap::new();
         for report in reports {
             for (kind, applied) in &report.faults {
@@ -335,11 +334,6 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
     }
 }
 
-/// The probes and fail points that a large sweep must reach.
-fn probe_names() -> impl Iterator<Item = &'static str> {
-    KNOWN.iter().copied().chain(FAIL_POINTS.map(|point| point.name))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -355,7 +349,7 @@ mod tests {
         report.virtual_s = 80.0;
         report.cpu_s = 0.5;
         report.faults = Fault::KINDS.iter().map(|kind| ((*kind).to_owned(), 1)).collect();
-        report.probes = probe_names().map(|name| (name.to_owned(), 1)).collect();
+        report.probes = crate::probes::names().map(|name| (name.to_owned(), 1)).collect();
         report
     }
 
@@ -380,7 +374,7 @@ mod tests {
     fn a_sweep_of_two_hundred_may_miss_few_probes_and_one_of_a_thousand_none() {
         let findings = |(seeds, unmet)| {
             let mut report = passed(1, 5_000);
-            KNOWN.iter().take(unmet).for_each(|name| _ = report.probes.remove(*name));
+            crate::probes::KNOWN.iter().take(unmet).for_each(|name| _ = report.probes.remove(*name));
             Summary::of(&vec![report; seeds], true, again).harness.len()
         };
         assert_eq!([(100, 9), (200, 3), (200, 4), (1_000, 1)].map(findings), [0, 0, 4, 1]);

@@ -37,7 +37,7 @@ impl Tape {
         schedule::part(&stream("tape/partings"), &world, &mut faults);
         schedule::flap(&stream("tape/flaps"), &world, &mut faults);
         schedule::roll(&stream("tape/rolls"), &world, &mut faults);
-        let mut tape = Self { seed, focus: None, world, faults, clients };
+        let mut tape = Self { seed, focus: None, world, faults, clients, reseeds: vec![] };
         focus::draw(&stream("tape/focus"), &mut tape);
         if tape.clients.idle_partitions > 0 {
             // A short journal has no space for what recovery has to know of thousands of logs, and the broker says so.

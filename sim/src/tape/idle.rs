@@ -54,6 +54,7 @@ impl Tape {
             focus: None,
             world: World { brokers: vec![broker], net: NetConfig::default(), buggify: false, phases },
             faults: vec![],
+            reseeds: vec![],
             clients: Plan {
                 seed,
                 topics: vec![topic],

@@ -5,6 +5,7 @@
 mod config;
 mod draw;
 pub mod focus;
+mod fork;
 mod idle;
 mod schedule;
 mod validation;
@@ -16,6 +17,7 @@ use std::time::Duration;
 
 pub use config::broker_ip;
 pub use draw::broker_count;
+pub use fork::Fork;
 use norn_clients::workload::Plan;
 use norn_env::sim::disk::Latency;
 use norn_env::sim::net::NetConfig;
@@ -36,6 +38,17 @@ pub struct Tape {
     /// The faults, in order.
     pub faults: Vec<Timed>,
     pub clients: Plan,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reseeds: Vec<Reseed>,
+}
+
+/// A time from which the run makes other random choices. It takes effect within half a second.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Reseed {
+    /// Virtual time since the start of the run.
+    pub at_ms: u64,
+    /// The number of the other choices.
+    pub salt: u64,
 }
 
 /// A fault and its time.
@@ -138,6 +151,14 @@ pub struct Phases {
     pub heal_ms_max: u64,
     /// The time limit for the final read.
     pub read_back_ms_max: u64,
+}
+
+impl Phases {
+    /// The chaos phase, in virtual milliseconds since the start of the run.
+    pub fn chaos(&self) -> Range<u64> {
+        let start = self.start_ms + self.steady_ms;
+        start..start + self.chaos_ms
+    }
 }
 
 /// Why a tape cannot be read or written.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use norn_env::sim::Stream;
 
-use super::{config, Timed, World};
+use super::{config, BrokerNode, Timed, World};
 use crate::faults::fail_points::{self, FAIL_POINTS};
 use crate::faults::{Direction, DiskVerb, Fault, FileKind, Mistake, Strike};
 use crate::probes::KNOWN;
@@ -433,24 +433,18 @@ fn other_fault(kind: &str, rng: &Stream, world: &World, broker: usize, for_ms: u
             let other = another(broker, rng, world);
             Fault::PeerMisresolved { broker, other, to: another(other, rng, world), for_ms }
         }
-        "at-probe" => Fault::AtProbe {
-            probe: probe(rng),
-            within_ms: 30_000,
-            // At once, or within the next few operations of the disk.
-            after_us: rng.range(0..*rng.pick(&[0, 3 * node.disk.meta_us.end, 2 * node.disk.sync_us.end])),
-            strike: *rng.pick(&[
-                Strike::Kill,
-                Strike::PowerLoss,
-                Strike::PowerLoss,
-                Strike::Pause,
-                Strike::DiskStall,
-            ]),
-            for_ms: for_ms.min(4_000),
-        },
+        "at-probe" => at_probe(probe(rng), 30_000, rng, node, for_ms.min(4_000)),
         "fail-point" => other_fault(rng.pick(&FAIL_POINTS).name, rng, world, broker, for_ms),
         kind => fail_points::draw(kind, rng, broker, for_ms)
             .unwrap_or_else(|| peer_fault(kind, rng, (broker, another(broker, rng, world)), for_ms)),
     }
+}
+
+/// A fault that waits for a probe, and strikes at once or within the next few operations of a disk like that of `node`.
+pub(super) fn at_probe(probe: String, within_ms: u64, rng: &Stream, node: &BrokerNode, for_ms: u64) -> Fault {
+    let after_us = rng.range(0..*rng.pick(&[0, 3 * node.disk.meta_us.end, 2 * node.disk.sync_us.end]));
+    let strikes = [Strike::Kill, Strike::PowerLoss, Strike::PowerLoss, Strike::Pause, Strike::DiskStall];
+    Fault::AtProbe { probe, within_ms, after_us, strike: *rng.pick(&strikes), for_ms }
 }
 
 /// A probe to strike at. Half of them stand before or between the steps of an operation on files, which their names tell.

@@ -29,6 +29,7 @@ impl Timeline {
                 us(span.done),
                 api.to_owned(),
                 ended.to_owned(),
+                None,
             ))
         });
         let mut timeline = Timeline {

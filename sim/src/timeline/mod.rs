@@ -7,6 +7,7 @@ mod facts;
 mod from_file;
 mod messages;
 mod partitions;
+mod request;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -62,8 +63,6 @@ pub fn write(args: &ReportArgs) -> Result<Verdict, PageError> {
         ..RunOptions::default()
     };
     let path = args.out.clone();
-    // A run that hangs ends this process, with the stack of what hangs. An older page must not seem to be its own.
-    let _may_be_missing = fs::remove_file(&path);
     let report = run(args.which.tape()?, run_options);
     fs::write(&path, page(&report, report.line())).map_err(|source| PageError::Write { path, source })?;
     println!("{}", report.first_finding());
@@ -143,8 +142,8 @@ pub struct Timeline {
 /// From, to, the lane (`None` for several), and the fault.
 type FaultShown = (u64, u64, Option<usize>, String);
 
-/// The lane, when the request was sent and when it ended, its name, and how it ended.
-type RequestShown = (usize, u64, u64, String, String);
+/// The lane, when the request was sent and when it ended, its name, how it ended, and the lane of the broker.
+type RequestShown = (usize, u64, u64, String, String, Option<usize>);
 
 /// A time, the lane, the level (`FACT` for what a client learned), the module, and the text.
 type Line = (u64, usize, &'static str, String, String);
@@ -201,6 +200,7 @@ impl Timeline {
                     at,
                     field("api"),
                     field("ended"),
+                    lanes.named(&format!("broker-{}", field("broker"))),
                 ));
             }
             _ => {

@@ -57,6 +57,15 @@ impl Probes {
         }
     }
 
+    /// Counts a hit, and wakes the callers of [`next_hit`].
+    fn hit(&self, name: &'static str) {
+        *self.hits.lock().expect("no holder panics").entry(name).or_default() += 1;
+        let mut waiting = self.waiting.lock().expect("no holder panics");
+        for (_, waiter) in waiting.extract_if(.., |(probe, _)| probe == name) {
+            let _has_left = waiter.send(super::node::current());
+        }
+    }
+
     /// Whether a seed has the point on. In swarm testing each seed has some points on and the others off, instead of
     /// a little of each.
     fn is_on(&self, name: &str) -> bool {
@@ -72,15 +81,11 @@ pub fn probes() -> BTreeMap<&'static str, u64> {
 /// Counts a hit of a probe. Does nothing outside of a world.
 pub fn hit(name: &'static str) {
     if let Some(world) = try_world() {
-        *world.probes.hits.lock().expect("no holder panics").entry(name).or_default() += 1;
-        let mut waiting = world.probes.waiting.lock().expect("no holder panics");
-        for (_, waiter) in waiting.extract_if(.., |(probe, _)| probe == name) {
-            let _has_left = waiter.send(super::node::current());
-        }
+        world.probes.hit(name);
     }
 }
 
-/// Waits until a probe is hit, and returns the node on which it was.
+/// Waits until a probe is hit or a fail point strikes, and returns the node on which it was.
 pub async fn next_hit(name: &str) -> u64 {
     let (waiter, hit) = oneshot::channel();
     world().probes.waiting.lock().expect("no holder panics").push((name.to_owned(), waiter));
@@ -128,7 +133,7 @@ pub fn fail_point(name: &'static str) -> Option<Duration> {
     let rule =
         active.find(|rule| rule.node == super::node::current() && probes.random.chance(rule.probability))?;
     rule.count -= 1;
-    *probes.hits.lock().expect("no holder panics").entry(name).or_default() += 1;
+    probes.hit(name);
     Some(rule.delay_max.min(rule.until - now).mul_f64(probes.random.unit()))
 }
 

@@ -263,7 +263,7 @@ impl<R: Request> Pending<'_, R> {
             Err(_) => "timed out",
         };
         let took_us = (span.done - span.sent).as_micros() as u64;
-        tracing::trace!(target: REQUESTS, api = what(), took_us, ended);
+        tracing::trace!(target: REQUESTS, api = what(), took_us, ended, broker = self.connection.broker + 1);
         let frame = match reply {
             Ok(Ok(frame)) => frame,
             Ok(Err(_)) => return Err(CallError::Lost),

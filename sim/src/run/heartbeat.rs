@@ -1,0 +1,52 @@
+//! A task in the world that wakes twice in each virtual second. It does all that the runner has to do at such times, since each
+//! further task would change the schedule of a seed.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use norn_env::{clock, sim};
+
+use super::watchdog::Pulse;
+use crate::tape::{Reseed, Tape};
+
+/// The virtual time between two heartbeats.
+const BEAT: Duration = Duration::from_millis(500);
+
+/// What [`crate::report::Report::moments`] holds.
+pub type Moments = Arc<Mutex<BTreeMap<String, u64>>>;
+
+/// Feeds the watchdog, reseeds the world at the times of its tape, and notes when probes are hit.
+pub struct Heartbeat {
+    pulse: Pulse,
+    reseeds: Vec<Reseed>,
+    chaos_ms: Range<u64>,
+    moments: Moments,
+}
+
+impl Heartbeat {
+    pub fn new(tape: &Tape, pulse: Pulse, moments: Moments) -> Self {
+        Self { pulse, reseeds: tape.reseeds.clone(), chaos_ms: tape.world.phases.chaos(), moments }
+    }
+
+    /// Beats until the task is dropped.
+    pub async fn run(mut self) {
+        loop {
+            self.pulse.beat();
+            let now_ms = sim::world().elapsed().as_millis() as u64;
+            self.reseeds
+                .extract_if(.., |reseed| reseed.at_ms <= now_ms)
+                .for_each(|due| sim::reseed(due.salt));
+            let before = self.chaos_ms.contains(&now_ms).then(sim::probes);
+            clock::sleep(BEAT).await;
+            let Some(before) = before else { continue };
+            let mut moments = self.moments.lock().expect("no holder panics");
+            for (probe, hits) in sim::probes() {
+                if before.get(probe) != Some(&hits) && !moments.contains_key(probe) {
+                    moments.insert(probe.to_owned(), now_ms);
+                }
+            }
+        }
+    }
+}
