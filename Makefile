@@ -92,7 +92,7 @@ outages: build tools ## how long clients wait when nodes of a cluster start, res
 degraded: build tools ## what a dead, slow or blackholed peer and a slow or hanging disk cost the rest of a cluster (see BENCHMARKS.md)
 	$(VENV)/bin/python cluster/degraded.py
 
-.PHONY: sweep sim-coverage mutants mutants-quick model-mutants bench fuzz
+.PHONY: sweep sim-coverage mutants board mutants-quick model-mutants bench fuzz
 sweep: build-sim ## sweep SEEDS=A..B (default 1..2001) on all cores, or as many of them as fit into MINUTES=n
 	$(NSIM) sweep --seeds $(SEEDS) --jobs $(JOBS) $(if $(filter command line,$(origin MINUTES)),--minutes $(MINUTES))
 
@@ -103,8 +103,17 @@ sim-coverage: ## the lines and functions of the broker that COVERED=1..201 reach
 mutants: build-sim ## put each known bug back and find a seed that detects it
 	$(NSIM) mutants --jobs $(JOBS)
 
-mutants-quick: build-sim ## see that all known bugs can be put back, and hunt three of them
-	$(NSIM) mutants --quick --profile dev --jobs $(JOBS) $(ARGS)
+BOARD := target/mutants
+board: build-sim ## the odds of finding each known bug as a table, in target/mutants/board.md
+	$(NSIM) mutants --check
+	$(BOARD)/bin/norn-sim sweep --seeds 1..301 --twice-one-in 0 --json $(BOARD)/controls.json --resume
+	$(NSIM) mutants --build $(BOARD)/bin/norn-sim --json $(BOARD)/trials.json --jobs $(JOBS)
+	$(NSIM) mutants --build $(BOARD)/bin/norn-sim --json $(BOARD)/trials.json --jobs $(JOBS) --controls $(BOARD)/controls.json \
+	  --detections 5 --minutes $(if $(filter command line,$(origin MINUTES)),$(MINUTES),20)
+	$(NSIM) mutants --table $(BOARD)/trials.json > $(BOARD)/board.md
+
+mutants-quick: build-sim ## see that all known bugs can be put back, and hunt a tenth of them
+	$(NSIM) mutants --quick --stall-limit 5 --jobs $(JOBS) $(ARGS)
 
 model-mutants: ## put each known bug of the pure cores back and count the in-memory histories until it is found
 	tests/model-mutants.sh core

@@ -2,26 +2,38 @@
 //!
 //! All patches of `sim/mutants` are applied to one copy of the tree, each behind `mutant!("id")`, and built once. An
 //! environment variable enables one of them in a process. [`patch`] describes the files, [`hunt`] what counts as
-//! detected.
+//! detected, and [`search`] which seeds are run.
 
 mod hunt;
+mod ledger;
 mod patch;
+mod search;
 mod table;
 mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 
 pub use self::hunt::Builds;
-use self::hunt::{Hunt, Hunter, Outcome};
+use self::hunt::Hunter;
+use self::ledger::{Outcome, Trial};
 use self::patch::{Mutant, PatchError};
+use self::search::{Search, Status};
 use self::tree::{Tree, TreeError};
-use crate::report::{Report, Verdict};
+use crate::report::{Report, RunId, Verdict, COMMIT};
+use crate::sweep::child::Job;
+use crate::sweep::progress::Progress;
 use crate::sweep::{self, jobs};
+
+/// `--quick` tests one in so many mutants.
+const ROTATION: usize = 10;
+/// The largest budget that `--quick` spends. Of a rarer mutant it runs only the seed in the header.
+const QUICK_BUDGET_MAX: u64 = 40;
 
 /// Selects mutants, and the effort to detect them.
 #[derive(Debug, Args)]
@@ -32,38 +44,46 @@ pub struct MutantsArgs {
     /// The number of seeds for each mutant, instead of the one in its header.
     #[arg(long)]
     budget: Option<u64>,
-    /// Count the seeds from this one on until each mutant is detected. Several, with commas, make as many searches. Without it, the
-    /// seed in a mutant's header is tried first.
-    #[arg(long, value_delimiter = ',')]
-    first_seed: Vec<u64>,
+    /// Go on until so many seeds have detected each mutant, to estimate its odds. The seed in its header does not count.
+    #[arg(long, value_name = "K", default_value_t = 0)]
+    detections: usize,
+    /// Start no more seeds after this many minutes. The mutants share the time evenly.
+    #[arg(long)]
+    minutes: Option<u64>,
     /// Number of parallel processes; by default the number of cores.
     #[arg(long)]
     jobs: Option<usize>,
     /// Only check that all patches apply and compile.
     #[arg(long)]
     check: bool,
-    /// Test only the mutants that are detected quickly; only compile the others.
+    /// Test the mutants marked as quick, and the tenth that the commit selects; only compile the others.
     #[arg(long)]
     quick: bool,
     /// Cargo's profile to build with.
     #[arg(long, default_value = "release")]
     profile: String,
+    /// Build nothing, and use this build with mutants.
+    #[arg(long, value_name = "FILE", conflicts_with = "check")]
+    build: Option<PathBuf>,
     /// The limit on a seed's real time, in seconds.
     #[arg(long, default_value_t = 120)]
     wall_limit: u64,
     /// The limit on real time without progress of virtual time, in seconds.
     #[arg(long, default_value_t = 10)]
     stall_limit: u64,
-    /// Add a line of JSON for each mutant as soon as it is tested, with the seeds that it took from `--first-seed` on.
-    #[arg(long, value_name = "FILE", requires = "first_seed")]
+    /// Add a line of JSON for each run. The runs of this build that the file already has are not repeated.
+    #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// What `sweep --json` has written with the mutants' build (target/mutants/bin/norn-sim). A seed that does not reach a mutant there
-    /// is counted without a run.
+    /// Search through the runs that `sweep --json` has written with the mutants' build (target/mutants/bin/norn-sim), guided or not.
+    /// One that does not reach a mutant there is counted without a run.
     #[arg(long, value_name = "FILE")]
     controls: Option<PathBuf>,
-    /// Test nothing: print the lines of such a file as a table in Markdown.
-    #[arg(long, value_name = "FILE", exclusive = true)]
-    table: Option<PathBuf>,
+    /// Write the lowest seed that has detected each mutant into its header.
+    #[arg(long)]
+    update: bool,
+    /// Test nothing: print a file of `--json` as a table in Markdown, or compare two.
+    #[arg(long, value_name = "FILE", num_args = 1..=2, exclusive = true)]
+    table: Vec<PathBuf>,
 }
 
 /// Why the mutants cannot be tested.
@@ -89,84 +109,156 @@ impl MutantsError {
 
 /// Builds the mutants, tests them, and prints the results. Every mutant must apply and be detected.
 pub fn run(args: &MutantsArgs) -> Result<Verdict, MutantsError> {
-    let tree = Tree::here()?;
-    let all = Mutant::load_all(&tree.patches())?;
-    if let Some(path) = &args.table {
-        let hunts = table::read(path).map_err(MutantsError::json(path))?;
-        print!("{}", table::markdown(&all, &hunts));
+    if let Some((first, second)) = args.table.split_first() {
+        let read = |path: &PathBuf| ledger::read(path).map_err(MutantsError::json(path));
+        match second.first() {
+            Some(second) => print!("{}", table::comparison(&read(first)?, &read(second)?)),
+            None => print!("{}", table::board(&read(first)?)),
+        }
         return Ok(Verdict::Pass);
     }
+    let tree = Tree::here()?;
+    let all = Mutant::load_all(&tree.patches())?;
     if let Some(unknown) = args.only.iter().find(|id| all.iter().all(|mutant| mutant.id != **id)) {
         return Err(MutantsError::Unknown(unknown.clone()));
     }
-    for mutant in &all {
-        tree.check(mutant)?;
-    }
-    let wanted = |mutant: &&Mutant| {
-        (args.only.is_empty() || args.only.contains(&mutant.id)) && (mutant.quick || !args.quick)
+    let mut wanted = if args.quick { quick(&all, COMMIT) } else { all.iter().collect() };
+    wanted.retain(|mutant| args.only.is_empty() || args.only.contains(&mutant.id));
+    let builds = match &args.build {
+        Some(exe) => Builds { together: exe.clone(), alone: BTreeMap::new() },
+        None => {
+            all.iter().try_for_each(|mutant| tree.check(mutant))?;
+            let (together, mut alone) = tree.combine(&all)?;
+            println!("{} mutants apply, {} share a build", all.len(), together.len());
+            alone.retain(|mutant| args.check || args.quick || wanted.contains(mutant));
+            build_all(&tree, &together, alone.into_iter(), &args.profile)?
+        }
     };
-    let (together, alone) = tree.combine(&all)?;
-    println!("{} mutants apply, {} share a build", all.len(), together.len());
-    let alone = alone.into_iter().filter(|mutant| args.check || args.quick || wanted(mutant));
-    let builds = build_all(&tree, &together, alone, &args.profile)?;
     if args.check {
         println!("all compile");
         return Ok(Verdict::Pass);
     }
-    let hunter = Hunter {
-        jobs: jobs(args.jobs),
-        passed_calm: Default::default(),
-        budget: args.budget,
-        wall_limit: Duration::from_secs(args.wall_limit),
-        stall_limit: Duration::from_secs(args.stall_limit),
-        confirmed: Default::default(),
-        controls: args
-            .controls
-            .as_deref()
-            .map_or(Ok(BTreeMap::new()), |path| controls(path, &builds.together))?,
-    };
-    let hunts = hunt_all(&hunter, all.iter().filter(wanted), &builds, args)?;
-    print_board(&hunter, &hunts, &all, &builds);
-    let found = hunts.iter().all(|hunt| matches!(hunt.outcome, Outcome::Found { .. }));
-    Ok(if found { Verdict::Pass } else { Verdict::Harness })
-}
-
-/// Makes each search, and reports it at once.
-fn hunt_all<'a>(
-    hunter: &Hunter,
-    mutants: impl Iterator<Item = &'a Mutant>,
-    builds: &Builds,
-    args: &MutantsArgs,
-) -> Result<Vec<Hunt>, MutantsError> {
-    let first_seeds = match args.first_seed.is_empty() {
-        true => vec![None],
-        false => args.first_seed.iter().copied().map(Some).collect(),
-    };
-    let mut hunts = vec![];
-    for mutant in mutants {
-        for first_seed in &first_seeds {
-            let hunt = hunter.hunt(mutant, builds.of(&mutant.id), &builds.together, *first_seed);
-            eprintln!("{}: {} ({} seeds)", hunt.mutant, describe(&hunt.outcome), hunt.seeds);
-            if let Some(path) = &args.json {
-                table::add(path, &hunt).map_err(MutantsError::json(path))?;
-            }
-            hunts.push(hunt);
+    let (hunter, searches) = prepare(args, builds, &wanted)?;
+    let searches = search_all(args, &hunter, searches)?;
+    print_board(&hunter, &searches);
+    for search in searches.iter().filter(|search| args.update && !search.mutant.everywhere) {
+        if let Some(trial) = search.first_detection().filter(|trial| trial.run.fork.is_none()) {
+            search.mutant.save_seed(trial.run.seed)?;
         }
     }
-    Ok(hunts)
+    let passes = |search: &Search<'_>| match search.status() {
+        Status::Undecided => is_too_rare(args, search.mutant),
+        status => status == Status::Found,
+    };
+    Ok(if searches.iter().all(passes) { Verdict::Pass } else { Verdict::Harness })
+}
+
+/// The mutants of `--quick` for a commit, whose hash is hexadecimal.
+fn quick<'a>(all: &'a [Mutant], commit: &str) -> Vec<&'a Mutant> {
+    let turn = commit.get(..7).and_then(|hash| usize::from_str_radix(hash, 16).ok()).unwrap_or_default();
+    let is_due = |(at, mutant): &(usize, &Mutant)| mutant.quick || at % ROTATION == turn % ROTATION;
+    all.iter().enumerate().filter(is_due).map(|(_, mutant)| mutant).collect()
+}
+
+/// Whether only the seed in the header is run. Any change of the broker may give that seed another schedule, so it proves nothing if
+/// it passes.
+fn is_too_rare(args: &MutantsArgs, mutant: &Mutant) -> bool {
+    args.quick && !mutant.quick && mutant.budget > QUICK_BUDGET_MAX
+}
+
+/// Reads the controls and the earlier trials.
+fn prepare<'a>(
+    args: &MutantsArgs,
+    builds: Builds,
+    mutants: &[&'a Mutant],
+) -> Result<(Hunter, Vec<Search<'a>>), MutantsError> {
+    let exe = builds.together.clone();
+    let build = sweep::build::id(&exe).map_err(MutantsError::json(&exe))?;
+    let controls = args.controls.as_deref().map(|path| controls(path, &exe, &build)).transpose()?;
+    let mut earlier = match args.json.as_deref().filter(|path| path.exists()) {
+        Some(path) => ledger::read(path).map_err(MutantsError::json(path))?,
+        None => vec![],
+    };
+    earlier.retain(|trial| trial.build == build);
+    let search = |mutant: &&'a Mutant| {
+        let runs: Box<dyn Iterator<Item = RunId>> = match &controls {
+            Some(controls) => Box::new(controls.iter().map(Report::id)),
+            None => Box::new((1..).map(RunId::from)),
+        };
+        let trials = earlier.iter().filter(|trial| trial.mutant == mutant.id).cloned().collect();
+        Search::new(mutant, runs, args.budget.unwrap_or(mutant.budget), args.detections, trials)
+    };
+    let searches = mutants.iter().map(search).collect();
+    let detected = earlier.iter().filter(|trial| trial.detection().is_some());
+    let job = Job::new(exe, 0, Duration::from_secs(args.wall_limit), Duration::from_secs(args.stall_limit));
+    let hunter = Hunter {
+        builds,
+        build,
+        job: Job { mutant: None, ..job },
+        controls: Mutex::new(controls.into_iter().flatten().map(|report| (report.id(), report)).collect()),
+        passed_calm: Mutex::new(detected.map(|trial| trial.mutant.clone()).collect()),
+    };
+    Ok((hunter, searches))
+}
+
+/// Advances all searches together, on all cores.
+fn search_all<'a>(
+    args: &MutantsArgs,
+    hunter: &Hunter,
+    searches: Vec<Search<'a>>,
+) -> Result<Vec<Search<'a>>, MutantsError> {
+    let until = args.minutes.map(|minutes| Instant::now() + Duration::from_secs(minutes * 60));
+    let shared = Mutex::new((searches, Progress::new()));
+    let lock = || shared.lock().expect("no holder panics");
+    let work = || {
+        while until.is_none_or(|until| Instant::now() < until) {
+            let Some((at, mutant, (run, is_counted))) = begin_next(args, &mut lock().0) else { break };
+            let began = Instant::now();
+            let trial = hunter.trial(mutant, &run, is_counted);
+            let (searches, progress) = &mut *lock();
+            if let Some(path) = &args.json {
+                ledger::add(path, &trial).map_err(MutantsError::json(path))?;
+            }
+            searches[at].end(trial, began.elapsed().as_secs_f64());
+            let elapsed_s = progress.elapsed_s();
+            progress.show(|| format!("{}, {elapsed_s:.0} s", score(searches)));
+        }
+        Ok::<(), MutantsError>(())
+    };
+    std::thread::scope(|threads| {
+        let workers = Vec::from_iter((0..jobs(args.jobs)).map(|_| threads.spawn(work)));
+        workers.into_iter().try_for_each(|worker| worker.join().expect("no worker panics"))
+    })?;
+    lock().1.clear();
+    Ok(shared.into_inner().expect("no holder panics").0)
+}
+
+/// Begins the next run of the search with the lowest rank. Returns the index of the search, too.
+fn begin_next<'a>(
+    args: &MutantsArgs,
+    searches: &mut [Search<'a>],
+) -> Option<(usize, &'a Mutant, (RunId, bool))> {
+    let mut ranks = Vec::from_iter(searches.iter().map(Search::rank).enumerate());
+    ranks.sort_by(|(_, a), (_, b)| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
+    ranks.into_iter().find_map(|(at, _)| {
+        let search = &mut searches[at];
+        let next =
+            search.next().filter(|(_, is_counted)| !(*is_counted && is_too_rare(args, search.mutant)))?;
+        search.begin(&next);
+        Some((at, search.mutant, next))
+    })
 }
 
 /// The reports in the file of a sweep, which must be one of this build.
-fn controls(path: &Path, exe: &Path) -> Result<BTreeMap<u64, Report>, MutantsError> {
-    let build = sweep::build::id(exe).map_err(MutantsError::json(exe))?;
-    let (reports, of_others) = sweep::resumed(path, &(0..u64::MAX), &build);
+fn controls(path: &Path, exe: &Path, build: &str) -> Result<Vec<Report>, MutantsError> {
+    let (reports, of_others) = sweep::resumed(path, &(0..u64::MAX), build);
     if reports.is_empty() || of_others > 0 {
         return Err(MutantsError::Controls {
             path: path.display().to_string(),
             exe: exe.display().to_string(),
         });
     }
-    Ok(reports.into_iter().map(|report| (report.seed, report)).collect())
+    Ok(reports)
 }
 
 /// Builds these mutants.
@@ -195,35 +287,46 @@ fn build_all<'a>(
     Ok(builds)
 }
 
-fn describe(outcome: &Outcome) -> String {
-    match outcome {
-        Outcome::Found { check, .. } => check.clone(),
-        Outcome::Survived => "SURVIVED".to_owned(),
-        Outcome::Blunt { check, .. } => format!("BLUNT: {check} fires without faults, too"),
-        Outcome::Unlisted { check, .. } => format!("NOT LISTED: {check}"),
-        Outcome::Missed { seed } => format!("MISSED by seed {seed}"),
-    }
+fn score(searches: &[Search<'_>]) -> String {
+    let found = searches.iter().filter(|search| search.status() == Status::Found).count();
+    format!("{found} of {} found", searches.len())
 }
 
-fn print_board(hunter: &Hunter, hunts: &[Hunt], all: &[Mutant], builds: &Builds) {
-    println!("\n{:<32} {:>6} {:>11} {:>8}  found by", "mutant", "seeds", "virtual s", "CPU s");
-    for Hunt { mutant, outcome, seeds, virtual_s, cpu_s, passed_over, .. } in hunts {
-        println!("{mutant:<32} {seeds:>6} {virtual_s:>11.0} {cpu_s:>8.1}  {}", describe(outcome));
-        if !passed_over.is_empty() {
-            println!("    passed over, as they fail without it too: {passed_over:?}");
-        }
-        if let Some(known) = all.iter().find(|known| known.id == *mutant) {
-            println!("    {}", known.symptom);
-        }
-        match outcome {
-            Outcome::Survived | Outcome::Missed { .. } => {}
-            Outcome::Found { seed, check }
-            | Outcome::Blunt { seed, check }
-            | Outcome::Unlisted { seed, check } => {
-                println!("    {}", hunter.again(builds.of(mutant), mutant, check, *seed))
+fn print_board(hunter: &Hunter, searches: &[Search<'_>]) {
+    for search @ Search { mutant, trials, .. } in searches {
+        println!("{}: {} ({} seeds)\n    {}", mutant.id, search.status(), trials.len(), mutant.symptom);
+        let others = trials.iter().filter(|trial| trial.detection().is_none());
+        for Trial { run, outcome, .. } in search.first_detection().into_iter().chain(others) {
+            match outcome {
+                Outcome::Undetected => {}
+                Outcome::FailsAnyway => println!("    {run} fails without it too"),
+                Outcome::Unlisted { check } => {
+                    println!("    {run} fails by a check that is not listed: {check}")
+                }
+                Outcome::Detected { check, .. } | Outcome::Blunt { check } => {
+                    println!("    {check}: {}", hunter.again(mutant, check, run))
+                }
             }
         }
+        if search.status() == Status::Undecided {
+            println!("    finish the search with `norn-sim mutants --update {}`", mutant.id);
+        }
     }
-    let found = hunts.iter().filter(|hunt| matches!(hunt.outcome, Outcome::Found { .. })).count();
-    println!("{found} of {} found", hunts.len());
+    println!("{}", score(searches));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ten_turns_test_every_mutant_once_and_the_quick_ones_each_time() {
+        let mutant = |at: usize| Mutant { id: at.to_string(), quick: at == 3, ..search::tests::mutant("") };
+        let all = Vec::from_iter((0..25).map(mutant));
+        let tested = Vec::from_iter((0..10).flat_map(|turn| quick(&all, &format!("abcdef{turn}0"))));
+        for mutant in &all {
+            let turns = tested.iter().filter(|tested| tested.id == mutant.id).count();
+            assert_eq!(turns, if mutant.quick { 10 } else { 1 }, "{}", mutant.id);
+        }
+    }
 }

@@ -11,7 +11,7 @@
 //! needs: cluster          (optional: seeds with one broker cannot detect it, and are left out)
 //! likelier: full-disk     (with a budget above 300: the focus that raises its odds; see `tape::focus`)
 //! lacks: a check that …   (the same, if no focus suffices: the world or the check that would raise them)
-//! quick: yes              (optional: `--quick` tests this mutant)
+//! quick: yes              (optional: `--quick` tests this mutant for every commit)
 //! build: own              (optional: the bug cannot be enabled by `mutant!`)
 //!
 //! --- a/crates/…
@@ -58,7 +58,7 @@ pub struct Mutant {
 #[derive(Debug, thiserror::Error)]
 pub enum PatchError {
     #[error("{path}: {source}")]
-    Read { path: String, source: io::Error },
+    File { path: String, source: io::Error },
     #[error("{path}: {what}")]
     Header { path: String, what: String },
 }
@@ -66,7 +66,7 @@ pub enum PatchError {
 impl Mutant {
     /// Loads all patches of a directory, sorted by name.
     pub fn load_all(dir: &Path) -> Result<Vec<Self>, PatchError> {
-        let read = |source| PatchError::Read { path: dir.display().to_string(), source };
+        let read = |source| PatchError::File { path: dir.display().to_string(), source };
         let mut paths = vec![];
         for entry in fs::read_dir(dir).map_err(read)? {
             let path = entry.map_err(read)?.path();
@@ -81,7 +81,7 @@ impl Mutant {
     fn load(path: &Path) -> Result<Self, PatchError> {
         let shown = path.display().to_string();
         let text =
-            fs::read_to_string(path).map_err(|source| PatchError::Read { path: shown.clone(), source })?;
+            fs::read_to_string(path).map_err(|source| PatchError::File { path: shown.clone(), source })?;
         Self::parse(path, &text).map_err(|what| PatchError::Header { path: shown, what })
     }
 
@@ -140,10 +140,23 @@ impl Mutant {
         Ok(mutant)
     }
 
+    /// Writes `seed` into the header of the file.
+    pub fn save_seed(&self, seed: u64) -> Result<(), PatchError> {
+        let failed = |source| PatchError::File { path: self.path.display().to_string(), source };
+        let text = fs::read_to_string(&self.path).map_err(failed)?;
+        fs::write(&self.path, with_seed(&text, seed)).map_err(failed)
+    }
+
     /// Whether the header lists this checker or verdict.
     pub fn lists(&self, name: &str) -> bool {
         self.fires.iter().any(|listed| listed == name)
     }
+}
+
+fn with_seed(text: &str, seed: u64) -> String {
+    let (header, diff) = split(text).unwrap_or((text, ""));
+    let kept = header.lines().filter(|line| !line.is_empty() && !line.starts_with("seed:"));
+    format!("{}\nseed: {seed}\n\n{diff}", Vec::from_iter(kept).join("\n"))
 }
 
 fn names(list: &str) -> Vec<String> {
@@ -172,6 +185,11 @@ mod tests {
         assert_eq!((mutant.id.as_str(), mutant.budget, mutant.at_boot), ("m", 7, false));
         assert!(mutant.lists("hang") && mutant.lists("acked-durable") && !mutant.lists("order"));
         assert!(!mutant.at_boot && !mutant.everywhere && !mutant.quick);
+    }
+
+    #[test]
+    fn a_new_seed_replaces_the_old_one() {
+        assert_eq!(with_seed(&with_seed(TEXT, 3), 5), TEXT.replace("budget: 7\n", "budget: 7\nseed: 5\n"));
     }
 
     #[test]

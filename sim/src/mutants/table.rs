@@ -1,103 +1,147 @@
-//! The results of many searches as lines of JSON, and as one table with medians.
+//! The scoreboard: what the trials say about each mutant's odds, in Markdown.
+//!
+//! Seeds are independent, so the number of seeds until a detection has a geometric distribution. Its quantiles follow from the share of
+//! runs that detect the mutant. With `k` detections, their relative error is about `1 / sqrt(k)`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write as _};
-use std::path::Path;
 
-use super::hunt::{Hunt, Outcome};
-use super::patch::Mutant;
+use super::ledger::{Outcome, Trial};
 
 /// How much of a finding a row shows.
-const REPORT_CHARS_MAX: usize = 130;
+const REPORT_CHARS_MAX: usize = 110;
+const HEAD: &str = "| bug | found by | detections | seeds p50 | seeds p95 | virtual s | CPU s | its report |
+| --- | --- | --- | --- | --- | --- | --- | --- |\n";
+const HEAD_OF_TWO: &str = "| bug | detections | seeds p95 | CPU s | then: detections | seeds p95 | CPU s |
+| --- | --- | --- | --- | --- | --- | --- |\n";
 
-/// Adds a line.
-pub fn add(path: &Path, hunt: &Hunt) -> io::Result<()> {
-    let mut file = OpenOptions::new().create(true).append(true).open(path)?;
-    writeln!(file, "{}", serde_json::to_string(hunt).map_err(io::Error::other)?)
+/// The sums over the counted trials of a mutant.
+#[derive(Default)]
+struct Odds {
+    runs: f64,
+    detections: f64,
+    virtual_s: f64,
+    cpu_s: f64,
 }
 
-/// Reads all lines.
-pub fn read(path: &Path) -> io::Result<Vec<Hunt>> {
-    let lines = fs::read_to_string(path)?;
-    lines.lines().map(|line| serde_json::from_str(line).map_err(io::Error::other)).collect()
-}
+impl Odds {
+    fn of(trials: &[&Trial]) -> Self {
+        let mut odds = Self::default();
+        for trial in trials.iter().filter(|trial| trial.is_counted && trial.outcome != Outcome::FailsAnyway) {
+            odds.runs += 1.0;
+            odds.detections += f64::from(trial.detection().is_some());
+            odds.virtual_s += trial.virtual_s;
+            odds.cpu_s += trial.cpu_s;
+        }
+        odds
+    }
 
-/// A table in Markdown with a row for each mutant that was searched for. Of searches from the same seed, the last counts.
-pub fn markdown(mutants: &[Mutant], hunts: &[Hunt]) -> String {
-    let mut by_mutant: BTreeMap<&str, BTreeMap<u64, &Hunt>> = BTreeMap::new();
-    hunts
-        .iter()
-        .for_each(|hunt| _ = by_mutant.entry(&hunt.mutant).or_default().insert(hunt.first_seed, hunt));
-    let mut table =
-        "| bug | found | seeds | most seeds | virtual s | CPU s | checks | its report |\n".to_owned();
-    table += "| --- | --- | --- | --- | --- | --- | --- | --- |\n";
-    for mutant in mutants {
-        if let Some(hunts) = by_mutant.get(mutant.id.as_str()) {
-            writeln!(table, "{}", row(&mutant.id, hunts.values().copied().collect()))
-                .expect("a string takes everything");
+    /// The number of seeds within which this share of all searches ends. Without a detection, as if the next run were one.
+    fn seeds(&self, share: f64) -> f64 {
+        let rate = if self.detections > 0.0 { self.detections / self.runs } else { 1.0 / (self.runs + 1.0) };
+        ((1.0 - share).ln() / (1.0 - rate).ln()).ceil().max(1.0)
+    }
+
+    fn per_detection(&self, sum: f64) -> f64 {
+        sum / self.detections.max(1.0)
+    }
+
+    /// A figure for a cell. Without a detection it is a lower bound, and without a run there is none.
+    fn cell(&self, value: f64) -> String {
+        match (self.runs > 0.0, self.detections > 0.0) {
+            (false, _) => String::new(),
+            (true, false) => format!("> {value:.0}"),
+            (true, true) => format!("{value:.0}"),
         }
     }
-    table
+
+    fn share(&self) -> String {
+        format!("{} of {}", self.detections, self.runs)
+    }
 }
 
-/// The costs are those of the median search. A search without success ranks behind all others, and its seeds are a lower bound.
-fn row(id: &str, mut hunts: Vec<&Hunt>) -> String {
-    hunts.sort_by_key(|hunt| (found_by(hunt).is_none(), hunt.seeds));
-    let (median, worst) = (hunts[hunts.len() / 2], hunts[hunts.len() - 1]);
-    let [seeds, most] = [median, worst]
-        .map(|hunt| format!("{}{}", if found_by(hunt).is_some() { "" } else { "> " }, hunt.seeds));
-    let checks = Vec::from_iter(hunts.iter().filter_map(|hunt| found_by(hunt)));
-    let found = format!("{} of {}", checks.len(), hunts.len());
-    let checks = Vec::from_iter(BTreeSet::from_iter(checks)).join(", ");
-    let finding = &hunts[0].finding;
+fn by_mutant(trials: &[Trial]) -> BTreeMap<&str, Vec<&Trial>> {
+    let mut all: BTreeMap<&str, Vec<&Trial>> = BTreeMap::new();
+    trials.iter().for_each(|trial| all.entry(&trial.mutant).or_default().push(trial));
+    all
+}
+
+/// A row for each mutant. The times are those per detection.
+pub fn board(trials: &[Trial]) -> String {
+    let row = |(id, trials): (&str, Vec<&Trial>)| {
+        let odds = Odds::of(&trials);
+        let detections = Vec::from_iter(trials.iter().filter_map(|trial| trial.detection()));
+        let checks = Vec::from_iter(BTreeSet::from_iter(detections.iter().map(|(check, _)| *check)));
+        let checks = if checks.is_empty() { "not found".to_owned() } else { checks.join(", ") };
+        let times = [odds.virtual_s, odds.cpu_s].map(|sum| odds.per_detection(sum));
+        let cells = [odds.seeds(0.5), odds.seeds(0.95), times[0], times[1]].map(|value| odds.cell(value));
+        let report = detections.first().map_or(String::new(), |(_, finding)| shortened(finding));
+        format!("| `{id}` | {checks} | {} | {} | {report} |\n", odds.share(), cells.join(" | "))
+    };
+    by_mutant(trials).into_iter().map(row).fold(HEAD.to_owned(), |table, row| table + &row)
+}
+
+/// A row for each mutant with counted trials in both ledgers, and the geometric means of the changes.
+pub fn comparison(before: &[Trial], after: &[Trial]) -> String {
+    let (after, mut table, mut changes) = (by_mutant(after), HEAD_OF_TWO.to_owned(), vec![]);
+    for (id, trials) in by_mutant(before) {
+        let both = [Odds::of(&trials), Odds::of(after.get(id).map_or(&[], Vec::as_slice))];
+        if both.iter().any(|odds| odds.runs == 0.0) {
+            continue;
+        }
+        let figures = |odds: &Odds| [odds.seeds(0.95), odds.per_detection(odds.cpu_s)];
+        let cells = both.iter().map(|odds| {
+            format!("{} | {}", odds.share(), figures(odds).map(|value| odds.cell(value)).join(" | "))
+        });
+        table += &format!("| `{id}` | {} |\n", Vec::from_iter(cells).join(" | "));
+        if both.iter().any(|odds| odds.detections > 0.0) {
+            changes.push([0, 1].map(|at| (figures(&both[1])[at] / figures(&both[0])[at]).ln()));
+        }
+    }
+    let count = changes.len();
+    let [seeds, cpu] =
+        [0, 1].map(|at| (changes.iter().map(|change| change[at]).sum::<f64>() / count.max(1) as f64).exp());
+    format!(
+        "{table}\nOver the {count} bugs that either has detected, the second takes {seeds:.2} times the seeds and {cpu:.2} times the \
+         CPU time (geometric means).\n"
+    )
+}
+
+fn shortened(finding: &str) -> String {
     let mut report: String = finding.chars().take(REPORT_CHARS_MAX).collect();
     if report.len() < finding.len() {
         report.push('…');
     }
-    let (report, Hunt { virtual_s, cpu_s, .. }) = (report.replace('|', "\\|"), median);
-    format!("| `{id}` | {found} | {seeds} | {most} | {virtual_s:.0} | {cpu_s:.0} | {checks} | {report} |")
-}
-
-fn found_by(hunt: &Hunt) -> Option<&str> {
-    match &hunt.outcome {
-        Outcome::Found { check, .. } => Some(check),
-        _ => None,
-    }
+    report.replace('|', "\\|")
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::ledger::tests::trial;
     use super::*;
 
-    #[test]
-    fn a_row_has_the_medians_of_all_searches() {
-        let hunt = |seeds: u64| Hunt {
-            mutant: "one".to_owned(),
-            outcome: Outcome::Found { seed: seeds, check: "liveness".to_owned() },
-            seeds,
-            virtual_s: 10.0 * seeds as f64,
-            cpu_s: 0.25 * seeds as f64,
-            passed_over: vec![],
-            first_seed: seeds,
-            finding: format!("{seeds} | wait"),
-        };
-        let text = "mutant: one\nsymptom: it stops\nfires: liveness\n\n--- a/x\n+++ b/x\n@@ -1 +1 @@\n-a\n+mutant!(\"one\")\n";
-        let mutant = Mutant::parse(Path::new("one.patch"), text).unwrap();
-        let survived = Hunt { outcome: Outcome::Survived, ..hunt(2) };
-        let table = markdown(&[mutant], &[survived, hunt(4), hunt(1), hunt(1)]);
-        assert_eq!(
-            table.lines().last(),
-            Some("| `one` | 2 of 3 | 4 | > 2 | 40 | 1 | liveness | 1 \\| wait |")
-        );
+    /// 40 trials, of which one in `period` detects the mutant.
+    fn trials(period: u64) -> Vec<Trial> {
+        (1..=40).map(|seed| trial(seed, seed % period == 0)).collect()
     }
 
     #[test]
-    fn a_line_reads_back() {
-        let line = r#"{"mutant":"m","outcome":"survived","seeds":3,"virtual_s":1.5,"cpu_s":2.0,"passed_over":[7],"first_seed":1,"finding":""}"#;
-        let hunt: Hunt = serde_json::from_str(line).unwrap();
-        assert_eq!((hunt.outcome.clone(), &hunt.passed_over[..]), (Outcome::Survived, &[7][..]));
-        assert_eq!(serde_json::to_string(&hunt).unwrap(), line);
+    fn the_quantiles_are_those_of_a_geometric_distribution() {
+        let row = |period| board(&trials(period)).lines().last().unwrap().to_owned();
+        assert_eq!(row(10), "| `m` | order | 4 of 40 | 7 | 29 | 1000 | 20 | 10 \\| late |");
+        assert_eq!(row(1), "| `m` | order | 40 of 40 | 1 | 1 | 100 | 2 | 1 \\| late |");
+        assert_eq!(row(99), "| `m` | not found | 0 of 40 | > 29 | > 122 | > 4000 | > 80 |  |");
+    }
+
+    #[test]
+    fn the_seed_in_the_header_finds_a_mutant_but_says_nothing_of_its_odds() {
+        let table = board(&[Trial { is_counted: false, ..trial(7, true) }]);
+        assert_eq!(table.lines().last(), Some("| `m` | order | 0 of 0 |  |  |  |  | 7 \\| late |"));
+    }
+
+    #[test]
+    fn two_ledgers_are_compared() {
+        let table = comparison(&trials(10), &trials(5));
+        assert!(table.contains("| `m` | 4 of 40 | 29 | 20 | 8 of 40 | 14 | 10 |"), "{table}");
+        assert!(table.contains("0.48 times the seeds and 0.50 times the CPU"), "{table}");
     }
 }

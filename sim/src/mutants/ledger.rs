@@ -1,0 +1,92 @@
+//! The runs with mutants as lines of JSON. The board is computed from them, and a later call goes on where they end.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write as _};
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::report::RunId;
+
+/// What a run says about its mutant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "outcome", rename_all = "kebab-case")]
+pub enum Outcome {
+    /// The run has passed, or has failed only by checks that do not suffice.
+    Undetected,
+    /// A listed check has failed. `finding` is the first line of its report.
+    Detected { check: String, finding: String },
+    /// Only checks have failed that the header does not list.
+    Unlisted { check: String },
+    /// The mutant fails without faults too, so it proves nothing.
+    Blunt { check: String },
+    /// The run fails without the mutant too.
+    FailsAnyway,
+}
+
+/// One run with a mutant.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Trial {
+    /// The binary's identity; see [`crate::sweep::build::id`].
+    pub build: String,
+    pub mutant: String,
+    #[serde(flatten)]
+    pub run: RunId,
+    /// Whether the run counts for the odds. The seed in a header does not, since it is known to detect the mutant.
+    pub is_counted: bool,
+    #[serde(flatten)]
+    pub outcome: Outcome,
+    pub virtual_s: f64,
+    pub cpu_s: f64,
+}
+
+impl Trial {
+    /// The check that has detected the mutant, and its finding.
+    pub fn detection(&self) -> Option<(&str, &str)> {
+        match &self.outcome {
+            Outcome::Detected { check, finding } => Some((check, finding)),
+            _ => None,
+        }
+    }
+}
+
+/// Adds a line.
+pub fn add(path: &Path, trial: &Trial) -> io::Result<()> {
+    let line = serde_json::to_string(trial).map_err(io::Error::other)? + "\n";
+    OpenOptions::new().create(true).append(true).open(path)?.write_all(line.as_bytes())
+}
+
+/// Reads all lines.
+pub fn read(path: &Path) -> io::Result<Vec<Trial>> {
+    let lines = fs::read_to_string(path)?;
+    lines.lines().map(|line| serde_json::from_str(line).map_err(io::Error::other)).collect()
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// A counted run of the mutant `m`.
+    pub fn trial(seed: u64, is_detected: bool) -> Trial {
+        let detected = Outcome::Detected { check: "order".to_owned(), finding: format!("{seed} | late") };
+        Trial {
+            build: "b".to_owned(),
+            mutant: "m".to_owned(),
+            run: seed.into(),
+            is_counted: true,
+            outcome: if is_detected { detected } else { Outcome::Undetected },
+            virtual_s: 100.0,
+            cpu_s: 2.0,
+        }
+    }
+
+    #[test]
+    fn trials_read_back() {
+        let path = std::env::temp_dir().join(format!("norn-sim-ledger-{}.json", std::process::id()));
+        let mut trials = [trial(1, false), trial(2, true)];
+        trials[1].run.fork = "9000/7".parse().ok();
+        trials.iter().for_each(|trial| add(&path, trial).unwrap());
+        assert_eq!(read(&path).unwrap(), trials);
+        fs::remove_file(path).unwrap();
+    }
+}

@@ -1,0 +1,187 @@
+//! Decides which runs a mutant needs, and what they add up to. Pure.
+//!
+//! The seed in the mutant's header comes first, and usually detects it. The counted runs follow. They go on until the mutant is found or
+//! its budget is spent, and until there are as many detections as an estimate of its odds was asked for.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use super::ledger::{Outcome, Trial};
+use super::patch::Mutant;
+use crate::report::RunId;
+use crate::tape::broker_count;
+
+/// A mutant that is not found yet gets so many times the time of the others.
+const UNFOUND_WEIGHT: f64 = 4.0;
+
+/// The state of a search.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Status {
+    Found,
+    /// The search was stopped before its budget was spent.
+    Undecided,
+    /// No run of the budget has detected the mutant.
+    Survived,
+    /// The mutant fails without faults too.
+    Blunt,
+    /// Every run must detect the mutant, and this one did not.
+    Missed(RunId),
+}
+
+impl fmt::Display for Status {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Found => write!(f, "found"),
+            Self::Undecided => write!(f, "undecided"),
+            Self::Survived => write!(f, "SURVIVED"),
+            Self::Blunt => write!(f, "BLUNT: it fails without faults too"),
+            Self::Missed(run) => write!(f, "MISSED by {run}"),
+        }
+    }
+}
+
+/// The search for one mutant.
+pub struct Search<'a> {
+    pub mutant: &'a Mutant,
+    pub trials: Vec<Trial>,
+    /// The runs to count, in their order.
+    runs: Vec<RunId>,
+    /// The number of counted detections to aim for.
+    detections: usize,
+    /// The runs that have ended or are under way, each with whether it counts.
+    begun: BTreeSet<(RunId, bool)>,
+    /// The real time that this call has spent on the mutant, in seconds.
+    spent_s: f64,
+}
+
+impl<'a> Search<'a> {
+    /// A search through the first `budget` of the `runs` that suit the mutant. It goes on after `trials`.
+    pub fn new(
+        mutant: &'a Mutant,
+        runs: impl Iterator<Item = RunId>,
+        budget: u64,
+        detections: usize,
+        trials: Vec<Trial>,
+    ) -> Self {
+        let runs = runs.filter(|run| !mutant.needs_cluster || broker_count(run.seed) > 1);
+        let begun = trials.iter().map(|trial| (trial.run.clone(), trial.is_counted)).collect();
+        Self { mutant, trials, runs: runs.take(budget as usize).collect(), detections, begun, spent_s: 0.0 }
+    }
+
+    /// The next run, and whether it counts.
+    pub fn next(&self) -> Option<(RunId, bool)> {
+        let header = self.mutant.seed.map(RunId::from).filter(|run| self.runs.contains(run));
+        if let Some(run) = header.filter(|_| !self.mutant.everywhere) {
+            if !self.trials.iter().any(|trial| trial.run == run)
+                && !self.begun.contains(&(run.clone(), false))
+            {
+                return Some((run, false));
+            }
+        }
+        let counted = self.trials.iter().filter(|trial| trial.is_counted).filter_map(Trial::detection);
+        let goes_on = match self.status() {
+            Status::Undecided => true,
+            Status::Found => counted.count() < self.detections,
+            Status::Survived | Status::Blunt | Status::Missed(_) => false,
+        };
+        let mut left =
+            self.runs.iter().map(|run| (run.clone(), true)).filter(|run| !self.begun.contains(run));
+        left.find(|_| goes_on)
+    }
+
+    /// Takes note that a run of [`Self::next`] is under way.
+    pub fn begin(&mut self, run: &(RunId, bool)) {
+        self.begun.insert(run.clone());
+    }
+
+    /// Takes note of a run that took `wall_s` seconds.
+    pub fn end(&mut self, trial: Trial, wall_s: f64) {
+        self.trials.push(trial);
+        self.spent_s += wall_s;
+    }
+
+    /// The search with the lowest rank runs next. So a limit on the time cuts off the rare mutants' odds, and not the last mutants.
+    pub fn rank(&self) -> (usize, f64) {
+        let under_way = self.begun.len().saturating_sub(self.trials.len());
+        (under_way, self.spent_s / if self.first_detection().is_some() { 1.0 } else { UNFOUND_WEIGHT })
+    }
+
+    /// The trial that has detected the mutant with the lowest seed.
+    pub fn first_detection(&self) -> Option<&Trial> {
+        self.trials.iter().filter(|trial| trial.detection().is_some()).min_by_key(|trial| &trial.run)
+    }
+
+    /// What the trials so far add up to.
+    pub fn status(&self) -> Status {
+        if self.trials.iter().any(|trial| matches!(trial.outcome, Outcome::Blunt { .. })) {
+            return Status::Blunt;
+        }
+        let misses = |trial: &&Trial| trial.detection().is_none() && trial.outcome != Outcome::FailsAnyway;
+        if let Some(trial) = self.trials.iter().filter(|_| self.mutant.everywhere).find(misses) {
+            return Status::Missed(trial.run.clone());
+        }
+        let is_spent = self.trials.iter().filter(|trial| trial.is_counted).count() >= self.runs.len();
+        match (self.first_detection().is_some(), is_spent) {
+            (true, _) if is_spent || !self.mutant.everywhere => Status::Found,
+            (false, true) => Status::Survived,
+            _ => Status::Undecided,
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use std::path::Path;
+
+    use super::super::ledger::tests::trial;
+    use super::*;
+
+    /// The mutant `m` with these further lines in its header.
+    pub fn mutant(header: &str) -> Mutant {
+        let text = format!("mutant: m\nsymptom: s\nfires: order\n{header}\n\n--- a/x\n+++ b/x\n-a\n+b\n");
+        Mutant::parse(Path::new("m.patch"), &text).unwrap()
+    }
+
+    /// The seeds that a search with a budget of 5 runs after `done`, and its result.
+    fn search(header: &str, detections: usize, detecting: &[u64], done: Vec<Trial>) -> (Vec<u64>, Status) {
+        let (mutant, mut seeds) = (mutant(header), vec![]);
+        let mut search = Search::new(&mutant, (1..).map(RunId::from), 5, detections, done);
+        while let Some(next) = search.next() {
+            search.begin(&next);
+            let (seed, is_counted) = (next.0.seed, next.1);
+            search.end(Trial { is_counted, ..trial(seed, detecting.contains(&seed)) }, 1.0);
+            seeds.push(seed);
+        }
+        (seeds, search.status())
+    }
+
+    #[test]
+    fn the_seed_in_the_header_saves_a_search_only_if_it_still_detects() {
+        assert_eq!(search("seed: 4", 0, &[2, 4], vec![]), (vec![4], Status::Found));
+        assert_eq!(search("seed: 4", 0, &[2], vec![]), (vec![4, 1, 2], Status::Found));
+        assert_eq!(search("seed: 6", 0, &[6], vec![]), (vec![1, 2, 3, 4, 5], Status::Survived));
+    }
+
+    #[test]
+    fn the_seed_in_the_header_is_no_counted_detection() {
+        assert_eq!(search("seed: 4", 2, &[1, 3, 4], vec![]), (vec![4, 1, 2, 3], Status::Found));
+    }
+
+    #[test]
+    fn a_search_goes_on_after_earlier_trials() {
+        assert_eq!(search("seed: 1", 2, &[1, 4], vec![trial(1, true), trial(3, false)]).0, [2, 4]);
+    }
+
+    #[test]
+    fn a_mutant_of_every_seed_must_be_detected_in_each() {
+        let every = |detecting: &[u64]| search("found: in every seed", 0, detecting, vec![]);
+        assert_eq!(every(&[1, 2, 3, 4, 5]), (vec![1, 2, 3, 4, 5], Status::Found));
+        assert_eq!(every(&[1, 3, 4, 5]), (vec![1, 2], Status::Missed(2.into())));
+    }
+
+    #[test]
+    fn a_blunt_mutant_is_not_searched_for() {
+        let blunt = Trial { outcome: Outcome::Blunt { check: "order".to_owned() }, ..trial(1, false) };
+        assert_eq!(search("", 2, &[2], vec![blunt]), (vec![], Status::Blunt));
+    }
+}
