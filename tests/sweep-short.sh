@@ -9,8 +9,9 @@ jobs=${JOBS:-$(nproc)}
 commit=$(git rev-parse HEAD 2>/dev/null || echo 0)
 first=$(( 0x$(printf '%s' "${commit:0:7}") * 1000 ))
 
-results=$(mktemp -d)
-trap 'rm -r "$results"' EXIT
+# The results stay, so that CI can make pages of the failures.
+results=target/sweep
+rm -rf "$results" && mkdir -p "$results"
 
 "$sim" sweep --seeds 1..101 --jobs "$jobs" --json "$results/fixed.json"
 echo "seeds of commit $commit"

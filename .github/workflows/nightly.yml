@@ -30,6 +30,7 @@ jobs:
       matrix:
         shard: [1, 2, 3, 4, 5, 6, 7, 8]
     steps:
+      - uses: actions/checkout@v4
       - uses: actions/download-artifact@v4
         with:
           name: norn-sim
@@ -40,10 +41,7 @@ jobs:
           ./norn-sim sweep --seeds "$first..$((first + SEEDS))" --shard ${{ matrix.shard }}/8 --json sweep-${{ matrix.shard }}.json
       - name: pages of failed seeds
         if: failure()
-        run: |
-          jq -r 'select(.seed and .verdict != "pass") | .seed' sweep-*.json | head -5 | while read -r seed; do
-            ./norn-sim report --seed "$seed" -o "seed-$seed.html" || true
-          done
+        run: tests/failure-pages.sh ./norn-sim . sweep-*.json
       - uses: actions/upload-artifact@v4
         if: always()
         with:
@@ -57,6 +55,12 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: make sim-coverage
+  board:
+    runs-on: ubuntu-latest
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+      - run: make board && cat target/mutants/board.md >> "$GITHUB_STEP_SUMMARY"
   model-mutants:
     runs-on: ubuntu-latest
     timeout-minutes: 60
@@ -73,6 +77,11 @@ jobs:
           merge-multiple: true
       - run: |
           chmod +x norn-sim
-          ./norn-sim merge sweep-*.json | tee -a "$GITHUB_STEP_SUMMARY"
+          ./norn-sim merge sweep-*.json --badge badge.json | tee -a "$GITHUB_STEP_SUMMARY"
           exit "${PIPESTATUS[0]}"
         shell: bash
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with:
+          name: badge
+          path: badge.json

@@ -13,3 +13,12 @@ jobs:
       # The tests of link faults make network namespaces of their own.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: make test
+      - name: pages of failed seeds
+        if: failure() && hashFiles('target/sweep/*.json') != ''
+        run: tests/failure-pages.sh target/sim/release/norn-sim target/sweep target/sweep/*.json
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: sweep
+          path: target/sweep
+          if-no-files-found: ignore
