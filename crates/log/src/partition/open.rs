@@ -112,10 +112,11 @@ impl LogOpener {
         let files = self.replace_missing(&entries, files, start).await?;
         self.remove_indexes_without_segment(&entries, &files).await?;
 
+        let recorded = self.recorded_epochs(&epochs);
         let mut segments: Vec<RecoveredSegment> = Vec::new();
         for (at, &(base, len)) in files.iter().enumerate() {
             let next = files.get(at + 1).map(|(next, _)| *next);
-            let recovery = SegmentRecovery { open: &self.open, report: &mut self.report };
+            let recovery = SegmentRecovery { open: &self.open, epochs: &recorded, report: &mut self.report };
             let recovered = recovery.segment(base, len, next).await?;
             let reached = recovered.segment.next_offset();
             segments.push(recovered);
@@ -137,6 +138,18 @@ impl LogOpener {
             log.recover_epochs(epochs, &self.open.epochs, self.open.is_journal_corrupt).await?;
         self.report.high_watermark = self.open.high_watermark;
         Ok((log, self.report))
+    }
+
+    /// The epochs according to the checkpoint file and the journal. None are known if either has lost something.
+    fn recorded_epochs(&self, stored: &Stored<EpochCache>) -> EpochCache {
+        let OpenLog { epochs: changes, is_journal_corrupt, .. } = &self.open;
+        let mut epochs = match stored {
+            Stored::Valid(epochs) if !is_journal_corrupt => epochs.clone(),
+            Stored::Missing if !is_journal_corrupt && changes.replaces_file() => EpochCache::default(),
+            Stored::Valid(_) | Stored::Missing | Stored::Corrupt => return EpochCache::default(),
+        };
+        changes.apply(&mut epochs);
+        epochs
     }
 
     /// Removes the last segments with their indexes, which a new segment at the same offset would take for its own.

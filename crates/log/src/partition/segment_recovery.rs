@@ -12,6 +12,7 @@ use norn_env::disk::{File, Open};
 use norn_protocol::types::Offset;
 
 use super::open::{LastShutdown, OpenLog, Recovered};
+use crate::epoch_cache::EpochCache;
 use crate::error::{none_if_missing, LogError};
 use crate::segment::index::{self, Seal, SEAL_LEN};
 use crate::segment::recovery_scan::{recovery_scan, CorruptRange, KnownState, ScanResult};
@@ -36,6 +37,8 @@ pub(super) struct RecoveredSegment {
 /// Recovers the segments of one log.
 pub(super) struct SegmentRecovery<'a> {
     pub open: &'a OpenLog,
+    /// The log's recorded epochs; empty if they are unknown.
+    pub epochs: &'a EpochCache,
     pub report: &'a mut Recovered,
 }
 
@@ -146,13 +149,11 @@ impl SegmentRecovery<'_> {
             begins && !was_flushed && u64::from(e.position) < len && base.plus(i64::from(e.delta)) <= flushed
         });
         let from_start = stored.is_empty();
-        let mut scanned =
-            recovery_scan(&file, base, len, KnownState { entries: stored, flushed, bound }, interval).await?;
+        let known = |entries| KnownState { entries, flushed, bound, epochs: self.epochs };
+        let mut scanned = recovery_scan(&file, base, len, known(stored), interval).await?;
         if !from_start && (!scanned.corrupt.is_empty() || scanned.scanned == 0) {
             // The index may be wrong instead of the segment.
-            scanned =
-                recovery_scan(&file, base, len, KnownState { entries: Vec::new(), flushed, bound }, interval)
-                    .await?;
+            scanned = recovery_scan(&file, base, len, known(Vec::new()), interval).await?;
         }
         self.report.scanned_bytes += scanned.scanned;
         let ScanResult { entries, size, next: reached, max_ts, verified_from, lost_tail, corrupt, .. } =

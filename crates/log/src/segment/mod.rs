@@ -241,7 +241,9 @@ impl Segment {
         let entries = match stored {
             Some(entries) => entries,
             None => {
-                let known = KnownState { entries: Vec::new(), flushed: Offset(i64::MAX), bound: next };
+                let epochs = &Default::default();
+                let known =
+                    KnownState { entries: Vec::new(), flushed: Offset(i64::MAX), bound: next, epochs };
                 recovery_scan(&self.file, self.base, size, known, self.interval).await?.entries
             }
         };

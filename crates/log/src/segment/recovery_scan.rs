@@ -12,7 +12,8 @@ use norn_protocol::types::Offset;
 use super::batch_scanner::{BatchScanner, Next, CHUNK_LONG};
 use super::entry;
 use super::index::Entry;
-use super::validation::Check;
+use super::validation::{is_torn_epoch, Check};
+use crate::epoch_cache::EpochCache;
 
 /// Offsets below the flushed offset whose records are corrupt on this disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,13 +31,15 @@ pub struct CorruptRange {
 }
 
 /// What is known of the segment before the scan.
-pub(crate) struct KnownState {
+pub(crate) struct KnownState<'a> {
     /// Index entries that are valid. The scan begins at the last.
     pub entries: Vec<Entry>,
     /// Records below this offset were durable.
     pub flushed: Offset,
     /// Base offset of the next segment, which all offsets of this one lie below; `i64::MAX` if there is none.
     pub bound: Offset,
+    /// The epochs that the batches were written with; empty if they are unknown.
+    pub epochs: &'a EpochCache,
 }
 
 /// The segment as the scan found it.
@@ -72,6 +75,7 @@ struct RecoveryScan<'a> {
     len: u64,
     flushed: Offset,
     bound: Offset,
+    epochs: &'a EpochCache,
     /// Bytes between two index entries.
     interval: u32,
     result: ScanResult,
@@ -89,10 +93,10 @@ pub(crate) async fn recovery_scan(
     file: &File,
     base: Offset,
     len: u64,
-    known: KnownState,
+    known: KnownState<'_>,
     interval: u32,
 ) -> io::Result<ScanResult> {
-    let KnownState { mut entries, flushed, bound } = known;
+    let KnownState { mut entries, flushed, bound, epochs } = known;
     let (from, first, max_ts) = match entries.pop() {
         Some(e) => (u64::from(e.position), base.plus(i64::from(e.delta)), e.max_ts_before),
         None => (0, base, -1),
@@ -116,6 +120,7 @@ pub(crate) async fn recovery_scan(
         len,
         flushed,
         bound,
+        epochs,
         interval,
         result,
         needs_entry,
@@ -139,6 +144,11 @@ impl RecoveryScan<'_> {
             false => (Check::Header, self.flushed.min(self.bound)),
         };
         match self.scanner.next_below(ceiling, check).await? {
+            // The CRC of this batch confirms its position, so the batch before it needs no second look.
+            Next::Batch { header, .. } if expected >= self.flushed && self.has_torn_epoch(&header) => {
+                self.result.next = expected;
+                return Ok(true);
+            }
             Next::Batch { header, .. } => self.add(position, &header, verifies),
             Next::Corrupt | Next::End if !verifies || self.unverified.is_some() => {
                 self.verify_again(position)
@@ -150,6 +160,12 @@ impl RecoveryScan<'_> {
             found => return self.skip_corrupt(found, position, expected).await,
         }
         Ok(false)
+    }
+
+    fn has_torn_epoch(&self, header: &BatchHeader) -> bool {
+        self.epochs
+            .epoch_at(header.base_offset)
+            .is_some_and(|epoch| is_torn_epoch(header.leader_epoch, epoch))
     }
 
     /// Reports the corrupt range that begins at `position`. Returns whether the log ends with it.

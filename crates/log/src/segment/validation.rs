@@ -2,7 +2,7 @@
 //! corruption. Pure.
 
 use norn_protocol::batch::{verify_crc, BatchHeader, HEADER_LEN};
-use norn_protocol::types::Offset;
+use norn_protocol::types::{LeaderEpoch, Offset};
 
 use crate::epoch_cache::EpochCache;
 
@@ -58,6 +58,13 @@ pub fn validate(bytes: &[u8], remaining: u64, expected: Offset, check: Check<'_>
     }
 }
 
+/// Whether a batch has the epoch `found` because bytes of the `expected` one were never written, and read as zeros. No CRC covers the
+/// epoch. Any other difference may be the error of an outdated epoch cache, and is no reason to end a log.
+pub fn is_torn_epoch(found: LeaderEpoch, expected: LeaderEpoch) -> bool {
+    let mut bytes = found.0.to_be_bytes().into_iter().zip(expected.0.to_be_bytes());
+    found != expected && bytes.all(|(found, expected)| found == expected || found == 0)
+}
+
 /// The length of the valid batches that `bytes` begin with, and the offset after them. `expected` is the offset of the
 /// first.
 pub fn valid_prefix(bytes: &[u8], expected: Offset, check: Check<'_>) -> (usize, Offset) {
@@ -93,7 +100,6 @@ pub fn next_resync_point(
 mod tests {
     use super::*;
     use crate::testing::batch_at;
-    use norn_protocol::types::LeaderEpoch;
     use proptest::prelude::*;
 
     #[test]
@@ -113,6 +119,15 @@ mod tests {
             Validity::NeedsBytes(bytes.len())
         );
         assert_eq!(validate(&bytes[..70], 70, Offset(7), Check::Header), Validity::Corrupt);
+    }
+
+    #[test]
+    fn only_zeros_in_place_of_its_bytes_tear_an_epoch() {
+        let is_torn = |found| is_torn_epoch(LeaderEpoch(found), LeaderEpoch(0x0102));
+        assert_eq!(
+            [0, 0x0100, 0x0002, 0x0102, 0x0101, 0x0103].map(is_torn),
+            [true, true, true, false, false, false]
+        );
     }
 
     #[test]

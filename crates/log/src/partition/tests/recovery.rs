@@ -118,6 +118,24 @@ fn a_torn_tail_is_truncated_and_all_durable_records_stay() {
 }
 
 #[test]
+fn a_batch_with_a_torn_epoch_is_truncated() {
+    run(|root| async move {
+        let (mut log, _) = open(&root, &small(), None).await;
+        append_synced(&mut log, 2, 60, 14).await;
+        let size = log.segments[0].size() as usize;
+        append(&mut log, 2, 60, 14).await;
+        log.save_epochs().await.unwrap();
+        drop(log);
+        let mut bytes = read_raw(&root, &segment_name(0)).await;
+        assert_eq!(std::mem::take(&mut bytes[size + 15]), 14);
+        write_raw(&root, &segment_name(0), bytes).await;
+        let (log, _) = open(&root, &small(), Some(2)).await;
+        assert_eq!(log.end().0, 2);
+        assert_eq!(offsets_from(&log, 0, 500).await, [0, 1]);
+    });
+}
+
+#[test]
 fn zeros_after_the_flushed_offset_are_truncated() {
     run(|root| async move {
         let log = filled(&root, 5).await;
