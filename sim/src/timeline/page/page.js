@@ -12,6 +12,8 @@ const ROW = 18, STEPS = 90, LINE = 18;
 const MESSAGES_MAX = 1500;
 /// A message that took longer is drawn as late.
 const LATE = 50_000;
+/// The page of a failure opens so long before the first time that its finding names.
+const LEAD = 4_000_000;
 
 run.requests.sort((a, b) => a[1] - b[1]);
 
@@ -30,6 +32,10 @@ function readAddress() {
   view.partition = kept.get('partition') || namedPartition() || Object.keys(run.partitions)[0] || '';
   const [at, lane] = (kept.get('at') || '').split('@');
   if (at && Number(at) >= 0) Object.assign(view, { at: Number(at), lane: lane && lane in run.lanes ? Number(lane) : null });
+  if (!location.hash && contradiction.length) {
+    const [first, last] = [Math.min(...contradiction), Math.max(...contradiction)];
+    Object.assign(view, { from: Math.max(0, first - LEAD), to: Math.min(run.end, last + LEAD / 4), at: first });
+  }
 }
 
 function keepAddress() {
