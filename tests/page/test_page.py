@@ -66,6 +66,20 @@ def test_recording_changes_nothing(page):
     assert "hash=" in result and result in Path(page.removeprefix("file://")).read_text()
 
 
+def test_a_fork_repeats_its_seed_up_to_its_time():
+    """Each run has a process of its own, as in a sweep: later runs in one process differ from the first."""
+
+    def log(*fork):
+        command = [SIM, "replay", "--seed", "5", "--trace", "norn_broker=debug", *fork]
+        ran = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120)
+        return [line for line in ran.stdout.splitlines() if " DEBUG " in line]
+
+    seed, fork = log(), log("--fork", "11500/1")
+    parted = next(ours for ours, theirs in zip(fork, seed) if ours != theirs)
+    assert 11.5 <= float(parted.split("s")[0]) < 13
+    assert fork == log("--fork", "11500/1") != log("--fork", "11500/2")
+
+
 def test_the_page_needs_no_other_file(page):
     content = Path(page.removeprefix("file://")).read_text()
     for part in ('src="', "<link", "@import"):

@@ -171,23 +171,14 @@ fn removing_parts_of_a_tape_does_not_change_other_random_streams() {
 }
 
 #[test]
-fn a_fork_repeats_its_seed_up_to_a_probe_and_strikes_there() {
+fn a_fork_at_the_moment_of_a_probe_strikes_there() {
     let mut tape = with_faults(empty(5), vec![Fault::Kill { broker: 0, down_ms: 500 }]);
     tape.world.phases.chaos_ms = 10_000;
     let (parent, probe) = (passes(tape.clone()), "broker started");
     let at_ms = parent.moments[probe];
     assert!((4_000..6_000).contains(&(at_ms - tape.world.phases.chaos().start)), "{at_ms}");
-    let forked = |salt, aim: Option<&str>| {
-        let mut tape = tape.clone();
-        Fork { reseed: Reseed { at_ms, salt }, aim: aim.map(str::to_owned) }.apply(&mut tape);
-        tape
-    };
-    let until = Some(Duration::from_millis(at_ms - 1));
-    let before = |tape| run(tape, RunOptions { until, ..RunOptions::default() }).hash;
-    assert_eq!(before(forked(1, None)), before(tape.clone()));
-    let hashes = [1, 1, 2].map(|salt| passes(forked(salt, None)).hash);
-    assert!(hashes[0] == hashes[1] && hashes[0] != hashes[2] && hashes[0] != parent.hash);
-    assert_eq!(passes(forked(1, Some(probe))).faults.get("at-probe"), Some(&1));
+    Fork { reseed: Reseed { at_ms, salt: 1 }, aim: Some(probe.to_owned()) }.apply(&mut tape);
+    assert_eq!(passes(tape).faults.get("at-probe"), Some(&1));
 }
 
 #[test]
