@@ -20,7 +20,7 @@ use crate::segment::Segment;
 const RUNS_MAX: usize = 4000;
 
 impl PartitionLog {
-    /// Recovers the epochs. Returns whether they had to be read from the batches.
+    /// Recovers the epochs. `stored` has the `changes` applied, if it is valid. Returns whether they had to be read from the batches.
     ///
     /// A corrupt journal may have lost any change of the epochs, not only the last. So all are compared with the batches then.
     pub(super) async fn recover_epochs(
@@ -30,18 +30,16 @@ impl PartitionLog {
         is_journal_corrupt: bool,
     ) -> Result<bool, LogError> {
         let is_empty = self.segments.iter().all(|s| s.size() == 0);
-        let mut cache = match stored {
+        let cache = match stored {
             Stored::Valid(cache) => Some(cache),
-            Stored::Missing if changes.replaces_file() => Some(EpochCache::default()),
             Stored::Missing if is_empty => {
                 self.epochs_file_missing = true;
-                Some(EpochCache::default())
+                let mut cache = EpochCache::default();
+                changes.apply(&mut cache);
+                Some(cache)
             }
             Stored::Missing | Stored::Corrupt => None,
         };
-        if let Some(cache) = &mut cache {
-            changes.apply(cache);
-        }
         let (mut cache, from_records) = match cache {
             Some(cache) if !is_journal_corrupt => (cache, false),
             stored => {

@@ -103,20 +103,20 @@ impl LogOpener {
         let files: Vec<(Offset, u64)> =
             entries.iter().filter_map(|e| Some((parse_name(&e.name, LOG_SUFFIX)?, e.len))).collect();
         let exists = |name: &str| entries.iter().any(|e| e.name == name);
-        let epochs = match exists(EPOCHS_FILE) && !self.open.epochs.replaces_file() {
-            true => self.stored_epochs().await?,
-            false => Stored::Missing,
-        };
+        let epochs = self.recorded_epochs(exists(EPOCHS_FILE)).await?;
         let start = if exists(START_FILE) { self.stored_start().await? } else { Offset::ZERO };
         let files = self.remove_reappeared(files, start).await?;
         let files = self.replace_missing(&entries, files, start).await?;
         self.remove_indexes_without_segment(&entries, &files).await?;
 
-        let recorded = self.recorded_epochs(&epochs);
+        let trusted = match &epochs {
+            Stored::Valid(epochs) if !self.open.is_journal_corrupt => epochs,
+            Stored::Valid(_) | Stored::Missing | Stored::Corrupt => &EpochCache::default(),
+        };
         let mut segments: Vec<RecoveredSegment> = Vec::new();
         for (at, &(base, len)) in files.iter().enumerate() {
             let next = files.get(at + 1).map(|(next, _)| *next);
-            let recovery = SegmentRecovery { open: &self.open, epochs: &recorded, report: &mut self.report };
+            let recovery = SegmentRecovery { open: &self.open, epochs: trusted, report: &mut self.report };
             let recovered = recovery.segment(base, len, next).await?;
             let reached = recovered.segment.next_offset();
             segments.push(recovered);
@@ -138,18 +138,6 @@ impl LogOpener {
             log.recover_epochs(epochs, &self.open.epochs, self.open.is_journal_corrupt).await?;
         self.report.high_watermark = self.open.high_watermark;
         Ok((log, self.report))
-    }
-
-    /// The epochs according to the checkpoint file and the journal. None are known if either has lost something.
-    fn recorded_epochs(&self, stored: &Stored<EpochCache>) -> EpochCache {
-        let OpenLog { epochs: changes, is_journal_corrupt, .. } = &self.open;
-        let mut epochs = match stored {
-            Stored::Valid(epochs) if !is_journal_corrupt => epochs.clone(),
-            Stored::Missing if !is_journal_corrupt && changes.replaces_file() => EpochCache::default(),
-            Stored::Valid(_) | Stored::Missing | Stored::Corrupt => return EpochCache::default(),
-        };
-        changes.apply(&mut epochs);
-        epochs
     }
 
     /// Removes the last segments with their indexes, which a new segment at the same offset would take for its own.
@@ -272,14 +260,25 @@ impl LogOpener {
         Ok(entries)
     }
 
-    async fn stored_epochs(&self) -> Result<Stored<EpochCache>, LogError> {
-        let OpenLog { disk, dir, .. } = &self.open;
-        let found = checkpoint_file::read(disk, dir, EPOCHS_FILE).await;
-        Ok(match found.map_err(LogError::io("read the epochs of", &**dir))? {
-            Found::Missing => Stored::Missing,
-            Found::Corrupt => Stored::Corrupt,
-            Found::Body(text) => EpochCache::decode(&text).map_or(Stored::Corrupt, Stored::Valid),
-        })
+    /// The epochs according to the checkpoint file and the journal.
+    async fn recorded_epochs(&self, has_file: bool) -> Result<Stored<EpochCache>, LogError> {
+        let OpenLog { disk, dir, epochs: changes, .. } = &self.open;
+        let mut epochs = if changes.replaces_file() {
+            Stored::Valid(EpochCache::default())
+        } else if has_file {
+            let found = checkpoint_file::read(disk, dir, EPOCHS_FILE).await;
+            match found.map_err(LogError::io("read the epochs of", &**dir))? {
+                Found::Missing => Stored::Missing,
+                Found::Corrupt => Stored::Corrupt,
+                Found::Body(text) => EpochCache::decode(&text).map_or(Stored::Corrupt, Stored::Valid),
+            }
+        } else {
+            Stored::Missing
+        };
+        if let Stored::Valid(epochs) = &mut epochs {
+            changes.apply(epochs);
+        }
+        Ok(epochs)
     }
 
     /// Removes segments that lie before the log start offset: they had been removed, and a power loss has brought

@@ -117,21 +117,45 @@ fn a_torn_tail_is_truncated_and_all_durable_records_stay() {
     });
 }
 
+/// Writes two batches of two records, and zeroes the epoch of the second.
+async fn tear_last_epoch(root: &Path) {
+    let (mut log, _) = open(root, &small(), None).await;
+    append_synced(&mut log, 2, 60, 14).await;
+    let size = log.segments[0].size() as usize;
+    append(&mut log, 2, 60, 14).await;
+    log.save_epochs().await.unwrap();
+    drop(log);
+    let mut bytes = read_raw(root, &segment_name(0)).await;
+    assert_eq!(std::mem::take(&mut bytes[size + 15]), 14);
+    write_raw(root, &segment_name(0), bytes).await;
+}
+
 #[test]
 fn a_batch_with_a_torn_epoch_is_truncated() {
     run(|root| async move {
-        let (mut log, _) = open(&root, &small(), None).await;
-        append_synced(&mut log, 2, 60, 14).await;
-        let size = log.segments[0].size() as usize;
-        append(&mut log, 2, 60, 14).await;
-        log.save_epochs().await.unwrap();
-        drop(log);
-        let mut bytes = read_raw(&root, &segment_name(0)).await;
-        assert_eq!(std::mem::take(&mut bytes[size + 15]), 14);
-        write_raw(&root, &segment_name(0), bytes).await;
+        tear_last_epoch(&root).await;
         let (log, _) = open(&root, &small(), Some(2)).await;
         assert_eq!(log.end().0, 2);
         assert_eq!(offsets_from(&log, 0, 500).await, [0, 1]);
+    });
+}
+
+#[test]
+fn a_flushed_batch_is_not_truncated_for_its_epoch() {
+    run(|root| async move {
+        tear_last_epoch(&root).await;
+        let (log, recovered) = open(&root, &small(), Some(4)).await;
+        assert_eq!((log.end().0, recovered.truncated_bytes), (4, 0));
+    });
+}
+
+#[test]
+fn epochs_from_a_corrupt_journal_truncate_nothing() {
+    run(|root| async move {
+        tear_last_epoch(&root).await;
+        let options = OpenLog { is_journal_corrupt: true, ..options(&root, &small(), Some(2)) };
+        let (log, recovered) = PartitionLog::open(options, &mut |_| {}).await.unwrap();
+        assert_eq!((log.end().0, recovered.truncated_bytes), (4, 0));
     });
 }
 
