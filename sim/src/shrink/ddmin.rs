@@ -4,31 +4,27 @@
 /// items to keep, and returns the first set that still fails.
 ///
 /// No single remaining item can be removed, provided that `first_failing` is deterministic.
+///
+/// Unlike the paper's, a pass goes on after a removal instead of beginning again, so its cost is linear. It begins with the last
+/// items: without late faults a run is the same up to their time, so even a failure that needs an exact schedule stays.
 pub fn minimise(count: usize, mut first_failing: impl FnMut(&[Vec<usize>]) -> Option<usize>) -> Vec<usize> {
     let mut kept: Vec<usize> = (0..count).collect();
-    if count == 0 || first_failing(&[vec![]]).is_some() {
-        return vec![];
-    }
-    let mut parts = 2;
-    while kept.len() >= 2 {
-        parts = parts.min(kept.len());
-        let candidates = without_each_part(&kept, parts);
-        match first_failing(&candidates) {
-            Some(found) => {
-                kept.clone_from(&candidates[found]);
-                parts = (parts - 1).max(2);
-            }
-            None if parts == kept.len() => break,
-            None => parts *= 2,
+    let mut size = count;
+    while !kept.is_empty() {
+        let (before, mut untried) = (kept.len(), kept.len());
+        while untried > 0 {
+            let parts = (1..=untried).rev().step_by(size).map(|end| end.saturating_sub(size)..end);
+            let (starts, mut candidates): (Vec<_>, Vec<_>) =
+                parts.map(|part| (part.start, [&kept[..part.start], &kept[part.end..]].concat())).unzip();
+            let Some(found) = first_failing(&candidates) else { break };
+            (kept, untried) = (candidates.swap_remove(found), starts[found]);
         }
+        if size == 1 && kept.len() == before {
+            break;
+        }
+        size = size.min(kept.len()).div_ceil(2);
     }
     kept
-}
-
-/// Returns `items` without the first part, without the second, and so on. The parts have similar sizes.
-fn without_each_part(items: &[usize], parts: usize) -> Vec<Vec<usize>> {
-    let edge = |part: usize| part * items.len() / parts;
-    (0..parts).map(|part| [&items[..edge(part)], &items[edge(part + 1)..]].concat()).collect()
 }
 
 #[cfg(test)]
@@ -39,8 +35,7 @@ mod tests {
     fn left(count: usize, fails: impl Fn(&[usize]) -> bool) -> (Vec<usize>, usize) {
         let mut tried = 0;
         let kept = minimise(count, |candidates| {
-            tried += candidates.len();
-            candidates.iter().position(|kept| fails(kept))
+            candidates.iter().inspect(|_| tried += 1).position(|kept| fails(kept))
         });
         (kept, tried)
     }
@@ -50,7 +45,7 @@ mod tests {
         for needed in [vec![0], vec![99], vec![3, 77], vec![10, 11, 12, 50, 98]] {
             let (kept, tried) = left(100, |kept| needed.iter().all(|item| kept.contains(item)));
             assert_eq!(kept, needed);
-            assert!(tried < 250, "{tried} sets were tried for {needed:?}");
+            assert!(tried < 70, "{tried} sets were tried for {needed:?}");
         }
         assert_eq!(left(100, |_| true), (vec![], 1));
         assert_eq!(left(0, |_| true), (vec![], 0));
@@ -64,6 +59,13 @@ mod tests {
         let (kept, _) = left(60, fails);
         assert_eq!(kept.len(), 3);
         assert!(fails(&kept));
+    }
+
+    #[test]
+    fn a_failure_that_needs_its_whole_past_loses_its_future_quickly() {
+        let (kept, tried) = left(64, |kept| kept.starts_with(&[0, 1, 2, 3, 4]));
+        assert_eq!(kept, [0, 1, 2, 3, 4]);
+        assert!(tried < 25, "{tried} sets were tried");
     }
 
     #[test]

@@ -67,20 +67,27 @@ impl Search {
             let before = sizes(&best);
             for part in Part::ALL {
                 best = self.without(part, best, symptom)?;
+                // Each later run is cheaper for it.
+                if part == Part::Faults {
+                    best = self.shorten(best, symptom)?;
+                }
             }
             // Removing one part may make parts of another one removable, so all are tried again.
             if sizes(&best) == before || self.is_over() {
                 break;
             }
         }
-        let shorter = shortened(&best);
-        if let Some(found) = self.first_failing(&shorter, symptom, "time") {
-            best = shorter[found].clone();
-            best.save(&self.out)?;
-        }
         let best = self.simplify(best, symptom)?;
         self.progress().clear();
         Ok(best)
+    }
+
+    /// Ends the chaos as soon after the last fault as the symptom allows.
+    fn shorten(&self, tape: Tape, symptom: &Symptom) -> Result<Tape, ShrinkError> {
+        let mut shorter = shortened(&tape);
+        let Some(found) = self.first_failing(&shorter, symptom, "time") else { return Ok(tape) };
+        shorter[found].save(&self.out)?;
+        Ok(shorter.swap_remove(found))
     }
 
     /// Tries each simplification once, and keeps those with which the symptom stays.
