@@ -106,11 +106,10 @@ mutants: build-sim ## put each known bug back and find a seed that detects it
 BOARD := target/mutants
 board: build-sim ## the odds of finding each known bug as a table, in target/mutants/board.md
 	$(NSIM) mutants --check
-	$(BOARD)/bin/norn-sim sweep --seeds 1..301 --twice-one-in 0 --json $(BOARD)/controls.json --resume
-	$(NSIM) mutants --build $(BOARD)/bin/norn-sim --json $(BOARD)/trials.json --jobs $(JOBS)
+	$(BOARD)/bin/norn-sim sweep --seeds 1..301 --twice-one-in 0 --jobs $(JOBS) --json $(BOARD)/controls.json
 	$(NSIM) mutants --build $(BOARD)/bin/norn-sim --json $(BOARD)/trials.json --jobs $(JOBS) --controls $(BOARD)/controls.json \
-	  --detections 5 --minutes $(if $(filter command line,$(origin MINUTES)),$(MINUTES),20)
-	$(NSIM) mutants --table $(BOARD)/trials.json > $(BOARD)/board.md
+	  --stall-limit 2 --detections 5 --minutes $(if $(filter command line,$(origin MINUTES)),$(MINUTES),40); \
+	  code=$$?; $(NSIM) mutants --table $(BOARD)/trials.json > $(BOARD)/board.md && exit $$code
 
 mutants-quick: build-sim ## see that all known bugs can be put back, and hunt a tenth of them
 	$(NSIM) mutants --quick --stall-limit 5 --jobs $(JOBS) $(ARGS)

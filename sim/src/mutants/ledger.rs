@@ -62,6 +62,13 @@ pub fn read(path: &Path) -> io::Result<Vec<Trial>> {
     lines.lines().map(|line| serde_json::from_str(line).map_err(io::Error::other)).collect()
 }
 
+/// Leaves out the trials of earlier builds, in which a seed may have meant another run.
+pub fn of_last_build(mut trials: Vec<Trial>) -> Vec<Trial> {
+    let last = trials.last().map(|trial| trial.build.clone());
+    trials.retain(|trial| Some(&trial.build) == last.as_ref());
+    trials
+}
+
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
@@ -78,6 +85,12 @@ pub(super) mod tests {
             virtual_s: 100.0,
             cpu_s: 2.0,
         }
+    }
+
+    #[test]
+    fn the_trials_of_earlier_builds_do_not_count() {
+        let earlier = Trial { build: "a".to_owned(), ..trial(1, true) };
+        assert_eq!(of_last_build(vec![earlier, trial(2, true)]), [trial(2, true)]);
     }
 
     #[test]

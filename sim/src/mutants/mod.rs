@@ -75,13 +75,13 @@ pub struct MutantsArgs {
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
     /// Search through the runs that `sweep --json` has written with the mutants' build (target/mutants/bin/norn-sim), guided or not.
-    /// One that does not reach a mutant there is counted without a run.
+    /// One that does not reach a mutant there is counted without a run. The later seeds follow, as far as a budget goes.
     #[arg(long, value_name = "FILE")]
     controls: Option<PathBuf>,
     /// Write the lowest seed that has detected each mutant into its header.
     #[arg(long)]
     update: bool,
-    /// Test nothing: print a file of `--json` as a table in Markdown, or compare two.
+    /// Test nothing: print the last build's runs in a file of `--json` as a table in Markdown, or compare two.
     #[arg(long, value_name = "FILE", num_args = 1..=2, exclusive = true)]
     table: Vec<PathBuf>,
 }
@@ -110,7 +110,8 @@ impl MutantsError {
 /// Builds the mutants, tests them, and prints the results. Every mutant must apply and be detected.
 pub fn run(args: &MutantsArgs) -> Result<Verdict, MutantsError> {
     if let Some((first, second)) = args.table.split_first() {
-        let read = |path: &PathBuf| ledger::read(path).map_err(MutantsError::json(path));
+        let read =
+            |path: &PathBuf| ledger::read(path).map(ledger::of_last_build).map_err(MutantsError::json(path));
         match second.first() {
             Some(second) => print!("{}", table::comparison(&read(first)?, &read(second)?)),
             None => print!("{}", table::board(&read(first)?)),
@@ -181,10 +182,7 @@ fn prepare<'a>(
     };
     earlier.retain(|trial| trial.build == build);
     let search = |mutant: &&'a Mutant| {
-        let runs: Box<dyn Iterator<Item = RunId>> = match &controls {
-            Some(controls) => Box::new(controls.iter().map(Report::id)),
-            None => Box::new((1..).map(RunId::from)),
-        };
+        let runs = runs(controls.as_deref().unwrap_or_default());
         let trials = earlier.iter().filter(|trial| trial.mutant == mutant.id).cloned().collect();
         Search::new(mutant, runs, args.budget.unwrap_or(mutant.budget), args.detections, trials)
     };
@@ -199,6 +197,12 @@ fn prepare<'a>(
         passed_calm: Mutex::new(detected.map(|trial| trial.mutant.clone()).collect()),
     };
     Ok((hunter, searches))
+}
+
+/// The runs of the controls, and then the seeds after theirs.
+fn runs(controls: &[Report]) -> impl Iterator<Item = RunId> + '_ {
+    let last = controls.iter().map(|report| report.seed).max().unwrap_or_default();
+    controls.iter().map(Report::id).chain((last + 1..).map(RunId::from))
 }
 
 /// Advances all searches together, on all cores.
@@ -317,7 +321,36 @@ fn print_board(hunter: &Hunter, searches: &[Search<'_>]) {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
     use super::*;
+    use crate::report::Finding;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        args: MutantsArgs,
+    }
+
+    #[test]
+    fn only_a_quick_run_spares_a_mutant_and_only_a_rare_one() {
+        let is_spared = |flags: &[&str], budget, quick| {
+            let args = Command::parse_from(["mutants"].iter().chain(flags)).args;
+            is_too_rare(&args, &Mutant { budget, quick, ..search::tests::mutant("") })
+        };
+        assert!(is_spared(&["--quick"], QUICK_BUDGET_MAX + 1, false));
+        assert!(!is_spared(&["--quick"], QUICK_BUDGET_MAX, false));
+        assert!(!is_spared(&["--quick"], QUICK_BUDGET_MAX + 1, true));
+        assert!(!is_spared(&[], QUICK_BUDGET_MAX + 1, false));
+    }
+
+    #[test]
+    fn a_search_goes_on_after_the_controls() {
+        let controls = [7, 2].map(|seed| Report::bare(seed, Verdict::Pass, Finding::new("", "")));
+        let seeds = |controls| Vec::from_iter(runs(controls).take(4).map(|run| run.seed));
+        assert_eq!(seeds(&controls), [7, 2, 8, 9]);
+        assert_eq!(seeds(&[]), [1, 2, 3, 4]);
+    }
 
     #[test]
     fn ten_turns_test_every_mutant_once_and_the_quick_ones_each_time() {
