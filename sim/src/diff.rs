@@ -65,7 +65,7 @@ impl Side {
         let path = PathBuf::from(text);
         let job = match text.parse() {
             Ok(seed) => job(own, seed),
-            Err(_) if is_program(&path) => Job { args: which.args(), ..job(path, which.tape()?.seed) },
+            Err(_) if is_program(&path) => job(path, which.tape()?.seed).args(which.args()),
             Err(_) if path.is_file() => of_tape(own, &path)?,
             Err(_) => return Err(DiffError::Unknown(text.to_owned())),
         };

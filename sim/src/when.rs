@@ -73,10 +73,8 @@ impl fmt::Display for Point {
 pub fn find(args: &WhenArgs) -> Result<Verdict, WhenError> {
     let tape = args.which.tape()?;
     let exe = std::env::current_exe().map_err(WhenError::NoSelf)?;
-    let job = Job {
-        args: args.which.args(),
-        ..Job::new(exe, tape.seed, WALL_LIMIT, Duration::from_secs(STALL_LIMIT_S))
-    };
+    let job =
+        Job::new(exe, tape.seed, WALL_LIMIT, Duration::from_secs(STALL_LIMIT_S)).args(args.which.args());
     interrupt::watch();
     let first = job.run();
     let symptom = Symptom::of(&first, false).filter(|_| first.virtual_s > 0.0);

@@ -30,6 +30,7 @@ pub struct Job {
     /// The binary, possibly with mutants.
     pub exe: PathBuf,
     pub seed: u64,
+    /// The fork that identifies the run in its report. It applies after any in `args`.
     pub fork: Option<Fork>,
     /// Whether addresses are randomised.
     pub aslr: bool,
@@ -72,6 +73,11 @@ impl Job {
     pub fn arg(mut self, arg: impl Into<String>) -> Self {
         self.args.push(arg.into());
         self
+    }
+
+    /// Adds arguments.
+    pub fn args(self, args: Vec<String>) -> Self {
+        args.into_iter().fold(self, Self::arg)
     }
 
     /// Enables or disables address randomisation.
