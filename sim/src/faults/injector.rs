@@ -145,7 +145,7 @@ impl FaultInjector {
 
     /// Logs the start of `fault`.
     pub(super) fn announce(&self, fault: &Fault) {
-        tracing::info!(target: "norn_sim::fault", "{fault:?}");
+        tracing::info!(target: "norn_sim::fault", "{fault}");
     }
 
     /// Records that `fault` had an effect.

@@ -9,6 +9,7 @@ pub mod bit_flip;
 pub mod clean_shutdown;
 mod directories;
 mod disk;
+mod display;
 pub mod fail_points;
 mod files;
 pub mod injector;

@@ -208,7 +208,7 @@ impl Started {
         let since = |at: &Duration| at.saturating_sub(self.history_began);
         let faults = outcome.fault_log.periods.iter().map(|FaultPeriod { fault, span }| FaultLine {
             node: fault.node_name().unwrap_or_default(),
-            what: format!("{fault:?}"),
+            what: fault.to_string(),
             span: since(span.start())..=since(span.end()),
         });
         let run = Run { seed, end: since(&self.world.elapsed()), context: outcome.context.clone() };

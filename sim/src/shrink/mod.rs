@@ -103,7 +103,8 @@ fn summarise(before: &Tape, small: &Tape, search: &Search, symptom: &Symptom, la
     }
     println!("left:");
     for timed in &small.faults {
-        println!("  fault at {:.3} s of chaos: {:?}", timed.at_ms as f64 / 1e3, timed.fault);
+        let at_ms = small.world.phases.chaos().start + timed.at_ms;
+        println!("  fault at {:.3} s: {}", at_ms as f64 / 1e3, timed.fault);
     }
     for client in &small.clients.clients {
         println!("  client {}: {:?}", client.number, client.role);

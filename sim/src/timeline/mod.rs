@@ -217,7 +217,7 @@ impl Timeline {
 
 fn fault(FaultPeriod { fault, span }: &FaultPeriod, lanes: &Lanes) -> FaultShown {
     let lane = fault.node_name().and_then(|name| lanes.named(&name));
-    (us(*span.start()), us(*span.end()), lane, format!("{fault:?}"))
+    (us(*span.start()), us(*span.end()), lane, fault.to_string())
 }
 
 fn us(time: Duration) -> u64 {

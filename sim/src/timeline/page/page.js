@@ -14,6 +14,8 @@ const MESSAGES_MAX = 1500;
 const LATE = 50_000;
 /// The page of a failure opens so long before the first time that its finding names.
 const LEAD = 4_000_000;
+/// So few faults, as a shrunk tape has, are the likely cause of a failure: the page lists them, and opens with them in view.
+const FAULTS_LISTED_MAX = 10;
 
 run.requests.sort((a, b) => a[1] - b[1]);
 
@@ -32,10 +34,16 @@ function readAddress() {
   view.partition = kept.get('partition') || namedPartition() || Object.keys(run.partitions)[0] || '';
   const [at, lane] = (kept.get('at') || '').split('@');
   if (at && Number(at) >= 0) Object.assign(view, { at: Number(at), lane: lane && lane in run.lanes ? Number(lane) : null });
-  if (!location.hash && contradiction.length) {
-    const [first, last] = [Math.min(...contradiction), Math.max(...contradiction)];
-    Object.assign(view, { from: Math.max(0, first - LEAD), to: Math.min(run.end, last + LEAD / 4), at: first });
-  }
+  if (!location.hash) Object.assign(view, opening());
+}
+
+/// The view in which the page of a failure opens.
+function opening() {
+  const named = /verdict=(hang|crash)/.test(data.line) ? [run.end] : contradiction;
+  if (!named.length) return {};
+  const [first, last] = [Math.min(...named), Math.max(...named)];
+  const from = Math.min(first - LEAD, ...listedFaults.map(([began]) => began - LEAD / 4));
+  return { from: Math.max(0, from), to: Math.min(run.end, last + LEAD / 4), at: first };
 }
 
 function keepAddress() {
@@ -64,6 +72,10 @@ function namedPartition() {
 const contradiction = [...(data.findings[0]?.detail || '').matchAll(TIME)]
   .map(found => Number(found[1]) * 1e6).filter(time => time > 0 && time <= run.end);
 
+const listedFaults = data.findings.length && run.faults.length <= FAULTS_LISTED_MAX ? run.faults : [];
+
+const faultText = ([from, to, , text]) => `${seconds(from)} to ${seconds(to)}: ${text}`;
+
 /// Text whose times lead to the chart.
 function withLinks(text) {
   const out = document.createDocumentFragment();
@@ -90,6 +102,7 @@ function showFindings() {
     pre.append(withLinks(text));
     $('findings').append(pre);
   };
+  if (listedFaults.length) block('The faults:\n' + listedFaults.map(faultText).join('\n'), 'waits');
   data.findings.forEach(finding => block(`${finding.checker}: ${finding.detail}`, 'finding'));
   if (data.waits.length) block('What the tasks waited for:\n' + data.waits.join('\n'), 'waits');
   if (data.errors.length) block('Errors in the logs:\n' + data.errors.join('\n'), 'waits');
@@ -183,8 +196,10 @@ function events() {
   const lines = run.lines.filter(line => on('details') || line[2] !== 'DEBUG');
   return {
     faults: condensed(faults, fault => ({ ...fault })).map(entry => Object.assign(entry, { value: [...entry.value] })),
-    requests: condensed(requests, ([lane, from, to, api, ended]) => matches(api + ' ' + ended) &&
-      ({ row: rowOf(lane), from, to, lane, color: ended ? color.bad : color.request, text: ended ? `${api}: ${ended}` : api })),
+    requests: condensed(requests, ([lane, from, to, api, ended, broker]) => {
+      const text = api + (broker === null ? '' : ` to ${run.lanes[broker]}`) + (ended && `: ${ended}`);
+      return matches(text) && { row: rowOf(lane), from, to, lane, color: ended ? color.bad : color.request, text };
+    }),
     disks: condensed(disks, ([lane, from, to, text, ended]) => matches(text) &&
       ({ row: rowOf(lane, true), from, to, lane, color: ended ? color.bad : color.disk, text: ended ? `${text}: ${ended}` : text })),
     lines: condensed(lines, ([at, lane, level, , text]) => matches(text) &&
