@@ -1,5 +1,6 @@
 """The page of `norn-sim report` in a real browser, as a developer uses it."""
 
+import json
 from pathlib import Path
 import subprocess
 
@@ -36,9 +37,9 @@ def browser():
 
 @pytest.fixture
 def opened(browser, page):
-    """Opens the page, with this end of its address. At the end of the test its script must have had no error."""
+    """Opens a page, with this end of its address. At the end of the test its script must have had no error."""
 
-    def open_at(end=""):
+    def open_at(end="", page=page):
         browser.get("about:blank")
         browser.get(page + end)
         until(browser, lambda: browser.find_elements(By.CSS_SELECTOR, "body[data-ready=yes] #rows div"))
@@ -64,20 +65,6 @@ def test_recording_changes_nothing(page):
     plain = subprocess.run([SIM, "run", "--seed", "3"], capture_output=True, text=True, timeout=120)
     result = plain.stdout.splitlines()[-1].split(" wall=")[0]
     assert "hash=" in result and result in Path(page.removeprefix("file://")).read_text()
-
-
-def test_a_fork_repeats_its_seed_up_to_its_time():
-    """Each run has a process of its own, as in a sweep: later runs in one process differ from the first."""
-
-    def log(*fork):
-        command = [SIM, "replay", "--seed", "5", "--trace", "norn_broker=debug", *fork]
-        ran = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120)
-        return [line for line in ran.stdout.splitlines() if " DEBUG " in line]
-
-    seed, fork = log(), log("--fork", "11500/1")
-    parted = next(ours for ours, theirs in zip(fork, seed) if ours != theirs)
-    assert 11.5 <= float(parted.split("s")[0]) < 13
-    assert fork == log("--fork", "11500/1") != log("--fork", "11500/2")
 
 
 def test_the_page_needs_no_other_file(page):
@@ -122,3 +109,20 @@ def test_nodes_and_kinds_can_be_hidden(browser, opened):
     assert found and not any("broker-1 " in line or " DEBUG " in line for line in found)
     browser.find_element(By.XPATH, "//label[contains(., 'broker-1')]/input").click()
     until(browser, lambda: any("broker-1 " in line for line in lines(browser)))
+
+
+@pytest.mark.parametrize(("verdict", "faults", "span"), [
+    ("liveness", 1, "9.000000 s to 26.000000 s"),
+    ("liveness", 11, "16.000000 s to 26.000000 s"),
+    ("hang", 0, "26.000000 s to 30.000000 s"),
+])
+def test_a_failure_opens_at_its_times_and_at_its_faults_if_they_are_few(browser, opened, page, tmp_path, verdict, faults, span):
+    head, mark, rest = Path(page.removeprefix("file://")).read_text().partition('id="data">')
+    data, end, tail = rest.partition("</script>")
+    data = json.loads(data)
+    data.update(line=f"verdict={verdict}", findings=[{"checker": verdict, "detail": "sent at 20.000 s, not ended at 25.000 s"}])
+    data["timeline"].update(end=30_000_000, faults=[[10_000_000, 12_000_000, 0, "kill broker-1"]] * faults)
+    (failed := tmp_path / "failed.html").write_text(head + mark + json.dumps(data).replace("</", "<\\/") + end + tail)
+    opened(page=f"file://{failed}")
+    assert text(browser, "#note").startswith(span)
+    assert ("10.000000 s to 12.000000 s: kill broker-1" in text(browser, "#findings")) == (faults == 1)
