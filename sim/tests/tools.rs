@@ -75,7 +75,7 @@ fn a_diff_shows_where_two_runs_part() {
     let (code, output) = norn_sim(&["diff", &calm, &faulty]);
     assert_eq!(code, 1, "{output}");
     let (_, after) = output.split_once(&format!("then {faulty}:")).unwrap_or_else(|| panic!("{output}"));
-    assert!(after.contains("norn_sim::fault: Restart"), "{output}");
+    assert!(after.contains("norn_sim::fault: restart broker-1"), "{output}");
 }
 
 #[test]
