@@ -120,7 +120,8 @@ def test_a_failure_opens_at_its_times_and_at_its_faults_if_they_are_few(browser,
     head, mark, rest = Path(page.removeprefix("file://")).read_text().partition('id="data">')
     data, end, tail = rest.partition("</script>")
     data = json.loads(data)
-    data.update(line=f"verdict={verdict}", findings=[{"checker": verdict, "detail": "sent at 20.000 s, not ended at 25.000 s"}])
+    detail = "no answer within 2.5s: sent at 20.000 s, not ended at 25.000 s"
+    data.update(line=f"verdict={verdict}", findings=[{"checker": verdict, "detail": detail}])
     data["timeline"].update(end=30_000_000, faults=[[10_000_000, 12_000_000, 0, "kill broker-1"]] * faults)
     (failed := tmp_path / "failed.html").write_text(head + mark + json.dumps(data).replace("</", "<\\/") + end + tail)
     opened(page=f"file://{failed}")

@@ -131,17 +131,18 @@ pub async fn check(
     let producers = failover::longest_gap(tape.seed, bootstrap.clone(), stage.clone(), loss == Loss::Hung);
     let mut producers = task::spawn("failover", super::client_hosts::on_host("failover", 3, producers));
     let lost = &brokers[index];
-    let deadline = clock::now() + LASTS_MAX;
+    let mut lost_at = None;
     let measured = async {
         let _ = stages.wait_for(|stage| *stage == Stage::Whole).await;
         clock::sleep(WHOLE_FOR).await;
         let gap_max = loss.gap_max(brokers, lost, latency);
-        tracing::info!(target: "norn_sim::failover", "broker {index} is {loss:?}");
+        tracing::info!(target: "norn_sim::failover", "broker-{} is {loss:?}", index + 1);
+        lost_at = Some(norn_env::sim::world().elapsed());
         lose(brokers, index, loss).await;
         stage.send_replace(Stage::Lost);
         (gap_max, (&mut producers).await)
     };
-    let gap = clock::timeout_at(deadline, measured).await;
+    let gap = clock::timeout_at(clock::now() + LASTS_MAX, measured).await;
     let is_changed = changes_metadata(tape.seed, bootstrap, index).await;
     match loss {
         Loss::Suspended => Handle::current().resume(lost.id),
@@ -152,7 +153,7 @@ pub async fn check(
     if !had_outage && metadata_logs::is_in_one_rack(brokers, failover::TOPIC).await {
         return vec![Finding::new("failover", "all replicas of a new partition are in one of two racks")];
     }
-    let when = format!("when broker {index} was {loss:?}");
+    let when = occasion(index, loss, lost_at);
     let detail = match gap {
         Ok(_) if !is_changed => format!("no topic was created within {CHANGED_WITHIN:?} {when}"),
         Ok((gap_max, Ok(Some(gap)))) if gap <= gap_max => {
@@ -165,6 +166,15 @@ pub async fn check(
         _ => format!("clients do not go on within {LASTS_MAX:?} {when}"),
     };
     vec![Finding::new("failover", detail)]
+}
+
+/// The end of a finding. The page of the run opens with the two times in view.
+fn occasion(index: usize, loss: Loss, lost_at: Option<Duration>) -> String {
+    let (id, now_s) = (index + 1, norn_env::sim::world().elapsed().as_secs_f64());
+    match lost_at.map(|at| at.as_secs_f64()) {
+        Some(at_s) => format!("when broker-{id} was {loss:?} at {at_s:.3} s (checked at {now_s:.3} s)"),
+        None => format!("even before broker-{id} is {loss:?} (checked at {now_s:.3} s)"),
+    }
 }
 
 /// The loss of the controller costs the most, and one whose disks hang must notice it by itself.

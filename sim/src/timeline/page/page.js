@@ -60,7 +60,8 @@ function keepAddress() {
 // ---- What failed.
 
 const seconds = time => (time / 1e6).toFixed(6) + ' s';
-const TIME = /(\d+(?:\.\d+)?) ?s\b/g;
+/// A number of seconds that is no duration.
+const TIME = /(?<![\d.]|\b(?:within|for|took|take|limit is) )(\d+(?:\.\d+)?) ?s\b/g;
 
 /// The partition that the findings name first.
 function namedPartition() {
@@ -354,7 +355,7 @@ function list() {
   $('space').style.height = shownLines.length * LINE + 'px';
   if (view.at !== null) {
     const at = shownLines.findIndex(line => line[0] >= view.at);
-    if (at >= 0) $('log').scrollTop = Math.max(0, at * LINE - $('log').clientHeight / 3);
+    $('log').scrollTop = Math.max(0, (at < 0 ? shownLines.length : at) * LINE - $('log').clientHeight / 3);
   }
   scrolled();
 }
