@@ -293,18 +293,21 @@ impl File {
     }
 
     /// [`File::write_at`] followed by [`File::sync_data`], as one job for the disk's threads. The caller is woken once. An error
-    /// may be that of the sync, so the caller must never try again.
+    /// may be that of the sync, so the caller must never try again. It leaves the [cache note](Disk::with_cache_note) as it is: a file
+    /// whose writes are synced at once has no earlier ones to lose.
     pub async fn write_and_sync(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
         self.early.change();
         self.wait("sync", self.early.join()).await?;
-        self.wait("write and sync", self.back.write_and_sync(pos, bufs)).await
+        self.wait("write and sync", self.back.write_and_sync(pos, bufs)).await?;
+        self.check_trusted()
     }
 
     /// Makes all completed writes, truncations and allocations durable, with the file's length (`fdatasync`). After
-    /// an error their state is unknown, and a later success says nothing about them: never try again. What the cache
-    /// shows of them is unknown too, so that all reads through this handle fail from then on.
+    /// an error their state is unknown, on the disk and in the cache. So all reads and syncs through this handle and its clones fail
+    /// from then on, also the syncs that were under way.
     pub async fn sync_data(&self) -> io::Result<()> {
-        let synced = self.join_or_begin_sync().await;
+        // A failed sync has marked its pages clean, so another one succeeds without them.
+        let synced = self.join_or_begin_sync().await.and_then(|()| self.check_trusted());
         if let (Err(_), Some(note)) = (&synced, &self.cache_note) {
             // The caller reports the failed sync. A box keeps this rare path out of the future of each sync.
             let _may_fail = Box::pin(self.wait("note the failed sync of", note.empty())).await;

@@ -8,7 +8,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -53,10 +53,13 @@ struct Opened {
     path: Box<str>,
     file: fs::File,
     sync_failed: AtomicBool,
+    /// Of two syncs at once, Linux reports an error to one. The other must not return before `sync_failed` is set.
+    syncing: Mutex<()>,
 }
 
 impl Opened {
     fn sync_data(&self) -> io::Result<()> {
+        let _alone = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
         let synced = self.file.sync_data();
         if synced.is_err() {
             self.sync_failed.store(true, Ordering::Release);
@@ -141,8 +144,8 @@ impl Disk {
                 Ok(file)
             })
             .await?;
-        let sync_failed = AtomicBool::new(false);
-        Ok(File(Arc::new(Opened { disk: self.clone(), path: path.into(), file, sync_failed })))
+        let (sync_failed, syncing) = Default::default();
+        Ok(File(Arc::new(Opened { disk: self.clone(), path: path.into(), file, sync_failed, syncing })))
     }
 
     pub(super) async fn create_dir_all(&self, path: &str) -> io::Result<()> {

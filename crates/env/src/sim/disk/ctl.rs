@@ -313,6 +313,26 @@ mod tests {
     }
 
     #[test]
+    fn a_failed_sync_fails_those_beside_it_and_after_it() {
+        let both_fail = (1..40).map(|seed| {
+            simulate(seed, Options::default(), || async {
+                let disk = Disk::open(Path::new("/data")).unwrap();
+                let file = disk.open_file("x", Open::Create).await.unwrap();
+                let rule =
+                    Failure { op: DiskOp::Sync, path: "/x".into(), when: When::Next(1), errno: libc::EIO };
+                DiskCtl::current().fail(node::current(), rule);
+                file.write_at(0, vec!["lost".into()]).await.unwrap();
+                let (one, other) = futures::join!(file.sync_data(), file.sync_data());
+                assert!(file.sync_data().await.is_err());
+                assert!(file.write_and_sync(4, vec!["more".into()]).await.is_err());
+                one.is_err() && other.is_err()
+            })
+        });
+        // A sync that ends before the other fails has written the bytes, and succeeds.
+        assert!(both_fail.into_iter().any(|both| both));
+    }
+
+    #[test]
     fn writes_of_a_dying_process_are_in_the_trace() {
         let hashes = |seed, byte| {
             simulate(seed, Options::default(), move || async move {

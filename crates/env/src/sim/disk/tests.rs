@@ -368,7 +368,7 @@ fn a_lock_is_freed_by_a_kill_and_not_by_the_dead_holder() {
 }
 
 #[test]
-fn after_a_failed_sync_the_next_one_succeeds_without_the_data() {
+fn after_a_failed_sync_that_of_a_new_handle_succeeds_without_the_data() {
     simulate(11, || async {
         let host = Host::new();
         let ctl = DiskCtl::current();
@@ -382,9 +382,10 @@ fn after_a_failed_sync_the_next_one_succeeds_without_the_data() {
                 .run(|disk| async move {
                     let file = put(&disk, "f", vec![b'b'; 4096]).await;
                     assert_eq!(file.sync_data().await.unwrap_err().raw_os_error(), Some(libc::EIO));
-                    file.sync_data().await.unwrap();
                     assert!(file.read_at(0, 4096).await.is_err());
-                    disk.open_file("f", Open::Read).await.unwrap().read_at(0, 4096).await.unwrap()
+                    let file = disk.open_file("f", Open::Write).await.unwrap();
+                    file.sync_data().await.unwrap();
+                    file.read_at(0, 4096).await.unwrap()
                 })
                 .await;
             host.lose_power();

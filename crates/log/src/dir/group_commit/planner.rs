@@ -438,8 +438,6 @@ impl Planner {
         self.failed.insert(name.clone(), error.clone());
         self.recovered.remove(name);
         // A log remains in its group commit until its last I/O completes, so that its removal does not overtake that.
-        // A later sync of the file may succeed without having written anything, since the failed one marked the pages
-        // clean.
         let of_log = |commit: &LogCommit| commit.log == *name && !commit.deletes;
         for (log, commit) in self.commits.iter_mut().filter(|(_, commit)| of_log(commit)) {
             self.group.remove(log);
