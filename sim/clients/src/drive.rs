@@ -115,7 +115,7 @@ async fn drive(args: &Args) -> io::Result<HistoryFile> {
         ..CheckContext::default()
     };
     let line = |fault: &Fault| FaultLine {
-        node: format!("broker-{}", fault.broker + 1),
+        node: norn_clients::broker_name(fault.broker),
         what: fault.what.clone(),
         span: span(fault),
     };

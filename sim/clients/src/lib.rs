@@ -9,3 +9,8 @@
 pub mod check;
 pub mod client;
 pub mod workload;
+
+/// The name by which logs, faults, findings and pages call the broker with this index. It contains the node id, which begins with 1.
+pub fn broker_name(index: usize) -> String {
+    format!("broker-{}", index + 1)
+}

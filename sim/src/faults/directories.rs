@@ -1,5 +1,6 @@
 //! What operators do wrong with data directories: a start with one that is missing, swapped, foreign or corrupt, and an old copy.
 
+use norn_clients::broker_name;
 use norn_env::sim::disk::{DiskOp, Failure, When};
 use norn_env::sim::DiskCtl;
 
@@ -56,8 +57,8 @@ impl FaultInjector {
         self.wait_ms(for_ms).await;
         let must_refuse = !matches!(mistake, Mistake::MissingDir | Mistake::SwappedDirs);
         if must_refuse && host.is_running() && host.served() {
-            let finding =
-                Finding::new("start-refused", format!("broker {broker} serves in spite of {mistake:?}"));
+            let detail = format!("{} serves in spite of {mistake:?}", broker_name(broker));
+            let finding = Finding::new("start-refused", detail);
             self.fault_log.lock().expect("no holder panics").findings.push(finding);
         }
         host.keep_stopped();

@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde_json::Value;
 
+use norn_clients::broker_name;
+
 use super::Fault;
 
 /// The kind, and then the fields of the tape: `peer-cut broker-1 cut=both for_ms=900 other=broker-3`. A tape counts brokers from 0, but
@@ -18,7 +20,7 @@ impl fmt::Display for Fault {
         fields.iter().try_for_each(|(name, value)| match (name.as_str(), value, value.as_u64()) {
             ("kind" | "broker", ..) => Ok(()),
             ("client", ..) if self.broker().is_none() => Ok(()),
-            ("other" | "to", _, Some(broker)) => write!(f, " {name}=broker-{}", broker + 1),
+            ("other" | "to", _, Some(broker)) => write!(f, " {name}={}", broker_name(broker as usize)),
             (_, Value::Null, _) => write!(f, " {name}=all"),
             (_, Value::String(text), _) => write!(f, " {name}={text}"),
             _ => write!(f, " {name}={value}"),

@@ -20,6 +20,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use norn_clients::broker_name;
 use serde::{Deserialize, Serialize};
 
 /// A fault of a tape. Brokers and clients are counted from 0. Faults of clients that the world does not have are
@@ -276,10 +277,9 @@ impl Fault {
         }
     }
 
-    /// The name of the affected node. Brokers are named by their ids, which begin with 1.
+    /// The name of the affected node.
     pub fn node_name(&self) -> Option<String> {
-        let broker = self.broker().map(|broker| format!("broker-{}", broker + 1));
-        broker.or(self.client().map(|client| format!("client-{client}")))
+        self.broker().map(broker_name).or(self.client().map(|client| format!("client-{client}")))
     }
 
     /// The brokers that may not hear meanwhile that others have taken their place.

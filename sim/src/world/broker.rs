@@ -10,6 +10,7 @@ use madsim::runtime::Handle;
 use madsim::task::NodeId;
 use norn_broker::config::{Config, Layer, Source};
 use norn_broker::{BrokerError, Monitor};
+use norn_clients::broker_name;
 use norn_env::clock;
 use norn_env::sim::{node, world, ClockCtl, DiskCtl, NetCtl};
 use norn_env::task::{self, ShutdownTrigger};
@@ -128,7 +129,7 @@ impl BrokerHost {
                 task::supervised("process", main)
             }
         };
-        let name = format!("broker-{}", index + 1);
+        let name = broker_name(index);
         let built = Handle::current().create_node().name(&name).init(process).build();
         let key = node::key(built.id());
         node::register(built.id(), &name, IpAddr::V4(broker_ip(index)));

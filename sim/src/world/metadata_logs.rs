@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use madsim::runtime::Handle;
 use norn_broker::{StoredBatch, StoredMetadata};
+use norn_clients::broker_name;
 use norn_core::metadata::{Image, Topic};
 use norn_env::clock;
 use norn_env::disk::Disk;
@@ -21,7 +22,7 @@ use crate::report::Finding;
 
 /// The metadata log of one broker.
 struct StoredLog {
-    broker: usize,
+    broker: String,
     /// Index of the last entry that the broker knew to be committed.
     committed: u64,
     last: u64,
@@ -48,7 +49,8 @@ pub async fn differences(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Fi
             match read(index, broker).await {
                 Ok(log) => logs.push(log),
                 Err(reason) => {
-                    unread = Some(format!("the metadata log of broker {index} cannot be read: {reason}"))
+                    unread =
+                        Some(format!("the metadata log of {} cannot be read: {reason}", broker_name(index)))
                 }
             }
         }
@@ -142,7 +144,7 @@ async fn read(index: usize, broker: &BrokerHost) -> Result<StoredLog, String> {
         let entries: Result<Vec<_>, _> = stored.batches().collect();
         let entries = entries.map_err(|error| error.to_string())?;
         Ok(StoredLog {
-            broker: index,
+            broker: broker_name(index),
             committed: stored.committed(),
             last,
             entries: entries.into_iter().map(|entry| (entry.index, entry)).collect(),
@@ -178,8 +180,7 @@ fn contradiction(logs: &[StoredLog]) -> Option<String> {
             both.filter(|(here, there)| (here.term, &here.records) != (there.term, &there.records));
         let (here, there) =
             differing.find(|(here, there)| here.term == there.term || here.index <= committed)?;
-        let StoredLog { broker, .. } = one;
-        Some(format!("brokers {broker} and {} have {here:?} and {there:?}", other.broker))
+        Some(format!("{} and {} have {here:?} and {there:?}", one.broker, other.broker))
     })
 }
 
@@ -188,10 +189,7 @@ fn difference(logs: &[StoredLog]) -> Option<String> {
     pairs(logs).find(|(one, other)| (one.last, one.digest) != (other.last, other.digest)).map(
         |(one, other)| {
             let [one, other] = [one, other].map(|log| {
-                format!(
-                    "those of broker {} after entry {} have checksum {:08x}",
-                    log.broker, log.last, log.digest
-                )
+                format!("those of {} after entry {} have checksum {:08x}", log.broker, log.last, log.digest)
             });
             format!("the metadata differ: {one}, {other}")
         },
@@ -239,7 +237,7 @@ mod tests {
         };
         let entries: BTreeMap<_, _> = (1..).zip(terms).map(entry).collect();
         StoredLog {
-            broker,
+            broker: broker_name(broker),
             committed,
             last: terms.len() as u64,
             entries,

@@ -22,6 +22,7 @@ use std::time::Duration;
 pub use broker::{BrokerHost, ConfigRejected, Exit};
 pub use clients::Clients;
 pub use disks::{stored_batches, topic_id};
+use norn_clients::broker_name;
 use norn_clients::check::{self, CheckContext, Event, FaultSpan, History, Stats};
 use norn_clients::workload::{Phase, Plan, Workload, WorldShape};
 use norn_env::sim::disk::Latency;
@@ -262,7 +263,7 @@ fn unexplained(exit: &Exit) -> Finding {
     let error = error.as_deref().unwrap_or("it returned");
     Finding::new(
         "no-error-log-unexplained",
-        format!("the broker ended on its own: {error} (broker {broker}, at {at:?})"),
+        format!("the broker ended on its own: {error} ({}, at {at:?})", broker_name(*broker)),
     )
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use norn_clients::broker_name;
 use norn_env::clock;
 use norn_env::sim::DiskCtl;
 use norn_log::LogId;
@@ -21,7 +22,7 @@ pub async fn check(brokers: &[BrokerHost]) -> Option<Finding> {
             metadata_logs::replicas_of(index, broker).await.and_then(|replicas| compare(broker, replicas))
         {
             if clock::now() >= deadline {
-                return Some(Finding::new("disk-equal", format!("broker {index}: {detail}")));
+                return Some(Finding::new("disk-equal", format!("{}: {detail}", broker_name(index))));
             }
             clock::sleep(POLL_INTERVAL).await;
         }

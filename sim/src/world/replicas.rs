@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
+use norn_clients::broker_name;
 use norn_env::clock;
 use norn_env::sim::DiskCtl;
 use norn_log::LogId;
@@ -67,7 +68,8 @@ fn compare(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<String> {
                     }),
                 };
                 if let Some(how) = how {
-                    different.push(format!("{} on brokers {first} and {second}: {how}", key.0));
+                    let [first, second] = [first, second].map(broker_name);
+                    different.push(format!("{} on {first} and {second}: {how}", key.0));
                 }
             }
         }

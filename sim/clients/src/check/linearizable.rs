@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::context::CheckContext;
 use super::event::Event;
 use super::log::Log;
+use crate::broker_name;
 
 /// An operation on a topic with one setting, which is a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,8 +88,9 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
     let finding = |(topic, calls): (&&str, &Vec<Call<'_>>)| {
         let (Call { op, broker, sent, answer }, state) = first_unexplained(calls)?;
         Some(format!(
-            "{topic}: no order of operations explains that broker {broker} answered {op:?}, sent at {:.3} s, with {:?}; \
+            "{topic}: no order of operations explains that {} answered {op:?}, sent at {:.3} s, with {:?}; \
              one order gives the partitions and the list {state:?}",
+            broker_name(*broker),
             sent.as_secs_f64(),
             answer.as_ref()?.0
         ))

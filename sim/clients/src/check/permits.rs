@@ -3,18 +3,20 @@
 use super::context::CheckContext;
 use super::event::Event;
 use super::log::Log;
+use crate::broker_name;
 
 pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
     let mut found = vec![];
     for event in log.events {
         let Event::Permits { broker, used, at } = event else { continue };
+        let broker = broker_name(*broker);
         if used.is_empty() {
-            found.push(format!("broker {broker} tells nothing of its budgets"));
+            found.push(format!("{broker} tells nothing of its budgets"));
         }
         let left = used.iter().filter(|(_, bytes)| *bytes != 0);
         found.extend(left.map(|(budget, bytes)| {
             let at = at.as_secs_f64();
-            format!("broker {broker}: {bytes} bytes of {budget} are used at {at:.3} s, when all is idle")
+            format!("{broker}: {bytes} bytes of {budget} are used at {at:.3} s, when all is idle")
         }));
     }
     found
