@@ -127,3 +127,11 @@ def test_a_failure_opens_at_its_times_and_at_its_faults_if_they_are_few(browser,
     opened(page=f"file://{failed}")
     assert text(browser, "#note").startswith(span)
     assert ("10.000000 s to 12.000000 s: kill broker-1" in text(browser, "#findings")) == (faults == 1)
+
+
+def test_the_loss_of_the_failover_check_is_a_fault_and_each_replica_has_its_flushed_offset(page):
+    timeline = json.loads(Path(page.removeprefix("file://")).read_text().partition('id="data">')[2].partition("</script>")[0])["timeline"]
+    began, ended, lane, what = timeline["faults"][-1]
+    assert what.startswith(timeline["lanes"][lane] + " is ") and what.endswith("by the check `failover`")
+    assert timeline["phases"][-2][0] < began < ended == timeline["end"]
+    assert len({lane for _, lane, name, _ in timeline["partitions"]["failover-0"] if name == "flushed"}) == 3

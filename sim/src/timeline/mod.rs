@@ -28,7 +28,7 @@ use self::partitions::Step;
 use crate::cli::{stall_limit, Which, STALL_LIMIT_S};
 use crate::faults::injector::{FaultLog, FaultPeriod};
 use crate::report::{Finding, Report, Verdict};
-use crate::run::logs::{LogLine, PHASES};
+use crate::run::logs::{LogLine, LOSSES, PHASES};
 use crate::run::{run, RunOptions};
 use crate::tape::TapeError;
 
@@ -191,6 +191,10 @@ impl Timeline {
         let at = us(line.at);
         match line.target {
             PHASES => self.phases.push((at, line.text())),
+            LOSSES => {
+                let lane = line.field("broker").and_then(|name| lanes.named(name));
+                self.faults.push((at, self.end, lane, line.message));
+            }
             REQUESTS => {
                 let took = line.field("took_us").and_then(|took| took.parse().ok()).unwrap_or(0);
                 let field = |name| line.field(name).unwrap_or_default().to_owned();

@@ -19,7 +19,8 @@ struct Shown {
     fields: &'static [(&'static str, &'static str)],
 }
 
-const SHOWN: [Shown; 4] = [
+const SHOWN: [Shown; 5] = [
+    Shown { message: "log flushed", partition: Some("log"), fields: &[("flushed", "flushed")] },
     Shown {
         message: "high watermark advanced",
         partition: Some("log"),
@@ -81,7 +82,7 @@ mod tests {
         let expected = ("t0-1".to_owned(), (3_000, 4, "high watermark", "17".to_owned()));
         let mut newest = BTreeMap::new();
         assert_eq!(steps(&line("high watermark advanced"), 4, &mut newest), [expected]);
-        assert_eq!(steps(&line("log flushed"), 4, &mut newest), []);
+        assert_eq!(steps(&line("segment created"), 4, &mut newest), []);
         let mut counts = |epoch: &str| {
             let mut line = line("partition state changed");
             line.fields.extend([("partition_epoch", epoch.to_owned()), ("isr", "1,2".to_owned())]);

@@ -8,7 +8,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use madsim::runtime::Handle;
-use norn_clients::workload::failover::{self, Stage};
+use norn_clients::broker_name;
+use norn_clients::workload::failover::{self, LongestGap, Stage};
 use norn_env::sim::{DiskCtl, NetCtl, Stream};
 use norn_env::{clock, task};
 use tokio::sync::watch;
@@ -17,6 +18,7 @@ use super::{metadata_logs, stability, BrokerHost};
 use crate::faults::injector::FaultLog;
 use crate::faults::Fault;
 use crate::report::Finding;
+use crate::run::logs;
 use crate::tape::Tape;
 
 /// How long the producers run before the loss.
@@ -128,7 +130,8 @@ pub async fn check(
         }
     }
     let (stage, mut stages) = watch::channel(Stage::Prepare);
-    let producers = failover::longest_gap(tape.seed, bootstrap.clone(), stage.clone(), loss == Loss::Hung);
+    let longest = LongestGap::default();
+    let producers = longest.clone().measure(tape.seed, bootstrap.clone(), stage.clone(), loss == Loss::Hung);
     let mut producers = task::spawn("failover", super::client_hosts::on_host("failover", 3, producers));
     let lost = &brokers[index];
     let mut lost_at = None;
@@ -136,44 +139,51 @@ pub async fn check(
         let _ = stages.wait_for(|stage| *stage == Stage::Whole).await;
         clock::sleep(WHOLE_FOR).await;
         let gap_max = loss.gap_max(brokers, lost, latency);
-        tracing::info!(target: "norn_sim::failover", "broker-{} is {loss:?}", index + 1);
+        let broker = broker_name(index);
+        tracing::info!(target: logs::LOSSES, %broker, "{broker} is {loss:?} by the check `failover`");
         lost_at = Some(norn_env::sim::world().elapsed());
         lose(brokers, index, loss).await;
         stage.send_replace(Stage::Lost);
         (gap_max, (&mut producers).await)
     };
-    let gap = clock::timeout_at(clock::now() + LASTS_MAX, measured).await;
+    let ended = clock::timeout_at(clock::now() + LASTS_MAX, measured).await;
     let is_changed = changes_metadata(tape.seed, bootstrap, index).await;
-    match loss {
-        Loss::Suspended => Handle::current().resume(lost.id),
-        Loss::Hung => DiskCtl::current().clear_stalls(lost.key),
-        _ => {}
-    }
+    release(lost, loss);
     // After an outage the only broker of a rack may still be fenced.
     if !had_outage && metadata_logs::is_in_one_rack(brokers, failover::TOPIC).await {
         return vec![Finding::new("failover", "all replicas of a new partition are in one of two racks")];
     }
     let when = occasion(index, loss, lost_at);
-    let detail = match gap {
+    let (gap, partition) = longest.so_far();
+    let detail = match ended {
         Ok(_) if !is_changed => format!("no topic was created within {CHANGED_WITHIN:?} {when}"),
-        Ok((gap_max, Ok(Some(gap)))) if gap <= gap_max => {
+        Ok((gap_max, Ok(Some(true)))) if gap <= gap_max => {
             tracing::info!(target: "norn_sim::failover", "no acknowledgement for {gap:?} {when}");
             return vec![];
         }
-        Ok((gap_max, Ok(Some(gap)))) => {
-            format!("a partition had no acknowledgement for {gap:?} {when}; the limit is {gap_max:?}")
+        Ok((gap_max, Ok(Some(true)))) => {
+            format!("{partition}: no acknowledgement for {gap:?} {when}; the limit is {gap_max:?}")
         }
-        _ => format!("clients do not go on within {LASTS_MAX:?} {when}"),
+        _ => format!("{partition}: clients do not go on within {LASTS_MAX:?} {when}"),
     };
     vec![Finding::new("failover", detail)]
 }
 
+/// Lets a broker that is suspended or hung go on, so that it can be stopped.
+fn release(broker: &BrokerHost, loss: Loss) {
+    match loss {
+        Loss::Suspended => Handle::current().resume(broker.id),
+        Loss::Hung => DiskCtl::current().clear_stalls(broker.key),
+        _ => {}
+    }
+}
+
 /// The end of a finding. The page of the run opens with the two times in view.
 fn occasion(index: usize, loss: Loss, lost_at: Option<Duration>) -> String {
-    let (id, now_s) = (index + 1, norn_env::sim::world().elapsed().as_secs_f64());
+    let (broker, now_s) = (broker_name(index), norn_env::sim::world().elapsed().as_secs_f64());
     match lost_at.map(|at| at.as_secs_f64()) {
-        Some(at_s) => format!("when broker-{id} was {loss:?} at {at_s:.3} s (checked at {now_s:.3} s)"),
-        None => format!("even before broker-{id} is {loss:?} (checked at {now_s:.3} s)"),
+        Some(at_s) => format!("when {broker} was {loss:?} at {at_s:.3} s (checked at {now_s:.3} s)"),
+        None => format!("even before {broker} is {loss:?} (checked at {now_s:.3} s)"),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The producers of the check `failover`: one per partition, which measure how long they are without an acknowledgement.
 
 use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
@@ -64,27 +65,48 @@ impl From<CallError> for Failure {
     }
 }
 
-/// Produces to each partition of a new topic until some time after [`Stage::Lost`]. Returns the longest time in which a partition
-/// had no acknowledgement. A patient client leaves a broker that answers only if an error tells it to.
-pub async fn longest_gap(
-    seed: u64,
-    bootstrap: Vec<SocketAddr>,
-    stage: watch::Sender<Stage>,
-    is_patient: bool,
-) -> Duration {
-    let timeout_ms = if is_patient { PATIENT_TIMEOUT_MS } else { REQUEST_TIMEOUT_MS };
-    let client = |number| client(seed, number, bootstrap.clone(), timeout_ms);
-    create_topic(client(PARTITIONS), TOPIC, PARTITIONS as i32, REPLICATION_FACTOR).await;
-    let start = |partition| {
-        task::spawn("producer", produce(client(partition), bootstrap.clone(), partition, stage.subscribe()))
-    };
-    let producers: Vec<_> = (0..PARTITIONS).map(start).collect();
-    stage.send_replace(Stage::Whole);
-    let mut longest = Duration::ZERO;
-    for producer in producers {
-        longest = longest.max(producer.await.unwrap_or(Duration::MAX));
+/// The longest time in which a partition had no acknowledgement, and that partition. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct LongestGap(Arc<Mutex<(Duration, u32)>>);
+
+impl LongestGap {
+    /// Produces to each partition of a new topic until some time after [`Stage::Lost`]. Returns whether all producers came to that
+    /// end. A patient client leaves a broker that answers only if an error tells it to.
+    pub async fn measure(
+        self,
+        seed: u64,
+        bootstrap: Vec<SocketAddr>,
+        stage: watch::Sender<Stage>,
+        is_patient: bool,
+    ) -> bool {
+        let timeout_ms = if is_patient { PATIENT_TIMEOUT_MS } else { REQUEST_TIMEOUT_MS };
+        let client = |number| client(seed, number, bootstrap.clone(), timeout_ms);
+        create_topic(client(PARTITIONS), TOPIC, PARTITIONS as i32, REPLICATION_FACTOR).await;
+        let start = |partition| {
+            task::spawn(
+                "producer",
+                produce(client(partition), bootstrap.clone(), partition, stage.subscribe(), self.clone()),
+            )
+        };
+        let producers: Vec<_> = (0..PARTITIONS).map(start).collect();
+        stage.send_replace(Stage::Whole);
+        let mut have_ended = true;
+        for producer in producers {
+            have_ended &= producer.await.is_ok();
+        }
+        have_ended
     }
-    longest
+
+    /// The gap, which may still go on, and the name of its partition.
+    pub fn so_far(&self) -> (Duration, String) {
+        let (gap, partition) = *self.0.lock().expect("no holder panics");
+        (gap, format!("{TOPIC}-{partition}"))
+    }
+
+    fn raise(&self, gap: Duration, partition: u32) {
+        let mut longest = self.0.lock().expect("no holder panics");
+        *longest = (gap, partition).max(*longest);
+    }
 }
 
 /// Returns once one of these brokers has acknowledged a change of the metadata.
@@ -124,14 +146,14 @@ async fn create_topic(mut cluster: Cluster, name: &str, partitions: i32, replica
     }
 }
 
-/// Produces one record after another until some time after the loss. Returns the longest time without an acknowledgement.
+/// Produces one record after another until some time after the loss.
 async fn produce(
     mut cluster: Cluster,
     bootstrap: Vec<SocketAddr>,
     partition: u32,
     stage: watch::Receiver<Stage>,
-) -> Duration {
-    let mut longest = Duration::ZERO;
+    longest: LongestGap,
+) {
     // The first acknowledgement on a new topic must come in time too.
     let mut last_ack = clock::now();
     let (mut lost_at, mut asked_at) = (None, last_ack);
@@ -150,11 +172,10 @@ async fn produce(
         // A broker that shuts down refuses records before all others know its successor, and ends once they do.
         let is_overtaken = was_refused && clock::now() > sent + PROMPT_RESPONSE;
         was_refused = matches!(produced, Err(Failure::Refused));
+        longest.raise(clock::now() - last_ack, partition);
         match produced {
             Ok(()) => {
-                let now = clock::now();
-                longest = longest.max(now - last_ack);
-                last_ack = now;
+                last_ack = clock::now();
                 if lost_at.is_some_and(|lost_at| sent >= lost_at + GOES_ON_FOR) {
                     break;
                 }
@@ -167,7 +188,6 @@ async fn produce(
         }
         clock::sleep(RETRY_PAUSE).await;
     }
-    longest
 }
 
 /// Sends one record to the partition's leader, with `acks=all`. Asks the broker at `asked` for an unknown leader.

@@ -41,8 +41,9 @@ function readAddress() {
 function opening() {
   const named = /verdict=(hang|crash)/.test(data.line) ? [run.end] : contradiction;
   if (!named.length) return {};
-  const [first, last] = [Math.min(...named), Math.max(...named)];
-  const from = Math.min(first - LEAD, ...listedFaults.map(([began]) => began - LEAD / 4));
+  const faultsBegan = listedFaults.map(([began]) => began);
+  const [first, last] = [Math.min(...named), Math.max(...named, ...faultsBegan)];
+  const from = Math.min(first - LEAD, ...faultsBegan.map(began => began - LEAD / 4));
   return { from: Math.max(0, from), to: Math.min(run.end, last + LEAD / 4), at: first };
 }
 
@@ -97,15 +98,15 @@ function showFindings() {
   $('verdict').textContent = passed ? 'All checks passed' : data.findings[0]?.checker || 'Not judged';
   $('verdict').className = passed ? 'good' : 'bad';
   $('run').textContent = `${data.line} · commit ${data.commit}`;
-  const block = (text, kind) => {
+  const block = (text, kind, hasTimes = true) => {
     const pre = document.createElement('pre');
     pre.className = kind;
-    pre.append(withLinks(text));
+    pre.append(hasTimes ? withLinks(text) : text);
     $('findings').append(pre);
   };
   if (listedFaults.length) block('The faults:\n' + listedFaults.map(faultText).join('\n'), 'waits');
   data.findings.forEach(finding => block(`${finding.checker}: ${finding.detail}`, 'finding'));
-  if (data.waits.length) block('What the tasks waited for:\n' + data.waits.join('\n'), 'waits');
+  if (data.waits.length) block('What the tasks waited for:\n' + data.waits.join('\n'), 'waits', false);
   if (data.errors.length) block('Errors in the logs:\n' + data.errors.join('\n'), 'waits');
 }
 
@@ -241,7 +242,7 @@ function steps() {
     points.push({ value: [at / 1e6, Number.isNaN(number) ? null : number], text: value });
   }
   return [...found].map(([name, points], index) => {
-    const grid = /^(high watermark|commit index)/.test(name) ? 1 : 2;
+    const grid = /^(high watermark|flushed|commit index)/.test(name) ? 1 : 2;
     const last = points.at(-1);
     return {
       id: 'steps ' + index, name, type: 'line', step: 'end', xAxisIndex: grid, yAxisIndex: grid, showSymbol: points.length < 200, symbolSize: 4,
