@@ -197,11 +197,14 @@ pub fn print_findings(report: &Report) {
     for Finding { checker, detail } in &report.findings {
         println!("{checker}: {detail}");
     }
-    for wait in report.waits.iter().take(WAITS_SHOWN_MAX) {
+    // Idle tasks explain why something does not happen, and not why something wrong has happened.
+    let matters = |wait: &&String| report.verdict != Verdict::Correctness || !wait.starts_with("idle");
+    let waits = Vec::from_iter(report.waits.iter().filter(matters));
+    for wait in waits.iter().take(WAITS_SHOWN_MAX) {
         println!("  {wait}");
     }
-    if report.waits.len() > WAITS_SHOWN_MAX {
-        println!("  (and {} more; --report has them all)", report.waits.len() - WAITS_SHOWN_MAX);
+    if waits.len() > WAITS_SHOWN_MAX {
+        println!("  (and {} more; --report has them all)", waits.len() - WAITS_SHOWN_MAX);
     }
     for error in &report.errors {
         println!("error log: {error}");

@@ -79,9 +79,11 @@ pub fn trace(args: &TraceArgs) -> Result<Verdict, TapeError> {
     let timeline = report.timeline.as_deref();
     let log = timeline.map(|timeline| timeline.log.as_slice()).unwrap_or_default();
     let mut follower = Follower { thing: args.follow.clone(), seen: BTreeSet::new() };
+    let has_it = log.iter().any(|(_, line)| follower.concerns(line));
+    follower.seen.clear();
     let of_brokers = log
         .iter()
-        .filter(|(_, line)| follower.concerns(line))
+        .filter(|(_, line)| follower.concerns(line) || has_it && ends_a_process(line))
         .map(|(node, line)| format!("{:11.6}s {node}: {}", line.at.as_secs_f64(), line.text()));
     let mut lines: Vec<String> = of_brokers.chain(report.history.iter().cloned()).collect();
     if let Thing::Request { client, at_us } = args.follow {
@@ -147,6 +149,12 @@ impl Follower {
             }
         }
     }
+}
+
+/// Whether a line announces a fault after which a broker has to recover what it knew.
+fn ends_a_process(line: &LogLine) -> bool {
+    let kind = line.message.split(' ').next().unwrap_or_default();
+    line.target == "norn_sim::fault" && ["kill", "restart", "graceful-stop", "power-loss"].contains(&kind)
 }
 
 fn number(line: &LogLine, field: &str) -> Option<i64> {

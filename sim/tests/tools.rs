@@ -209,6 +209,7 @@ fn tracing_a_replay_shows_the_brokers_steps_and_changes_nothing() {
     let (_, replay) = norn_sim(&["replay", "--tape", &tape, "--trace", filter]);
     assert!(hash(&run).is_some() && hash(&run) == hash(&replay), "{run}");
     for expected in [
+        "s broker-1 DEBUG ",
         "leader epoch started",
         "segment created",
         "records appended",

@@ -104,12 +104,18 @@ pub fn take_errors() -> Vec<Logged> {
     ERRORS.take()
 }
 
+/// Begins a printed line with the virtual time and the node.
 struct Virtual;
 
 impl FormatTime for Virtual {
     fn format_time(&self, w: &mut Writer<'_>) -> fmt::Result {
         let now = TimeHandle::try_current().map_or(0.0, |time| time.elapsed().as_secs_f64());
-        write!(w, "{now:11.6}s")
+        write!(w, "{now:11.6}s")?;
+        // Node 0 is the simulator.
+        match norn_env::sim::try_world().map(|world| (world, node::current())) {
+            Some((world, node @ 1..)) => write!(w, " {}", world.node_name(node)),
+            _ => Ok(()),
+        }
     }
 }
 
