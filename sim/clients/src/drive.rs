@@ -23,6 +23,8 @@ use tokio::sync::watch;
 const PHASE_MAX: Duration = Duration::from_secs(120);
 /// How long a response may take after the faults. A real machine has other work too.
 const LATENCY_MAX: Duration = Duration::from_secs(4);
+/// More than the largest batch of a producer.
+const KAFKA_SEGMENT_BYTES_MIN: u32 = 16_000;
 
 /// Runs the clients of a seed against a new Kafka cluster, and writes their history for `norn-sim check-history`.
 ///
@@ -135,6 +137,10 @@ fn plan(args: &Args) -> Plan {
     for topic in &mut plan.topics {
         topic.configs.remove("flush.mode");
         topic.sync = true;
+        // Kafka refuses a batch that is larger than a segment.
+        if let Some(bytes) = topic.configs.get_mut("internal.segment.bytes").filter(|_| args.kafka) {
+            *bytes = bytes.parse().unwrap_or(0).max(KAFKA_SEGMENT_BYTES_MIN).to_string();
+        }
     }
     plan.clients.retain(|client| !args.kafka || client.role != Role::Contender);
     // Real seconds are expensive, so clients pause less, and leave a silent broker sooner.
