@@ -7,7 +7,7 @@ use norn_core::{
     replica::ReplicaState,
 };
 use norn_log::LogId;
-use norn_protocol::types::{BrokerEpoch, NodeId};
+use norn_protocol::types::{BrokerEpoch, NodeId, Offset};
 
 /// The value of an `observe!` in this crate.
 #[derive(Debug)]
@@ -31,6 +31,8 @@ pub enum ReplicaObservation {
     Opened,
     /// The state after an event, before the resulting actions.
     State(ReplicaState),
+    /// The replica acknowledges a request with `acks=all`, whose records begin at this offset.
+    Acknowledged(Offset),
     /// The leader sends an AlterPartition request.
     IsrRequested { request: u64, partition_epoch: PartitionEpoch, isr: Vec<(NodeId, BrokerEpoch)> },
     /// The controller has rejected that request.

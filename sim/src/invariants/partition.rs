@@ -3,8 +3,8 @@
 //! - `one-leader-per-epoch`: one process leads in a leader epoch, and no replica returns to an older state of the partition.
 //! - `log-matching`: a leader only appends, and each replica ends with a record that the leader of its epoch has written.
 //! - `committed-prefix`: each replica that the controller may elect has flushed all committed records (KIP-497, KIP-966), and no
-//!   follower takes more for committed than a leader has. Under `flush.mode=async`, a replica that has lost committed records with its
-//!   power stays electable only if no other one is.
+//!   follower takes more for committed than a leader has. `acks=all` is acknowledged only for committed records. Under `flush.mode=async`,
+//!   a replica that has lost committed records with its power stays electable only if no other one is.
 //! - `isr-membership`: a replica joins the ISR only for what its present incarnation has acknowledged (KIP-903).
 //! - `one-coordinator`: once a group coordinator loads the log, no earlier one adds to it.
 
@@ -81,6 +81,7 @@ impl PartitionCheck {
                     .and(committed)
                     .and_then(|()| self.check_electable(image));
             }
+            ReplicaObservation::Acknowledged(first) => return self.check_acknowledged(process.node, *first),
             ReplicaObservation::IsrRequested { request, partition_epoch, isr } => {
                 self.requests.push(IsrRequest {
                     id: (process.node, *request),
@@ -190,6 +191,14 @@ impl PartitionCheck {
             .filter(|own| self.epochs.get(own).is_some_and(|epoch| epoch.start < high_watermark));
         self.committed = Some((high_watermark, newest_epoch.max(own_epoch)));
         Ok(())
+    }
+
+    /// Clients lose a record that is acknowledged too early only if its few replicas fail before the others have it.
+    fn check_acknowledged(&self, node: NodeId, first: Offset) -> Checked {
+        let committed = self.committed.map_or(Offset::ZERO, |(committed, _)| committed);
+        ensure(first < committed, "committed-prefix", || {
+            format!("node {node} acknowledges offset {first} for acks=all, and only the records up to {committed} are committed")
+        })
     }
 
     /// A process shows its first state after it has registered, so the controller has decided by then whether the replica still counts.

@@ -86,6 +86,15 @@ fn a_step_of_a_replica_fails_the_check_that_it_breaks() {
 }
 
 #[test]
+fn only_committed_records_are_acknowledged() {
+    for (first, expected) in [(4, None), (5, Some("committed-prefix"))] {
+        let acknowledged = ReplicaObservation::Acknowledged(Offset(first));
+        let checked = partition().observe(process(1), &acknowledged, &Image::default());
+        assert_eq!(failed(checked).as_deref(), expected);
+    }
+}
+
+#[test]
 fn a_former_leader_gains_records_of_its_epoch_only_from_its_last_write() {
     for (may_have_more, expected) in [(true, None), (false, Some("log-matching"))] {
         let mut check = partition();

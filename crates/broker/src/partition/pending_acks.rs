@@ -42,7 +42,7 @@ pub(super) type DeletionReply = oneshot::Sender<Result<Offset, ErrorCode>>;
 #[derive(Default)]
 pub(super) struct PendingAcks {
     pub writing: Vec<WritingRequest>,
-    written: BTreeMap<Slot, PendingResponse>,
+    written: BTreeMap<Slot, (Acks, PendingResponse)>,
     /// DeleteRecords requests, which wait until all replicas in sync have deleted the records.
     deleting: BTreeMap<Slot, DeletionReply>,
     next_slot: u64,
@@ -73,7 +73,7 @@ impl PendingAcks {
             let WritingRequest { acks, first, last, deadline, response } = request;
             let slot = Slot(self.next_slot);
             self.next_slot += 1;
-            self.written.insert(slot, response);
+            self.written.insert(slot, (acks, response));
             await_ack(Event::Await { slot, acks, first, last, deadline });
         }
     }
@@ -92,7 +92,7 @@ impl PendingAcks {
     }
 
     /// Removes a request of the second phase, to which the replica has an answer.
-    pub fn take_response(&mut self, slot: Slot) -> Option<PendingResponse> {
+    pub fn take_response(&mut self, slot: Slot) -> Option<(Acks, PendingResponse)> {
         self.written.remove(&slot)
     }
 

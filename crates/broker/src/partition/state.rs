@@ -11,7 +11,7 @@ use norn_core::{
     metadata::{self, TopicConfig},
     producer::{ProducerState, ProducerTable, Rejections},
     record_rules::RecordRules,
-    replica::{Action, EpochStart, Event, OpenedLog, Replica},
+    replica::{Acks, Action, EpochStart, Event, OpenedLog, Replica},
 };
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -387,7 +387,10 @@ impl PartitionState {
                     if let Some(reply) = self.acks.take_deletion(slot) {
                         // The sender may have timed out.
                         let _ = reply.send(result);
-                    } else if let Some(response) = self.acks.take_response(slot) {
+                    } else if let Some((acks, response)) = self.acks.take_response(slot) {
+                        if let (Acks::All, Ok(first)) = (acks, result) {
+                            self.observe(|| ReplicaObservation::Acknowledged(first));
+                        }
                         debug!(log = %self.id, ?result, "produce answered");
                         response.send(result, self.log_snapshot.view.start);
                     }
