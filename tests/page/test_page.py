@@ -114,6 +114,7 @@ def test_nodes_and_kinds_can_be_hidden(browser, opened):
 @pytest.mark.parametrize(("verdict", "faults", "span"), [
     ("liveness", 1, "9.000000 s to 26.000000 s"),
     ("liveness", 11, "16.000000 s to 26.000000 s"),
+    ("failover", 1, "9.000000 s to 29.000000 s"),
     ("hang", 0, "26.000000 s to 30.000000 s"),
 ])
 def test_a_failure_opens_at_its_times_and_at_its_faults_if_they_are_few(browser, opened, page, tmp_path, verdict, faults, span):
@@ -122,16 +123,17 @@ def test_a_failure_opens_at_its_times_and_at_its_faults_if_they_are_few(browser,
     data = json.loads(data)
     detail = "no answer within 2.5s: sent at 20.000 s, not ended at 25.000 s"
     data.update(line=f"verdict={verdict}", findings=[{"checker": verdict, "detail": detail}])
-    data["timeline"].update(end=30_000_000, faults=[[10_000_000, 12_000_000, 0, "kill broker-1"]] * faults)
+    data["timeline"].update(end=30_000_000, faults=[[10_000_000, 12_000_000, 0, "kill broker-1"]] * faults,
+                            losses=[[28_000_000, 30_000_000, 0, "broker-1 is Killed"]])
     (failed := tmp_path / "failed.html").write_text(head + mark + json.dumps(data).replace("</", "<\\/") + end + tail)
     opened(page=f"file://{failed}")
     assert text(browser, "#note").startswith(span)
     assert ("10.000000 s to 12.000000 s: kill broker-1" in text(browser, "#findings")) == (faults == 1)
 
 
-def test_the_loss_of_the_failover_check_is_a_fault_and_each_replica_has_its_flushed_offset(page):
+def test_the_loss_of_the_failover_check_is_shown_and_each_replica_has_its_flushed_offset(page):
     timeline = json.loads(Path(page.removeprefix("file://")).read_text().partition('id="data">')[2].partition("</script>")[0])["timeline"]
-    began, ended, lane, what = timeline["faults"][-1]
+    began, ended, lane, what = timeline["losses"][-1]
     assert what.startswith(timeline["lanes"][lane] + " is ") and what.endswith("by the check `failover`")
     assert timeline["phases"][-2][0] < began < ended == timeline["end"]
     assert len({lane for _, lane, name, _ in timeline["partitions"]["failover-0"] if name == "flushed"}) == 3

@@ -126,6 +126,8 @@ pub struct Timeline {
     lanes: Vec<String>,
     phases: Vec<(u64, String)>,
     faults: Vec<FaultShown>,
+    /// The brokers that the check `failover` takes away, after the faults of the tape.
+    losses: Vec<FaultShown>,
     requests: Vec<RequestShown>,
     lines: Vec<Line>,
     messages: Vec<Message>,
@@ -193,7 +195,7 @@ impl Timeline {
             PHASES => self.phases.push((at, line.text())),
             LOSSES => {
                 let lane = line.field("broker").and_then(|name| lanes.named(name));
-                self.faults.push((at, self.end, lane, line.message));
+                self.losses.push((at, self.end, lane, line.message));
             }
             REQUESTS => {
                 let took = line.field("took_us").and_then(|took| took.parse().ok()).unwrap_or(0);

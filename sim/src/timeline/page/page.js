@@ -2,7 +2,7 @@
 // The script of a run's page. `Timeline` in ../mod.rs describes the data. Times are in microseconds, lanes are indexes of `run.lanes`.
 
 const data = JSON.parse(document.getElementById('data').textContent);
-const nothing = { end: 1, lanes: [], phases: [], faults: [], requests: [], lines: [], messages: [], disks: [], partitions: {} };
+const nothing = { end: 1, lanes: [], phases: [], faults: [], losses: [], requests: [], lines: [], messages: [], disks: [], partitions: {} };
 const run = data.timeline || nothing;
 const $ = id => document.getElementById(id);
 
@@ -74,7 +74,9 @@ function namedPartition() {
 const contradiction = [...(data.findings[0]?.detail || '').matchAll(TIME)]
   .map(found => Number(found[1]) * 1e6).filter(time => time > 0 && time <= run.end);
 
-const listedFaults = data.findings.length && run.faults.length <= FAULTS_LISTED_MAX ? run.faults : [];
+/// Each run of a cluster ends with the loss of a broker, which explains only a finding of that check.
+const causingLosses = data.findings[0]?.checker === 'failover' ? run.losses : [];
+const listedFaults = data.findings.length && run.faults.length <= FAULTS_LISTED_MAX ? [...run.faults, ...causingLosses] : [];
 
 const faultText = ([from, to, , text]) => `${seconds(from)} to ${seconds(to)}: ${text}`;
 
@@ -190,7 +192,7 @@ function arrow(params, api) {
 
 function events() {
   const on = kind => !view.off.has(kind), matches = matcher();
-  const faults = !on('faults') ? [] : run.faults.flatMap(([from, to, lane, text]) =>
+  const faults = !on('faults') ? [] : [...run.faults, ...run.losses].flatMap(([from, to, lane, text]) =>
     (lane === null ? rows.map((_, row) => row) : rows.flatMap((row, at) => row.lane === lane ? [at] : []))
       .map(row => ({ row, from, to, color: color.fault, lane, text })));
   const requests = !on('requests') ? [] : run.requests;
