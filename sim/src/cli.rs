@@ -198,7 +198,8 @@ pub fn print_findings(report: &Report) {
         println!("{checker}: {detail}");
     }
     // Idle tasks explain why something does not happen, and not why something wrong has happened.
-    let matters = |wait: &&String| report.verdict != Verdict::Correctness || !wait.starts_with("idle");
+    let matters =
+        |wait: &&String| report.verdict != Verdict::Correctness || !crate::run::waits::is_idle(wait);
     let waits = Vec::from_iter(report.waits.iter().filter(matters));
     for wait in waits.iter().take(WAITS_SHOWN_MAX) {
         println!("  {wait}");

@@ -78,14 +78,7 @@ pub fn trace(args: &TraceArgs) -> Result<Verdict, TapeError> {
     let report = run(args.which.tape()?, run_options);
     let timeline = report.timeline.as_deref();
     let log = timeline.map(|timeline| timeline.log.as_slice()).unwrap_or_default();
-    let mut follower = Follower { thing: args.follow.clone(), seen: BTreeSet::new() };
-    let has_it = log.iter().any(|(_, line)| follower.concerns(line));
-    follower.seen.clear();
-    let of_brokers = log
-        .iter()
-        .filter(|(_, line)| follower.concerns(line) || has_it && ends_a_process(line))
-        .map(|(node, line)| format!("{:11.6}s {node}: {}", line.at.as_secs_f64(), line.text()));
-    let mut lines: Vec<String> = of_brokers.chain(report.history.iter().cloned()).collect();
+    let mut lines = [of_brokers(&args.follow, log), report.history.clone()].concat();
     if let Thing::Request { client, at_us } = args.follow {
         lines =
             timeline.and_then(|timeline| timeline.request(&names::node(client), at_us)).unwrap_or_default();
@@ -98,6 +91,24 @@ pub fn trace(args: &TraceArgs) -> Result<Verdict, TapeError> {
     lines.iter().for_each(|line| println!("{line}"));
     println!("{}", report.line());
     Ok(report.verdict)
+}
+
+/// The lines of the brokers about the thing, with the ends of their processes. Empty if no line is about it.
+fn of_brokers(thing: &Thing, log: &[(String, LogLine)]) -> Vec<String> {
+    let (mut follower, mut has_it) = (Follower { thing: thing.clone(), seen: BTreeSet::new() }, false);
+    let listed = log.iter().filter(|(_, line)| {
+        let concerns = follower.concerns(line);
+        has_it |= concerns;
+        concerns || ends_a_process(line)
+    });
+    let text =
+        |(node, line): &(String, LogLine)| format!("{:11.6}s {node}: {}", line.at.as_secs_f64(), line.text());
+    let lines = listed.map(text).collect();
+    if has_it {
+        lines
+    } else {
+        vec![]
+    }
 }
 
 struct Follower {
@@ -166,6 +177,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::faults::Fault;
 
     fn line(node: u64, message: &str, fields: &[(&'static str, &str)]) -> LogLine {
         LogLine {
@@ -210,6 +222,20 @@ mod tests {
         ] {
             assert_eq!(follower.concerns(&line), concerns, "{}", line.text());
         }
+    }
+
+    #[test]
+    fn crashes_are_listed_but_only_beside_a_thing() {
+        let fault = |fault: Fault| LogLine { target: "norn_sim::fault", ..line(0, &fault.to_string(), &[]) };
+        let log = [
+            fault(Fault::DiskStall { broker: 0, dir: None, for_ms: 1 }),
+            fault(Fault::Kill { broker: 0, down_ms: 1 }),
+            line(1, "member joined", &[("group", "g0")]),
+        ];
+        let log = log.map(|line| ("node".to_owned(), line));
+        let listed = of_brokers(&Thing::Group("g0".to_owned()), &log);
+        assert!(listed.len() == 2 && listed[0].contains("node: kill "), "{listed:?}");
+        assert_eq!(of_brokers(&Thing::Group("g1".to_owned()), &log), [""; 0]);
     }
 
     #[test]

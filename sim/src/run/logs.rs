@@ -79,7 +79,9 @@ pub fn install(filter: Option<&str>, records: bool) {
     }
     let keep = Keep.with_filter(errors);
     let printed = filter.map(|filter| {
-        let filter = EnvFilter::try_new(filter).unwrap_or_else(|_| EnvFilter::new("trace"));
+        // madsim's span would name the node a second time. A later directive of the user replaces this one.
+        let with_default = |filter| EnvFilter::try_new(format!("madsim=off,{filter}"));
+        let filter = with_default(filter).unwrap_or_else(|_| EnvFilter::new("trace"));
         tracing_subscriber::fmt::layer().with_timer(Virtual).with_ansi(false).with_filter(filter)
     });
     // A second run in one process keeps the first subscriber.

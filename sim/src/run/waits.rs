@@ -25,6 +25,11 @@ pub async fn culprits(node: u64) -> String {
     summarise(waits).into_iter().take(CULPRITS).collect::<Vec<_>>().join("\n")
 }
 
+/// Whether a line of the report is about tasks that only wait for work.
+pub fn is_idle(line: &str) -> bool {
+    line.starts_with("idle ")
+}
+
 /// A wait of one node for another.
 #[derive(Clone)]
 struct Edge<'a> {
@@ -70,7 +75,7 @@ fn describe(chain: &[&Edge], is_cycle: bool, waits: &[TaskWait]) -> Vec<String> 
         let of_last = summarise(waits.iter().filter(|wait| wait.node == *last).cloned().collect());
         steps.push(match of_last.into_iter().next() {
             None => format!("{last} has no process"),
-            Some(line) if line.starts_with("idle") => format!("{last} waits only for work"),
+            Some(line) if is_idle(&line) => format!("{last} waits only for work"),
             Some(line) => line,
         });
     }
@@ -94,6 +99,14 @@ mod tests {
             on_nodes: on_nodes.to_vec(),
             is_idle: false,
             age: Duration::from_millis(age_ms),
+        }
+    }
+
+    #[test]
+    fn the_line_of_an_idle_task_is_recognised() {
+        for idle in [false, true] {
+            let lines = summarise(vec![TaskWait { is_idle: idle, ..wait("broker-1", "work", &[], 9_000) }]);
+            assert_eq!(is_idle(&lines[0]), idle, "{lines:?}");
         }
     }
 

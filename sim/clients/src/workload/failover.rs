@@ -226,3 +226,17 @@ async fn produce_one(
         _ => Err(Failure::Refused),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longest_gap_keeps_its_partition() {
+        let longest = LongestGap::default();
+        for (seconds, partition) in [(1, 0), (3, 1), (2, 2)] {
+            longest.raise(Duration::from_secs(seconds), partition);
+        }
+        assert_eq!(longest.so_far(), (Duration::from_secs(3), "failover-1".to_owned()));
+    }
+}
