@@ -104,12 +104,15 @@ mutants: build-sim ## put each known bug back and find a seed that detects it
 	$(NSIM) mutants --jobs $(JOBS)
 
 BOARD := target/mutants
-board: build-sim ## the odds of finding each known bug as a table, in target/mutants/board.md
+# The searches get what the builds and the controls have left of 55 minutes, or MINUTES.
+board: BEGAN := $(shell date +%s)
+board: LEFT = $$(( left = 55 - ($$(date +%s) - $(BEGAN)) / 60, left > 20 ? left : 20 ))
+board: build-sim ## the odds of finding each known bug as a table, in target/mutants/board.md; an hour
 	$(NSIM) mutants --check
 	$(BOARD)/bin/norn-sim sweep --seeds 1..301 --twice-one-in 0 --jobs $(JOBS) --json $(BOARD)/controls.json
 	$(NSIM) mutants --build $(BOARD)/bin/norn-sim --json $(BOARD)/trials.json --jobs $(JOBS) --controls $(BOARD)/controls.json \
-	  --stall-limit 2 --detections 5 --minutes $(if $(filter command line,$(origin MINUTES)),$(MINUTES),40); \
-	  code=$$?; $(NSIM) mutants --table $(BOARD)/trials.json > $(BOARD)/board.md && exit $$code
+	  --stall-limit 2 --detections 5 --minutes $(if $(filter command line,$(origin MINUTES)),$(MINUTES),$(LEFT)); \
+	  code=$$?; $(NSIM) mutants --table $(BOARD)/trials.json > $(BOARD)/board.md && tail -n 1 $(BOARD)/board.md && exit $$code
 
 mutants-quick: build-sim ## see that all known bugs can be put back, and hunt a tenth of them
 	$(NSIM) mutants --quick --stall-limit 5 --jobs $(JOBS) $(ARGS)

@@ -99,8 +99,12 @@ impl Hunter {
             self.job(mutant, &seed.into()).arg("--no-faults").run_confirmed().verdict == Verdict::Pass
         };
         let is_known = passed().contains(&mutant.id);
-        // The same seed without faults comes first, since it is the most similar.
-        let is_calm = is_known || std::iter::once(seed).chain(CALM_SEEDS).any(passes);
+        let mut seeds = Vec::from_iter(std::iter::once(seed).chain(CALM_SEEDS));
+        // Any of them suffices, so the cheapest comes first.
+        seeds.sort_by_cached_key(|seed| {
+            self.control(&(*seed).into()).map_or(u64::MAX, |control| control.events)
+        });
+        let is_calm = is_known || seeds.into_iter().any(passes);
         if is_calm {
             passed().insert(mutant.id.clone());
         }

@@ -112,14 +112,14 @@ pub fn run(args: &MutantsArgs) -> Result<Verdict, MutantsError> {
     if let Some((first, second)) = args.table.split_first() {
         let read =
             |path: &PathBuf| ledger::read(path).map(ledger::of_last_build).map_err(MutantsError::json(path));
+        let first = read(first)?;
         match second.first() {
-            Some(second) => print!("{}", table::comparison(&read(first)?, &read(second)?)),
-            None => print!("{}", table::board(&read(first)?)),
+            Some(second) => print!("{}", table::comparison(&first, &read(second)?)),
+            None => print!("{}\n{}", table::board(&first), table::summary(&first)),
         }
         return Ok(Verdict::Pass);
     }
-    let tree = Tree::here()?;
-    let all = Mutant::load_all(&tree.patches())?;
+    let all = Mutant::load_all(&tree::patches()?)?;
     if let Some(unknown) = args.only.iter().find(|id| all.iter().all(|mutant| mutant.id != **id)) {
         return Err(MutantsError::Unknown(unknown.clone()));
     }
@@ -128,6 +128,7 @@ pub fn run(args: &MutantsArgs) -> Result<Verdict, MutantsError> {
     let builds = match &args.build {
         Some(exe) => Builds { together: exe.clone(), alone: BTreeMap::new() },
         None => {
+            let tree = Tree::here()?;
             all.iter().try_for_each(|mutant| tree.check(mutant))?;
             let (together, mut alone) = tree.combine(&all)?;
             println!("{} mutants apply, {} share a build", all.len(), together.len());
@@ -218,7 +219,8 @@ fn search_all<'a>(
         while until.is_none_or(|until| Instant::now() < until) {
             let Some((at, mutant, (run, is_counted))) = begin_next(args, &mut lock().0) else { break };
             let began = Instant::now();
-            let trial = hunter.trial(mutant, &run, is_counted);
+            let repeated = lock().0[at].repeated(&run);
+            let trial = repeated.unwrap_or_else(|| hunter.trial(mutant, &run, is_counted));
             let (searches, progress) = &mut *lock();
             if let Some(path) = &args.json {
                 ledger::add(path, &trial).map_err(MutantsError::json(path))?;
@@ -267,11 +269,11 @@ fn controls(path: &Path, exe: &Path, build: &str) -> Result<Vec<Report>, Mutants
 
 /// Builds these mutants.
 pub fn build(ids: &BTreeSet<&str>, profile: &str) -> Result<Builds, MutantsError> {
-    let tree = Tree::here()?;
-    let all = Mutant::load_all(&tree.patches())?;
+    let all = Mutant::load_all(&tree::patches()?)?;
     if let Some(unknown) = ids.iter().find(|id| all.iter().all(|mutant| mutant.id != **id)) {
         return Err(MutantsError::Unknown((*unknown).to_owned()));
     }
+    let tree = Tree::here()?;
     let (together, alone) = tree.combine(&all)?;
     let alone = alone.into_iter().filter(|mutant| ids.contains(mutant.id.as_str()));
     build_all(&tree, &together, alone, profile)

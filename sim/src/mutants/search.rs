@@ -12,7 +12,9 @@ use crate::report::RunId;
 use crate::tape::broker_count;
 
 /// A mutant that is not found yet gets so many times the time of the others.
-const UNFOUND_WEIGHT: f64 = 4.0;
+const UNFOUND_WEIGHT: f64 = 12.0;
+/// The same for one that only the seed in its header has detected: the first counted detection turns a bound into an estimate.
+const UNCOUNTED_WEIGHT: f64 = 3.0;
 
 /// The state of a search.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,15 +80,20 @@ impl<'a> Search<'a> {
                 return Some((run, false));
             }
         }
-        let counted = self.trials.iter().filter(|trial| trial.is_counted).filter_map(Trial::detection);
         let goes_on = match self.status() {
             Status::Undecided => true,
-            Status::Found => counted.count() < self.detections,
+            Status::Found => self.counted_detections() < self.detections,
             Status::Survived | Status::Blunt | Status::Missed(_) => false,
         };
         let mut left =
             self.runs.iter().map(|run| (run.clone(), true)).filter(|run| !self.begun.contains(run));
         left.find(|_| goes_on)
+    }
+
+    /// The trial of this run as a counted one, if it has run as the seed in the header.
+    pub fn repeated(&self, run: &RunId) -> Option<Trial> {
+        let earlier = self.trials.iter().find(|trial| trial.run == *run)?;
+        Some(Trial { is_counted: true, ..earlier.clone() })
     }
 
     /// Takes note that a run of [`Self::next`] is under way.
@@ -103,7 +110,16 @@ impl<'a> Search<'a> {
     /// The search with the lowest rank runs next. So a limit on the time cuts off the rare mutants' odds, and not the last mutants.
     pub fn rank(&self) -> (usize, f64) {
         let under_way = self.begun.len().saturating_sub(self.trials.len());
-        (under_way, self.spent_s / if self.first_detection().is_some() { 1.0 } else { UNFOUND_WEIGHT })
+        let weight = match (self.first_detection(), self.counted_detections()) {
+            (None, _) => UNFOUND_WEIGHT,
+            (Some(_), 0) => UNCOUNTED_WEIGHT,
+            (Some(_), _) => 1.0,
+        };
+        (under_way, self.spent_s / weight)
+    }
+
+    fn counted_detections(&self) -> usize {
+        self.trials.iter().filter(|trial| trial.is_counted).filter_map(Trial::detection).count()
     }
 
     /// The trial that has detected the mutant with the lowest seed.
@@ -165,6 +181,27 @@ pub(super) mod tests {
     #[test]
     fn the_seed_in_the_header_is_no_counted_detection() {
         assert_eq!(search("seed: 4", 2, &[1, 3, 4], vec![]), (vec![4, 1, 2, 3], Status::Found));
+    }
+
+    #[test]
+    fn the_run_of_the_header_is_counted_in_its_turn_without_another() {
+        let mutant = mutant("seed: 4");
+        let header = Trial { is_counted: false, ..trial(4, true) };
+        let search = Search::new(&mutant, (1..).map(RunId::from), 5, 1, vec![header]);
+        assert_eq!(search.repeated(&4.into()), Some(trial(4, true)));
+        assert_eq!(search.repeated(&3.into()), None);
+    }
+
+    #[test]
+    fn the_less_is_known_of_a_mutant_the_sooner_it_runs() {
+        let mutant = mutant("");
+        let rank = |trial| {
+            let mut search = Search::new(&mutant, (1..).map(RunId::from), 5, 5, vec![]);
+            search.end(trial, 1.0);
+            search.rank()
+        };
+        let header = rank(Trial { is_counted: false, ..trial(1, true) });
+        assert!(rank(trial(1, false)) < header && header < rank(trial(1, true)));
     }
 
     #[test]

@@ -9,6 +9,8 @@ use super::ledger::{Outcome, Trial};
 
 /// How much of a finding a row shows.
 const REPORT_CHARS_MAX: usize = 110;
+/// With so many detections, the odds are known within a factor of about two.
+const FIRM: f64 = 3.0;
 const HEAD: &str = "| bug | found by | detections | seeds p50 | seeds p95 | virtual s | CPU s | its report |
 | --- | --- | --- | --- | --- | --- | --- | --- |\n";
 const HEAD_OF_TWO: &str = "| bug | detections | seeds p95 | CPU s | then: detections | seeds p95 | CPU s |
@@ -63,6 +65,19 @@ fn by_mutant(trials: &[Trial]) -> BTreeMap<&str, Vec<&Trial>> {
     let mut all: BTreeMap<&str, Vec<&Trial>> = BTreeMap::new();
     trials.iter().for_each(|trial| all.entry(&trial.mutant).or_default().push(trial));
     all
+}
+
+/// How many mutants are found, and how well their odds are known.
+pub fn summary(trials: &[Trial]) -> String {
+    let all = by_mutant(trials);
+    let found = all.values().filter(|trials| trials.iter().any(|trial| trial.detection().is_some())).count();
+    let with = |least: f64| all.values().filter(|trials| Odds::of(trials).detections >= least).count();
+    format!(
+        "{found} of {} mutants are found. {} have odds, and {} of them from at least {FIRM} detections.\n",
+        all.len(),
+        with(1.0),
+        with(FIRM)
+    )
 }
 
 /// A row for each mutant. The times are those per detection.
@@ -136,6 +151,17 @@ mod tests {
     fn the_seed_in_the_header_finds_a_mutant_but_says_nothing_of_its_odds() {
         let table = board(&[Trial { is_counted: false, ..trial(7, true) }]);
         assert_eq!(table.lines().last(), Some("| `m` | order | 0 of 0 |  |  |  |  | 7 \\| late |"));
+    }
+
+    #[test]
+    fn the_summary_tells_found_mutants_from_those_with_odds() {
+        let of = |id: &str, trial| Trial { mutant: id.to_owned(), ..trial };
+        let header = Trial { is_counted: false, ..trial(7, true) };
+        let others = vec![of("a", trial(1, false)), of("b", header), of("c", trial(1, true))];
+        assert_eq!(
+            summary(&[trials(10), others].concat()),
+            "3 of 4 mutants are found. 2 have odds, and 1 of them from at least 3 detections.\n"
+        );
     }
 
     #[test]

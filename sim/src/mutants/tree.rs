@@ -61,19 +61,10 @@ pub struct Tree {
 impl Tree {
     /// Copies the current source tree to `target/mutants`.
     pub fn here() -> Result<Self, TreeError> {
-        let out = output("git", Command::new("git").args(["rev-parse", "--show-toplevel"]))?;
-        if !out.status.success() {
-            return Err(TreeError::NoTree);
-        }
-        let root = PathBuf::from(String::from_utf8_lossy(&out.stdout).trim());
+        let root = root()?;
         let tree = Self { dir: root.join("target/mutants"), root };
         tree.copy()?;
         Ok(tree)
-    }
-
-    /// The directory of the patches.
-    pub fn patches(&self) -> PathBuf {
-        self.root.join("sim/mutants")
     }
 
     /// Checks that the patch applies to the current tree.
@@ -179,6 +170,19 @@ impl Tree {
         }
         Ok(())
     }
+}
+
+/// The directory of the patches.
+pub fn patches() -> Result<PathBuf, TreeError> {
+    Ok(root()?.join("sim/mutants"))
+}
+
+fn root() -> Result<PathBuf, TreeError> {
+    let out = output("git", Command::new("git").args(["rev-parse", "--show-toplevel"]))?;
+    if !out.status.success() {
+        return Err(TreeError::NoTree);
+    }
+    Ok(PathBuf::from(String::from_utf8_lossy(&out.stdout).trim()))
 }
 
 /// Copies the compiled dependencies of this binary's build to a new build directory, so that only the workspace is
