@@ -115,6 +115,8 @@ pub enum SweepError {
     Unfinished(String),
     #[error("the sweeps were of two commits, {0} and {1}: run the seeds again with one of them")]
     OtherCommit(String, String),
+    #[error("no file has the share {index}/{count}: sweep it with --shard {index}/{count}, and merge again")]
+    MissingShard { index: u64, count: u64 },
 }
 
 /// Runs the sweep, prints the results, and returns the verdict.
@@ -165,7 +167,7 @@ pub fn run(args: &SweepArgs) -> Result<Verdict, SweepError> {
     (summary.commit, summary.twice, summary.wall_s) =
         (COMMIT.to_owned(), twice, began.elapsed().as_secs_f64());
     if let Some((path, file)) = &mut json {
-        let end = End::of((idle.clone(), idle_again.clone()), &summary);
+        let end = End::of((idle.clone(), idle_again.clone()), args.shard, &summary);
         let line = serde_json::json!({ "summary": summary, "verdict": summary.verdict() });
         writeln!(file, "{end}\n{line}").map_err(|source| file_error(path, source))?;
     }

@@ -1,6 +1,6 @@
 //! A sweep that is split over several machines: each runs its share of the seeds, and `merge` adds up their results.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use super::{badge, file_error, SweepError};
 use crate::report::{Report, RunId, Verdict};
 
 /// The share of one machine: every seed whose remainder by `count` is `index - 1`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Shard {
     index: u64,
     count: u64,
@@ -73,6 +73,7 @@ pub(super) struct End {
     /// The run of the idle world, and the command that repeats it.
     pub idle: (Report, String),
     pub commit: String,
+    pub shard: Shard,
     /// Seeds that were run twice.
     pub twice: usize,
     pub wall_s: f64,
@@ -80,9 +81,9 @@ pub(super) struct End {
 
 impl End {
     /// The line of a sweep's file.
-    pub fn of(idle: (Report, String), summary: &Summary) -> String {
+    pub fn of(idle: (Report, String), shard: Shard, summary: &Summary) -> String {
         let Summary { commit, twice, wall_s, .. } = summary;
-        let end = End { idle, commit: commit.clone(), twice: *twice, wall_s: *wall_s };
+        let end = End { idle, commit: commit.clone(), shard, twice: *twice, wall_s: *wall_s };
         serde_json::to_string(&end).unwrap_or_default()
     }
 }
@@ -94,6 +95,13 @@ pub fn merge(args: &MergeArgs) -> Result<Verdict, SweepError> {
     badge::write(args.badge.as_deref(), &summary)?;
     summary.print();
     Ok(summary.verdict())
+}
+
+/// A share of the same sweeps that is not among these. Its machine may have been lost with a failed seed.
+fn missing(shards: &[Shard]) -> Option<Shard> {
+    let counts = BTreeSet::from_iter(shards.iter().map(|shard| shard.count));
+    let mut all = counts.into_iter().flat_map(|count| (1..=count).map(move |index| Shard { index, count }));
+    all.find(|shard| !shards.contains(shard))
 }
 
 fn summary_of(files: &[PathBuf], exe: &Path) -> Result<Summary, SweepError> {
@@ -110,6 +118,9 @@ fn summary_of(files: &[PathBuf], exe: &Path) -> Result<Summary, SweepError> {
     }
     if let Some(other) = ends.iter().find(|end| end.commit != ends[0].commit) {
         return Err(SweepError::OtherCommit(ends[0].commit.clone(), other.commit.clone()));
+    }
+    if let Some(Shard { index, count }) = missing(&Vec::from_iter(ends.iter().map(|end| end.shard))) {
+        return Err(SweepError::MissingShard { index, count });
     }
     let reports: Vec<Report> = reports.into_values().collect();
     let again = |report: &Report| {
@@ -152,7 +163,8 @@ mod tests {
     #[test]
     fn results_add_up_and_an_unfinished_sweep_does_not_count() {
         let report = |seed, verdict| Report::bare(seed, verdict, Finding::new("order", "x"));
-        let end = |commit: &str| End {
+        let end = |commit: &str, index| End {
+            shard: Shard { index, count: 2 },
             idle: (report(1, Verdict::Pass), String::new()),
             commit: commit.to_owned(),
             twice: 1,
@@ -163,11 +175,11 @@ mod tests {
             std::fs::write(&path, lines.join("\n")).unwrap();
             path
         };
-        let first = write("first", &[line(&report(2, Verdict::Pass)), line(&end("a"))]);
+        let first = write("first", &[line(&report(2, Verdict::Pass)), line(&end("a", 1))]);
         let failed = line(&report(1, Verdict::Correctness));
-        let second = write("second", &[failed.clone(), failed, line(&end("a"))]);
+        let second = write("second", &[failed.clone(), failed, line(&end("a", 2))]);
         let open = write("open", &[line(&report(3, Verdict::Pass))]);
-        let other = write("other", &[line(&end("b"))]);
+        let other = write("other", &[line(&end("b", 2))]);
         let summary = |files: &[&PathBuf]| {
             summary_of(&files.iter().map(|path| (*path).clone()).collect::<Vec<_>>(), Path::new("norn-sim"))
         };
@@ -175,6 +187,7 @@ mod tests {
         assert_eq!((merged.seeds, merged.passed, merged.twice), (2, 1, 2));
         assert!(matches!(summary(&[&first, &open]), Err(SweepError::Unfinished(_))));
         assert!(matches!(summary(&[&first, &other]), Err(SweepError::OtherCommit(..))));
+        assert!(matches!(summary(&[&first, &first]), Err(SweepError::MissingShard { index: 2, count: 2 })));
         [first, second, open, other].iter().for_each(|path| std::fs::remove_file(path).unwrap());
     }
 }
