@@ -60,6 +60,18 @@ def lines(browser):
     return [row.text for row in browser.find_elements(By.CSS_SELECTOR, "#rows div")]
 
 
+def data_of(page):
+    return json.loads(Path(page.removeprefix("file://")).read_text().partition('id="data">')[2].partition("</script>")[0])
+
+
+def with_data(page, data, directory):
+    """The address of a copy of the page that has other data."""
+    head, mark, rest = Path(page.removeprefix("file://")).read_text().partition('id="data">')
+    _, end, tail = rest.partition("</script>")
+    (directory / "other.html").write_text(head + mark + json.dumps(data).replace("</", "<\\/") + end + tail)
+    return f"file://{directory}/other.html"
+
+
 def test_recording_changes_nothing(page):
     """The recorded run is the run of the seed."""
     plain = subprocess.run([SIM, "run", "--seed", "3"], capture_output=True, text=True, timeout=120)
@@ -118,22 +130,59 @@ def test_nodes_and_kinds_can_be_hidden(browser, opened):
     ("hang", 0, "26.000000 s to 30.000000 s"),
 ])
 def test_a_failure_opens_at_its_times_and_at_its_faults_if_they_are_few(browser, opened, page, tmp_path, verdict, faults, span):
-    head, mark, rest = Path(page.removeprefix("file://")).read_text().partition('id="data">')
-    data, end, tail = rest.partition("</script>")
-    data = json.loads(data)
+    data = data_of(page)
     detail = "no answer within 2.5s: sent at 20.000 s, not ended at 25.000 s"
     data.update(line=f"verdict={verdict}", findings=[{"checker": verdict, "detail": detail}])
     data["timeline"].update(end=30_000_000, faults=[[10_000_000, 12_000_000, 0, "kill broker-1"]] * faults,
                             losses=[[28_000_000, 30_000_000, 0, "broker-1 is Killed"]])
-    (failed := tmp_path / "failed.html").write_text(head + mark + json.dumps(data).replace("</", "<\\/") + end + tail)
-    opened(page=f"file://{failed}")
+    opened(page=with_data(page, data, tmp_path))
     assert text(browser, "#note").startswith(span)
     assert ("10.000000 s to 12.000000 s: kill broker-1" in text(browser, "#findings")) == (faults == 1)
 
 
 def test_the_loss_of_the_failover_check_is_shown_and_each_replica_has_its_flushed_offset(page):
-    timeline = json.loads(Path(page.removeprefix("file://")).read_text().partition('id="data">')[2].partition("</script>")[0])["timeline"]
+    timeline = data_of(page)["timeline"]
     began, ended, lane, what = timeline["losses"][-1]
     assert what.startswith(timeline["lanes"][lane] + " is ") and what.endswith("by the check `failover`")
     assert timeline["phases"][-2][0] < began < ended == timeline["end"]
     assert len({lane for _, lane, name, _ in timeline["partitions"]["failover-0"] if name == "flushed"}) == 3
+
+
+def test_a_request_has_the_error_of_its_response(page):
+    results = {(api.split()[0], ended) for _, _, _, api, ended, _ in data_of(page)["timeline"]["requests"]}
+    assert {("Produce", ""), ("Produce", "NotLeaderOrFollower"), ("Heartbeat", "RebalanceInProgress")} <= results
+
+
+def test_other_partitions_can_be_hidden(browser, opened):
+    opened("#partition=t0-0&off=others")
+    found = lines(browser)
+    assert found and all("t0-0" in line for line in found)
+    browser.find_element(By.XPATH, "//label[contains(., 'other partitions')]/input").click()
+    until(browser, lambda: any("t0-0" not in line for line in lines(browser)))
+
+
+def test_very_many_events_are_thinned_out_and_not_cut_off(browser, opened, page, tmp_path):
+    data = data_of(page)
+    times = range(0, 10_000_000, 100)
+    data["timeline"].update(end=10_000_000, messages=[[0, 1, at, None, 10] for at in times],
+                            lines=[[at, 0, "INFO", "norn_broker", f"line {at}"] for at in times])
+    opened(page=with_data(page, data, tmp_path))
+    assert "100,000 messages in this span: one in 67 of those" in text(browser, "#note")
+    for series in ("messages", "lines"):
+        drawn = browser.execute_script(
+            "return echarts.getInstanceByDom(document.getElementById('chart')).getOption().series"
+            ".find(series => series.id === arguments[0]).data.map(entry => entry.item.to)", series)
+        assert len(drawn) <= 1_500 and max(drawn) > 9_900_000
+    browser.execute_script("document.getElementById('log').scrollTop = 1e9")
+    until(browser, lambda: "line 9999900" in text(browser, "#rows"))
+
+
+def test_the_page_has_a_dark_and_a_printed_form(browser, opened):
+    def shown(media, scheme):
+        features = [{"name": "prefers-color-scheme", "value": scheme}]
+        browser.execute_cdp_cmd("Emulation.setEmulatedMedia", {"media": media, "features": features})
+        opened()
+        back = browser.find_element(By.TAG_NAME, "body").value_of_css_property("background-color")
+        return int(back.split("(")[1].split(",")[0]) < 128, browser.find_element(By.TAG_NAME, "nav").is_displayed()
+
+    assert [shown("screen", "dark"), shown("print", "light"), shown("screen", "light")] == [(True, True), (False, False), (False, True)]

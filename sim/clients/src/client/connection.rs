@@ -18,6 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::allowance;
 use super::error::CallError;
+use super::first_error::first_error;
 use super::wire::{decode_response, encode_request, next_frame};
 use crate::check::{Event, History, Span};
 
@@ -257,13 +258,13 @@ impl<R: Request> Pending<'_, R> {
         let node = || vec![self.connection.broker as i32 + 1];
         let reply = task::wait(what, clock::timeout_at(deadline, self.reply)).on_nodes(node).await;
         let span = who.history.since(self.sent);
-        let ended = match &reply {
-            Ok(Ok(_)) => "",
-            Ok(Err(_)) => "the connection was lost",
-            Err(_) => "timed out",
+        let ended = || match &reply {
+            Ok(Ok(frame)) => first_error(R::KEY, self.version, frame).unwrap_or_default(),
+            Ok(Err(_)) => "the connection was lost".to_owned(),
+            Err(_) => "timed out".to_owned(),
         };
         let took_us = (span.done - span.sent).as_micros() as u64;
-        tracing::trace!(target: REQUESTS, api = what(), took_us, ended, broker = self.connection.broker + 1);
+        tracing::trace!(target: REQUESTS, api = what(), took_us, ended = ended(), broker = self.connection.broker + 1);
         let frame = match reply {
             Ok(Ok(frame)) => frame,
             Ok(Err(_)) => return Err(CallError::Lost),

@@ -8,6 +8,7 @@ mod cluster;
 mod connection;
 mod error;
 mod fetch;
+mod first_error;
 mod produce;
 mod records;
 mod wire;

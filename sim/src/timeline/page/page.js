@@ -6,7 +6,8 @@ const nothing = { end: 1, lanes: [], phases: [], faults: [], losses: [], request
 const run = data.timeline || nothing;
 const $ = id => document.getElementById(id);
 
-const KINDS = { faults: 'Faults', requests: 'Requests', messages: 'Messages', disks: 'Disks', details: 'Debug lines' };
+const KINDS = { faults: 'Faults', requests: 'Requests', messages: 'Messages', disks: 'Disks', details: 'Debug lines',
+  others: 'Lines and disks of other partitions' };
 const ROW = 18, STEPS = 90, LINE = 18;
 /// More messages than this are not drawn, but counted.
 const MESSAGES_MAX = 1500;
@@ -146,6 +147,14 @@ function matcher() {
   return wanted ? text => text.toLowerCase().includes(wanted) : () => true;
 }
 
+/// The same for log lines and disk operations, which name their partitions.
+function matcherWithPartition() {
+  const matches = matcher();
+  if (!view.off.has('others')) return matches;
+  const named = new RegExp(`(?<![\\w.-])${view.partition.replaceAll('.', '\\.')}(?!\\w)`, 'i');
+  return text => named.test(text) && matches(text);
+}
+
 /// The events of a sorted list that the view shows. Those that would share a pixel of one row become one, with their number.
 function condensed(list, describe) {
   const pixel = 1.5 * (view.to - view.from) / Math.max(chart.getWidth() - 150, 100);
@@ -191,7 +200,7 @@ function arrow(params, api) {
 }
 
 function events() {
-  const on = kind => !view.off.has(kind), matches = matcher();
+  const on = kind => !view.off.has(kind), matches = matcher(), concerns = matcherWithPartition();
   const faults = !on('faults') ? [] : [...run.faults, ...run.losses].flatMap(([from, to, lane, text]) =>
     (lane === null ? rows.map((_, row) => row) : rows.flatMap((row, at) => row.lane === lane ? [at] : []))
       .map(row => ({ row, from, to, color: color.fault, lane, text })));
@@ -204,9 +213,9 @@ function events() {
       const text = api + (broker === null ? '' : ` to ${run.lanes[broker]}`) + (ended && `: ${ended}`);
       return matches(text) && { row: rowOf(lane), from, to, lane, color: ended ? color.bad : color.request, text };
     }),
-    disks: condensed(disks, ([lane, from, to, text, ended]) => matches(text) &&
+    disks: condensed(disks, ([lane, from, to, text, ended]) => concerns(text) &&
       ({ row: rowOf(lane, true), from, to, lane, color: ended ? color.bad : color.disk, text: ended ? `${text}: ${ended}` : text })),
-    lines: condensed(lines, ([at, lane, level, , text]) => matches(text) &&
+    lines: condensed(lines, ([at, lane, level, , text]) => concerns(text) &&
       ({ row: rowOf(lane), from: at, to: at, lane, color: lineColor[level], text })),
   };
 }
@@ -214,19 +223,21 @@ function events() {
 /// The messages to draw, and a remark if they are too many.
 function messages() {
   if (view.off.has('messages')) return [[], ''];
-  const seen = run.messages.filter(([, , sent, arrived]) => sent <= view.to && (arrived ?? sent) >= view.from);
+  const isShown = run.lanes.map((_, lane) => rowOf(lane) >= 0);
+  const seen = run.messages.filter(([src, dst, sent, arrived]) => sent <= view.to && (arrived ?? sent) >= view.from && isShown[src] && isShown[dst]);
   const isOdd = ([, , sent, arrived]) => arrived === null || arrived - sent > LATE;
-  const isCrowded = seen.length > MESSAGES_MAX;
-  const drawn = (isCrowded ? seen.filter(isOdd).slice(0, MESSAGES_MAX) : seen).flatMap(message => {
+  const isCrowded = seen.length > MESSAGES_MAX, wanted = isCrowded ? seen.filter(isOdd) : seen;
+  const oneIn = Math.ceil(wanted.length / MESSAGES_MAX);
+  const drawn = wanted.filter((_, at) => at % oneIn === 0).map(message => {
     const [src, dst, sent, arrived, bytes] = message;
     const [from, to] = [rowOf(src), rowOf(dst)], isLost = arrived === null;
-    if (from < 0 || to < 0) return [];
     const end = arrived ?? sent + (view.to - view.from) / 50;
     const text = `${bytes} bytes to ${run.lanes[dst]}` + (isLost ? ', lost' : `, arrived after ${((arrived - sent) / 1e3).toFixed(3)} ms`);
-    return [{ value: [from, sent / 1e6, to, end / 1e6, isLost ? 1 : 0], item: { from: sent, to: end, lane: src, text, count: 1 },
-      itemStyle: { color: isLost ? color.bad : isOdd(message) ? color.late : color.message } }];
+    return { value: [from, sent / 1e6, to, end / 1e6, isLost ? 1 : 0], item: { from: sent, to: end, lane: src, text, count: 1 },
+      itemStyle: { color: isLost ? color.bad : isOdd(message) ? color.late : color.message } };
   });
-  const remark = `${seen.length.toLocaleString('en')} messages in this span: those that were lost or late are drawn, the others when you come nearer`;
+  const remark = `${seen.length.toLocaleString('en')} messages in this span: ` +
+    `${oneIn > 1 ? `one in ${oneIn} of ` : ''}those that were lost or late are drawn, the others when you come nearer`;
   return [drawn, isCrowded ? remark : ''];
 }
 
@@ -352,7 +363,7 @@ chart.on('click', ({ data: entry }) => {
 let shownLines = [];
 
 function list() {
-  const matches = matcher();
+  const matches = matcherWithPartition();
   shownLines = run.lines.filter(([at, lane, level, target, text]) => at >= view.from && at <= view.to && !view.hidden.has(lane) &&
     !(level === 'DEBUG' && view.off.has('details')) && matches(`${target} ${text}`));
   $('space').style.height = shownLines.length * LINE + 'px';

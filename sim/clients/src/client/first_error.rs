@@ -1,0 +1,75 @@
+//! The first error in a response, for the page of a run.
+
+use bytes::Bytes;
+use kafka_protocol::messages::*;
+use kafka_protocol::ResponseError;
+
+use super::wire::decode_response;
+
+/// The name of the first error in the response of this API and version. `None` if it has none or is malformed, and for the APIs that
+/// clients seldom use.
+pub fn first_error(key: i16, version: i16, frame: &Bytes) -> Option<String> {
+    let code = codes(ApiKey::try_from(key).ok()?, version, frame)?.into_iter().find(|code| *code != 0)?;
+    ResponseError::try_from_code(code).map(|error| format!("{error:?}"))
+}
+
+fn codes(key: ApiKey, version: i16, frame: &Bytes) -> Option<Vec<i16>> {
+    // The codes of the whole response, of the items in one of its lists, or of their partitions.
+    macro_rules! codes {
+        ($request:ty) => {
+            vec![decode_response::<$request>(version, frame.clone()).ok()?.error_code]
+        };
+        ($request:ty, $items:ident $(, $partitions:ident)?) => {
+            decode_response::<$request>(version, frame.clone()).ok()?.$items.iter()
+                $(.flat_map(|item| &item.$partitions))?
+                .map(|item| item.error_code)
+                .collect::<Vec<i16>>()
+        };
+    }
+    Some(match key {
+        ApiKey::Produce => codes!(ProduceRequest, responses, partition_responses),
+        ApiKey::Fetch => [codes!(FetchRequest), codes!(FetchRequest, responses, partitions)].concat(),
+        ApiKey::ListOffsets => codes!(ListOffsetsRequest, topics, partitions),
+        ApiKey::Metadata => codes!(MetadataRequest, topics),
+        ApiKey::OffsetCommit => codes!(OffsetCommitRequest, topics, partitions),
+        ApiKey::OffsetFetch => [codes!(OffsetFetchRequest), codes!(OffsetFetchRequest, groups)].concat(),
+        ApiKey::FindCoordinator => {
+            [codes!(FindCoordinatorRequest), codes!(FindCoordinatorRequest, coordinators)].concat()
+        }
+        ApiKey::JoinGroup => codes!(JoinGroupRequest),
+        ApiKey::SyncGroup => codes!(SyncGroupRequest),
+        ApiKey::Heartbeat => codes!(HeartbeatRequest),
+        ApiKey::LeaveGroup => codes!(LeaveGroupRequest),
+        ApiKey::InitProducerId => codes!(InitProducerIdRequest),
+        ApiKey::CreateTopics => codes!(CreateTopicsRequest, topics),
+        ApiKey::DeleteTopics => codes!(DeleteTopicsRequest, responses),
+        ApiKey::CreatePartitions => codes!(CreatePartitionsRequest, results),
+        ApiKey::DeleteRecords => codes!(DeleteRecordsRequest, topics, partitions),
+        ApiKey::DescribeConfigs => codes!(DescribeConfigsRequest, results),
+        ApiKey::IncrementalAlterConfigs => codes!(IncrementalAlterConfigsRequest, responses),
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
+    use kafka_protocol::protocol::Encodable;
+
+    use super::*;
+
+    #[test]
+    fn the_error_of_any_partition_is_named() {
+        let error_of = |codes: [i16; 2]| {
+            let partitions = codes.map(|code| PartitionProduceResponse::default().with_error_code(code));
+            let topic = TopicProduceResponse::default().with_partition_responses(partitions.to_vec());
+            let mut frame = BytesMut::new();
+            ResponseHeader::default().encode(&mut frame, 0).unwrap();
+            ProduceResponse::default().with_responses(vec![topic]).encode(&mut frame, 7).unwrap();
+            first_error(ApiKey::Produce as i16, 7, &frame.freeze())
+        };
+        assert_eq!(error_of([0, 0]), None);
+        assert_eq!(error_of([0, 6]).as_deref(), Some("NotLeaderOrFollower"));
+    }
+}
