@@ -39,8 +39,8 @@ struct Args {
     /// The seed that chooses topics and clients.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Expect only what Apache Kafka promises: a Fetch may have records above the high watermark that it names, and a description
-    /// may lack an acknowledged change.
+    /// Expect only what Apache Kafka promises: a Fetch may have records above the high watermark that it names, a description
+    /// may lack an acknowledged change, and a new topic may be reported to exist already.
     #[arg(long)]
     kafka: bool,
     /// The history.
@@ -142,6 +142,7 @@ fn plan(args: &Args) -> Plan {
             *bytes = bytes.parse().unwrap_or(0).max(KAFKA_SEGMENT_BYTES_MIN).to_string();
         }
     }
+    plan.forwards_twice = args.kafka;
     plan.clients.retain(|client| !args.kafka || client.role != Role::Contender);
     // Real seconds are expensive, so clients pause less, and leave a silent broker sooner.
     for client in &mut plan.clients {

@@ -62,6 +62,7 @@ impl Tape {
                 offsets_sync: true,
                 default_sync: true,
                 default_append_time: false,
+                forwards_twice: false,
                 zstd: false,
                 idle_partitions: 0,
                 replication_factor: 1,

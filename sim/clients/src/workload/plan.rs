@@ -24,6 +24,9 @@ pub struct Plan {
     /// Whether such topics use the append time. The tape's broker configuration determines it.
     #[serde(skip)]
     pub default_append_time: bool,
+    /// Whether a broker may forward a request twice to the controller, which then carries it out twice. Apache Kafka does.
+    #[serde(skip)]
+    pub forwards_twice: bool,
     /// Whether some batches use zstd, which old versions of Fetch do not support.
     pub zstd: bool,
     /// The number of idle partitions, which must not cost anything.
@@ -143,6 +146,7 @@ impl Plan {
             offsets_sync,
             default_sync,
             default_append_time,
+            forwards_twice: false,
             zstd,
             idle_partitions,
             replication_factor: one_replica(),

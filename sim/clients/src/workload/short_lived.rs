@@ -133,6 +133,7 @@ async fn create(actor: &mut Actor, name: &Arc<str>) -> Option<Uuid> {
             actor.record(Event::PartitionsAcked { topic, id, count: 1, at });
             Some(id)
         }
+        TOPIC_ALREADY_EXISTS if actor.plan.forwards_twice => None,
         0 | TOPIC_ALREADY_EXISTS => {
             actor.unexpected(format!(
                 "CreateTopics of {name}, of which there is none, was answered with {result:?}"
