@@ -240,3 +240,30 @@ fn an_exported_history_passes_as_its_run_did() {
     assert!(code == 0 && output.contains("verdict=pass"), "{output}");
     assert!(norn_sim(&["check-history", &tape]).1.contains("line 1 is no part of a history"));
 }
+
+#[test]
+fn each_kind_of_thing_is_followed_through_the_brokers_log() {
+    let dir = Dir::new("follow");
+    let tape = dir.tape("tape.json", "1", |tape| tape["faults"] = json!([]));
+    let cases: [(&str, &[&str]); 4] = [
+        (
+            "record:t0/0/0",
+            &["leader epoch started", "records appended", "log flushed", "is acknowledged here"],
+        ),
+        ("request:0/3", &["client-0: sends Produce", "records appended", ": answered"]),
+        ("group:g0-t0", &["event=join", "event=commit-offsets"]),
+        ("metadata:5", &["quorum status changed"]),
+    ];
+    for (thing, expected) in cases {
+        let (code, output) = norn_sim(&["trace", "--tape", &tape, "--follow", thing]);
+        assert!(code == 0 && expected.iter().all(|text| output.contains(text)), "{thing}: {output}");
+    }
+}
+
+#[test]
+fn a_failure_of_all_futures_has_no_turning_point() {
+    let dir = Dir::new("when");
+    let tape = dir.tape("tape.json", "1", in_no_time);
+    let (_, output) = norn_sim(&["when", "--tape", &tape, "--times", "2", "--futures", "1"]);
+    assert!(output.contains("0.0 s    1 of 1") && output.contains("no time makes a difference"), "{output}");
+}
