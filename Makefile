@@ -105,8 +105,8 @@ mutants: build-sim ## put each known bug back and find a seed that detects it
 
 BOARD := target/mutants
 # The searches get what the builds and the controls have left of 55 minutes, or MINUTES.
-board: BEGAN := $(shell date +%s)
-board: LEFT = $$(( left = 55 - ($$(date +%s) - $(BEGAN)) / 60, left > 20 ? left : 20 ))
+BEGAN := $(shell date +%s)
+LEFT  = $$(( left = 55 - ($$(date +%s) - $(BEGAN)) / 60, left > 20 ? left : 20 ))
 board: build-sim ## the odds of finding each known bug as a table, in target/mutants/board.md; an hour
 	$(NSIM) mutants --check
 	$(BOARD)/bin/norn-sim sweep --seeds 1..301 --twice-one-in 0 --jobs $(JOBS) --json $(BOARD)/controls.json

@@ -110,14 +110,7 @@ impl MutantsError {
 /// Builds the mutants, tests them, and prints the results. Every mutant must apply and be detected.
 pub fn run(args: &MutantsArgs) -> Result<Verdict, MutantsError> {
     if let Some((first, second)) = args.table.split_first() {
-        let read =
-            |path: &PathBuf| ledger::read(path).map(ledger::of_last_build).map_err(MutantsError::json(path));
-        let first = read(first)?;
-        match second.first() {
-            Some(second) => print!("{}", table::comparison(&first, &read(second)?)),
-            None => print!("{}\n{}", table::board(&first), table::summary(&first)),
-        }
-        return Ok(Verdict::Pass);
+        return print_table(first, second.first());
     }
     let all = Mutant::load_all(&tree::patches()?)?;
     if let Some(unknown) = args.only.iter().find(|id| all.iter().all(|mutant| mutant.id != **id)) {
@@ -129,7 +122,7 @@ pub fn run(args: &MutantsArgs) -> Result<Verdict, MutantsError> {
         Some(exe) => Builds { together: exe.clone(), alone: BTreeMap::new() },
         None => {
             let tree = Tree::here()?;
-            all.iter().try_for_each(|mutant| tree.check(mutant))?;
+            all.iter().chain(&unfound()?).try_for_each(|mutant| tree.check(mutant))?;
             let (together, mut alone) = tree.combine(&all)?;
             println!("{} mutants apply, {} share a build", all.len(), together.len());
             alone.retain(|mutant| args.check || args.quick || wanted.contains(mutant));
@@ -153,6 +146,30 @@ pub fn run(args: &MutantsArgs) -> Result<Verdict, MutantsError> {
         status => status == Status::Found,
     };
     Ok(if searches.iter().all(passes) { Verdict::Pass } else { Verdict::Harness })
+}
+
+/// Prints the board of a ledger, or compares it with a second one.
+fn print_table(first: &Path, second: Option<&PathBuf>) -> Result<Verdict, MutantsError> {
+    let read = |path: &Path| ledger::read(path).map(ledger::of_last_build).map_err(MutantsError::json(path));
+    let first = read(first)?;
+    if let Some(second) = second {
+        print!("{}", table::comparison(&first, &read(second)?));
+    } else {
+        let ids = Vec::from_iter(unfound()?.into_iter().map(|mutant| format!("`{}`", mutant.id)));
+        println!("{}", table::board(&first));
+        println!(
+            "No seed is known to detect {} further bugs, which are not run: {}.\n",
+            ids.len(),
+            ids.join(", ")
+        );
+        print!("{}", table::summary(&first));
+    }
+    Ok(Verdict::Pass)
+}
+
+/// The mutants that no seed is known to detect. They must apply, but are not built.
+fn unfound() -> Result<Vec<Mutant>, MutantsError> {
+    Ok(Mutant::load_all(&tree::patches()?.join("unfound"))?)
 }
 
 /// The mutants of `--quick` for a commit, whose hash is hexadecimal.
@@ -219,7 +236,7 @@ fn search_all<'a>(
         while until.is_none_or(|until| Instant::now() < until) {
             let Some((at, mutant, (run, is_counted))) = begin_next(args, &mut lock().0) else { break };
             let began = Instant::now();
-            let repeated = lock().0[at].repeated(&run);
+            let repeated = lock().0[at].repeated(&run).filter(|_| is_counted);
             let trial = repeated.unwrap_or_else(|| hunter.trial(mutant, &run, is_counted));
             let (searches, progress) = &mut *lock();
             if let Some(path) = &args.json {

@@ -73,7 +73,7 @@ pub fn summary(trials: &[Trial]) -> String {
     let found = all.values().filter(|trials| trials.iter().any(|trial| trial.detection().is_some())).count();
     let with = |least: f64| all.values().filter(|trials| Odds::of(trials).detections >= least).count();
     format!(
-        "{found} of {} mutants are found. {} have odds, and {} of them from at least {FIRM} detections.\n",
+        "{found} of the {} mutants that have run are found. {} have odds, and {} of them from at least {FIRM} detections.\n",
         all.len(),
         with(1.0),
         with(FIRM)
@@ -160,7 +160,7 @@ mod tests {
         let others = vec![of("a", trial(1, false)), of("b", header), of("c", trial(1, true))];
         assert_eq!(
             summary(&[trials(10), others].concat()),
-            "3 of 4 mutants are found. 2 have odds, and 1 of them from at least 3 detections.\n"
+            "3 of the 4 mutants that have run are found. 2 have odds, and 1 of them from at least 3 detections.\n"
         );
     }
 
