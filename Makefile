@@ -111,7 +111,7 @@ board: build-sim ## the odds of finding each known bug as a table, in target/mut
 	$(NSIM) mutants --check
 	$(BOARD)/bin/norn-sim sweep --seeds 1..301 --twice-one-in 0 --jobs $(JOBS) --json $(BOARD)/controls.json
 	$(NSIM) mutants --build $(BOARD)/bin/norn-sim --json $(BOARD)/trials.json --jobs $(JOBS) --controls $(BOARD)/controls.json \
-	  --stall-limit 2 --detections 5 --minutes $(if $(filter command line,$(origin MINUTES)),$(MINUTES),$(LEFT)); \
+	  --stall-limit 2 --wall-limit 30 --detections 5 --minutes $(if $(filter command line,$(origin MINUTES)),$(MINUTES),$(LEFT)); \
 	  code=$$?; $(NSIM) mutants --table $(BOARD)/trials.json > $(BOARD)/board.md && tail -n 1 $(BOARD)/board.md && exit $$code
 
 mutants-quick: build-sim ## see that all known bugs can be put back, and hunt a tenth of them
