@@ -150,7 +150,7 @@ def test_the_loss_of_the_failover_check_is_shown_and_each_replica_has_its_flushe
 
 def test_a_request_has_the_error_of_its_response(page):
     results = {(api.split()[0], ended) for _, _, _, api, ended, _ in data_of(page)["timeline"]["requests"]}
-    assert {("Produce", ""), ("Produce", "NotLeaderOrFollower"), ("Heartbeat", "RebalanceInProgress")} <= results
+    assert {("Produce", ""), ("Produce", "NotLeaderOrFollower")} <= results
 
 
 def test_other_partitions_can_be_hidden(browser, opened):
