@@ -14,11 +14,16 @@ pub fn first_error(key: i16, version: i16, frame: &Bytes) -> Option<String> {
 }
 
 fn codes(key: ApiKey, version: i16, frame: &Bytes) -> Option<Vec<i16>> {
-    // The codes of the whole response, of the items in one of its lists, or of their partitions.
+    // The codes of the whole response, of the items in one of its lists or of their partitions, or with `+` of both.
     macro_rules! codes {
         ($request:ty) => {
             vec![decode_response::<$request>(version, frame.clone()).ok()?.error_code]
         };
+        ($request:ty, + $items:ident $(, $partitions:ident)?) => {{
+            let response = decode_response::<$request>(version, frame.clone()).ok()?;
+            let items = response.$items.iter()$(.flat_map(|item| &item.$partitions))?;
+            std::iter::once(response.error_code).chain(items.map(|item| item.error_code)).collect::<Vec<i16>>()
+        }};
         ($request:ty, $items:ident $(, $partitions:ident)?) => {
             decode_response::<$request>(version, frame.clone()).ok()?.$items.iter()
                 $(.flat_map(|item| &item.$partitions))?
@@ -28,14 +33,12 @@ fn codes(key: ApiKey, version: i16, frame: &Bytes) -> Option<Vec<i16>> {
     }
     Some(match key {
         ApiKey::Produce => codes!(ProduceRequest, responses, partition_responses),
-        ApiKey::Fetch => [codes!(FetchRequest), codes!(FetchRequest, responses, partitions)].concat(),
+        ApiKey::Fetch => codes!(FetchRequest, + responses, partitions),
         ApiKey::ListOffsets => codes!(ListOffsetsRequest, topics, partitions),
         ApiKey::Metadata => codes!(MetadataRequest, topics),
         ApiKey::OffsetCommit => codes!(OffsetCommitRequest, topics, partitions),
-        ApiKey::OffsetFetch => [codes!(OffsetFetchRequest), codes!(OffsetFetchRequest, groups)].concat(),
-        ApiKey::FindCoordinator => {
-            [codes!(FindCoordinatorRequest), codes!(FindCoordinatorRequest, coordinators)].concat()
-        }
+        ApiKey::OffsetFetch => codes!(OffsetFetchRequest, + groups),
+        ApiKey::FindCoordinator => codes!(FindCoordinatorRequest, + coordinators),
         ApiKey::JoinGroup => codes!(JoinGroupRequest),
         ApiKey::SyncGroup => codes!(SyncGroupRequest),
         ApiKey::Heartbeat => codes!(HeartbeatRequest),
@@ -54,6 +57,7 @@ fn codes(key: ApiKey, version: i16, frame: &Bytes) -> Option<Vec<i16>> {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
+    use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
     use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
     use kafka_protocol::protocol::Encodable;
 
@@ -71,5 +75,24 @@ mod tests {
         };
         assert_eq!(error_of([0, 0]), None);
         assert_eq!(error_of([0, 6]).as_deref(), Some("NotLeaderOrFollower"));
+    }
+
+    #[test]
+    fn the_error_of_a_whole_fetch_comes_before_those_of_its_partitions() {
+        let error_of = |whole: i16, partition: i16| {
+            let partitions = vec![PartitionData::default().with_error_code(partition)];
+            let topics = vec![FetchableTopicResponse::default().with_partitions(partitions)];
+            let mut frame = BytesMut::new();
+            ResponseHeader::default().encode(&mut frame, 0).unwrap();
+            FetchResponse::default()
+                .with_error_code(whole)
+                .with_responses(topics)
+                .encode(&mut frame, 11)
+                .unwrap();
+            first_error(ApiKey::Fetch as i16, 11, &frame.freeze())
+        };
+        assert_eq!(error_of(0, 0), None);
+        assert_eq!(error_of(0, 1).as_deref(), Some("OffsetOutOfRange"));
+        assert_eq!(error_of(70, 1).as_deref(), Some("FetchSessionIdNotFound"));
     }
 }
