@@ -74,7 +74,8 @@ pub struct Which {
     #[arg(long, value_name = "FILE")]
     pub tape: Option<PathBuf>,
     /// Make other random choices from this virtual time on, as a guided sweep does. With a probe, also strike each broker that hits it.
-    #[arg(long, value_name = "MS/SALT[/PROBE]")]
+    /// With kinds of faults, add many of these; if MS is 0, a focus and `light` (a lower load) may stand among them.
+    #[arg(long, value_name = "MS/SALT[/PROBE|/KIND+KIND]")]
     pub fork: Vec<Fork>,
     /// Run without faults.
     #[arg(long)]

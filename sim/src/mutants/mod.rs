@@ -137,8 +137,9 @@ pub fn run(args: &MutantsArgs) -> Result<Verdict, MutantsError> {
     let searches = search_all(args, &hunter, searches)?;
     print_board(&hunter, &searches);
     for search in searches.iter().filter(|search| args.update && !search.mutant.everywhere) {
-        if let Some(trial) = search.first_detection().filter(|trial| trial.run.fork.is_none()) {
-            search.mutant.save_seed(trial.run.seed)?;
+        let detections = search.trials.iter().filter(|trial| trial.detection().is_some());
+        if let Some(run) = detections.map(|trial| &trial.run).filter(|run| run.fork.is_none()).min() {
+            search.mutant.save_seed(run.seed)?;
         }
     }
     let passes = |search: &Search<'_>| match search.status() {
@@ -274,7 +275,8 @@ fn begin_next<'a>(
 
 /// The reports in the file of a sweep, which must be one of this build.
 fn controls(path: &Path, exe: &Path, build: &str) -> Result<Vec<Report>, MutantsError> {
-    let (reports, of_others) = sweep::resumed(path, &(0..u64::MAX), build);
+    let (mut reports, of_others) = sweep::resumed(path, &(0..u64::MAX), build);
+    reports.retain(|report| report.verdict == Verdict::Pass);
     if reports.is_empty() || of_others > 0 {
         return Err(MutantsError::Controls {
             path: path.display().to_string(),

@@ -5,7 +5,7 @@ use norn_clients::workload::Role;
 use super::*;
 use crate::faults::injector::FaultPeriod;
 use crate::faults::{Direction, DiskVerb, Fault};
-use crate::tape::{Fork, Reseed, Timed};
+use crate::tape::{Aim, Fork, Reseed, Timed};
 
 /// A world without clients and faults.
 fn empty(seed: u64) -> Tape {
@@ -177,7 +177,7 @@ fn a_fork_at_the_moment_of_a_probe_strikes_there() {
     let (parent, probe) = (passes(tape.clone()), "broker started");
     let at_ms = parent.moments[probe];
     assert!((4_000..6_000).contains(&(at_ms - tape.world.phases.chaos().start)), "{at_ms}");
-    Fork { reseed: Reseed { at_ms, salt: 1 }, aim: Some(probe.to_owned()) }.apply(&mut tape);
+    Fork { reseed: Reseed { at_ms, salt: 1 }, aim: Some(Aim::Probe(probe.to_owned())) }.apply(&mut tape);
     assert_eq!(passes(tape).faults.get("at-probe"), Some(&1));
 }
 

@@ -2,6 +2,7 @@
 
 mod badge;
 pub mod build;
+mod causes;
 pub mod child;
 pub mod determinism;
 pub mod first_difference;
@@ -63,7 +64,7 @@ pub struct SweepArgs {
     /// Write the verdict and the number of seeds as JSON for a badge (an endpoint of shields.io).
     #[arg(long, value_name = "FILE")]
     pub badge: Option<PathBuf>,
-    /// Prefer seeds whose worlds tend to meet rare probes, skip the others, and fork passed runs just before such probes.
+    /// Give most seeds more of the faults that lead to rare probes, and fork passed runs just before such probes.
     #[arg(long, conflicts_with = "no_faults")]
     pub guided: bool,
     /// The limit on a seed's real time, in seconds.
@@ -88,6 +89,15 @@ pub struct SweepArgs {
 }
 
 impl SweepArgs {
+    /// The seeds among which the sweep selects.
+    fn range(&self) -> Result<Range<u64>, SweepError> {
+        match (&self.seeds, self.minutes) {
+            (Some(seeds), _) => Ok(seeds.clone()),
+            (None, Some(_)) => Ok(1..u64::MAX),
+            (None, None) => Err(SweepError::NoSeeds),
+        }
+    }
+
     /// Whether this sweep runs a seed of its range.
     fn selects(&self, seed: u64) -> bool {
         self.shard.contains(seed) && (!self.clusters || crate::tape::broker_count(seed) > 1)
@@ -123,17 +133,13 @@ pub enum SweepError {
 pub fn run(args: &SweepArgs) -> Result<Verdict, SweepError> {
     let began = Instant::now();
     let exe = std::env::current_exe().map_err(SweepError::NoSelf)?;
-    let seeds = match (&args.seeds, args.minutes) {
-        (Some(seeds), _) => seeds.clone(),
-        (None, Some(_)) => 1..u64::MAX,
-        (None, None) => return Err(SweepError::NoSeeds),
-    };
+    let seeds = args.range()?;
     let build = build(args, &exe)?;
     let again = |report: &Report| job(args, &exe).of(&report.id()).again(report.verdict);
-    let (mut done, mut json) = (vec![], None);
+    let (mut earlier, mut json) = (vec![], None);
     if let Some(path) = &args.json {
         if args.resume {
-            done = resume(path, &seeds, &build);
+            earlier = resume(path, &seeds, &build);
         }
         let mut options = OpenOptions::new();
         options.create(true).write(true).append(args.resume).truncate(!args.resume);
@@ -143,7 +149,9 @@ pub fn run(args: &SweepArgs) -> Result<Verdict, SweepError> {
     let mut twice = 0;
     let total = (args.minutes.is_none() && !args.guided).then(|| args.count_in(&seeds));
     let mut progress = Progress::new();
-    each_run(args, &exe, Runs::new(args, seeds, &done), until, |mut report, was_twice| {
+    let runs = Runs::new(args, seeds, &earlier);
+    let mut done = Vec::from_iter(earlier.into_iter().filter(|report| report.verdict == Verdict::Pass));
+    each_run(args, &exe, runs, until, |mut report, was_twice| {
         twice += usize::from(was_twice);
         report.build.clone_from(&build);
         if let Some((path, file)) = &mut json {
@@ -182,27 +190,33 @@ pub fn run(args: &SweepArgs) -> Result<Verdict, SweepError> {
 
 /// The runs that a sweep has not begun yet.
 struct Runs<'a> {
+    /// The runs that have failed before the sweep was resumed. They come first, since a guide would not choose them again.
+    failed: BTreeSet<RunId>,
     seeds: Box<dyn Iterator<Item = u64> + Send + 'a>,
     guide: Option<Guide>,
 }
 
 impl<'a> Runs<'a> {
-    /// The runs after those that are `done`. A guided sweep goes on after its last seed, since it has skipped earlier ones on purpose.
-    fn new(args: &'a SweepArgs, mut seeds: Range<u64>, done: &[Report]) -> Self {
-        let skip: BTreeSet<u64> = done.iter().map(|report| report.seed).collect();
-        if let Some(last) = skip.last().filter(|_| args.guided) {
-            seeds.start = last + 1;
-        }
-        let mut guide = args.guided.then(|| Guide::new(seeds.start));
-        guide.iter_mut().for_each(|guide| done.iter().for_each(|report| guide.learn(report)));
-        Self { seeds: Box::new(seeds.filter(move |seed| !skip.contains(seed) && args.selects(*seed))), guide }
+    /// The runs after the `earlier` ones. Only in a guided sweep does a fork stand for its seed.
+    fn new(args: &'a SweepArgs, seeds: Range<u64>, earlier: &[Report]) -> Self {
+        let ids = |has_passed| {
+            let reports =
+                earlier.iter().filter(move |report| (report.verdict == Verdict::Pass) == has_passed);
+            BTreeSet::from_iter(reports.map(Report::id))
+        };
+        let begun = earlier.iter().filter(|report| args.guided || report.fork.is_none());
+        let skip = BTreeSet::from_iter(begun.map(|report| report.seed));
+        let mut guide = args.guided.then(|| Guide::new(seeds.start.wrapping_add(earlier.len() as u64)));
+        guide.iter_mut().for_each(|guide| earlier.iter().for_each(|report| guide.learn(report)));
+        let seeds = Box::new(seeds.filter(move |seed| !skip.contains(seed) && args.selects(*seed)));
+        Self { failed: &ids(false) - &ids(true), seeds, guide }
     }
 
     fn next(&mut self) -> Option<RunId> {
-        match &mut self.guide {
+        self.failed.pop_first().or_else(|| match &mut self.guide {
             Some(guide) => guide.next(&mut self.seeds),
             None => self.seeds.next().map(RunId::from),
-        }
+        })
     }
 }
 
@@ -288,22 +302,22 @@ fn build(args: &SweepArgs, exe: &Path) -> Result<String, SweepError> {
     Ok(if args.no_faults { format!("{id}{NO_FAULTS}") } else { id })
 }
 
-/// The reports of seeds that need not run again.
+/// The reports of the sweep that this one resumes.
 fn resume(path: &Path, seeds: &Range<u64>, build: &str) -> Vec<Report> {
-    let (done, aside) = resumed(path, seeds, build);
-    println!("{} seeds are done; {aside} results of other seeds or builds are left aside", done.len());
-    done
+    let (earlier, aside) = resumed(path, seeds, build);
+    let passed = earlier.iter().filter(|report| report.verdict == Verdict::Pass).count();
+    println!("{passed} seeds are done; {aside} results of other seeds or builds are left aside");
+    earlier
 }
 
-/// The passed seeds in an earlier sweep's file, and the number of results for other seeds or builds. Ignores other
-/// lines.
+/// The reports in an earlier sweep's file, and the number of those for other seeds or builds. Ignores other lines.
 pub fn resumed(path: &Path, seeds: &Range<u64>, build: &str) -> (Vec<Report>, usize) {
     let Ok(file) = File::open(path) else { return (vec![], 0) };
     let reports = BufReader::new(file).lines().map_while(Result::ok);
     let reports = reports.filter_map(|line| serde_json::from_str::<Report>(&line).ok());
     let ours = |report: &Report| seeds.contains(&report.seed) && report.build == build;
     let (ours, others): (Vec<Report>, Vec<Report>) = reports.partition(ours);
-    (ours.into_iter().filter(|report| report.verdict == Verdict::Pass).collect(), others.len())
+    (ours, others.len())
 }
 
 /// The progress line.
@@ -371,14 +385,22 @@ mod tests {
     }
 
     #[test]
-    fn a_resumed_sweep_runs_the_seeds_that_are_left() {
-        let done = [2, 4].map(|seed| Report::bare(seed, Verdict::Pass, Finding::new("", "")));
+    fn a_resumed_sweep_runs_its_failures_and_the_seeds_that_are_left() {
+        let earlier =
+            [(2, "", Verdict::Pass), (3, "0/0/kill", Verdict::Pass), (4, "0/0/kill", Verdict::Hang)];
+        let earlier = earlier.into_iter().chain([(5, "", Verdict::Hang), (5, "", Verdict::Pass)]);
+        let earlier = Vec::from_iter(earlier.map(|(seed, fork, verdict)| Report {
+            fork: fork.parse().ok(),
+            ..Report::bare(seed, verdict, Finding::new("", ""))
+        }));
         let left = |guided| {
             let args = SweepArgs { guided, ..args(0) };
-            let mut runs = Runs::new(&args, 1..7, &done);
-            Vec::from_iter(std::iter::from_fn(|| runs.next()).map(|run| run.seed))
+            let mut runs = Runs::new(&args, 1..7, &earlier);
+            Vec::from_iter(std::iter::from_fn(|| runs.next()).map(|run| run.to_string())).join(", ")
         };
-        assert_eq!((left(false), left(true)), (vec![1, 3, 5, 6], vec![5, 6]));
+        assert_eq!(left(false), "seed=4 fork=0/0/kill, seed=1, seed=3, seed=4, seed=6");
+        let guided = left(true);
+        assert!(guided.starts_with("seed=4 fork=0/0/kill, seed=1, seed=6 fork=0/0/"), "{guided}");
     }
 
     #[test]

@@ -37,6 +37,8 @@ pub struct Group {
     pub verdict: Verdict,
     pub signature: String,
     pub seeds: Vec<u64>,
+    /// How many of them have failed as a fork. The seed alone may pass.
+    pub forks: usize,
     /// The first finding in the first of these seeds.
     pub finding: String,
     /// The command that reproduces that seed.
@@ -146,8 +148,9 @@ impl Summary {
         let groups = groups.into_iter().filter_map(|(signature, reports)| group(signature, reports, &again));
         let mut failures: Vec<Group> = groups.collect();
         failures.sort_by_key(|group| std::cmp::Reverse(group.seeds.len()));
-        // Seeds that ended early do not count for the statistics.
-        let whole = || reports.iter().filter(|report| report.virtual_s > 0.0 && !cut_short(report.verdict));
+        // Seeds that ended early do not count for the medians. Nor do forks, which may have a light load on purpose.
+        let is_whole = |report: &&Report| report.virtual_s > 0.0 && !cut_short(report.verdict);
+        let whole = || reports.iter().filter(is_whole).filter(|report| report.fork.is_none());
         let virtual_s: f64 = reports.iter().map(|report| report.virtual_s).sum();
         let cpu_s: f64 = reports.iter().map(|report| report.cpu_s).sum();
         let mut summary = Self {
@@ -170,7 +173,8 @@ impl Summary {
             ..Self::default()
         };
         if default_seeds {
-            summary.harness = summary.too_little();
+            summary.harness =
+                summary.too_little(reports.iter().filter(|report| report.fork.is_none()).count());
         }
         summary
     }
@@ -184,16 +188,18 @@ impl Summary {
                 verdict: report.verdict,
                 signature: format!("idle world: {}", report.signature()),
                 seeds: vec![report.seed],
+                forks: 0,
                 finding: report.first_finding(),
                 again: again.to_owned(),
             });
         }
     }
 
-    /// The minimum requirements that the sweep has not met.
-    fn too_little(&self) -> Vec<String> {
+    /// The minimum requirements that the sweep has not met. They grow with the number of `unforked` runs, since they are
+    /// made for what seeds draw: a guide leaves out faults and load on purpose.
+    fn too_little(&self, unforked: usize) -> Vec<String> {
         let mut missing = vec![];
-        if self.seeds >= SEEDS_FOR_MEDIANS {
+        if unforked >= SEEDS_FOR_MEDIANS {
             if self.acked_median < ACKED_MEDIAN_MIN {
                 missing.push(format!(
                     "the median seed acknowledges {} records, not {ACKED_MEDIAN_MIN}",
@@ -207,15 +213,15 @@ impl Summary {
                 ));
             }
         }
-        if self.seeds >= SEEDS_FOR_FAULTS {
-            let rare = |count: &FaultCount| (count.seeds as f64) < FAULT_SEEDS_MIN * self.seeds as f64;
+        if unforked >= SEEDS_FOR_FAULTS {
+            let rare = |count: &FaultCount| (count.seeds as f64) < FAULT_SEEDS_MIN * unforked as f64;
             for (kind, count) in self.faults.iter().filter(|(_, count)| rare(count)) {
                 missing.push(format!("{kind} was applied in {} of {} seeds only", count.seeds, self.seeds));
             }
         }
         let unmet = self.probes.iter().filter(|(_, hits)| **hits == 0);
-        if self.seeds >= SEEDS_FOR_PROBES
-            || self.seeds >= SEEDS_FOR_FAULTS && unmet.clone().count() > UNMET_PROBES_MAX
+        if unforked >= SEEDS_FOR_PROBES
+            || unforked >= SEEDS_FOR_FAULTS && unmet.clone().count() > UNMET_PROBES_MAX
         {
             missing.extend(unmet.map(|(name, _)| format!("the probe {name:?} was never met")));
         }
@@ -272,8 +278,9 @@ impl Summary {
         if !self.failures.is_empty() {
             println!("failures:");
         }
-        for Group { signature, seeds, finding, again, .. } in &self.failures {
-            println!("  {} seeds ({}): {signature}", seeds.len(), first_few(seeds));
+        for Group { signature, seeds, forks, finding, again, .. } in &self.failures {
+            let forks = if *forks > 0 { format!("; {forks} of them as forks") } else { String::new() };
+            println!("  {} seeds ({}{forks}): {signature}", seeds.len(), first_few(seeds));
             println!("    {finding}");
             println!("    again: {again}");
         }
@@ -308,6 +315,7 @@ fn group(signature: String, mut reports: Vec<&Report>, again: impl Fn(&Report) -
         verdict: first.verdict,
         signature,
         seeds: reports.iter().map(|report| report.seed).collect(),
+        forks: reports.iter().filter(|report| report.fork.is_some()).count(),
         finding: first.first_finding(),
         again: again(first),
     })
@@ -360,6 +368,14 @@ mod tests {
         assert_eq!(Summary::of(&idle, false, again).verdict(), Verdict::Pass);
         let busy: Vec<Report> = (0..100).map(|seed| passed(seed, 5_000)).collect();
         assert_eq!(Summary::of(&busy, true, again).verdict(), Verdict::Pass);
+    }
+
+    #[test]
+    fn a_sweep_is_not_faulted_for_what_its_forks_leave_out() {
+        let fork = || "0/0/kill+light".parse().ok();
+        let light = |seed| Report { fork: fork(), faults: BTreeMap::new(), ..passed(seed, 10) };
+        let reports = Vec::from_iter((0..20).map(|seed| passed(seed, 5_000)).chain((20..3_000).map(light)));
+        assert_eq!(Summary::of(&reports, true, again).verdict(), Verdict::Pass);
     }
 
     #[test]

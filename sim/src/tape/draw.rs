@@ -39,16 +39,22 @@ impl Tape {
         schedule::roll(&stream("tape/rolls"), &world, &mut faults);
         let mut tape = Self { seed, focus: None, world, faults, clients, reseeds: vec![] };
         focus::draw(&stream("tape/focus"), &mut tape);
-        if tape.clients.idle_partitions > 0 {
-            // A short journal has no space for what recovery has to know of thousands of logs, and the broker says so.
-            let of_faults = tape.faults.iter_mut().filter_map(|timed| match &mut timed.fault {
-                Fault::Reconfigure { settings, .. } => Some(settings),
-                _ => None,
-            });
-            let of_brokers = tape.world.brokers.iter_mut().map(|broker| &mut broker.config);
-            of_brokers.chain(of_faults).for_each(|settings| _ = settings.remove(JOURNAL_BYTES));
-        }
+        tape.fit_journals();
         tape
+    }
+
+    /// Gives the brokers of a world with idle partitions the default journal. A short one has no space for what recovery has to know of
+    /// thousands of logs, and the broker says so.
+    pub(super) fn fit_journals(&mut self) {
+        if self.clients.idle_partitions == 0 {
+            return;
+        }
+        let of_faults = self.faults.iter_mut().filter_map(|timed| match &mut timed.fault {
+            Fault::Reconfigure { settings, .. } => Some(settings),
+            _ => None,
+        });
+        let of_brokers = self.world.brokers.iter_mut().map(|broker| &mut broker.config);
+        of_brokers.chain(of_faults).for_each(|settings| _ = settings.remove(JOURNAL_BYTES));
     }
 }
 

@@ -8,7 +8,7 @@ use norn_env::sim::Stream;
 
 use self::Target::{All, First, Others, Random};
 use super::schedule::{self, CALM_MS};
-use super::{Tape, Timed};
+use super::{Tape, Timed, World};
 use crate::faults::{Direction, Fault};
 
 /// The rows of [`ALL`] are drawn in groups of this size, so that a new row changes only the seeds that get it.
@@ -239,16 +239,25 @@ pub const ALL: &[Focus] = &[
 pub fn draw(rng: &Stream, tape: &mut Tape) {
     for (group, probability) in ALL.chunks(GROUP_LEN).zip(FOCUSED) {
         let Some(focus) = group.get(rng.below(GROUP_LEN as u64) as usize) else { continue };
-        let is_possible = focus.steps.iter().all(|(kind, ..)| schedule::is_possible(kind, &tape.world));
-        if is_possible && !tape.faults.is_empty() && rng.chance(probability) {
-            tape.focus = Some(focus.name.to_owned());
+        if focus.suits(&tape.world) && !tape.faults.is_empty() && rng.chance(probability) {
             return focus.apply(rng, tape);
         }
     }
 }
 
+/// The focus with this name.
+pub fn named(name: &str) -> Option<&'static Focus> {
+    ALL.iter().find(|focus| focus.name == name)
+}
+
 impl Focus {
-    fn apply(&self, rng: &Stream, Tape { world, faults, clients, .. }: &mut Tape) {
+    /// Whether the world permits each step.
+    pub fn suits(&self, world: &World) -> bool {
+        self.steps.iter().all(|(kind, ..)| world.permits(kind))
+    }
+
+    pub(super) fn apply(&self, rng: &Stream, Tape { focus, world, faults, clients, .. }: &mut Tape) {
+        *focus = Some(self.name.to_owned());
         for broker in &mut world.brokers {
             broker
                 .config

@@ -2,13 +2,15 @@
 //! reaches the same moment.
 
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 
 use norn_env::sim::Stream;
 use serde::{Deserialize, Serialize};
 
 use super::schedule::{self, CALM_MS};
-use super::{Reseed, Tape, Timed};
+use super::{focus, Reseed, Tape, Timed};
+use crate::faults::Fault;
 use crate::probes;
 
 /// The time for which each fault of a fork waits for its probe. The next one begins then.
@@ -16,31 +18,97 @@ const STRIKE_EVERY_MS: u64 = 4_000;
 /// The longest effect of such a fault, so that the broker is back before the next.
 const STRIKE_LASTS_MS_MAX: u64 = 2_000;
 
-/// A change of a tape. As text it is `MS/SALT` or `MS/SALT/PROBE`, with dashes between the words of the probe.
+/// The mean time between two faults of the kinds that a fork adds.
+const MORE_EVERY_MS: u64 = 1_200;
+/// The word for a light load in the text of a fork.
+const LIGHT: &str = "light";
+/// The least time for which a client pauses under a light load. A quarter of all clients that seeds draw do so anyway.
+const LIGHT_THINK_MS: u64 = 400;
+
+/// A change of a tape. As text it is `MS/SALT`, `MS/SALT/PROBE` with dashes between the words of the probe, or `MS/SALT/KIND+KIND`
+/// with kinds of faults. If MS is 0, a focus and `light` may stand among these.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Fork {
     pub reseed: Reseed,
-    /// From the reseed on, faults strike the broker that hits this probe.
-    pub aim: Option<String>,
+    pub aim: Option<Aim>,
+}
+
+/// The faults that a fork adds from its reseed on.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Aim {
+    /// Faults strike the broker that hits this probe.
+    Probe(String),
+    More(More),
+}
+
+/// More of some faults, as far as the world permits them. A focus and a light load change a run from its start.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct More {
+    /// The name of a focus, whose sequence replaces most faults of the tape.
+    pub focus: Option<&'static str>,
+    /// The kinds of which faults are added.
+    pub kinds: Vec<&'static str>,
+    /// Whether the clients send fewer requests, which makes a run cheaper.
+    pub is_light: bool,
+}
+
+impl More {
+    fn apply(&self, rng: &Stream, tape: &mut Tape, span_ms: Range<u64>) {
+        if let Some(focus) = self.focus.and_then(focus::named).filter(|focus| focus.suits(&tape.world)) {
+            focus.apply(rng, tape);
+        }
+        add_kinds(rng, tape, span_ms, &self.kinds);
+        tape.fit_journals();
+        for client in tape.clients.clients.iter_mut().filter(|_| self.is_light) {
+            client.think_ms = client.think_ms.max(LIGHT_THINK_MS);
+        }
+    }
 }
 
 impl Fork {
     /// Changes `tape`, but nothing that happens in it before the reseed.
     pub fn apply(&self, tape: &mut Tape) {
         tape.reseeds.push(self.reseed);
-        let Some(probe) = &self.aim else { return };
         let rng = Stream::detached(tape.seed, &format!("tape/fork/{self}"));
-        let (world, first_ms) =
-            (&tape.world, self.reseed.at_ms.saturating_sub(tape.world.phases.chaos().start));
-        for at_ms in
-            (first_ms..world.phases.chaos_ms.saturating_sub(CALM_MS)).step_by(STRIKE_EVERY_MS as usize)
-        {
-            let for_ms = rng.range(50..STRIKE_LASTS_MS_MAX);
-            let fault = schedule::at_probe(probe.clone(), STRIKE_EVERY_MS, &rng, &world.brokers[0], for_ms);
-            tape.faults.push(Timed { at_ms, fault });
+        let phases = &tape.world.phases;
+        let span_ms =
+            self.reseed.at_ms.saturating_sub(phases.chaos().start)..phases.chaos_ms.saturating_sub(CALM_MS);
+        match &self.aim {
+            None => {}
+            Some(Aim::Probe(probe)) => add_strikes(&rng, tape, span_ms, probe),
+            Some(Aim::More(more)) => more.apply(&rng, tape, span_ms),
         }
         tape.faults.sort_by_key(|timed| timed.at_ms);
+    }
+}
+
+fn add_strikes(rng: &Stream, tape: &mut Tape, span_ms: Range<u64>, probe: &str) {
+    for at_ms in span_ms.step_by(STRIKE_EVERY_MS as usize) {
+        let for_ms = rng.range(50..STRIKE_LASTS_MS_MAX);
+        let fault =
+            schedule::at_probe(probe.to_owned(), STRIKE_EVERY_MS, rng, &tape.world.brokers[0], for_ms);
+        tape.faults.push(Timed { at_ms, fault });
+    }
+}
+
+fn add_kinds(rng: &Stream, tape: &mut Tape, span_ms: Range<u64>, kinds: &[&str]) {
+    let kinds = Vec::from_iter(kinds.iter().copied().filter(|kind| tape.world.permits(kind)));
+    let mut jumped_ms = vec![0; tape.world.brokers.len()];
+    let mut at_ms = span_ms.start + rng.below(MORE_EVERY_MS);
+    while at_ms < span_ms.end && !kinds.is_empty() {
+        let target = (rng.below(tape.world.brokers.len() as u64) as usize, schedule::lasts_ms(rng));
+        let mut fault =
+            schedule::fault(rng.pick::<&str>(&kinds), rng, &tape.world, tape.clients.client_count(), target);
+        // Each second jump undoes the one before. Many would add up to an hour, and a broker then rightly refuses the clients' timestamps.
+        if let Fault::ClockJump { broker, by_ms } = &mut fault {
+            if jumped_ms[*broker] != 0 {
+                *by_ms = -jumped_ms[*broker];
+            }
+            jumped_ms[*broker] += *by_ms;
+        }
+        tape.faults.push(Timed { at_ms, fault });
+        at_ms += rng.below(2 * MORE_EVERY_MS);
     }
 }
 
@@ -53,7 +121,14 @@ fn dashed(probe: &str) -> String {
 impl fmt::Display for Fork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.reseed.at_ms, self.reseed.salt)?;
-        self.aim.as_ref().map_or(Ok(()), |probe| write!(f, "/{}", dashed(probe)))
+        match &self.aim {
+            None => Ok(()),
+            Some(Aim::Probe(probe)) => write!(f, "/{}", dashed(probe)),
+            Some(Aim::More(More { focus, kinds, is_light })) => {
+                let words = focus.iter().chain(kinds).copied().chain(is_light.then_some(LIGHT));
+                write!(f, "/{}", Vec::from_iter(words).join("+"))
+            }
+        }
     }
 }
 
@@ -63,14 +138,40 @@ impl FromStr for Fork {
     fn from_str(text: &str) -> Result<Self, String> {
         let mut parts = text.splitn(3, '/');
         let mut number = || parts.next()?.parse().ok();
-        let (at_ms, salt) = number().zip(number()).ok_or("expected MS/SALT or MS/SALT/PROBE")?;
-        let probe = |name: &str| {
-            let known = probes::names().find(|probe| dashed(probe) == dashed(name));
-            known
-                .map(str::to_owned)
-                .ok_or(format!("no probe is called {name}: the summary of a sweep lists all"))
-        };
-        Ok(Self { reseed: Reseed { at_ms, salt }, aim: parts.next().map(probe).transpose()? })
+        let (at_ms, salt) =
+            number().zip(number()).ok_or("expected MS/SALT, MS/SALT/PROBE or MS/SALT/KIND+KIND")?;
+        let aim = parts.next().map(str::parse).transpose()?;
+        if at_ms > 0 && matches!(&aim, Some(Aim::More(more)) if more.is_light || more.focus.is_some()) {
+            return Err(format!(
+                "a focus or `{LIGHT}` changes a run from its start: write 0 instead of {at_ms}"
+            ));
+        }
+        Ok(Self { reseed: Reseed { at_ms, salt }, aim })
+    }
+}
+
+impl FromStr for Aim {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if let Some(probe) = probes::names().find(|probe| dashed(probe) == dashed(text)) {
+            return Ok(Self::Probe(probe.to_owned()));
+        }
+        let mut more = More::default();
+        for word in text.split('+') {
+            match (Fault::KINDS.into_iter().find(|kind| *kind == word), focus::named(word)) {
+                (Some(kind), _) => more.kinds.push(kind),
+                (None, Some(focus)) if more.focus.is_none() => more.focus = Some(focus.name),
+                (None, Some(_)) => return Err(format!("a fork has one focus, and {word} is a second")),
+                (None, None) if word == LIGHT => more.is_light = true,
+                (None, None) => {
+                    return Err(format!(
+                        "no probe, focus or kind of fault is called {word}: the summary of a sweep lists the probes and kinds"
+                    ))
+                }
+            }
+        }
+        Ok(Self::More(more))
     }
 }
 
@@ -94,12 +195,21 @@ mod tests {
 
     #[test]
     fn a_fork_at_any_probe_reads_back_from_its_text() {
-        for aim in probes::names().map(|name| Some(name.to_owned())).chain([None]) {
+        for aim in probes::names().map(|name| Some(Aim::Probe(name.to_owned()))).chain([None]) {
             let fork = Fork { reseed: Reseed { at_ms: 12_500, salt: 7 }, aim };
             assert!(fork.to_string().chars().all(|c| c.is_ascii_alphanumeric() || "/-".contains(c)));
             assert_eq!(fork.to_string().parse(), Ok(fork));
         }
-        for wrong in ["", "12", "12/x", "12/7/no-such-probe"] {
+        for wrong in [
+            "",
+            "12",
+            "12/x",
+            "12/7/no-such-probe",
+            "0/7/kill+",
+            "12/7/kill+light",
+            "12/7/new-disk",
+            "0/7/new-disk+full-disk",
+        ] {
             assert!(wrong.parse::<Fork>().is_err(), "{wrong}");
         }
     }
@@ -108,10 +218,82 @@ mod tests {
     fn an_aimed_fork_adds_faults_only_from_its_time_on() {
         let (seed, mut forked) = (Tape::draw(1), Tape::draw(1));
         let at_ms = seed.world.phases.chaos().start + 30_000;
-        Fork { reseed: Reseed { at_ms, salt: 1 }, aim: Some("ISR shrinks".to_owned()) }.apply(&mut forked);
+        Fork { reseed: Reseed { at_ms, salt: 1 }, aim: Some(Aim::Probe("ISR shrinks".to_owned())) }
+            .apply(&mut forked);
         let added = Vec::from_iter(forked.faults.iter().filter(|timed| !seed.faults.contains(timed)));
         assert_eq!(added[0].at_ms, 30_000);
         assert_eq!(forked.faults.len(), seed.faults.len() + added.len());
         assert_eq!(forked.contradictions(), [""; 0]);
+    }
+
+    fn forked(seed: u64, fork: &str) -> Tape {
+        let mut tape = Tape::draw(seed);
+        fork.parse::<Fork>().unwrap().apply(&mut tape);
+        tape
+    }
+
+    #[test]
+    fn a_fork_with_any_kind_or_focus_reads_back_from_its_text() {
+        let kinds = Fault::KINDS.map(|kind| More { kinds: vec![kind], ..More::default() });
+        let foci = focus::ALL.iter().map(|focus| More { focus: Some(focus.name), ..More::default() });
+        let all = More { focus: Some("new-disk"), kinds: vec!["kill", "pause"], is_light: true };
+        for aim in kinds.into_iter().chain(foci).chain([all]).map(|more| Some(Aim::More(more))) {
+            let fork = Fork { reseed: Reseed { at_ms: 0, salt: 7 }, aim };
+            assert_eq!(fork.to_string().parse(), Ok(fork));
+        }
+    }
+
+    #[test]
+    fn a_fork_adds_the_kinds_that_the_world_permits() {
+        for seed in 1..20 {
+            let (own, tape) = (Tape::draw(seed), forked(seed, "30000/1/disk-full+peer-cut"));
+            let added = Vec::from_iter(tape.faults.iter().filter(|timed| !own.faults.contains(timed)));
+            assert_eq!(tape.faults.len(), own.faults.len() + added.len());
+            assert!(added[0].at_ms + own.world.phases.chaos().start >= 30_000);
+            let has = |kind| added.iter().any(|timed| timed.fault.kind() == kind);
+            assert_eq!([has("disk-full"), has("peer-cut")], [true, own.world.brokers.len() > 1]);
+            assert_eq!(tape.contradictions(), [""; 0]);
+        }
+    }
+
+    #[test]
+    fn a_fork_gives_its_focus_to_each_world_that_permits_it() {
+        for (seed, focus) in (1..20).flat_map(|seed| focus::ALL.iter().map(move |focus| (seed, focus))) {
+            let tape = forked(seed, &format!("0/1/{}", focus.name));
+            assert_eq!(tape.focus.as_deref() == Some(focus.name), focus.suits(&tape.world));
+            assert_eq!(tape.faults != Tape::draw(seed).faults, focus.suits(&tape.world));
+            assert_eq!(tape.contradictions(), [""; 0]);
+        }
+    }
+
+    #[test]
+    fn the_clock_jumps_of_a_fork_do_not_add_up() {
+        for seed in 1..20 {
+            let (own, mut jumped_ms) = (Tape::draw(seed).faults, [0; 7]);
+            for timed in forked(seed, "0/1/clock-jump").faults.iter().filter(|timed| !own.contains(timed)) {
+                let Fault::ClockJump { broker, by_ms } = timed.fault else { panic!("{timed:?}") };
+                jumped_ms[broker] += by_ms;
+                assert!(jumped_ms[broker].abs() <= 600_000, "seed {seed}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_light_fork_slows_the_clients_down() {
+        let busiest = |fork| forked(5, fork).clients.clients.iter().map(|client| client.think_ms).min();
+        assert!(busiest("0/1/kill") < Some(LIGHT_THINK_MS));
+        assert_eq!(busiest("0/1/kill+light"), Some(LIGHT_THINK_MS));
+    }
+
+    #[test]
+    fn a_fork_does_not_shorten_the_journal_of_a_broker_with_idle_partitions() {
+        let shortens = |seed: u64| {
+            serde_json::to_string(&forked(seed, "0/1/reconfigure").faults)
+                .unwrap()
+                .contains("journal.file.bytes")
+        };
+        let (idle, others): (Vec<u64>, Vec<u64>) =
+            (1..200).partition(|seed| Tape::draw(*seed).clients.idle_partitions > 0);
+        assert!(!idle.is_empty() && !idle.into_iter().any(shortens) && others.into_iter().any(shortens));
     }
 }

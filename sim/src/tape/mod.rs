@@ -17,7 +17,7 @@ use std::time::Duration;
 
 pub use config::broker_ip;
 pub use draw::broker_count;
-pub use fork::Fork;
+pub use fork::{Aim, Fork, More};
 use norn_clients::workload::Plan;
 use norn_env::sim::disk::Latency;
 use norn_env::sim::net::NetConfig;

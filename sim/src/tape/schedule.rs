@@ -50,7 +50,7 @@ pub fn draw(rng: &Stream, world: &World, clients: usize) -> Vec<Timed> {
     let mut faults = vec![];
     while faults.is_empty() {
         for kind in Fault::KINDS {
-            if !rng.chance(probability(kind)) || !is_possible(kind, world) {
+            if !rng.chance(probability(kind)) || !world.permits(kind) {
                 continue;
             }
             let mut at_ms = 0;
@@ -69,14 +69,16 @@ pub fn draw(rng: &Stream, world: &World, clients: usize) -> Vec<Timed> {
     faults
 }
 
-/// Whether the world has what a kind of fault needs.
-pub(super) fn is_possible(kind: &str, world: &World) -> bool {
-    match kind {
-        "disk-replace" => replaceable(world).next().is_some(),
-        "disk-restore" => world.brokers.len() > 1 && world.brokers[0].dir_count() > 1,
-        "segment-loss" | "fail-point" | "address-change" => world.brokers.len() > 1,
-        kind if is_fail_point(kind) => world.brokers.len() > 1,
-        kind => world.brokers.len() > 1 || !kind.starts_with("peer-"),
+impl World {
+    /// Whether the world has what a kind of fault needs.
+    pub fn permits(&self, kind: &str) -> bool {
+        match kind {
+            "disk-replace" => replaceable(self).next().is_some(),
+            "disk-restore" => self.brokers.len() > 1 && self.brokers[0].dir_count() > 1,
+            "segment-loss" | "fail-point" | "address-change" => self.brokers.len() > 1,
+            kind if is_fail_point(kind) => self.brokers.len() > 1,
+            kind => self.brokers.len() > 1 || !kind.starts_with("peer-"),
+        }
     }
 }
 
@@ -163,7 +165,7 @@ fn pause_ms(kind: &str, rng: &Stream) -> u64 {
 }
 
 /// Mostly short, sometimes long.
-fn lasts_ms(rng: &Stream) -> u64 {
+pub(super) fn lasts_ms(rng: &Stream) -> u64 {
     match rng.below(10) {
         0..=4 => rng.range(50..1_000),
         5..=7 => rng.range(1_000..4_000),
