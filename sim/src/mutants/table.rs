@@ -27,10 +27,11 @@ struct Odds {
 
 impl Odds {
     fn of(trials: &[&Trial]) -> Self {
-        let mut odds = Self::default();
+        let (mut odds, mut detecting) = (Self::default(), BTreeSet::new());
         for trial in trials.iter().filter(|trial| trial.is_counted && trial.outcome != Outcome::FailsAnyway) {
             odds.runs += 1.0;
-            odds.detections += f64::from(trial.detection().is_some());
+            // A fork may only repeat what its seed has detected.
+            odds.detections += f64::from(trial.detection().is_some() && detecting.insert(trial.run.seed));
             odds.virtual_s += trial.virtual_s;
             odds.cpu_s += trial.cpu_s;
         }
@@ -95,9 +96,9 @@ pub fn board(trials: &[Trial]) -> String {
     by_mutant(trials).into_iter().map(row).fold(HEAD.to_owned(), |table, row| table + &row)
 }
 
-/// A row for each mutant with counted trials in both ledgers, and the geometric means of the changes.
+/// A row for each mutant with counted trials in both ledgers, and how the odds of all of them together have changed.
 pub fn comparison(before: &[Trial], after: &[Trial]) -> String {
-    let (after, mut table, mut changes) = (by_mutant(after), HEAD_OF_TWO.to_owned(), vec![]);
+    let (after, mut table, mut pairs) = (by_mutant(after), HEAD_OF_TWO.to_owned(), vec![]);
     for (id, trials) in by_mutant(before) {
         let both = [Odds::of(&trials), Odds::of(after.get(id).map_or(&[], Vec::as_slice))];
         if both.iter().any(|odds| odds.runs == 0.0) {
@@ -108,17 +109,36 @@ pub fn comparison(before: &[Trial], after: &[Trial]) -> String {
             format!("{} | {}", odds.share(), figures(odds).map(|value| odds.cell(value)).join(" | "))
         });
         table += &format!("| `{id}` | {} |\n", Vec::from_iter(cells).join(" | "));
-        if both.iter().any(|odds| odds.detections > 0.0) {
-            changes.push([0, 1].map(|at| (figures(&both[1])[at] / figures(&both[0])[at]).ln()));
-        }
+        pairs.push(both);
     }
-    let count = changes.len();
-    let [seeds, cpu] =
-        [0, 1].map(|at| (changes.iter().map(|change| change[at]).sum::<f64>() / count.max(1) as f64).exp());
+    let found = [0, 1].map(|at| pairs.iter().filter(|both| both[at].detections > 0.0).count());
     format!(
-        "{table}\nOver the {count} bugs that either has detected, the second takes {seeds:.2} times the seeds and {cpu:.2} times the \
-         CPU time (geometric means).\n"
+        "{table}\nOf these {} bugs, the first has detected {} and the second {}. The second detects {} times as much per run, and {} \
+         times as much per CPU second.\n",
+        pairs.len(),
+        found[0],
+        found[1],
+        pooled_ratio(&pairs, |odds| odds.runs),
+        pooled_ratio(&pairs, |odds| odds.cpu_s),
     )
+}
+
+/// The second's detections per effort over the first's, for all mutants together, with its 95% confidence interval. This is the
+/// Mantel-Haenszel rate ratio with the variance of Greenland and Robins (1985). Unlike a mean of ratios, it needs no guess for a search
+/// without a detection. The interval is somewhat too narrow, since one run can detect several mutants.
+fn pooled_ratio(pairs: &[[Odds; 2]], effort: impl Fn(&Odds) -> f64) -> String {
+    let (mut gained, mut lost, mut variance) = (0.0, 0.0, 0.0);
+    for [first, second] in pairs {
+        let share = effort(first) / (effort(first) + effort(second));
+        gained += second.detections * share;
+        lost += first.detections * (1.0 - share);
+        variance += (first.detections + second.detections) * share * (1.0 - share);
+    }
+    let (ratio, margin) = (gained / lost, (1.96 * (variance / (gained * lost)).sqrt()).exp());
+    match margin.is_finite() {
+        true => format!("{ratio:.2} ({:.2} to {:.2})", ratio / margin, ratio * margin),
+        false => "an unknown number of".to_owned(),
+    }
 }
 
 fn shortened(finding: &str) -> String {
@@ -168,6 +188,22 @@ mod tests {
     fn two_ledgers_are_compared() {
         let table = comparison(&trials(10), &trials(5));
         assert!(table.contains("| `m` | 4 of 40 | 29 | 20 | 8 of 40 | 14 | 10 |"), "{table}");
-        assert!(table.contains("0.48 times the seeds and 0.50 times the CPU"), "{table}");
+        // With one mutant, the margin is the factor exp(1.96 * sqrt(1 / 4 + 1 / 8)).
+        assert!(table.contains("2.00 (0.60 to 6.64) times as much per run"), "{table}");
+        let cheaper = Vec::from_iter(trials(10).into_iter().map(|trial| Trial { cpu_s: 0.5, ..trial }));
+        let table = comparison(&trials(10), &cheaper);
+        assert!(
+            table.contains("1.00 (0.25 to 4.00) times as much per run, and 4.00 (1.00 to 15.99)"),
+            "{table}"
+        );
+        assert!(comparison(&trials(99), &trials(5))
+            .contains("detected 0 and the second 1. The second detects an unknown"));
+    }
+
+    #[test]
+    fn a_seed_and_its_forks_count_as_one_detection() {
+        let mut fork = trial(10, true);
+        fork.run.fork = "9000/7".parse().ok();
+        assert!(board(&[trials(10), vec![fork]].concat()).contains("| 4 of 41 |"));
     }
 }
