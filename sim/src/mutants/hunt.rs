@@ -99,7 +99,7 @@ impl Hunter {
             self.job(mutant, &seed.into()).arg("--no-faults").run_confirmed().verdict == Verdict::Pass
         };
         let is_known = passed().contains(&mutant.id);
-        let mut seeds = Vec::from_iter(std::iter::once(seed).chain(CALM_SEEDS));
+        let mut seeds = calm_seeds(mutant, seed);
         // Any of them suffices, so the cheapest comes first.
         seeds.sort_by_cached_key(|seed| {
             self.control(&(*seed).into()).map_or(u64::MAX, |control| control.events)
@@ -110,6 +110,11 @@ impl Hunter {
         }
         is_calm
     }
+}
+
+/// The seeds of which the mutant must pass one without faults, if `detecting` has detected it.
+fn calm_seeds(mutant: &Mutant, detecting: u64) -> Vec<u64> {
+    std::iter::once(detecting).chain(CALM_SEEDS).filter(|seed| mutant.suits(*seed)).collect()
 }
 
 /// Whether the mutant may change this run. A run that has failed may have ended before it got there.
@@ -208,6 +213,15 @@ mod tests {
         assert_eq!(outcome(&listed, 3), Outcome::FailsAnyway);
         assert!(matches!(outcome(&listed, 2), Outcome::Blunt { .. }));
         assert!(matches!(outcome(&Mutant { at_boot: true, ..listed }, 2), Outcome::Detected { .. }));
+    }
+
+    #[test]
+    fn a_bug_of_a_cluster_must_pass_without_faults_in_a_cluster() {
+        let has_single = |needs_cluster| {
+            let seeds = calm_seeds(&Mutant { needs_cluster, ..mutant(&["order"]) }, 2);
+            seeds.into_iter().any(|seed| crate::tape::broker_count(seed) == 1)
+        };
+        assert!(has_single(false) && !has_single(true));
     }
 
     #[test]

@@ -21,7 +21,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::tape::focus;
+use crate::tape::{broker_count, focus};
 
 /// The most lines that a patch may add and remove.
 const CHANGED_MAX: usize = 40;
@@ -145,6 +145,11 @@ impl Mutant {
         let failed = |source| PatchError::File { path: self.path.display().to_string(), source };
         let text = fs::read_to_string(&self.path).map_err(failed)?;
         fs::write(&self.path, with_seed(&text, seed)).map_err(failed)
+    }
+
+    /// Whether the world of this seed has as many brokers as the mutant needs.
+    pub fn suits(&self, seed: u64) -> bool {
+        !self.needs_cluster || broker_count(seed) > 1
     }
 
     /// Whether the header lists this checker or verdict.

@@ -9,7 +9,6 @@ use std::fmt;
 use super::ledger::{Outcome, Trial};
 use super::patch::Mutant;
 use crate::report::RunId;
-use crate::tape::broker_count;
 
 /// A mutant that is not found yet gets so many times the time of the others.
 const UNFOUND_WEIGHT: f64 = 12.0;
@@ -65,7 +64,7 @@ impl<'a> Search<'a> {
         detections: usize,
         trials: Vec<Trial>,
     ) -> Self {
-        let runs = runs.filter(|run| !mutant.needs_cluster || broker_count(run.seed) > 1);
+        let runs = runs.filter(|run| mutant.suits(run.seed));
         let begun = trials.iter().map(|trial| (trial.run.clone(), trial.is_counted)).collect();
         Self { mutant, trials, runs: runs.take(budget as usize).collect(), detections, begun, spent_s: 0.0 }
     }
@@ -118,8 +117,10 @@ impl<'a> Search<'a> {
         (under_way, self.spent_s / weight)
     }
 
+    /// A seed and its forks count once, as on the board.
     fn counted_detections(&self) -> usize {
-        self.trials.iter().filter(|trial| trial.is_counted).filter_map(Trial::detection).count()
+        let detections = self.trials.iter().filter(|trial| trial.is_counted && trial.detection().is_some());
+        BTreeSet::from_iter(detections.map(|trial| trial.run.seed)).len()
     }
 
     /// The trial that has detected the mutant with the lowest seed.
