@@ -1,7 +1,7 @@
 //! `offset-commit-durable`: an acknowledged commit is neither lost nor replaced by an earlier one. A commit without a
-//! response may take effect at any time, or never.
+//! response may take effect at any time, or never. Once a fetch has found it, the offset that it has replaced does not come back.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::context::CheckContext;
@@ -17,7 +17,12 @@ const DELETED: i64 = -1;
 struct Slot {
     /// Acknowledged, in this order.
     acked: Vec<Acked>,
-    sent: BTreeSet<i64>,
+    /// When each offset was first sent.
+    sent: BTreeMap<i64, Duration>,
+    /// When the last commit of each offset got its response.
+    answered: BTreeMap<i64, Duration>,
+    /// The fetches, in the order of their responses.
+    fetched: Vec<Fetched>,
     /// Offsets of commits without a response, which may take effect later.
     open: BTreeMap<u64, i64>,
 }
@@ -30,6 +35,14 @@ struct Acked {
     offset: i64,
     /// Index of the commit with the largest offset, up to this one.
     most: usize,
+}
+
+/// What a fetch has found.
+struct Fetched {
+    /// The fetch knows all commits until this time.
+    informed: Duration,
+    done: Duration,
+    offset: i64,
 }
 
 impl Slot {
@@ -46,10 +59,11 @@ impl Slot {
         informed: Duration,
         kept: Option<impl Fn(&Acked) -> bool>,
     ) -> Option<String> {
-        if offset != DELETED && !self.sent.contains(&offset) {
+        if offset != DELETED && !self.sent.contains_key(&offset) {
             return Some("nobody committed it".to_owned());
         }
-        if offset == DELETED && self.sent.contains(&DELETED) || self.open.values().any(|open| *open == offset)
+        if offset == DELETED && self.sent.contains_key(&DELETED)
+            || self.open.values().any(|open| *open == offset)
         {
             return None;
         }
@@ -59,6 +73,18 @@ impl Slot {
         }
         let most = self.most_by(informed, kept).filter(|most| offset < most.offset)?;
         Some(format!("commit of {} was acked at {:.3} s", most.offset, most.at.as_secs_f64()))
+    }
+
+    /// Why an earlier fetch rules out what this one has found: it found another offset after all commits of this one had ended. `is_lost`
+    /// says whether a commit that was sent at some time may have been lost since.
+    fn comeback(&self, fetch: &Fetched, is_lost: impl Fn(Duration) -> bool) -> Option<String> {
+        let before =
+            self.fetched[..self.fetched.partition_point(|other| other.done <= fetch.informed)].last()?;
+        let may_be_later = self.open.values().any(|open| *open == fetch.offset)
+            || self.answered.get(&fetch.offset).is_some_and(|at| *at >= before.informed);
+        let is_back =
+            before.offset != fetch.offset && !may_be_later && !is_lost(*self.sent.get(&before.offset)?);
+        is_back.then(|| format!("a fetch found {} at {:.3} s", before.offset, before.done.as_secs_f64()))
     }
 
     /// The largest offset acknowledged until `asked`, among the commits that `kept` accepts.
@@ -83,13 +109,14 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             Event::CommitSent { commit, group, tp, offset, at, .. } => {
                 sent.insert(*commit, (group, tp, *offset, *at));
                 let slot = slots.entry((group, tp)).or_default();
-                slot.sent.insert(*offset);
+                slot.sent.entry(*offset).or_insert(*at);
                 slot.open.insert(*commit, *offset);
             }
             Event::CommitDone { commit, acked, at } => {
                 let Some((group, tp, offset, sent)) = sent.remove(commit) else { continue };
                 let slot = slots.entry((group, tp)).or_default();
                 slot.open.remove(commit);
+                slot.answered.insert(offset, *at);
                 if *acked {
                     slot.ack(*at, sent, offset);
                 }
@@ -99,7 +126,12 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 // An isolated coordinator may have a successor that it does not know of, as in Kafka.
                 let informed = ctx.informed_until(*broker, *span);
                 let kept = |acked: &Acked| !ctx.lost_between(acked.sent, span.done);
-                found.extend(slot.contradiction(*offset, informed, (!sync).then_some(kept)).map(|why| {
+                let fetch = Fetched { informed, done: span.done, offset: *offset };
+                let why = slot.contradiction(*offset, informed, (!sync).then_some(kept));
+                let why =
+                    why.or_else(|| slot.comeback(&fetch, |sent| !sync && ctx.lost_between(sent, span.done)));
+                slot.fetched.push(fetch);
+                found.extend(why.map(|why| {
                     format!(
                         "group {group}, {tp}: {why}, but a fetch sent at {:.3} s found {offset}",
                         span.sent.as_secs_f64()
@@ -171,6 +203,25 @@ mod tests {
         let rejected =
             vec![sent(1, 10, 1), sent(2, 11, 1), done(1, false, 2), done(2, true, 2), fetched(10, 3)];
         assert_eq!(verdict(true, rejected, &ctx()), 1);
+    }
+
+    #[test]
+    fn an_offset_that_a_fetch_has_seen_replaced_does_not_come_back() {
+        let history = |rest: &[Event]| {
+            [&[sent(1, 10, 1), done(1, true, 2), sent(2, 11, 3), fetched(11, 4)], rest].concat()
+        };
+        let found = |rest: &[Event]| verdict(true, history(rest), &ctx());
+        assert_eq!([found(&[fetched(11, 6)]), found(&[fetched(10, 6)])], [0, 1]);
+        assert_eq!(verdict(true, vec![sent(1, 10, 1), fetched(10, 2), fetched(DELETED, 4)], &ctx()), 1);
+        // The two fetches overlap, or the offset is committed again.
+        assert_eq!(found(&[fetched(10, 4)]), 0);
+        assert_eq!(found(&[sent(3, 10, 5), fetched(10, 6)]), 0);
+        assert_eq!(found(&[sent(3, 10, 5), done(3, true, 6), fetched(10, 7)]), 0);
+        // Its commit may have taken effect after the first fetch, during which it ended.
+        let overlaps = vec![sent(1, 10, 1), sent(2, 11, 2), done(1, true, 4), fetched(11, 4), fetched(10, 6)];
+        assert_eq!(verdict(true, overlaps, &ctx()), 0);
+        let power = CheckContext { losses: vec![secs(5)..=secs(5)], ..ctx() };
+        assert_eq!([false, true].map(|sync| verdict(sync, history(&[fetched(10, 6)]), &power)), [0, 1]);
     }
 
     #[test]
