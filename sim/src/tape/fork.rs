@@ -22,7 +22,7 @@ const STRIKE_LASTS_MS_MAX: u64 = 2_000;
 const MORE_EVERY_MS: u64 = 1_200;
 /// The word for a light load in the text of a fork.
 const LIGHT: &str = "light";
-/// The least time for which a client pauses under a light load. A quarter of all clients that seeds draw do so anyway.
+/// The longest pause of a client under a light load. Seeds draw the same for a quarter of all clients, and less for the others.
 const LIGHT_THINK_MS: u64 = 400;
 
 /// A change of a tape. As text it is `MS/SALT`, `MS/SALT/PROBE` with dashes between the words of the probe, or `MS/SALT/KIND+KIND`
