@@ -54,7 +54,7 @@ pub fn of(event: &Event) -> Option<(u32, Duration, String)> {
         Event::TimedOut { client, what, span, .. } => {
             (*client, span.done, format!("gives up on {what}{}", asked(span)))
         }
-        Event::Late { client, what, allowed, span } => (
+        Event::Late { client, what, allowed, span, .. } => (
             *client,
             span.done,
             format!("the answer to {what} is late: {allowed:?} were allowed{}", asked(span)),

@@ -284,6 +284,14 @@ fn latencies_max(tape: &Tape) -> [Duration; 2] {
     [healed + created + buggified, healed]
 }
 
+/// What [`CheckContext::transfer_of_mib_max`] is in this world: each window of a connection takes a round trip.
+fn transfer_of_mib_max(tape: &Tape) -> Duration {
+    const MIB: u64 = 1 << 20;
+    let net = &tape.world.net;
+    let sending = net.bandwidth.map_or(Duration::ZERO, |per_s| Duration::from_millis(MIB * 1_000 / per_s));
+    sending + 2 * net.latency.end * (MIB / net.window.start.max(1)) as u32
+}
+
 /// What [`CheckContext::clock_max_ms`] is for a history that `began` at this virtual time.
 fn clock_max_ms(began: Duration) -> i64 {
     let began_ms = clock::wall_ms() - (world().elapsed() - began).as_millis() as i64;
@@ -324,6 +332,7 @@ fn context(tape: &Tape, brokers: &[BrokerHost], fault_log: &FaultLog, began: Dur
             .chain([FaultSpan { client: None, span: since(fault_log.healed)..=since(fault_log.healed) }])
             .collect(),
         latencies_max: latencies_max(tape),
+        transfer_of_mib_max: transfer_of_mib_max(tape),
         clock_max_ms: Some(clock_max_ms(began)),
         healed: since(fault_log.healed),
         isolations: fault_log

@@ -30,6 +30,9 @@ pub struct CheckContext {
     /// How long a response may take without faults, beyond what its request allows: while `buggify!` takes rare branches, and after
     /// all faults.
     pub latencies_max: [Duration; 2],
+    /// How long the network may need in addition for each MiB of a response.
+    #[serde(default)]
+    pub transfer_of_mib_max: Duration,
     /// No broker's wall clock has ever been ahead of this time (Unix ms) plus the time of the history; `None` if that is unknown.
     pub clock_max_ms: Option<i64>,
     /// When all faults ended.

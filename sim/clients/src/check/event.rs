@@ -246,8 +246,15 @@ pub enum Event {
     /// No response arrived before the client's deadline, on a connection opened at `opened`.
     TimedOut { client: u32, what: String, opened: Duration, span: Span },
     /// A response came later than its request allowed. `span` begins when the broker had answered the requests before it on the
-    /// connection.
-    Late { client: u32, what: String, allowed: Duration, span: Span },
+    /// connection. `bytes` is the size of the response.
+    Late {
+        client: u32,
+        what: String,
+        allowed: Duration,
+        span: Span,
+        #[serde(default)]
+        bytes: u32,
+    },
     /// A Fetch that was to wait for so long brought nothing before.
     Early { client: u32, wait: Duration, span: Span },
     /// A client received bytes that are no valid response to its request.

@@ -15,9 +15,10 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 found.push(format!("client {client}: a Fetch, sent at {sent:.3} s, brought nothing after {took:?}, and was to wait {wait:?}"));
             }
         }
-        let Event::Late { client, what, allowed, span } = event else { continue };
+        let Event::Late { client, what, allowed, span, bytes } = event else { continue };
         let took = span.done - span.sent;
-        if took > *allowed + ctx.latency_max(span.sent) && !is_excused(ctx, *client, *span) {
+        let transfer = ctx.transfer_of_mib_max * *bytes / (1 << 20);
+        if took > *allowed + ctx.latency_max(span.sent) + transfer && !is_excused(ctx, *client, *span) {
             found.push(format!(
                 "client {client}: {what}, first in line at {:.3} s, took {took:?}, and may take {allowed:?}",
                 span.sent.as_secs_f64()
@@ -45,7 +46,20 @@ mod tests {
             ..ctx()
         };
         let (what, span) = ("Fetch v13".to_owned(), span(sent, sent + took));
-        check(&Log::of(&[Event::Late { client: 1, what, allowed: secs(1), span }]), &ctx).len()
+        check(&Log::of(&[Event::Late { client: 1, what, allowed: secs(1), span, bytes: 0 }]), &ctx).len()
+    }
+
+    #[test]
+    fn a_large_response_may_take_the_time_of_its_transfer() {
+        let ctx = CheckContext { transfer_of_mib_max: secs(1), ..ctx() };
+        let late = |bytes| Event::Late {
+            client: 1,
+            what: "Fetch".to_owned(),
+            allowed: secs(1),
+            span: span(10, 13),
+            bytes,
+        };
+        assert_eq!([1 << 20, 2 << 20].map(|bytes| check(&Log::of(&[late(bytes)]), &ctx).len()), [1, 0]);
     }
 
     #[test]

@@ -318,12 +318,12 @@ async fn write(mut writer: WriteHalf, mut queue: mpsc::Receiver<Outgoing>, waiti
 }
 
 /// Records a response that came later than its request allows.
-fn note_if_late(reply: &Reply, last_answered: Duration, who: &Identity) {
+fn note_if_late(reply: &Reply, bytes: u32, last_answered: Duration, who: &Identity) {
     let Some(allowed) = reply.allowed else { return };
     let span = who.history.since(reply.sent.max(last_answered));
     if span.done - span.sent > allowed + LATE_BY {
         let (client, what) = (who.client, name(reply.key, reply.version));
-        who.history.record(Event::Late { client, what, allowed, span });
+        who.history.record(Event::Late { client, what, allowed, span, bytes });
     }
 }
 
@@ -360,7 +360,7 @@ async fn read(mut reader: ReadHalf, waiting: &Mutex<Waiting>, who: &Identity) {
             };
             // A client that reads slowly causes the delay itself.
             if let Some(reply) = expected.as_ref().filter(|_| !reads_slowly) {
-                note_if_late(reply, last_answered, who);
+                note_if_late(reply, frame.len() as u32, last_answered, who);
             }
             match (expected, correlation) {
                 // The requester may have stopped waiting.
