@@ -3,7 +3,11 @@
 //! Each world with three or more brokers ends with this, after all other checks, while a client produces to each partition: a process is
 //! killed, stopped or suspended, or its disks hang, or it returns at once with an empty disk, or all brokers lose power and one of them
 //! does not return. Nothing else bounds the time without an acknowledgement: a cluster that notices a dead process only by a timeout heals too.
+//!
+//! A process that was killed or stopped is then started again, and must return to its ISRs while clients produce. The other phases let
+//! it wait for the end of the load.
 
+use std::future::Future;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -18,7 +22,7 @@ use super::{metadata_logs, stability, BrokerHost};
 use crate::faults::injector::FaultLog;
 use crate::faults::Fault;
 use crate::report::Finding;
-use crate::run::logs;
+use crate::run::{logs, waits};
 use crate::tape::Tape;
 
 /// How long the producers run before the loss.
@@ -58,7 +62,7 @@ const OUTAGE_AGO: Duration = Duration::from_secs(3);
 const SESSION_MARGIN: Duration = Duration::from_millis(500);
 /// How long a change of the metadata may take once the producers go on. A controller whose disks hang leads for 10 s more.
 const CHANGED_WITHIN: Duration = Duration::from_secs(20);
-/// The time limit for the producers.
+/// The time limit for the producers, and for the return of a broker, which may recover thousands of segments.
 const LASTS_MAX: Duration = Duration::from_secs(75);
 
 /// How a broker is lost.
@@ -108,24 +112,24 @@ impl Loss {
     }
 }
 
-/// Loses one of the brokers, and reports if clients were without an acknowledgement for too long.
+/// Loses one of the brokers, and reports if clients were without an acknowledgement for too long. If they do not go on at all, `waits`
+/// gets the wait-for report.
 pub async fn check(
     tape: &Tape,
     brokers: &[BrokerHost],
     bootstrap: Vec<SocketAddr>,
     fault_log: &FaultLog,
+    waits: &mut Vec<String>,
 ) -> Vec<Finding> {
     if brokers.len() < usize::from(failover::REPLICATION_FACTOR.unsigned_abs()) {
         return vec![];
     }
     let rng = Stream::detached(tape.seed, "failover");
     let loss = LOSSES[rng.below(LOSSES.len() as u64) as usize];
-    let index = draw_lost(brokers, loss, &rng);
-    let index = without_vote(brokers, fault_log).unwrap_or(index);
+    let index = without_vote(brokers, fault_log).unwrap_or(draw_lost(brokers, loss, &rng));
     let (had_outage, latency) = (rng.chance(OUTAGE), super::latencies_max(tape)[1]);
     if had_outage {
-        let outage = Duration::from_millis(rng.range(OUTAGE_FOR_MS));
-        if let Some(fenced_early) = part(brokers, index, (outage, rng.chance(0.5)), latency).await {
+        if let Some(fenced_early) = part(brokers, index, &rng, latency).await {
             return vec![fenced_early];
         }
     }
@@ -139,15 +143,13 @@ pub async fn check(
         let _ = stages.wait_for(|stage| *stage == Stage::Whole).await;
         clock::sleep(WHOLE_FOR).await;
         let gap_max = loss.gap_max(brokers, lost, latency);
-        let broker = broker_name(index);
-        tracing::info!(target: logs::LOSSES, %broker, "{broker} is {loss:?} by the check `failover`");
         lost_at = Some(norn_env::sim::world().elapsed());
         lose(brokers, index, loss).await;
         stage.send_replace(Stage::Lost);
         (gap_max, (&mut producers).await)
     };
-    let ended = clock::timeout_at(clock::now() + LASTS_MAX, measured).await;
-    let is_changed = changes_metadata(tape.seed, bootstrap, index).await;
+    let ended = in_time(measured, waits).await;
+    let is_changed = changes_metadata(tape.seed, bootstrap.clone(), index).await;
     release(lost, loss);
     // After an outage the only broker of a rack may still be fenced.
     if !had_outage && metadata_logs::is_in_one_rack(brokers, failover::TOPIC).await {
@@ -156,17 +158,40 @@ pub async fn check(
     let when = occasion(index, loss, lost_at);
     let (gap, partition) = longest.so_far();
     let detail = match ended {
-        Ok(_) if !is_changed => format!("no topic was created within {CHANGED_WITHIN:?} {when}"),
-        Ok((gap_max, Ok(Some(true)))) if gap <= gap_max => {
+        Some(_) if !is_changed => format!("no topic was created within {CHANGED_WITHIN:?} {when}"),
+        Some((gap_max, Ok(Some(true)))) if gap <= gap_max => {
             tracing::info!(target: "norn_sim::failover", "no acknowledgement for {gap:?} {when}");
-            return vec![];
+            if in_time(bring_back(tape.seed, bootstrap, lost, loss), waits).await.is_some() {
+                return vec![];
+            }
+            let when = occasion(index, loss, lost_at);
+            format!("a restarted broker is not in sync within {LASTS_MAX:?} under load, {when}")
         }
-        Ok((gap_max, Ok(Some(true)))) => {
+        Some((gap_max, Ok(Some(true)))) => {
             format!("{partition}: no acknowledgement for {gap:?} {when}; the limit is {gap_max:?}")
         }
         _ => format!("{partition}: clients do not go on within {LASTS_MAX:?} {when}"),
     };
     vec![Finding::new("failover", detail)]
+}
+
+/// The result of `work`. If that takes longer than [`LASTS_MAX`], `waits` gets the wait-for report instead.
+async fn in_time<T>(work: impl Future<Output = T>, waits: &mut Vec<String>) -> Option<T> {
+    let ended = clock::timeout_at(clock::now() + LASTS_MAX, work).await.ok();
+    if ended.is_none() {
+        *waits = waits::lines().await;
+    }
+    ended
+}
+
+/// Starts a broker again if its process has ended, and waits until it serves and is in the ISRs of the producers' topic.
+async fn bring_back(seed: u64, bootstrap: Vec<SocketAddr>, broker: &BrokerHost, loss: Loss) {
+    if matches!(loss, Loss::Killed | Loss::Stopped) {
+        broker.allow_start();
+        let broker = broker.clone();
+        let load = failover::load_until_in_sync(seed, bootstrap, move || broker.served());
+        super::client_hosts::on_host("failover-load", 6, load).await;
+    }
 }
 
 /// Lets a broker that is suspended or hung go on, so that it can be stopped.
@@ -211,14 +236,10 @@ fn without_vote(brokers: &[BrokerHost], fault_log: &FaultLog) -> Option<usize> {
     })
 }
 
-/// Parts the broker from the others for this time, with or without a reset of its connections, and returns some time later. It must not
+/// Parts the broker from the others for some time, with or without a reset of its connections, and returns some time later. It must not
 /// be fenced while its session lasts.
-async fn part(
-    brokers: &[BrokerHost],
-    index: usize,
-    (outage, resets): (Duration, bool),
-    latency: Duration,
-) -> Option<Finding> {
+async fn part(brokers: &[BrokerHost], index: usize, rng: &Stream, latency: Duration) -> Option<Finding> {
+    let (outage, resets) = (Duration::from_millis(rng.range(OUTAGE_FOR_MS)), rng.chance(0.5));
     let others = || brokers.iter().enumerate().filter(|(other, _)| *other != index);
     let fenced_before = stability::fenced_brokers(brokers);
     others().for_each(|(_, other)| NetCtl::current().cut_both(brokers[index].key, other.key));
@@ -239,7 +260,8 @@ async fn part(
 
 /// Returns when the broker is lost, and the others have power.
 async fn lose(brokers: &[BrokerHost], index: usize, loss: Loss) {
-    let broker = &brokers[index];
+    let (broker, name) = (&brokers[index], broker_name(index));
+    tracing::info!(target: logs::LOSSES, broker = %name, "{name} is {loss:?} by the check `failover`");
     broker.keep_stopped();
     match loss {
         Loss::Hung => DiskCtl::current().stall(broker.key, "", clock::now() + 2 * LASTS_MAX),

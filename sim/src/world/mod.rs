@@ -157,7 +157,8 @@ async fn run_phases(
         findings.push(Finding::new("liveness", detail));
     }
     drop((drive, read_back));
-    inspect(tape, &brokers, workload, &injector.fault_log(), began, &mut findings).await;
+    let at_failover = inspect(tape, &brokers, workload, &injector.fault_log(), began, &mut findings).await;
+    let waits = if waits.is_empty() { at_failover } else { waits };
     enter(Phase::Done);
 
     conclude(tape, &brokers, &history, began, injector.fault_log(), findings, waits).await
@@ -212,7 +213,7 @@ fn bootstrap(brokers: &[BrokerHost]) -> Vec<SocketAddr> {
 }
 
 /// Examines the healed brokers once the clients have ended: their disks, their answers to the scenarios, their remaining resources,
-/// their stability meanwhile, and a failover.
+/// their stability meanwhile, and a failover. Returns the wait-for report if that failover does not end.
 async fn inspect(
     tape: &Tape,
     brokers: &[BrokerHost],
@@ -220,7 +221,7 @@ async fn inspect(
     fault_log: &FaultLog,
     began: Duration,
     findings: &mut Vec<Finding>,
-) {
+) -> Vec<String> {
     findings.extend(replicas::differences(brokers, fault_log).await);
     findings.extend(metadata_logs::differences(brokers, fault_log).await);
     let mut baseline = None;
@@ -236,7 +237,9 @@ async fn inspect(
     if let Some(baseline) = baseline {
         findings.extend(baseline.check(brokers).await);
     }
-    findings.extend(failover::check(tape, brokers, workload.bootstrap, fault_log).await);
+    let mut waits = vec![];
+    findings.extend(failover::check(tape, brokers, workload.bootstrap, fault_log, &mut waits).await);
+    waits
 }
 
 /// Stops the brokers like an operator. Each must shut down cleanly.

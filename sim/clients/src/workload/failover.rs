@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use kafka_protocol::messages::CreateTopicsRequest;
-use kafka_protocol::messages::ProduceRequest;
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::{CreateTopicsRequest, MetadataRequest, ProduceRequest};
 use kafka_protocol::protocol::StrBytes;
 use norn_env::seeded::Stream;
 use norn_env::{clock, task};
@@ -36,6 +36,9 @@ const REFRESH_PAUSE: Duration = Duration::from_secs(1);
 const PROMPT_RESPONSE: Duration = Duration::from_millis(5);
 /// How long the producers go on after the loss of a broker.
 const GOES_ON_FOR: Duration = Duration::from_millis(500);
+
+/// The pause of each producer while a broker returns, and between two questions whether it has.
+const LOAD_PAUSE: Duration = Duration::from_millis(50);
 
 /// Whether a broker is lost, as the producers learn it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,6 +115,39 @@ impl LongestGap {
 /// Returns once one of these brokers has acknowledged a change of the metadata.
 pub async fn change_metadata(seed: u64, bootstrap: Vec<SocketAddr>) {
     create_topic(client(seed, PARTITIONS + 1, bootstrap, REQUEST_TIMEOUT_MS), "after-failover", 1, 1).await;
+}
+
+/// Produces to each partition until the lost broker `has_started` again, and a broker says that all replicas are in sync.
+pub async fn load_until_in_sync(seed: u64, bootstrap: Vec<SocketAddr>, has_started: impl Fn() -> bool) {
+    let client = |number| client(seed, PARTITIONS + 2 + number, bootstrap.clone(), REQUEST_TIMEOUT_MS);
+    let mut producers = task::Tasks::new();
+    for partition in 0..PARTITIONS {
+        producers.spawn("producer", load(client(partition), bootstrap.clone(), partition));
+    }
+    let mut cluster = client(PARTITIONS);
+    while !has_started() || is_in_sync(&mut cluster).await != Ok(true) {
+        clock::sleep(LOAD_PAUSE).await;
+    }
+}
+
+async fn load(mut cluster: Cluster, bootstrap: Vec<SocketAddr>, partition: u32) {
+    for (counter, asked) in (0..).zip(bootstrap.iter().cycle()) {
+        if produce_one(&mut cluster, *asked, partition as i32, counter).await.is_err() {
+            cluster.forget(TOPIC);
+        }
+        clock::sleep(LOAD_PAUSE).await;
+    }
+}
+
+async fn is_in_sync(cluster: &mut Cluster) -> Result<bool, CallError> {
+    let connection = cluster.any().await;
+    let topics = vec![MetadataRequestTopic::default().with_name(Some(topic_name(TOPIC)))];
+    let request =
+        |_| MetadataRequest::default().with_topics(Some(topics)).with_allow_auto_topic_creation(false);
+    let (response, _) = cluster.call(&connection, 4, request).await?;
+    let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+    let in_sync = partitions.filter(|partition| partition.isr_nodes.len() == partition.replica_nodes.len());
+    Ok(in_sync.count() == PARTITIONS as usize)
 }
 
 fn client(seed: u64, number: u32, bootstrap: Vec<SocketAddr>, request_timeout_ms: u64) -> Cluster {
