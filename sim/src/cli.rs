@@ -49,7 +49,7 @@ enum Command {
     When(WhenArgs),
     /// Follow a record, a request, a group or an entry of the metadata through all nodes of a run.
     Trace(TraceArgs),
-    /// Remove faults, clients and topics from a seed's tape as long as the same check still fails.
+    /// Remove faults, clients, topics and operations from a seed's tape as long as it fails in the same way.
     Shrink(ShrinkArgs),
     /// Show the first event at which two runs part: of two seeds, tapes, or builds.
     Diff(DiffArgs),

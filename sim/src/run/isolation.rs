@@ -40,7 +40,7 @@ fn healthy(seed: u64) -> Tape {
         .map(|n| norn_clients::workload::TopicPlan { name: format!("t{n}"), ..topic.clone() })
         .collect();
     let style = ClientOptions { versions: VersionChoice::Newest, request_timeout_ms: 30_000 };
-    let client = |role| ClientPlan { number: 0, style: style.clone(), think_ms: 10, role };
+    let client = |role| ClientPlan { number: 0, style: style.clone(), think_ms: 10, idle_ms: vec![], role };
     tape.clients.clients = (0..TOPICS)
         .flat_map(|topic| {
             let topics = vec![topic];

@@ -1,6 +1,8 @@
-//! Minimises the tape of a failure: removes faults, clients and topics, and simplifies the rest, as long as the same check still fails.
+//! Minimises the tape of a failure: removes faults, clients, topics and operations, and simplifies the rest, as long as it fails in the
+//! same way.
 
 mod ddmin;
+mod operations;
 mod reduction;
 mod search;
 mod simplification;
@@ -36,9 +38,9 @@ pub struct ShrinkArgs {
     /// Stop after this many minutes. Ctrl-C stops at once; the current result is kept, and --tape with it goes on.
     #[arg(long)]
     minutes: Option<u64>,
-    /// Also require the same message (except numbers and names), not only the same check.
+    /// Accept any message of the same check. By default the signature must stay: the message without its numbers and names.
     #[arg(long)]
-    exact: bool,
+    any_message: bool,
     /// The limit on a run's real time, in seconds.
     #[arg(long, default_value_t = 120)]
     wall_limit: u64,
@@ -71,11 +73,11 @@ pub fn run(args: &ShrinkArgs) -> Result<Verdict, ShrinkError> {
     let limit = args.minutes.map(|minutes| secs(minutes * 60));
     let mut search = Search::new(job, jobs(args.jobs), limit, out)?;
     let first = search.run(&tape);
-    let Some(symptom) = Symptom::of(&first, args.exact) else {
+    let Some(symptom) = Symptom::of(&first, !args.any_message) else {
         let why = first.findings.first().map_or("", |finding| finding.detail.as_str());
         return Err(ShrinkError::NoFailure(format!("{} {why}", first.line())));
     };
-    println!("{symptom}: {}", detail(&first, &symptom));
+    println!("{}: {}", symptom.checker, detail(&first, &symptom));
     let small = search.shrink(tape.clone(), &symptom)?;
     // After Ctrl-C no tape is run.
     let last = if interrupt::asked() { first } else { search.run(&small) };
@@ -93,10 +95,10 @@ fn summarise(before: &Tape, small: &Tape, search: &Search, symptom: &Symptom, la
     let ended = if search.is_over() { ", ended before it was through" } else { "" };
     println!("\n{} runs in {:.0} s{ended}", search.runs(), search.elapsed_s());
     for part in Part::ALL {
-        println!("  {:<8} {:>4} of {:<4} left", part.name(), part.count(small), part.count(before));
+        println!("  {:<20} {:>4} of {:<4} left", part.name(), part.count(small), part.count(before));
     }
     let chaos_s = |tape: &Tape| tape.world.phases.chaos_ms as f64 / 1e3;
-    println!("  chaos    {:.1} s of {:.1} s", chaos_s(small), chaos_s(before));
+    println!("  {:<20} {:.1} s of {:.1} s", "chaos", chaos_s(small), chaos_s(before));
     println!("removed: {}", removed(before, small));
     if !search.simplified.is_empty() {
         println!("it also fails with: {}", search.simplified.join(", "));
@@ -107,12 +109,12 @@ fn summarise(before: &Tape, small: &Tape, search: &Search, symptom: &Symptom, la
         println!("  fault at {:.3} s: {}", at_ms as f64 / 1e3, timed.fault);
     }
     for client in &small.clients.clients {
-        println!("  client {}: {:?}", client.number, client.role);
+        println!("  client {}: {:?}{}", client.number, client.role, operations::idle_times(client));
     }
     for topic in &small.clients.topics {
         println!("  topic {}: {} partitions {:?}", topic.name, topic.partitions, topic.configs);
     }
-    println!("{symptom}: {}", detail(last, symptom));
+    println!("{}: {}", symptom.checker, detail(last, symptom));
     println!("the tape: {}\nagain: {}", search.out().display(), search.again(small, symptom.verdict));
 }
 

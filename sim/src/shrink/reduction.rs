@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::operations;
 use crate::faults::Fault;
 use crate::tape::Tape;
 
@@ -14,10 +15,14 @@ pub enum Part {
     Faults,
     Clients,
     Topics,
+    /// The items are slices of each client's time.
+    Operations,
 }
 
 impl Part {
-    pub const ALL: [Self; 3] = [Self::Faults, Self::Clients, Self::Topics];
+    pub const ALL: [Self; 4] = [Self::Faults, Self::Clients, Self::Topics, Self::Operations];
+    /// The parts with large items, which are removed first.
+    pub const COARSE: [Self; 3] = [Self::Faults, Self::Clients, Self::Topics];
 
     /// The number of items of this part.
     pub fn count(self, tape: &Tape) -> usize {
@@ -25,6 +30,7 @@ impl Part {
             Self::Faults => tape.faults.len(),
             Self::Clients => tape.clients.clients.len(),
             Self::Topics => tape.clients.topics.len(),
+            Self::Operations => operations::active(tape).len(),
         }
     }
 
@@ -37,6 +43,7 @@ impl Part {
             }
             Self::Clients => left.clients = tape.clients.with_clients(kept),
             Self::Topics => left.clients = tape.clients.with_topics(kept),
+            Self::Operations => operations::keep(&mut left, kept),
         }
         strike_aimless(&mut left);
         left
@@ -47,6 +54,7 @@ impl Part {
             Self::Faults => "faults",
             Self::Clients => "clients",
             Self::Topics => "topics",
+            Self::Operations => "slices of operations",
         }
     }
 }

@@ -65,7 +65,7 @@ impl Search {
         }
         loop {
             let before = sizes(&best);
-            for part in Part::ALL {
+            for part in Part::COARSE {
                 best = self.without(part, best, symptom)?;
                 // Each later run is cheaper for it.
                 if part == Part::Faults {
@@ -78,6 +78,8 @@ impl Search {
             }
         }
         let best = self.simplify(best, symptom)?;
+        // Last, since a tape with few operations seldom fails after any other change.
+        let best = self.without(Part::Operations, best, symptom)?;
         self.progress().clear();
         Ok(best)
     }
@@ -202,5 +204,5 @@ impl Drop for Search {
 }
 
 fn sizes(tape: &Tape) -> [usize; 3] {
-    Part::ALL.map(|part| part.count(tape))
+    Part::COARSE.map(|part| part.count(tape))
 }

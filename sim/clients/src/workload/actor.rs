@@ -45,6 +45,27 @@ impl Actor {
         *self.phase.borrow() < Phase::Heal
     }
 
+    /// Whether to start new work now: as [`Self::works`], and the plan does not have the client idle.
+    pub fn is_active(&self) -> bool {
+        self.works() && self.idle_for().is_none()
+    }
+
+    /// Waits while the plan has the client idle, and returns whether it [`works`](Self::works) then. No request may be in flight: its
+    /// response would seem late.
+    pub async fn goes_on(&mut self) -> bool {
+        while let Some(pause) = self.idle_for().filter(|_| self.works()) {
+            self.rest(pause).await;
+        }
+        self.works()
+    }
+
+    fn idle_for(&self) -> Option<Duration> {
+        let mut spans =
+            self.me.idle_ms.iter().map(|ms| Duration::from_millis(ms.start)..Duration::from_millis(ms.end));
+        let now = self.history().now();
+        spans.find(|span| span.contains(&now)).map(|span| span.end - now)
+    }
+
     /// Pauses between two actions, for a random time within the plan's limit.
     pub async fn think(&mut self) {
         let pause = Duration::from_micros(self.cluster.rng().range(0..self.me.think_ms * 1_000 + 1));

@@ -40,7 +40,7 @@ pub async fn run(actor: &mut Actor) {
     let Role::Admin { topics } = actor.me.role.clone() else { return };
     let mut own = short_lived::Names::new(actor);
     let mut unanswered = None;
-    while actor.works() {
+    while actor.goes_on().await {
         let connection = actor.cluster.any().await;
         if act(actor, &connection, &topics, &mut unanswered).await.is_err() {
             actor.cluster.pause().await;

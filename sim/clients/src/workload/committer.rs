@@ -28,7 +28,7 @@ pub async fn run(actor: &mut Actor) {
     }
     let by = Committer { group: name(actor.process), generation: -1, member: String::new(), instance: None };
     let mut next = 1;
-    while actor.works() {
+    while actor.goes_on().await {
         commit(actor, &by, &partitions, &mut next).await;
         if actor.cluster.rng().chance(0.3) {
             check_committed(actor, &by.group, &partitions).await;

@@ -24,7 +24,7 @@ pub async fn run(actor: &mut Actor) {
     for tp in &partitions {
         reading.seek(actor, tp, 0);
     }
-    while actor.works() {
+    while actor.goes_on().await {
         for tp in &partitions {
             if actor.cluster.topic(&tp.topic).is_none() {
                 actor.cluster.leader(&tp.topic, tp.partition).await;
@@ -70,7 +70,7 @@ async fn read(
     }
     let polls = actor.cluster.rng().range(5..400);
     for _ in 0..polls {
-        if !actor.works() {
+        if !actor.is_active() {
             break;
         }
         let rng = actor.cluster.rng().clone();

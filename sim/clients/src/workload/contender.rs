@@ -24,7 +24,7 @@ const DELETION_TIMEOUT_MS: i32 = 1_000;
 /// Works until the end of the faults.
 pub async fn run(actor: &mut Actor) {
     let mut next = None;
-    while actor.works() {
+    while actor.goes_on().await {
         let Ok(connection) = actor.cluster.random().await else {
             actor.cluster.pause().await;
             continue;

@@ -115,7 +115,7 @@ impl Producer<'_> {
     async fn produce(&mut self) -> bool {
         loop {
             if self.pending.is_empty() {
-                if !self.actor.works() {
+                if !self.actor.goes_on().await {
                     return true;
                 }
                 if self.actor.cluster.rng().chance(EPOCH_RAISED) {
@@ -204,7 +204,7 @@ impl Producer<'_> {
         loop {
             // After a failure, no batch is sent until all responses have arrived.
             while failed.is_empty() && in_flight.len() < window.min(WINDOW_MAX) {
-                if self.pending.is_empty() && self.actor.works() && self.actor.cluster.rng().chance(0.7) {
+                if self.pending.is_empty() && self.actor.is_active() && self.actor.cluster.rng().chance(0.7) {
                     self.create_batch();
                 }
                 let batches = self.next_batches(topic, leader);

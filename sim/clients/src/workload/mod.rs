@@ -76,7 +76,7 @@ impl Workload {
         let style = ClientOptions { versions: VersionChoice::Newest, request_timeout_ms: 10_000 };
         let cluster = self.cluster(FINAL_READER, &style, "reader");
         let role = Role::Admin { topics: vec![] };
-        let me = ClientPlan { number: FINAL_READER as usize, style, think_ms: 0, role };
+        let me = ClientPlan { number: FINAL_READER as usize, style, think_ms: 0, idle_ms: vec![], role };
         let mut actor = Actor::new(cluster, self.plan, me, 0, self.phase);
         let _op = actor.begin("read everything back");
         read_back::run(&mut actor).await;

@@ -27,7 +27,7 @@ struct Sent {
 pub async fn run(actor: &mut Actor) {
     let Role::Plain { topics, .. } = actor.me.role.clone() else { return };
     let partitions = actor.partitions(&topics);
-    while actor.works() {
+    while actor.goes_on().await {
         let tp = &partitions[actor.cluster.rng().below(partitions.len() as u64) as usize];
         let (connection, id) = actor.cluster.leader(&tp.topic, tp.partition).await;
         let of_topic: Vec<TopicPartition> =
@@ -72,7 +72,7 @@ async fn session(
     let mut in_flight: VecDeque<(Pending<'_, ProduceRequest>, Sent)> = VecDeque::new();
     let mut well = true;
     for round in 0..40 {
-        if round > 0 && (!actor.works() || !well) {
+        if round > 0 && (!actor.is_active() || !well) {
             break;
         }
         let rng = actor.cluster.rng().clone();

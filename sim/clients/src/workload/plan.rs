@@ -1,6 +1,7 @@
 //! The clients of a world as data: the topics, and what each client does with them. Generated from a seed.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use norn_env::seeded::Stream;
 use serde::{Deserialize, Serialize};
@@ -79,6 +80,9 @@ pub struct ClientPlan {
     pub style: ClientOptions,
     /// The longest pause between two actions.
     pub think_ms: u64,
+    /// The times in which the client begins no operation, in milliseconds of the history. Only `shrink` sets them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub idle_ms: Vec<Range<u64>>,
     #[serde(flatten)]
     pub role: Role,
 }
@@ -372,7 +376,7 @@ fn client(rng: &Stream, number: usize, role: Role) -> ClientPlan {
         _ => VersionChoice::Oldest,
     };
     let style = ClientOptions { versions, request_timeout_ms: rng.range(4_000..12_000) };
-    ClientPlan { number, style, think_ms: [20, 60, 150, 400][rng.below(4) as usize], role }
+    ClientPlan { number, style, think_ms: [20, 60, 150, 400][rng.below(4) as usize], idle_ms: vec![], role }
 }
 
 #[cfg(test)]

@@ -15,6 +15,11 @@ impl Role {
         }
     }
 
+    /// Whether a client with this role follows its [`idle_ms`](super::ClientPlan::idle_ms). A member that does nothing is none any more.
+    pub fn can_idle(&self) -> bool {
+        !matches!(self, Self::Member { .. })
+    }
+
     /// The same role with new topic indexes. `None` if no topic is left.
     fn moved(mut self, index: impl Fn(usize) -> Option<usize>) -> Option<Self> {
         match &mut self {

@@ -19,7 +19,7 @@ const APPETITE: FetchLimits =
 pub async fn run(actor: &mut Actor) {
     let Role::SlowReader { topic } = actor.me.role else { return };
     let partitions = actor.partitions(&[topic]);
-    while actor.works() {
+    while actor.goes_on().await {
         let (connection, _) = actor.cluster.leader(&partitions[0].topic, partitions[0].partition).await;
         ask(actor, &connection, &partitions).await;
         actor.cluster.hang_up();
