@@ -1,5 +1,6 @@
 """The commands of `norn-sim`, as a developer runs them."""
 
+import json
 import subprocess
 
 from chaos import SIM
@@ -17,3 +18,17 @@ def test_a_fork_repeats_its_seed_up_to_its_time():
     parted = next(ours for ours, theirs in zip(fork, seed) if ours != theirs)
     assert 11.5 <= float(parted.split("s")[0]) < 13
     assert fork == log("--fork", "11500/1") != log("--fork", "11500/2")
+
+
+def test_the_corpus_tells_if_a_tape_runs_otherwise_than_it_did(tmp_path):
+    def corpus(*args):
+        ran = subprocess.run([SIM, "corpus", *args, "--dir", tmp_path], capture_output=True, text=True, timeout=120)
+        return ran.returncode == 0, "other idle: " in ran.stdout
+
+    assert corpus("add", "idle", "--seed", "5", "--idle", "--about", "nothing happens") == (True, False)
+    assert corpus("run", "--same-hashes") == (True, False)
+    entry = tmp_path / "idle.json"
+    kept = entry.read_text()
+    entry.write_text(json.dumps(json.loads(kept) | {"hash": "0"}))
+    assert [corpus("run"), corpus("run", "--same-hashes"), corpus("run", "--update")] == [(True, True), (False, True), (True, True)]
+    assert entry.read_text() == kept

@@ -17,6 +17,8 @@ pub struct Entry {
     pub about: String,
     /// The expected result: `pass`, or the check that fails.
     pub expect: String,
+    /// The hash of the run's trace. While it stays, the tape does exactly what it did when it was last examined.
+    pub hash: String,
     /// A known bug that the tape detects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub finds: Option<Finds>,
@@ -106,7 +108,13 @@ mod tests {
         let tape = Tape::draw(7);
         let finds = Some(Finds { mutant: "canary".to_owned(), by: "acked-durable".to_owned() });
         let json = serde_json::to_value(&tape).unwrap();
-        let entry = Entry { about: "x".to_owned(), expect: "pass".to_owned(), finds, tape: json.clone() };
+        let entry = Entry {
+            about: "x".to_owned(),
+            expect: "pass".to_owned(),
+            hash: "1f".to_owned(),
+            finds,
+            tape: json.clone(),
+        };
         entry.save(&path).unwrap();
         assert_eq!(Entry::load(&path).unwrap().finds, entry.finds);
         assert_eq!(serde_json::to_value(Tape::load(&path).unwrap()).unwrap(), json);
@@ -114,7 +122,7 @@ mod tests {
         bad.tape["clients"]["topics"] = Value::Array(vec![]);
         bad.save(&path).unwrap();
         assert!(matches!(Entry::load(&path), Err(EntryError::Tape(_))));
-        fs::write(&path, r#"{"about":"","expect":"pass","expekt":"","tape":{}}"#).unwrap();
+        fs::write(&path, r#"{"about":"","expect":"pass","hash":"","expekt":"","tape":{}}"#).unwrap();
         assert!(matches!(Entry::load(&path), Err(EntryError::Parse { .. })));
         fs::remove_file(&path).unwrap();
     }

@@ -39,6 +39,12 @@ pub struct RunArgs {
     /// Also reintroduce the known bugs that the tapes detect, and check that they still do. Builds the mutants first.
     #[arg(long)]
     mutants: bool,
+    /// Fail if a trace has another hash than its file: for a change that must not alter any run.
+    #[arg(long)]
+    same_hashes: bool,
+    /// Write the present hashes into the files whose results are as expected.
+    #[arg(long, conflicts_with = "same_hashes")]
+    update: bool,
     /// Cargo's profile to build mutants with.
     #[arg(long, default_value = "release")]
     profile: String,
@@ -160,8 +166,36 @@ fn run_all(args: &RunArgs) -> Result<Verdict, CorpusError> {
     let verdicts: Vec<Verdict> =
         cases.iter().zip(&reports).map(|(case, report)| case.evaluate(report)).collect();
     let wrong = || verdicts.iter().copied().filter(|verdict| *verdict != Verdict::Pass);
-    println!("{} kept tapes, {} runs, {} wrong", entries.len(), cases.len(), wrong().count());
-    Ok(wrong().min().unwrap_or(Verdict::Pass))
+    let changed = compare_hashes(&mut entries, &reports, args.update)?;
+    let (tapes, runs) = (entries.len(), cases.len());
+    println!("{tapes} kept tapes, {runs} runs, {} wrong, {changed} with another hash", wrong().count());
+    if changed > 0 && !args.update {
+        println!(
+            "a tape that runs otherwise may miss its bug: --mutants tells, and --update keeps the new hashes"
+        );
+    }
+    let by_hashes = if args.same_hashes && changed > 0 { Verdict::Nondeterminism } else { Verdict::Pass };
+    Ok(wrong().min().unwrap_or(by_hashes))
+}
+
+/// Prints and counts the entries that had their expected result with another trace. `reports` begins with one for each entry.
+fn compare_hashes(
+    entries: &mut [(Entry, PathBuf)],
+    reports: &[Report],
+    update: bool,
+) -> Result<usize, CorpusError> {
+    let mut changed = 0;
+    for ((entry, path), report) in entries.iter_mut().zip(reports) {
+        if entry.hash != report.hash && is_as_expected(&entry.expect, report) {
+            println!("other {}: the hash is {}, and was {}", stem(path), report.hash, entry.hash);
+            changed += 1;
+            if update {
+                entry.hash.clone_from(&report.hash);
+                entry.save(path)?;
+            }
+        }
+    }
+    Ok(changed)
 }
 
 fn add(args: &AddArgs) -> Result<Verdict, CorpusError> {
@@ -171,7 +205,8 @@ fn add(args: &AddArgs) -> Result<Verdict, CorpusError> {
     let exe = std::env::current_exe().map_err(CorpusError::NoSelf)?;
     let tape = serde_json::to_value(args.which.tape()?).unwrap_or_default();
     let path = args.dir.join(format!("{}.json", args.name));
-    let mut entry = Entry { about: args.about.clone(), expect: String::new(), finds: None, tape };
+    let mut entry =
+        Entry { about: args.about.clone(), expect: String::new(), hash: String::new(), finds: None, tape };
     // The test runs read the tape from a temporary file, so that an untested tape is never added.
     let tried = std::env::temp_dir().join(format!("norn-sim-corpus-{}.json", std::process::id()));
     entry.save(&tried)?;
@@ -197,19 +232,19 @@ fn expect_what_comes(
         let report = job.run_confirmed();
         match report.verdict {
             Verdict::Harness | Verdict::NotJudged => Err(CorpusError::NoOutcome(report.first_finding())),
-            _ => Ok(outcome(&report)),
+            _ => Ok((outcome(&report), report.hash)),
         }
     };
-    let expect = outcome_of(case().job)?;
+    let (expect, hash) = outcome_of(case().job)?;
     let mut finds = None;
     if let Ok(mutant) = std::env::var(MUTANT_VAR) {
-        let by = outcome_of(Job { mutant: Some(mutant.clone()), ..case().job })?;
+        let (by, _) = outcome_of(Job { mutant: Some(mutant.clone()), ..case().job })?;
         if by == expect {
             return Err(CorpusError::NotFound(mutant));
         }
         finds = Some(Finds { mutant, by });
     }
-    (entry.expect, entry.finds) = (expect, finds);
+    (entry.expect, entry.hash, entry.finds) = (expect, hash, finds);
     Ok(())
 }
 
