@@ -33,12 +33,19 @@ pub fn record() {
             _ => "(no message)".to_owned(),
         };
         let location = info.location().map(ToString::to_string).unwrap_or_default();
+        let location = without_registry(&location).to_owned();
         let mut first = FIRST.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         if first.is_none() {
             let stack = own_frames(&Backtrace::force_capture().to_string());
             *first = Some(Panic { message, location, stack });
         }
     }));
+}
+
+/// A location in a dependency from the name of its crate on, so that the same panic has the same signature on all machines.
+fn without_registry(location: &str) -> &str {
+    let in_crate = location.split_once("/registry/src/").and_then(|(_, rest)| rest.split_once('/'));
+    in_crate.map_or(location, |(_, rest)| rest)
 }
 
 /// The verdict and the finding for the first panic.
@@ -99,6 +106,15 @@ fn own_location(location: &str) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_location_does_not_depend_on_the_machine() {
+        assert_eq!(
+            without_registry("/r/.cargo/registry/src/i/raft-0.7.0/src/a.rs:3:4"),
+            "raft-0.7.0/src/a.rs:3:4"
+        );
+        assert_eq!(without_registry("crates/log/src/lib.rs:7:1"), "crates/log/src/lib.rs:7:1");
+    }
 
     #[test]
     fn only_frames_of_this_workspace_are_shown() {
