@@ -53,6 +53,7 @@ impl FromStr for Thing {
             }
             "request" => {
                 let (client, at_s) = name.split_once('/').ok_or_else(wrong)?;
+                let client = client.strip_prefix("client-").unwrap_or(client);
                 let (client, at_s) = client.parse().ok().zip(at_s.parse::<f64>().ok()).ok_or_else(wrong)?;
                 Ok(Thing::Request { client, at_us: (at_s * 1e6).round() as u64 })
             }
@@ -195,6 +196,7 @@ mod tests {
         let record = Thing::Record { topic: "own-1".to_owned(), partition: 3, offset: 17 };
         assert_eq!("record:own-1/3/17".parse(), Ok(record));
         assert_eq!("request:3/11.127".parse(), Ok(Thing::Request { client: 3, at_us: 11_127_000 }));
+        assert_eq!("request:client-3/2".parse(), Ok(Thing::Request { client: 3, at_us: 2_000_000 }));
         assert_eq!("group:g0".parse(), Ok(Thing::Group("g0".to_owned())));
         assert_eq!("metadata:99".parse(), Ok(Thing::Metadata(99)));
         for wrong in ["record:t0/1", "record:t0/x/1", "metadata:x", "g0", "topic:t0"] {
