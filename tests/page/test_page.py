@@ -8,6 +8,7 @@ import pytest
 from selenium import webdriver
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
+from selenium.webdriver.support.select import Select
 from selenium.webdriver.support.wait import WebDriverWait
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -72,6 +73,13 @@ def with_data(page, data, directory):
     return f"file://{directory}/other.html"
 
 
+def drawn(browser, series, field):
+    """This field of each event that the chart has in a series."""
+    return browser.execute_script(
+        "return echarts.getInstanceByDom(document.getElementById('chart')).getOption().series"
+        ".find(series => series.id === arguments[0]).data.map(entry => entry.item[arguments[1]])", series, field)
+
+
 def test_recording_changes_nothing(page):
     """The recorded run is the run of the seed."""
     plain = subprocess.run([SIM, "run", "--seed", "3"], capture_output=True, text=True, timeout=120)
@@ -106,13 +114,52 @@ def test_a_line_leads_to_what_had_reached_its_node(browser, opened):
     found = lines(browser)
     assert found and all("leader epoch started" in line for line in found)
     browser.find_element(By.CSS_SELECTOR, "#rows div:nth-child(5)").click()
-    until(browser, lambda: "The last message from each node:" in text(browser, "#detail"))
+    until(browser, lambda: "The last input from each source:" in text(browser, "#detail"))
     cause = browser.find_element(By.CSS_SELECTOR, "#detail a")
     came_from = cause.text.split(" at ")[0]
     cause.click()
     until(browser, lambda: f"s {came_from}\n" in text(browser, "#detail"))
     browser.find_element(By.TAG_NAME, "body").send_keys(Keys.ESCAPE)
     until(browser, lambda: text(browser, "#detail").startswith("Click an event"))
+
+
+def test_the_causes_of_an_event_lead_back_through_disks_and_nodes(browser, opened, page, tmp_path):
+    data = data_of(page)
+    data["timeline"].update(
+        end=10_000, lanes=["broker-1", "broker-2", "client-0"], requests=[], faults=[], losses=[], partitions={},
+        messages=[[1, 2, 100, 200, 1], [2, 0, 1_000, 1_200, 70], [1, 0, 1_500, 1_900, 2], [0, 2, 2_001, 2_300, 9], [1, 2, 2_000, None, 3]],
+        disks=[[0, 1_201, 2_000, "sync journal", ""]], lines=[[2_300, 2, "FACT", "", "acknowledged"]])
+    opened("#at=2300@2", page=with_data(page, data, tmp_path))
+    assert text(browser, "#detail").split("backwards:\n")[1].split("\nThe last input")[0].splitlines() == [
+        "broker-1 at 0.002001 s: sent 9 bytes, which arrived after 0.299 ms",
+        "broker-1 at 0.001201 s: sync journal, which ended after 0.799 ms",
+        "client-0 at 0.001000 s: sent 70 bytes, which arrived after 0.200 ms",
+        "A timer, a fault or the start of client-0.",
+    ]
+
+
+def test_waits_are_drawn_as_a_graph(browser, opened, page, tmp_path):
+    opened()
+    assert not browser.find_element(By.ID, "waiting").is_displayed()
+    data = data_of(page)
+    data["wait_graph"] = [
+        {"from": waiter, "to": to, "wait": f"blocked    9.000 s  {waiter}: log waits for {what} (task of a.rs:1)", "is_in_cycle": bool(to)}
+        for waiter, to, what in [("broker-1", "broker-2", "an ack"), ("broker-2", "broker-1", "a call"), ("broker-3", None, "disk: sync")]]
+    opened(page=with_data(page, data, tmp_path))
+    labels = {label.text for label in browser.find_elements(By.CSS_SELECTOR, "#graph text")}
+    assert labels == {"broker-1", "broker-2", "broker-3"} | {f"9.000 s: log waits for {what}" for what in ("an ack", "a call", "disk: sync")}
+
+
+def test_one_operation_can_be_chosen(browser, opened):
+    def operations():
+        return {request.split()[0] for request in drawn(browser, "requests", "text")}
+
+    opened()
+    assert {"Produce", "Fetch"} < operations()
+    Select(browser.find_element(By.ID, "operation")).select_by_visible_text("Fetch")
+    until(browser, lambda: operations() == {"Fetch"})
+    opened("#" + browser.current_url.split("#")[1])
+    assert operations() == {"Fetch"}
 
 
 def test_nodes_and_kinds_can_be_hidden(browser, opened):
@@ -169,10 +216,8 @@ def test_very_many_events_are_thinned_out_and_not_cut_off(browser, opened, page,
     opened(page=with_data(page, data, tmp_path))
     assert "100,000 messages in this span: one in 67 of those" in text(browser, "#note")
     for series in ("messages", "lines"):
-        drawn = browser.execute_script(
-            "return echarts.getInstanceByDom(document.getElementById('chart')).getOption().series"
-            ".find(series => series.id === arguments[0]).data.map(entry => entry.item.to)", series)
-        assert len(drawn) <= 1_500 and max(drawn) > 9_900_000
+        ends = drawn(browser, series, "to")
+        assert len(ends) <= 1_500 and max(ends) > 9_900_000
     browser.execute_script("document.getElementById('log').scrollTop = 1e9")
     until(browser, lambda: "line 9999900" in text(browser, "#rows"))
 

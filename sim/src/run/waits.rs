@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use norn_env::sim::node;
 use norn_env::wait_report::{snapshot, summarise, TaskWait};
+use serde::Serialize;
 
 /// The lines of the report that show the cause and the tasks next to it.
 const CULPRITS: usize = 8;
@@ -28,6 +29,45 @@ pub async fn culprits(node: u64) -> String {
 /// Whether a line of the report is about tasks that only wait for work.
 pub fn is_idle(line: &str) -> bool {
     line.starts_with("idle ")
+}
+
+/// An arrow of the wait-for graph.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct Arrow<'a> {
+    from: &'a str,
+    /// The node that is waited for; `None` if the wait is for something within `from`.
+    to: Option<&'a str>,
+    /// The line of the report.
+    wait: &'a str,
+    is_in_cycle: bool,
+}
+
+/// The graph of a report: its chains, and the most important wait of each other broker with a blocked task. It is read from the lines,
+/// since histories and the results of runs keep only those.
+pub fn graph(lines: &[String]) -> Vec<Arrow<'_>> {
+    let mut arrows: Vec<Arrow> = vec![];
+    for (index, line) in lines.iter().enumerate() {
+        let Some((kind @ ("chain" | "cycle"), nodes)) = line.split_once("   ") else { continue };
+        let nodes = Vec::from_iter(nodes.split(" -> "));
+        let cycle_begins = nodes.iter().position(|node| kind == "cycle" && Some(node) == nodes.last());
+        let steps = lines[index + 1..].iter().map_while(|step| step.strip_prefix("    "));
+        for (at, (from, wait)) in nodes.iter().zip(steps).enumerate() {
+            let is_in_cycle = cycle_begins.is_some_and(|begins| at >= begins);
+            let arrow = Arrow { from, to: nodes.get(at + 1).copied(), wait, is_in_cycle };
+            if !arrows.contains(&arrow) {
+                arrows.push(arrow);
+            }
+        }
+    }
+    for wait in lines.iter().filter(|line| line.starts_with("blocked ")) {
+        let Some((from, _)) = wait.split_once(" s  ").and_then(|(_, rest)| rest.split_once(": ")) else {
+            continue;
+        };
+        if from.starts_with("broker-") && arrows.iter().all(|arrow| arrow.from != from) {
+            arrows.push(Arrow { from, to: None, wait, is_in_cycle: false });
+        }
+    }
+    arrows
 }
 
 /// A wait of one node for another.
@@ -121,6 +161,34 @@ mod tests {
         ]);
         assert_eq!(lines[0], "cycle   client-0 -> broker-1 -> broker-3 -> broker-1");
         assert!(lines.len() == 4 && lines[3].contains("broker-3: task waits for a call"), "{lines:#?}");
+    }
+
+    #[test]
+    fn the_graph_has_chains_cycles_and_other_blocked_brokers() {
+        let waits = vec![
+            wait("client-0", "Produce", &[1], 2_000),
+            wait("broker-1", "an ack", &[3], 9_000),
+            wait("broker-3", "a call", &[1], 4_000),
+            wait("client-1", "Fetch", &[2], 1_000),
+            wait("broker-2", "disk: sync", &[], 8_000),
+            wait("broker-4", "a permit", &[], 8_000),
+            wait("broker-5", "a permit", &[], 10),
+        ];
+        let lines = [chains(&waits), summarise(waits)].concat();
+        let arrows = graph(&lines);
+        let expected = [
+            ("client-0", Some("broker-1"), false),
+            ("broker-1", Some("broker-3"), true),
+            ("broker-3", Some("broker-1"), true),
+            ("client-1", Some("broker-2"), false),
+            ("broker-2", None, false),
+            ("broker-4", None, false),
+        ];
+        assert_eq!(
+            Vec::from_iter(arrows.iter().map(|arrow| (arrow.from, arrow.to, arrow.is_in_cycle))),
+            expected
+        );
+        assert!(arrows.iter().all(|arrow| arrow.wait.contains(&format!("{}: task waits for", arrow.from))));
     }
 
     #[test]

@@ -29,8 +29,17 @@ use crate::cli::{stall_limit, Which, STALL_LIMIT_S};
 use crate::faults::injector::{FaultLog, FaultPeriod};
 use crate::report::{Finding, Report, Verdict};
 use crate::run::logs::{LogLine, LOSSES, PHASES};
-use crate::run::{run, RunOptions};
+use crate::run::{run, waits, RunOptions};
 use crate::tape::TapeError;
+
+/// The parts of the page's script. Each uses the constants of those before it.
+const SCRIPT: [&str; 5] = [
+    include_str!("page/view.js"),
+    include_str!("page/chart.js"),
+    include_str!("page/wait_graph.js"),
+    include_str!("page/event.js"),
+    include_str!("page/controls.js"),
+];
 
 /// Selects a world, and where to write its page.
 #[derive(Debug, Args)]
@@ -79,7 +88,7 @@ pub fn page(report: &Report, line: String) -> String {
         ("{{title}}", format!("seed {}: {}", report.seed, report.verdict)),
         ("{{style}}", include_str!("page/style.css").to_owned()),
         ("{{library}}", include_str!("page/echarts.min.js").to_owned()),
-        ("{{script}}", include_str!("page/page.js").to_owned()),
+        ("{{script}}", SCRIPT.concat()),
         ("{{data}}", data),
     ];
     let mut page = String::new();
@@ -101,6 +110,7 @@ struct Data<'a> {
     commit: &'a str,
     findings: &'a [Finding],
     waits: &'a [String],
+    wait_graph: Vec<waits::Arrow<'a>>,
     errors: &'a [String],
     timeline: Option<&'a Timeline>,
 }
@@ -112,6 +122,7 @@ impl<'a> Data<'a> {
             commit: &report.commit,
             findings: &report.findings,
             waits: &report.waits,
+            wait_graph: waits::graph(&report.waits),
             errors: &report.errors,
             timeline: report.timeline.as_deref(),
         }

@@ -1,118 +1,3 @@
-'use strict';
-// The script of a run's page. `Timeline` in ../mod.rs describes the data. Times are in microseconds, lanes are indexes of `run.lanes`.
-
-const data = JSON.parse(document.getElementById('data').textContent);
-const nothing = { end: 1, lanes: [], phases: [], faults: [], losses: [], requests: [], lines: [], messages: [], disks: [], partitions: {} };
-const run = data.timeline || nothing;
-const $ = id => document.getElementById(id);
-
-const KINDS = { faults: 'Faults', requests: 'Requests', messages: 'Messages', disks: 'Disks', details: 'Debug lines',
-  others: 'Lines and disks of other partitions' };
-const ROW = 18, STEPS = 90, LINE = 18;
-/// More messages than this are not drawn, but counted.
-const MESSAGES_MAX = 1500;
-/// A message that took longer is drawn as late.
-const LATE = 50_000;
-/// The page of a failure opens so long before the first time that its finding names.
-const LEAD = 4_000_000;
-/// So few faults, as a shrunk tape has, are the likely cause of a failure: the page lists them, and opens with them in view.
-const FAULTS_LISTED_MAX = 10;
-
-run.requests.sort((a, b) => a[1] - b[1]);
-
-// ---- The view, which the address keeps.
-
-const whole = () => ({ from: 0, to: run.end });
-const view = { ...whole(), hidden: new Set(), off: new Set(), search: '', partition: '', at: null, lane: null };
-
-function readAddress() {
-  const kept = new URLSearchParams(location.hash.slice(1));
-  const [from, to] = (kept.get('t') || '').split('-').map(Number);
-  if (to > from) Object.assign(view, { from, to });
-  view.hidden = new Set((kept.get('hide') || '').split(',').filter(Boolean).map(name => run.lanes.indexOf(name)));
-  view.off = new Set((kept.get('off') || '').split(',').filter(Boolean));
-  view.search = kept.get('find') || '';
-  view.partition = kept.get('partition') || namedPartition() || Object.keys(run.partitions)[0] || '';
-  const [at, lane] = (kept.get('at') || '').split('@');
-  if (at && Number(at) >= 0) Object.assign(view, { at: Number(at), lane: lane && lane in run.lanes ? Number(lane) : null });
-  if (!location.hash) Object.assign(view, opening());
-}
-
-/// The view in which the page of a failure opens.
-function opening() {
-  const named = /verdict=(hang|crash)/.test(data.line) ? [run.end] : contradiction;
-  if (!named.length) return {};
-  const faultsBegan = listedFaults.map(([began]) => began);
-  const [first, last] = [Math.min(...named), Math.max(...named, ...faultsBegan)];
-  const from = Math.min(first - LEAD, ...faultsBegan.map(began => began - LEAD / 4));
-  return { from: Math.max(0, from), to: Math.min(run.end, last + LEAD / 4), at: first };
-}
-
-function keepAddress() {
-  const kept = new URLSearchParams();
-  if (view.from > 0 || view.to < run.end) kept.set('t', `${Math.round(view.from)}-${Math.round(view.to)}`);
-  if (view.hidden.size) kept.set('hide', [...view.hidden].map(lane => run.lanes[lane]).join());
-  if (view.off.size) kept.set('off', [...view.off].join());
-  if (view.search) kept.set('find', view.search);
-  if (view.partition) kept.set('partition', view.partition);
-  if (view.at !== null) kept.set('at', `${view.at}@${view.lane ?? ''}`);
-  history.replaceState(null, '', '#' + kept);
-}
-
-// ---- What failed.
-
-const seconds = time => (time / 1e6).toFixed(6) + ' s';
-/// A number of seconds that is no duration.
-const TIME = /(?<![\d.]|\b(?:within|for|took|take|limit is) )(\d+(?:\.\d+)?) ?s\b/g;
-
-/// The partition that the findings name first.
-function namedPartition() {
-  const words = data.findings.flatMap(finding => finding.detail.split(/[\s:,[\]()]+/));
-  return words.find(word => word in run.partitions);
-}
-
-/// Times in the first finding.
-const contradiction = [...(data.findings[0]?.detail || '').matchAll(TIME)]
-  .map(found => Number(found[1]) * 1e6).filter(time => time > 0 && time <= run.end);
-
-/// Each run of a cluster ends with the loss of a broker, which explains only a finding of that check.
-const causingLosses = data.findings[0]?.checker === 'failover' ? run.losses : [];
-const listedFaults = data.findings.length && run.faults.length <= FAULTS_LISTED_MAX ? [...run.faults, ...causingLosses] : [];
-
-const faultText = ([from, to, , text]) => `${seconds(from)} to ${seconds(to)}: ${text}`;
-
-/// Text whose times lead to the chart.
-function withLinks(text) {
-  const out = document.createDocumentFragment();
-  let done = 0;
-  for (const found of text.matchAll(TIME)) {
-    const link = document.createElement('a');
-    link.textContent = found[0];
-    link.onclick = () => select(Number(found[1]) * 1e6, null);
-    out.append(text.slice(done, found.index), link);
-    done = found.index + found[0].length;
-  }
-  out.append(text.slice(done));
-  return out;
-}
-
-function showFindings() {
-  const passed = data.line.includes('verdict=pass');
-  $('verdict').textContent = passed ? 'All checks passed' : data.findings[0]?.checker || 'Not judged';
-  $('verdict').className = passed ? 'good' : 'bad';
-  $('run').textContent = `${data.line} · commit ${data.commit}`;
-  const block = (text, kind, hasTimes = true) => {
-    const pre = document.createElement('pre');
-    pre.className = kind;
-    pre.append(hasTimes ? withLinks(text) : text);
-    $('findings').append(pre);
-  };
-  if (listedFaults.length) block('The faults:\n' + listedFaults.map(faultText).join('\n'), 'waits');
-  data.findings.forEach(finding => block(`${finding.checker}: ${finding.detail}`, 'finding'));
-  if (data.waits.length) block('What the tasks waited for:\n' + data.waits.join('\n'), 'waits', false);
-  if (data.errors.length) block('Errors in the logs:\n' + data.errors.join('\n'), 'waits');
-}
-
 // ---- The chart.
 
 const dark = matchMedia('(prefers-color-scheme: dark)').matches;
@@ -204,14 +89,14 @@ function events() {
   const faults = !on('faults') ? [] : [...run.faults, ...run.losses].flatMap(([from, to, lane, text]) =>
     (lane === null ? rows.map((_, row) => row) : rows.flatMap((row, at) => row.lane === lane ? [at] : []))
       .map(row => ({ row, from, to, color: color.fault, lane, text })));
-  const requests = !on('requests') ? [] : run.requests;
+  const requests = !on('requests') ? [] : run.requests.filter(request => !view.api || apiOf(request) === view.api);
   const disks = !on('disks') ? [] : run.disks;
   const lines = run.lines.filter(line => on('details') || line[2] !== 'DEBUG');
   return {
     faults: condensed(faults, fault => ({ ...fault })).map(entry => Object.assign(entry, { value: [...entry.value] })),
     requests: condensed(requests, ([lane, from, to, api, ended, broker]) => {
       const text = api + (broker === null ? '' : ` to ${run.lanes[broker]}`) + (ended && `: ${ended}`);
-      return matches(text) && { row: rowOf(lane), from, to, lane, color: ended ? color.bad : color.request, text };
+      return matches(text) && { row: rowOf(lane), from, to, chosen: to, lane, color: ended ? color.bad : color.request, text };
     }),
     disks: condensed(disks, ([lane, from, to, text, ended]) => concerns(text) &&
       ({ row: rowOf(lane, true), from, to, lane, color: ended ? color.bad : color.disk, text: ended ? `${text}: ${ended}` : text })),
@@ -314,10 +199,13 @@ function build() {
 }
 
 function tip({ data: entry, seriesName }) {
-  const text = document.createElement('span');
-  text.textContent = entry.item
+  return tipText(entry.item
     ? `${seconds(entry.item.from)} ${entry.item.text}${entry.item.count > 1 ? `, and ${entry.item.count - 1} like it` : ''}`
-    : `${axisTime(entry.value[0])} ${seriesName}: ${entry.text}`;
+    : `${axisTime(entry.value[0])} ${seriesName}: ${entry.text}`);
+}
+
+function tipText(textContent) {
+  const text = Object.assign(document.createElement('span'), { textContent });
   text.style.cssText = 'white-space: normal; display: block; max-width: 520px; overflow-wrap: anywhere';
   return text;
 }
@@ -354,143 +242,6 @@ chart.on('datazoom', () => {
   drawSoon();
 });
 chart.on('click', ({ data: entry }) => {
-  if (entry?.item) select(entry.item.from, entry.item.lane, entry.item.text);
+  if (entry?.item) select(entry.item.chosen ?? entry.item.from, entry.item.lane, entry.item.text);
   else if (entry?.value) select(entry.value[0] * 1e6, null, entry.text);
 });
-
-// ---- The log lines, of which only those on the screen are in the document.
-
-let shownLines = [];
-
-function list() {
-  const matches = matcherWithPartition();
-  shownLines = run.lines.filter(([at, lane, level, target, text]) => at >= view.from && at <= view.to && !view.hidden.has(lane) &&
-    !(level === 'DEBUG' && view.off.has('details')) && matches(`${target} ${text}`));
-  $('space').style.height = shownLines.length * LINE + 'px';
-  if (view.at !== null) {
-    const at = shownLines.findIndex(line => line[0] >= view.at);
-    $('log').scrollTop = Math.max(0, (at < 0 ? shownLines.length : at) * LINE - $('log').clientHeight / 3);
-  }
-  scrolled();
-}
-
-const lineText = ([at, lane, level, target, text]) =>
-  `${(at / 1e6).toFixed(6).padStart(11)} ${run.lanes[lane].padEnd(10)} ${level.padEnd(5)} ${target.replace('norn_', '')} ${text}`;
-
-function lineElement(line) {
-  const element = document.createElement('div');
-  const isChosen = line[0] === view.at && (view.lane === null || line[1] === view.lane);
-  element.className = `${line[2]} ${isChosen ? 'chosen' : ''}`;
-  element.textContent = lineText(line);
-  element.onclick = () => select(line[0], line[1], line[4]);
-  return element;
-}
-
-function scrolled() {
-  const first = Math.floor($('log').scrollTop / LINE);
-  const count = Math.ceil($('log').clientHeight / LINE) + 1;
-  $('rows').style.top = first * LINE + 'px';
-  $('rows').replaceChildren(...shownLines.slice(first, first + count).map(lineElement));
-}
-$('log').addEventListener('scroll', scrolled);
-
-// ---- One event: its node's log lines, and what had reached the node.
-
-function select(at, lane, text = '') {
-  Object.assign(view, { at, lane });
-  const span = view.to - view.from;
-  if (at < view.from || at > view.to || span > 5e6) {
-    const width = Math.min(span, 1e6);
-    go(at - width / 2, at + width / 2);
-  }
-  showDetail(text);
-  drawSoon();
-}
-
-function paragraph(...content) {
-  const element = document.createElement('p');
-  element.append(...content);
-  return element;
-}
-
-function showDetail(text) {
-  const { at, lane } = view;
-  if (at === null) return $('detail').replaceChildren(paragraph('Click an event to see what had reached its node before.'));
-  const parts = [paragraph(`${seconds(at)} ${lane === null ? '' : run.lanes[lane]}`), paragraph(withLinks(text))];
-  if (lane !== null) {
-    const last = new Map();
-    for (const message of run.messages) {
-      const [src, dst, , arrived] = message;
-      if (dst === lane && arrived !== null && arrived <= at && arrived >= (last.get(src)?.[3] ?? 0)) last.set(src, message);
-    }
-    const causes = [...last.values()].sort((a, b) => b[3] - a[3]).map(([src, , sent, arrived]) => {
-      const link = document.createElement('a');
-      link.textContent = `${run.lanes[src]} at ${seconds(sent)}`;
-      link.onclick = () => select(sent, src, `This message reached ${run.lanes[lane]} at ${seconds(arrived)}.`);
-      return paragraph(link, `, arrived ${((at - arrived) / 1e3).toFixed(3)} ms before`);
-    });
-    const own = run.lines.filter(line => line[1] === lane);
-    const next = own.findIndex(line => line[0] > at);
-    const place = next < 0 ? own.length : next;
-    const near = own.slice(Math.max(0, place - 15), place + 5).map(lineElement);
-    parts.push(paragraph('The last message from each node:'), ...causes, paragraph('Its log:'), ...near);
-  }
-  $('detail').replaceChildren(...parts);
-}
-
-// ---- Controls.
-
-function choice(parent, name, isOn, change) {
-  const label = document.createElement('label'), box = document.createElement('input');
-  Object.assign(box, { type: 'checkbox', checked: isOn, onchange: () => change(box.checked) });
-  label.append(box, ' ' + name);
-  parent.append(label);
-}
-
-function controls() {
-  const toggle = (set, value) => isOn => {
-    if (isOn) set.delete(value); else set.add(value);
-    build();
-  };
-  Object.entries(KINDS).forEach(([kind, name]) => choice($('kinds'), name, !view.off.has(kind), toggle(view.off, kind)));
-  run.lanes.forEach((name, lane) => choice($('lanes'), name, !view.hidden.has(lane), toggle(view.hidden, lane)));
-  $('partition').append(...Object.keys(run.partitions).map(name => new Option(name, name, false, name === view.partition)));
-  $('partition').onchange = () => { view.partition = $('partition').value; build(); };
-  $('search').value = view.search;
-  $('search').oninput = () => { view.search = $('search').value; drawSoon(); };
-  $('all').onclick = () => go(0, run.end);
-  $('help').onclick = () => $('keys').showModal();
-}
-
-/// Selects the line before or after the selected time.
-function step(by) {
-  const at = view.at ?? view.from;
-  const line = by > 0 ? shownLines.find(line => line[0] > at) : shownLines.findLast(line => line[0] < at);
-  if (line) select(line[0], line[1], line[4]);
-}
-
-document.addEventListener('keydown', event => {
-  if (event.target.matches('input[type=search], select') || event.ctrlKey || event.metaKey || event.altKey) {
-    if (event.key === 'Escape') event.target.blur();
-    return;
-  }
-  const { from, to } = view, span = to - from;
-  const keys = {
-    ArrowLeft: () => go(from - span / 4, to - span / 4), ArrowRight: () => go(from + span / 4, to + span / 4),
-    '+': () => go(from + span / 4, to - span / 4), '=': () => go(from + span / 4, to - span / 4), '-': () => go(from - span / 2, to + span / 2),
-    0: () => go(0, run.end), '/': () => $('search').focus(), n: () => step(1), p: () => step(-1), '?': () => $('keys').showModal(),
-    Escape: () => { Object.assign(view, { at: null, lane: null }); showDetail(''); drawSoon(); },
-  };
-  if (keys[event.key]) {
-    event.preventDefault();
-    keys[event.key]();
-  }
-});
-addEventListener('resize', () => { chart.resize({ width: 'auto' }); drawSoon(); });
-
-readAddress();
-showFindings();
-controls();
-build();
-showDetail('');
-document.body.dataset.ready = 'yes';
