@@ -3,6 +3,8 @@
 import json
 import subprocess
 
+import pytest
+
 from chaos import SIM
 
 
@@ -32,3 +34,13 @@ def test_the_corpus_tells_if_a_tape_runs_otherwise_than_it_did(tmp_path):
     entry.write_text(json.dumps(json.loads(kept) | {"hash": "0"}))
     assert [corpus("run"), corpus("run", "--same-hashes"), corpus("run", "--update")] == [(True, True), (False, True), (True, True)]
     assert entry.read_text() == kept
+    wrong = json.dumps(json.loads(kept) | {"hash": "0", "expect": "order"})
+    entry.write_text(wrong)
+    assert corpus("run", "--update") == (False, False) and entry.read_text() == wrong
+
+
+@pytest.mark.parametrize(("seed", "loss"), [("3", "Killed"), ("4", "Stopped")])
+def test_a_broker_returns_after_the_failover(seed, loss):
+    command = [SIM, "replay", "--seed", seed, "--no-faults", "--trace", "info"]
+    ran = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120)
+    assert ran.returncode == 0 and "broker started in" in ran.stdout.partition(f"is {loss} by the check")[2]

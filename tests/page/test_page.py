@@ -144,10 +144,12 @@ def test_waits_are_drawn_as_a_graph(browser, opened, page, tmp_path):
     data = data_of(page)
     data["wait_graph"] = [
         {"from": waiter, "to": to, "wait": f"blocked    9.000 s  {waiter}: log waits for {what} (task of a.rs:1)", "is_in_cycle": bool(to)}
-        for waiter, to, what in [("broker-1", "broker-2", "an ack"), ("broker-2", "broker-1", "a call"), ("broker-3", None, "disk: sync")]]
+        for waiter, to, what in [("broker-1", "broker-2", "an ack"), ("broker-2", "broker-1", "a call"), ("broker-3", None, "disk: sync"),
+                                 ("broker-4", None, "a permit")]]
     opened(page=with_data(page, data, tmp_path))
     labels = {label.text for label in browser.find_elements(By.CSS_SELECTOR, "#graph text")}
-    assert labels == {"broker-1", "broker-2", "broker-3"} | {f"9.000 s: log waits for {what}" for what in ("an ack", "a call", "disk: sync")}
+    waits = {f"9.000 s: log waits for {what}" for what in ("an ack", "a call", "disk: sync", "a permit")}
+    assert labels == waits | {f"broker-{node}" for node in (1, 2, 3, 4)}
 
 
 def test_one_operation_can_be_chosen(browser, opened):
@@ -191,7 +193,7 @@ def test_the_loss_of_the_failover_check_is_shown_and_each_replica_has_its_flushe
     timeline = data_of(page)["timeline"]
     began, ended, lane, what = timeline["losses"][-1]
     assert what.startswith(timeline["lanes"][lane] + " is ") and what.endswith("by the check `failover`")
-    assert timeline["phases"][-2][0] < began < ended == timeline["end"]
+    assert timeline["phases"][-2][0] < began < ended < timeline["end"]
     assert len({lane for _, lane, name, _ in timeline["partitions"]["failover-0"] if name == "flushed"}) == 3
 
 

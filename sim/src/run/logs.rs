@@ -31,6 +31,7 @@ pub struct Logged {
 /// The target of lines that name the world's phases.
 pub const PHASES: &str = "norn_sim::phase";
 /// The target of the line with which the check `failover` takes a `broker` away.
+/// One without the field `broker` says that the broker is started again.
 pub const LOSSES: &str = "norn_sim::fault::failover";
 
 /// A line of a recorded run.

@@ -204,10 +204,11 @@ impl Timeline {
         let at = us(line.at);
         match line.target {
             PHASES => self.phases.push((at, line.text())),
-            LOSSES => {
-                let lane = line.field("broker").and_then(|name| lanes.named(name));
-                self.losses.push((at, self.end, lane, line.message));
-            }
+            LOSSES => match line.field("broker") {
+                Some(name) => self.losses.push((at, self.end, lanes.named(name), line.message.clone())),
+                // The lost broker returns.
+                None => self.losses.iter_mut().for_each(|(_, to, ..)| *to = at),
+            },
             REQUESTS => {
                 let took = line.field("took_us").and_then(|took| took.parse().ok()).unwrap_or(0);
                 let field = |name| line.field(name).unwrap_or_default().to_owned();

@@ -187,6 +187,7 @@ async fn in_time<T>(work: impl Future<Output = T>, waits: &mut Vec<String>) -> O
 /// Starts a broker again if its process has ended, and waits until it serves and is in the ISRs of the producers' topic.
 async fn bring_back(seed: u64, bootstrap: Vec<SocketAddr>, broker: &BrokerHost, loss: Loss) {
     if matches!(loss, Loss::Killed | Loss::Stopped) {
+        tracing::info!(target: logs::LOSSES, "the lost broker is started again");
         broker.allow_start();
         let broker = broker.clone();
         let load = failover::load_until_in_sync(seed, bootstrap, move || broker.served());
