@@ -15,7 +15,7 @@ import urllib.request
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-BINARY = ROOT / "target/release/norn"
+BINARY = Path(os.environ.get("NORN_TEST_BINARY", ROOT / "target/release/norn"))
 START_SECONDS = 60
 TOPIC = "story"
 
