@@ -19,6 +19,8 @@ mod early;
 mod root_sync;
 
 #[cfg(not(madsim))]
+mod boot_id;
+#[cfg(not(madsim))]
 mod calls;
 #[cfg(not(madsim))]
 mod pool;
@@ -130,7 +132,7 @@ impl Disk {
         Ok(DirLock { _held: self.wait("lock", name, self.back.lock(name)).await? })
     }
 
-    /// Identifies the time since the disk's machine was last without power. What was written in that time is not lost with a
+    /// Identifies the time since the disk was last without power or detached. What was written in that time is not lost with a
     /// process, even if it was not synced. `None` if the system does not tell.
     pub fn boot_id(&self) -> Option<String> {
         self.back.boot_id()

@@ -121,7 +121,7 @@ impl Disk {
     }
 
     pub(super) fn boot_id(&self) -> Option<String> {
-        fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()
+        super::boot_id::of(&self.0.root)
     }
 
     pub(super) async fn open_file(&self, path: &str, how: Open) -> io::Result<File> {

@@ -1,0 +1,38 @@
+//! Identifies the life of a disk's page cache, which ends with the machine's boot, and when the volume is detached.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+/// The id for the disk with this root.
+pub(super) fn of(root: &Path) -> Option<String> {
+    let device = fs::metadata(root).ok()?.dev();
+    let in_sysfs = format!("/sys/dev/block/{}:{}", libc::major(device), libc::minor(device));
+    of_device(Path::new(&in_sysfs))
+}
+
+/// The kernel numbers a device's directory anew each time that the device is attached. Unlike the id of a mount, that number
+/// outlives a container. File systems without a block device have no such directory.
+fn of_device(in_sysfs: &Path) -> Option<String> {
+    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    let attachment = fs::metadata(in_sysfs).map(|directory| directory.ino().to_string());
+    Some(boot + &attachment.unwrap_or_default())
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_device_that_is_attached_again_has_another_id() {
+        let sysfs = tempfile::tempdir().unwrap();
+        let device = sysfs.path().join("8:0");
+        assert!(of_device(&device).is_some());
+        fs::create_dir(&device).unwrap();
+        let attached = of_device(&device);
+        assert_eq!(of_device(&device), attached);
+        fs::rename(&device, sysfs.path().join("detached")).unwrap();
+        fs::create_dir(&device).unwrap();
+        assert_ne!(of_device(&device), attached);
+    }
+}
