@@ -42,6 +42,8 @@ pub(crate) struct Metrics {
     offline_dirs: Gauge<i64, AtomicI64>,
     low_on_space: Gauge<i64, AtomicI64>,
     stalled: Gauge<i64, AtomicI64>,
+    incomplete_logs: Gauge<i64, AtomicI64>,
+    log_losses: Counter,
     active_controller: Gauge<i64, AtomicI64>,
     compacted_bytes: Gauge<i64, AtomicI64>,
     replication: ReplicationMetrics,
@@ -81,6 +83,8 @@ impl Metrics {
             offline_dirs: Gauge::default(),
             low_on_space: Gauge::default(),
             stalled: Gauge::default(),
+            incomplete_logs: Gauge::default(),
+            log_losses: Counter::default(),
             active_controller: Gauge::default(),
             compacted_bytes: Gauge::default(),
             replication: ReplicationMetrics::default(),
@@ -154,6 +158,10 @@ impl Metrics {
         r.register("norn_log_directories_low_on_space", low, self.low_on_space.clone());
         let stalled = "Partitions with a write or sync that takes longer than log.dir.stall.timeout.ms";
         r.register("norn_stalled_partitions", stalled, self.stalled.clone());
+        let incomplete = "Replicas that lack records which are being copied from other replicas";
+        r.register("norn_incomplete_logs", incomplete, self.incomplete_logs.clone());
+        let losses = "Logs that were opened with files missing, truncated or replaced";
+        r.register("norn_log_losses", losses, self.log_losses.clone());
     }
 
     /// Adds metrics that are read when they are requested.
@@ -238,6 +246,14 @@ impl Metrics {
 
     pub(crate) fn low_on_space_dirs(&self) -> i64 {
         self.low_on_space.get()
+    }
+
+    pub(crate) fn log_lost_records(&self) {
+        self.log_losses.inc();
+    }
+
+    pub(crate) fn incomplete_logs(&self) -> i64 {
+        self.incomplete_logs.get()
     }
 
     pub(crate) fn stalled_partitions(&self) -> i64 {
@@ -352,6 +368,22 @@ impl StalledPartition {
 impl Drop for StalledPartition {
     fn drop(&mut self) {
         self.0.stalled.dec();
+    }
+}
+
+/// Counts a log as incomplete until it is dropped.
+pub(crate) struct IncompleteLog(Arc<Metrics>);
+
+impl IncompleteLog {
+    pub(crate) fn new(metrics: Arc<Metrics>) -> Self {
+        metrics.incomplete_logs.inc();
+        IncompleteLog(metrics)
+    }
+}
+
+impl Drop for IncompleteLog {
+    fn drop(&mut self) {
+        self.0.incomplete_logs.dec();
     }
 }
 

@@ -44,6 +44,7 @@ impl Monitor {
         let mut reasons: Vec<String> = offline.chain(lost).collect();
         let counts = [
             (self.metrics.offline_partitions(), "partitions are offline"),
+            (self.metrics.incomplete_logs(), "replicas have lost records, and copy them from other replicas"),
             (self.metrics.stalled_partitions(), "partitions wait for a disk that does not respond"),
             (
                 self.metrics.low_on_space_dirs(),

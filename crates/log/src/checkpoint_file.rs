@@ -6,7 +6,7 @@
 use std::io;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use norn_env::disk::Disk;
+use norn_env::disk::{Disk, Open};
 
 /// The result of [`read`].
 #[derive(Debug, PartialEq, Eq)]
@@ -20,6 +20,13 @@ pub(crate) enum Found {
 /// Replaces `dir/name` durably, with a CRC.
 pub(crate) async fn write(disk: &Disk, dir: &str, name: &str, body: &[u8]) -> io::Result<()> {
     disk.replace_file(&format!("{dir}/{name}"), vec![seal(body)]).await
+}
+
+/// Overwrites `dir/name`, which exists and is not longer, durably. That needs no free space, but a loss of power may leave it corrupt.
+pub(crate) async fn overwrite(disk: &Disk, dir: &str, name: &str, body: &[u8]) -> io::Result<()> {
+    let file = disk.open_file(&format!("{dir}/{name}"), Open::Write).await?;
+    file.write_at(0, vec![seal(body)]).await?;
+    file.sync_data().await
 }
 
 /// Reads a file that [`write`] made.

@@ -24,6 +24,9 @@ pub enum LogError {
     /// The directory holds a log without a valid `partition.metadata`; see [`crate::dir::LogDir::identify`].
     #[error("the topic of the log in directory {path} is unknown, since its partition.metadata is missing or corrupt")]
     Unidentified { path: String },
+    /// The log has lost durable records in a way that no repair in place mends; see [`crate::dir::LogDir::discard_lost`].
+    #[error("{path} has lost records: {what}")]
+    RecordsLost { path: String, what: &'static str },
     /// The offset lies below the log start offset or beyond the log end offset.
     #[error("offset {offset} is outside of the log, {start} to {end}")]
     OutOfRange { offset: Offset, start: Offset, end: Offset },

@@ -296,6 +296,13 @@ impl Controller {
         self.request_until_decided(Request::ReplicaOnline { topic, partition, node, broker_epoch }).await;
     }
 
+    /// Reports that a replica's log has lost records. Repeats the request until the controller has decided.
+    pub async fn replica_lost(&self, topic: TopicId, partition: i32) {
+        let (node, broker_epoch) = (self.inner.node, self.inner.broker_epoch);
+        let partition = PartitionIndex(partition);
+        self.request_until_decided(Request::ReplicaLost { topic, partition, node, broker_epoch }).await;
+    }
+
     async fn request_until_decided(&self, request: Request) {
         loop {
             match self.request(request.clone(), clock::now() + DECISION_TIMEOUT).await {

@@ -53,6 +53,8 @@ pub(super) struct ActorSetup {
     pub corrupt: BTreeSet<Offset>,
     /// Those that the producers' states lack.
     pub hidden: BTreeSet<Offset>,
+    /// Whether the log has lost records that other replicas may have.
+    pub is_incomplete: bool,
     pub state: StateSetup,
 }
 
@@ -100,9 +102,13 @@ pub(super) async fn run(setup: ActorSetup) -> PartitionExit {
 impl Actor {
     /// A partition that has its first assignment.
     pub(super) fn new(setup: ActorSetup) -> Self {
-        let ActorSetup { log, dir, queue, retention, assignment, corrupt, hidden, state } = setup;
+        let ActorSetup { log, dir, queue, retention, assignment, corrupt, hidden, is_incomplete, state } =
+            setup;
         let mut state = PartitionState::new(state, &log);
         state.assign(assignment);
+        if is_incomplete {
+            state.begin_restoring();
+        }
         state.add_corrupt(corrupt);
         state.hide_producers(hidden);
         // Opening the log has made all recovered records durable.
@@ -115,6 +121,9 @@ impl Actor {
     /// Operations on the log are boxed: an idle partition does not keep the memory that they need.
     async fn handle_next(&mut self) -> Option<StopReason> {
         self.update_log().await;
+        if self.state.repairs.is_restoring() {
+            self.state.search_replicas();
+        }
         self.state.publish();
         if let Some(reason) = self.state.stop_reason() {
             return Some(reason);
@@ -259,7 +268,8 @@ impl Actor {
 
     /// Deletes expired segments and the states of idle producers.
     async fn enforce_retention(&mut self, producer_ttl: Duration) {
-        if self.state.is_offline {
+        // A segment that lacks its newest records seems older than it is.
+        if self.state.is_offline || self.state.repairs.is_restoring() {
             return;
         }
         let ttl_ms = i64::try_from(producer_ttl.as_millis()).unwrap_or(i64::MAX);

@@ -2,11 +2,13 @@
 //!
 //! Nothing else of the log changes, so the replica keeps its role and its place in the ISR. All replicas repair one another as
 //! long as each record is valid in one of them.
+//!
+//! A log that was opened without some of its records is *restored* in the same way, but stays out of the ISR meanwhile.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use futures::{future::BoxFuture, FutureExt};
-use norn_core::Millis;
+use norn_core::{replica::Event, Millis};
 use norn_env::{
     budget::Permit,
     clock::{self, Duration, Instant},
@@ -14,10 +16,10 @@ use norn_env::{
 };
 use norn_log::{LogError, LogView, Replacement};
 use norn_protocol::types::{NodeId, Offset, TopicId};
-use tracing::{debug, error, info};
+use tracing::{debug, error, info, warn};
 
 use super::{actor::Actor, replication::LogOrder, state::PartitionState};
-use crate::controller::Controller;
+use crate::{controller::Controller, metrics::IncompleteLog};
 
 /// The corrupt offsets of one log that are remembered. Readers report further ones again.
 pub(super) const CORRUPT_MAX: usize = 1024;
@@ -47,6 +49,10 @@ pub(super) struct Repairs {
     pub blocks_producers: bool,
     /// The replica that had the last records.
     source: Option<NodeId>,
+    /// Set from the opening of an incomplete log until it has all that its leader has.
+    restoring: Option<IncompleteLog>,
+    /// Whether the leader may have records that the searches since the last pause have not got.
+    lacks_leaders_records: bool,
 }
 
 /// What is being done about them.
@@ -68,6 +74,12 @@ pub(super) enum SearchEnd {
     Found(Box<Repair>),
     /// No other replica has them, or can be asked.
     Missing(Offset),
+    /// The leader has not provided them, and may have them. Their range begins at `first`.
+    NotProvided {
+        offset: Offset,
+        first: Offset,
+        has_answered: bool,
+    },
     PauseOver,
 }
 
@@ -88,6 +100,10 @@ impl Repairs {
         if self.missing.contains(&offset) {
             Arc::make_mut(&mut self.missing).remove(&offset);
         }
+    }
+
+    pub fn is_restoring(&self) -> bool {
+        self.restoring.is_some()
     }
 
     pub fn is_searching(&self) -> bool {
@@ -111,6 +127,20 @@ impl Repairs {
 }
 
 impl PartitionState {
+    /// The log was opened without some of its records, whose offsets follow.
+    pub(super) fn begin_restoring(&mut self) {
+        self.repairs.restoring = Some(IncompleteLog::new(self.metrics.clone()));
+        self.step(Event::Repairing(true));
+    }
+
+    /// Ends the pause of a restoring log, whose missing records may have been truncated.
+    pub(super) fn search_missing_now(&mut self) {
+        if self.repairs.is_restoring() && matches!(self.repairs.stage, Stage::Pausing(_)) {
+            self.repairs.stop();
+            self.search_ended(SearchEnd::PauseOver);
+        }
+    }
+
     /// Adds the offsets of corrupt records that were skipped when the producers' states were read from the log.
     pub(super) fn hide_producers(&mut self, corrupt: BTreeSet<Offset>) {
         let Some(first) = corrupt.first().copied() else { return };
@@ -145,6 +175,12 @@ impl PartitionState {
         if !matches!(repairs.stage, Stage::Idle) || self.watched.is_empty() || self.is_offline {
             return;
         }
+        // Until a follower has its leader's start and end, some of what it lacks may be deleted or never committed.
+        let leader =
+            self.replica.followed().filter(|_| repairs.is_restoring()).map(|followed| followed.leader);
+        if repairs.is_restoring() && leader.is_none() && self.replica.leads_in().is_none() {
+            return;
+        }
         if let Some(offset) = repairs.corrupt.pop_first() {
             let mut replicas: Vec<NodeId> = self.watched.iter().copied().collect();
             replicas.sort_by_key(|node| Some(*node) != repairs.source);
@@ -152,6 +188,7 @@ impl PartitionState {
                 controller: self.controller.clone(),
                 partition: (self.id.topic_id, self.id.partition),
                 replicas,
+                leader,
                 log: self.log_snapshot.view.clone(),
                 offset,
                 deadline: *repairs.deadline.get_or_insert_with(|| clock::now() + SEARCH_TIMEOUT),
@@ -168,6 +205,13 @@ impl PartitionState {
             repairs.stage = Stage::Pausing(pause.boxed());
         } else if repairs.hidden_from.take().is_some() {
             self.producers.all_restored();
+        }
+        if repairs
+            .restoring
+            .take_if(|_| !repairs.lacks_leaders_records || repairs.missing.is_empty())
+            .is_some()
+        {
+            self.step(Event::Repairing(false));
         }
     }
 
@@ -194,11 +238,35 @@ impl PartitionState {
                 {
                     self.resign(epoch, false);
                 }
+                self.adopt_log_start(offset);
             }
-            SearchEnd::PauseOver => repairs.corrupt = (*repairs.missing).clone(),
+            SearchEnd::NotProvided { offset, first, has_answered } => {
+                Arc::make_mut(&mut repairs.missing).insert(offset);
+                repairs.lacks_leaders_records = true;
+                // The leader provides committed records only, and may need this replica to commit more.
+                if has_answered
+                    || self.replica.followed().is_some_and(|leader| first >= leader.high_watermark)
+                {
+                    warn!(log = %self.id, "the lost records cannot be replaced in place: the log is copied again from offset {first} on");
+                    self.step(Event::RepairFailed { from: first });
+                }
+            }
+            SearchEnd::PauseOver => {
+                (repairs.corrupt, repairs.lacks_leaders_records) = ((*repairs.missing).clone(), false);
+            }
         }
         self.view_is_stale = true;
         self.search_replicas();
+    }
+
+    /// Deletes a leader's first records, which are missing from `offset` on, as far as a follower has. They were not lost then, but the
+    /// checkpoint of their deletion was.
+    fn adopt_log_start(&mut self, offset: Offset) {
+        let bounds = self.replica.bounds();
+        let start = self.replica.followers_log_start().map(|start| start.min(bounds.high_watermark));
+        if let Some(start) = start.filter(|start| offset <= bounds.start && *start > bounds.start) {
+            self.log_updates.orders.push(LogOrder::DeleteRecords { start });
+        }
     }
 }
 
@@ -207,6 +275,8 @@ struct Search {
     controller: Controller,
     partition: (TopicId, i32),
     replicas: Vec<NodeId>,
+    /// The leader of a log that is being restored.
+    leader: Option<NodeId>,
     log: LogView,
     offset: Offset,
     /// Until when replicas that do not answer are asked again.
@@ -215,7 +285,7 @@ struct Search {
 
 impl Search {
     async fn run(self) -> SearchEnd {
-        let Search { controller, partition: (topic, index), replicas, log, offset, deadline } = self;
+        let Search { controller, partition: (topic, index), replicas, leader, log, offset, deadline } = self;
         let range = match log.corrupt_range(offset).await {
             Ok(Some(range)) => range,
             Ok(None) => return SearchEnd::Valid(offset),
@@ -226,7 +296,7 @@ impl Search {
         };
         // The others may have deleted what precedes the log start within its batch.
         let from = range.first.max(log.start);
-        let mut unanswered = replicas;
+        let (mut unanswered, mut leader_has_others) = (replicas, false);
         loop {
             for node in std::mem::take(&mut unanswered) {
                 let Some((batches, permit)) = controller.read_replica(node, topic, index, from).await else {
@@ -238,6 +308,15 @@ impl Search {
                     let repair = Repair { offset, replacement, source: node, _permit: permit };
                     return SearchEnd::Found(Box::new(repair));
                 }
+                leader_has_others |= Some(node) == leader && !batches.is_empty();
+            }
+            let is_leader_silent = leader.is_some_and(|leader| unanswered.contains(&leader));
+            if leader_has_others || is_leader_silent && clock::now() >= deadline {
+                return SearchEnd::NotProvided {
+                    offset,
+                    first: range.first,
+                    has_answered: leader_has_others,
+                };
             }
             if unanswered.is_empty() || clock::now() >= deadline {
                 return SearchEnd::Missing(offset);

@@ -289,6 +289,7 @@ impl Actor {
         self.log_moved();
         self.state.hide_producers(hidden);
         self.state.step(Event::Truncated);
+        self.state.search_missing_now();
         Ok(())
     }
 

@@ -170,6 +170,7 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
         assignment,
         corrupt: Default::default(),
         hidden: Default::default(),
+        is_incomplete: false,
         state,
     };
     (setup, Senders { partition, queue, control, published, retention, _dir })

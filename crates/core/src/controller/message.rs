@@ -109,6 +109,7 @@ impl Request {
             | Request::AlterPartition { .. }
             | Request::ResignLeadership { .. }
             | Request::ReplicaOnline { .. }
+            | Request::ReplicaLost { .. }
             | Request::Barrier => 1,
         };
         items > ITEMS_AT_ONCE
@@ -232,6 +233,13 @@ pub enum Request {
     },
     /// A replica's log that was offline is open again: it leads in a new epoch if the partition has no leader.
     ReplicaOnline {
+        topic: TopicId,
+        partition: PartitionIndex,
+        node: NodeId,
+        broker_epoch: BrokerEpoch,
+    },
+    /// A replica's log has lost records while it was closed, and must not be elected in place of one that has them.
+    ReplicaLost {
         topic: TopicId,
         partition: PartitionIndex,
         node: NodeId,

@@ -371,6 +371,9 @@ fn decide(
             }
             elected
         }
+        Request::ReplicaLost { topic, partition, node, broker_epoch } => {
+            replication::replica_lost(draft, topic, partition, (node, broker_epoch))
+        }
         Request::ElectLeaders { election, partitions } => {
             Ok(elections::elect_leaders(draft, sessions, election, &partitions))
         }

@@ -73,6 +73,26 @@ pub(super) fn resign(
     change(draft, topic, index, next)
 }
 
+/// Takes a replica whose log has lost records out of ISR and ELR. It stays if no other replica has every committed record.
+pub(super) fn replica_lost(
+    draft: &mut Draft<'_>,
+    topic: TopicId,
+    index: PartitionIndex,
+    (node, broker_epoch): (NodeId, BrokerEpoch),
+) -> Result<Response, ControllerError> {
+    let image = draft.image();
+    image.broker_in(node, broker_epoch)?;
+    let partition = partition(image, topic, index)?;
+    let mut next = partition.without_log(node);
+    if next == **partition {
+        return Ok(Response::Done);
+    }
+    if next.leader == Some(node) && !next.isr.contains(&node) {
+        next = next.elect(|other| image.is_eligible(partition, other));
+    }
+    change(draft, topic, index, next)
+}
+
 /// Elects a replica whose log is open again, if its partition has no leader.
 pub(super) fn replica_online(
     draft: &mut Draft<'_>,

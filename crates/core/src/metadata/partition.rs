@@ -85,6 +85,11 @@ impl Partition {
         self.directories.get(at).copied()
     }
 
+    /// Whether the replica on `node` counts as having every committed record, so that a clean election may choose it.
+    pub fn is_electable(&self, node: NodeId) -> bool {
+        self.isr.contains(&node) || self.elr.contains(&node)
+    }
+
     /// The leader to elect: the first `alive` replica of the ISR, else the first `alive` one of the ELR (KIP-966).
     fn candidate(&self, alive: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let first_of = |nodes: &BTreeSet<NodeId>| {

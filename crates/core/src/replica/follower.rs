@@ -23,6 +23,17 @@ pub(super) struct PendingOpen {
 pub(super) struct Follower {
     /// The exchange with the leader of this epoch, once its Open was accepted.
     exchange: Option<Exchange>,
+    pub followed: Option<Followed>,
+    /// The offset from which records are to be copied again, once no write is in progress.
+    pub copies_from: Option<Offset>,
+}
+
+/// A follower's leader, with the bounds of its latest Append.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Followed {
+    pub leader: NodeId,
+    pub log_start: Offset,
+    pub high_watermark: Offset,
 }
 
 #[derive(Clone, Debug)]
@@ -67,6 +78,9 @@ pub(super) fn answer_open(open: &PendingOpen, partition: Option<&Partition>, nod
 impl Follower {
     /// Sends Ready for an Open that need not wait any longer, and an Ack when the flushed offset or log start has changed.
     pub fn advance(&mut self, shared: &mut Shared, now: Instant, actions: &mut Vec<Action>) {
+        if let Some(from) = self.copies_from.take_if(|_| shared.log.write.is_none()) {
+            self.copy_again(from, shared, now, actions);
+        }
         let has_opened = shared.partition.as_ref().is_some_and(|partition| {
             let open = shared.pending_open.as_ref();
             open.is_some_and(|open| answer_open(open, Some(partition), shared.node).is_none())
@@ -88,13 +102,32 @@ impl Follower {
                 exchange.send(Body::Ready { last: shared.log.last() }, actions);
             }
             Stage::Replicating { appending: None, acknowledged } => {
-                let (flushed, log_start) = (shared.flushed_offset(), shared.log.start);
+                let (flushed, log_start) = (acknowledged_offset(shared), shared.log.start);
                 if *acknowledged != Some((flushed, log_start)) {
                     *acknowledged = Some((flushed, log_start));
                     exchange.send(Body::Ack { flushed, log_start, disk: shared.disk.report(now) }, actions);
                 }
             }
             _ => {}
+        }
+    }
+
+    /// Removes the records from `from` on, and has the leader send them again. Nobody may count on this log for them.
+    fn copy_again(&mut self, from: Offset, shared: &mut Shared, now: Instant, actions: &mut Vec<Action>) {
+        let is_electable = shared.partition.as_ref().is_none_or(|known| known.is_electable(shared.node));
+        let log = &mut shared.log;
+        if is_electable || !shared.is_repairing || from >= log.end {
+            return;
+        }
+        if from > log.start {
+            log.truncate(from, now);
+            actions.push(Action::Truncate { end: from, high_watermark: log.high_watermark, lost: 0 });
+        } else {
+            log.restart(log.start, now);
+            actions.push(Action::Restart { start: log.start, lost: 0 });
+        }
+        if let Some(exchange) = self.exchange.take() {
+            exchange.send(Body::Mismatch, actions);
         }
     }
 
@@ -127,6 +160,8 @@ impl Follower {
                     self.exchange = None;
                     return Ok(());
                 }
+                let Append { log_start, high_watermark, .. } = append;
+                self.followed = Some(Followed { leader: from, log_start, high_watermark });
                 exchange.append(append, shared, now, actions);
             }
             _ => {}
@@ -179,6 +214,14 @@ impl Exchange {
     }
 }
 
+/// The offset up to which the leader may count on this log. One that is being repaired counts for nothing, which keeps it out of the ISR.
+fn acknowledged_offset(shared: &Shared) -> Offset {
+    match shared.is_repairing && shared.isr().all(|member| *member != shared.node) {
+        true => shared.log.start,
+        false => shared.flushed_offset(),
+    }
+}
+
 /// Takes over the leader's bounds, as far as this log reaches.
 fn apply_bounds(shared: &mut Shared, high_watermark: Offset, log_start: Offset, actions: &mut Vec<Action>) {
     shared.raise_high_watermark(high_watermark.min(shared.log.end), actions);
@@ -206,7 +249,9 @@ fn truncate(
         Some(own) => (false, own.end),
     };
     let high_watermark = log.high_watermark;
-    let lost = (high_watermark.0 - end.0).max(0);
+    // Without syncs, each leader makes an empty log begin anew, whether or not it has lost records.
+    let is_precaution = log.start == log.end && shared.settings.flush_mode == FlushMode::Async;
+    let lost = if is_precaution { 0 } else { (high_watermark.0 - end.0).max(0) };
     let is_explained = shared.settings.flush_mode == FlushMode::Async
         || shared.partition.as_ref().is_some_and(|known| known.last_unclean_epoch > log.last().epoch);
     if lost > 0 && !is_explained {

@@ -14,7 +14,7 @@ use super::peer::{Body, Message};
 use super::pending::PendingAcks;
 use super::progress::{Lead, Progress};
 use super::state::Shared;
-use crate::metadata::{Partition, KNOWN_MEMBER};
+use crate::metadata::{FlushMode, Partition, KNOWN_MEMBER};
 
 /// A replica with a slow disk stays in the ISR rather than leave fewer, whatever `min.insync.replicas` permits.
 const REPLICAS_BESIDE_SLOW_MIN: usize = 2;
@@ -70,6 +70,10 @@ impl Leader {
     pub fn lag(&self, log: &Log) -> i64 {
         let missing = |flushed: Option<Offset>| log.end.0 - flushed.unwrap_or(log.start).0;
         self.followers.values().map(|follower| missing(follower.flushed).max(0)).sum()
+    }
+
+    pub fn followers_log_start(&self) -> Option<Offset> {
+        self.followers.values().map(|follower| follower.log_start).max()
     }
 
     #[cfg(test)]
@@ -164,12 +168,13 @@ impl Leader {
         }
     }
 
-    /// Whether a follower with an empty log has to begin anew at this log's start. After an unclean election, this log may have new
-    /// records at offsets that the follower has deleted, and an empty log has no epoch that could show it. A replica keeps its end if the
-    /// controller may elect it, or if this leader counts its acknowledgement.
+    /// Whether a follower with an empty log has to begin anew at this log's start. After an unclean election, and under
+    /// `flush.mode=async`, this log may have new records at offsets that the follower has deleted, and an empty log has no epoch that could
+    /// show it. A replica keeps its end if the controller may elect it, or if this leader counts its acknowledgement.
     fn may_skip_records(&self, node: NodeId, last: EpochEnd, shared: &Shared) -> bool {
         let is_suspect = |partition: &Partition| {
-            partition.last_unclean_epoch != LeaderEpoch::NONE && !partition.elr.contains(&node)
+            let is_async = shared.settings.flush_mode == FlushMode::Async;
+            (is_async || partition.last_unclean_epoch != LeaderEpoch::NONE) && !partition.elr.contains(&node)
         };
         last.epoch == LeaderEpoch::NONE
             && last.end > shared.log.start

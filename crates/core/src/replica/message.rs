@@ -106,6 +106,10 @@ pub enum Event {
     StorageFailed,
     /// The log's first offset moved up to `start`.
     LogStartMoved { start: Offset },
+    /// The log lacks records before its end, which are being repaired; or it is whole again. Meanwhile it does not join the ISR.
+    Repairing(bool),
+    /// The records from this offset on cannot be repaired in place. A follower that cannot be elected copies them again.
+    RepairFailed { from: Offset },
     /// A request waits for records `first..=last`, which are in the log: its own, just appended, or, of a duplicate, the
     /// original's.
     Await { slot: Slot, acks: Acks, first: Offset, last: Offset, deadline: Instant },

@@ -24,6 +24,7 @@ mod tests;
 
 pub use bounds::{check_epoch, fetch_answers_at_once, offset_lag, Bounds, FetchAt};
 pub use epochs::{EpochEnd, EpochStart};
+pub use follower::Followed;
 pub use message::{Acks, Action, AlterOutcome, Event, OfflineReason, OpenedLog, Settings, Slot};
 pub use peer::{Append, Body, DiskReport, Message, OpenId};
 pub use state::{Replica, ReplicaState, Replication};

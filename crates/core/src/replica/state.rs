@@ -10,7 +10,7 @@ use norn_protocol::ErrorCode;
 use super::bounds::Bounds;
 use super::disk_speed::DiskSpeed;
 use super::epochs::EpochEnd;
-use super::follower::{answer_open, Follower, PendingOpen};
+use super::follower::{answer_open, Followed, Follower, PendingOpen};
 use super::leader::Leader;
 use super::log::Log;
 use super::message::{Acks, Action, Event, OpenedLog, Settings};
@@ -49,6 +49,8 @@ pub(super) struct Shared {
     /// The number of the last AlterPartition request.
     pub last_request: u64,
     pub disk: DiskSpeed,
+    /// See [`Event::Repairing`].
+    pub is_repairing: bool,
 }
 
 impl Shared {
@@ -128,6 +130,7 @@ impl Replica {
             pending_open: None,
             last_request: 0,
             disk: DiskSpeed::default(),
+            is_repairing: false,
         };
         Replica { shared, role: Role::Follower(Follower::default()) }
     }
@@ -180,6 +183,17 @@ impl Replica {
             lag: leader.lag(&self.shared.log),
             is_unclean: partition.last_unclean_epoch == leader.epoch(),
         })
+    }
+
+    /// The leader, once this follower's log is a prefix of the leader's, and has deleted what that has.
+    pub fn followed(&self) -> Option<Followed> {
+        let Role::Follower(follower) = &self.role else { return None };
+        follower.followed.filter(|leader| self.shared.log.start >= leader.log_start)
+    }
+
+    /// The highest log start of any follower, if this replica leads. The records before it were deleted on purpose.
+    pub fn followers_log_start(&self) -> Option<Offset> {
+        self.leader()?.followers_log_start()
     }
 
     /// Where the epochs of the log's records begin.
@@ -253,12 +267,9 @@ impl Replica {
             Event::Flushed { end } => self.flushed(end, now, actions),
             Event::StorageFailed => self.take_offline(ErrorCode::KafkaStorageError, actions),
             Event::LogStartMoved { start } => self.log_start_moved(start, actions),
-            Event::Connected { node, broker_epoch } => {
-                self.shared.connections.insert(node, broker_epoch);
-                if let Role::Leader(leader) = &mut self.role {
-                    leader.connected(node, broker_epoch, now, actions);
-                }
-            }
+            Event::Repairing(is_repairing) => self.shared.is_repairing = is_repairing,
+            Event::RepairFailed { from } => self.repair_failed(from),
+            Event::Connected { node, broker_epoch } => self.connected(node, broker_epoch, now, actions),
             Event::Disconnected { node } => {
                 self.shared.connections.remove(&node);
                 if let Role::Leader(leader) = &mut self.role {
@@ -299,6 +310,25 @@ impl Replica {
         let log = &self.shared.log;
         assert!(log.start <= log.high_watermark, "log start <= high watermark: {log:?}");
         assert!(log.high_watermark <= log.end, "high watermark <= log end: {log:?}");
+    }
+
+    fn connected(
+        &mut self,
+        node: NodeId,
+        broker_epoch: BrokerEpoch,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
+        self.shared.connections.insert(node, broker_epoch);
+        if let Role::Leader(leader) = &mut self.role {
+            leader.connected(node, broker_epoch, now, actions);
+        }
+    }
+
+    fn repair_failed(&mut self, from: Offset) {
+        if let Role::Follower(follower) = &mut self.role {
+            follower.copies_from = Some(from);
+        }
     }
 
     fn assigned(&mut self, partition: Arc<Partition>, now: Instant, actions: &mut Vec<Action>) {

@@ -31,6 +31,17 @@ impl LogDir {
         config: LogConfig,
         visit: Visitor<'_>,
     ) -> Result<(PartitionLog, Recovered), LogError> {
+        self.open_replica(id, config, false, visit).await
+    }
+
+    /// As [`LogDir::open_log`], for a log that may be [replicated](OpenLog::is_replicated).
+    pub async fn open_replica(
+        &self,
+        id: LogId,
+        config: LogConfig,
+        is_replicated: bool,
+        visit: Visitor<'_>,
+    ) -> Result<(PartitionLog, Recovered), LogError> {
         let name: Arc<str> = id.dir_name().into();
         let (key, first) = self.queue.register(name.clone());
         let known = match first {
@@ -53,6 +64,7 @@ impl LogDir {
             epochs: known.epochs,
             // The journal of the former directory may have had some of its epochs.
             is_journal_corrupt: self.is_journal_corrupt || moved.is_some(),
+            is_replicated,
         };
         let opened = PartitionLog::open(open, visit).await;
         match &opened {
@@ -171,6 +183,13 @@ impl LogDir {
         disk.sync_dir(&name).await.map_err(io("sync"))?;
         disk.remove_dir(&name).await.map_err(io("remove"))?;
         disk.sync_dir("").await.map_err(io("sync the parent of"))
+    }
+
+    /// Frees the name of a log that has [lost records](LogError::RecordsLost), so that it begins anew. Returns the name under which its
+    /// remaining records are kept, if there are any.
+    pub async fn discard_lost(&self, id: &LogId) -> Result<Option<String>, LogError> {
+        self.discard_empty(id).await?;
+        self.rename_log(id, RenameReason::Stray).await
     }
 
     /// Removes what a failed creation has left of a log. Returns false, and removes nothing, if the directory has

@@ -4,6 +4,7 @@
 use std::io;
 use std::sync::Arc;
 
+use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::{LeaderEpoch, Offset};
 
 use super::open::Stored;
@@ -12,6 +13,7 @@ use crate::epoch_cache::{EpochCache, EpochRun};
 use crate::epoch_changes::{EpochChange, EpochChanges};
 use crate::error::LogError;
 use crate::segment::batch_scanner::{BatchScanner, Next, CHUNK_LONG, CHUNK_SHORT};
+use crate::segment::index::Entry;
 use crate::segment::validation::Check;
 use crate::segment::Segment;
 
@@ -82,7 +84,9 @@ impl PartitionLog {
             let first = first_epoch(segment).await.map_err(io())?;
             let last = match filled.get(at + 1) {
                 Some(next) => first_epoch(next).await.map_err(io())?,
-                None => last_epoch(segment).await.map_err(io())?,
+                None => {
+                    last_batch_before(segment, self.end).await.map_err(io())?.map(|last| last.leader_epoch)
+                }
             };
             match first {
                 Some(epoch) if first == last => {
@@ -122,16 +126,18 @@ async fn first_epoch(segment: &Segment) -> io::Result<Option<LeaderEpoch>> {
     })
 }
 
-async fn last_epoch(segment: &Segment) -> io::Result<Option<LeaderEpoch>> {
+/// The segment's last valid batch that begins before `end`.
+pub(super) async fn last_batch_before(segment: &Segment, end: Offset) -> io::Result<Option<BatchHeader>> {
     segment.load().await?;
     let entries = segment.entries_from(0);
-    let Some(entry) = entries.last() else { return Ok(None) };
-    let first = segment.base().plus(i64::from(entry.delta));
-    let mut scanner =
-        BatchScanner::new(segment.file(), u64::from(entry.position), first, segment.size(), CHUNK_SHORT);
+    let first_of = |entry: &Entry| segment.base().plus(i64::from(entry.delta));
+    let Some(entry) = entries.iter().rfind(|entry| first_of(entry) < end) else { return Ok(None) };
+    let (position, first) = (u64::from(entry.position), first_of(entry));
+    let mut scanner = BatchScanner::new(segment.file(), position, first, segment.size(), CHUNK_SHORT);
     let mut last = None;
-    while let Next::Batch { header, .. } = scanner.next(Check::Header).await? {
-        last = Some(header.leader_epoch);
+    while scanner.expected_offset() < end {
+        let Next::Batch { header, .. } = scanner.next(Check::Header).await? else { break };
+        last = Some(header);
     }
     Ok(last)
 }

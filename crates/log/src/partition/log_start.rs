@@ -36,17 +36,24 @@ impl PartitionLog {
         self.write_start(start).await.map_err(|e| self.failed("write the start of", &self.dir, e))
     }
 
-    /// As [`PartitionLog::save_start`]. Returns false if the disk is full.
-    async fn try_save_start(&self, start: Offset) -> Result<bool, LogError> {
-        match self.write_start(start).await {
+    /// As [`PartitionLog::save_start`], for a start that does not fall. On a full disk it overwrites the file in place, and returns
+    /// false if that is impossible too.
+    pub(super) async fn try_save_start(&self, start: Offset) -> Result<bool, LogError> {
+        let written = match self.write_start(start).await {
+            Err(e) if error::is_full(&e) => {
+                checkpoint_file::overwrite(&self.disk, &self.dir, START_FILE, &encode_start(start)).await
+            }
+            written => written,
+        };
+        match written {
             Ok(()) => Ok(true),
-            Err(e) if error::is_full(&e) => Ok(false),
+            Err(e) if error::is_full(&e) || e.kind() == std::io::ErrorKind::NotFound => Ok(false),
             Err(e) => Err(self.failed("write the start of", &self.dir, e)),
         }
     }
 
     async fn write_start(&self, start: Offset) -> std::io::Result<()> {
-        checkpoint_file::write(&self.disk, &self.dir, START_FILE, start.0.to_string().as_bytes()).await
+        checkpoint_file::write(&self.disk, &self.dir, START_FILE, &encode_start(start)).await
     }
 
     /// Removes the first `count` segments, but never the active one. Readers that have them open can continue to read.
@@ -58,8 +65,8 @@ impl PartitionLog {
         let segments = self.segments.clone();
         let (removed, kept) = segments.split_at(count);
         // After a power loss some removed segments may reappear. The persisted log start offset tells recovery to delete
-        // them again. On a full disk it cannot be persisted: then each removal is synced before the next, oldest first,
-        // and that of an index before that of its segment. An index that is left tells recovery that the segment was lost.
+        // them again. If a full disk prevents that, each removal is synced before the next, oldest first. The next start
+        // then takes the segments for lost, until another replica shows that they were deleted.
         let is_saved = self.start >= kept[0].base() || self.try_save_start(kept[0].base()).await?;
         self.segments = kept.into();
         self.start = self.start.max(kept[0].base());
@@ -86,4 +93,9 @@ impl PartitionLog {
         error::none_if_missing(self.disk.remove(path).await).map_err(|e| self.failed("remove", path, e))?;
         Ok(())
     }
+}
+
+/// The content of the checkpoint file. All have the same length, so that one can overwrite another.
+fn encode_start(start: Offset) -> Vec<u8> {
+    format!("{:020}", start.0).into_bytes()
 }

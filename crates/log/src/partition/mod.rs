@@ -11,6 +11,7 @@ mod dirty_ranges;
 mod epoch_recording;
 mod epoch_recovery;
 mod log_start;
+mod loss;
 mod metadata;
 mod open;
 mod producer_snapshots;
@@ -54,7 +55,7 @@ pub use view::{FilePosition, LogSnapshot, LogView};
 
 /// Kafka's name of the file with the leader-epoch cache.
 const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
-/// Checkpoint file of the log start offset, for when that lies within a segment.
+/// Checkpoint file of the log start offset: the evidence that the records before it were deleted, not lost.
 const START_FILE: &str = "log-start-offset-checkpoint";
 /// The number of appends whose end positions are remembered: the high watermark is a few syncs behind the log end
 /// offset.
@@ -291,6 +292,10 @@ impl PartitionLog {
 
     async fn roll_segment(&mut self) -> Result<(), LogError> {
         norn_env::sometimes!("segment-rolled");
+        if self.segments.len() == 1 && self.start == Offset::ZERO {
+            // Retention may have to record a later start on a full disk, where it can only overwrite this file.
+            self.try_save_start(self.start).await?;
+        }
         self.writer.seal().await;
         if self.config.flush == FlushMode::Async {
             self.sync_in_background();

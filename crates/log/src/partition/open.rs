@@ -42,6 +42,8 @@ pub struct OpenLog {
     pub epochs: EpochChanges,
     /// Some of these changes may be missing, since the journal is corrupt.
     pub is_journal_corrupt: bool,
+    /// Other brokers have replicas, from which lost records can be copied, and to which a loss could spread.
+    pub is_replicated: bool,
 }
 
 /// How the last process left the log.
@@ -67,6 +69,8 @@ pub struct Recovered {
     pub truncated_bytes: u64,
     /// Corrupt ranges below the flushed offset that the scan has found. Reads find the others.
     pub corrupt: Vec<CorruptRange>,
+    /// A segment lacks durable records at its end, or all of them. They are among the corrupt ranges.
+    pub has_lost_records: bool,
     /// The high watermark that the last process recorded. Records below it were committed and durable on this disk.
     pub high_watermark: Offset,
     /// The leader epochs were read from the records, since their file or entries of the journal are missing or
@@ -106,7 +110,7 @@ impl LogOpener {
         let epochs = self.recorded_epochs(exists(EPOCHS_FILE)).await?;
         let start = if exists(START_FILE) { self.stored_start().await? } else { Offset::ZERO };
         let files = self.remove_reappeared(files, start).await?;
-        let files = self.replace_missing(&entries, files, start).await?;
+        let files = self.open.replace_first_segments(&entries, files, start).await?;
         self.remove_indexes_without_segment(&entries, &files).await?;
 
         let trusted = match &epochs {
@@ -126,6 +130,8 @@ impl LogOpener {
                 break;
             }
         }
+        let epochs = self.open.check_epochs(epochs, &segments, start).await?;
+        self.report.has_lost_records = segments.iter().any(|recovered| recovered.lost_tail);
         // The last process may have died before it synced what it had created, renamed or removed. From now on records
         // are acknowledged that need these files, and a loss of power would take them.
         if matches!(self.open.last_shutdown, LastShutdown::Unclean { .. }) && !self.report.created {
@@ -176,41 +182,6 @@ impl LogOpener {
         Ok(entries)
     }
 
-    /// Puts an empty segment where the first files of the log are missing, whose durable records then count as lost. Otherwise the
-    /// log would begin later, as after a deletion, and once it is the leader's, all replicas would delete theirs.
-    async fn replace_missing(
-        &self,
-        entries: &[DirEntry],
-        mut files: Vec<(Offset, u64)>,
-        start: Offset,
-    ) -> Result<Vec<(Offset, u64)>, LogError> {
-        let OpenLog { disk, dir, last_shutdown, id, .. } = &self.open;
-        let is_missing = files.first().is_none_or(|(first, _)| {
-            let was_flushed = match last_shutdown {
-                LastShutdown::Clean(_) => true,
-                LastShutdown::Unclean { flushed } => first <= flushed,
-            };
-            // The log start offset is not saved if the disk is full. But the index of a deleted segment is removed first.
-            let mut indexes = entries.iter().filter_map(|e| parse_name(&e.name, INDEX_SUFFIX));
-            *first > start && was_flushed && indexes.any(|base: Offset| base < *first)
-        });
-        if is_missing {
-            let (index, path) = (path(dir, start, INDEX_SUFFIX), path(dir, start, LOG_SUFFIX));
-            // A loss of power during the creation may leave the metadata file without the segment, whose name is synced with it.
-            let is_new = files.is_empty()
-                && matches!(last_shutdown, LastShutdown::Unclean { flushed } if *flushed <= start);
-            if !is_new {
-                tracing::error!(log = %id, "the first segment of the log is missing: {path} takes its place");
-                // The index shows a later start that the segment existed, if the segment is lost again.
-                disk.open_file(&index, Open::Create).await.map_err(LogError::io("create", index.as_str()))?;
-            }
-            disk.open_file(&path, Open::Create).await.map_err(LogError::io("create", path.as_str()))?;
-            disk.sync_dir(dir).await.map_err(LogError::io("sync", &**dir))?;
-            files.insert(0, (start, 0));
-        }
-        Ok(files)
-    }
-
     /// After a power loss, an old index must not reappear beside the next segment with its name.
     async fn remove_indexes_without_segment(
         &self,
@@ -236,11 +207,12 @@ impl LogOpener {
         let OpenLog { disk, dir, id, creations, .. } = &self.open;
         let io = |operation| LogError::io(operation, &**dir);
         let _permit = creations.acquire(1).await;
-        disk.create_dir_all(dir).await.map_err(io("create"))?;
-        let mut entries = disk.list(dir).await.map_err(io("list"))?;
+        let mut entries = none_if_missing(disk.list(dir).await).map_err(io("list"))?.unwrap_or_default();
         if !metadata::is_unfinished(&entries) {
             return Err(LogError::Unidentified { path: dir.to_string() });
         }
+        self.open.check_is_new(&entries)?;
+        disk.create_dir_all(dir).await.map_err(io("create"))?;
         self.report.created = true;
         if !entries.iter().any(|e| e.name.ends_with(LOG_SUFFIX)) {
             let first = path(dir, Offset::ZERO, LOG_SUFFIX);
@@ -326,7 +298,7 @@ impl LogOpener {
         let io = || LogError::io("open", &*dir);
         let segments: Vec<_> = recovered.iter().map(|r| r.segment.clone()).collect();
         let last = recovered.last().expect("a missing segment was replaced");
-        let RecoveredSegment { segment, index_kept: (entries, len), lost_tail } = last;
+        let RecoveredSegment { segment, index_kept: (entries, len), lost_tail, .. } = last;
         let first_ts = first_timestamp(segment).await.map_err(io())?;
         let (writer, lost_tail) =
             (Writer::resume(segment.clone(), &disk, first_ts, *entries, *len), *lost_tail);
@@ -378,7 +350,7 @@ impl PartitionLog {
         let old = self.segments.len();
         self.end = self.end.max(self.start);
         self.flushed_offset = self.end;
-        self.writer.seal().await;
+        // The old segment gets no seal, which would hide its loss from the next start.
         self.begin_segment(self.end, self.segments.to_vec()).await?;
         if is_before_start {
             self.remove_first_segments(old).await?;

@@ -7,12 +7,11 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use norn_env::disk::Open;
 use norn_protocol::batch::{BatchHeader, BatchIter};
 use norn_protocol::types::Offset;
 
 use super::{LogView, PartitionLog};
-use crate::error::{none_if_missing, LogError, ReadError};
+use crate::error::{LogError, ReadError};
 use crate::segment::recovery_scan::CorruptRange;
 use crate::segment::validation::{validate, Check, Validity};
 use crate::segment::SEGMENT_BYTES_MAX;
@@ -109,12 +108,8 @@ impl PartitionLog {
         }
         self.begin_operation()?;
         if segment.base() != self.writer.segment().base() {
-            // The index knows nothing of these batches, so the next start scans the segment instead. The empty file stays:
-            // by it, a start tells a lost first segment from a deleted one.
-            let emptied =
-                async { self.disk.open_file(&segment.index_path(), Open::Write).await?.truncate(0).await };
-            none_if_missing(emptied.await)
-                .map_err(|e| self.failed("empty the index of", segment.file().path(), e))?;
+            // The index knows nothing of these batches, so the next start scans the segment instead.
+            self.remove_file(&segment.index_path()).await?;
         }
         let Replacement { position, batches, resized, max_ts, first, .. } = replacement;
         let replaced =

@@ -32,6 +32,8 @@ pub(super) struct RecoveredSegment {
     pub index_kept: (usize, u64),
     /// Durable records at its end are missing.
     pub lost_tail: bool,
+    /// Its index did not describe it.
+    pub was_scanned: bool,
 }
 
 /// Recovers the segments of one log.
@@ -64,7 +66,7 @@ impl SegmentRecovery<'_> {
         match known {
             Some((opened, index_kept)) => {
                 let segment = self.opened(file, base, opened);
-                Ok(RecoveredSegment { segment, index_kept, lost_tail: false })
+                Ok(RecoveredSegment { segment, index_kept, lost_tail: false, was_scanned: false })
             }
             None => self.recover_by_scan(file, base, len, next, was_flushed).await.map_err(io()),
         }
@@ -169,18 +171,16 @@ impl SegmentRecovery<'_> {
         if is_index_longer {
             // The index has entries or a seal beyond the segment's end. They would be taken for those of the next batches
             // there: retries have the same lengths, and other append times.
-            // The empty file stays: by it, a start tells a lost first segment from a deleted one.
-            let index =
-                self.open.disk.open_file(&path(&self.open.dir, base, INDEX_SUFFIX), Open::Write).await?;
-            index.truncate(0).await?;
-            index.sync_data().await?;
+            none_if_missing(self.open.disk.remove(&path(&self.open.dir, base, INDEX_SUFFIX)).await)?;
+            self.open.disk.sync_dir(&self.open.dir).await?;
         }
         let opened = Opened { size, next: reached, max_ts, verified_from, entries: Some(entries) };
         let segment = self.opened(file, base, opened);
-        if next.is_some() {
+        // A seal would hide a loss from the next start.
+        if next.is_some() && !lost_tail {
             Writer::resume(segment.clone(), &self.open.disk, None, 0, 0).seal().await;
         }
-        Ok(RecoveredSegment { segment, index_kept: (0, 0), lost_tail })
+        Ok(RecoveredSegment { segment, index_kept: (0, 0), lost_tail, was_scanned: true })
     }
 
     fn report_corrupt(&mut self, ranges: Vec<CorruptRange>) {

@@ -74,10 +74,11 @@ impl PartitionLog {
         let base = self.segments[0].base();
         self.remove_from(base).await?;
         self.remove_snapshots(|_| true).await?;
-        if start != base || start != self.start {
+        // The saved start never lies before the first segment, which a start would take for a loss.
+        if start > base || start == base && start != self.start {
             self.save_start(start).await?;
-            self.start = start;
         }
+        self.start = start;
         if start != base {
             norn_env::sometimes!("log begins anew at its leader's start");
             self.writer.seal().await;
@@ -89,6 +90,9 @@ impl PartitionLog {
             self.remove_file(&path(&self.dir, base, INDEX_SUFFIX)).await?;
             self.disk.sync_dir(&self.dir).await.map_err(|e| self.failed("sync", &self.dir, e))?;
             self.record_file_change(FileChange::Deleted { segment: base }).await?;
+        }
+        if start < base {
+            self.save_start(start).await?;
         }
         self.recent.clear();
         self.high_watermark = start;

@@ -20,7 +20,10 @@ use norn_log::{dir::LogDir, LogError, LogId, PartitionLog, Visit};
 use norn_protocol::types::{Offset, TopicId};
 use tracing::{error, info, warn};
 
-use super::strays::quarantine;
+use super::{
+    lost_records::{Origin, ReplicaToOpen},
+    strays::quarantine,
+};
 use crate::partition::{replication::visit_producers, settings::log_config};
 
 /// An open log, and the states of the producers that wrote its records.
@@ -31,6 +34,8 @@ pub(super) struct OpenedLog {
     pub corrupt: BTreeSet<Offset>,
     /// Offsets of corrupt records that the producers' states lack.
     pub hidden: BTreeSet<Offset>,
+    /// Whether the log has lost records that other replicas may have.
+    pub is_incomplete: bool,
 }
 
 /// The result of opening a log. Data directories are named by their index.
@@ -50,13 +55,14 @@ pub(super) struct LogOpening {
 }
 
 impl LogOpening {
-    /// Prepares to open a log. If the log `exists`, `dirs` contains only its directory. Otherwise the log is created in the
+    /// Prepares to open a log. If the log exists, `dirs` contains only its directory. Otherwise the log is created in the
     /// first of `dirs` that has space. `dirs` is never empty.
-    pub fn new(dirs: Vec<(usize, LogDir)>, exists: bool, log: LogId, config: TopicConfig) -> Self {
+    pub fn new(dirs: Vec<(usize, LogDir)>, replica: ReplicaToOpen, log: LogId, config: TopicConfig) -> Self {
         let id = log.clone();
         let first_dir = dirs[0].0;
         let outcome = async move {
-            let (dir, opened) = open_in_first(dirs, exists, &id, &config).await;
+            replica.report_missing(&id).await;
+            let (dir, opened) = open_in_first(dirs, &replica, &id, &config).await;
             OpenOutcome { log: id, first_dir, dir, opened }
         };
         LogOpening { log, outcome: outcome.boxed() }
@@ -80,7 +86,7 @@ const FREE_SPACE_TIMEOUT: Duration = Duration::from_millis(100);
 
 async fn open_in_first(
     dirs: Vec<(usize, LogDir)>,
-    exists: bool,
+    replica: &ReplicaToOpen,
     id: &LogId,
     config: &TopicConfig,
 ) -> (usize, Result<OpenedLog, LogError>) {
@@ -88,7 +94,7 @@ async fn open_in_first(
     let mut dirs = full_disks_last(dirs).await.into_iter().peekable();
     loop {
         let (index, dir) = dirs.next().expect("there is a data directory to open a log in");
-        let opened = open(&dir, exists, id, config).await;
+        let opened = open_or_replace(&dir, replica, id, config).await;
         let Some(cause) = opened.as_ref().err().filter(|cause| has_choice && cause.is_full()) else {
             return (index, opened);
         };
@@ -116,16 +122,41 @@ async fn full_disks_last(dirs: Vec<(usize, LogDir)>) -> Vec<(usize, LogDir)> {
     dirs.into_iter().map(|(_, dir)| dir).collect()
 }
 
+/// Opens the log. If it has lost records, the controller learns that before the replica takes any role.
+async fn open_or_replace(
+    dir: &LogDir,
+    replica: &ReplicaToOpen,
+    id: &LogId,
+    config: &TopicConfig,
+) -> Result<OpenedLog, LogError> {
+    match open(dir, replica, id, config).await {
+        Ok(opened) if opened.is_incomplete => {
+            replica.report_incomplete(id).await;
+            Ok(opened)
+        }
+        Err(lost @ LogError::RecordsLost { .. }) => {
+            replica.discard(dir, id, lost).await?;
+            try_open(dir, replica, id, config).await
+        }
+        opened => opened,
+    }
+}
+
 /// Opens the log in this directory, or creates it.
 ///
 /// If a directory of its name belongs to another topic, or to an unknown one, that is quarantined first. But a log that
-/// `exists` was identified at the start, so an unreadable `partition.metadata` is written again.
-async fn open(dir: &LogDir, exists: bool, id: &LogId, config: &TopicConfig) -> Result<OpenedLog, LogError> {
-    match try_open(dir, id, config).await {
+/// exists was identified at the start, so an unreadable `partition.metadata` is written again.
+async fn open(
+    dir: &LogDir,
+    replica: &ReplicaToOpen,
+    id: &LogId,
+    config: &TopicConfig,
+) -> Result<OpenedLog, LogError> {
+    match try_open(dir, replica, id, config).await {
         Err(LogError::OtherTopic { found, .. }) => {
             quarantine(dir, &LogId { topic_id: found, ..id.clone() }).await;
         }
-        Err(LogError::Unidentified { .. }) if exists => {
+        Err(LogError::Unidentified { .. }) if replica.origin == Origin::Found => {
             norn_env::sometimes!("partition.metadata written again");
             error!(
                 "{}/{id}/partition.metadata is missing or corrupt. As no other data directory contains a log of {id}, the \
@@ -139,10 +170,15 @@ async fn open(dir: &LogDir, exists: bool, id: &LogId, config: &TopicConfig) -> R
         }
         opened => return opened,
     }
-    try_open(dir, id, config).await
+    try_open(dir, replica, id, config).await
 }
 
-async fn try_open(dir: &LogDir, id: &LogId, config: &TopicConfig) -> Result<OpenedLog, LogError> {
+async fn try_open(
+    dir: &LogDir,
+    replica: &ReplicaToOpen,
+    id: &LogId,
+    config: &TopicConfig,
+) -> Result<OpenedLog, LogError> {
     if norn_env::buggify!("a log is slow to open", 0.2) {
         clock::sleep(Duration::from_millis(500)).await;
     }
@@ -150,7 +186,7 @@ async fn try_open(dir: &LogDir, id: &LogId, config: &TopicConfig) -> Result<Open
     let mut producers = ProducerTable::new();
     let mut hidden = BTreeSet::new();
     let mut visit = |found: Visit<'_>| visit_producers((&mut producers, &mut hidden), found, now, id);
-    let opening = dir.open_log(id.clone(), log_config(config), &mut visit);
+    let opening = dir.open_replica(id.clone(), log_config(config), replica.is_replicated, &mut visit);
     let (log, recovered) = task::wait(|| format!("the log of {id} to open"), opening).await?;
     if recovered.truncated_bytes > 0 {
         norn_env::sometimes!("torn tail truncated");
@@ -160,5 +196,6 @@ async fn try_open(dir: &LogDir, id: &LogId, config: &TopicConfig) -> Result<Open
         );
     }
     let corrupt = recovered.corrupt.iter().map(|range| range.first).collect();
-    Ok(OpenedLog { log, producers, corrupt, hidden })
+    let is_incomplete = recovered.has_lost_records && replica.is_replicated;
+    Ok(OpenedLog { log, producers, corrupt, hidden, is_incomplete })
 }

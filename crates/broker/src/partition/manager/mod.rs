@@ -12,6 +12,7 @@ mod close;
 mod deletion;
 mod disk_space;
 mod log_opening;
+mod lost_records;
 mod name_reservations;
 mod offline;
 mod open_queue;
@@ -21,7 +22,10 @@ mod start;
 mod strays;
 mod table_publisher;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 pub(crate) use close::CloseReport;
 use deletion::{LogDeleter, RenamedLog};
@@ -98,6 +102,8 @@ pub(crate) struct PartitionManager {
     configs: BTreeMap<TopicId, TopicConfig>,
     /// The logs on disk, each with its data directory.
     logs_on_disk: BTreeMap<LogId, usize>,
+    /// The logs that the start did not find, until they are created.
+    missing_logs: BTreeSet<LogId>,
     names: NameReservations,
 
     /// Partitions whose logs have to be opened. The newest is opened first: a client may wait for a new topic while thousands
@@ -150,6 +156,7 @@ impl PartitionManager {
             table,
             configs: BTreeMap::new(),
             logs_on_disk,
+            missing_logs: BTreeSet::new(),
             opening: FuturesUnordered::new(),
             open: BTreeMap::new(),
             tasks: Tasks::new(),
@@ -177,6 +184,7 @@ impl PartitionManager {
             self.logs_on_disk.remove(&log);
             strays::quarantine(&self.setup.dirs[dir], &log).await;
         }
+        self.missing_logs.extend(strays::missing_logs(image, self.setup.node, &self.logs_on_disk));
         for deleter in self.deleters.clone() {
             self.background.push(async move { deleter.remove_leftovers().await }.boxed());
         }

@@ -22,6 +22,8 @@ pub(super) struct OfflinePartition {
     pub dir: Option<usize>,
     /// Whether a full disk is the only cause.
     pub disk_was_full: bool,
+    /// Whether the log has lost records, and waits for another replica to be elected.
+    pub has_lost_records: bool,
     /// The last epoch in which this replica was elected and has resigned.
     resigned: Option<LeaderEpoch>,
     _count: PartitionCount,
@@ -41,7 +43,14 @@ impl PartitionManager {
         if disk_was_full {
             self.reopen_at.get_or_insert_with(|| clock::now() + REOPEN_PAUSE);
         }
-        let offline = OfflinePartition { log, dir, disk_was_full, resigned: None, _count: count };
+        let offline = OfflinePartition {
+            log,
+            dir,
+            disk_was_full,
+            has_lost_records: false,
+            resigned: None,
+            _count: count,
+        };
         self.offline.insert(id, offline);
         self.resign_offline(id);
     }

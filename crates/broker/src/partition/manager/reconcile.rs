@@ -84,6 +84,7 @@ impl PartitionManager {
     fn reconcile_existing(&mut self, id: Id, topic: &Topic) {
         let here = assigned(&self.image, id).filter(|assigned| assigned.replicas.contains(&self.setup.node));
         let Some(assignment) = here.cloned() else { return };
+        self.reopen_lost(id);
         if self.offline.contains_key(&id) && !self.can_begin_anew(id) {
             return self.resign_offline(id);
         }

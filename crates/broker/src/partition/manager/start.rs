@@ -6,7 +6,7 @@ use norn_core::{
     metadata::{self, TopicConfig},
     record_rules::RecordRules,
 };
-use norn_log::LogId;
+use norn_log::{LogError, LogId};
 use norn_protocol::types::PartitionIndex;
 use tokio::sync::mpsc;
 use tracing::error;
@@ -59,7 +59,8 @@ impl PartitionManager {
         }
         self.names.reserve(&log, *first);
         let dirs = dirs.into_iter().map(|dir| (dir, self.setup.dirs[dir].clone())).collect();
-        self.opening.push(LogOpening::new(dirs, existing.is_some(), log, config));
+        let replica = self.replica_to_open(&log);
+        self.opening.push(LogOpening::new(dirs, replica, log, config));
     }
 
     /// Starts the task of a partition whose log is open. If opening failed, the partition is offline.
@@ -69,6 +70,7 @@ impl PartitionManager {
         let was_offline = self.reopening.remove(&id).is_some();
         let opened = match opened {
             Ok(opened) => opened,
+            Err(cause @ LogError::RecordsLost { .. }) => return self.await_other_leader(log, dir, &cause),
             Err(cause) => {
                 norn_env::sometimes!("log cannot be opened");
                 error!(%log, "the log cannot be opened, its partition is offline: {cause}");
@@ -81,6 +83,7 @@ impl PartitionManager {
         };
         self.logs_on_disk.insert(log.clone(), dir);
         self.report_directory(&log, dir);
+        self.missing_logs.remove(&log);
         let image = self.image.clone();
         let (Some(topic), Some(assignment)) = (image.topic(log.topic_id), assigned(&image, id).cloned())
         else {
@@ -137,6 +140,7 @@ impl PartitionManager {
             assignment: assignment.clone(),
             corrupt: opened.corrupt,
             hidden: opened.hidden,
+            is_incomplete: opened.is_incomplete,
             state,
         };
         self.tasks.spawn(format!("partition {log}"), async move { (id, actor::run(setup).await) });

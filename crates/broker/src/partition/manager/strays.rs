@@ -36,7 +36,7 @@ pub(crate) fn identify_logs(
 }
 
 /// The logs that this node should have according to the image, but that are not on disk.
-fn missing_logs(image: &Image, node: NodeId, on_disk: &BTreeMap<LogId, usize>) -> Vec<LogId> {
+pub(super) fn missing_logs(image: &Image, node: NodeId, on_disk: &BTreeMap<LogId, usize>) -> Vec<LogId> {
     let logs = image.topics().flat_map(|topic| {
         let here = topic.partitions().filter(|(_, partition)| partition.replicas.contains(&node));
         here.map(|(index, _)| LogId { topic: topic.name.clone(), partition: index.0, topic_id: topic.id })

@@ -416,6 +416,11 @@ fn online(topic: u128, node: i32, broker_epoch: i64) -> Request {
     }
 }
 
+fn lost(topic: u128, node: i32, broker_epoch: i64) -> Request {
+    let (node, broker_epoch) = (NodeId(node), BrokerEpoch(broker_epoch));
+    Request::ReplicaLost { topic: id(topic), partition: PartitionIndex(0), node, broker_epoch }
+}
+
 fn alter_isr(topic: u128, leader_epoch: i32, partition_epoch: i32, isr: &[(i32, i64)]) -> Request {
     Request::AlterPartition {
         topic: id(topic),

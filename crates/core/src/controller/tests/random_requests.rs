@@ -106,6 +106,7 @@ fn of_partitions() -> impl Strategy<Value = Request> {
         1 => (0..4_u128, node(), 0..12_i64, 0..4)
             .prop_map(|(topic, node, epoch, leader_epoch)| resign(topic, node, epoch, leader_epoch)),
         1 => (0..4_u128, node(), 0..12_i64).prop_map(|(topic, node, epoch)| online(topic, node, epoch)),
+        1 => (0..4_u128, node(), 0..12_i64).prop_map(|(topic, node, epoch)| lost(topic, node, epoch)),
         1 => (0..4_u128, any::<bool>()).prop_map(|(topic, is_clean)| {
             let election = if is_clean { Election::Preferred } else { Election::Unclean };
             Request::ElectLeaders { election, partitions: vec![(id(topic), PartitionIndex(0))] }
@@ -156,7 +157,8 @@ pub fn aim(image: &Image, request: &mut Request) {
             }
             *broker_epoch = epoch_of(node);
         }
-        Request::ReplicaOnline { topic, node, broker_epoch, .. } => {
+        Request::ReplicaOnline { topic, node, broker_epoch, .. }
+        | Request::ReplicaLost { topic, node, broker_epoch, .. } => {
             *topic = aimed(topic).map_or(*topic, |found| found.id);
             *broker_epoch = epoch_of(node);
         }

@@ -263,3 +263,26 @@ fn a_partition_whose_logs_are_all_offline_has_no_leader_until_one_is_open_again(
     cluster.start(register(2, 7));
     assert_eq!(cluster.led(1).0, Some(2));
 }
+
+#[test]
+fn a_replica_that_has_lost_records_gives_way_unless_no_other_has_them() {
+    let mut cluster = with_min_isr_of_two();
+    for node in [3, 2, 1] {
+        cluster.fence(node);
+    }
+    assert_eq!((cluster.led(1).3, eligible(&cluster)), (vec![1], vec![2]));
+    cluster.ask(lost(1, 1, 1));
+    cluster.ask(unfence(1, 1));
+    assert_eq!((cluster.led(1).0, cluster.led(1).3, eligible(&cluster)), (None, vec![2], vec![]));
+    assert_eq!(cluster.ask(lost(1, 2, 2)), Response::Done);
+    assert_eq!(cluster.led(1).3, [2]);
+}
+
+#[test]
+fn a_leader_that_has_lost_records_is_replaced() {
+    let mut cluster = with_min_isr_of_two();
+    cluster.ask(lost(1, 1, 1));
+    assert_eq!((cluster.led(1).0, cluster.led(1).3), (Some(2), vec![2, 3]));
+    cluster.ask(lost(1, 3, 3));
+    assert_eq!((cluster.led(1).3, eligible(&cluster)), (vec![2], vec![]));
+}

@@ -126,7 +126,16 @@ fn a_deletion_that_ends_after_the_leader_had_its_records_truncated_changes_nothi
 
 /// Whether a leader with the offsets 0 to 11 makes follower 2 begin anew, which has an empty log at offset 9.
 fn empty_log_begins_anew(isr: &[i32], last_unclean_epoch: i32, has_acknowledged: bool) -> bool {
-    let mut node = Node::new(sync(), 0);
+    empty_log_begins_anew_with(sync(), isr, last_unclean_epoch, has_acknowledged)
+}
+
+fn empty_log_begins_anew_with(
+    settings: Settings,
+    isr: &[i32],
+    last_unclean_epoch: i32,
+    has_acknowledged: bool,
+) -> bool {
+    let mut node = Node::new(settings, 0);
     let Event::Assigned(partition) = partition(Some(1), 5, 0, isr, &[1, 2]) else { unreachable!() };
     let last_unclean_epoch = LeaderEpoch(last_unclean_epoch);
     node.step(Event::Assigned(Arc::new(Partition { last_unclean_epoch, ..(*partition).clone() })));
@@ -150,4 +159,58 @@ fn an_empty_log_begins_anew_if_an_unclean_leader_may_have_reused_its_offsets() {
     assert!(!empty_log_begins_anew(&[1], -1, false), "without an unclean election");
     assert!(!empty_log_begins_anew(&[1, 2], 5, false), "as a member of the ISR");
     assert!(!empty_log_begins_anew(&[1], 5, true), "after its acknowledgement");
+}
+
+#[test]
+fn an_empty_log_begins_anew_if_a_loss_of_power_may_have_reused_its_offsets() {
+    assert!(empty_log_begins_anew_with(settings(FlushMode::Async, 1), &[1], -1, false));
+    assert!(!empty_log_begins_anew_with(settings(FlushMode::Async, 1), &[1, 2], -1, false));
+}
+
+/// A follower with the records 0 to 9, which it repairs. Returns what it sends for the first Append of leader 2.
+fn repairing(isr: &[i32]) -> (Node, Vec<Body>) {
+    let epochs = vec![EpochStart { epoch: LeaderEpoch(1), start: Offset(0) }];
+    let log = OpenedLog { start: Offset(0), end: Offset(10), high_watermark: Offset(10), epochs };
+    let mut node = Node::new(sync(), 0);
+    node.replica = Replica::new(ME, sync(), log);
+    node.step(Event::Repairing(true));
+    node.step(partition(Some(2), 4, 9, isr, &[1, 2]));
+    let append = crate::replica::Append {
+        prev: EpochEnd { epoch: LeaderEpoch(1), end: Offset(10) },
+        end: Offset(10),
+        epochs: vec![],
+        high_watermark: Offset(10),
+        log_start: Offset(0),
+        others_disk_time: None,
+    };
+    let id = OpenId { leader_epoch: LeaderEpoch(4), attempt: 1 };
+    let received = |body| Event::Received { from: NodeId(2), message: Message { id, body } };
+    node.step(received(Body::Open { partition_epoch: PartitionEpoch(9) }));
+    assert_eq!(node.replica.followed(), None);
+    let sent = sent_for(&mut node, received(Body::Append(append)));
+    assert_eq!(node.replica.followed().map(|followed| followed.leader), Some(NodeId(2)));
+    (node, sent)
+}
+
+fn sent_for(node: &mut Node, event: Event) -> Vec<Body> {
+    let mut actions = vec![];
+    node.replica.step(event, node.now, &mut actions);
+    let sent = |action| if let Action::Send { message, .. } = action { Some(message.body) } else { None };
+    actions.into_iter().filter_map(sent).collect()
+}
+
+#[test]
+fn a_follower_acknowledges_nothing_until_it_is_repaired() {
+    let (mut node, sent) = repairing(&[2]);
+    assert!(matches!(sent[..], [Body::Ack { flushed: Offset(0), .. }]), "{sent:?}");
+    let sent = sent_for(&mut node, Event::Repairing(false));
+    assert!(matches!(sent[..], [Body::Ack { flushed: Offset(10), .. }]), "{sent:?}");
+}
+
+#[test]
+fn records_that_cannot_be_repaired_are_copied_again_unless_the_replica_is_electable() {
+    let failed = |isr, from| repairing(isr).0.step(Event::RepairFailed { from: Offset(from) });
+    assert_eq!(failed(&[2], 4), [Action::Truncate { end: Offset(4), high_watermark: Offset(4), lost: 0 }]);
+    assert_eq!(failed(&[2], 0), [Action::Restart { start: Offset(0), lost: 0 }]);
+    assert_eq!(failed(&[1, 2], 4), []);
 }

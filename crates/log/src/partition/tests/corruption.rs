@@ -82,9 +82,9 @@ fn records_that_a_crash_has_taken_are_not_corrupt_because_those_before_them_are(
         write_raw(&root, &segment_name(0), bytes).await;
         for end in [22, 23] {
             let (mut log, report) = open(&root, &config, Some(end)).await;
-            // The second start does not scan the segment again, and readers find the corrupt batch.
+            // Each start finds the loss, until it is repaired.
             assert!(report.corrupt.iter().all(|range| (range.first.0, range.next.0) == (20, 22)));
-            assert_eq!((log.end().0, report.corrupt.len()), (end, usize::from(end == 22)));
+            assert_eq!((log.end().0, report.corrupt.len()), (end, 1));
             let read = fetch(&log.view(), 20, 100, limit(&log)).await;
             assert!(matches!(read, Err(ReadError::Corrupt { next: Offset(22), .. })), "{read:?}");
             append_synced(&mut log, 1, 60, 9).await;

@@ -5,6 +5,7 @@ mod concurrency;
 mod corruption;
 mod crashes;
 mod journal;
+mod loss;
 mod model;
 mod recovery;
 mod repair;
@@ -55,6 +56,7 @@ fn options(root: &Path, config: &LogConfig, recovery_point: Option<i64>) -> Open
         high_watermark: Offset::ZERO,
         epochs: EpochChanges::default(),
         is_journal_corrupt: false,
+        is_replicated: false,
     }
 }
 

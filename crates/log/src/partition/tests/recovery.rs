@@ -199,7 +199,7 @@ fn lost_durable_records_are_reported_and_their_offsets_not_used_again() {
         resize(&root, &segment_name(0), -3).await;
         for point in [Some(end), None] {
             let (mut log, report) = open(&root, &small(), point).await;
-            assert_eq!(report.corrupt.len(), usize::from(point.is_some()));
+            assert_eq!((report.corrupt.len(), report.has_lost_records), (1, true));
             assert_eq!(log.end().0 - i64::from(point.is_none()), end);
             let lost = log.end().0 - 1 - i64::from(point.is_none());
             let read = fetch(&log.view(), lost, 100, limit(&log)).await;

@@ -182,7 +182,8 @@ fn a_first_segment_that_is_lost_after_its_repair_is_a_loss_and_no_deletion() {
         // The segment that takes the place of a lost one can be lost too, before or after its own repair.
         for repairs in [false, true, false] {
             Disk::open(&root).unwrap().remove(&format!("t-0/{}", segment_name(0))).await.unwrap();
-            let (mut log, report) = open(&root, &small(), None).await;
+            let options = OpenLog { is_replicated: true, ..options(&root, &small(), None) };
+            let (mut log, report) = PartitionLog::open(options, &mut |_| {}).await.unwrap();
             assert_eq!((log.start(), report.corrupt.len()), (Offset(0), 1));
             if repairs {
                 repair_all(&mut log, &whole, whole.len()).await;

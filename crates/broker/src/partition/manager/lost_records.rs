@@ -1,0 +1,123 @@
+//! Replicas whose logs have lost records while they were closed. Such a replica leaves ISR and ELR before it takes any role, so that
+//! no other replica is truncated to match it.
+//!
+//! A log that cannot be repaired in place is replaced by an empty one. If no other replica has every committed record, it stays offline
+//! instead: only the operator knows whether its files can be put back.
+
+use std::sync::Arc;
+
+use norn_log::{dir::LogDir, LogError, LogId};
+use tracing::{error, warn};
+
+use super::{assigned, Id, PartitionManager};
+use crate::{controller::Controller, metrics::Metrics};
+
+/// What the broker knew of a log before it was opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// It is on a disk.
+    Found,
+    /// The start did not find it. It may never have been created.
+    Missing,
+    /// Its partition was created since the start.
+    New,
+}
+
+/// The replica of a log that is being opened.
+pub(super) struct ReplicaToOpen {
+    pub origin: Origin,
+    pub is_replicated: bool,
+    controller: Controller,
+    metrics: Arc<Metrics>,
+}
+
+impl ReplicaToOpen {
+    /// Must be called before a log is created, which would hide that it was missing.
+    pub async fn report_missing(&self, log: &LogId) {
+        if self.origin == Origin::Missing && self.is_replicated {
+            self.give_up_eligibility(log).await;
+        }
+    }
+
+    /// Reports a log whose missing records can be repaired in place.
+    pub async fn report_incomplete(&self, log: &LogId) {
+        norn_env::sometimes!("incomplete log reported");
+        self.metrics.log_lost_records();
+        warn!(%log, "the log has lost records while the broker was stopped: they are copied from the other replicas");
+        self.give_up_eligibility(log).await;
+    }
+
+    /// Makes way for an empty log. Returns the error `lost` if the cluster still counts on this one.
+    pub async fn discard(&self, dir: &LogDir, log: &LogId, lost: LogError) -> Result<(), LogError> {
+        // The journal knows logs by name, and the records were those of a deleted topic.
+        if self.origin == Origin::New {
+            return dir.discard_lost(log).await.map(drop);
+        }
+        if self.is_replicated && !self.give_up_eligibility(log).await {
+            return Err(lost);
+        }
+        norn_env::sometimes!("log with lost records is replaced");
+        self.metrics.log_lost_records();
+        match self.is_replicated {
+            true => warn!(%log, "{lost}. It is copied again from the other replicas"),
+            false => error!(%log, "{lost}. It has no other replica, and begins anew at offset 0"),
+        }
+        if let Some(name) = dir.discard_lost(log).await? {
+            let root = dir.disk().root().display();
+            warn!(%log, "{root}/{name} has what was left of the log. Remove it once the replica is in sync");
+        }
+        Ok(())
+    }
+
+    /// Leaves ISR and ELR. Returns false if no other replica has every committed record.
+    async fn give_up_eligibility(&self, log: &LogId) -> bool {
+        let is_electable = || {
+            let image = self.controller.image();
+            assigned(&image, (log.topic_id, log.partition))
+                .is_some_and(|it| it.is_electable(self.controller.node()))
+        };
+        if is_electable() {
+            self.controller.replica_lost(log.topic_id, log.partition).await;
+        }
+        !is_electable()
+    }
+}
+
+impl PartitionManager {
+    pub(super) fn replica_to_open(&self, log: &LogId) -> ReplicaToOpen {
+        let origin = match () {
+            () if self.logs_on_disk.contains_key(log) => Origin::Found,
+            () if self.missing_logs.contains(log) => Origin::Missing,
+            () => Origin::New,
+        };
+        let partition = assigned(&self.image, (log.topic_id, log.partition));
+        ReplicaToOpen {
+            origin,
+            is_replicated: partition.is_some_and(|partition| partition.replicas.len() > 1),
+            controller: self.setup.controller.clone(),
+            metrics: self.setup.metrics.clone(),
+        }
+    }
+
+    /// Keeps a replica offline that has lost records, and was the last to have all of them.
+    pub(super) fn await_other_leader(&mut self, log: LogId, dir: usize, cause: &LogError) {
+        error!(
+            %log,
+            "{cause}. No other replica is known to have every committed record, so the partition is offline. Put the files back and \
+             restart the broker, or elect another replica: kafka-leader-election.sh --election-type unclean"
+        );
+        let id = (log.topic_id, log.partition);
+        self.take_offline(log.clone(), Some(dir), false);
+        self.offline.entry(id).and_modify(|offline| offline.has_lost_records = true);
+        self.release_name(&log);
+        self.reconcile(id);
+    }
+
+    /// Lets such a replica be opened again once another one was elected.
+    pub(super) fn reopen_lost(&mut self, id: Id) {
+        let has_lost = self.offline.get(&id).is_some_and(|offline| offline.has_lost_records);
+        if has_lost && assigned(&self.image, id).is_some_and(|it| !it.is_electable(self.setup.node)) {
+            self.reopening.extend(self.offline.remove_entry(&id));
+        }
+    }
+}

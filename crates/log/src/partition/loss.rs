@@ -1,0 +1,137 @@
+//! Finds what a log has lost while no process had it open: files that were removed, truncated or replaced by older copies.
+//!
+//! The evidence is what the journal has recorded of the log, and the checkpoint of its start. A loss is one of two kinds:
+//!
+//! - The leader epochs still describe the whole log. The missing records then count as corrupt, and are repaired in place.
+//! - They do not. The log cannot be compared with its leader's, and is not opened: [`LogError::RecordsLost`].
+//!
+//! Neither hides itself, so a start that ends early leaves the same evidence to the next.
+
+use std::io;
+
+use norn_env::disk::{DirEntry, Open};
+use norn_protocol::types::Offset;
+
+use super::epoch_recovery::last_batch_before;
+use super::open::{LastShutdown, OpenLog, Stored};
+use super::segment_recovery::RecoveredSegment;
+use crate::config::FlushMode;
+use crate::epoch_cache::EpochCache;
+use crate::error::LogError;
+use crate::segment::{parse_name, path, INDEX_SUFFIX, LOG_SUFFIX, OFFSETS_MAX};
+
+impl OpenLog {
+    /// The offset up to which the journal knows that records were durable.
+    fn recorded_end(&self) -> Offset {
+        match self.last_shutdown {
+            LastShutdown::Clean(end) => end.unwrap_or(Offset::ZERO),
+            LastShutdown::Unclean { flushed } => flushed,
+        }
+    }
+
+    fn lost(&self, what: &'static str) -> LogError {
+        LogError::RecordsLost { path: format!("{}/{}", self.disk.root().display(), self.dir), what }
+    }
+
+    /// Fails if a log that is about to be created has had records. `entries` are the files in its directory.
+    pub(super) fn check_is_new(&self, entries: &[DirEntry]) -> Result<(), LogError> {
+        // Without syncs, only the epochs tell of records that a killed process has written.
+        let may_have_unflushed = self.config.flush == FlushMode::Async
+            && matches!(self.last_shutdown, LastShutdown::Unclean { .. })
+            && !self.epochs.is_empty()
+            && !entries.iter().any(|entry| entry.name.ends_with(LOG_SUFFIX));
+        match self.recorded_end() > Offset::ZERO || may_have_unflushed {
+            true => Err(self.lost("its directory was removed or emptied")),
+            false => Ok(()),
+        }
+    }
+
+    /// Puts an empty segment at the log start if `files` begin later, so that the records between count as corrupt. Otherwise the
+    /// log would begin later, as after a deletion, and once it is the leader's, all replicas would delete theirs.
+    ///
+    /// A log without other replicas has nowhere to get the records from. It begins later, unless an index proves the loss.
+    pub(super) async fn replace_first_segments(
+        &mut self,
+        entries: &[DirEntry],
+        mut files: Vec<(Offset, u64)>,
+        start: Offset,
+    ) -> Result<Vec<(Offset, u64)>, LogError> {
+        let first = files.first().map(|(base, _)| *base);
+        if first.is_some_and(|first| first <= start) {
+            return Ok(files);
+        }
+        let end = first.unwrap_or(self.recorded_end());
+        let fits = end.0 - start.0 < OFFSETS_MAX;
+        // The index of a deleted segment is removed before the segment.
+        let has_index =
+            entries.iter().filter_map(|e| parse_name(&e.name, INDEX_SUFFIX)).any(|base| base < end);
+        if self.is_replicated && !fits {
+            return Err(self.lost("more of its first segments are missing than one can replace"));
+        }
+        if first.is_some() && !self.is_replicated && !(has_index && fits) {
+            tracing::warn!(
+                log = %self.id,
+                "the log begins at offset {end}, and nothing records that those from {start} on were deleted. If its first \
+                 segments were removed by mistake, stop the broker and put them back"
+            );
+            return Ok(files);
+        }
+        let path = path(&self.dir, start, LOG_SUFFIX);
+        // A loss of power during the creation may leave the metadata file without the segment, whose name is synced with it.
+        if end > start {
+            tracing::error!(log = %self.id, "the first segment of the log is missing: {path} takes its place");
+        }
+        self.disk.open_file(&path, Open::Create).await.map_err(LogError::io("create", path.as_str()))?;
+        self.disk.sync_dir(&self.dir).await.map_err(LogError::io("sync", &*self.dir))?;
+        if let LastShutdown::Unclean { flushed } = &mut self.last_shutdown {
+            // The empty segment is no torn write, after which recovery would remove the others.
+            *flushed = end.max(*flushed);
+        }
+        files.insert(0, (start, 0));
+        Ok(files)
+    }
+
+    /// Compares the stored epochs of a replica with its records. Returns the epochs to go on with.
+    pub(super) async fn check_epochs(
+        &self,
+        stored: Stored<EpochCache>,
+        segments: &[RecoveredSegment],
+        start: Offset,
+    ) -> Result<Stored<EpochCache>, LogError> {
+        if !self.is_replicated {
+            return Ok(stored);
+        }
+        let has_lost = segments.iter().any(|recovered| recovered.lost_tail);
+        let epochs = match &stored {
+            // After a corruption of the journal, all epochs are compared with the records anyway.
+            Stored::Valid(_) if self.is_journal_corrupt => return Ok(stored),
+            Stored::Valid(epochs) => epochs,
+            _ if has_lost => return Err(self.lost("records are missing, and so are their leader epochs")),
+            Stored::Missing | Stored::Corrupt => return Ok(stored),
+        };
+        if self.has_other_epochs(epochs, segments).await.map_err(LogError::io("read", &*self.dir))? {
+            return Err(self.lost("a segment or leader-epoch-checkpoint was replaced by an older copy"));
+        }
+        let has_records = segments.last().is_some_and(|last| last.segment.next_offset() > start);
+        let lacks_first = has_records && !has_lost && epochs.epoch_at(start).is_none();
+        Ok(if lacks_first { Stored::Corrupt } else { stored })
+    }
+
+    /// Whether a batch has another epoch than was recorded for it. Two logs that agree on one batch agree on all before it, so the
+    /// last ones suffice: of the log, of each segment that its index did not describe, and of those that the epochs' file covers.
+    async fn has_other_epochs(&self, epochs: &EpochCache, segments: &[RecoveredSegment]) -> io::Result<bool> {
+        let filled = || segments.iter().filter(|recovered| recovered.segment.size() > 0);
+        let suspects = filled().filter(|recovered| recovered.was_scanned).chain(filled().next_back());
+        let mut samples: Vec<_> = suspects.map(|recovered| (recovered, Offset(i64::MAX))).collect();
+        if let Some(next) = self.epochs.started().first().filter(|_| !self.epochs.replaces_file()) {
+            samples.extend(filled().rfind(|it| it.segment.base() < next.start).map(|it| (it, next.start)));
+        }
+        for (recovered, end) in samples {
+            let Some(batch) = last_batch_before(&recovered.segment, end).await? else { continue };
+            if epochs.epoch_at(batch.last_offset()).is_some_and(|epoch| epoch != batch.leader_epoch) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}

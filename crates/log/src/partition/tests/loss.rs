@@ -1,0 +1,188 @@
+//! Whatever happens to the files of a closed replica, its next opening has all its records or says that it has not.
+
+use std::collections::BTreeMap;
+
+use super::*;
+use crate::dir::{DirConfig, DirExit, JournalConfig, LogDir};
+use crate::epoch_cache::EpochStart;
+use norn_env::task::Handle;
+
+type Files = BTreeMap<String, Bytes>;
+
+/// What the opening of a replica says.
+#[derive(Debug, PartialEq)]
+enum Verdict {
+    Whole,
+    Incomplete,
+    Refused,
+}
+
+fn id() -> LogId {
+    LogId { topic: "t".into(), partition: 0, topic_id: TopicId(uuid::Uuid::from_u128(7)) }
+}
+
+async fn open_dir(root: &Path) -> (LogDir, Handle<DirExit>) {
+    let config =
+        DirConfig { node_id: 1, cluster_id: None, journal: JournalConfig { files: 2, file_bytes: 32 << 10 } };
+    LogDir::open(Disk::open(root).unwrap(), config).await.unwrap()
+}
+
+async fn open_replica(dir: &LogDir) -> Result<(PartitionLog, Recovered), LogError> {
+    match dir.open_replica(id(), small(), true, &mut |_| {}).await {
+        Err(LogError::Unidentified { .. }) => {
+            dir.identify(&id()).await?;
+            dir.open_replica(id(), small(), true, &mut |_| {}).await
+        }
+        opened => opened,
+    }
+}
+
+async fn copy(root: &Path) -> Files {
+    let mut copied = Files::new();
+    for name in files(root, "").await {
+        let bytes = read_raw(root, &name).await;
+        copied.insert(name, bytes.into());
+    }
+    copied
+}
+
+async fn replace_files(root: &Path, files: &Files) {
+    let disk = Disk::open(root).unwrap();
+    disk.remove_dir("t-0").await.unwrap();
+    disk.create_dir_all("t-0").await.unwrap();
+    for (name, bytes) in files {
+        write_raw(root, name, bytes.to_vec()).await;
+    }
+}
+
+/// Writes a log of several segments, of which the first are deleted. Returns an older copy of its files, whose last records were
+/// truncated since, and its epochs. With `saves_epochs` the copy and the log each have another file of epochs.
+async fn history(root: &Path, saves_epochs: bool) -> (Files, Vec<EpochStart>) {
+    let (dir, task) = open_dir(root).await;
+    let (mut log, _) = open_replica(&dir).await.unwrap();
+    let mut older = Files::new();
+    for epoch in 0..4 {
+        for _ in 0..8 {
+            append_synced(&mut log, 2, 60 + epoch as usize, epoch).await;
+        }
+        if saves_epochs && epoch < 3 {
+            log.save_epochs().await.unwrap();
+        }
+        if epoch == 1 {
+            older = copy(root).await;
+            log.truncate_to(log.end().plus(-4)).await.unwrap();
+        }
+    }
+    log.delete_before(Offset(20)).await.unwrap();
+    let epochs = log.epochs().to_vec();
+    dir.close_log(log).await.unwrap();
+    dir.close().await.unwrap();
+    task.await.unwrap().unwrap();
+    (older, epochs)
+}
+
+/// Opens the replica and closes it again. It must not begin later or end elsewhere, nor have other epochs.
+async fn verdict(root: &Path, epochs: &[EpochStart]) -> Verdict {
+    let (dir, task) = open_dir(root).await;
+    let verdict = match open_replica(&dir).await {
+        Err(LogError::RecordsLost { .. }) => Verdict::Refused,
+        Err(other) => panic!("{other}"),
+        Ok((log, recovered)) => {
+            assert!(log.start() <= Offset(20) && log.end() == Offset(60), "{} to {}", log.start(), log.end());
+            assert!(log.epochs().ends_with(&epochs[1..]), "{:?}", log.epochs());
+            if !recovered.has_lost_records {
+                assert_eq!(offsets_from(&log, 20, 3000).await, Vec::from_iter(20..60));
+            }
+            dir.close_log(log).await.unwrap();
+            if recovered.has_lost_records {
+                Verdict::Incomplete
+            } else {
+                Verdict::Whole
+            }
+        }
+    };
+    dir.close().await.unwrap();
+    task.await.unwrap().unwrap();
+    verdict
+}
+
+/// The verdict on a log whose files were changed. A second start must come to the same.
+async fn verdict_after(
+    root: PathBuf,
+    saves_epochs: bool,
+    change: impl FnOnce(&mut Files, &Files),
+) -> Verdict {
+    let disk = Disk::open(&root).unwrap();
+    for entry in disk.list("").await.unwrap() {
+        match entry.is_dir {
+            true => disk.remove_dir(&entry.name).await.unwrap(),
+            false => disk.remove(&entry.name).await.unwrap(),
+        }
+    }
+    let (older, epochs) = history(&root, saves_epochs).await;
+    let mut files = copy(&root).await;
+    change(&mut files, &older);
+    replace_files(&root, &files).await;
+    let first = verdict(&root, &epochs).await;
+    assert_eq!(verdict(&root, &epochs).await, first, "the first start has hidden the loss");
+    first
+}
+
+#[test]
+fn no_change_of_one_file_goes_unnoticed_unless_it_costs_nothing() {
+    run(|root| async move {
+        history(&root, true).await;
+        let mut verdicts = vec![];
+        for name in files(&root, "").await {
+            for harm in 0..4 {
+                let change = |files: &mut Files, older: &Files| match (harm, older.get(&name)) {
+                    (0, _) => _ = files.remove(&name),
+                    (1 | 2, _) => {
+                        _ = files.entry(name.clone()).and_modify(|it| it.truncate(it.len() * (harm - 1) / 2))
+                    }
+                    (_, older) => files.extend(older.map(|bytes| (name.clone(), bytes.clone()))),
+                };
+                verdicts.push(verdict_after(root.clone(), true, change).await);
+            }
+        }
+        for expected in [Verdict::Whole, Verdict::Incomplete, Verdict::Refused] {
+            assert!(verdicts.contains(&expected), "{verdicts:?}");
+        }
+    });
+}
+
+#[test]
+fn a_first_segment_that_is_lost_with_its_index_is_no_deletion() {
+    run(|root| async move {
+        let change = |files: &mut Files, _: &Files| {
+            let first = files.keys().next().unwrap()[..20].to_owned();
+            files.retain(|name, _| !name.starts_with(&first));
+        };
+        assert_eq!(verdict_after(root, false, change).await, Verdict::Incomplete);
+    });
+}
+
+#[test]
+fn a_directory_that_was_emptied_or_replaced_is_refused() {
+    run(|root| async move {
+        for saves_epochs in [false, true] {
+            let emptied = verdict_after(root.clone(), saves_epochs, |files, _| files.clear()).await;
+            assert_eq!(emptied, Verdict::Refused);
+        }
+        let replaced = verdict_after(root, false, |files, older| files.clone_from(older)).await;
+        assert_eq!(replaced, Verdict::Refused);
+    });
+}
+
+#[test]
+fn a_discarded_log_begins_at_zero_and_its_remains_are_kept() {
+    run(|root| async move {
+        verdict_after(root.clone(), false, |files, older| files.clone_from(older)).await;
+        let (dir, _task) = open_dir(&root).await;
+        assert!(open_replica(&dir).await.is_err());
+        let kept = dir.discard_lost(&id()).await.unwrap().unwrap();
+        assert!(!dir.disk().list(&kept).await.unwrap().is_empty());
+        let (log, recovered) = open_replica(&dir).await.unwrap();
+        assert_eq!((log.start(), log.end(), recovered.has_lost_records), (Offset(0), Offset(0), false));
+    });
+}

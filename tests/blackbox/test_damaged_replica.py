@@ -1,0 +1,176 @@
+"""The files of one replica are damaged while its node is stopped. The node repairs itself, and leads afterwards."""
+
+import os
+import random
+import shutil
+import urllib.request
+from contextlib import suppress
+
+import pytest
+from broker import FULL, Broker, wait_until_healthy
+from confluent_kafka import ElectionType, KafkaException, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, NewTopic
+from damage import HARMS, SCOPES, damage
+from load import PARTITIONS, Load, Reader
+
+from cluster import Cluster, wait_for
+
+TOPIC = "orders"
+SEGMENT_BYTES = 1 << 20
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    with Cluster(3, tmp_path) as running:
+        yield running
+
+
+def admin_of(bootstrap):
+    return AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
+
+
+def create(cluster, replicas, **configs):
+    wait_until_healthy(cluster.bootstrap)
+    configs = {"retention.ms": "-1", "segment.bytes": str(SEGMENT_BYTES), **configs}
+    admin = admin_of(cluster.bootstrap)
+    admin.create_topics([NewTopic(TOPIC, PARTITIONS, replica_assignment=replicas, config=configs)])[TOPIC].result(30)
+
+
+def fill(bootstrap, segments):
+    """Writes so many segments to partition 0. Returns the acknowledged records as a load does."""
+    producer, acked = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, "batch.size": 100_000}), {}
+    for number in range(segments * SEGMENT_BYTES // 4000):
+        producer.produce(TOPIC, str(number).rjust(4000, "0"), partition=0,
+                         on_delivery=lambda error, it: error or acked.update({(0, it.offset()): int(it.value())}))
+    assert producer.flush(60) == 0 and acked
+    return acked
+
+
+def partitions(node):
+    with suppress(KafkaException):
+        return admin_of(node.address).list_topics(TOPIC, 5).topics[TOPIC].partitions
+    return {}
+
+
+def stop(node):
+    node.stop()
+    assert node.process.wait(60) == 0
+
+
+def start(*nodes):
+    for node in nodes:
+        node.start()
+    for node in nodes:
+        node.wait_until_served()
+
+
+def elect(node, election, partition):
+    admin = admin_of(node.address)
+    with suppress(KafkaException):
+        admin.elect_leaders(election, [TopicPartition(TOPIC, partition)]).result(30)
+
+
+def make_leader(cluster, node, partition):
+    """Waits until all replicas are in sync, and has the preferred one lead."""
+    def leads():
+        elect(node, ElectionType.PREFERRED, partition)
+        state = partitions(node).get(partition)
+        return state and state.leader == node.id and len(state.isrs) == len(state.replicas)
+
+    wait_for(leads)
+    wait_until_healthy(cluster.bootstrap)
+
+
+def records(node, partition):
+    return b"".join(path.read_bytes() for path in sorted((node.data / "data" / f"{TOPIC}-{partition}").glob("*.log")))
+
+
+def assert_nothing_lost(cluster, acked, nodes):
+    reader = Reader(cluster.bootstrap, TOPIC)
+    reader.catch_up()
+    assert not reader.missing(acked)
+    for partition in range(PARTITIONS):
+        wait_for(lambda partition=partition: len({records(node, partition) for node in nodes}) == 1)
+
+
+@pytest.mark.parametrize("flush_mode", ["sync", "async"])
+def test_random_damage_under_load_loses_nothing(cluster, tmp_path, flush_mode):
+    seed = int(os.environ.get("NORN_TEST_SEED", "1"))
+    rng = random.Random(f"{seed} {flush_mode}")
+    create(cluster, [[1, 2, 3], [2, 3, 1], [3, 1, 2]], **{"flush.mode": flush_mode, "segment.ms": "500"})
+    load = Load(cluster.bootstrap, TOPIC, 300, 0.005, **{"enable.idempotence": True})
+    kinds = [(scope, harm) for scope in SCOPES for harm in HARMS]
+    for scope, harm in rng.sample(kinds, 20 if FULL else 4):
+        partition = rng.randrange(PARTITIONS)
+        node = cluster.nodes[partition]
+        log, older = node.data / "data" / f"{TOPIC}-{partition}", tmp_path / "older"
+        shutil.rmtree(older, ignore_errors=True)
+        shutil.copytree(log, older, ignore=shutil.ignore_patterns("*.tmp"))
+        wait_for(lambda enough=len(load.acked) + 300: len(load.acked) > enough)
+        if rng.random() < 0.5:
+            stop(node)
+        else:
+            node.kill()
+        print(damage(log, older, scope, harm, rng))
+        start(node)
+        make_leader(cluster, node, partition)
+        load.await_ack()
+    load.stop()
+    assert load.failed == 0
+    assert_nothing_lost(cluster, load.acked, cluster.nodes)
+
+
+def test_lost_first_segments_are_copied_again_and_told(cluster):
+    create(cluster, [[1, 2, 3]] * PARTITIONS)
+    acked, node = fill(cluster.bootstrap, 3), cluster.nodes[0]
+    stop(node)
+    for path in (node.data / "data" / f"{TOPIC}-0").glob("0" * 20 + ".*"):
+        path.unlink()
+    start(node)
+    make_leader(cluster, node, 0)
+    assert_nothing_lost(cluster, acked, cluster.nodes)
+    assert (node.metric("norn_log_losses_total"), node.metric("norn_incomplete_logs")) == (1, 0)
+    assert "has lost records" in (node.data / "log").read_text()
+
+
+@pytest.mark.parametrize("flush_mode", ["sync", "async"])
+def test_the_last_leader_gives_way_if_its_directory_is_removed(cluster, flush_mode):
+    create(cluster, [[1, 2]] * PARTITIONS, **{"flush.mode": flush_mode})
+    acked, (first, second, _) = fill(cluster.bootstrap, 1), cluster.nodes
+    stop(second)
+    stop(first)
+    shutil.rmtree(first.data / "data" / f"{TOPIC}-0")
+    start(first)
+    start(second)
+    make_leader(cluster, first, 0)
+    assert_nothing_lost(cluster, acked, [first, second])
+
+
+def test_the_only_eligible_replica_stays_offline_until_another_is_elected(cluster):
+    create(cluster, [[1, 2]] * PARTITIONS, **{"min.insync.replicas": "1", "flush.mode": "async"})
+    acked, (first, second, _) = fill(cluster.bootstrap, 1), cluster.nodes
+    stop(second)
+    stop(first)
+    shutil.rmtree(first.data / "data" / f"{TOPIC}-0")
+    start(first, second)
+    wait_for(lambda: "--election-type unclean" in (first.data / "log").read_text())
+    with urllib.request.urlopen(f"http://{first.http}/healthz") as health:
+        assert "offline" in health.read().decode()
+
+    def second_leads():
+        elect(second, ElectionType.UNCLEAN, 0)
+        return any(state.id == 0 and state.leader == 2 for state in partitions(second).values())
+
+    wait_for(second_leads)
+    make_leader(cluster, first, 0)
+    assert_nothing_lost(cluster, acked, [first, second])
+
+
+def test_a_single_replica_whose_directory_is_removed_begins_anew(tmp_path):
+    with Broker(tmp_path) as broker:
+        fill(broker.bootstrap, 1)
+        assert broker.stop() == 0
+        shutil.rmtree(tmp_path / "data" / f"{TOPIC}-0")
+        broker.start()
+        broker.wait_for_log("begins anew at offset 0")
+        assert min(fill(broker.bootstrap, 1)) == (0, 0)
