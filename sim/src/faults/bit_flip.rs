@@ -134,7 +134,7 @@ impl FaultInjector {
 
     /// A replica that is rebuilt needs the records of the others, and a file that is rebuilt needs those of its log.
     fn needs_all_records(&self) -> bool {
-        self.fault_log().any(&["disk-replace", "disk-restore", "file-damage", "bad-start"])
+        self.fault_log().any(&["disk-replace", "disk-restore", "file-damage", "log-damage", "bad-start"])
     }
 
     fn note_corrupted(&self, broker: usize, file: &Candidate, offsets: RangeInclusive<i64>, position: u64) {

@@ -26,6 +26,8 @@ pub struct FaultLog {
     pub periods: Vec<FaultPeriod>,
     /// Batches with flipped bits, and lost segments.
     pub corrupted: Vec<Corrupted>,
+    /// The partitions of which an operator has damaged a replica.
+    pub damaged_logs: Vec<(String, i32)>,
     /// When each broker lacked metadata that another one had applied, for longer than a few messages take.
     pub metadata_lags: Vec<(usize, RangeInclusive<Duration>)>,
     /// When all faults ended.
@@ -285,6 +287,7 @@ impl FaultInjector {
             Fault::SegmentLoss { broker, of_offsets, file, down_ms } => {
                 self.segment_loss(&fault, *broker, (*of_offsets, *file), *down_ms).await;
             }
+            Fault::LogDamage { .. } => self.log_damage(&fault).await,
             Fault::WriteStall { broker, dir, for_ms } => self.write_stall(&fault, *broker, *dir, *for_ms),
             Fault::FileDamage { broker, file, is_lost, choice, down_ms } => {
                 self.file_damage(&fault, *broker, (*file, *is_lost, *choice), *down_ms).await;

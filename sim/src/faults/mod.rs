@@ -14,6 +14,7 @@ pub mod fail_points;
 mod files;
 pub mod injector;
 mod links;
+pub mod log_damage;
 mod process;
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,8 @@ use std::collections::BTreeMap;
 
 use norn_clients::broker_name;
 use serde::{Deserialize, Serialize};
+
+use self::log_damage::{Harm, Scope};
 
 /// A fault of a tape. Brokers and clients are counted from 0. Faults of clients that the world does not have are
 /// ignored.
@@ -67,6 +70,17 @@ pub enum Fault {
     /// The process is killed, and a segment's file is gone before the next one starts, if other replicas have all its records. `file`
     /// selects it among those of the offsets topic, or of the topic that keeps all records.
     SegmentLoss { broker: usize, of_offsets: bool, file: u64, down_ms: u64 },
+    /// The process ends, and after `down_ms` some files of one replica are damaged, if another replica is intact. `choice` selects them. An
+    /// older copy is made `age_ms` before.
+    LogDamage {
+        broker: usize,
+        scope: Scope,
+        harm: Harm,
+        choice: u64,
+        is_killed: bool,
+        age_ms: u64,
+        down_ms: u64,
+    },
     /// The links between a broker and one client, or all, are slower.
     LinkSlow { broker: usize, client: Option<usize>, factor: u32, for_ms: u64 },
     /// Segments are lost and retransmitted.
@@ -181,7 +195,7 @@ pub enum Direction {
 
 impl Fault {
     /// The names of all kinds, for reports.
-    pub const KINDS: [&'static str; 35] = [
+    pub const KINDS: [&'static str; 36] = [
         "kill",
         "restart",
         "pause",
@@ -214,6 +228,7 @@ impl Fault {
         "at-probe",
         "peer-misresolved",
         "segment-loss",
+        "log-damage",
         "fail-point",
         "peer-loss",
         "address-change",
@@ -255,6 +270,7 @@ impl Fault {
             | Self::DiskReplace { broker, .. }
             | Self::BitFlip { broker, .. }
             | Self::SegmentLoss { broker, .. }
+            | Self::LogDamage { broker, .. }
             | Self::LinkSlow { broker, .. }
             | Self::LinkLoss { broker, .. }
             | Self::LinkCut { broker, .. }
@@ -344,6 +360,7 @@ impl Fault {
             | Self::DiskReplace { down_ms, .. }
             | Self::FileDamage { down_ms, .. }
             | Self::SegmentLoss { down_ms, .. }
+            | Self::LogDamage { down_ms, .. }
             | Self::DiskRestore { down_ms, .. }
             | Self::PowerLoss { down_ms, .. }
             | Self::ClientCrash { down_ms, .. } => *down_ms,
@@ -393,6 +410,7 @@ impl Fault {
             Self::DiskReplace { .. } => "disk-replace",
             Self::BitFlip { .. } => "bit-flip",
             Self::SegmentLoss { .. } => "segment-loss",
+            Self::LogDamage { .. } => "log-damage",
             Self::LinkSlow { .. } => "link-slow",
             Self::LinkLoss { .. } => "link-loss",
             Self::LinkCut { .. } => "link-cut",

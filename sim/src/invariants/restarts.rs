@@ -11,7 +11,7 @@ use norn_protocol::types::{NodeId, Offset, TopicId};
 use super::{ensure, Checked, Process};
 
 /// The faults after which a shutdown may leave no marker, or a start may not find what the shutdown has written.
-pub(super) const DISK_FAULTS: [&str; 13] = [
+pub(super) const DISK_FAULTS: [&str; 14] = [
     "bad-start",
     "bit-flip",
     "disk-error",
@@ -22,6 +22,7 @@ pub(super) const DISK_FAULTS: [&str; 13] = [
     "disk-stall",
     "fail-point",
     "file-damage",
+    "log-damage",
     "log-stall",
     "segment-loss",
     "write-stall",

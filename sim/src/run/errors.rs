@@ -41,6 +41,17 @@ fn of_a_damaged_file(error: &Logged, fault_log: &FaultLog) -> bool {
 fn of_a_flip(error: &Logged, fault_log: &FaultLog) -> bool {
     let mut flips = fault_log.corrupted.iter().filter(|flip| flip.at <= error.at);
     flips.any(|flip| names(&error.line, &flip.topic, flip.partition))
+        || fault_log
+            .damaged_logs
+            .iter()
+            .any(|(topic, partition)| is_of_loss(&error.line) && names(&error.line, topic, *partition))
+}
+
+/// Whether a line tells what a start has found, and not that the loss has consequences.
+fn is_of_loss(line: &str) -> bool {
+    ["records are corrupt", "is missing", "checkpoint of the log start offset"]
+        .iter()
+        .any(|text| line.contains(text))
 }
 
 /// Whether a line names a partition, by its directory or by topic and number.

@@ -6,7 +6,7 @@ use norn_env::sim::Stream;
 
 use super::{config, BrokerNode, Timed, World};
 use crate::faults::fail_points::{self, FAIL_POINTS};
-use crate::faults::{Direction, DiskVerb, Fault, FileKind, Mistake, Strike};
+use crate::faults::{log_damage, Direction, DiskVerb, Fault, FileKind, Mistake, Strike};
 use crate::probes::KNOWN;
 
 /// One in this many seeds has no faults.
@@ -75,7 +75,7 @@ impl World {
         match kind {
             "disk-replace" => replaceable(self).next().is_some(),
             "disk-restore" => self.brokers.len() > 1 && self.brokers[0].dir_count() > 1,
-            "segment-loss" | "fail-point" | "address-change" => self.brokers.len() > 1,
+            "segment-loss" | "log-damage" | "fail-point" | "address-change" => self.brokers.len() > 1,
             kind if is_fail_point(kind) => self.brokers.len() > 1,
             kind => self.brokers.len() > 1 || !kind.starts_with("peer-"),
         }
@@ -415,6 +415,7 @@ fn other_fault(kind: &str, rng: &Stream, world: &World, broker: usize, for_ms: u
             file: rng.u64(),
             down_ms: for_ms.min(1_000),
         },
+        "log-damage" => log_damage::draw(rng, broker, for_ms),
         "write-stall" => Fault::WriteStall { broker, dir: dir_from(0), for_ms: for_ms.min(8_000) },
         "file-damage" => {
             let (file, is_lost) = (*rng.pick(&FileKind::ALL), rng.chance(0.4));

@@ -101,6 +101,22 @@ pub async fn is_redundant(brokers: &[BrokerHost], broker: usize, learns_of_loss:
     brokers.len() > 1
 }
 
+/// The newest metadata of each other broker. `None` unless all of them serve, and so have reported what their starts have found.
+pub async fn images_of_others(brokers: &[BrokerHost], broker: usize) -> Option<Vec<Image>> {
+    let others = || brokers.iter().enumerate().filter(|(index, _)| *index != broker).map(|(_, other)| other);
+    let mut images = vec![];
+    for other in others() {
+        let newest = |stored: StoredMetadata| {
+            Ok(Image::clone(stored.state(stored.last()).map_err(|error| error.to_string())?.image()))
+        };
+        if !other.is_running() || !other.served() {
+            return None;
+        }
+        images.push(read_stored(other, newest).await.ok()?);
+    }
+    others().all(|other| other.is_running() && other.served()).then_some(images)
+}
+
 /// Whether all replicas of one of the topic's partitions are in one rack, though there are several.
 pub async fn is_in_one_rack(brokers: &[BrokerHost], topic: &'static str) -> bool {
     let rack_of = |broker: &BrokerHost| broker.spec.config.get("broker.rack").cloned();

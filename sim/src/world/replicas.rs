@@ -20,6 +20,9 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Partitions that one finding names.
 const NAMED_MAX: usize = 3;
 
+/// The topic that keeps all its records.
+const KEPT_TOPIC: &str = "t0";
+
 /// A batch: offset, next offset, leader epoch, and the hash of all its bytes.
 type BatchKey = (i64, i64, i32, u64);
 
@@ -62,7 +65,8 @@ fn compare(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<String> {
             let others = logs.iter().enumerate().skip(first + 1);
             for (second, other) in others.filter_map(|(at, logs)| Some((at, logs.get(key)?))) {
                 let how = match fault_log.has_flipped(topic, partition) {
-                    false => difference(one, other),
+                    false => difference(one, other)
+                        .or_else(|| other_start(one, other).filter(|_| topic == KEPT_TOPIC)),
                     true => difference_beside(one, other, |offset| {
                         fault_log.corrupted_at(topic, partition, offset).next().is_some()
                     }),
@@ -84,6 +88,12 @@ fn difference(one: &Batches, other: &Batches) -> Option<String> {
     }
     let mut pairs = one.batches.iter().rev().zip(other.batches.iter().rev());
     pairs.find(|(one, other)| one != other).map(|(one, other)| format!("{one:?} is {other:?} there"))
+}
+
+/// How two logs differ in where they begin.
+fn other_start(one: &Batches, other: &Batches) -> Option<String> {
+    let [one, other] = [one, other].map(|log| log.batches.first().map_or(log.end, |batch| batch.0));
+    (one != other).then(|| format!("they begin at {one} and {other}, and nothing deletes their records"))
 }
 
 /// How two logs differ in the offsets that both cover, except for corrupted batches. Those are repaired only when they are read, and may

@@ -196,6 +196,39 @@ impl DiskCtl {
         })
     }
 
+    /// Removes a directory without files.
+    pub fn remove_empty_dir(&self, node: u64, path: &str) {
+        self.in_tree(node, path, |tree, below| tree.remove(below, true));
+    }
+
+    /// Creates or overwrites a file, as an operator may while no process runs.
+    pub fn put(&self, node: u64, path: &str, bytes: Bytes) {
+        self.in_tree(node, path, |tree, below| {
+            let ino = tree.open(below, crate::disk::Open::Create)?;
+            let content = tree.content(ino)?;
+            content.truncate(0);
+            if !bytes.is_empty() {
+                content.write(0, bytes);
+            }
+            tree.close(ino);
+            Ok(())
+        });
+    }
+
+    /// Changes the disk that has this path, which must succeed.
+    fn in_tree(&self, node: u64, path: &str, change: impl FnOnce(&mut Tree, &str) -> std::io::Result<()>) {
+        self.0.with(node, |node| {
+            let (tree, below) = node
+                .volumes
+                .iter_mut()
+                .find_map(|(root, volume)| {
+                    Some((&mut volume.tree, path.strip_prefix(root.as_str())?.strip_prefix('/')?))
+                })
+                .expect("the path is on a disk");
+            change(tree, below).expect("the path is valid");
+        });
+    }
+
     /// The node's files, sorted by path.
     pub fn files(&self, node: u64) -> Vec<DiskFile> {
         self.0.with(node, |node| {

@@ -1,0 +1,216 @@
+//! What an operator may do to the files of a replica while its broker is stopped. Another replica is intact, so the fault excuses
+//! nothing but errors in the broker's log that name the partition.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use norn_core::metadata::{Image, Partition, Topic};
+use norn_env::clock;
+use norn_env::sim::{DiskCtl, Stream};
+use norn_log::LogId;
+use norn_protocol::types::{NodeId, PartitionIndex};
+use serde::{Deserialize, Serialize};
+
+use super::bit_flip::pick;
+use super::injector::FaultInjector;
+use super::{Fault, FileKind};
+use crate::world::{metadata_logs, topic_id, BrokerHost};
+
+/// The files of a log that are damaged, around one that is drawn from all files of the broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Scope {
+    File,
+    /// All files whose names begin with the same offset.
+    Segment,
+    /// All files up to that offset, or from it on.
+    FirstSegments,
+    LastSegments,
+    Directory,
+}
+
+/// What happens to each of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Harm {
+    Remove,
+    Empty,
+    Truncate,
+    OlderCopy,
+}
+
+impl Scope {
+    const ALL: [Self; 6] =
+        [Self::File, Self::File, Self::Segment, Self::FirstSegments, Self::LastSegments, Self::Directory];
+
+    /// Whether it includes a file of the same log as `drawn`.
+    fn includes(self, drawn: &str, path: &str) -> bool {
+        let offset_of = |path: &str| path.rsplit_once('/')?.1.split_once('.')?.0.parse::<u64>().ok();
+        match (self, offset_of(drawn).zip(offset_of(path))) {
+            (Self::Directory, _) => true,
+            (Self::File, _) | (_, None) => path == drawn,
+            (Self::Segment, Some((drawn, offset))) => offset == drawn,
+            (Self::FirstSegments, Some((drawn, offset))) => offset <= drawn,
+            (Self::LastSegments, Some((drawn, offset))) => offset >= drawn,
+        }
+    }
+}
+
+impl Harm {
+    const ALL: [Self; 5] = [Self::Remove, Self::Remove, Self::Empty, Self::Truncate, Self::OlderCopy];
+}
+
+/// A random fault of this kind, which keeps the broker down for at most `for_ms`.
+pub fn draw(rng: &Stream, broker: usize, for_ms: u64) -> Fault {
+    Fault::LogDamage {
+        broker,
+        scope: *rng.pick(&Scope::ALL),
+        harm: *rng.pick(&Harm::ALL),
+        choice: rng.u64(),
+        is_killed: rng.chance(0.5),
+        age_ms: rng.range(200..10_000),
+        down_ms: for_ms.min(2_000),
+    }
+}
+
+/// The content of files by their paths.
+type Files = BTreeMap<String, Bytes>;
+
+impl FaultInjector {
+    pub(super) async fn log_damage(&self, fault: &Fault) {
+        let Fault::LogDamage { broker, scope, harm, choice, is_killed, age_ms, down_ms } = *fault else {
+            return;
+        };
+        let host = &self.brokers[broker];
+        let mut older = Files::new();
+        if harm == Harm::OlderCopy {
+            older = files_of_logs(host);
+            self.wait_ms(age_ms).await;
+        }
+        if !host.is_running() || !host.served() || !self.keeps_evidence(broker) {
+            return;
+        }
+        self.announce(fault);
+        host.keep_stopped();
+        if !is_killed && host.tell_to_stop() {
+            let _ = clock::timeout_at(self.end, host.ended()).await;
+        }
+        host.kill();
+        self.wait_ms(down_ms).await;
+        let images = metadata_logs::images_of_others(&self.brokers, broker).await;
+        if let Some(images) = images.filter(|_| self.keeps_evidence(broker) && !host.is_running()) {
+            DiskCtl::current().sync_all(host.key);
+            let mut files = files_of_logs(host);
+            let logs: BTreeSet<&str> =
+                files.iter().filter(|file| has_records(*file)).map(|(path, _)| dir_of(path)).collect();
+            let logs =
+                logs.into_iter().filter(|dir| images.iter().all(|image| self.is_spare(broker, dir, image)));
+            let logs: BTreeSet<String> = logs.map(str::to_owned).collect();
+            files.retain(|path, _| logs.contains(dir_of(path)));
+            if let Some(dir) = damage(host, (&files, &older), (scope, harm, choice)) {
+                tracing::info!(target: "norn_sim::fault", "{dir} is damaged");
+                self.count(fault);
+                let log = log_of(&dir).map(|(topic, partition)| (topic.to_owned(), partition));
+                self.fault_log.lock().expect("no holder panics").damaged_logs.extend(log);
+            }
+        }
+        host.allow_start();
+    }
+
+    /// Whether the broker's journal tells what its logs had, and all other replicas are valid.
+    fn keeps_evidence(&self, broker: usize) -> bool {
+        let fault_log = self.fault_log();
+        let is_of_journal =
+            |fault: &Fault| matches!(fault, Fault::FileDamage { file: FileKind::Journal, .. });
+        fault_log.corrupted.is_empty()
+            && !self.brokers[broker].met_failing_disk()
+            && !fault_log.applied.iter().any(|fault| is_of_journal(fault) && fault.broker() == Some(broker))
+    }
+
+    /// Whether another replica of the log in `dir` has every committed record, and stays electable whatever else fails.
+    fn is_spare(&self, broker: usize, dir: &str, image: &Image) -> bool {
+        let Some((topic, partition)) = partition_of(image, self.brokers[broker].key, dir) else {
+            return false;
+        };
+        let is_sync_by_default =
+            |host: &BrokerHost| host.setting("flush.mode").is_none_or(|mode| mode == "sync");
+        let is_sync = match topic.configs.get("flush.mode") {
+            Some(mode) => mode == "sync",
+            None => self.brokers.iter().all(is_sync_by_default),
+        };
+        // A replica that leaves the ISR stays electable only if too few are left.
+        let keeps_two = match topic.configs.get("min.insync.replicas") {
+            Some(count) => count != "1",
+            None => image.brokers().all(|broker| broker.min_insync_replicas > 1),
+        };
+        let electable = partition.isr.len() + partition.elr.len();
+        !partition.is_electable(NodeId(broker as i32 + 1)) || is_sync && keeps_two && electable > 1
+    }
+}
+
+fn partition_of<'a>(image: &'a Image, node: u64, dir: &str) -> Option<(&'a Topic, &'a Partition)> {
+    let (name, index) = log_of(dir)?;
+    let topic = image.topic_by_name(name).filter(|topic| topic.id.to_string() == topic_id(node, dir))?;
+    Some((topic, topic.partition(PartitionIndex(index))?))
+}
+
+/// Damages some of the files. Returns their directory, unless nothing has changed.
+fn damage(
+    host: &BrokerHost,
+    (files, older): (&Files, &Files),
+    (scope, harm, choice): (Scope, Harm, u64),
+) -> Option<String> {
+    let disks = DiskCtl::current();
+    let drawn = *pick(&Vec::from_iter(files.keys()), choice)?;
+    let dir = dir_of(drawn);
+    let is_included = |path: &&String| dir_of(path) == dir && scope.includes(drawn, path);
+    let mut has_changed = false;
+    for path in files.keys().chain(older.keys()).filter(is_included).collect::<BTreeSet<_>>() {
+        let now = files.get(path);
+        let next = match (harm, scope) {
+            (Harm::Remove, _) | (Harm::Empty, Scope::Directory) => None,
+            (Harm::OlderCopy, _) => older.get(path).cloned(),
+            // Without this file, only a name that is used once tells the topic.
+            _ if path.ends_with("/partition.metadata") && !path.contains("/t0-") => now.cloned(),
+            (Harm::Empty, _) => Some(Bytes::new()),
+            (Harm::Truncate, _) => {
+                now.map(|bytes| bytes.slice(..(choice >> 16) as usize % bytes.len().max(1)))
+            }
+        };
+        let is_only_identity =
+            scope != Scope::Directory && path.ends_with("/partition.metadata") && !path.contains("/t0-");
+        if next.as_ref() != now && !is_only_identity {
+            has_changed = true;
+            match next {
+                Some(bytes) => disks.put(host.key, path, bytes),
+                None => _ = disks.remove(host.key, path),
+            }
+        }
+    }
+    if (harm, scope) == (Harm::Remove, Scope::Directory) {
+        disks.remove_empty_dir(host.key, dir);
+    }
+    disks.sync_all(host.key);
+    has_changed.then(|| dir.to_owned())
+}
+
+/// The files in the directories of the broker's partitions.
+fn files_of_logs(host: &BrokerHost) -> Files {
+    let disks = DiskCtl::current();
+    let files = disks.files(host.key).into_iter().filter(|file| log_of(dir_of(&file.path)).is_some());
+    files
+        .map(|file| (file.path.clone(), disks.read_cached(host.key, &file.path, 0, file.len as usize)))
+        .collect()
+}
+
+fn has_records((path, bytes): (&String, &Bytes)) -> bool {
+    path.ends_with(".log") && !bytes.is_empty()
+}
+
+fn dir_of(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(dir, _)| dir)
+}
+
+fn log_of(dir: &str) -> Option<(&str, i32)> {
+    LogId::parse_dir_name(dir.rsplit_once('/')?.1).filter(|(topic, _)| *topic != "__cluster_metadata")
+}
