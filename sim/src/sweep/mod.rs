@@ -11,6 +11,7 @@ pub mod interrupt;
 mod junit;
 pub mod pool;
 pub mod progress;
+mod requirements;
 pub mod shard;
 pub mod summary;
 

@@ -4,24 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use super::requirements::{self, ACKED_MEDIAN_MIN, FAULTS_MEDIAN_MIN};
 use crate::faults::Fault;
 use crate::report::{Finding, Report, Verdict};
 use crate::tape::Tape;
-
-/// The least number of acknowledged records in the median seed.
-const ACKED_MEDIAN_MIN: f64 = 2_000.0;
-/// The least number of faults in the median seed.
-const FAULTS_MEDIAN_MIN: f64 = 5.0;
-/// The least number of seeds for meaningful medians.
-const SEEDS_FOR_MEDIANS: usize = 20;
-/// The least share of seeds with each kind of fault, in a large sweep.
-const FAULT_SEEDS_MIN: f64 = 0.01;
-/// The number of seeds from which faults and probes are judged: those of the two sweeps of each test run together.
-const SEEDS_FOR_FAULTS: usize = 200;
-/// The probes that such a sweep may miss. Some are met by one seed in a hundred.
-const UNMET_PROBES_MAX: usize = 3;
-/// The number of seeds after which each probe must have been reached.
-const SEEDS_FOR_PROBES: usize = 1_000;
 
 /// Statistics of a kind of fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
@@ -173,8 +159,7 @@ impl Summary {
             ..Self::default()
         };
         if default_seeds {
-            summary.harness =
-                summary.too_little(reports.iter().filter(|report| report.fork.is_none()).count());
+            summary.harness = summary.too_little(&Vec::from_iter(whole()));
         }
         summary
     }
@@ -197,35 +182,32 @@ impl Summary {
 
     /// The minimum requirements that the sweep has not met. They grow with the number of `unforked` runs, since they are
     /// made for what seeds draw: a guide leaves out faults and load on purpose.
-    fn too_little(&self, unforked: usize) -> Vec<String> {
+    fn too_little(&self, unforked: &[&Report]) -> Vec<String> {
+        let Self { acked_median, faults_median, seeds, .. } = self;
         let mut missing = vec![];
-        if unforked >= SEEDS_FOR_MEDIANS {
-            if self.acked_median < ACKED_MEDIAN_MIN {
-                missing.push(format!(
-                    "the median seed acknowledges {} records, not {ACKED_MEDIAN_MIN}",
-                    self.acked_median
-                ));
-            }
-            if self.faults_median < FAULTS_MEDIAN_MIN {
-                missing.push(format!(
-                    "the median seed has {} faults, not {FAULTS_MEDIAN_MIN}",
-                    self.faults_median
-                ));
-            }
+        let acked = Vec::from_iter(unforked.iter().map(|report| report.acked_records));
+        if requirements::is_median_below(&acked, ACKED_MEDIAN_MIN) {
+            missing
+                .push(format!("the median seed acknowledges {acked_median} records, not {ACKED_MEDIAN_MIN}"));
         }
-        if unforked >= SEEDS_FOR_FAULTS {
-            let rare = |count: &FaultCount| (count.seeds as f64) < FAULT_SEEDS_MIN * unforked as f64;
-            for (kind, count) in self.faults.iter().filter(|(_, count)| rare(count)) {
-                missing.push(format!("{kind} was applied in {} of {} seeds only", count.seeds, self.seeds));
-            }
+        let faults = Vec::from_iter(unforked.iter().map(|report| report.faults.values().sum::<u64>()));
+        if requirements::is_median_below(&faults, FAULTS_MEDIAN_MIN) {
+            missing.push(format!("the median seed has {faults_median} faults, not {FAULTS_MEDIAN_MIN}"));
         }
-        let unmet = self.probes.iter().filter(|(_, hits)| **hits == 0);
-        if unforked >= SEEDS_FOR_PROBES
-            || unforked >= SEEDS_FOR_FAULTS && unmet.clone().count() > UNMET_PROBES_MAX
-        {
-            missing.extend(unmet.map(|(name, _)| format!("the probe {name:?} was never met")));
+        for (kind, applied_in) in requirements::lacking_kinds(&self.faults, unforked.len()) {
+            missing.push(format!("{kind} was applied in {applied_in} of {seeds} seeds only"));
+        }
+        for name in requirements::lacking_probes(&self.probes, unforked.len()) {
+            missing.push(format!("the probe {name:?} was never met"));
         }
         missing
+    }
+
+    /// The kinds of faults that no seed has applied, and the probes that none has met. A small sweep passes nevertheless.
+    fn unreached(&self) -> Vec<&str> {
+        let kinds = self.faults.iter().filter(|(_, count)| count.seeds == 0).map(|(kind, _)| kind);
+        let probes = self.probes.iter().filter(|(_, hits)| **hits == 0).map(|(name, _)| name);
+        kinds.chain(probes).map(String::as_str).collect()
     }
 
     /// The verdict on the sweep: that of its most severe failure.
@@ -271,6 +253,10 @@ impl Summary {
         println!("probes:");
         for (name, hits) in &self.probes {
             println!("  {hits:>9}  {name}");
+        }
+        let unreached = self.unreached();
+        if !unreached.is_empty() {
+            println!("never applied or met: {}", unreached.join("; "));
         }
         for finding in self.findings() {
             println!("harness: {}", finding.detail);
@@ -379,21 +365,27 @@ mod tests {
     }
 
     #[test]
-    fn a_rare_fault_kind_fails_a_large_sweep() {
-        let mut reports: Vec<Report> = (0..600).map(|seed| passed(seed, 5_000)).collect();
-        reports.iter_mut().skip(3).for_each(|report| _ = report.faults.remove("bit-flip"));
-        let summary = Summary::of(&reports, true, again);
-        assert_eq!(summary.harness, ["bit-flip was applied in 3 of 600 seeds only"]);
+    fn a_few_idle_seeds_are_chance() {
+        let reports = Vec::from_iter((0..20).map(|seed| passed(seed, if seed < 12 { 10 } else { 5_000 })));
+        assert_eq!(Summary::of(&reports, true, again).verdict(), Verdict::Pass);
     }
 
     #[test]
-    fn a_sweep_of_two_hundred_may_miss_few_probes_and_one_of_a_thousand_none() {
-        let findings = |(seeds, unmet)| {
-            let mut report = passed(1, 5_000);
-            crate::probes::KNOWN.iter().take(unmet).for_each(|name| _ = report.probes.remove(*name));
-            Summary::of(&vec![report; seeds], true, again).harness.len()
-        };
-        assert_eq!([(100, 9), (200, 3), (200, 4), (1_000, 1)].map(findings), [0, 0, 4, 1]);
+    fn a_kind_that_three_of_seven_hundred_seeds_apply_passes() {
+        let mut reports: Vec<Report> = (0..700).map(|seed| passed(seed, 5_000)).collect();
+        reports.iter_mut().skip(3).for_each(|report| _ = report.faults.remove("disk-restore"));
+        assert_eq!(Summary::of(&reports, true, again).verdict(), Verdict::Pass);
+    }
+
+    #[test]
+    fn what_no_seed_reaches_is_named_and_fails_a_large_sweep() {
+        let (mut report, probe) = (passed(1, 5_000), crate::probes::KNOWN[0]);
+        report.faults.remove("bit-flip");
+        report.probes.remove(probe);
+        let [small, large] = [200, 2_000].map(|seeds| Summary::of(&vec![report.clone(); seeds], true, again));
+        assert_eq!((small.verdict(), small.unreached()), (Verdict::Pass, vec!["bit-flip", probe]));
+        let unmet = format!("the probe {probe:?} was never met");
+        assert_eq!(large.harness, ["bit-flip was applied in 0 of 2000 seeds only", unmet.as_str()]);
     }
 
     #[test]

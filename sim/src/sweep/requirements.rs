@@ -1,0 +1,138 @@
+//! The least that a sweep must do to prove anything. Pure.
+//!
+//! Seeds are random, so a healthy simulator falls short of any fixed count now and then. Each requirement is therefore a share of all
+//! seeds, and a sweep fails only if a one-sided binomial test rejects that share. So a small sweep notices only the loss of something
+//! common, and one of 2,000 seeds notices each kind of fault and each probe that is out of reach.
+
+use std::collections::BTreeMap;
+
+use super::summary::FaultCount;
+
+/// The probability at most that chance alone fails one requirement, if its share is only just met. Most are met by far.
+const SIGNIFICANCE: f64 = 1e-4;
+/// Half of all seeds must acknowledge so many records.
+pub(super) const ACKED_MEDIAN_MIN: u64 = 2_000;
+/// Half of all seeds must apply so many faults.
+pub(super) const FAULTS_MEDIAN_MIN: u64 = 5;
+/// The least share of seeds that apply a kind of fault, or meet a probe.
+const RARE_SHARE: f64 = 0.005;
+/// The same for what is common.
+const COMMON_SHARE: f64 = 0.05;
+/// The kinds that need no special state of the world. Any other kind, also a new one, counts as rare.
+const COMMON_KINDS: [&str; 18] = [
+    "kill",
+    "restart",
+    "pause",
+    "graceful-stop",
+    "reconfigure",
+    "power-loss",
+    "disk-slow",
+    "disk-stall",
+    "link-slow",
+    "link-loss",
+    "link-cut",
+    "link-reset",
+    "peer-slow",
+    "peer-cut",
+    "peer-reset",
+    "client-crash",
+    "clock-jump",
+    "clock-drift",
+];
+/// One probe in so many may be rare. Probes on one path are missed together, so their misses are not independent.
+const RARE_PROBES_ONE_IN: usize = 5;
+
+/// Whether so few `hits` in `seeds` are no longer chance, if each seed hits with the probability `share`.
+fn is_too_few(hits: u64, seeds: usize, share: f64) -> bool {
+    let seeds = seeds as f64;
+    if hits as f64 >= share * seeds {
+        return false;
+    }
+    // Logarithms, since the first terms of a large sweep are below the smallest float.
+    let mut ln_term = seeds * (1.0 - share).ln();
+    let mut at_most = 0.0;
+    for count in (0..=hits).map(|count| count as f64) {
+        at_most += ln_term.exp();
+        ln_term += ((seeds - count) / (count + 1.0) * share / (1.0 - share)).ln();
+    }
+    at_most < SIGNIFICANCE
+}
+
+/// Whether the median of all seeds is below `min`, judged by the `values` of some.
+pub(super) fn is_median_below(values: &[u64], min: u64) -> bool {
+    is_too_few(values.iter().filter(|value| **value >= min).count() as u64, values.len(), 0.5)
+}
+
+/// The kinds of faults that too few of the seeds have applied.
+pub(super) fn lacking_kinds(faults: &BTreeMap<String, FaultCount>, seeds: usize) -> Vec<(&str, u64)> {
+    let share = |kind: &str| if COMMON_KINDS.contains(&kind) { COMMON_SHARE } else { RARE_SHARE };
+    let counts = faults.iter().map(|(kind, count)| (kind.as_str(), count.seeds));
+    counts.filter(|(kind, hits)| is_too_few(*hits, seeds, share(kind))).collect()
+}
+
+/// The probes that no seed has met, unless chance explains them.
+pub(super) fn lacking_probes(probes: &BTreeMap<String, u64>, seeds: usize) -> Vec<&str> {
+    let unmet = Vec::from_iter(probes.iter().filter(|(_, hits)| **hits == 0).map(|(name, _)| name.as_str()));
+    let has_common = unmet.len() > probes.len() / RARE_PROBES_ONE_IN;
+    match is_too_few(0, seeds, if has_common { COMMON_SHARE } else { RARE_SHARE }) {
+        true => unmet,
+        false => vec![],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_env::sim::Stream;
+
+    use super::*;
+    use crate::faults::Fault;
+    use crate::tape::Tape;
+
+    fn lacks(kind: &str, applied_in: u64, seeds: usize) -> bool {
+        let count = FaultCount { applied: applied_in, seeds: applied_in };
+        !lacking_kinds(&BTreeMap::from([(kind.to_owned(), count)]), seeds).is_empty()
+    }
+
+    #[test]
+    fn a_rare_kind_is_missed_only_by_a_large_sweep() {
+        assert!(!lacks("disk-restore", 3, 700) && !lacks("a new kind", 0, 700));
+        assert!(lacks("a new kind", 0, 2_000) && !lacks("a new kind", 1, 2_000));
+        assert!(lacks("a new kind", 4_000, 1_000_000) && !lacks("a new kind", 4_900, 1_000_000));
+    }
+
+    #[test]
+    fn a_common_kind_is_missed_by_two_hundred_seeds() {
+        assert!(lacks("kill", 0, 200) && !lacks("kill", 0, 100) && !lacks("kill", 5, 200));
+        assert!(COMMON_KINDS.iter().all(|kind| Fault::KINDS.contains(kind)));
+    }
+
+    #[test]
+    fn chance_does_not_fail_sweeps_that_just_meet_a_share() {
+        let rng = Stream::detached(1, "sweeps");
+        for (seeds, share) in [(20, 0.5), (200, COMMON_SHARE), (700, RARE_SHARE), (2_000, RARE_SHARE)] {
+            let hits = || (0..seeds).filter(|_| rng.chance(share)).count() as u64;
+            assert!((0..300).all(|_| !is_too_few(hits(), seeds, share)), "{seeds} seeds");
+        }
+    }
+
+    #[test]
+    fn a_small_sweep_may_miss_the_rare_probes_and_a_large_one_none() {
+        let lacking = |(seeds, unmet): (usize, u64)| {
+            let probes = (0..100).map(|probe| (probe.to_string(), u64::from(probe >= unmet)));
+            lacking_probes(&probes.collect(), seeds).len()
+        };
+        assert_eq!([(100, 90), (200, 20), (200, 21), (1_000, 1), (2_000, 1)].map(lacking), [0, 0, 21, 0, 1]);
+    }
+
+    /// Tapes cost little, so this notices a kind that is hardly ever drawn long before a sweep could.
+    #[test]
+    fn tapes_draw_each_kind_more_often_than_sweeps_must_apply_it() {
+        let tapes = Vec::from_iter((0..1_000).map(Tape::draw));
+        for kind in Fault::KINDS {
+            let has_kind = |tape: &&Tape| tape.faults.iter().any(|timed| timed.fault.kind() == kind);
+            let drawn = tapes.iter().filter(has_kind).count();
+            let share = if COMMON_KINDS.contains(&kind) { COMMON_SHARE } else { RARE_SHARE };
+            assert!(drawn as f64 >= 2.0 * share * tapes.len() as f64, "{kind} is drawn by {drawn} tapes");
+        }
+    }
+}
