@@ -2,12 +2,15 @@
 //! agree with the records of the final read. Records that were removed since, or appended after the request, are not
 //! considered. Neither are those that a DeleteRecords has asked to remove before the answer: the leader of that time may have removed
 //! them, and the next one may have them again if the request was not acknowledged.
+//!
+//! The same holds for retention in a cluster, as in Kafka: a leader deletes by its own clock and its own segments, and its successor may
+//! still have those records. No client needs to have seen that log start, so only the records from the answer on are compared.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::context::CheckContext;
-use super::event::{AskedTime, Event, Seen, Span, TopicPartition};
+use super::event::{AskedTime, Event, Seen, Span, TopicPartition, Trim};
 use super::log::{Log, FINAL_READER};
 
 /// The records and high watermarks of one partition.
@@ -17,9 +20,20 @@ struct Known<'a> {
     records: Vec<&'a Seen>,
     /// High watermarks with the times at which they were known, made monotonic.
     high_watermarks: Vec<(Duration, i64)>,
+    /// Before this time a leader may have had a later log start than the final read, because of retention.
+    later_start_until: Duration,
 }
 
 impl Known<'_> {
+    /// The offset from which the leader had all records, when it gave this offset or none as its `answer`. DeleteRecords may have
+    /// removed those below `deleted`.
+    fn start(&self, deleted: i64, answer: Option<i64>, span: Span) -> i64 {
+        match span.sent < self.later_start_until {
+            true => deleted.max(answer.unwrap_or(i64::MAX)),
+            false => deleted,
+        }
+    }
+
     /// The records from offset `start` on and below the high watermark known at `asked`.
     fn by(&self, asked: Duration, start: i64) -> &[&Seen] {
         let known = self.high_watermarks.partition_point(|(done, _)| *done <= asked);
@@ -53,12 +67,14 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                     AskedTime::Largest => "the record with the largest timestamp".to_owned(),
                 };
                 let judged = found.is_some() || *asked != AskedTime::Largest || finds_largest(ctx, *span);
-                let problem = || time_problem(known, *asked, *found, *span, start_of(&starts, tp));
+                let start = known.start(start_of(&starts, tp), found.map(|(offset, _)| offset), *span);
+                let problem = || time_problem(known, *asked, *found, *span, start);
                 (tp, span, what, judged.then(problem).flatten())
             }
             Event::EpochEnd { tp, current, asked, found, span } => {
                 let Some(known) = known.get(tp) else { continue };
-                let here = known.by(span.sent, start_of(&starts, tp));
+                let start = known.start(start_of(&starts, tp), found.map(|(_, end)| end), *span);
+                let here = known.by(span.sent, start);
                 // A leader may have a successor that it does not know of, and then lacks the records of later epochs.
                 let newest = if ctx.known_by(span.sent).is_some() { i32::MAX } else { *current };
                 let here = &here[..here.partition_point(|seen| seen.epoch <= newest)];
@@ -99,8 +115,11 @@ fn known<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<&'a TopicPartition, 
         read.map(|(tp, _)| (*tp, Known::default())).collect();
     for event in log.events {
         match event {
-            Event::Read { reader, tp, records, .. } if reader.client == FINAL_READER => {
+            Event::Read { reader, tp, records, span, .. } if reader.client == FINAL_READER => {
                 let Some(of) = known.get_mut(tp) else { continue };
+                if !ctx.single_broker && log.facts(&tp.topic).trim == Trim::Retention {
+                    of.later_start_until = span.sent;
+                }
                 // Retention removed the records below the log start offset during the read.
                 let start = log.read_back.get(tp).map_or(0, |read| read.start);
                 of.records.extend(records.iter().filter(|seen| seen.offset >= start));
@@ -185,7 +204,7 @@ fn shown(seen: &Seen) -> String {
 #[cfg(test)]
 mod tests {
     use super::super::context::FaultSpan;
-    use super::super::event::{Reader, Trim};
+    use super::super::event::Reader;
     use super::super::testing::*;
     use super::*;
 
@@ -252,6 +271,24 @@ mod tests {
             verdict_in(events, largest, &ctx())
         };
         assert_eq!((found(7), found(8)), (1, 0));
+    }
+
+    #[test]
+    fn a_former_leader_may_have_deleted_more_by_retention() {
+        let problems = |trim, single_broker, sent, found| {
+            let events = [vec![topic(true, trim)], world().split_off(1)].concat();
+            let span = span(sent, sent + 1);
+            let event = Event::TimeFound { tp: tp(), asked: AskedTime::Since(95), found, span };
+            verdict_in(events, event, &CheckContext { single_broker, ..ctx() })
+        };
+        for found in [None, Some((7, 300))] {
+            assert_eq!(problems(Trim::Retention, false, 20, found), 0);
+            assert_eq!(problems(Trim::Retention, true, 20, found), 1);
+            assert_eq!(problems(Trim::Never, false, 20, found), 1);
+            // The leader of the final read.
+            assert_eq!(problems(Trim::Retention, false, 92, found), 1);
+        }
+        assert_eq!(problems(Trim::Retention, false, 20, Some((7, 299))), 1);
     }
 
     #[test]
