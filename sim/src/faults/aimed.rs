@@ -12,6 +12,9 @@ use super::{Fault, Strike};
 impl FaultInjector {
     /// The fault to apply now. For [`Fault::AtProbe`] it waits for the probe, and returns `None` if no broker reaches it in time.
     pub(super) async fn aim(&self, fault: Fault) -> Option<Fault> {
+        if matches!(fault, Fault::AtUnsynced { .. }) {
+            return self.aim_at_unsynced(&fault).await;
+        }
         let Fault::AtProbe { ref probe, within_ms, after_us, strike, for_ms } = fault else {
             return Some(fault);
         };

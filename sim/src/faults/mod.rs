@@ -18,6 +18,7 @@ pub mod log_damage;
 mod process;
 #[cfg(test)]
 mod tests;
+pub mod unsynced;
 
 use std::collections::BTreeMap;
 
@@ -126,6 +127,9 @@ pub enum Fault {
     ClientPause { client: usize, for_ms: u64 },
     /// The first broker that reaches this probe within `within_ms` is struck `after_us` later, in the middle of what it does.
     AtProbe { probe: String, within_ms: u64, after_us: u64, strike: Strike, for_ms: u64 },
+    /// The first broker that leaves a change of a directory unsynced for `after_us` loses power, within `within_ms`. `choice` selects
+    /// the kinds of changes that count.
+    AtUnsynced { choice: u64, within_ms: u64, after_us: u64, down_ms: u64 },
     /// A `fail_point!` of the broker strikes at this share of its passes, `count` times at most, each time for up to `delay_ms`.
     FailPoint { broker: usize, point: String, percent: u32, count: u64, delay_ms: u64, for_ms: u64 },
 }
@@ -232,6 +236,7 @@ impl Fault {
         "fail-point",
         "peer-loss",
         "address-change",
+        "at-unsynced",
     ];
 
     /// Whether the fault ends at once, and so has no effect.
@@ -289,7 +294,10 @@ impl Fault {
             | Self::AcceptError { broker, .. }
             | Self::FailPoint { broker, .. }
             | Self::ClockDrift { broker, .. } => Some(*broker),
-            Self::ClientCrash { .. } | Self::ClientPause { .. } | Self::AtProbe { .. } => None,
+            Self::ClientCrash { .. }
+            | Self::ClientPause { .. }
+            | Self::AtProbe { .. }
+            | Self::AtUnsynced { .. } => None,
         }
     }
 
@@ -363,6 +371,7 @@ impl Fault {
             | Self::LogDamage { down_ms, .. }
             | Self::DiskRestore { down_ms, .. }
             | Self::PowerLoss { down_ms, .. }
+            | Self::AtUnsynced { down_ms, .. }
             | Self::ClientCrash { down_ms, .. } => *down_ms,
             Self::Pause { for_ms, .. }
             | Self::DiskSlow { for_ms, .. }
@@ -431,6 +440,7 @@ impl Fault {
             Self::AcceptError { .. } => "accept-error",
             Self::ClientPause { .. } => "client-pause",
             Self::AtProbe { .. } => "at-probe",
+            Self::AtUnsynced { .. } => "at-unsynced",
             Self::FailPoint { .. } => "fail-point",
         }
     }

@@ -142,7 +142,7 @@ fn probability(kind: &str) -> f64 {
     match kind {
         "write-stall" | "bad-start" | "accept-error" | "client-pause" | "segment-loss" => 0.15,
         "peer-loss" | "address-change" => 0.2,
-        "fail-point" => 0.25,
+        "fail-point" | "at-unsynced" => 0.25,
         // Few worlds can have it.
         "disk-restore" => 0.7,
         _ => 0.4,
@@ -437,6 +437,7 @@ fn other_fault(kind: &str, rng: &Stream, world: &World, broker: usize, for_ms: u
             Fault::PeerMisresolved { broker, other, to: another(other, rng, world), for_ms }
         }
         "at-probe" => at_probe(probe(rng), 30_000, rng, node, for_ms.min(4_000)),
+        "at-unsynced" => crate::faults::unsynced::draw(rng, node, for_ms),
         "fail-point" => other_fault(rng.pick(&FAIL_POINTS).name, rng, world, broker, for_ms),
         kind => fail_points::draw(kind, rng, broker, for_ms)
             .unwrap_or_else(|| peer_fault(kind, rng, (broker, another(broker, rng, world)), for_ms)),

@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use tokio::sync::mpsc;
 
 use super::content::Content;
 use super::faults::{Failure, Latency};
 use super::node::{DiskStats, Node};
 use super::tree::Tree;
+use super::unsynced::{NameChange, QUEUED_MAX};
 use super::{DiskOp, DiskSim};
 
 /// Controls and inspects the disks of nodes, which are given by their keys (see [`crate::sim::node`]). Paths are
@@ -129,6 +131,18 @@ impl DiskCtl {
     pub fn queued_writes(&self, node: u64) -> Vec<u64> {
         let len = |bufs: &[Bytes]| bufs.iter().map(|buf| buf.len() as u64).sum();
         self.0.with(node, |node| node.underway.values().map(|write| len(&write.bufs)).collect())
+    }
+
+    /// Yields the changes of names on these nodes that are unsynced now, and then each new one.
+    pub fn watch_names(&self, nodes: &[u64]) -> mpsc::Receiver<NameChange> {
+        let (watcher, changes) = mpsc::channel(QUEUED_MAX);
+        nodes.iter().for_each(|node| self.0.with(*node, |node| node.watch_names(watcher.clone())));
+        changes
+    }
+
+    /// The path of a changed name, as long as the change is not durable.
+    pub fn unsynced_path(&self, change: &NameChange) -> Option<String> {
+        self.0.with(change.node, |node| node.unsynced_path(change))
     }
 
     /// Makes the next kill of the node a power loss.

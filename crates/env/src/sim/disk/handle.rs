@@ -201,7 +201,7 @@ impl Disk {
                 node.stats.failures += 1;
                 Err(errno(code))
             }
-            None => f(node, &root),
+            None => node.watched(&root, |node| f(node, &root)),
         };
         self.process.submit(op, self.full(path), None, effect).await
     }

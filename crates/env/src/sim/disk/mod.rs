@@ -13,6 +13,7 @@ mod image;
 mod node;
 mod submit;
 mod tree;
+mod unsynced;
 
 #[cfg(test)]
 mod tests;
@@ -29,6 +30,7 @@ use madsim::task::NodeId;
 use madsim::time::TimeHandle;
 pub use node::DiskStats;
 use tokio::sync::Notify;
+pub use unsynced::NameChange;
 
 use self::node::Node;
 use super::{world, World};

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::sync::mpsc;
 
 use super::crash::Loss;
 use super::faults::Faults;
 use super::submit::Underway;
 use super::tree::Tree;
+use super::unsynced::NameChange;
 use crate::disk::Space;
 use crate::sim::trace::{digest, Event};
 use crate::sim::{Stream, World};
@@ -62,6 +64,7 @@ pub(super) struct Node {
     pub(super) crash_rng: Stream,
     last_token: u64,
     pub(super) underway: BTreeMap<u64, Underway>,
+    pub(super) name_watchers: Vec<mpsc::Sender<NameChange>>,
 }
 
 impl Node {
@@ -77,6 +80,7 @@ impl Node {
             crash_rng: world.streams().stream(&format!("disk-crash/{key}")),
             last_token: 0,
             underway: BTreeMap::new(),
+            name_watchers: vec![],
             world,
         }
     }

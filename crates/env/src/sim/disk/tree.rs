@@ -27,7 +27,7 @@ pub(super) struct Dir {
 }
 
 /// A change of names that is not durable yet.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) enum DirChange {
     Link { at: Place, ino: Ino },
     Unlink { at: Place, ino: Ino },
@@ -39,6 +39,15 @@ impl DirChange {
         match self {
             DirChange::Link { ino, .. } | DirChange::Unlink { ino, .. } | DirChange::Rename { ino, .. } => {
                 *ino
+            }
+        }
+    }
+
+    /// The name that the change creates or removes.
+    pub(super) fn target(&self) -> &Place {
+        match self {
+            DirChange::Link { at, .. } | DirChange::Unlink { at, .. } | DirChange::Rename { to: at, .. } => {
+                at
             }
         }
     }
@@ -92,6 +101,7 @@ pub(super) struct Tree {
     next: Ino,
     /// Oldest first.
     changes: Vec<DirChange>,
+    changes_made: usize,
 }
 
 pub(super) fn errno(code: i32) -> io::Error {
@@ -105,6 +115,7 @@ impl Tree {
             files: BTreeMap::new(),
             next: ROOT + 1,
             changes: Vec::new(),
+            changes_made: 0,
         }
     }
 
@@ -250,6 +261,27 @@ impl Tree {
         Ok(self.dir(dir)?.0)
     }
 
+    /// The changes of names that are not durable, oldest first.
+    pub(super) fn unsynced(&self) -> &[DirChange] {
+        &self.changes
+    }
+
+    /// The number of all changes of names so far.
+    pub(super) fn changes_made(&self) -> usize {
+        self.changes_made
+    }
+
+    /// The path of a directory, with a slash before each name; `None` if it was removed.
+    pub(super) fn path_of(&self, dir: Ino) -> Option<String> {
+        if dir == ROOT {
+            return Some(String::new());
+        }
+        self.dirs.iter().find_map(|(parent, above)| {
+            let (name, _) = above.names.iter().find(|(_, ino)| **ino == dir)?;
+            Some(format!("{}/{name}", self.path_of(*parent)?))
+        })
+    }
+
     /// Makes the changes in this directory durable, and earlier ones that they depend on.
     pub(super) fn sync_dir(&mut self, dir: Ino) {
         let mut places: BTreeSet<Place> = BTreeSet::new();
@@ -384,6 +416,7 @@ impl Tree {
 
     fn change(&mut self, change: DirChange) {
         self.changes.push(change);
+        self.changes_made += 1;
         if self.changes.len() > CHANGES_MAX {
             for change in self.changes.drain(..CHANGES_MAX / 2) {
                 change.apply(&mut self.dirs);
