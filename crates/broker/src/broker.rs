@@ -56,7 +56,7 @@ impl Broker {
     /// The future is boxed to be compiled in this crate, not again in each crate that runs a broker.
     pub fn run(mut self) -> BoxFuture<'static, Result<(), BrokerError>> {
         async move {
-            self.supervise().await?;
+            norn_env::task::idle(|| "the shutdown signal".into(), self.supervise()).await?;
             norn_env::sometimes!("shutdown begins");
             info!("shutting down");
             self.close().await

@@ -11,6 +11,7 @@ pub(crate) struct Component<T> {
 
 impl<T: Send + 'static> Component<T> {
     /// Creates the task's shutdown signal, and spawns the future that `run` returns.
+    #[track_caller]
     pub fn spawn<F: Future<Output = T> + Send + 'static>(
         name: &'static str,
         run: impl FnOnce(Shutdown) -> F,
@@ -20,6 +21,7 @@ impl<T: Send + 'static> Component<T> {
     }
 
     /// Spawns a future that ends after the signal of `stop`.
+    #[track_caller]
     pub fn new(
         name: &'static str,
         stop: ShutdownTrigger,
@@ -36,6 +38,7 @@ impl<T: Send + 'static> Component<T> {
     /// Sends the shutdown signal and waits for the task's end.
     pub async fn end(self) -> Result<T, Stopped> {
         self.stop.signal();
-        self.task.await
+        let name = self.task.name().to_owned();
+        task::wait(|| format!("the end of the task \"{name}\""), self.task).await
     }
 }

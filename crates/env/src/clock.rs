@@ -40,9 +40,17 @@ pub async fn sleep(d: Duration) {
 /// Waits until `at`.
 pub async fn sleep_until(at: Instant) {
     #[cfg(madsim)]
-    crate::sim::timers::Sleep::until(at).await;
+    let mut sleep = std::pin::pin!(crate::sim::timers::Sleep::until(at));
     #[cfg(not(madsim))]
-    tokio::time::sleep_until(at.into()).await;
+    let mut sleep = std::pin::pin!(tokio::time::sleep_until(at.into()));
+    std::future::poll_fn(|cx| {
+        let polled = sleep.as_mut().poll(cx);
+        if polled.is_pending() {
+            crate::wait_report::note_explained();
+        }
+        polled
+    })
+    .await;
 }
 
 /// Awaits `f`, but no longer than until `at`. `f` is polled at least once, and wins if both are ready.

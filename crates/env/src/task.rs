@@ -14,7 +14,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::watch;
 
 use crate::supervise::Supervised;
-use crate::wait_report::Wait;
+use crate::wait_report::{Wait, WaitKind};
 
 /// The task was aborted before it returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -162,13 +162,20 @@ impl<T> fmt::Debug for Tasks<T> {
 /// reads the report.
 #[track_caller]
 pub fn wait<D: Fn() -> String, F: Future>(what: D, f: F) -> Wait<D, F> {
-    Wait::new(what, false, f)
+    Wait::new(what, WaitKind::Named, f)
 }
 
 /// As [`wait`], for a task that waits for work. That may last for ever without harm, so the report lists it last.
 #[track_caller]
 pub fn idle<D: Fn() -> String, F: Future>(what: D, f: F) -> Wait<D, F> {
-    Wait::new(what, true, f)
+    Wait::new(what, WaitKind::Idle, f)
+}
+
+/// As [`wait`], but in the report only while `f` is pending in an unnamed await. For work that shares its task with an [`idle`] wait,
+/// which would hide such an await.
+#[track_caller]
+pub fn unless_named<D: Fn() -> String, F: Future>(what: D, f: F) -> Wait<D, F> {
+    Wait::new(what, WaitKind::Unnamed, f)
 }
 
 /// Signals tasks to shut down. Dropping it signals them too.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use norn_env::sim::node;
-use norn_env::wait_report::{snapshot, summarise, TaskWait};
+use norn_env::wait_report::{is_stuck, snapshot, summarise, TaskWait, WaitKind};
 use serde::Serialize;
 
 /// The lines of the report that show the cause and the tasks next to it.
@@ -13,10 +13,20 @@ const CULPRITS: usize = 8;
 /// A shorter wait for another node is normal. Most have deadlines, and begin again every few seconds.
 const HELD_UP_AFTER: Duration = Duration::from_millis(100);
 
-/// The chains of waits from node to node, and then the current waits of all nodes: one line for each kind, with the most important first.
+/// The tasks that are stuck in unnamed awaits, the chains of waits from node to node, and then the other waits of all nodes: one line
+/// for each kind, with the most important first.
 pub async fn lines() -> Vec<String> {
-    let waits = snapshot().await;
-    [chains(&waits), summarise(waits)].concat()
+    let mut waits = snapshot().await;
+    // The simulator's own tasks only wait for the world.
+    let own = node::name(0);
+    waits.retain(|wait| wait.node != own);
+    lines_of(waits)
+}
+
+fn lines_of(waits: Vec<TaskWait>) -> Vec<String> {
+    let chains = chains(&waits);
+    let (stuck, others) = waits.into_iter().partition(is_stuck);
+    [summarise(stuck), chains, summarise(others)].concat()
 }
 
 /// The most important waits of one node.
@@ -80,7 +90,7 @@ struct Edge<'a> {
 /// Follows the oldest wait of each node for another one, until a node waits for none, or the waits form a cycle. A chain that would
 /// add no broker to the report is left out.
 fn chains(waits: &[TaskWait]) -> Vec<String> {
-    let held_up = waits.iter().filter(|wait| !wait.is_idle && wait.age >= HELD_UP_AFTER);
+    let held_up = waits.iter().filter(|wait| wait.kind != WaitKind::Idle && wait.age >= HELD_UP_AFTER);
     let edges = held_up
         .flat_map(|wait| wait.on_nodes.iter().map(move |id| Edge { wait, to: format!("broker-{id}") }));
     let mut edges: Vec<Edge> = edges.filter(|edge| edge.to != edge.wait.node).collect();
@@ -125,7 +135,10 @@ fn describe(chain: &[&Edge], is_cycle: bool, waits: &[TaskWait]) -> Vec<String> 
 
 #[cfg(test)]
 mod tests {
+    use std::future::pending;
     use std::panic::Location;
+
+    use norn_env::{clock, task};
 
     use super::*;
 
@@ -137,16 +150,16 @@ mod tests {
             waits_at: Some(Location::caller()),
             waits_for: Some(what.to_owned()),
             on_nodes: on_nodes.to_vec(),
-            is_idle: false,
+            kind: WaitKind::Named,
             age: Duration::from_millis(age_ms),
         }
     }
 
     #[test]
     fn the_line_of_an_idle_task_is_recognised() {
-        for idle in [false, true] {
-            let lines = summarise(vec![TaskWait { is_idle: idle, ..wait("broker-1", "work", &[], 9_000) }]);
-            assert_eq!(is_idle(&lines[0]), idle, "{lines:?}");
+        for kind in [WaitKind::Named, WaitKind::Idle, WaitKind::Unnamed] {
+            let lines = summarise(vec![TaskWait { kind, ..wait("broker-1", "work", &[], 9_000) }]);
+            assert_eq!(is_idle(&lines[0]), kind == WaitKind::Idle, "{lines:?}");
         }
     }
 
@@ -174,7 +187,7 @@ mod tests {
             wait("broker-4", "a permit", &[], 8_000),
             wait("broker-5", "a permit", &[], 10),
         ];
-        let lines = [chains(&waits), summarise(waits)].concat();
+        let lines = lines_of(waits);
         let arrows = graph(&lines);
         let expected = [
             ("client-0", Some("broker-1"), false),
@@ -201,5 +214,22 @@ mod tests {
         assert_eq!(lines[0], "chain   broker-1 -> broker-2");
         assert!(lines[2].contains("broker-2: task waits for disk: sync"), "{lines:#?}");
         assert_eq!(lines[5], "    broker-3 has no process");
+    }
+
+    #[test]
+    fn a_task_that_is_stuck_in_an_unnamed_await_is_the_first_line() {
+        norn_env::sim::simulate(1, Default::default(), || async {
+            let host = madsim::runtime::Handle::current().create_node().build();
+            node::register(host.id(), "broker-1", [10, 0, 0, 1].into());
+            let _stuck = host.spawn(task::supervised("partition t0-1", pending::<()>()));
+            let _waiting = host.spawn(task::supervised("connection", async {
+                task::wait(|| "an ack".into(), pending::<()>()).on_nodes(|| vec![2]).await;
+            }));
+            clock::sleep(Duration::from_secs(5)).await;
+            let lines = lines().await;
+            assert!(lines[0].starts_with("blocked "), "{lines:#?}");
+            assert!(lines[0].contains("broker-1: partition t0-1 waits in an unnamed await"), "{lines:#?}");
+            assert_eq!(lines[1], "chain   broker-1 -> broker-2");
+        });
     }
 }

@@ -441,7 +441,7 @@ async fn process(index: usize, state: Arc<Mutex<State>>, changed: Arc<watch::Sen
             Err(error) => Err(format!("start: {error}")),
         }
     });
-    let error = match broker.await {
+    let error = match task::idle(|| "the end of the broker".into(), broker).await {
         Ok(Ok(())) => None,
         Ok(Err(error)) => Some(error),
         Err(stopped) => Some(stopped.to_string()),

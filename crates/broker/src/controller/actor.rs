@@ -140,7 +140,9 @@ impl ControllerActor {
     async fn follow(&mut self, has_leader: bool) -> Result<(), QuorumStopped> {
         loop {
             select! {
-                changed = self.status.changed() => return changed.map_err(|_| QuorumStopped),
+                changed = task::idle(|| "another leader of the quorum".into(), self.status.changed()) => {
+                    return changed.map_err(|_| QuorumStopped);
+                }
                 Some(submission) = self.requests.recv(), if has_leader => {
                     let _ = submission.reply.send(Err(NotController));
                 }

@@ -193,7 +193,7 @@ impl Channel {
         let stream = Stream::connect_to(&endpoint.host, endpoint.port, deadline).await;
         let (reader, writer) = stream.map_err(|error| unavailable(&error))?.split();
         let name = format!("calls to {}:{}", endpoint.host, endpoint.port);
-        let mut http = http2::Builder::new(ConnectionTasks::new(name.clone()));
+        let mut http = http2::Builder::new(ConnectionTasks::of_caller(name.clone()));
         http.timer(Clock).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
         let handshake = http.handshake(TokioIo::new(Io::new(Bytes::new(), reader, writer)));
         let (send, connection) = match clock::timeout_at(deadline, handshake).await {
@@ -203,7 +203,7 @@ impl Channel {
         };
         let connection = task::spawn(name, async move {
             // Its calls get the error.
-            let _ = connection.await;
+            let _ = task::idle(|| "a call".into(), connection).await;
         });
         Ok(Channel { send, _connection: Arc::new(connection) })
     }

@@ -20,13 +20,19 @@ const FINISHED_MAX: usize = 16;
 #[derive(Clone)]
 pub(super) struct ConnectionTasks {
     name: Arc<str>,
+    /// Whether the tasks only carry calls, whose callers are in the wait-for report themselves.
+    is_caller: bool,
     // Locked only to add a task, never across an await.
     running: Arc<Mutex<Vec<Handle<()>>>>,
 }
 
 impl ConnectionTasks {
     pub fn new(name: String) -> Self {
-        ConnectionTasks { name: name.into(), running: Arc::default() }
+        ConnectionTasks { name: name.into(), is_caller: false, running: Arc::default() }
+    }
+
+    pub fn of_caller(name: String) -> Self {
+        ConnectionTasks { is_caller: true, ..Self::new(name) }
     }
 }
 
@@ -36,7 +42,10 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for ConnectionTasks {
         if running.len() >= FINISHED_MAX {
             running.retain(|task| !task.is_finished());
         }
-        running.push(task::spawn(self.name.to_string(), future));
+        running.push(match self.is_caller {
+            true => task::spawn(self.name.to_string(), task::idle(|| "frames of calls".into(), future)),
+            false => task::spawn(self.name.to_string(), future),
+        });
     }
 }
 

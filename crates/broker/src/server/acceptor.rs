@@ -6,7 +6,7 @@ use norn_env::{
     clock::{self, Instant},
     net::{Listener, Port},
     select,
-    task::{Shutdown, Tasks},
+    task::{self, Shutdown, Tasks},
 };
 use norn_quorum::Status;
 use tracing::{debug, info, warn};
@@ -40,7 +40,9 @@ pub(crate) async fn run_all(acceptors: Vec<Acceptor>, ctx: Arc<Context>) {
         tasks.spawn(name, acceptor.run(ctx.clone(), open.clone(), shutdown.clone()));
     }
     select! {
-        _ = shutdown.signaled() => while tasks.join_next().await.is_some() {},
+        _ = task::idle(|| "the shutdown signal".into(), shutdown.signaled()) => {
+            while task::wait(|| "the end of a listener".into(), tasks.join_next()).await.is_some() {}
+        }
         _ = tasks.join_next() => {}
     }
 }
@@ -104,7 +106,9 @@ impl Acceptor {
         }
         drop(self.listener);
         let deadline = clock::now() + DRAIN_TIMEOUT;
-        while let Ok(Some(_)) = clock::timeout_at(deadline, connections.join_next()).await {}
+        let drained = async { while connections.join_next().await.is_some() {} };
+        let _ =
+            task::wait(|| "the end of its connections".into(), clock::timeout_at(deadline, drained)).await;
         connections.abort_all();
     }
 

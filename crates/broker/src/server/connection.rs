@@ -162,7 +162,8 @@ async fn read_requests(
         };
         let timer = ctx.metrics.request_started(frame.get(..2));
         let (permit, frame, memory) = admit(frame, large_request.take(), &admission, ctx).await;
-        let reply = api::dispatch(frame, memory, client, ctx).await;
+        let handled = api::dispatch(frame, memory, client, ctx);
+        let reply = task::unless_named(|| "the handler of a request".into(), handled).await;
         let response = match &reply {
             Reply::Ready(response) => {
                 Some(admission.admit_response(response.memory(), ctx.budgets.responses()).await)

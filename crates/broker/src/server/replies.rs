@@ -144,7 +144,7 @@ pub(super) async fn send_replies(
         };
         let mut outgoing = vec![];
         let QueuedReply { reply, timer, _in_flight, response: permits } = first;
-        match resolve(reply).await {
+        match norn_env::task::unless_named(|| "the response to a request".into(), resolve(reply)).await {
             Err(reason) => return SendEnd::Closed(reason),
             Ok(None) => timer.done(),
             Ok(Some(response)) => outgoing.push(Outgoing::new(response, timer, permits, budget)),

@@ -3,6 +3,9 @@
 //!
 //! A pending [`Wait`] registers only its waker. [`snapshot`] wakes each wait, which then describes itself. So no description is
 //! formatted until somebody wants to read it.
+//!
+//! A task that is pending in neither a named wait nor a sleep counts as blocked: an await that nobody has thought about is the
+//! likeliest place of a hang. So each wait for work needs [`crate::task::idle`].
 
 mod registry;
 mod summary;
@@ -12,8 +15,8 @@ use std::panic::Location;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use registry::{Registered, Registry};
-pub use summary::summarise;
+pub(crate) use registry::{note_explained, Registered, Registry};
+pub use summary::{is_stuck, summarise};
 pub use wait::Wait;
 
 use crate::clock;
@@ -22,6 +25,17 @@ use crate::clock;
 const DESCRIBED_WITHIN: Duration = Duration::from_millis(200);
 /// The pause between two looks at the descriptions.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// What a task has said about a wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WaitKind {
+    /// The task cannot go on with its work ([`crate::task::wait`]).
+    Named,
+    /// The task waits for work ([`crate::task::idle`]), or sleeps.
+    Idle,
+    /// The task is pending in an await without a name. See also [`crate::task::unless_named`].
+    Unnamed,
+}
 
 /// A running task, with one of the things that it waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,8 +52,8 @@ pub struct TaskWait {
     pub waits_for: Option<String>,
     /// The ids of the nodes that have to act for the wait to end ([`Wait::on_nodes`]).
     pub on_nodes: Vec<i32>,
-    /// Whether the task only waits for work ([`crate::task::idle`]), or has named no wait.
-    pub is_idle: bool,
+    /// Whether the wait is part of the task's work, is one for work, or has no name.
+    pub kind: WaitKind,
     /// The time since the wait began; without a named wait, since the task last ran.
     pub age: Duration,
 }
@@ -79,7 +93,7 @@ mod tests {
     use futures::stream::{FuturesUnordered, StreamExt};
 
     use super::*;
-    use crate::task::{idle, spawn, wait};
+    use crate::task::{idle, spawn, unless_named, wait};
     use crate::testing::run;
 
     /// The waits of the task with this name, once it has named so many. Other tests of the process have tasks too.
@@ -87,7 +101,7 @@ mod tests {
         for _ in 0..100 {
             clock::sleep(Duration::from_millis(5)).await;
             let all = snapshot().await.into_iter().filter(|wait| wait.task == name);
-            let waits: Vec<_> = all.map(|wait| (wait.waits_for, wait.is_idle)).collect();
+            let waits: Vec<_> = all.map(|wait| (wait.waits_for, wait.kind == WaitKind::Idle)).collect();
             if waits.len() == count && waits.iter().all(|(what, _)| what.is_some()) {
                 return waits;
             }
@@ -120,6 +134,52 @@ mod tests {
                 wait(|| "the second".into(), pending::<()>()).await;
             });
             while waits_of("with waits in turn", 1).await[0].0.as_deref() == Some("the first") {}
+        });
+    }
+
+    /// Waits until the task with this name has waits of exactly these kinds.
+    async fn until_kinds(name: &str, kinds: &[WaitKind]) {
+        for _ in 0..1_000 {
+            clock::sleep(Duration::from_millis(5)).await;
+            let of_task = snapshot().await.into_iter().filter(|wait| wait.task == name);
+            if of_task.map(|wait| wait.kind).eq(kinds.iter().copied()) {
+                return;
+            }
+        }
+        panic!("{name} never has the waits {kinds:?}");
+    }
+
+    #[test]
+    fn a_sleep_is_idle_and_an_await_after_it_is_unnamed() {
+        run(|| async {
+            let (wake, woken) = tokio::sync::oneshot::channel::<()>();
+            let _task = spawn("sleeps and then hangs", async {
+                crate::select! { _ = woken => {}, () = clock::sleep(Duration::from_secs(3_600)) => {} }
+                pending::<()>().await;
+            });
+            until_kinds("sleeps and then hangs", &[WaitKind::Idle]).await;
+            drop(wake);
+            until_kinds("sleeps and then hangs", &[WaitKind::Unnamed]).await;
+        });
+    }
+
+    #[test]
+    fn an_idle_wait_hides_no_unnamed_await_beside_it() {
+        run(|| async {
+            let (wake, woken) = tokio::sync::oneshot::channel::<()>();
+            let _task = spawn("hangs beside an idle wait", async {
+                let work = async {
+                    let _ = wait(|| "a reply".into(), woken).await;
+                    pending::<()>().await;
+                };
+                futures::join!(
+                    idle(|| "more work".into(), pending::<()>()),
+                    unless_named(|| "work".into(), work)
+                );
+            });
+            until_kinds("hangs beside an idle wait", &[WaitKind::Idle, WaitKind::Named]).await;
+            drop(wake);
+            until_kinds("hangs beside an idle wait", &[WaitKind::Idle, WaitKind::Unnamed]).await;
         });
     }
 }

@@ -1,21 +1,35 @@
 //! The living tasks, each with its pending waits.
 
 use std::borrow::Cow;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::panic::Location;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use slab::Slab;
 
-use super::TaskWait;
+use super::{TaskWait, WaitKind};
 use crate::clock;
 
 thread_local! {
     /// The task that this thread polls.
     static CURRENT: RefCell<Option<Arc<Task>>> = const { RefCell::new(None) };
+    /// Counts the polls of this thread in which a named wait or a sleep was pending.
+    static EXPLAINED: Cell<u64> = const { Cell::new(0) };
+}
+
+/// Notes that a future is pending for a known reason: it is a named wait, or a sleep.
+pub(crate) fn note_explained() {
+    EXPLAINED.set(EXPLAINED.get().wrapping_add(1));
+}
+
+/// Runs a poll, and returns also whether it has called [`note_explained`].
+pub(super) fn explained<T>(poll: impl FnOnce() -> T) -> (T, bool) {
+    let before = EXPLAINED.get();
+    let polled = poll();
+    (polled, EXPLAINED.get() != before)
 }
 
 /// Where a wait writes its description, and the nodes that it waits on, for one reader.
@@ -53,13 +67,15 @@ pub(super) struct Task {
     began: Instant,
     /// When the latest poll began, in nanoseconds since `began`.
     polled_ns: AtomicU64,
+    /// Whether the latest poll was [`explained`]. Without a named wait, the task then sleeps.
+    is_explained: AtomicBool,
     /// Only the task and a reader of the report take this lock, so it is hardly ever contended.
     waits: Mutex<Slab<PendingWait>>,
 }
 
 struct PendingWait {
     at: &'static Location<'static>,
-    is_idle: bool,
+    kind: WaitKind,
     /// The `polled_ns` of the poll in which the wait began.
     since_ns: u64,
     waker: Waker,
@@ -70,14 +86,14 @@ impl Task {
     /// Wakes each wait to describe itself, and adds it to `questions`.
     pub(super) fn ask(&self, questions: &mut Vec<(TaskWait, Answer)>) {
         let lived = clock::now().saturating_duration_since(self.began);
-        let entry = |waits_at, is_idle, since_ns| TaskWait {
+        let entry = |waits_at, kind, since_ns| TaskWait {
             node: self.node.clone(),
             task: self.name.to_string(),
             spawned_at: self.spawned_at,
             waits_at,
             waits_for: None,
             on_nodes: vec![],
-            is_idle,
+            kind,
             age: lived.saturating_sub(Duration::from_nanos(since_ns)),
         };
         let mut wakers = vec![];
@@ -86,11 +102,12 @@ impl Task {
             wait.questions.retain(|answer| Arc::strong_count(answer) > 1);
             let answer = Answer::default();
             wait.questions.push(answer.clone());
-            questions.push((entry(Some(wait.at), wait.is_idle, wait.since_ns), answer));
+            questions.push((entry(Some(wait.at), wait.kind, wait.since_ns), answer));
             wakers.push(wait.waker.clone());
         }
         if wakers.is_empty() {
-            questions.push((entry(None, true, self.polled_ns.load(Relaxed)), Answer::default()));
+            let kind = if self.is_explained.load(Relaxed) { WaitKind::Idle } else { WaitKind::Unnamed };
+            questions.push((entry(None, kind, self.polled_ns.load(Relaxed)), Answer::default()));
         }
         wakers.into_iter().for_each(Waker::wake);
     }
@@ -106,7 +123,8 @@ pub(crate) struct Registered {
 impl Registered {
     pub(crate) fn new(node: String, name: Cow<'static, str>, spawned_at: &'static Location<'static>) -> Self {
         let (began, polled_ns, waits) = (clock::now(), AtomicU64::new(0), Mutex::default());
-        let task = Arc::new(Task { node, name, spawned_at, began, polled_ns, waits });
+        let is_explained = AtomicBool::new(false);
+        let task = Arc::new(Task { node, name, spawned_at, began, polled_ns, is_explained, waits });
         let registry = Registry::current();
         let key = lock(&registry.0).insert(task.clone());
         Self { registry, key, task }
@@ -116,7 +134,8 @@ impl Registered {
     pub(crate) fn poll<T>(&self, now: Instant, poll: impl FnOnce() -> T) -> T {
         self.task.polled_ns.store(now.saturating_duration_since(self.task.began).as_nanos() as u64, Relaxed);
         let outer = CURRENT.replace(Some(self.task.clone()));
-        let polled = poll();
+        let (polled, is_explained) = explained(poll);
+        self.task.is_explained.store(is_explained, Relaxed);
         CURRENT.set(outer);
         polled
     }
@@ -136,10 +155,10 @@ pub(super) struct WaitEntry {
 
 impl WaitEntry {
     /// Adds a wait to the task that is being polled; `None` outside of a supervised task.
-    pub(super) fn new(at: &'static Location<'static>, is_idle: bool, waker: &Waker) -> Option<Self> {
+    pub(super) fn new(at: &'static Location<'static>, kind: WaitKind, waker: &Waker) -> Option<Self> {
         let task = CURRENT.with_borrow(Clone::clone)?;
         let since_ns = task.polled_ns.load(Relaxed);
-        let wait = PendingWait { at, is_idle, since_ns, waker: waker.clone(), questions: vec![] };
+        let wait = PendingWait { at, kind, since_ns, waker: waker.clone(), questions: vec![] };
         let key = lock(&task.waits).insert(wait);
         Some(Self { task, key })
     }

@@ -1,10 +1,10 @@
-//! Formats the wait-for report for people: blocked tasks first, idle tasks last.
+//! Formats the wait-for report for people: blocked tasks first, above all those in unnamed awaits, and idle tasks last.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::TaskWait;
+use super::{TaskWait, WaitKind};
 
 /// A shorter wait is normal.
 const BLOCKED_AFTER: Duration = Duration::from_secs(1);
@@ -23,7 +23,7 @@ pub fn summarise(mut waits: Vec<TaskWait>) -> Vec<String> {
     waits.sort_by_cached_key(|wait| {
         let role = wait.node.trim_end_matches(|c: char| c.is_ascii_digit()).to_owned();
         let is_disk = wait.waits_for.as_ref().is_some_and(|what| what.starts_with("disk: "));
-        (state(wait), role, !is_disk, Reverse(wait.age))
+        (state(wait), !is_stuck(wait), role, !is_disk, Reverse(wait.age))
     });
     let mut kinds = BTreeMap::new();
     for (index, wait) in waits.iter().enumerate() {
@@ -35,9 +35,14 @@ pub fn summarise(mut waits: Vec<TaskWait>) -> Vec<String> {
     kinds.into_iter().map(|(index, alike)| line(&waits[index], alike)).collect()
 }
 
+/// Whether a task is blocked in an await without a name. No other line of the report explains such a wait.
+pub fn is_stuck(wait: &TaskWait) -> bool {
+    wait.kind == WaitKind::Unnamed && state(wait) == State::Blocked
+}
+
 fn state(wait: &TaskWait) -> State {
     match wait.age >= BLOCKED_AFTER {
-        _ if wait.is_idle => State::Idle,
+        _ if wait.kind == WaitKind::Idle => State::Idle,
         true => State::Blocked,
         false => State::Busy,
     }
@@ -52,9 +57,11 @@ fn line(wait: &TaskWait, alike: usize) -> String {
     };
     let node = if node.is_empty() { String::new() } else { format!("{node}: ") };
     let what = match (&wait.waits_for, wait.waits_at) {
+        (Some(what), _) if wait.kind == WaitKind::Unnamed => format!("waits for {what}, in an unnamed await"),
         (Some(what), _) => format!("waits for {what}"),
         (None, Some(at)) => format!("does not run, and waits at {at}"),
-        (None, None) => "has named no wait".to_owned(),
+        (None, None) if wait.kind == WaitKind::Idle => "sleeps".to_owned(),
+        (None, None) => "waits in an unnamed await".to_owned(),
     };
     let alike = if alike == 0 { String::new() } else { format!(", and {alike} like it") };
     format!("{state:<7} {:8.3} s  {node}{task} {what} (task of {spawned_at}){alike}", age.as_secs_f64())
@@ -75,7 +82,7 @@ mod tests {
             waits_at: Some(Location::caller()),
             waits_for: Some(what.to_owned()),
             on_nodes: vec![],
-            is_idle: false,
+            kind: WaitKind::Named,
             age: Duration::from_secs(age_s),
         }
     }
@@ -83,7 +90,7 @@ mod tests {
     #[test]
     fn blocked_tasks_come_first_and_idle_ones_last() {
         let lines = summarise(vec![
-            TaskWait { is_idle: true, ..wait("broker-1", "accept", "a connection", 90) },
+            TaskWait { kind: WaitKind::Idle, ..wait("broker-1", "accept", "a connection", 90) },
             wait("client-3", "client", "the reply to Produce", 85),
             wait("broker-1", "connection 7", "the answer of the partition", 84),
             wait("broker-2", "partition t0-1", "disk: sync /data/0/t0-1", 83),
@@ -106,5 +113,19 @@ mod tests {
         let lines = summarise((0..5).map(stuck).collect());
         assert_eq!(lines.len(), 1);
         assert!(lines[0].contains("s  partition t0-4 ") && lines[0].ends_with(", and 4 like it"));
+    }
+
+    #[test]
+    fn a_task_that_is_stuck_in_an_unnamed_await_comes_before_all_others() {
+        let unnamed = |wait| TaskWait { waits_at: None, waits_for: None, kind: WaitKind::Unnamed, ..wait };
+        let lines = summarise(vec![
+            wait("broker-1", "partition t0-1", "disk: sync /data/0/t0-1", 83),
+            unnamed(wait("broker-1", "controller", "", 0)),
+            unnamed(wait("broker-2", "partition t0-2", "", 5)),
+        ]);
+        assert!(
+            lines[0].starts_with("blocked    5.000 s  broker-2: partition t0-2 waits in an unnamed await")
+        );
+        assert!(lines[2].starts_with("busy       0.000 s  broker-1: controller"), "{lines:#?}");
     }
 }

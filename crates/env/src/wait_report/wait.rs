@@ -5,7 +5,8 @@ use std::panic::Location;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use super::registry::WaitEntry;
+use super::registry::{explained, note_explained, Answer, WaitEntry};
+use super::WaitKind;
 
 pin_project_lite::pin_project! {
     /// A future that is in the wait-for report while it is pending. See [`crate::task::wait`].
@@ -16,22 +17,22 @@ pin_project_lite::pin_project! {
         describe: D,
         nodes: N,
         at: &'static Location<'static>,
-        is_idle: bool,
+        kind: WaitKind,
         entry: Option<WaitEntry>,
     }
 }
 
 impl<D, F> Wait<D, F> {
     #[track_caller]
-    pub(crate) fn new(describe: D, is_idle: bool, future: F) -> Self {
-        Self { future, describe, nodes: Vec::new, at: Location::caller(), is_idle, entry: None }
+    pub(crate) fn new(describe: D, kind: WaitKind, future: F) -> Self {
+        Self { future, describe, nodes: Vec::new, at: Location::caller(), kind, entry: None }
     }
 
     /// Says which other nodes have to act for this wait to end, by their ids. A report of several nodes follows such waits from one to
     /// the next.
     pub fn on_nodes<N: Fn() -> Vec<i32>>(self, nodes: N) -> Wait<D, F, N> {
-        let Self { future, describe, at, is_idle, entry, .. } = self;
-        Wait { future, describe, nodes, at, is_idle, entry }
+        let Self { future, describe, at, kind, entry, .. } = self;
+        Wait { future, describe, nodes, at, kind, entry }
     }
 }
 
@@ -40,17 +41,25 @@ impl<D: Fn() -> String, F: Future, N: Fn() -> Vec<i32>> Future for Wait<D, F, N>
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let this = self.project();
+        let mut questions = this.entry.as_ref().map_or(vec![], |entry| entry.take_questions(cx.waker()));
+        let answer = |question: Answer| _ = question.get_or_init(|| ((this.describe)(), (this.nodes)()));
         // The answer comes first: a future whose wakeup was lost ends in this poll, and the report must show it.
-        if let Some(entry) = this.entry {
-            for answer in entry.take_questions(cx.waker()) {
-                answer.get_or_init(|| ((this.describe)(), (this.nodes)()));
-            }
+        if *this.kind != WaitKind::Unnamed {
+            questions.drain(..).for_each(answer);
         }
-        let polled = this.future.poll(cx);
-        if polled.is_ready() {
+        let future = this.future;
+        let (polled, is_explained) = explained(|| future.poll(cx));
+        let is_replaced = is_explained && *this.kind == WaitKind::Unnamed;
+        if !is_replaced {
+            questions.into_iter().for_each(answer);
+        }
+        if polled.is_ready() || is_replaced {
             *this.entry = None;
-        } else if this.entry.is_none() {
-            *this.entry = WaitEntry::new(this.at, *this.is_idle, cx.waker());
+        } else {
+            note_explained();
+            if this.entry.is_none() {
+                *this.entry = WaitEntry::new(this.at, *this.kind, cx.waker());
+            }
         }
         polled
     }

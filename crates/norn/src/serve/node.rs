@@ -32,7 +32,7 @@ pub enum NodeError {
 pub async fn run(mut config: Config) -> Result<(), NodeError> {
     let signals = Signals::catch().map_err(NodeError::Signals)?;
     let (trigger, mut shutdown) = task::shutdown();
-    let _signals = task::spawn("signals", signals.watch(trigger));
+    let _signals = task::spawn("signals", task::idle(|| "a signal".into(), signals.watch(trigger)));
     // A name server that does not answer can take half a minute.
     norn_env::select! {
         resolved = host::resolve(&mut config) => resolved?,
@@ -104,14 +104,14 @@ fn print_addresses(broker: &Broker, http: Option<SocketAddr>) {
 }
 
 async fn serve_http(http: HttpServer, stage: watch::Receiver<Stage>) {
-    if let Err(error) = http.run(stage).await {
+    if let Err(error) = task::idle(|| "an HTTP connection".into(), http.run(stage)).await {
         tracing::error!("the HTTP server ended, metrics and health checks are not available: {error}");
     }
 }
 
 async fn publish_stop(stages: watch::Sender<Stage>, monitor: Arc<dyn Monitor>, mut shutdown: Shutdown) {
-    shutdown.signaled().await;
+    task::idle(|| "the shutdown signal".into(), shutdown.signaled()).await;
     stages.send_replace(Stage::Stopping(monitor));
     // The sender must not be dropped: `/readyz` returns "stopping" until the process ends.
-    std::future::pending::<()>().await;
+    task::idle(|| "the end of the process".into(), std::future::pending::<()>()).await;
 }
