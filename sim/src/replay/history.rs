@@ -160,6 +160,7 @@ impl Narrator<'_> {
             }
             Event::SequenceRejected { first, error, at, .. } => {
                 if let Some(record) = self.among(first, u64::MAX) {
+                    let error = names::with_names(error);
                     self.line(
                         *at,
                         &format!("{record}, or one before it, is rejected for its sequence: {error}"),

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use norn_clients::check::{Event, Reader, Seen, Span};
+use norn_clients::workload::names::with_names;
 
 /// The client that learned something, when, and what. `None` for what no client learned.
 pub fn of(event: &Event) -> Option<(u32, Duration, String)> {
@@ -22,10 +23,11 @@ pub fn of(event: &Event) -> Option<(u32, Duration, String)> {
             (first.client, span.done, format!("{place}, from {first} on{}", asked(span)))
         }
         Event::Rejected { tp, first, count, error, at } => {
-            (first.client, *at, format!("{tp} rejects {count} records from {first} on, with error {error}"))
+            let error = with_names(&format!("error {error}"));
+            (first.client, *at, format!("{tp} rejects {count} records from {first} on, with {error}"))
         }
         Event::SequenceRejected { tp, first, error, at } => {
-            (first.client, *at, format!("{tp} rejects the sequence of {first}: {error}"))
+            (first.client, *at, format!("{tp} rejects the sequence of {first}: {}", with_names(error)))
         }
         Event::Read { reader: Reader { client, .. }, tp, position, hw, records, span } => {
             let ends = records.first().zip(records.last());

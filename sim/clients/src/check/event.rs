@@ -241,8 +241,15 @@ pub enum Event {
     OpBegan { op: u64, client: u32, what: String, at: Duration },
     /// The operation ended, successfully or because its client died.
     OpEnded { op: u64 },
-    /// The operation had not ended at its deadline. `waits` is the wait-for report at that time.
-    OpOverdue { op: u64, at: Duration, waits: Vec<String> },
+    /// The operation had not ended at its deadline. `waits` is the wait-for report at that time, and `errors` are those in the
+    /// latest responses to the client.
+    OpOverdue {
+        op: u64,
+        at: Duration,
+        waits: Vec<String>,
+        #[serde(default)]
+        errors: Vec<String>,
+    },
     /// No response arrived before the client's deadline, on a connection opened at `opened`.
     TimedOut { client: u32, what: String, opened: Duration, span: Span },
     /// A response came later than its request allowed. `span` begins when the broker had answered the requests before it on the

@@ -1,12 +1,14 @@
 //! Records the events of all clients, in order.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use norn_env::clock::{self, Instant};
 
 use super::event::{Event, Span};
+use crate::client::LatestResponses;
 
 /// The events of one world. Clones share them. No simulated node owns them, so that no crash removes any.
 #[derive(Clone)]
@@ -20,6 +22,7 @@ struct Inner {
     events: Vec<Event>,
     /// Numbers operations and commits.
     next_id: u64,
+    responses: LatestResponses,
 }
 
 impl History {
@@ -43,6 +46,11 @@ impl History {
         self.lock().events.push(event);
     }
 
+    /// Keeps a response of this API and version until the client's next one, to name its error if an operation becomes overdue.
+    pub(crate) fn note_response(&self, client: u32, api: (i16, i16), frame: Bytes) {
+        self.lock().responses.note(client, api, frame, self.now());
+    }
+
     /// Returns a new unique number.
     pub fn next_id(&self) -> u64 {
         let mut inner = self.lock();
@@ -59,16 +67,17 @@ impl History {
 
     /// Records that all operations which have not ended are overdue. The first gets the wait-for report, which is the same for all.
     pub fn record_overdue(&self, mut waits: Vec<String>) {
-        let mut open = BTreeSet::new();
+        let mut open = BTreeMap::new();
         for event in &self.lock().events {
             match event {
-                Event::OpBegan { op, .. } => drop(open.insert(*op)),
+                Event::OpBegan { op, client, .. } => drop(open.insert(*op, *client)),
                 Event::OpEnded { op } => drop(open.remove(op)),
                 _ => {}
             }
         }
-        for op in open {
-            self.record(Event::OpOverdue { op, at: self.now(), waits: std::mem::take(&mut waits) });
+        for (op, client) in open {
+            let errors = self.lock().responses.errors(client);
+            self.record(Event::OpOverdue { op, at: self.now(), waits: std::mem::take(&mut waits), errors });
         }
     }
 

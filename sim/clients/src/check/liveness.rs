@@ -16,11 +16,13 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
                 began.insert(*op, (client, what, at));
             }
             // The report contains the waits only once, beside all findings.
-            Event::OpOverdue { op, at, .. } => {
+            Event::OpOverdue { op, at, errors, .. } => {
                 let Some((client, what, since)) = began.get(op) else { continue };
                 let (since, at) = (since.as_secs_f64(), at.as_secs_f64());
+                let errors =
+                    String::from_iter(errors.iter().map(|error| format!("\n    its latest {error}")));
                 found.push(format!(
-                    "client {client}: {what}: under way since {since:.3} s, not ended at {at:.3} s"
+                    "client {client}: {what}: under way since {since:.3} s, not ended at {at:.3} s{errors}"
                 ));
             }
             Event::TimedOut { client, what, opened, span }
@@ -52,12 +54,13 @@ mod tests {
     #[test]
     fn an_overdue_operation_is_reported_with_the_waits() {
         let began = Event::OpBegan { op: 1, client: 2, what: "flush".to_owned(), at: secs(1) };
-        let overdue =
-            Event::OpOverdue { op: 1, at: secs(99), waits: vec!["broker: partition t-0".to_owned()] };
+        let (waits, errors) =
+            (vec!["broker: partition t-0".to_owned()], vec!["Produce got error 19".to_owned()]);
+        let overdue = Event::OpOverdue { op: 1, at: secs(99), waits, errors };
         assert_eq!(verdict(&[began.clone(), Event::OpEnded { op: 1 }]), 0);
         assert_eq!(overdue.waits_when_overdue().unwrap(), ["broker: partition t-0"]);
         let found = check(&Log::of(&[began, overdue]), &ctx());
-        assert!(found[0].contains("flush"));
+        assert!(found[0].contains("flush") && found[0].ends_with("its latest Produce got error 19"));
     }
 
     #[test]

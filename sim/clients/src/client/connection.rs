@@ -191,7 +191,8 @@ impl Connection {
     /// Queues a request. Closes the connection if the queue stays full until the request timeout.
     async fn push(&self, outgoing: Outgoing) -> Result<(), CallError> {
         let deadline = clock::now() + self.who.request_timeout;
-        match clock::timeout_at(deadline, self.outgoing.send(outgoing)).await {
+        let queued = clock::timeout_at(deadline, self.outgoing.send(outgoing));
+        match task::wait(|| "space in the queue of its connection".into(), queued).await {
             Ok(sent) => sent.map_err(|_| CallError::Lost),
             Err(_) => {
                 self.close();
@@ -275,6 +276,7 @@ impl<R: Request> Pending<'_, R> {
                 return Err(CallError::TimedOut);
             }
         };
+        who.history.note_response(who.client, (R::KEY, self.version), frame.clone());
         match decode_response::<R>(self.version, frame) {
             Ok(response) => Ok((response, span)),
             Err(error) => Err(self.connection.malformed(format!("{}: {error}", what()))),

@@ -1,4 +1,7 @@
-//! The first error in a response, for the page of a run.
+//! The first error in a response, for the page of a run and for the report of an operation that does not end.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::messages::*;
@@ -6,11 +9,39 @@ use kafka_protocol::ResponseError;
 
 use super::wire::decode_response;
 
+/// The latest response of each API to each client, with its version and time. Only a report decodes them.
+#[derive(Default)]
+pub struct LatestResponses(BTreeMap<(u32, i16), (i16, Bytes, Duration)>);
+
+impl LatestResponses {
+    pub fn note(&mut self, client: u32, (key, version): (i16, i16), frame: Bytes, at: Duration) {
+        self.0.insert((client, key), (version, frame, at));
+    }
+
+    /// Describes each of the client's latest responses that has an error.
+    pub fn errors(&self, client: u32) -> Vec<String> {
+        let of_client = self.0.range((client, i16::MIN)..=(client, i16::MAX));
+        let errors = of_client.filter_map(|((_, key), (version, frame, at))| {
+            let key = ApiKey::try_from(*key).ok()?;
+            Some(format!(
+                "{key:?} got error {} at {:.3} s",
+                first_code(key, *version, frame)?,
+                at.as_secs_f64()
+            ))
+        });
+        errors.collect()
+    }
+}
+
 /// The name of the first error in the response of this API and version. `None` if it has none or is malformed, and for the APIs that
 /// clients seldom use.
 pub fn first_error(key: i16, version: i16, frame: &Bytes) -> Option<String> {
-    let code = codes(ApiKey::try_from(key).ok()?, version, frame)?.into_iter().find(|code| *code != 0)?;
+    let code = first_code(ApiKey::try_from(key).ok()?, version, frame)?;
     ResponseError::try_from_code(code).map(|error| format!("{error:?}"))
+}
+
+fn first_code(key: ApiKey, version: i16, frame: &Bytes) -> Option<i16> {
+    codes(key, version, frame)?.into_iter().find(|code| *code != 0)
 }
 
 fn codes(key: ApiKey, version: i16, frame: &Bytes) -> Option<Vec<i16>> {
@@ -94,5 +125,18 @@ mod tests {
         assert_eq!(error_of(0, 0), None);
         assert_eq!(error_of(0, 1).as_deref(), Some("OffsetOutOfRange"));
         assert_eq!(error_of(70, 1).as_deref(), Some("FetchSessionIdNotFound"));
+    }
+
+    #[test]
+    fn only_the_latest_response_of_the_client_itself_is_reported() {
+        let mut latest = LatestResponses::default();
+        for (client, code, at_s) in [(1, 25, 3), (1, 27, 4), (2, 27, 5), (2, 0, 6)] {
+            let mut frame = BytesMut::new();
+            ResponseHeader::default().encode(&mut frame, 0).unwrap();
+            HeartbeatResponse::default().with_error_code(code).encode(&mut frame, 3).unwrap();
+            latest.note(client, (ApiKey::Heartbeat as i16, 3), frame.freeze(), Duration::from_secs(at_s));
+        }
+        assert_eq!(latest.errors(1), ["Heartbeat got error 27 at 4.000 s"]);
+        assert!(latest.errors(2).is_empty());
     }
 }

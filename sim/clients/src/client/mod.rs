@@ -18,6 +18,7 @@ pub use cluster::{ClientOptions, Cluster, VersionChoice};
 pub use connection::{Connection, Pending, REQUESTS};
 pub use error::CallError;
 pub use fetch::{FetchFrom, FetchLimits, Fetched, Fetcher};
+pub(crate) use first_error::LatestResponses;
 pub use produce::{produce_request, ProduceAnswer};
 pub use records::{decode_batches, encode_batch, BatchSpec};
 pub use wire::topic_name;

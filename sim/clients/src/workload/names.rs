@@ -1,4 +1,6 @@
-//! Names of the clients that do not belong to the plan.
+//! Names for reports: of the clients that do not belong to the plan, and of error codes.
+
+use kafka_protocol::ResponseError;
 
 /// The client that does the final read.
 pub const FINAL_READER: u32 = u32::MAX;
@@ -23,11 +25,46 @@ pub fn node(number: u32) -> String {
     }
 }
 
-/// Replaces the numbers of such clients in `text` by their names.
+/// Kafka's name of an error code, such as `NOT_LEADER_OR_FOLLOWER`.
+pub fn error(code: i16) -> Option<String> {
+    let error =
+        ResponseError::try_from_code(code).filter(|error| !matches!(error, ResponseError::Unknown(_)))?;
+    let mut name = String::new();
+    for letter in format!("{error:?}").chars() {
+        if letter.is_ascii_uppercase() && !name.is_empty() {
+            name.push('_');
+        }
+        name.push(letter.to_ascii_uppercase());
+    }
+    Some(name)
+}
+
+/// Replaces the numbers of such clients in `text` by their names, and adds the name to each error code.
 pub fn with_names(text: &str) -> String {
+    let text = ["error ", "error_code: "]
+        .into_iter()
+        .fold(text.to_owned(), |text, mark| with_error_names(&text, mark));
     [FINAL_READER, SETUP]
         .into_iter()
-        .fold(text.to_owned(), |text, number| text.replace(&format!("client {number}"), &client(number)))
+        .fold(text, |text, number| text.replace(&format!("client {number}"), &client(number)))
+}
+
+/// Adds its name to each code that follows `mark`.
+fn with_error_names(text: &str, mark: &str) -> String {
+    let mut named = String::new();
+    let mut rest = text;
+    while let Some(at) = rest.find(mark) {
+        let (before, after) = rest.split_at(at + mark.len());
+        let len = after.find(|c: char| !c.is_ascii_alphanumeric() && c != '-').unwrap_or(after.len());
+        let word;
+        (word, rest) = after.split_at(len);
+        named.extend([before, word]);
+        // The operating system's numbers are no codes of Kafka.
+        if let Some(name) = word.parse().ok().filter(|_| !before.ends_with("os error ")).and_then(error) {
+            named.push_str(&format!(" ({name})"));
+        }
+    }
+    named + rest
 }
 
 #[cfg(test)]
@@ -42,5 +79,16 @@ mod tests {
             named,
             "t0-1: the final reader got offset 3, the client that creates the topics made it, client 12 did not"
         );
+    }
+
+    #[test]
+    fn error_codes_get_their_names_in_kafka() {
+        assert_eq!(
+            with_names("with error 19: no; error -1, error_code: 6, error 3"),
+            "with error 19 (NOT_ENOUGH_REPLICAS): no; error -1 (UNKNOWN_SERVER_ERROR), \
+             error_code: 6 (NOT_LEADER_OR_FOLLOWER), error 3 (UNKNOWN_TOPIC_OR_PARTITION)"
+        );
+        let others = "an error was logged: I/O error (os error 5), error_code: 0, error 9999, error 5s, error é, error ";
+        assert_eq!(with_names(others), others);
     }
 }

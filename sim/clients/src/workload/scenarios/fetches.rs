@@ -33,7 +33,9 @@ async fn fetch(
         })
         .await?;
     let has_session = response.session_id != 0;
-    for part in fetcher.take(response).map_err(|error| Stop::Wrong(format!("a fetch fails with {error}")))? {
+    for part in
+        fetcher.take(response).map_err(|error| Stop::Wrong(format!("a fetch fails with error {error}")))?
+    {
         let position = &mut positions[part.partition as usize];
         *position += decode_batches(&part.records, *position).records.len() as i64;
     }
