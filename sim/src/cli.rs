@@ -118,6 +118,9 @@ struct RunArgs {
     /// Report a hang after this many seconds of real time without progress of virtual time. 0: never.
     #[arg(long, value_name = "SECONDS", default_value_t = STALL_LIMIT_S)]
     stall_limit: u64,
+    /// End the run at its first finding, instead of going through all phases.
+    #[arg(long)]
+    first_finding: bool,
     /// Print the report as JSON before the last line.
     #[arg(long)]
     report: bool,
@@ -164,6 +167,7 @@ fn run_one(args: &RunArgs) -> ExitCode {
         Ok(tape) => {
             let run_options = RunOptions {
                 stall_limit: stall_limit(args.stall_limit),
+                first_finding: args.first_finding,
                 chain: args.chain,
                 capture: args.capture.clone().unwrap_or_default(),
                 ..RunOptions::default()

@@ -19,6 +19,7 @@ use norn_broker::{Observation, ReplicaObservation};
 use norn_core::metadata::{Image, ImageDelta};
 use norn_env::sim::{node, probes, world};
 use norn_protocol::types::{BrokerEpoch, NodeId, TopicId};
+use tokio::sync::Notify;
 
 use self::partition::PartitionCheck;
 use self::quorum::QuorumCheck;
@@ -66,6 +67,7 @@ struct Cluster {
     listening: BTreeSet<BrokerEpoch>,
     /// The first finding of each check.
     findings: Vec<Finding>,
+    broken: Arc<Notify>,
 }
 
 impl Invariants {
@@ -88,6 +90,12 @@ impl Invariants {
     /// The first finding of each check, in the order of their times.
     pub fn findings(&self) -> Vec<Finding> {
         self.0.lock().expect("no holder panics").findings.clone()
+    }
+
+    /// Waits for the first finding.
+    pub async fn broken(&self) {
+        let broken = self.0.lock().expect("no holder panics").broken.clone();
+        broken.notified().await;
     }
 
     /// The Raft terms of a cluster so far.
@@ -125,6 +133,7 @@ impl Cluster {
             tracing::warn!(target: "norn_sim::invariant", "{checker}: {detail}");
             let at = world().elapsed().as_secs_f64();
             self.findings.push(Finding { checker, detail: format!("{detail} (at {at:.3}s)") });
+            self.broken.notify_one();
         }
     }
 

@@ -27,7 +27,7 @@ use crate::replay::history::RecordPosition;
 use crate::report::{Finding, Report, Verdict};
 use crate::tape::Tape;
 use crate::timeline::{Recording, Timeline};
-use crate::world::{self, ConfigRejected, Outcome};
+use crate::world::{self, ConfigRejected, Ending, Outcome};
 
 /// A limit on virtual time beyond all phases, which catches a phase without a limit.
 const VIRTUAL_MAX: Duration = Duration::from_secs(3600);
@@ -51,6 +51,8 @@ pub struct RunOptions {
     pub stall_limit: Option<Duration>,
     /// Ends the world at this virtual time, without running the checkers.
     pub until: Option<Duration>,
+    /// Ends the world at its first finding.
+    pub first_finding: bool,
     /// Prints the log lines that match this filter (of `tracing`).
     pub trace: Option<String>,
     /// Includes the intermediate hashes of the trace in the report.
@@ -116,6 +118,7 @@ fn simulate(tape: Tape, run_options: RunOptions, pulse: Pulse, shared: SharedWor
     let rt = runtime(&tape, &run_options);
     let keep = shared.clone();
     let chain = run_options.chain;
+    let ending = Ending { until: run_options.until, at_first_finding: run_options.first_finding };
     let result = std::panic::catch_unwind(AssertUnwindSafe(|| {
         rt.block_on(async move {
             let started = Started::now();
@@ -123,8 +126,7 @@ fn simulate(tape: Tape, run_options: RunOptions, pulse: Pulse, shared: SharedWor
             let heartbeat = Heartbeat::new(&tape, pulse, started.moments.clone());
             *keep.lock().expect("no holder panics") = Some(started);
             let heartbeat = task::spawn("watchdog's beat", heartbeat.run());
-            let outcome =
-                task::supervised("world", world::execute(tape, run_options.until, history, faults)).await;
+            let outcome = task::supervised("world", world::execute(tape, ending, history, faults)).await;
             drop(heartbeat);
             let chain = if chain { trace::chain() } else { vec![] };
             let captured =

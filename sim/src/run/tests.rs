@@ -241,3 +241,21 @@ fn the_error_lines_of_a_world_are_collected() {
     assert!(logs::take_errors()[0].line.ends_with("it broke number=7"));
     assert!(logs::take_errors().is_empty());
 }
+
+#[test]
+fn a_run_can_end_at_its_first_finding() {
+    let mut tape = busy(3);
+    // No client has finished at the very moment when the faults end.
+    (tape.world.phases.chaos_ms, tape.world.phases.heal_ms_max) = (5_000, 0);
+    let healed_s = tape.world.phases.chaos().end as f64 / 1e3;
+    let [whole, early] = [false, true]
+        .map(|first_finding| run(tape.clone(), RunOptions { first_finding, ..RunOptions::default() }));
+    assert_eq!((early.verdict, early.signature()), (Verdict::Liveness, whole.signature()));
+    assert!(early.virtual_s < healed_s + 0.5 && whole.virtual_s > healed_s + 1.0, "{early:?}");
+}
+
+#[test]
+fn looking_for_the_first_finding_does_not_change_a_run_that_passes() {
+    let early = run(busy(3), RunOptions { first_finding: true, ..RunOptions::default() });
+    assert_eq!((early.verdict, early.hash), (Verdict::Pass, passes(busy(3)).hash));
+}

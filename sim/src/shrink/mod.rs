@@ -78,6 +78,17 @@ pub fn run(args: &ShrinkArgs) -> Result<Verdict, ShrinkError> {
         return Err(ShrinkError::NoFailure(format!("{} {why}", first.line())));
     };
     println!("{}: {}", symptom.checker, detail(&first, &symptom));
+    search.end_early(true);
+    let early = search.run(&tape);
+    if symptom.shows_in(&early) {
+        println!(
+            "each run ends at its first finding: this one at {:.0} s of {:.0} s",
+            early.virtual_s, first.virtual_s
+        );
+    } else {
+        println!("each run goes through all phases, since another finding comes before this one");
+        search.end_early(false);
+    }
     let small = search.shrink(tape.clone(), &symptom)?;
     // After Ctrl-C no tape is run.
     let last = if interrupt::asked() { first } else { search.run(&small) };

@@ -25,6 +25,8 @@ pub struct Search {
     /// The job that runs candidates, without their tapes.
     job: Job,
     jobs: usize,
+    /// Whether each run ends at its first finding.
+    ends_early: bool,
     limit: Option<Duration>,
     out: PathBuf,
     /// The directory for candidate tapes.
@@ -46,6 +48,7 @@ impl Search {
         Ok(Self {
             job,
             jobs,
+            ends_early: false,
             limit,
             out,
             dir,
@@ -54,6 +57,11 @@ impl Search {
             progress,
             simplified: vec![],
         })
+    }
+
+    /// Lets the following runs end at their first finding, or go through all phases.
+    pub fn end_early(&mut self, ends_early: bool) {
+        self.ends_early = ends_early;
     }
 
     /// Reduces `tape` as long as it shows `symptom`.
@@ -157,7 +165,8 @@ impl Search {
         if let Err(error) = tape.save(&path) {
             return Report::bare(tape.seed, Verdict::Harness, Finding::new("harness", error.to_string()));
         }
-        let report = self.of(tape, &path).run();
+        let job = self.of(tape, &path);
+        let report = if self.ends_early { job.arg("--first-finding").run() } else { job.run() };
         // The whole directory is removed with the search.
         let _ = fs::remove_file(&path);
         report

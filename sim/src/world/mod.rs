@@ -6,6 +6,7 @@ mod clients;
 #[cfg(test)]
 mod degraded;
 mod disks;
+mod ending;
 mod failover;
 mod gauges;
 pub mod metadata_logs;
@@ -22,6 +23,7 @@ use std::time::Duration;
 pub use broker::{BrokerHost, ConfigRejected, Exit};
 pub use clients::Clients;
 pub use disks::{stored_batches, topic_id};
+pub use ending::Ending;
 use norn_clients::broker_name;
 use norn_clients::check::{self, CheckContext, Event, FaultSpan, History, Stats};
 use norn_clients::workload::{Phase, Plan, Workload, WorldShape};
@@ -70,11 +72,11 @@ pub struct Outcome {
     pub waits: Vec<String>,
 }
 
-/// Runs the world of `tape` on the main node of the current simulation, at most until `until`. The clients' observations are added to
+/// Runs the world of `tape` on the main node of the current simulation, at most until its `ending`. The clients' observations are added to
 /// `history`, which begins now, and the faults to `fault_log`.
 pub async fn execute(
     tape: Tape,
-    until: Option<Duration>,
+    ending: Ending,
     history: History,
     fault_log: Arc<Mutex<FaultLog>>,
 ) -> Result<Outcome, ConfigRejected> {
@@ -89,15 +91,8 @@ pub async fn execute(
     for broker in brokers.iter() {
         managers.spawn(format!("manager of {}", sim::node::name(broker.key)), broker.clone().manage());
     }
-    let run = run_phases(&tape, brokers.clone(), history, fault_log, began);
-    let mut outcome = match until {
-        None => run.await,
-        Some(until) => {
-            let now = world().elapsed();
-            let cut = clock::now() + until.saturating_sub(now);
-            clock::timeout_at(cut, run).await.unwrap_or_default()
-        }
-    };
+    let run = run_phases(&tape, brokers.clone(), history, fault_log.clone(), began, ending);
+    let mut outcome = ending.run(run, &invariants, &fault_log).await;
     drop(managers);
     // A broken invariant is nearer to the cause than what clients have seen of it.
     outcome.findings.splice(..0, invariants.findings());
@@ -112,6 +107,7 @@ async fn run_phases(
     history: History,
     fault_log: Arc<Mutex<FaultLog>>,
     began: Duration,
+    ending: Ending,
 ) -> Outcome {
     let phases = &tape.world.phases;
     let ms = Duration::from_millis;
@@ -145,23 +141,48 @@ async fn run_phases(
         let detail = format!("clients did not end within {} s after the faults", phases.heal_ms_max / 1000);
         findings.push(Finding::new("liveness", detail));
     }
-    enter(Phase::ReadBack);
-    let bound = clock::now() + ms(phases.read_back_ms_max);
-    let mut read_back =
-        task::spawn("read-back", client_hosts::on_host("reader", 2, workload.clone().read_back()));
-    if clock::timeout_at(bound, &mut read_back).await.is_err() {
-        if waits.is_empty() {
-            waits = waits::lines().await;
-        }
-        let detail = format!("the read-back did not end within {} s", phases.read_back_ms_max / 1000);
-        findings.push(Finding::new("liveness", detail));
+    let goes_on = |findings: &[Finding]| {
+        !ending.at_first_finding
+            || findings.is_empty() && is_flawless(tape, &brokers, &history, &injector.fault_log(), began)
+    };
+    if goes_on(&findings) {
+        enter(Phase::ReadBack);
+        findings.extend(read_back(&workload, phases.read_back_ms_max, &mut waits).await);
     }
-    drop((drive, read_back));
-    let at_failover = inspect(tape, &brokers, workload, &injector.fault_log(), began, &mut findings).await;
-    let waits = if waits.is_empty() { at_failover } else { waits };
+    drop(drive);
+    if goes_on(&findings) {
+        let at_failover =
+            inspect(tape, &brokers, workload, &injector.fault_log(), began, &mut findings).await;
+        waits = if waits.is_empty() { at_failover } else { waits };
+    }
     enter(Phase::Done);
 
-    conclude(tape, &brokers, &history, began, injector.fault_log(), findings, waits).await
+    let so_far = Outcome { findings, waits, fault_log: injector.fault_log(), ..Outcome::default() };
+    conclude(tape, &brokers, &history, began, so_far, ending).await
+}
+
+/// Reads all records with a new client. If that does not end in time, `waits` gets the wait-for report, unless it has an earlier one.
+async fn read_back(workload: &Workload, ms_max: u64, waits: &mut Vec<String>) -> Option<Finding> {
+    let bound = clock::now() + Duration::from_millis(ms_max);
+    let mut reader =
+        task::spawn("read-back", client_hosts::on_host("reader", 2, workload.clone().read_back()));
+    clock::timeout_at(bound, &mut reader).await.err()?;
+    if waits.is_empty() {
+        *waits = waits::lines().await;
+    }
+    Some(Finding::new("liveness", format!("the read-back did not end within {} s", ms_max / 1000)))
+}
+
+/// Whether neither the faults nor the checkers have a finding so far.
+fn is_flawless(
+    tape: &Tape,
+    brokers: &[BrokerHost],
+    history: &History,
+    fault_log: &FaultLog,
+    began: Duration,
+) -> bool {
+    let context = context(tape, brokers, fault_log, began);
+    fault_log.findings.is_empty() && history.with(|events| check::violations(events, &context)).is_empty()
 }
 
 /// Runs the checkers, stops the brokers, and combines all findings.
@@ -170,9 +191,8 @@ async fn conclude(
     brokers: &[BrokerHost],
     history: &History,
     began: Duration,
-    fault_log: FaultLog,
-    mut findings: Vec<Finding>,
-    mut waits: Vec<String>,
+    Outcome { mut findings, mut waits, fault_log, .. }: Outcome,
+    ending: Ending,
 ) -> Outcome {
     let context = context(tape, brokers, &fault_log, began);
     let violations = history.with(|events| check::violations(events, &context));
@@ -183,7 +203,9 @@ async fn conclude(
     }
     // Lost or duplicate records are more informative than operations that did not end.
     findings = violations.into_iter().chain(findings).chain(fault_log.findings.clone()).collect();
-    findings.extend(stop_brokers(brokers, &fault_log).await);
+    if !ending.at_first_finding || findings.is_empty() {
+        findings.extend(stop_brokers(brokers, &fault_log).await);
+    }
     let exits = brokers.iter().flat_map(BrokerHost::exits);
     findings.extend(exits.filter(|exit| !exit.explained).map(|exit| unexplained(&exit)));
     Outcome { judged: true, findings, fault_log, context, stats: history.with(Stats::of), terms: None, waits }
