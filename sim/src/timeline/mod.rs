@@ -32,6 +32,9 @@ use crate::run::logs::{LogLine, LOSSES, PHASES};
 use crate::run::{run, waits, RunOptions};
 use crate::tape::TapeError;
 
+/// The chart library, which `build.rs` installs. The page contains it, and so opens without a network.
+const LIBRARY: &str = include_str!(concat!(env!("OUT_DIR"), "/node_modules/echarts/dist/echarts.min.js"));
+
 /// The parts of the page's script. Each uses the constants of those before it.
 const SCRIPT: [&str; 5] = [
     include_str!("page/view.js"),
@@ -52,6 +55,9 @@ pub struct ReportArgs {
     /// Stop at this virtual time, in seconds, without running the checkers.
     #[arg(long, value_name = "SECONDS")]
     until: Option<f64>,
+    /// Report a hang after this many seconds of real time without progress of virtual time. 0: never.
+    #[arg(long, value_name = "SECONDS", default_value_t = STALL_LIMIT_S)]
+    stall_limit: u64,
 }
 
 /// Why there is no page.
@@ -67,7 +73,7 @@ pub enum PageError {
 pub fn write(args: &ReportArgs) -> Result<Verdict, PageError> {
     let run_options = RunOptions {
         until: args.until.map(|seconds| Duration::from_secs_f64(seconds.max(0.0))),
-        stall_limit: stall_limit(STALL_LIMIT_S),
+        stall_limit: stall_limit(args.stall_limit),
         records: true,
         ..RunOptions::default()
     };
@@ -87,7 +93,7 @@ pub fn page(report: &Report, line: String) -> String {
     let parts = [
         ("{{title}}", format!("seed {}: {}", report.seed, report.verdict)),
         ("{{style}}", include_str!("page/style.css").to_owned()),
-        ("{{library}}", include_str!("page/echarts.min.js").to_owned()),
+        ("{{library}}", LIBRARY.to_owned()),
         ("{{script}}", SCRIPT.concat()),
         ("{{data}}", data),
     ];
