@@ -44,6 +44,9 @@ pub struct MutantsArgs {
     /// The number of seeds for each mutant, instead of the one in its header.
     #[arg(long)]
     budget: Option<u64>,
+    /// Search from this seed on, and ignore the seed in a mutant's header. Several, with commas, make as many searches.
+    #[arg(long, value_name = "SEED", value_delimiter = ',')]
+    first_seed: Vec<u64>,
     /// Go on until so many seeds have detected each mutant, to estimate its odds. The seed in its header does not count.
     #[arg(long, value_name = "K", default_value_t = 0)]
     detections: usize,
@@ -59,6 +62,10 @@ pub struct MutantsArgs {
     /// Test the mutants marked as quick, and the tenth that the commit selects; only compile the others.
     #[arg(long)]
     quick: bool,
+    /// Build the named mutants only, as target/mutants/lean/bin/norn-sim. This compiles only the crates that they change, with less
+    /// optimisation.
+    #[arg(long, requires = "only", conflicts_with = "build")]
+    lean: bool,
     /// Cargo's profile to build with.
     #[arg(long, default_value = "release")]
     profile: String,
@@ -120,9 +127,14 @@ pub fn run(args: &MutantsArgs) -> Result<Verdict, MutantsError> {
     wanted.retain(|mutant| args.only.is_empty() || args.only.contains(&mutant.id));
     let builds = match &args.build {
         Some(exe) => Builds { together: exe.clone(), alone: BTreeMap::new() },
+        None if args.lean => {
+            let tree = Tree::lean(&wanted)?;
+            let (together, alone) = tree.combine(wanted.iter().copied())?;
+            build_all(&tree, &together, alone.into_iter(), &args.profile)?
+        }
         None => {
             let tree = Tree::here()?;
-            all.iter().chain(&unfound()?).try_for_each(|mutant| tree.check(mutant))?;
+            tree.check(all.iter().chain(&unfound()?))?;
             let (together, mut alone) = tree.combine(&all)?;
             println!("{} mutants apply, {} share a build", all.len(), together.len());
             alone.retain(|mutant| args.check || args.quick || wanted.contains(mutant));
@@ -200,12 +212,20 @@ fn prepare<'a>(
         None => vec![],
     };
     earlier.retain(|trial| trial.build == build);
-    let search = |mutant: &&'a Mutant| {
-        let runs = runs(controls.as_deref().unwrap_or_default());
+    let search = |mutant: &'a Mutant, first_seed: u64| {
+        let runs = runs(controls.as_deref().unwrap_or_default(), first_seed);
         let trials = earlier.iter().filter(|trial| trial.mutant == mutant.id).cloned().collect();
         Search::new(mutant, runs, args.budget.unwrap_or(mutant.budget), args.detections, trials)
     };
-    let searches = mutants.iter().map(search).collect();
+    let mut searches = vec![];
+    for &mutant in mutants {
+        match args.first_seed.is_empty() {
+            true => searches.push(search(mutant, 0)),
+            false => {
+                searches.extend(args.first_seed.iter().map(|first| search(mutant, *first).counted_only()))
+            }
+        }
+    }
     let detected = earlier.iter().filter(|trial| trial.detection().is_some());
     let job = Job::new(exe, 0, Duration::from_secs(args.wall_limit), Duration::from_secs(args.stall_limit));
     let hunter = Hunter {
@@ -218,10 +238,11 @@ fn prepare<'a>(
     Ok((hunter, searches))
 }
 
-/// The runs of the controls, and then the seeds after theirs.
-fn runs(controls: &[Report]) -> impl Iterator<Item = RunId> + '_ {
+/// The runs of the controls, and then the seeds after theirs; none before `first_seed`.
+fn runs(controls: &[Report], first_seed: u64) -> impl Iterator<Item = RunId> + '_ {
     let last = controls.iter().map(|report| report.seed).max().unwrap_or_default();
-    controls.iter().map(Report::id).chain((last + 1..).map(RunId::from))
+    let controls = controls.iter().filter(move |report| report.seed >= first_seed);
+    controls.map(Report::id).chain((first_seed.max(last + 1)..=u64::MAX).map(RunId::from))
 }
 
 /// Advances all searches together, on all cores.
@@ -368,9 +389,11 @@ mod tests {
     #[test]
     fn a_search_goes_on_after_the_controls() {
         let controls = [7, 2].map(|seed| Report::bare(seed, Verdict::Pass, Finding::new("", "")));
-        let seeds = |controls| Vec::from_iter(runs(controls).take(4).map(|run| run.seed));
-        assert_eq!(seeds(&controls), [7, 2, 8, 9]);
-        assert_eq!(seeds(&[]), [1, 2, 3, 4]);
+        let seeds = |controls, first| Vec::from_iter(runs(controls, first).take(4).map(|run| run.seed));
+        assert_eq!(seeds(&controls, 0), [7, 2, 8, 9]);
+        assert_eq!(seeds(&[], 0), [1, 2, 3, 4]);
+        assert_eq!(seeds(&controls, 5), [7, 8, 9, 10]);
+        assert_eq!(seeds(&controls, 1_001), [1_001, 1_002, 1_003, 1_004]);
     }
 
     #[test]

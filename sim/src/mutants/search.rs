@@ -47,6 +47,8 @@ pub struct Search<'a> {
     pub trials: Vec<Trial>,
     /// The runs to count, in their order.
     runs: Vec<RunId>,
+    /// The run that is tried before them: the seed in the mutant's header.
+    header: Option<RunId>,
     /// The number of counted detections to aim for.
     detections: usize,
     /// The runs that have ended or are under way, each with whether it counts.
@@ -64,15 +66,25 @@ impl<'a> Search<'a> {
         detections: usize,
         trials: Vec<Trial>,
     ) -> Self {
-        let runs = runs.filter(|run| mutant.suits(run.seed));
+        let runs = Vec::from_iter(runs.filter(|run| mutant.suits(run.seed)).take(budget as usize));
+        let header = mutant.seed.map(RunId::from).filter(|run| runs.contains(run) && !mutant.everywhere);
         let begun = trials.iter().map(|trial| (trial.run.clone(), trial.is_counted)).collect();
-        Self { mutant, trials, runs: runs.take(budget as usize).collect(), detections, begun, spent_s: 0.0 }
+        Self { mutant, trials, runs, header, detections, begun, spent_s: 0.0 }
+    }
+
+    /// The same search with no knowledge beyond its counted runs: neither of the seed in the header, nor of other searches' trials.
+    pub fn counted_only(mut self) -> Self {
+        self.trials.retain(|trial| trial.is_counted && self.runs.contains(&trial.run));
+        Self {
+            header: None,
+            begun: self.trials.iter().map(|trial| (trial.run.clone(), true)).collect(),
+            ..self
+        }
     }
 
     /// The next run, and whether it counts.
     pub fn next(&self) -> Option<(RunId, bool)> {
-        let header = self.mutant.seed.map(RunId::from).filter(|run| self.runs.contains(run));
-        if let Some(run) = header.filter(|_| !self.mutant.everywhere) {
+        if let Some(run) = self.header.clone() {
             if !self.trials.iter().any(|trial| trial.run == run)
                 && !self.begun.contains(&(run.clone(), false))
             {
@@ -177,6 +189,14 @@ pub(super) mod tests {
         assert_eq!(search("seed: 4", 0, &[2, 4], vec![]), (vec![4], Status::Found));
         assert_eq!(search("seed: 4", 0, &[2], vec![]), (vec![4, 1, 2], Status::Found));
         assert_eq!(search("seed: 6", 0, &[6], vec![]), (vec![1, 2, 3, 4, 5], Status::Survived));
+    }
+
+    #[test]
+    fn a_search_from_a_first_seed_ignores_the_header_and_the_trials_of_other_seeds() {
+        let mutant = mutant("seed: 13");
+        let earlier = vec![trial(2, true), trial(11, false)];
+        let search = Search::new(&mutant, (11..).map(RunId::from), 5, 0, earlier).counted_only();
+        assert_eq!((search.status(), search.next()), (Status::Undecided, Some((12.into(), true))));
     }
 
     #[test]

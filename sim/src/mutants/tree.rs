@@ -1,7 +1,8 @@
 //! The copy of the source tree with the mutants, and its build.
 //!
 //! Production code contains no mutants. The copy gets a small crate with the macro `mutant!("id")` for all other
-//! crates, and then the patches. Only changed files are written, so that cargo rebuilds as little as possible.
+//! crates, and then the patches. Only changed files are written, and new ones keep their times, so that cargo rebuilds as
+//! little as possible.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -37,6 +38,18 @@ const MACRO_MANIFEST: &str =
 /// The crates that patches may change.
 const CRATES: [&str; 6] = ["env", "protocol", "core", "log", "quorum", "broker"];
 
+/// The files and directories that a build needs.
+const SOURCES: [&str; 6] = ["Cargo.toml", "Cargo.lock", "clippy.toml", "crates", "sim", "tests"];
+
+/// Directories of generated files within the sources.
+const GENERATED: [&str; 3] = ["java/target", "node_modules", "__pycache__"];
+
+/// A lean build runs only a few seeds, which does not pay for optimising the largest crates.
+const LEAN_PROFILE: [&str; 2] = [
+    "--config=profile.release.package.norn-broker.opt-level=0",
+    "--config=profile.release.package.norn-sim.opt-level=0",
+];
+
 /// Why the mutants cannot be built.
 #[derive(Debug, thiserror::Error)]
 pub enum TreeError {
@@ -44,7 +57,7 @@ pub enum TreeError {
     File { path: String, source: io::Error },
     #[error("cannot run {program}: {source}")]
     Program { program: &'static str, source: io::Error },
-    #[error("this is not a git work tree")]
+    #[error("there is no sim/mutants here or above: run this within Norn's source tree")]
     NoTree,
     #[error("{patch} does not apply:\n{output}")]
     Apply { patch: String, output: String },
@@ -56,27 +69,39 @@ pub enum TreeError {
 pub struct Tree {
     root: PathBuf,
     dir: PathBuf,
+    /// Further arguments of cargo.
+    options: &'static [&'static str],
 }
 
 impl Tree {
     /// Copies the current source tree to `target/mutants`.
     pub fn here() -> Result<Self, TreeError> {
         let root = root()?;
-        let tree = Self { dir: root.join("target/mutants"), root };
-        tree.copy()?;
+        let tree = Self { dir: root.join("target/mutants"), root, options: &[] };
+        tree.copy(&CRATES)?;
         Ok(tree)
     }
 
-    /// Checks that the patch applies to the current tree.
-    pub fn check(&self, mutant: &Mutant) -> Result<(), TreeError> {
+    /// A copy for these mutants only. The crates below the changed ones stay as they are, and need no compilation.
+    pub fn lean(mutants: &[&Mutant]) -> Result<Self, TreeError> {
+        let root = root()?;
+        let diffs = mutants.iter().map(|mutant| edit(&mutant.path)).collect::<Result<String, _>>()?;
+        let is_changed = |krate: &&str| diffs.contains(&format!("\n+++ b/crates/{krate}/"));
+        let tree = Self { dir: root.join("target/mutants/lean"), root, options: &LEAN_PROFILE };
+        tree.copy(&Vec::from_iter(CRATES.into_iter().filter(is_changed)))?;
+        Ok(tree)
+    }
+
+    /// Checks that each patch applies to the current tree.
+    pub fn check<'a>(&self, mut mutants: impl Iterator<Item = &'a Mutant>) -> Result<(), TreeError> {
         let stage = self.stage()?;
-        apply(&stage, mutant, &["--check"])
+        mutants.try_for_each(|mutant| apply(&stage, mutant, &["--check"]))
     }
 
     /// Selects mutants that can share one tree. The others conflict with an earlier one.
     pub fn combine<'a>(
         &self,
-        mutants: &'a [Mutant],
+        mutants: impl IntoIterator<Item = &'a Mutant>,
     ) -> Result<(Vec<&'a Mutant>, Vec<&'a Mutant>), TreeError> {
         let stage = self.stage()?;
         let (mut together, mut alone) = (vec![], vec![]);
@@ -100,21 +125,16 @@ impl Tree {
         let target = self.dir.join("build");
         let built = target.join(if profile == "dev" { "debug" } else { profile });
         copy_dependencies(&built)?;
-        let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+        let mut cargo = Command::new("bash");
         cargo.current_dir(&tree).args([
+            "sim/cargo.sh",
             "build",
             "--offline",
             "--quiet",
-            "-p",
-            "norn-sim",
             "--profile",
             profile,
         ]);
-        // As in the Makefile: the copied dependencies would be compiled again otherwise.
-        cargo.env("RUSTFLAGS", "--cfg madsim").env("CARGO_PROFILE_DEV_OPT_LEVEL", "1");
-        cargo.env("CARGO_PROFILE_RELEASE_LTO", "false").env("CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "16");
-        cargo.env("CARGO_TARGET_DIR", &target).env("CARGO_INCREMENTAL", "0");
-        let out = output("cargo", &mut cargo)?;
+        let out = output("bash", cargo.arg("--target-dir").arg(&target).args(self.options))?;
         if !out.status.success() {
             let what = mutants.iter().map(|mutant| mutant.id.as_str()).collect::<Vec<_>>().join(", ");
             return Err(TreeError::Build { what, output: String::from_utf8_lossy(&out.stderr).into_owned() });
@@ -138,28 +158,23 @@ impl Tree {
         Ok(stage)
     }
 
-    /// Copies the files that git knows, and adds the macro.
-    fn copy(&self) -> Result<(), TreeError> {
+    /// Copies the sources, and adds the macro to these crates.
+    fn copy(&self, crates: &[&str]) -> Result<(), TreeError> {
         let clean = self.clean();
         if clean.exists() {
             fs::remove_dir_all(&clean).map_err(|source| file_error(&clean, source))?;
         }
-        let mut list = Command::new("git");
-        list.current_dir(&self.root).args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"]);
-        let listed = output("git", &mut list)?;
-        for name in String::from_utf8_lossy(&listed.stdout).split('\0').filter(|name| !name.is_empty()) {
-            let from = self.root.join(name);
-            // A file may be deleted but still in the index. A directory is another repository.
-            if from.is_file() {
-                let to = clean.join(name);
-                make_parent(&to)?;
-                fs::copy(&from, &to).map_err(|source| file_error(&from, source))?;
+        for source in SOURCES {
+            let path = self.root.join(source);
+            let names = if path.is_dir() { files_below(&self.root, &path)? } else { vec![source.into()] };
+            for name in names {
+                copy_with_time(&self.root.join(&name), &clean.join(&name))?;
             }
         }
         let macro_dir = clean.join("crates/mutant");
         write(&macro_dir.join("Cargo.toml"), MACRO_MANIFEST)?;
         write(&macro_dir.join("src/lib.rs"), MACRO_CRATE)?;
-        for krate in CRATES {
+        for krate in crates {
             let krate = clean.join("crates").join(krate);
             let manifest = edit(&krate.join("Cargo.toml"))?;
             let with = "[dependencies]\nnorn-mutant = { path = \"../mutant\" }\n";
@@ -177,15 +192,13 @@ pub fn patches() -> Result<PathBuf, TreeError> {
     Ok(root()?.join("sim/mutants"))
 }
 
+/// The source tree around the working directory. An archive of it has no repository to ask.
 fn root() -> Result<PathBuf, TreeError> {
-    let out = output("git", Command::new("git").args(["rev-parse", "--show-toplevel"]))?;
-    if !out.status.success() {
-        return Err(TreeError::NoTree);
-    }
-    Ok(PathBuf::from(String::from_utf8_lossy(&out.stdout).trim()))
+    let here = std::env::current_dir().map_err(|source| file_error(Path::new("."), source))?;
+    here.ancestors().find(|dir| dir.join("sim/mutants").is_dir()).map(Path::to_owned).ok_or(TreeError::NoTree)
 }
 
-/// Copies the compiled dependencies of this binary's build to a new build directory, so that only the workspace is
+/// Copies the compiled libraries of this binary's build to a new build directory, so that only changed crates and those above them are
 /// compiled. Does nothing if the binary was moved from its build directory.
 fn copy_dependencies(to: &Path) -> Result<(), TreeError> {
     let Ok(exe) = std::env::current_exe() else { return Ok(()) };
@@ -193,25 +206,33 @@ fn copy_dependencies(to: &Path) -> Result<(), TreeError> {
     let Some(from) = beside.map(|(target, profile)| target.join(profile)).filter(|_| !to.exists()) else {
         return Ok(());
     };
-    for part in [".fingerprint", "build", "deps"].iter().filter(|part| from.join(part).is_dir()) {
+    for part in [".fingerprint", "build", "deps"].into_iter().filter(|part| from.join(part).is_dir()) {
         for name in files_below(&from, &from.join(part))? {
-            let ours = name.iter().nth(1).is_some_and(|entry| {
-                let entry = entry.to_string_lossy();
-                entry.starts_with("norn") || entry.starts_with("libnorn")
-            });
-            if !ours {
-                let (source, target) = (from.join(&name), to.join(&name));
-                make_parent(&target)?;
-                // Hard links suffice, since cargo never changes these files: their names contain a hash of their
-                // inputs.
-                let linked = fs::hard_link(&source, &target);
-                linked
-                    .or_else(|_| fs::copy(&source, &target).map(drop))
-                    .map_err(|error| file_error(&source, error))?;
+            let entry = name.iter().nth(1).unwrap_or_default().to_string_lossy();
+            let (source, target) = (from.join(&name), to.join(&name));
+            // The simulator's build script describes its own tree, and no executable is needed.
+            if entry.starts_with("norn-sim-") || (part == "deps" && entry.starts_with("norn")) {
+                continue;
+            }
+            make_parent(&target)?;
+            // A link suffices for the output of a registry's crate, which never changes: its name contains a hash of its inputs.
+            let is_final = part != ".fingerprint" && !entry.starts_with("libnorn");
+            if !is_final || fs::hard_link(&source, &target).is_err() {
+                copy_with_time(&source, &target)?;
             }
         }
     }
     Ok(())
+}
+
+/// Copies a file with its modification time, by which cargo decides what to compile.
+fn copy_with_time(from: &Path, to: &Path) -> Result<(), TreeError> {
+    make_parent(to)?;
+    let copy = || {
+        fs::copy(from, to)?;
+        fs::File::open(to)?.set_modified(fs::metadata(from)?.modified()?)
+    };
+    copy().map_err(|source| file_error(from, source))
 }
 
 fn apply(stage: &Path, mutant: &Mutant, more: &[&str]) -> Result<(), TreeError> {
@@ -236,8 +257,9 @@ fn mirror(from: &Path, to: &Path) -> Result<(), TreeError> {
         let source = from.join(name);
         let new = fs::read(&source).map_err(|error| file_error(&source, error))?;
         let target = to.join(name);
-        if fs::read(&target).ok().as_deref() != Some(&new) {
-            make_parent(&target)?;
+        if !target.exists() {
+            copy_with_time(&source, &target)?;
+        } else if fs::read(&target).ok().as_deref() != Some(&new) {
             fs::write(&target, &new).map_err(|error| file_error(&target, error))?;
         }
     }
@@ -251,13 +273,15 @@ fn mirror(from: &Path, to: &Path) -> Result<(), TreeError> {
     Ok(())
 }
 
-/// All files below `dir`, as paths relative to `root`.
+/// All files below `dir` outside of [`GENERATED`] directories, as paths relative to `root`.
 fn files_below(root: &Path, dir: &Path) -> Result<Vec<PathBuf>, TreeError> {
     let mut files = vec![];
     for entry in fs::read_dir(dir).map_err(|source| file_error(dir, source))? {
         let path = entry.map_err(|source| file_error(dir, source))?.path();
         if path.is_dir() {
-            files.extend(files_below(root, &path)?);
+            if !GENERATED.iter().any(|name| path.ends_with(name)) {
+                files.extend(files_below(root, &path)?);
+            }
         } else if let Ok(name) = path.strip_prefix(root) {
             files.push(name.to_owned());
         }
