@@ -7,6 +7,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 use norn_broker::config;
+use norn_core::metadata::TOPIC_CONFIGS;
 
 use crate::client::{Client, ClientError};
 use crate::columns::Columns;
@@ -91,6 +92,9 @@ enum Command {
     Settings {
         /// Only list settings whose names contain this text
         filter: Option<String>,
+        /// List the settings of a topic instead
+        #[arg(long)]
+        topic: bool,
     },
     /// Print version and commit
     Version,
@@ -248,8 +252,8 @@ pub fn main() -> ExitCode {
         Command::Cluster(command) => run(run_cluster(command)),
         Command::Metadata(command) => run(run_metadata(command)),
         Command::Debug(DebugCommand::Waits { address, idle }) => run(debug::waits(&address, idle)),
-        Command::Settings { filter } => {
-            print(&settings(filter.as_deref().unwrap_or_default()));
+        Command::Settings { filter, topic } => {
+            print(&settings(filter.as_deref().unwrap_or_default(), topic));
             ExitCode::SUCCESS
         }
         Command::Version => {
@@ -267,9 +271,10 @@ fn version() -> String {
     format!("norn {}{}\n", env!("CARGO_PKG_VERSION"), commit.unwrap_or_default())
 }
 
-fn settings(filter: &str) -> String {
+fn settings(filter: &str, of_topic: bool) -> String {
     let mut listed: Vec<_> =
-        config::settings().filter(|setting| !setting.hidden && setting.name.contains(filter)).collect();
+        if of_topic { TOPIC_CONFIGS.defs.iter().collect() } else { config::settings().collect() };
+    listed.retain(|setting| !setting.hidden && setting.name.contains(filter));
     listed.sort_unstable_by_key(|setting| setting.name);
     let mut columns = Columns::new(&["SETTING", "DEFAULT", "MEANING"]);
     for setting in listed {
