@@ -5,119 +5,157 @@
 
 SHELL := /bin/bash
 CARGO ?= cargo
-SIM   := RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR=target/sim CARGO_PROFILE_DEV_OPT_LEVEL=1 \
-         CARGO_PROFILE_RELEASE_LTO=false CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 $(CARGO)
-NORN  := target/release/norn
+export CARGO
+# For `norn version`.
+export NORN_COMMIT := $(shell git rev-parse --short=12 HEAD 2>/dev/null)
+SIM   := RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR=target/sim $(CARGO)
+# Commands that select these packages and a test get the same features, and so share their libraries.
+BROKER := --locked --workspace --exclude norn-sim
+QUICK := target/debug/norn
 NSIM  := target/sim/release/norn-sim
 JOBS  ?= $(shell nproc)
 SEEDS ?= 1..2001
 COVERED ?= 1..201
 MINUTES ?= 5
 VENV  := .venv
+PYTEST := $(VENV)/bin/python -m pytest -q -p no:cacheprovider
+# The deadlock of `acks=all`, and that of a write that is forwarded to the controller.
+DEADLOCKS := propose-in-handler forward-write-blocks
 
-.PHONY: help
+##@ Start
+.PHONY: help run demo
 help: ## list the targets
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
+	@sed -nE 's/^##@ /\n/p; s/^([a-z-]+):.*## /  \1\t/p' $(MAKEFILE_LIST) | expand -t 18
 
-.PHONY: run build build-sim build-drive
-run: build ## build and start a broker on 127.0.0.1:9092 with data in ./norn-data
-	exec $(NORN) serve
+run: build-quick ## build without optimisation and start a broker on 127.0.0.1:9092, with data in ./norn-data
+	@echo 'This build is not optimised. For measurements and production: make build, then target/release/norn serve' >&2
+	exec $(QUICK) serve
 
-build: ## build target/release/norn
-	NORN_COMMIT=$$(git rev-parse --short=12 HEAD 2>/dev/null) $(CARGO) build --release --locked -p norn
+demo: build-sim ## put two deadlocks back; see the simulator find, replay, shrink and draw each
+	@sim/demo.sh $(DEADLOCKS)
 
-build-sim: ## build target/sim/release/norn-sim
-	$(SIM) build --release --locked -p norn-sim
+##@ Build
+.PHONY: build build-quick build-sim build-drive
+build: ## build the fully optimised broker: target/release/norn
+	$(CARGO) build --release --locked -p norn
 
-# With a test among the targets, the dependencies have the features of `make unit`, and are not compiled again.
-build-drive: ## build target/debug/norn-drive: the simulator's clients over real sockets
-	$(CARGO) build --locked --workspace --exclude norn-sim --bin norn-drive --test watchdog
+build-quick: ## build the broker without optimisation: target/debug/norn
+	$(CARGO) build $(BROKER) --bin norn --test watchdog
 
-.PHONY: test check fmt clippy unit unit-sim tools blackbox page-test sweep-short corpus
-test: ## all that CI does: format, lints, unit, property and black-box tests, a short sweep
+build-sim: ## build the simulator: target/sim/release/norn-sim
+	sim/cargo.sh build --release --locked
+
+build-drive: ## build the simulator's clients for real brokers: target/debug/norn-drive
+	$(CARGO) build $(BROKER) --bin norn-drive --test watchdog
+
+##@ Test
+.PHONY: test test-all check fmt clippy lint-python unit unit-sim tools blackbox page-test sweep-short corpus deadlocks
+test: ## run the checks that every change must pass: lints, unit and black-box tests, fixed seeds
 	@tests/all.sh
 
-check: ## seconds: does everything compile, in both builds
+test-all: ## run `make test`, then fresh seeds, all known bugs, coverage and long runs with real brokers (hours)
+	$(MAKE) test
+	$(MAKE) demo
+	$(MAKE) sweep-short
+	NORN_TEST_FULL=1 $(MAKE) blackbox
+	$(MAKE) chaos-real
+	$(MAKE) model-mutants
+	$(MAKE) sim-coverage
+	$(MAKE) mutants
+
+check: ## type-check the broker and the simulator
 	$(CARGO) check --locked --workspace --all-targets
 	$(SIM) check --locked --workspace --all-targets
 
-fmt: ## format the tree
+fmt: ## format the Rust code
 	$(CARGO) fmt --all
 
-clippy: ## lints of both builds, warnings denied
+clippy: ## run clippy on the broker and the simulator
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 	$(SIM) clippy --locked --workspace --all-targets -- -D warnings
 
-unit: ## unit and property tests of the broker's build
-	$(CARGO) test --locked --workspace --exclude norn-sim
+lint-python: tools ## run ruff and mypy
+	tests/lint-python.sh
 
-unit-sim: ## unit tests of the simulation's build: the crates that touch the world, and the simulator
-	$(SIM) test --locked -p norn-env -p norn-log -p norn-quorum -p norn-broker -p norn-sim $(ARGS)
+unit: ## run the unit and property tests
+	$(CARGO) test $(BROKER) $(ARGS)
 
-tools: ## install what the tests drive: Python and Java clients, kcat, a browser
+unit-sim: ## run the unit tests in the simulator's build
+	sim/cargo.sh test --release --locked $(ARGS)
+
+tools: ## install the test tools: Kafka clients, Python linters, a browser
 	@tests/tools.sh
 
-blackbox: build build-sim build-drive tools ## real clients against real processes
-	$(VENV)/bin/python -m pytest -q -p no:cacheprovider -n 3 --dist worksteal --ignore tests/page tests
+blackbox: build build-sim build-drive tools ## test the optimised broker with real clients
+	$(PYTEST) -n 3 --dist worksteal --ignore tests/page tests
 
-page-test: build-sim tools ## the page of a simulated run in a real browser
-	$(VENV)/bin/python -m pytest -q -p no:cacheprovider tests/page
+page-test: build-sim tools ## test the simulator's report page in a browser
+	$(PYTEST) tests/page
 
-sweep-short: build-sim ## 100 fixed seeds and 100 derived from the commit
+sweep-short: build-sim ## run 100 fixed seeds and 100 that depend on the commit
 	@tests/sweep-short.sh
 
-corpus: build-sim ## run the tapes that are kept in sim/corpus: does of each come what its file says
+corpus: build-sim ## replay the regression tapes in sim/corpus
 	$(NSIM) corpus run --jobs $(JOBS)
 
-.PHONY: tidy ratchet
-tidy: ## what the tree promises about itself: dependencies, bans, lengths, documents
-	$(CARGO) test --locked -p norn-tidy
+deadlocks: build-sim ## put the two deadlocks of `make demo` back, and check that a seed finds each
+	$(NSIM) mutants --lean --stall-limit 3 --jobs $(JOBS) $(DEADLOCKS) $(ARGS)
 
-ratchet: ## lower the lengths that tests/tidy allows to what the tree needs
-	NORN_RATCHET=write $(CARGO) test --locked -p norn-tidy --test tree files_and_functions
+.PHONY: tidy ratchet reference
+tidy: ## check crate dependencies, banned calls and file lengths
+	$(CARGO) test $(BROKER) --test tree
 
+ratchet: ## lower the exceptions to the length limits after shortening code
+	NORN_RATCHET=write $(CARGO) test $(BROKER) --test tree files_and_functions
+
+reference: build-quick tools ## regenerate the pages of settings, APIs and metrics in docs/reference
+	NORN_TEST_BINARY=$(CURDIR)/$(QUICK) PYTHONPATH=cluster $(VENV)/bin/python tests/blackbox/reference.py
+
+##@ Real clusters on this machine
 .PHONY: cluster chaos chaos-real outages degraded
-cluster: build ## start three brokers on this machine as one cluster, until Ctrl-C
+cluster: build ## start three brokers as one cluster, until Ctrl-C
 	exec python3 cluster/cluster.py run
 
-chaos: build tools ## see a cluster lose its leader and lose nothing else, with the time of each step
+chaos: build tools ## kill the leader of a cluster, check that no record is lost, and time each step
 	$(VENV)/bin/python cluster/cluster.py story
 
-chaos-real: build build-sim build-drive tools ## the simulator's clients and checkers against real brokers with faults, for MINUTES=5
+chaos-real: build build-sim build-drive tools ## inject faults into real brokers and check what clients saw, for MINUTES=5
 	python3 cluster/chaos.py --minutes $(MINUTES)
 
-outages: build tools ## how long clients wait when nodes of a cluster start, restart, end and freeze (see BENCHMARKS.md)
+outages: build tools ## measure how long clients wait when nodes start, restart, die and freeze
 	$(VENV)/bin/python cluster/outages.py
 
-degraded: build tools ## what a dead, slow or blackholed peer and a slow or hanging disk cost the rest of a cluster (see BENCHMARKS.md)
+degraded: build tools ## measure the cost of a dead or slow peer and of a slow disk
 	$(VENV)/bin/python cluster/degraded.py
 
+##@ Simulation, fuzzing and benchmarks
 .PHONY: sweep sim-coverage mutants board mutants-quick model-mutants bench fuzz
-sweep: build-sim ## sweep SEEDS=A..B (default 1..2001) on all cores, or as many of them as fit into MINUTES=n
+sweep: build-sim ## run the seeds SEEDS=1..2001, or as many as fit into MINUTES=n
 	$(NSIM) sweep --seeds $(SEEDS) --jobs $(JOBS) $(if $(filter command line,$(origin MINUTES)),--minutes $(MINUTES))
 
-sim-coverage: ## the lines and functions of the broker that COVERED=1..201 reach, against sim/coverage
-	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/sim/coverage/instrument.sh $(SIM) build --release --locked -p norn-sim --target-dir target/coverage
+sim-coverage: ## measure which lines the seeds COVERED=1..201 reach, and compare with sim/coverage
+	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/sim/coverage/instrument.sh $(SIM) build --config sim/profiles.toml --release --locked -p norn-sim \
+	  --target-dir target/coverage
 	python3 sim/coverage/report.py --seeds $(COVERED) $(RATCHET)
 
-mutants: build-sim ## put each known bug back and find a seed that detects it
+mutants: build-sim ## put each known bug back, and find a seed that detects it
 	$(NSIM) mutants --jobs $(JOBS)
 
 BOARD := target/mutants
 # The searches get what the builds and the controls have left of 55 minutes, or MINUTES.
 BEGAN := $(shell date +%s)
 LEFT  = $$(( left = 55 - ($$(date +%s) - $(BEGAN)) / 60, left > 20 ? left : 20 ))
-board: build-sim ## the odds of finding each known bug as a table, in target/mutants/board.md; an hour
+board: build-sim ## estimate the odds of finding each known bug: target/mutants/board.md (an hour)
 	$(NSIM) mutants --check
 	$(BOARD)/bin/norn-sim sweep --seeds 1..301 --twice-one-in 0 --jobs $(JOBS) --json $(BOARD)/controls.json
 	$(NSIM) mutants --build $(BOARD)/bin/norn-sim --json $(BOARD)/trials.json --jobs $(JOBS) --controls $(BOARD)/controls.json \
 	  --stall-limit 2 --wall-limit 30 --detections 5 --minutes $(if $(filter command line,$(origin MINUTES)),$(MINUTES),$(LEFT)); \
 	  code=$$?; $(NSIM) mutants --table $(BOARD)/trials.json > $(BOARD)/board.md && tail -n 1 $(BOARD)/board.md && exit $$code
 
-mutants-quick: build-sim ## see that all known bugs can be put back, and hunt a tenth of them
+mutants-quick: build-sim ## compile all known bugs, and search for a tenth of them
 	$(NSIM) mutants --quick --stall-limit 5 --jobs $(JOBS) $(ARGS)
 
-model-mutants: ## put each known bug of the pure cores back and count the in-memory histories until it is found
+model-mutants: ## put known bugs into the state machines, and check that their model tests fail
 	tests/model-mutants.sh core
 	tests/model-mutants.sh quorum
 
@@ -125,5 +163,5 @@ FUZZ  ?= frame_decoder
 fuzz: ## fuzz FUZZ=frame_decoder|record_batch|log_recovery|config_file (needs cargo-fuzz and nightly)
 	$(CARGO) +nightly fuzz run --fuzz-dir fuzz $(FUZZ)
 
-bench: build tools ## throughput and latency of this broker (see BENCHMARKS.md)
+bench: build tools ## measure throughput and latency
 	$(VENV)/bin/python bench/bench.py

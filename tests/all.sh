@@ -1,62 +1,94 @@
 #!/usr/bin/env bash
-# Everything that CI checks. Prints how long each part took; the first failure ends the run.
+# The checks that every change must pass, cheapest first. Prints how long each part took; the first failure ends the run.
+#
+# usage: tests/all.sh            all parts
+#        tests/all.sh PART...    only these, with the builds of an earlier run
+#        tests/all.sh PART..     this part and all later ones
+#
+# There are two builds, and each compiles a library once: the broker without optimisation, and the optimised simulator.
 set -uo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/.." || exit 1
 
-names=(); times=()
-part() { # NAME COMMAND...
-  local name=$1 started=$SECONDS; shift
-  printf '\n== %s\n' "$name"
-  if ! "$@"; then
-    printf '\nFAILED: %s (after %d s)\n' "$name" $((SECONDS - started)); summary; exit 1
-  fi
-  names+=("$name"); times+=($((SECONDS - started)))
-}
-summary() {
-  printf '\n'
-  for i in "${!names[@]}"; do printf '%5d s  %s\n' "${times[$i]}" "${names[$i]}"; done
-  printf '%5d s  in all\n' "$SECONDS"
-}
+PARTS=(prerequisites format patches tools python tidy build unit blackbox build-sim unit-sim blackbox-sim corpus sweep deadlocks)
+SIM=target/sim/release/norn-sim
+JOBS=${JOBS:-$(nproc)}
+make() { command make --no-print-directory "$@"; }
 
-# Tests are compiled by clippy in place of rustc, so that lints need no builds of their own (`make clippy` is for developers).
+# Clippy compiles in place of rustc, so that lints need no build of their own.
 with_lints() {
   RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings "$@"
 }
-# Cargo's own way to pass the lints on: another version of clippy may read something else.
+# CLIPPY_ARGS is how `cargo clippy` passes lints on: another version of clippy may read something else.
 lints_are_denied() {
-  mkdir -p target && echo 'fn main() { assert!(vec![1].len() != 0) }' > target/lint.rs
+  echo 'fn main() { assert!(vec![1].len() != 0) }' > target/lint.rs
   if with_lints clippy-driver --emit=metadata -o target/lint.rmeta target/lint.rs 2> target/lint.log; then
     echo 'clippy accepts what it should deny: see with_lints in tests/all.sh'; return 1
   fi
   grep -q 'clippy::len-zero' target/lint.log
 }
 
-# Compiles for later parts on the cores that earlier ones leave idle, as linking and the black-box tests do. Only compilers run here,
-# since they have no time limits. The part that needs a build repeats it, and reports its errors.
-compile_ahead() {
-  renice -n 19 -p $BASHPID
-  make build-sim && with_lints make unit-sim ARGS=--no-run && make mutants-quick ARGS=--check
-}
-wait_for_compilers() {
-  wait $ahead || echo 'a compilation has failed: the next parts say why'
+# The test files that run norn-sim, themselves or through cluster/chaos.py.
+tests_with_simulator() { grep -lE '\bSIM\b|chaos\.py|import chaos' tests/*/test_*.py; }
+run_pytest() {
+  NORN_TEST_BINARY=$PWD/target/debug/norn .venv/bin/python -m pytest -q -p no:cacheprovider -n 3 --durations 10 "$@"
 }
 
-part 'format' tests/format.sh
-part 'promises of the tree' make --no-print-directory tidy
-part 'known bugs of the model tests apply' tests/model-mutants.sh --check
-# In a process group of its own, so that its compilers end with this script.
-set -m; compile_ahead > target/compile-ahead.log 2>&1 < /dev/null & ahead=$!; set +m
-trap 'kill -- -$ahead 2> /dev/null' EXIT
-part 'build' make --no-print-directory build
-part 'lints are denied' lints_are_denied
-part 'lints, unit and property tests' with_lints make --no-print-directory unit
-part 'clients for the black-box tests' make --no-print-directory tools
-part 'build of the simulation' make --no-print-directory build-sim
-part 'black-box tests' make --no-print-directory blackbox
-part 'page of a run' make --no-print-directory page-test
-part 'compilation for the simulation' wait_for_compilers
-part 'lints and unit tests of the simulation' with_lints make --no-print-directory unit-sim
-part 'kept tapes' make --no-print-directory corpus
-part 'sweep' make --no-print-directory sweep-short
-part 'known bugs, put back' make --no-print-directory mutants-quick
-summary
+part_prerequisites() { tests/prerequisites.sh; }
+part_format() { tests/format.sh; }
+part_patches() { tests/patches.sh; }
+part_tools() { tests/tools.sh; }
+part_python() { tests/lint-python.sh; }
+part_tidy() { with_lints make tidy; }
+part_build() { lints_are_denied && with_lints make build-quick build-drive && with_lints make unit ARGS=--no-run; }
+part_unit() { with_lints make unit ARGS=--no-fail-fast; }
+part_blackbox() { run_pytest --dist worksteal $(tests_with_simulator | sed 's/^/--ignore=/') tests; }
+# Cargo repeats the warnings of what it has compiled before.
+part_build-sim() {
+  CARGO_TERM_COLOR=never make unit-sim ARGS=--no-run 2>&1 | tee target/build-sim.log || return 1
+  ! grep -E '^warning: `norn.* generated [0-9]+ warning' target/build-sim.log
+}
+part_unit-sim() { make unit-sim ARGS=--no-fail-fast; }
+part_blackbox-sim() { run_pytest --dist loadfile $(tests_with_simulator); }
+part_corpus() { $SIM corpus run --jobs "$JOBS"; }
+# The results stay, so that CI can make pages of the failures.
+part_sweep() { rm -rf target/sweep && mkdir target/sweep && $SIM sweep --seeds 1..101 --jobs "$JOBS" --json target/sweep/fixed.json; }
+part_deadlocks() { make deadlocks; }
+
+# Compiles for the simulator on the cores that other parts leave idle, as the black-box tests do. Only compilers run here, since they have
+# no time limits. The part that needs a build repeats it, and reports its errors.
+compile_ahead() {
+  renice -n 19 -p $BASHPID
+  make unit-sim ARGS=--no-run && make deadlocks ARGS=--check
+}
+
+selected=()
+for name in "$@"; do
+  if [[ " ${PARTS[*]} " != *" ${name%..} "* ]]; then
+    echo "there is no part $name; the parts are: ${PARTS[*]}" >&2; exit 2
+  fi
+  for i in "${!PARTS[@]}"; do
+    if [[ $name == "${PARTS[i]}" ]]; then selected+=("$name"); elif [[ $name == "${PARTS[i]}.." ]]; then selected+=("${PARTS[@]:i}"); fi
+  done
+done
+(($#)) || selected=("${PARTS[@]}")
+
+mkdir -p target
+times='' ahead=''
+for name in "${selected[@]}"; do
+  began=$SECONDS
+  printf '\n== %s\n' "$name"
+  if [[ -z $ahead && $name =~ ^(tools|python|tidy|build|unit|blackbox)$ && " ${selected[*]} " == *" $name "*"build-sim "* ]]; then
+    # In a process group of its own, so that its compilers end with this script.
+    set -m; compile_ahead > target/compile-ahead.log 2>&1 < /dev/null & ahead=$!; set +m
+    trap 'kill -- -$ahead 2> /dev/null' EXIT
+  elif [[ $ahead && $name == build-sim ]]; then
+    echo 'waiting for the compilers: target/compile-ahead.log'
+    wait "$ahead"
+    trap - EXIT
+  fi
+  "part_$name"; status=$?
+  times+=$(printf '\n%5d s  %s' $((SECONDS - began)) "$name")
+  ((status == 0)) || break
+done
+printf '%s\n%5d s  in all\n' "$times" "$SECONDS"
+((status == 0)) || { echo "FAILED: $name. Repeat it with: tests/all.sh $name"; exit 1; }

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The sweep of every test run: a hundred fixed seeds, then a hundred that depend on the commit. Both must pass. A failure is
+# A hundred fixed seeds, then a hundred that depend on the commit. Both must pass. A failure is
 # printed with the command that reproduces it.
 set -euo pipefail
 cd "$(dirname "$0")/.."

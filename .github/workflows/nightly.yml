@@ -1,4 +1,5 @@
-# New seeds each night, split over eight machines. Failed seeds leave a page each among the run's artifacts.
+# The slow checks of `make test-all`, side by side. New seeds are split over eight machines, and failed seeds leave a page each among the
+# run's artifacts.
 name: nightly sweep
 on:
   schedule:
@@ -16,6 +17,7 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
+      - uses: ./.github/actions/toolchain
       - run: make build-sim
       - uses: actions/upload-artifact@v4
         with:
@@ -54,19 +56,37 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
+      - uses: ./.github/actions/toolchain
       - run: make sim-coverage
   board:
     runs-on: ubuntu-latest
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
+      - uses: ./.github/actions/toolchain
       - run: make board && cat target/mutants/board.md >> "$GITHUB_STEP_SUMMARY"
   model-mutants:
     runs-on: ubuntu-latest
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
+      - uses: ./.github/actions/toolchain
       - run: make model-mutants
+  demo:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/toolchain
+      - run: make demo
+  real-processes:
+    runs-on: ubuntu-latest
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/toolchain
+      - run: NORN_TEST_FULL=1 make blackbox
+      - run: make chaos-real MINUTES=30
   summary:
     needs: sweep
     if: always()

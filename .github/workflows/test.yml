@@ -7,11 +7,10 @@ on:
 jobs:
   test:
     runs-on: ubuntu-latest
-    timeout-minutes: 120
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
-      # The tests of link faults make network namespaces of their own.
-      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - uses: ./.github/actions/toolchain
       - run: make test
       - name: pages of failed seeds
         if: failure() && hashFiles('target/sweep/*.json') != ''

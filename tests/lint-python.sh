@@ -1,0 +1,21 @@
+#!/usr/bin/env bash
+# Runs ruff and mypy on the Python files that ruff.toml does not exclude. Outside of tests/, functions need type annotations.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+bin=${VENV:-.venv}/bin
+
+"$bin/ruff" check --quiet
+# One run for each directory, since their modules share names.
+files=$("$bin/ruff" check --show-files | grep '\.py$')
+failed=0
+while read -r directory; do
+  own=()
+  while read -r file; do
+    [[ ${file%/*} != "$directory" ]] || own+=("$file")
+  done <<< "$files"
+  annotations=--disallow-untyped-defs
+  [[ $directory/ != "$(pwd -P)"/tests/* ]] || annotations=--allow-untyped-defs
+  MYPYPATH=$directory:tests/blackbox:cluster "$bin/mypy" --no-error-summary --cache-dir target/mypy --follow-imports silent \
+    --ignore-missing-imports $annotations "${own[@]}" || failed=1
+done < <(xargs -d '\n' dirname <<< "$files" | sort -u)
+exit $failed

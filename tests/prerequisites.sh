@@ -1,0 +1,36 @@
+#!/usr/bin/env bash
+# Names all programs that `make test` needs and cannot install. tests/tools.sh installs the others.
+set -uo pipefail
+
+missing=()
+need() { # WHAT COMMAND...
+  "${@:2}" &> /dev/null || missing+=("$1")
+}
+can_install() {
+  command -v apt-get && { [ "$(id -u)" = 0 ] || command -v sudo; }
+}
+has_jdk() {
+  [[ $(javac -version 2>&1) =~ javac\ ([0-9]+) ]] && ((BASH_REMATCH[1] >= 17))
+}
+
+need 'Rust with cargo (https://rustup.rs)' "${CARGO:-cargo}" --version
+need 'rustfmt (rustup component add rustfmt)' rustfmt --version
+need 'clippy (rustup component add clippy)' clippy-driver --version
+need 'gcc (Debian: build-essential)' gcc --version
+need 'git' git --version
+need 'patch' patch --version
+need 'Python 3.11 or later with venv (Debian: python3-venv)' python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))'
+need 'a JDK, 17 or later (Debian: default-jdk-headless)' has_jdk
+need 'Maven (Debian: maven)' command -v mvn
+need 'Node.js with npm (Debian: npm)' command -v npm
+if ! can_install &> /dev/null; then
+  for program in kcat chromium chromedriver tc nft; do
+    PATH=$PATH:/usr/sbin need "$program (it would be installed with apt-get and sudo)" command -v "$program"
+  done
+fi
+
+if ((${#missing[@]})); then
+  echo 'Install these first:' >&2
+  printf '  %s\n' "${missing[@]}" >&2
+  exit 1
+fi
