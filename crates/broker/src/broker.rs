@@ -11,11 +11,19 @@ use norn_env::{
     task::{Handle, Shutdown, Tasks},
 };
 use norn_log::dir::Health;
+use tokio::sync::watch;
 use tracing::{error, info};
 
 use crate::{
-    component::Component, controller::quorum_ended, data_dirs::OpenDirs, error::BrokerError,
-    membership::Membership, metrics::Metrics, monitor::Monitor, partition::CloseReport,
+    component::Component,
+    controller::quorum_ended,
+    data_dirs::OpenDirs,
+    error::BrokerError,
+    health::Questions,
+    membership::Membership,
+    metrics::Metrics,
+    monitor::Monitor,
+    partition::{CloseReport, PartitionTable},
 };
 
 /// The components of a running broker, in the order of their start.
@@ -29,7 +37,17 @@ pub struct Broker {
     pub(crate) partitions: Component<CloseReport>,
     pub(crate) coordinators: Component<()>,
     pub(crate) servers: Component<()>,
+    pub(crate) oversight: Oversight,
     pub(crate) shutdown: Shutdown,
+}
+
+/// The tasks that watch the cluster's health and the balance of its leaders. They end when this is dropped.
+pub(crate) struct Oversight {
+    pub table: watch::Receiver<Arc<PartitionTable>>,
+    pub questions: Questions,
+    pub _health: Handle<()>,
+    /// `None` if preferred leaders are elected on request only.
+    pub _balancer: Option<Handle<()>>,
 }
 
 impl Broker {
@@ -48,6 +66,8 @@ impl Broker {
             lost: self.dirs.unavailable.clone(),
             node: self.membership.controller.node(),
             quorum: self.membership.controller.quorum_status(),
+            board: self.membership.controller.health().clone(),
+            questions: self.oversight.questions.clone(),
         }
     }
 

@@ -6,6 +6,7 @@
 //! | `api` | handles requests, one file for each API |
 //! | `partition`, `coordinator` | own the state of partitions and consumer groups |
 //! | `controller`, `membership` | connect this node to the cluster's metadata |
+//! | `health`, `handover` | report troubles of the cluster; move leaders without a loss |
 //! | `data_dirs` | knows the disks |
 //! | `startup`, `broker`, `shutdown` | start, supervise and close all of these in order |
 
@@ -21,6 +22,8 @@ mod coordinator;
 mod data_dirs;
 mod effective_config;
 mod error;
+mod handover;
+mod health;
 mod listeners;
 mod membership;
 mod metrics;
@@ -40,6 +43,7 @@ mod startup;
 pub use broker::Broker;
 pub use controller::{StoredBatch, StoredMetadata, StoredMetadataError};
 pub use error::BrokerError;
+pub use health::TROUBLES_TAG;
 pub use monitor::Monitor;
 pub use observation::{Observation, ReplicaObservation};
 pub use progress::StartStep;

@@ -2,12 +2,16 @@
 
 use std::sync::Arc;
 
+use norn_core::health::Obstacle;
 use norn_log::dir::Health;
 use norn_protocol::types::NodeId;
 use norn_quorum::Status;
 use tokio::sync::watch;
 
-use crate::metrics::Metrics;
+use crate::{
+    health::{Board, Questions},
+    metrics::Metrics,
+};
 
 /// Reads the metrics and the health of a running broker.
 #[derive(Clone)]
@@ -20,6 +24,8 @@ pub struct Monitor {
     pub(crate) node: NodeId,
     /// Says whether this node is the controller.
     pub(crate) quorum: watch::Receiver<Status>,
+    pub(crate) board: Arc<Board>,
+    pub(crate) questions: Questions,
 }
 
 impl Monitor {
@@ -32,6 +38,16 @@ impl Monitor {
     pub fn metrics(&self) -> String {
         self.metrics.active_controller(self.is_controller());
         self.metrics.render()
+    }
+
+    /// `Ok` unless clients should use another node, since this one is fenced or isolated.
+    pub fn readiness(&self) -> Result<(), String> {
+        self.board.report().unready.map_or(Ok(()), |reason| Err(reason.to_owned()))
+    }
+
+    /// Why this node should not be stopped now; empty if it can be. Asks the other nodes, which takes 3 s at most.
+    pub async fn obstacles_to_stopping(&self) -> Vec<Obstacle> {
+        self.questions.obstacles().await
     }
 
     /// `Ok` if everything works, or else a list of the problems.
@@ -57,6 +73,7 @@ impl Monitor {
                 "the metadata log waits for a disk that does not respond: clients are turned away".to_owned(),
             );
         }
+        reasons.extend(self.board.report().troubles.iter().map(|trouble| trouble.text.clone()));
         if reasons.is_empty() {
             Ok(())
         } else {

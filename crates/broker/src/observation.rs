@@ -33,6 +33,8 @@ pub enum ReplicaObservation {
     State(ReplicaState),
     /// The replica acknowledges a request with `acks=all`, whose records begin at this offset.
     Acknowledged(Offset),
+    /// The same with `acks=1`.
+    AcknowledgedByLeader(Offset),
     /// The leader sends an AlterPartition request.
     IsrRequested { request: u64, partition_epoch: PartitionEpoch, isr: Vec<(NodeId, BrokerEpoch)> },
     /// The controller has rejected that request.

@@ -8,7 +8,7 @@ use norn_env::{
     task::Shutdown,
 };
 use tokio::sync::watch;
-use tracing::info;
+use tracing::{info, warn};
 
 /// The time between two log messages about a slow step.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
@@ -27,6 +27,13 @@ pub enum StartStep {
     Unfence,
     /// Clients are served from now on.
     Done,
+}
+
+impl StartStep {
+    /// Whether the step ends only if a majority of the voters can be reached.
+    pub fn needs_quorum(self) -> bool {
+        matches!(self, StartStep::JoinQuorum | StartStep::Register | StartStep::Unfence)
+    }
 }
 
 impl fmt::Display for StartStep {
@@ -68,6 +75,7 @@ impl Progress {
         loop {
             match clock::timeout_at(clock::now() + LOG_INTERVAL, &mut work).await {
                 Ok(done) => return done,
+                Err(_) if step.needs_quorum() => warn!("still starting: {step}"),
                 Err(_) => info!("still starting: {step}"),
             }
         }

@@ -1,4 +1,4 @@
-//! The order of a shutdown: first move leadership to other brokers. Then end the components in the reverse order of their
+//! The order of a shutdown: first drain the leaders, and move leadership to other brokers. Then end the components in the reverse order of their
 //! start. Last, close the metadata quorum and the data directories.
 //!
 //! Data directories close concurrently, so that one that hangs does not cost the others their clean-shutdown markers.
@@ -13,7 +13,7 @@ use norn_log::dir::{Health, LogDir};
 use norn_quorum::{Quorum, QuorumExit};
 use tracing::{info, warn};
 
-use crate::{broker::Broker, error::BrokerError, membership::Membership, partition::CloseReport};
+use crate::{broker::Broker, error::BrokerError, handover, membership::Membership, partition::CloseReport};
 
 /// How long the controller may take to move leadership. Then the shutdown continues anyway.
 const MOVE_LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,7 +34,11 @@ impl Broker {
     /// [`BrokerError::Unclean`] for errors and timeouts during the shutdown, but not for logs that were offline before.
     pub(crate) async fn close(self) -> Result<(), BrokerError> {
         let began = clock::now();
-        let deadline = began + MOVE_LEADERSHIP_TIMEOUT;
+        if self.membership.peers.is_some() {
+            let table = self.oversight.table.borrow().clone();
+            handover::drain_for_shutdown(&self.membership.controller, &table).await;
+        }
+        let deadline = clock::now() + MOVE_LEADERSHIP_TIMEOUT;
         let moved = select! {
             moved = self.membership.controller.begin_shutdown(deadline) => moved.map_err(|error| error.to_string()),
             () = quorum_lost(&self.membership.quorum) => Err("the metadata quorum has no leader".to_owned()),

@@ -21,7 +21,7 @@ use tracing::{error, info};
 
 use crate::{
     api::{Context, Replicas, TopicCreator, HANDLED},
-    broker::Broker,
+    broker::{Broker, Oversight},
     budgets::Budgets,
     cluster_metrics::ClusterMetrics,
     component::Component,
@@ -31,7 +31,10 @@ use crate::{
     data_dirs::{self, DataDirs, DirStalls, LogsOnDisk, OpenDirs},
     effective_config::EffectiveConfig,
     error::BrokerError,
-    listeners, membership,
+    handover,
+    health::{self, Watched},
+    listeners,
+    membership::{self, Membership},
     metrics::Metrics,
     partition::{
         wait_until_all_open, wait_until_led, CloseReport, ManagerSetup, PartitionManager, PartitionTable,
@@ -122,9 +125,9 @@ async fn start_in_order(
         let node = ctx.controller.node();
         info!(%node, cluster = ctx.cluster_id, "broker started in {:?}", clock::now() - began);
     }
+    let oversight = start_oversight(&ctx.config, &membership, &partitions);
     let servers = Component::new("listeners", stop_serving, server::run_all(servers, ctx));
     let Partitions { manager: partitions, metrics, .. } = partitions;
-    let shutdown = progress.shutdown;
     let broker = Broker {
         listeners,
         metrics,
@@ -134,7 +137,8 @@ async fn start_in_order(
         partitions,
         coordinators,
         servers,
-        shutdown,
+        oversight,
+        shutdown: progress.shutdown,
     };
     Ok((broker, listening))
 }
@@ -195,10 +199,31 @@ fn start_replication(
     let (table, metrics) = (partitions.table.clone(), partitions.metrics.clone());
     let cluster_id = controller.image().cluster_id().unwrap_or_default().to_owned();
     let identity = Identity { node: controller.node(), broker_epoch: controller.broker_epoch(), cluster_id };
-    let connections =
-        Connections { identity, links, dirs, images: controller.images(), partitions: table, metrics };
+    let (images, reachability) = (controller.images(), peers.liveness.reachability.clone());
+    let connections = Connections { identity, links, dirs, images, partitions: table, metrics, reachability };
     peers.set_replication(Receiver::new(connections.clone()));
     task::spawn("replication", run_senders(connections))
+}
+
+fn start_oversight(config: &Config, membership: &Membership, partitions: &Partitions) -> Oversight {
+    let (controller, peers) = (&membership.controller, membership.peers.as_ref());
+    let watched = Watched {
+        controller: controller.clone(),
+        partitions: partitions.table.clone(),
+        effective_config: partitions.effective_config.clone(),
+        reachability: peers.map(|peers| peers.context.liveness.reachability.clone()),
+        session_timeout: config.sessions.timeout,
+    };
+    let (questions, health) = health::start(watched, &partitions.metrics);
+    let interval = config.replication.leader_imbalance_check_interval.filter(|_| peers.is_some());
+    let balance =
+        |interval| task::spawn("balance of leaders", handover::balance_leaders(controller.clone(), interval));
+    Oversight {
+        table: partitions.table.clone(),
+        questions,
+        _health: health,
+        _balancer: interval.map(balance),
+    }
 }
 
 /// Waits until the controller has unfenced this broker, and its partitions lead.

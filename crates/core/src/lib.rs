@@ -6,6 +6,7 @@
 pub mod admin;
 pub mod controller;
 pub mod group;
+pub mod health;
 pub mod metadata;
 pub mod operations;
 pub mod producer;

@@ -36,7 +36,7 @@ Settings have Kafka's names. Their sources, lowest precedence first:
   listeners             PLAINTEXT://127.0.0.1:9092   addresses to listen on; port 0 means any free one
   advertised.listeners  as listeners                 addresses to which clients connect
   log.dirs              ./norn-data                  data directories
-  http.port             9644                         /metrics, /healthz, /readyz; -1 for none
+  http.port             9644                         /metrics, /healthz, /readyz, /stoppablez; -1 for none
   flush.mode            sync                         async acknowledges records before they are on disk
   num.partitions        1                            default for new topics
   log.retention.hours   168                          -1 keeps records forever

@@ -6,12 +6,11 @@ use std::fmt::Write;
 use kafka_protocol::messages::describe_quorum_request::{PartitionData, TopicData};
 use kafka_protocol::messages::describe_quorum_response::ReplicaState;
 use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
-use kafka_protocol::messages::{
-    DescribeClusterRequest, DescribeClusterResponse, DescribeQuorumRequest, MetadataRequest, TopicName,
-};
+use kafka_protocol::messages::{DescribeClusterResponse, DescribeQuorumRequest, MetadataRequest, TopicName};
 
 use crate::client::{str_bytes, Client, ClientError};
 use crate::columns::{count, Columns};
+use crate::troubles;
 
 /// Kafka's name for the metadata log.
 const METADATA_TOPIC: &str = "__cluster_metadata";
@@ -32,9 +31,7 @@ struct Cluster {
 
 impl Cluster {
     async fn read(client: &mut Client) -> Result<Cluster, ClientError> {
-        let request =
-            DescribeClusterRequest::default().with_endpoint_type(1).with_include_fenced_brokers(true);
-        let brokers = client.call(&request).await?;
+        let brokers = client.call(&troubles::request()).await?;
         ClientError::check(
             || "could not list the brokers".to_owned(),
             brokers.error_code,
@@ -159,10 +156,16 @@ pub async fn describe(client: &mut Client) -> Result<String, ClientError> {
 pub async fn health(client: &mut Client) -> Result<String, ClientError> {
     let cluster = Cluster::read(client).await?;
     let (brokers, partitions) = (cluster.brokers.brokers.len(), cluster.partitions.len());
-    match cluster.problems() {
+    let troubles = troubles::of_all(&cluster.brokers).await;
+    match [cluster.problems(), troubles.lines].concat() {
         problems if problems.is_empty() => {
             let (brokers, partitions) = (count(brokers, "broker"), count(partitions, "partition"));
-            Ok(format!("healthy: {brokers}, {partitions}, all replicas in sync\n"))
+            let silent =
+                troubles.silent.iter().map(|node| format!("node {node} could not be asked from here\n"));
+            Ok(format!(
+                "healthy: {brokers}, {partitions}, all replicas in sync\n{}",
+                String::from_iter(silent)
+            ))
         }
         problems => Err(ClientError::Unhealthy { problems }),
     }

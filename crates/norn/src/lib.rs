@@ -15,3 +15,4 @@ mod metadata;
 mod serve;
 pub mod settings;
 pub mod topic;
+mod troubles;

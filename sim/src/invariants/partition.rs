@@ -82,6 +82,7 @@ impl PartitionCheck {
                     .and_then(|()| self.check_electable(image));
             }
             ReplicaObservation::Acknowledged(first) => return self.check_acknowledged(process.node, *first),
+            ReplicaObservation::AcknowledgedByLeader(_) => {}
             ReplicaObservation::IsrRequested { request, partition_epoch, isr } => {
                 self.requests.push(IsrRequest {
                     id: (process.node, *request),

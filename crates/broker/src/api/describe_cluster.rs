@@ -1,14 +1,17 @@
 //! DescribeCluster (key 60): the brokers with their endpoints for the client's listener.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use kafka_protocol::messages::{
     describe_cluster_response::DescribeClusterBroker, BrokerId, DescribeClusterRequest,
     DescribeClusterResponse,
 };
-use norn_core::operations;
+use norn_core::{health::Subject, operations};
 use norn_protocol::ErrorCode;
 
 use super::{strings::str_bytes, Call};
-use crate::{controller::Controller, server::Reply};
+use crate::{controller::Controller, server::Reply, TROUBLES_TAG};
 
 /// Endpoint types. Only brokers can be described, as controllers have no listener for clients.
 const BROKERS: i8 = 1;
@@ -53,9 +56,21 @@ pub(super) async fn handle(
             .with_cluster_id(str_bytes(cluster_id))
             .with_controller_id(BrokerId(controller.node().0))
             .with_brokers(brokers.collect())
+            .with_unknown_tagged_fields(troubles(&request, controller))
             .with_cluster_authorized_operations(operations::if_asked(
                 request.include_cluster_authorized_operations,
                 operations::CLUSTER,
             )),
     )
+}
+
+/// The troubles of this node, if the request asks for them. The response itself says which brokers are fenced.
+fn troubles(request: &DescribeClusterRequest, controller: &Controller) -> BTreeMap<i32, Bytes> {
+    if !request.unknown_tagged_fields.contains_key(&TROUBLES_TAG) {
+        return BTreeMap::new();
+    }
+    let report = controller.health().report();
+    let own = report.troubles.iter().filter(|trouble| !matches!(trouble.subject, Subject::Fenced(_)));
+    let lines: Vec<&str> = own.map(|trouble| trouble.text.as_str()).collect();
+    BTreeMap::from([(TROUBLES_TAG, lines.join("\n").into())])
 }

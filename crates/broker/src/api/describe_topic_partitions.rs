@@ -25,7 +25,7 @@ pub(super) async fn handle(
     controller: &Controller,
 ) -> Reply {
     controller.refresh().await;
-    let image = controller.image();
+    let image = controller.image_for_clients();
     let start = match page_start(&request) {
         Ok(start) => start,
         Err(error) => return call.ready(&error_response(&request, error)),

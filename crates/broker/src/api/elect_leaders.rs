@@ -15,7 +15,7 @@ use norn_protocol::{
 };
 
 use super::{item_results::ItemResults, strings::str_bytes, Call, Yielder};
-use crate::{controller::Controller, server::Reply};
+use crate::{controller::Controller, handover, server::Reply};
 
 /// The partitions of one topic. The id is missing if there is no such topic.
 type Requested = (TopicName, Option<TopicId>, Vec<i32>);
@@ -45,6 +45,10 @@ pub(super) async fn handle(call: Call, request: ElectLeadersRequest, controller:
         known.flat_map(|(id, all)| all.iter().map(move |index| (id, PartitionIndex(*index)))).collect();
     let mut elected = vec![];
     for partitions in partitions.chunks(ITEMS_MAX) {
+        if election == Election::Preferred {
+            elected.extend(handover::elect_preferred(controller, partitions, deadline).await);
+            continue;
+        }
         let request = Request::ElectLeaders { election, partitions: partitions.to_vec() };
         let mut results = ItemResults::from(controller.request(request, deadline).await);
         elected.extend(partitions.iter().map(|_| results.next()));

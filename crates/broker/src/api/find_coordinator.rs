@@ -50,7 +50,7 @@ pub(super) async fn handle(
         Err(ErrorCode::InvalidRequest)
     };
     controller.await_elections().await;
-    let image = ready.map(|()| controller.image());
+    let image = ready.map(|()| controller.image_for_clients());
     let coordinators = coordinators(keys, image, &call.client.listener).await;
     if call.version >= 4 {
         return call.ready(&FindCoordinatorResponse::default().with_coordinators(coordinators));

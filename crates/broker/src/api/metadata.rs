@@ -45,7 +45,7 @@ pub(super) async fn handle(
     let requested = if all { vec![] } else { requested_topics(&request) };
     let may_create = config.topics.auto_create && (call.version < 4 || request.allow_auto_topic_creation);
     controller.await_elections().await;
-    let mut image = controller.image();
+    let mut image = controller.image_for_clients();
     let mut failed: BTreeMap<String, ErrorCode> = BTreeMap::new();
     if may_create {
         let missing: Vec<String> = requested
@@ -61,7 +61,7 @@ pub(super) async fn handle(
             .collect();
         if !missing.is_empty() {
             failed = creator.auto_create(missing, call.received + CREATE_TIMEOUT).await.into_iter().collect();
-            image = controller.image();
+            image = controller.image_for_clients();
         }
     }
     let (mut topics, mut yielder) = (vec![], Yielder::default());

@@ -19,7 +19,7 @@ pub(super) fn new_leader(
     if !matches!(error, ErrorCode::NotLeaderOrFollower | ErrorCode::FencedLeaderEpoch) {
         return None;
     }
-    let image = controller.image();
+    let image = controller.image_for_clients();
     let topic = match name {
         Some(name) => image.topic_by_name(name),
         None => image.topic(id),

@@ -25,7 +25,7 @@ use tracing::warn;
 use uuid::Uuid;
 
 use super::request::{RequestError, RequestSender, ATTEMPT_TIMEOUT, RETRY_PAUSE};
-use crate::peers::PeerReport;
+use crate::{handover::Led, health::Board, peers::PeerReport};
 
 /// The timeout of each attempt, for requests that are repeated until the controller has decided.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,6 +54,7 @@ struct Inner {
     unanswered: Mutex<Unanswered>,
     /// Bounds the requests without an answer, since the controller remembers the outcome of each.
     in_flight: Budget,
+    health: Arc<Board>,
 }
 
 /// The numbers of this broker's requests that have no answer yet.
@@ -104,13 +105,25 @@ impl Controller {
         }
         let unanswered = Mutex::default();
         let in_flight = Budget::new("this broker's requests to the controller", OUTCOMES_MAX as u64 / 2);
-        let inner = Inner { quorum, sender, image, node, incarnation, broker_epoch, unanswered, in_flight };
+        let health = Arc::default();
+        let inner =
+            Inner { quorum, sender, image, node, incarnation, broker_epoch, unanswered, in_flight, health };
         Ok(Controller { inner: Arc::new(inner) })
     }
 
     /// The latest image.
     pub fn image(&self) -> Arc<Image> {
         self.inner.image.borrow().clone()
+    }
+
+    /// The latest image, with the likely successors as leaders while this node is isolated.
+    pub fn image_for_clients(&self) -> Arc<Image> {
+        self.inner.health.for_clients(self.image())
+    }
+
+    /// What this node knows of its own standing in the cluster.
+    pub fn health(&self) -> &Arc<Board> {
+        &self.inner.health
     }
 
     /// A receiver of the latest image and all later ones.
@@ -226,6 +239,12 @@ impl Controller {
         offset: Offset,
     ) -> Option<(Bytes, Permit)> {
         self.inner.sender.remote.as_ref()?.read_replica(node, topic, partition, offset).await
+    }
+
+    /// Drains these leaders on a broker. Says of each whether it is drained; empty if the broker does not answer.
+    pub async fn drain_leaders(&self, node: NodeId, leaders: &[Led], deadline: Instant) -> Vec<bool> {
+        let Some(remote) = &self.inner.sender.remote else { return vec![] };
+        remote.drain_leaders(node, leaders, deadline).await.unwrap_or_default()
     }
 
     /// Repeats a request until the controller has answered, without a deadline.

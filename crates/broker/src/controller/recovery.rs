@@ -206,7 +206,6 @@ fn controller_config(config: &Config) -> ControllerConfig {
         default_replication_factor: topics.default_replication_factor,
         change_internal_topics: topics.change_internal,
         broker_session_timeout: config.sessions.timeout,
-        leader_imbalance_check_interval: config.replication.leader_imbalance_check_interval,
         static_configs: config.values().effective(),
         broker_configs: &BROKER_CONFIGS,
         effective_edits,

@@ -28,9 +28,10 @@ use tracing::debug;
 use uuid::Uuid;
 
 use crate::{
+    handover::Led,
     peers::{PeerContext, PeerReport},
     queue::{self, SendError},
-    rpc::{AwaitLeadersRequest, Clients, ForwardRequest, ReadRecordsRequest},
+    rpc::{self, AwaitLeadersRequest, Clients, DrainRequest, ForwardRequest, ReadRecordsRequest},
 };
 
 /// Why a request has no response.
@@ -316,6 +317,21 @@ impl Remote {
         let permit = clock::timeout_at(deadline, self.replica_reads.acquire(1)).await.ok()?;
         let read = self.clients.read_records(node, &endpoint, request, deadline).await;
         read.ok().map(|response| (response.batches, permit))
+    }
+
+    /// Drains these leaders on a broker, which may be this one. Says of each whether it is drained.
+    pub async fn drain_leaders(&self, node: NodeId, leaders: &[Led], deadline: Instant) -> Option<Vec<bool>> {
+        let (endpoint, request) =
+            (self.image.borrow().broker(node)?.rpc.clone()?, DrainRequest::new(leaders));
+        let answer = match node == self.node {
+            true => rpc::drain_leaders(request, self.peers.clone(), deadline).await,
+            false => self.clients.drain_leaders(node, &endpoint, request, deadline).await,
+        };
+        match answer {
+            Ok(answer) => Some(answer.drained),
+            // An older build cannot hand over, and must not keep its leaders for that.
+            Err(status) => (status.code() == tonic::Code::Unimplemented).then(|| vec![true; leaders.len()]),
+        }
     }
 
     /// Where the metadata logs of these nodes end, by node and data directory, as far as they answer by the deadline.

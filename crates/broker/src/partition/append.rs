@@ -3,7 +3,12 @@
 //!
 //! No step between the assignment of an offset and the write can fail, since a gap in the offsets would remain.
 
-use norn_core::{metadata::TimestampSource, producer::Verdict, replica::Event, Millis};
+use norn_core::{
+    metadata::TimestampSource,
+    producer::Verdict,
+    replica::{Event, Service},
+    Millis,
+};
 use norn_env::clock::{self, Duration};
 use norn_protocol::{
     batch::{Batch, BatchHeader},
@@ -35,6 +40,7 @@ impl Actor {
                 return;
             }
         };
+        self.state.follow_shutdown();
         let now = clock::wall_ms();
         let source = self.state.config.message_timestamp_type;
         let log_append_time = (source == TimestampSource::LogAppendTime).then_some(now);
@@ -88,7 +94,11 @@ impl PartitionState {
         let Produce { batch, acks, deadline, origin, reply } = request;
         let header = batch.header;
         let (is_current, has_space, without_space) = match origin {
-            Origin::Client => (true, self.free_space.admits_clients(), ErrorCode::KafkaStorageError),
+            Origin::Client => (
+                self.standing.service == Service::Full,
+                self.free_space.admits_clients(),
+                ErrorCode::KafkaStorageError,
+            ),
             // A coordinator must know that nothing was written: after other errors it reads the whole log again.
             Origin::Coordinator { epoch, incarnation } => (
                 self.is_current(incarnation, epoch),

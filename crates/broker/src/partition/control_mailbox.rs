@@ -18,7 +18,7 @@ use norn_protocol::{
 };
 use tokio::sync::{oneshot, Notify};
 
-use super::{message::CoordinatorIncarnation, repair::CORRUPT_MAX};
+use super::{message::CoordinatorIncarnation, repair::CORRUPT_MAX, standing::StandingMessages};
 
 /// Messages of other replicas at most. They are few, unless the task hangs.
 const RECEIVED_MAX: usize = 256;
@@ -57,13 +57,27 @@ pub(super) struct ControlMessages {
     pub connections: BTreeMap<NodeId, Option<BrokerEpoch>>,
     /// Messages of other replicas, without records.
     pub received: Vec<(NodeId, ReplicaMessage)>,
+    pub standing: StandingMessages,
 }
 
 impl ControlMessages {
     fn is_empty(&self) -> bool {
-        let ControlMessages { assignment, config, announcement, stop, corrupt, connections, received } = self;
+        let ControlMessages {
+            assignment,
+            config,
+            announcement,
+            stop,
+            corrupt,
+            connections,
+            received,
+            standing,
+        } = self;
         let is_changed = assignment.is_some() || config.is_some() || announcement.is_some() || stop.is_some();
-        !is_changed && corrupt.is_empty() && connections.is_empty() && received.is_empty()
+        !is_changed
+            && corrupt.is_empty()
+            && connections.is_empty()
+            && received.is_empty()
+            && standing.is_empty()
     }
 }
 
@@ -102,6 +116,11 @@ impl ControlMailbox {
 
     pub(super) fn stop(&self, reason: StopReason) {
         self.messages().stop = Some(reason);
+        self.added.notify_one();
+    }
+
+    pub(super) fn change_standing(&self, change: impl FnOnce(&mut StandingMessages)) {
+        change(&mut self.messages().standing);
         self.added.notify_one();
     }
 

@@ -1,8 +1,12 @@
 //! The handle with which the rest of the broker reads a partition and sends messages to its task.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
-use norn_core::{metadata::is_internal, producer::ProducerState, replica::Message as ReplicaMessage};
+use norn_core::{
+    metadata::is_internal,
+    producer::ProducerState,
+    replica::{Handover, Message as ReplicaMessage},
+};
 use norn_env::{
     clock::{self, Instant},
     task,
@@ -22,6 +26,7 @@ use super::{
     ready_set::ReadySet,
     refetch::Refetches,
     replication::ReceivedAppend,
+    standing::Drain,
     view::{PublishedView, View},
 };
 use crate::queue::{self, SendError};
@@ -183,6 +188,18 @@ impl Partition {
         let (reply, receiver) = oneshot::channel();
         self.control.announce(Announcement { epoch, incarnation, reply });
         receiver
+    }
+
+    /// Begins a handover of the leader in this epoch. The receiver gets an answer once the leader is drained.
+    pub fn drain(&self, handover: Handover, epoch: LeaderEpoch) -> oneshot::Receiver<()> {
+        let (reply, receiver) = oneshot::channel();
+        self.control.change_standing(|messages| messages.add_drain(Drain { handover, epoch, reply }));
+        receiver
+    }
+
+    /// Tells the task that this node has no controller, and which other processes seem to have `ended`. `None`: it has one again.
+    pub fn isolate(&self, ended: Option<Arc<BTreeSet<NodeId>>>) {
+        self.control.change_standing(|messages| messages.isolation = Some(ended));
     }
 
     async fn send(&self, message: Message, deadline: Instant) -> Result<(), ErrorCode> {

@@ -20,6 +20,7 @@ mod repair;
 mod replication;
 mod settings;
 mod stall;
+mod standing;
 mod state;
 mod table;
 #[cfg(test)]

@@ -33,6 +33,7 @@ use super::{
     replication::{Altering, LogOrder},
     settings::{replica_settings, ReplicaLimits},
     stall::{Stall, StallDetector},
+    standing::Standing,
     view::{PublishedView, View},
 };
 use crate::{
@@ -124,6 +125,7 @@ pub(super) struct PartitionState {
     /// Whether the published view differs from this state.
     pub(super) view_is_stale: bool,
     count: PartitionCount,
+    pub(super) standing: Standing,
 }
 
 impl PartitionState {
@@ -133,6 +135,7 @@ impl PartitionState {
         let settings = replica_settings(&setup.config, setup.limits);
         PartitionState {
             replica: Replica::new(setup.node, settings, opened_log(log)),
+            standing: Standing::new(setup.id.clone(), setup.controller.health().clone()),
             id: setup.id,
             node: setup.node,
             producers: setup.producers,
@@ -215,7 +218,7 @@ impl PartitionState {
         let stopping = self.stopping.map(|(_, deadline)| deadline);
         let deadlines =
             [self.acks.next_deadline(), self.replica.next_deadline(), self.stalls.deadline(), stopping];
-        deadlines.into_iter().flatten().min()
+        deadlines.into_iter().flatten().chain(self.standing.deadline()).min()
     }
 
     fn tick(&mut self) {
@@ -226,8 +229,9 @@ impl PartitionState {
     }
 
     fn handle_control(&mut self, messages: ControlMessages) {
-        let ControlMessages { assignment, config, announcement, stop, corrupt, connections, received } =
-            messages;
+        let ControlMessages {
+            assignment, config, announcement, stop, corrupt, connections, received, ..
+        } = messages;
         // Settings come first: a smaller ISR may be too small for a new `min.insync.replicas`.
         if let Some(config) = config {
             self.config = *config;
@@ -250,6 +254,7 @@ impl PartitionState {
             // The coordinator may have ended.
             let _ = reply.send(self.announce(epoch, incarnation));
         }
+        self.handle_standing(messages.standing);
         self.count.set_replication(self.replica.replication());
         if let Some(reason) = stop {
             self.stopping = Some((reason, clock::now() + STOP_TIMEOUT));
@@ -390,6 +395,8 @@ impl PartitionState {
                     } else if let Some((acks, response)) = self.acks.take_response(slot) {
                         if let (Acks::All, Ok(first)) = (acks, result) {
                             self.observe(|| ReplicaObservation::Acknowledged(first));
+                        } else if let (Acks::Leader, Ok(first)) = (acks, result) {
+                            self.observe(|| ReplicaObservation::AcknowledgedByLeader(first));
                         }
                         debug!(log = %self.id, ?result, "produce answered");
                         response.send(result, self.log_snapshot.view.start);
@@ -419,6 +426,7 @@ impl PartitionState {
 
     /// Publishes a new view, unless the current one is up to date.
     pub fn publish(&mut self) {
+        self.update_standing();
         if !std::mem::take(&mut self.view_is_stale) {
             return;
         }
@@ -432,7 +440,7 @@ impl PartitionState {
         }
         let unavailable = match self.replica.leads_in() {
             _ if self.is_offline => Some(ErrorCode::KafkaStorageError),
-            Some(_) if self.stopping.is_none() && !is_abandoned => None,
+            Some(_) if self.stopping.is_none() && !is_abandoned && !self.standing.redirects() => None,
             _ => Some(ErrorCode::NotLeaderOrFollower),
         };
         self.count.set(unavailable.is_none(), self.is_offline);
@@ -442,6 +450,7 @@ impl PartitionState {
             epoch_start: self.replica.epoch_start().unwrap_or(bounds.start),
             unavailable,
             is_abandoned,
+            service: self.standing.service,
             log_start: bounds.start,
             last_stable: bounds.high_watermark,
             high_watermark: bounds.high_watermark,

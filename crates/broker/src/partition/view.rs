@@ -11,7 +11,7 @@ use std::{
     },
 };
 
-use norn_core::record_rules::RecordRules;
+use norn_core::{record_rules::RecordRules, replica::Service};
 use norn_log::{FilePosition, LogView, PartitionLog};
 use norn_protocol::{
     types::{LeaderEpoch, Offset},
@@ -31,6 +31,8 @@ pub(crate) struct View {
     pub unavailable: Option<ErrorCode>,
     /// Whether the disk hangs, and another replica leads or is about to. Producers must not wait in this partition's queue then.
     pub is_abandoned: bool,
+    /// What the leader still does for clients, if this node has no controller.
+    pub service: Service,
     pub log_start: Offset,
     /// The last stable offset. Equal to the high watermark, as there are no transactions.
     pub last_stable: Offset,
@@ -53,6 +55,7 @@ impl View {
             epoch_start: log.start(),
             unavailable: Some(ErrorCode::NotLeaderOrFollower),
             is_abandoned: false,
+            service: Service::Full,
             log_start: log.start(),
             last_stable: log.start(),
             high_watermark: log.start(),

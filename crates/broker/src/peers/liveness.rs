@@ -9,6 +9,8 @@ use norn_env::{
 use tokio::sync::watch;
 use uuid::Uuid;
 
+use crate::health::Reachability;
+
 /// How long a process may take to answer that it runs. One that hangs is not waited for any longer.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(50);
 
@@ -25,6 +27,8 @@ pub(crate) struct Liveness {
     /// The last question that each member of the quorum has answered, by Raft id, until an attempt to connect to it fails. A node has
     /// several if its disk was replaced.
     answers: watch::Sender<BTreeMap<u64, u64>>,
+    /// Which connections are open, of Raft and of replication.
+    pub reachability: Reachability,
 }
 
 impl Liveness {

@@ -3,11 +3,13 @@
 use std::{io, sync::Arc};
 
 use bytes::Bytes;
+use norn_core::health::Link;
 use norn_env::{
     clock::{self, Duration, Instant},
     select,
     task::{self, Handle},
 };
+use norn_protocol::types::NodeId;
 use norn_quorum::{Incoming, Member, Outgoing};
 use tokio::sync::{mpsc, watch};
 use tracing::debug;
@@ -38,6 +40,7 @@ pub(super) async fn run(
     // The process that had the last connection, until it is known to have ended.
     let mut connected: Option<Uuid> = None;
     let mut questions = context.liveness.questions();
+    let reach = context.liveness.reachability.track(NodeId(node as i32), Link::Raft, raft_id);
     loop {
         let question = *questions.borrow_and_update();
         let attempt = connect(&member, &context).await;
@@ -56,6 +59,7 @@ pub(super) async fn run(
                 debug!(node, "connected for Raft's messages");
                 (connected, backoff) = (Some(incarnation), Backoff::default());
                 context.liveness.connected(raft_id, node, question);
+                reach.opened();
                 let ended =
                     carry((raft_id, &member), source, sink, &mut messages, &mut questions, &context).await;
                 context.liveness.disconnected(node, incarnation);
@@ -74,6 +78,7 @@ pub(super) async fn run(
                 error
             }
         };
+        reach.failed(&error);
         debug!(node, "no connection for Raft's messages: {error}");
         backoff.pause(&format!("connect to node {node}")).await;
     }

@@ -31,7 +31,7 @@ use norn_protocol::{
 };
 use tokio::sync::watch;
 
-use crate::{metrics::Metrics, partition::PartitionTable};
+use crate::{health::Reachability, metrics::Metrics, partition::PartitionTable};
 
 /// An idle connection sends an empty frame after this time ...
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -63,6 +63,7 @@ pub(crate) struct Connections {
     pub images: watch::Receiver<Arc<Image>>,
     pub partitions: watch::Receiver<Arc<PartitionTable>>,
     pub metrics: Arc<Metrics>,
+    pub reachability: Reachability,
 }
 
 impl Identity {

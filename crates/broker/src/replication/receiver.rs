@@ -43,6 +43,11 @@ impl Receiver {
         Receiver { unwritten: (0..connections.dirs).map(unwritten).collect(), connections }
     }
 
+    /// The partitions that are open now.
+    pub fn table(&self) -> Arc<PartitionTable> {
+        self.connections.partitions.borrow().clone()
+    }
+
     /// Serves one connection until it ends.
     pub async fn serve(&self, mut source: FrameSource, mut sink: FrameSink) -> io::Result<()> {
         let Connections { identity, links, images, partitions, .. } = &self.connections;

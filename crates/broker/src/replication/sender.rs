@@ -7,7 +7,10 @@ use std::{
 
 use bytes::Bytes;
 use futures::future::join_all;
-use norn_core::replica::{Append, Body, Message};
+use norn_core::{
+    health::Link,
+    replica::{Append, Body, Message},
+};
 use norn_env::{
     clock::{self, Duration},
     select,
@@ -55,10 +58,12 @@ pub(crate) async fn run_senders(context: Connections) {
 
 async fn keep_connected(node: NodeId, context: Connections) {
     let mut backoff = Backoff::default();
+    let reach = context.reachability.track(node, Link::Replication, 0);
     loop {
         let error = match connect(node, &context).await {
             Ok((follower, source, sink)) => {
                 backoff = Backoff::default();
+                reach.opened();
                 let queues = context.links.connected(node, follower.broker_epoch, context.dirs);
                 let acknowledgements: Vec<_> = queues.iter().map(|_| Acknowledgements::default()).collect();
                 let pass = |received, table: &PartitionTable| pass(node, received, table, &acknowledgements);
@@ -78,6 +83,7 @@ async fn keep_connected(node: NodeId, context: Connections) {
             }
             Err(error) => Some(error),
         };
+        error.iter().for_each(|error| reach.failed(error));
         debug!(%node, ?error, "no connection for replication");
         backoff.pause(&format!("replicate to node {node}")).await;
     }

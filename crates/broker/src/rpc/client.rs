@@ -26,6 +26,7 @@ use tonic_prost::ProstCodec;
 use tracing::debug;
 
 use super::{
+    drain::{DrainRequest, DrainResponse, DRAIN_LEADERS},
     runtime::{Clock, ConnectionTasks},
     AwaitLeadersRequest, AwaitLeadersResponse, ForwardRequest, ForwardResponse, LogEndRequest,
     LogEndResponse, ReadRecordsRequest, ReadRecordsResponse, AWAIT_LEADERS, FORWARD, LOG_END,
@@ -87,6 +88,17 @@ impl Clients {
         deadline: Instant,
     ) -> Result<ReadRecordsResponse, Status> {
         self.query((node, endpoint), READ_RECORDS, request, deadline).await
+    }
+
+    /// Asks a broker to drain some of its leaders. Doing so twice does no harm.
+    pub async fn drain_leaders(
+        &self,
+        node: NodeId,
+        endpoint: &Endpoint,
+        request: DrainRequest,
+        deadline: Instant,
+    ) -> Result<DrainResponse, Status> {
+        self.query((node, endpoint), DRAIN_LEADERS, request, deadline).await
     }
 
     /// Asks a node where its metadata log ends.

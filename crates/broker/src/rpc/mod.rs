@@ -7,15 +7,18 @@
 //!   that has created them comes when they can be used. Without topics it ends once the broker knows the metadata up to an index,
 //!   for which a shutdown waits.
 //! - `norn.Broker/ReadRecords` gives a replica the records that its own disk has corrupted.
+//! - `norn.Broker/DrainLeaders` prepares the election of preferred leaders (`drain`).
 //! - `norn.Quorum/LogEnd` says where the metadata log of a node ends, for DescribeQuorum.
 //!
 //! Each call names the node and the cluster that it is meant for, since a name may resolve to the address of another node.
 
 mod client;
+mod drain;
 mod runtime;
 mod server;
 
 pub(crate) use client::Clients;
+pub(crate) use drain::{drain_leaders, DrainRequest};
 pub(crate) use server::serve;
 
 use bytes::Bytes;

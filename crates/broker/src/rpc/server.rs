@@ -16,6 +16,7 @@ use tonic_prost::ProstCodec;
 use uuid::Uuid;
 
 use super::{
+    drain::{drain_leaders, DRAIN_LEADERS},
     runtime::{Clock, ConnectionTasks},
     AwaitLeadersRequest, AwaitLeadersResponse, ForwardRequest, ForwardResponse, LogEndRequest,
     LogEndResponse, ReadRecordsRequest, ReadRecordsResponse, AWAIT_LEADERS, FORWARD, LOG_END,
@@ -66,6 +67,7 @@ async fn answer(request: http::Request<Body>, context: Arc<PeerContext>) -> http
         FORWARD => unary(request, move |asked| forward(asked, context.clone(), deadline)).await,
         AWAIT_LEADERS => unary(request, move |asked| await_leaders(asked, context.clone(), deadline)).await,
         READ_RECORDS => unary(request, move |asked| read_records(asked, context.clone(), deadline)).await,
+        DRAIN_LEADERS => unary(request, move |asked| drain_leaders(asked, context.clone(), deadline)).await,
         LOG_END => unary(request, move |LogEndRequest {}| log_end(context.clone(), deadline)).await,
         path => Status::unimplemented(format!("no method {path}")).into_http(),
     }

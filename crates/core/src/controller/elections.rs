@@ -1,8 +1,7 @@
-//! Elections other than failovers. There are three kinds: on request (ElectLeaders, KIP-460); periodic ones that return
-//! leadership to preferred leaders (Kafka's `ReplicationControlManager.maybeBalancePartitionLeaders`); and unclean ones where
-//! the settings permit them (`maybeElectUncleanLeaders`).
+//! Elections other than failovers: on request (ElectLeaders, KIP-460), and unclean ones where the settings permit them (Kafka's
+//! `ReplicationControlManager.maybeElectUncleanLeaders`). The controller never elects a preferred leader unasked, since the present
+//! one has to hand over first.
 
-use std::cell::Cell;
 use std::time::Duration;
 
 use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
@@ -11,13 +10,10 @@ use serde::{Deserialize, Serialize};
 use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Action, Failure, Response};
-use super::replication::{change, change_partitions, min_insync_replicas, partition};
+use super::replication::{change, min_insync_replicas, partition};
 use super::sessions::{ticks, Sessions};
 use super::{ControllerConfig, Lead};
-use crate::metadata::{ConfigLayers, Image, Partition, Record, Topic, TopicConfig};
-
-/// The most leaders that are moved at once. The rest follows with the next tick.
-const MOVES_MAX: usize = 1_000;
+use crate::metadata::{ConfigLayers, Image, Partition, Record, TopicConfig};
 
 /// How often the controller searches for leaderless partitions while the set of live brokers is unchanged, since their settings
 /// may have changed (Kafka's default of `unclean.leader.election.interval.ms`).
@@ -126,11 +122,6 @@ fn unclean(partition: &Partition, can_lead: impl Fn(NodeId) -> bool) -> Option<P
     Some(partition.elect_uncleanly(leader))
 }
 
-/// The interval at which preferred leaders are elected; `None` if the configuration does not ask for it.
-pub(super) fn balancing_ticks(config: &ControllerConfig) -> Option<u32> {
-    config.leader_imbalance_check_interval.map(ticks)
-}
-
 impl Lead {
     /// Elects replicas that may lack committed records, where nobody else can lead and `unclean.leader.election.enable` is set.
     pub(super) fn elect_uncleanly(&mut self, config: &ControllerConfig, actions: &mut Vec<Action>) {
@@ -159,25 +150,5 @@ impl Lead {
             }
         }
         self.write(|draft| changes.iter().for_each(|change| draft.write_splitting(change)), actions);
-    }
-
-    /// Elects preferred leaders once per interval.
-    pub(super) fn balance_leaders(&mut self, config: &ControllerConfig, actions: &mut Vec<Action>) {
-        let Some(ticks_left) = &mut self.balances_in else { return };
-        *ticks_left = ticks_left.saturating_sub(1);
-        if *ticks_left > 0 {
-            return;
-        }
-        let moved = Cell::new(0);
-        let next = |image: &Image, _: &Topic, partition: &Partition| {
-            // A partition without a leader gets one when a replica returns.
-            partition.leader?;
-            let next = preferred(partition, |node| image.is_eligible(partition, node));
-            let next = next.filter(|_| moved.get() < MOVES_MAX)?;
-            moved.set(moved.get() + 1);
-            Some(next)
-        };
-        self.write(|draft| change_partitions(draft, next), actions);
-        self.balances_in = if moved.get() == MOVES_MAX { Some(1) } else { balancing_ticks(config) };
     }
 }

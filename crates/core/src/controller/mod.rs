@@ -57,8 +57,6 @@ pub struct ControllerConfig {
     pub change_internal_topics: bool,
     /// `broker.session.timeout.ms`
     pub broker_session_timeout: Duration,
-    /// `leader.imbalance.check.interval.seconds`; `None` without `auto.leader.rebalance.enable`.
-    pub leader_imbalance_check_interval: Option<Duration>,
     /// The settings in the file, environment and command line of this node.
     pub static_configs: ConfigMap,
     /// The brokers' settings.
@@ -99,8 +97,6 @@ struct Lead {
     /// Batches that are proposed and not yet committed, oldest first.
     in_flight: VecDeque<InFlight>,
     sessions: Sessions,
-    /// Ticks until preferred leaders are elected; `None` if they are elected on request only.
-    balances_in: Option<u32>,
     unclean: elections::UncleanElections,
 }
 
@@ -148,7 +144,6 @@ impl Controller {
                 if let Some(lead) = &mut self.lead {
                     lead.tick(&self.config, actions);
                     lead.elect_uncleanly(&self.config, actions);
-                    lead.balance_leaders(&self.config, actions);
                 }
             }
             Event::Session { node, broker_epoch, event } => {
@@ -162,10 +157,8 @@ impl Controller {
     /// Begins a term. Completes elections that an earlier controller had only partly committed.
     fn elected(&mut self, term: u64, state: State, actions: &mut Vec<Action>) {
         let sessions = Sessions::new(state.image(), self.config.broker_session_timeout);
-        let balances_in = elections::balancing_ticks(&self.config);
         let unclean = Default::default();
-        let mut lead =
-            Lead { term, state, next_batch: 0, in_flight: VecDeque::new(), sessions, balances_in, unclean };
+        let mut lead = Lead { term, state, next_batch: 0, in_flight: VecDeque::new(), sessions, unclean };
         lead.write(cluster::remove_ineligible, actions);
         lead.dial_all(actions);
         self.lead = Some(lead);

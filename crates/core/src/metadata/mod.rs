@@ -12,6 +12,7 @@ mod delta;
 mod image;
 mod partition;
 mod record;
+mod redirect;
 mod request_window;
 mod size;
 mod snapshot;

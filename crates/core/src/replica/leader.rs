@@ -14,6 +14,7 @@ use super::peer::{Body, Message};
 use super::pending::PendingAcks;
 use super::progress::{Lead, Progress};
 use super::state::Shared;
+use super::successors::Successors;
 use crate::metadata::{FlushMode, Partition, KNOWN_MEMBER};
 
 /// A replica with a slow disk stays in the ISR rather than leave fewer, whatever `min.insync.replicas` permits.
@@ -38,6 +39,10 @@ pub(super) struct Leader {
     waits_for_joiners_until: Option<Instant>,
     /// Whether this leader has resigned because its disk hangs or is slow. It leads on until the image shows another leader.
     has_resigned: bool,
+    /// The end of the records that this leader or an earlier one may have acknowledged for `acks=1`.
+    acknowledged: Offset,
+    /// Whether a follower has named a later leader epoch.
+    pub is_superseded: bool,
 }
 
 impl Leader {
@@ -61,6 +66,8 @@ impl Leader {
             until_deleted: PendingAcks::default(),
             waits_for_joiners_until: None,
             has_resigned: false,
+            acknowledged: start,
+            is_superseded: false,
         };
         leader.follow_image(shared, partition, now, actions);
         leader
@@ -107,6 +114,15 @@ impl Leader {
         let is_behind = |follower: &Progress| follower.flushed <= Some(shared.log.high_watermark);
         let members = self.isr_requests.maximal_isr(shared);
         members.filter(|node| self.followers.get(node).is_some_and(is_behind)).collect()
+    }
+
+    pub fn flushed_offsets(&self) -> impl Iterator<Item = (NodeId, Option<Offset>)> + Clone + '_ {
+        self.followers.iter().map(|(node, follower)| (*node, follower.flushed))
+    }
+
+    pub fn successors<'a>(&'a self, shared: &'a Shared) -> Successors<'a> {
+        let Leader { ref followers, ref isr_requests, acknowledged, has_resigned, .. } = *self;
+        Successors { shared, followers, isr_requests, acknowledged, has_resigned }
     }
 
     pub fn epoch(&self) -> LeaderEpoch {
@@ -161,6 +177,8 @@ impl Leader {
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
+        self.is_superseded |=
+            matches!(message.body, Body::Stale { leader_epoch } if leader_epoch > self.lead.epoch);
         let may_skip =
             matches!(message.body, Body::Ready { last } if self.may_skip_records(from, last, shared));
         if let Some(follower) = self.followers.get_mut(&from) {
@@ -236,6 +254,7 @@ impl Leader {
         let retries = self.followers.values().filter_map(Progress::retry_at);
         let retries = retries.chain(self.followers.values().filter_map(|follower| follower.slow_until));
         let isr = [self.isr_requests.next_deadline(), self.next_lag(shared), self.resigns_at(shared)];
+        let acks = acks.chain(shared.handovers.next_deadline());
         acks.chain(retries).chain(isr.into_iter().flatten()).chain(self.waits_for_joiners_until).min()
     }
 
@@ -349,12 +368,16 @@ impl Leader {
     /// watermark has, and DeleteRecords once each replica in sync has raised its log start. While the ISR is smaller than
     /// `min.insync.replicas`, requests with `acks=all` that are still pending fail.
     fn answer(&mut self, shared: &Shared, actions: &mut Vec<Action>) {
+        let (durable, waiting) = (self.successors(shared).acknowledgeable(), self.until_durable.len());
         let mut answer = |pending: &mut PendingAcks, end| {
             while let Some((slot, first)) = pending.pop_below(end) {
                 actions.push(Action::Answer { slot, result: Ok(first) });
             }
         };
-        answer(&mut self.until_durable, shared.flushed_offset());
+        answer(&mut self.until_durable, durable);
+        if self.until_durable.len() < waiting {
+            self.acknowledged = self.acknowledged.max(durable);
+        }
         answer(&mut self.until_committed, shared.log.high_watermark);
         if shared.has_min_isr() {
             // Each replica that may be elected next has deleted the records too.
@@ -379,8 +402,11 @@ impl Leader {
             return;
         }
         let Some(partition) = &shared.partition else { return };
-        let leaves =
-            |follower: &Progress| lags(follower, shared, now) || self.is_spared(follower.node, shared, now);
+        let leaves = |follower: &Progress| {
+            lags(follower, shared, now)
+                || self.is_spared(follower.node, shared, now)
+                || self.successors(shared).excludes(follower.node)
+        };
         // A member that has to leave must not wait for a replica that the controller does not admit.
         let is_shrinking = partition.isr.iter().any(|member| self.followers.get(member).is_some_and(&leaves));
         let mut isr: Vec<(NodeId, BrokerEpoch)> = vec![];

@@ -8,6 +8,7 @@ use norn_protocol::ErrorCode;
 
 use super::epochs::EpochStart;
 use super::peer::Message;
+use super::successors::Handover;
 use crate::metadata::{FlushMode, Partition, PartitionEpoch};
 
 /// Identifies a pending request. The caller chooses the number, and reuses it only after the answer.
@@ -19,7 +20,7 @@ pub struct Slot(pub u64);
 pub enum Acks {
     /// 0: at once.
     None,
-    /// 1: when the leader has flushed the records.
+    /// 1: when the leader has flushed the records. During a handover its possible successors must have them too.
     Leader,
     /// -1: when the high watermark has passed the records.
     All,
@@ -123,6 +124,8 @@ pub enum Event {
     Received { from: NodeId, message: Message },
     /// The outcome of an AlterPartition request. Each request gets one.
     AlterPartitionAnswered { request: u64, outcome: AlterOutcome },
+    /// Another replica is about to be elected. It must not lack records that were acknowledged with `acks=1`.
+    HandOver(Handover),
     /// Time has passed. The task sends it at [`super::Replica::next_deadline`].
     Tick,
 }

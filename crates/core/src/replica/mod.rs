@@ -19,6 +19,8 @@ mod peer;
 mod pending;
 mod progress;
 mod state;
+mod stuck;
+mod successors;
 #[cfg(test)]
 mod tests;
 
@@ -28,3 +30,5 @@ pub use follower::Followed;
 pub use message::{Acks, Action, AlterOutcome, Event, OfflineReason, OpenedLog, Settings, Slot};
 pub use peer::{Append, Body, DiskReport, Message, OpenId};
 pub use state::{Replica, ReplicaState, Replication};
+pub use stuck::{StuckFollowers, STUCK_AFTER};
+pub use successors::{Handover, Service};

@@ -1,6 +1,6 @@
 //! The state of a replica and its one `step`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -16,6 +16,7 @@ use super::log::Log;
 use super::message::{Acks, Action, Event, OpenedLog, Settings};
 use super::offline::Offline;
 use super::peer::{Body, Message};
+use super::successors::{Handovers, Service};
 use crate::metadata::{FlushMode, Partition, PartitionEpoch};
 
 /// One partition's replica on this node. Owned by the partition's task, beside the log.
@@ -51,6 +52,7 @@ pub(super) struct Shared {
     pub disk: DiskSpeed,
     /// See [`Event::Repairing`].
     pub is_repairing: bool,
+    pub handovers: Handovers,
 }
 
 impl Shared {
@@ -131,6 +133,7 @@ impl Replica {
             last_request: 0,
             disk: DiskSpeed::default(),
             is_repairing: false,
+            handovers: Handovers::default(),
         };
         Replica { shared, role: Role::Follower(Follower::default()) }
     }
@@ -228,6 +231,29 @@ impl Replica {
         self.leader().map(|leader| leader.awaited_followers(&self.shared)).unwrap_or_default()
     }
 
+    /// The followers that lack records, with their flushed offsets. Empty unless this replica leads.
+    pub fn followers_behind(&self) -> impl Iterator<Item = (NodeId, Option<Offset>)> + Clone + '_ {
+        let all = self.leader().into_iter().flat_map(Leader::flushed_offsets);
+        all.filter(|(_, flushed)| *flushed < Some(self.shared.log.end))
+    }
+
+    /// Whether each replica that may lead next has all records that this one has acknowledged.
+    pub fn is_drained(&self) -> bool {
+        self.leader().is_none_or(|leader| leader.successors(&self.shared).are_drained())
+    }
+
+    /// Whether this replica leads and is drained, and the preferred one is another member of the ISR.
+    pub fn awaits_preferred(&self) -> bool {
+        self.leader().is_some_and(|leader| leader.successors(&self.shared).has_preferred())
+            && self.is_drained()
+    }
+
+    /// What this replica does for clients while its node has no controller. The processes of the `ended` nodes seem to have ended.
+    pub fn isolated_service(&self, permits_unclean_election: bool, ended: &BTreeSet<NodeId>) -> Service {
+        let Some(leader) = self.leader() else { return Service::Full };
+        leader.successors(&self.shared).service(leader.is_superseded, permits_unclean_election, ended)
+    }
+
     /// When [`Event::Tick`] is due.
     pub fn next_deadline(&self) -> Option<Instant> {
         match &self.role {
@@ -277,6 +303,7 @@ impl Replica {
                 }
             }
             Event::Received { from, message } => self.receive(from, message, now, actions),
+            Event::HandOver(handover) => self.shared.handovers.begin(handover),
             Event::Tick => {
                 if let Role::Leader(leader) = &mut self.role {
                     leader.tick(&self.shared, now, actions);
@@ -437,6 +464,7 @@ impl Replica {
 
     /// Does everything that the present state allows. Runs after each event.
     fn advance(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        self.shared.handovers.expire(now);
         let is_free = matches!(self.role, Role::Follower(_)) && !self.is_writing();
         let partition = self.shared.partition.clone().filter(|known| known.leader == Some(self.shared.node));
         if let (true, Some(partition)) = (is_free, partition) {

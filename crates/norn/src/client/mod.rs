@@ -101,7 +101,8 @@ impl Client {
     }
 }
 
-fn host_port(host: &str, port: i32) -> String {
+/// An address as [`Connection::open`] takes it.
+pub fn host_port(host: &str, port: i32) -> String {
     if host.contains(':') {
         format!("[{host}]:{port}")
     } else {

@@ -1,6 +1,7 @@
-//! The HTTP server: `/metrics` for Prometheus, `/healthz` and `/readyz` for a supervisor, `/debug/waits` for an operator. It starts
-//! before the broker, so that a port in use is detected before data is changed, and a slow start can be observed.
+//! The HTTP server: `/metrics` for Prometheus, `/healthz`, `/readyz` and `/stoppablez` for a supervisor, `/debug/waits` for an
+//! operator. It starts before the broker, so that a port in use is detected before data is changed, and a slow start can be observed.
 
+use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -8,11 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-use axum::http::{header, StatusCode};
+use axum::http::{header, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::Router;
 use norn_broker::StartStep;
+use norn_core::health::Obstacle;
 use norn_env::clock::{self, Instant};
 use norn_env::{descriptors, task, wait_report};
 use tokio::net::{TcpListener, TcpStream};
@@ -26,7 +28,20 @@ pub trait Monitor: Send + Sync + 'static {
 
     /// `Ok` if everything works, or else the problems for the operator.
     fn health(&self) -> Result<(), String>;
+
+    /// `Ok` unless clients should use another node, or else the reason.
+    fn readiness(&self) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Why the node should not be stopped now; empty if it can be.
+    fn obstacles_to_stopping(&self) -> Obstacles<'_> {
+        Box::pin(std::future::ready(vec![]))
+    }
 }
+
+/// The answer of [`Monitor::obstacles_to_stopping`].
+pub type Obstacles<'a> = Pin<Box<dyn Future<Output = Vec<Obstacle>> + Send + 'a>>;
 
 /// The stages of a process, for `/readyz`.
 #[derive(Clone)]
@@ -133,6 +148,7 @@ fn router(stage: watch::Receiver<Stage>) -> Router {
         .route("/metrics", get(metrics))
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
+        .route("/stoppablez", get(stoppablez))
         .route("/debug/waits", get(waits))
         .with_state(stage)
 }
@@ -161,7 +177,10 @@ async fn waits() -> String {
 async fn healthz(State(stage): CurrentStage) -> Response {
     let stage = stage.borrow().clone();
     let health = match &stage {
-        Stage::Starting(_) => Ok(()),
+        Stage::Starting(step) => match *step.borrow() {
+            step if step.needs_quorum() => Err(format!("still starting: {step}")),
+            _ => Ok(()),
+        },
         Stage::Serving(monitor) | Stage::Stopping(monitor) => monitor.health(),
     };
     match health {
@@ -170,7 +189,8 @@ async fn healthz(State(stage): CurrentStage) -> Response {
     }
 }
 
-/// Reports whether clients should connect. A broker with problems still serves the partitions that work.
+/// Reports whether clients should connect. A broker with problems still serves the partitions that work, and one whose replicas
+/// are catching up serves the others: a rolling restart asks `/stoppablez`.
 async fn readyz(State(stage): CurrentStage) -> Response {
     let stage = stage.borrow().clone();
     let ready: Result<(), String> = match &stage {
@@ -178,12 +198,39 @@ async fn readyz(State(stage): CurrentStage) -> Response {
             StartStep::Done => Ok(()),
             step => Err(format!("starting: {step}")),
         },
-        Stage::Serving(_) => Ok(()),
+        Stage::Serving(monitor) => monitor.readiness(),
         Stage::Stopping(_) => Err("stopping".to_owned()),
     };
     match ready {
         Ok(()) => "ready\n".into_response(),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
+    }
+}
+
+/// Reports whether the node can be stopped safely now, or else each reason on a line. With `?ignore=permanent`, shortages that no
+/// waiting ends do not count, such as a partition with one replica.
+async fn stoppablez(State(stage): CurrentStage, uri: Uri) -> Response {
+    let ignores_permanent = match uri.query() {
+        None | Some("") => false,
+        Some("ignore=permanent") => true,
+        Some(_) => {
+            return (StatusCode::BAD_REQUEST, "the only parameter is ignore=permanent\n").into_response()
+        }
+    };
+    let stage = stage.borrow().clone();
+    let obstacles = match stage {
+        Stage::Serving(monitor) => monitor.obstacles_to_stopping().await,
+        Stage::Starting(_) => return (StatusCode::SERVICE_UNAVAILABLE, "starting\n").into_response(),
+        Stage::Stopping(_) => return (StatusCode::SERVICE_UNAVAILABLE, "stopping\n").into_response(),
+    };
+    let line = |Obstacle { text, is_permanent }: Obstacle| match is_permanent {
+        true if ignores_permanent => None,
+        true => Some(format!("{text} (permanent: ask with ?ignore=permanent to accept this)\n")),
+        false => Some(text + "\n"),
+    };
+    match obstacles.into_iter().filter_map(line).collect::<String>() {
+        reasons if reasons.is_empty() => "stoppable\n".into_response(),
+        reasons => (StatusCode::SERVICE_UNAVAILABLE, reasons).into_response(),
     }
 }
 
@@ -230,6 +277,9 @@ mod tests {
             progress.send_replace(step);
             assert_eq!(ask(address, "/readyz").await, (503, format!("starting: {reason}\n")));
         }
+        let waits = "alive, but still starting: waiting for the metadata quorum to have a leader\n";
+        assert_eq!(ask(address, "/healthz").await, (200, waits.to_owned()));
+        assert_eq!(ask(address, "/stoppablez").await, (503, "starting\n".to_owned()));
         assert_eq!(ask(address, "/metrics").await.0, 503);
         progress.send_replace(StartStep::Done);
         assert_eq!(ask(address, "/readyz").await, (200, "ready\n".to_owned()));

@@ -10,7 +10,7 @@ use norn_env::task::{self, Shutdown};
 use tokio::sync::watch;
 
 use super::host::{self, ResolveError};
-use super::http::{HttpError, HttpServer, Monitor, Stage};
+use super::http::{HttpError, HttpServer, Monitor, Obstacles, Stage};
 use super::signals::Signals;
 
 /// Why a node did not start or did not end cleanly.
@@ -76,6 +76,14 @@ impl Monitor for norn_broker::Monitor {
 
     fn health(&self) -> Result<(), String> {
         norn_broker::Monitor::health(self)
+    }
+
+    fn readiness(&self) -> Result<(), String> {
+        norn_broker::Monitor::readiness(self)
+    }
+
+    fn obstacles_to_stopping(&self) -> Obstacles<'_> {
+        Box::pin(norn_broker::Monitor::obstacles_to_stopping(self))
     }
 }
 

@@ -156,7 +156,7 @@ const LISTENERS: [ConfigDef; 5] = [
         Int,
         "9644",
         HTTP_PORT,
-        "Port of /metrics, /healthz, /readyz and /debug/waits, on the host of the first listener. 0 means any free port, -1 none. Not a \
+        "Port of /metrics, /healthz, /readyz, /stoppablez and /debug/waits, on the host of the first listener. 0 means any free port, -1 none. Not a \
          setting of Kafka.",
     ),
 ];

@@ -1,4 +1,4 @@
-//! Elections on request, and of preferred leaders from time to time.
+//! Elections on request, and unclean ones.
 
 use super::*;
 
@@ -79,21 +79,14 @@ fn tick(cluster: &mut Cluster) {
 }
 
 #[test]
-fn preferred_leaders_lead_again_after_the_interval() {
+fn a_leader_that_has_not_handed_over_is_not_replaced_by_the_preferred_one() {
     let mut cluster = Cluster::of(2);
     cluster.assign("t", 1, &[&[1, 2]]).unwrap();
     cluster.fence(1);
     cluster.ask(unfence(1, 1));
     cluster.ask(alter_isr(1, 1, 1, &[(1, 1), (2, 2)]));
-    let interval_ticks = 300 * 4;
-    let mut ticks = 0;
-    while cluster.led(1).0 == Some(2) {
-        tick(&mut cluster);
-        ticks += 1;
-        assert!(ticks <= interval_ticks, "the second replica leads still");
-    }
-    assert!(ticks > interval_ticks - 100);
-    assert_eq!(cluster.led(1), (Some(1), 2, 3, vec![1, 2]));
+    (0..1400).for_each(|_| tick(&mut cluster));
+    assert_eq!(cluster.led(1), (Some(2), 1, 2, vec![1, 2]));
 }
 
 #[test]
@@ -103,6 +96,7 @@ fn a_partition_whose_only_log_is_offline_gets_no_preferred_leader() {
     cluster.ask(resign(1, 1, 1, 0));
     let leaderless = cluster.led(1);
     assert_eq!(leaderless.0, None);
-    (0..1400).for_each(|_| tick(&mut cluster));
+    let not_available = Err(failed(ControllerError::PreferredLeaderNotAvailable));
+    assert_eq!(elected(&mut cluster, Election::Preferred, 1), not_available);
     assert_eq!(cluster.led(1), leaderless);
 }

@@ -55,7 +55,6 @@ fn settings() -> ControllerConfig {
         default_replication_factor: 1,
         change_internal_topics: false,
         broker_session_timeout: SESSION_TICK * TIMEOUT,
-        leader_imbalance_check_interval: Some(Duration::from_secs(300)),
         static_configs: ConfigMap::new(),
         broker_configs: &BROKER_CONFIGS,
         effective_edits: Ok,

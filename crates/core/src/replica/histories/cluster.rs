@@ -72,7 +72,6 @@ impl Cluster {
             default_replication_factor: 1,
             change_internal_topics: false,
             broker_session_timeout: Duration::from_secs(9),
-            leader_imbalance_check_interval: Some(Duration::from_secs(300)),
             static_configs: ConfigMap::new(),
             broker_configs: &NO_BROKER_CONFIGS,
             effective_edits: Ok,

@@ -1,6 +1,7 @@
 //! What a leader promises to producers.
 
 mod follower;
+mod handover;
 mod model;
 mod slow_disk;
 

@@ -1,0 +1,200 @@
+//! Planned changes of leaders, which lose no record that was acknowledged with `acks=1`: a shutdown, and preferred elections.
+//!
+//! Each leader is *drained* before the controller is asked to elect: its possible successors get all that it has acknowledged, and
+//! from then on it acknowledges only what they have (`norn_core::replica`).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::join_all;
+use norn_core::{
+    controller::{ControllerError, Election, Failure, Request, Response},
+    health::Partitions,
+    metadata::Image,
+    replica::Handover,
+};
+use norn_env::{
+    clock::{self, Duration, Instant},
+    task,
+};
+use norn_protocol::{
+    types::{LeaderEpoch, NodeId, PartitionIndex, TopicId},
+    ErrorCode,
+};
+use tracing::{info, warn};
+
+use crate::{
+    controller::{Controller, RequestError},
+    partition::PartitionTable,
+};
+
+/// How long a leader waits for its followers before a preferred election. Its producers with `acks=1` wait meanwhile.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a leader on another node may take to answer, beyond that.
+const CALL_MARGIN: Duration = Duration::from_secs(1);
+/// How long a shutdown waits for followers. After half of it, members of an ISR that are behind others leave it.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the controller may take to elect. Far less than a drained leader expects the election.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a drained leader expects the election: as long as the quorum may take to commit it.
+const ELECTED_WITHIN: Duration = Duration::from_secs(60);
+/// The most leaders that are moved at once.
+const MOVES_MAX: usize = 1_000;
+
+type Id = (TopicId, PartitionIndex);
+
+/// A partition, and the epoch of the leader that hands it over.
+pub(crate) type Led = (Id, LeaderEpoch);
+
+/// Drains all leaders on this broker. Afterwards a warning names the partitions that may lose records.
+pub(crate) async fn drain_for_shutdown(controller: &Controller, table: &PartitionTable) {
+    let began = clock::now();
+    let handover = Handover::Shutdown { waits_until: began + SHUTDOWN_TIMEOUT / 2 };
+    let handover = *controller.health().shutdown.get_or_init(|| handover);
+    let leaders = table.iter().filter(|partition| partition.view().epoch != LeaderEpoch::NONE);
+    let drains: Vec<_> = leaders.map(|leader| (leader, leader.drain(handover, LeaderEpoch::NONE))).collect();
+    let mut undrained = Partitions::default();
+    for (leader, drained) in drains {
+        let drained = clock::timeout_at(began + SHUTDOWN_TIMEOUT, drained);
+        // The channel closes if the partition's task has ended.
+        if task::wait(|| "followers to get all acknowledged records".into(), drained).await.is_err() {
+            undrained.add(format_args!("{}-{}", leader.topic(), leader.index()));
+        }
+    }
+    if undrained.count > 0 {
+        warn!(
+            "the followers of {undrained} still lack records after {SHUTDOWN_TIMEOUT:?}. The shutdown goes on, and the next \
+             leaders may lose records that were acknowledged with acks=1"
+        );
+    }
+}
+
+/// Drains leaders on this broker for their preferred replicas. Says of each whether it is drained by the deadline.
+pub(crate) async fn drain_here(table: &PartitionTable, leaders: &[Led], deadline: Instant) -> Vec<bool> {
+    let deadline = deadline.min(clock::now() + DRAIN_TIMEOUT);
+    let mut drained = vec![true; leaders.len()];
+    // Only a leader that was drained once goes on to wait for its followers until the election.
+    for until in [deadline, deadline + ELECTED_WITHIN] {
+        let begin = |(((topic, index), epoch), is_drained): (&Led, &bool)| {
+            let leader = table.resolve(None, *topic, index.0).ok().filter(|_| *is_drained)?;
+            Some(leader.drain(Handover::Preferred { until }, *epoch))
+        };
+        let drains: Vec<_> = leaders.iter().zip(&drained).map(begin).collect();
+        let confirmed_by = until.min(deadline + CALL_MARGIN / 2);
+        for (drain, is_drained) in drains.into_iter().zip(&mut drained) {
+            let what = || "followers to get all acknowledged records".into();
+            *is_drained = match drain {
+                Some(drain) => {
+                    matches!(task::wait(what, clock::timeout_at(confirmed_by, drain)).await, Ok(Ok(())))
+                }
+                None => false,
+            };
+        }
+    }
+    drained
+}
+
+/// Elects the preferred replicas of those partitions whose leaders can be drained. Returns the result for each.
+pub(crate) async fn elect_preferred(
+    controller: &Controller,
+    partitions: &[Id],
+    deadline: Instant,
+) -> Vec<Result<(), Failure>> {
+    let mut results = Vec::with_capacity(partitions.len());
+    for partitions in partitions.chunks(MOVES_MAX) {
+        let rejected = reject_undrained(controller, partitions, deadline).await;
+        let ready: Vec<Id> = partitions.iter().copied().filter(|id| !rejected.contains_key(id)).collect();
+        let mut elected =
+            elect(controller, ready, deadline.min(clock::now() + ELECTION_TIMEOUT)).await.into_iter();
+        let unanswered = || Err(RequestError::DeadlineExceeded.into());
+        results.extend(partitions.iter().map(|id| match rejected.get(id) {
+            Some(failure) => Err(failure.clone()),
+            None => elected.next().unwrap_or_else(unanswered),
+        }));
+    }
+    results
+}
+
+async fn elect(controller: &Controller, partitions: Vec<Id>, deadline: Instant) -> Vec<Result<(), Failure>> {
+    let count = partitions.len();
+    if count == 0 {
+        return vec![];
+    }
+    let request = Request::ElectLeaders { election: Election::Preferred, partitions };
+    match controller.request(request, deadline).await {
+        Ok(Response::Items(results)) => results,
+        Ok(other) => vec![Err(RequestError::unexpected(&other).into()); count],
+        Err(error) => vec![Err(error.into()); count],
+    }
+}
+
+/// Drains the leaders, and returns the partitions that the controller must not see. It might know of a newer ISR than this node, and
+/// replace a leader that was not drained.
+async fn reject_undrained(
+    controller: &Controller,
+    partitions: &[Id],
+    deadline: Instant,
+) -> BTreeMap<Id, Failure> {
+    let image = controller.image();
+    let mut rejected = BTreeMap::new();
+    let mut by_leader: BTreeMap<NodeId, Vec<Led>> = BTreeMap::new();
+    for id in BTreeSet::from_iter(partitions.iter().copied()) {
+        match leader_to_drain(&image, id) {
+            Ok(Some((leader, epoch))) => by_leader.entry(leader).or_default().push((id, epoch)),
+            Ok(None) => {}
+            Err(error) => _ = rejected.insert(id, error.into()),
+        }
+    }
+    let deadline = deadline.min(clock::now() + DRAIN_TIMEOUT + CALL_MARGIN);
+    let calls = by_leader.iter().map(|(node, leaders)| controller.drain_leaders(*node, leaders, deadline));
+    for ((node, leaders), drained) in by_leader.iter().zip(join_all(calls).await) {
+        let message = format!(
+            "The preferred leader was not elected: broker {node} did not confirm in time that its followers have all acknowledged records."
+        );
+        let failure = Failure { code: ErrorCode::PreferredLeaderNotAvailable, message };
+        let undrained = leaders.iter().enumerate().filter(|(at, _)| drained.get(*at) != Some(&true));
+        rejected.extend(undrained.map(|(_, (id, _))| (*id, failure.clone())));
+    }
+    rejected
+}
+
+/// The leader that a preferred election would replace; `None` if there is none.
+fn leader_to_drain(
+    image: &Image,
+    (topic, index): Id,
+) -> Result<Option<(NodeId, LeaderEpoch)>, ControllerError> {
+    let Some(partition) = image.topic(topic).and_then(|topic| topic.partition(index)) else {
+        return Ok(None);
+    };
+    let (Some(leader), Some(first)) = (partition.leader, partition.replicas.first()) else { return Ok(None) };
+    if leader == *first {
+        Err(ControllerError::ElectionNotNeeded)
+    } else if !partition.isr.contains(first) || !image.is_eligible(partition, *first) {
+        Err(ControllerError::PreferredLeaderNotAvailable)
+    } else {
+        Ok(Some((leader, partition.leader_epoch)))
+    }
+}
+
+/// Elects preferred leaders once per interval while this node is the controller (Kafka's
+/// `ReplicationControlManager.maybeBalancePartitionLeaders`).
+pub(crate) async fn balance_leaders(controller: Controller, interval: Duration) {
+    loop {
+        task::idle(|| "the next check of preferred leaders".into(), clock::sleep(interval)).await;
+        let image = controller.image();
+        let is_controller = controller.quorum().leader == u64::try_from(controller.node().0).ok();
+        if !is_controller || image.partition_totals().imbalanced == 0 {
+            continue;
+        }
+        let movable: Vec<Id> = task::compute(true, || {
+            let all = image.topics().flat_map(|topic| topic.partitions().map(|(index, _)| (topic.id, index)));
+            all.filter(|id| matches!(leader_to_drain(&image, *id), Ok(Some(_)))).collect()
+        });
+        drop(image);
+        for partitions in movable.chunks(MOVES_MAX) {
+            let deadline = clock::now() + DRAIN_TIMEOUT + CALL_MARGIN + ELECTION_TIMEOUT;
+            let results = elect_preferred(&controller, partitions, deadline).await;
+            let moved = results.iter().filter(|result| result.is_ok()).count();
+            info!("preferred replicas lead {moved} of {} partitions again", results.len());
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! What the components of a broker tell each other about its health.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+};
+
+use norn_core::{
+    health::{Partitions, Trouble},
+    metadata::Image,
+    replica::Handover,
+};
+use norn_log::LogId;
+use norn_protocol::types::NodeId;
+use tokio::sync::watch;
+
+/// The watcher's latest findings.
+#[derive(Debug, Default)]
+pub(crate) struct Report {
+    pub troubles: Vec<Trouble>,
+    /// Why clients should use another node.
+    pub unready: Option<&'static str>,
+    /// The image for clients, while some of them are sent to other brokers.
+    pub redirected: Option<Arc<Image>>,
+}
+
+/// Each part has one writer: the watcher, the partition that an entry names, and the shutdown.
+#[derive(Debug, Default)]
+pub(crate) struct Board {
+    report: watch::Sender<Arc<Report>>,
+    stuck: Mutex<BTreeMap<LogId, Vec<NodeId>>>,
+    /// Set when the shutdown begins, for partitions that lead only later.
+    pub shutdown: OnceLock<Handover>,
+}
+
+impl Board {
+    pub fn report(&self) -> Arc<Report> {
+        self.report.borrow().clone()
+    }
+
+    pub(super) fn publish(&self, report: Report) {
+        self.report.send_replace(Arc::new(report));
+    }
+
+    /// The image from which clients learn the leaders, given the `latest` one.
+    pub fn for_clients(&self, latest: Arc<Image>) -> Arc<Image> {
+        let redirected = self.report.borrow().redirected.clone();
+        redirected.filter(|image| image.applied() == latest.applied()).unwrap_or(latest)
+    }
+
+    // Never locked across an await.
+    fn stuck(&self) -> MutexGuard<'_, BTreeMap<LogId, Vec<NodeId>>> {
+        self.stuck.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// These followers of the partition make no progress, and no others.
+    pub fn set_stuck(&self, log: &LogId, followers: Vec<NodeId>) {
+        match followers.is_empty() {
+            true => self.stuck().remove(log),
+            false => self.stuck().insert(log.clone(), followers),
+        };
+    }
+
+    pub(super) fn stuck_by_node(&self) -> BTreeMap<NodeId, Partitions> {
+        let mut by_node: BTreeMap<NodeId, Partitions> = BTreeMap::new();
+        for (log, followers) in self.stuck().iter() {
+            followers.iter().for_each(|node| by_node.entry(*node).or_default().add(log));
+        }
+        by_node
+    }
+}

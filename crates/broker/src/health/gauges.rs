@@ -1,0 +1,63 @@
+//! The troubles of this node as metrics. Each is 0 in a healthy cluster.
+
+use std::{collections::BTreeSet, fmt, sync::Arc};
+
+use norn_core::health::Subject;
+use norn_protocol::types::NodeId;
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, EncodeMetric},
+    metrics::{gauge::ConstGauge, MetricType},
+};
+
+use super::Board;
+
+#[derive(Debug)]
+pub(super) struct Gauges {
+    pub node: NodeId,
+    pub board: Arc<Board>,
+}
+
+impl Collector for Gauges {
+    fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
+        let (mut no_quorum, mut isolated, mut stuck) = (0, 0, 0);
+        let (mut fenced, mut unreachable) = (BTreeSet::new(), BTreeSet::new());
+        for trouble in &self.board.report().troubles {
+            match trouble.subject {
+                Subject::NoQuorum => no_quorum = 1,
+                Subject::Isolated => isolated = trouble.count,
+                Subject::Fenced(node) => _ = fenced.insert(node),
+                Subject::Unreachable(node, _) => _ = unreachable.insert(node),
+                Subject::Stuck(_) => stuck += trouble.count,
+            }
+        }
+        let gauges = [
+            ("norn_quorum_unreachable", "1 while this node reaches no metadata quorum", no_quorum),
+            (
+                "norn_unreachable_peers",
+                "Nodes that this one cannot reach for Raft or replication",
+                unreachable.len(),
+            ),
+            (
+                "norn_fenced",
+                "1 while this broker knows that it is fenced",
+                fenced.contains(&self.node).into(),
+            ),
+            (
+                "norn_fenced_brokers",
+                "Fenced brokers with a vote or replicas, as this node knows them",
+                fenced.len(),
+            ),
+            ("norn_stuck_replicas", "Followers of partitions led here that make no progress", stuck),
+            (
+                "norn_isolated_partitions",
+                "Partitions that accept no records, since others may lead them",
+                isolated,
+            ),
+        ];
+        gauges.iter().try_for_each(|(name, help, value)| {
+            let gauge = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            ConstGauge::new(*value as i64).encode(gauge)
+        })
+    }
+}

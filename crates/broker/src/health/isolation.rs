@@ -1,0 +1,55 @@
+//! Tells the partitions when this node's session with the controller may have ended, and collects what they make of it.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Weak},
+};
+
+use norn_core::{health::Partitions, metadata::Image, replica::Service};
+use norn_env::task;
+use norn_protocol::types::{NodeId, PartitionIndex};
+
+use crate::partition::PartitionTable;
+
+/// What the partitions were told last.
+#[derive(Default)]
+pub(super) struct Isolation {
+    /// While the node is isolated: the nodes whose processes seem to have ended.
+    ended: Option<Arc<BTreeSet<NodeId>>>,
+    table: Weak<PartitionTable>,
+}
+
+impl Isolation {
+    pub fn lasts(&self) -> bool {
+        self.ended.is_some()
+    }
+
+    /// Tells the partitions of a change, and those that were opened since of an isolation that lasts.
+    pub fn set(&mut self, ended: Option<BTreeSet<NodeId>>, table: &Arc<PartitionTable>) {
+        let has_new_partitions = self.lasts() && self.table.as_ptr() != Arc::as_ptr(table);
+        if self.ended.as_deref() != ended.as_ref() || has_new_partitions {
+            *self = Isolation { ended: ended.map(Arc::new), table: Arc::downgrade(table) };
+            task::compute(true, || table.iter().for_each(|partition| partition.isolate(self.ended.clone())));
+        }
+    }
+
+    /// The partitions that accept no records, and the image for clients if some of them are sent elsewhere.
+    pub fn effects(&self, table: &PartitionTable, image: &Image) -> (Partitions, Option<Arc<Image>>) {
+        let (mut isolated, mut leaders) = (Partitions::default(), vec![]);
+        if !self.lasts() {
+            return (isolated, None);
+        }
+        task::compute(true, || {
+            for partition in table.iter() {
+                let (service, index) = (partition.view().service, partition.index());
+                if service != Service::Full {
+                    isolated.add(format_args!("{}-{index}", partition.topic()));
+                }
+                if let Service::Redirect(node) = service {
+                    leaders.push((partition.topic_id(), PartitionIndex(index), node));
+                }
+            }
+            (isolated, (!leaders.is_empty()).then(|| Arc::new(image.redirected(leaders))))
+        })
+    }
+}

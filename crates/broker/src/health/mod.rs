@@ -1,0 +1,22 @@
+//! The health of this node as a member of its cluster.
+//!
+//! - Connections note in `reachability` whether they are open, and partitions on the `board` which followers are stuck.
+//! - The `watcher` adds whether the quorum answers. It logs the troubles, and publishes them on the board for `/healthz`, the
+//!   `gauges` and `norn cluster health`. Without a quorum it tells the partitions, which may stop to serve (`isolation`).
+//! - `stopping` finds out on request whether the node can be stopped safely.
+
+mod board;
+mod gauges;
+mod isolation;
+mod reachability;
+mod stopping;
+mod watcher;
+
+pub(crate) use board::Board;
+pub(crate) use reachability::Reachability;
+pub(crate) use stopping::Questions;
+pub(crate) use watcher::{start, Watched};
+
+/// A tagged field of DescribeCluster, far above those of Kafka, whose brokers ignore it. If the request has the field, the response has
+/// it too, with the troubles of the answering node as lines of UTF-8.
+pub const TROUBLES_TAG: i32 = 0x4E4F_524E;

@@ -1,0 +1,109 @@
+//! Which of this node's connections to other nodes are open.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use norn_core::health::Link;
+use norn_protocol::types::NodeId;
+
+/// A connection: to which node, for what, and to which of the node's members of the quorum. A node has several after its disk was
+/// replaced.
+type Key = (NodeId, Link, u64);
+
+/// The state of each connection that a task keeps open: `None` while it is open. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Reachability(Arc<Mutex<BTreeMap<Key, Option<Failure>>>>);
+
+#[derive(Debug)]
+struct Failure {
+    error: String,
+    is_refused: bool,
+}
+
+/// The entry of one connection, which ends with this value.
+pub(crate) struct Reach {
+    all: Reachability,
+    key: Key,
+}
+
+impl Reachability {
+    // Never locked across an await.
+    fn connections(&self) -> MutexGuard<'_, BTreeMap<Key, Option<Failure>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds a connection that is not open yet. `raft_id` is 0 for replication.
+    pub fn track(&self, node: NodeId, link: Link, raft_id: u64) -> Reach {
+        let reach = Reach { all: self.clone(), key: (node, link, raft_id) };
+        reach.failed(&io::ErrorKind::NotConnected.into());
+        reach
+    }
+
+    /// The nodes without any open connection of a kind, with the last error.
+    pub(super) fn unreachable(&self) -> BTreeMap<(NodeId, Link), String> {
+        let connections = self.connections();
+        let failed = connections
+            .iter()
+            .filter_map(|((node, link, _), failure)| Some(((*node, *link), failure.as_ref()?.error.clone())));
+        let mut unreachable: BTreeMap<_, _> = failed.collect();
+        for ((node, link, _), _) in connections.iter().filter(|(_, failure)| failure.is_none()) {
+            unreachable.remove(&(*node, *link));
+        }
+        unreachable
+    }
+
+    /// The nodes whose addresses refuse connections, as they do after the end of a process.
+    pub(super) fn refusing(&self) -> BTreeSet<NodeId> {
+        let connections = self.connections();
+        let refused =
+            connections.iter().filter(|(_, failure)| failure.as_ref().is_some_and(|it| it.is_refused));
+        refused.map(|((node, ..), _)| *node).collect()
+    }
+
+    /// Whether this node reaches any other broker.
+    pub(super) fn has_replication(&self) -> bool {
+        self.connections()
+            .iter()
+            .any(|((_, link, _), failure)| *link == Link::Replication && failure.is_none())
+    }
+}
+
+impl Reach {
+    pub fn opened(&self) {
+        self.all.connections().insert(self.key, None);
+    }
+
+    /// The connection has ended, or could not be opened.
+    pub fn failed(&self, error: &io::Error) {
+        let is_refused = error.kind() == io::ErrorKind::ConnectionRefused;
+        self.all.connections().insert(self.key, Some(Failure { error: error.to_string(), is_refused }));
+    }
+}
+
+impl Drop for Reach {
+    fn drop(&mut self) {
+        self.all.connections().remove(&self.key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_reachable_if_one_of_its_members_is() {
+        let (all, node) = (Reachability::default(), NodeId(2));
+        let (former, present) = (all.track(node, Link::Raft, 2), all.track(node, Link::Raft, 4));
+        former.failed(&io::Error::other("another data directory answers"));
+        present.opened();
+        assert!(all.unreachable().is_empty());
+        present.failed(&io::ErrorKind::ConnectionRefused.into());
+        assert_eq!(all.unreachable().into_keys().collect::<Vec<_>>(), [(node, Link::Raft)]);
+        assert_eq!(all.refusing(), BTreeSet::from([node]));
+        drop((former, present));
+        assert!(all.unreachable().is_empty());
+    }
+}

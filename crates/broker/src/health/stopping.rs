@@ -1,0 +1,77 @@
+//! Answers whether this node can be stopped safely now.
+
+use norn_core::health::{obstacles, Obstacle, Peers};
+use norn_env::{
+    clock::{self, Duration},
+    task,
+};
+use norn_protocol::types::NodeId;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::{controller::Controller, effective_config::EffectiveConfig};
+
+/// Questions that wait at most. One examination answers all of them.
+const QUESTIONS_MAX: usize = 64;
+/// How long the quorum may take to confirm that the metadata is current.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+
+type Question = oneshot::Sender<Vec<Obstacle>>;
+
+/// Asks the broker, without keeping any of it alive.
+#[derive(Clone)]
+pub(crate) struct Questions(mpsc::Sender<Question>);
+
+impl Questions {
+    pub(super) fn new() -> (Questions, mpsc::Receiver<Question>) {
+        let (sender, receiver) = mpsc::channel(QUESTIONS_MAX);
+        (Questions(sender), receiver)
+    }
+
+    /// Why the node should not be stopped now. Each step of an examination has a deadline.
+    pub async fn obstacles(&self) -> Vec<Obstacle> {
+        let (question, answer) = oneshot::channel();
+        if self.0.try_send(question).is_err() {
+            return unknown("the broker has ended, or is asked too often");
+        }
+        let answer = task::wait(|| "whether this node can be stopped".into(), answer).await;
+        answer.unwrap_or_else(|_| unknown("the broker has ended"))
+    }
+}
+
+fn unknown(reason: &str) -> Vec<Obstacle> {
+    vec![Obstacle { text: reason.to_owned(), is_permanent: false }]
+}
+
+pub(super) async fn answer_all(
+    mut questions: mpsc::Receiver<Question>,
+    controller: &Controller,
+    config: &EffectiveConfig,
+) {
+    let mut asked = vec![];
+    let what = || "a question whether this node can be stopped".into();
+    while task::idle(what, questions.recv_many(&mut asked, QUESTIONS_MAX)).await > 0 {
+        let obstacles = examine(controller, config).await;
+        // Whoever asked may have left.
+        asked.drain(..).for_each(|question| _ = question.send(obstacles.clone()));
+    }
+}
+
+/// Asks the other nodes anew: a rolling restart has stopped one of them a moment ago.
+async fn examine(controller: &Controller, config: &EffectiveConfig) -> Vec<Obstacle> {
+    let answers = controller.metadata_log_ends().await;
+    let Ok(image) = controller.current_image(clock::now() + CONFIRM_TIMEOUT).await else {
+        return unknown("this node reaches no metadata quorum, so it cannot know who depends on it");
+    };
+    let members = controller.members();
+    let voters = members
+        .voters()
+        .filter_map(|raft_id| members.get(raft_id))
+        .map(|voter| (NodeId(voter.node as i32), answers.contains_key(&(voter.node, voter.directory))));
+    let answered = answers.keys().map(|(node, _)| NodeId(*node as i32)).collect();
+    let peers = Peers { voters: voters.collect(), answered };
+    task::compute(true, || {
+        obstacles(&image, controller.node(), &peers, |topic| {
+            config.topic_config(&image, topic).min_insync_replicas.max(1) as usize
+        })
+    })
+}

@@ -1,0 +1,129 @@
+//! The task that watches this node's place in the cluster.
+//!
+//! - It owns the [`Troubles`], and publishes them on the board.
+//! - The HTTP server sends to it through a bounded queue. Everything else it reads twice a second.
+//! - It sends to the quorum, and to the control mailboxes of partitions.
+//! - It ends with the broker. The board keeps its last report.
+
+use std::sync::Arc;
+
+use norn_core::health::{Change, Facts, Troubles};
+use norn_env::{
+    clock::{self, Duration, Instant},
+    select,
+    task::{self, Handle},
+};
+use norn_protocol::types::NodeId;
+use tokio::sync::watch;
+use tracing::{info, warn};
+
+use super::{board::Report, gauges::Gauges, isolation::Isolation, stopping, Questions, Reachability};
+use crate::{
+    controller::Controller, effective_config::EffectiveConfig, metrics::Metrics, partition::PartitionTable,
+};
+
+const TICK: Duration = Duration::from_millis(500);
+/// How often the quorum is asked, and how long one answer may take.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A shorter session would end between two probes, or during an election of the quorum.
+const ISOLATED_AFTER_MIN: Duration = Duration::from_secs(3);
+
+/// What the task watches.
+pub(crate) struct Watched {
+    pub controller: Controller,
+    pub partitions: watch::Receiver<Arc<PartitionTable>>,
+    pub effective_config: Arc<EffectiveConfig>,
+    /// `None` if this node is its whole cluster.
+    pub reachability: Option<Reachability>,
+    /// `broker.session.timeout.ms`
+    pub session_timeout: Duration,
+}
+
+/// Starts the task, and adds its gauges to the metrics.
+pub(crate) fn start(watched: Watched, metrics: &Metrics) -> (Questions, Handle<()>) {
+    let (node, board) = (watched.controller.node(), watched.controller.health().clone());
+    metrics.register_collector(Gauges { node, board });
+    let (questions, asked) = Questions::new();
+    let run = async move {
+        let answers = stopping::answer_all(asked, &watched.controller, &watched.effective_config);
+        let Some(reachability) = &watched.reachability else { return answers.await };
+        let (confirm, confirmed) = watch::channel(clock::now());
+        select! {
+            () = probe_quorum(&watched.controller, confirm) => {}
+            () = watch_cluster(&watched, reachability, confirmed) => {}
+            () = answers => {}
+        }
+    };
+    (questions, task::spawn("health", run))
+}
+
+/// Publishes when the last successful ReadIndex began. The quorum's status would not do: a node without a vote never forgets its
+/// leader, and one that only hears the leader does not renew its session.
+async fn probe_quorum(controller: &Controller, confirm: watch::Sender<Instant>) {
+    loop {
+        let began = clock::now();
+        if controller.current_image(began + PROBE_TIMEOUT).await.is_ok() {
+            confirm.send_replace(began);
+        }
+        task::idle(|| "the next probe of the quorum".into(), clock::sleep_until(began + PROBE_INTERVAL))
+            .await;
+    }
+}
+
+async fn watch_cluster(
+    watched: &Watched,
+    reachability: &Reachability,
+    mut confirmed: watch::Receiver<Instant>,
+) {
+    let (mut troubles, mut isolation) = (Troubles::default(), Isolation::default());
+    loop {
+        let quorum_at = *confirmed.borrow_and_update();
+        let report = watched.examine(reachability, quorum_at, &mut troubles, &mut isolation);
+        watched.controller.health().publish(report);
+        select! {
+            _ = task::idle(|| "the next check of the cluster's health".into(), clock::sleep(TICK)) => {}
+            Ok(()) = confirmed.changed(), if isolation.lasts() => {}
+        }
+    }
+}
+
+impl Watched {
+    fn examine(
+        &self,
+        reachability: &Reachability,
+        quorum_at: Instant,
+        troubles: &mut Troubles,
+        isolation: &mut Isolation,
+    ) -> Report {
+        let (now, node, image) = (clock::now(), self.controller.node(), self.controller.image());
+        let table = self.partitions.borrow().clone();
+        // The controller has heard this node after `quorum_at`, so it elects no other leaders before the session's end.
+        let is_isolated = quorum_at + self.session_timeout.max(ISOLATED_AFTER_MIN) <= now;
+        isolation.set(is_isolated.then(|| reachability.refusing()), &table);
+        let (isolated, redirected) = isolation.effects(&table, &image);
+        let unready = if is_isolated && (isolated.count > 0 || !reachability.has_replication()) {
+            Some("isolated from the cluster")
+        } else {
+            (!image.is_alive(node)).then_some("fenced by the controller")
+        };
+        let members = self.controller.members();
+        let voters = members.voters().filter_map(|raft_id| members.node_id(raft_id));
+        let facts = Facts {
+            node,
+            image: &image,
+            voters: voters.map(|voter| NodeId(voter as i32)).collect(),
+            quorum_at,
+            unreachable: reachability.unreachable(),
+            stuck: self.controller.health().stuck_by_node(),
+            isolated,
+        };
+        for change in troubles.step(&facts, now) {
+            match change {
+                Change::Began(trouble) => warn!("{}", trouble.text),
+                Change::Ended(subject) => info!("{}", subject.ended()),
+            }
+        }
+        Report { troubles: troubles.reported().to_vec(), unready, redirected }
+    }
+}

@@ -1,0 +1,39 @@
+//! What a node of a cluster tells its operator: what is wrong (`troubles`), and whether the node can be stopped (`stopping`).
+
+mod stopping;
+#[cfg(test)]
+mod tests;
+mod troubles;
+
+pub use stopping::{obstacles, Obstacle, Peers};
+pub use troubles::{Change, Facts, Link, Subject, Trouble, Troubles};
+
+/// The partitions that a message names at most.
+const NAMED_MAX: usize = 5;
+
+/// A number of partitions, with the names of the first few.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Partitions {
+    pub count: usize,
+    names: Vec<String>,
+}
+
+impl Partitions {
+    /// Counts a partition. `name` is formatted only for the first few.
+    pub fn add(&mut self, name: impl std::fmt::Display) {
+        self.count += 1;
+        if self.names.len() < NAMED_MAX {
+            self.names.push(name.to_string());
+        }
+    }
+}
+
+impl std::fmt::Display for Partitions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.names.join(", "))?;
+        match self.count - self.names.len() {
+            0 => Ok(()),
+            more => write!(f, " and {more} more"),
+        }
+    }
+}

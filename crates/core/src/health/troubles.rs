@@ -1,0 +1,180 @@
+//! Decides which troubles of the cluster a node reports. Each must last a while first, so that an election or a new connection
+//! raises no alarm.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use norn_protocol::types::NodeId;
+
+use super::Partitions;
+use crate::metadata::Image;
+
+/// Several elections of the quorum, or several attempts to connect.
+const SILENT_FOR: Duration = Duration::from_secs(5);
+/// A broker is fenced for a moment at each start. One that has lost its network is fenced only after its session, of 9 s by default.
+const FENCED_FOR: Duration = Duration::from_secs(2);
+
+/// A kind of connection between two nodes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Link {
+    Raft,
+    Replication,
+}
+
+impl fmt::Display for Link {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Link::Raft => "Raft",
+            Link::Replication => "replication",
+        })
+    }
+}
+
+/// What a node knows at one moment.
+#[derive(Clone, Debug)]
+pub struct Facts<'a> {
+    pub node: NodeId,
+    pub image: &'a Image,
+    pub voters: BTreeSet<NodeId>,
+    /// The last time at which a majority of the voters had a leader that this node reached.
+    pub quorum_at: Instant,
+    /// The connections that are not open, with the last error of each.
+    pub unreachable: BTreeMap<(NodeId, Link), String>,
+    /// The partitions led here whose replicas make no progress, by the nodes of those replicas.
+    pub stuck: BTreeMap<NodeId, Partitions>,
+    /// The partitions led here that accept no records, since another replica may lead them by now.
+    pub isolated: Partitions,
+}
+
+/// Identifies a trouble while its details change.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Subject {
+    NoQuorum,
+    Isolated,
+    Fenced(NodeId),
+    Unreachable(NodeId, Link),
+    Stuck(NodeId),
+}
+
+impl Subject {
+    /// What the operator is told when the trouble is over.
+    pub fn ended(self) -> String {
+        match self {
+            Subject::NoQuorum => "the metadata quorum is reachable again".to_owned(),
+            Subject::Isolated => "this node is no longer isolated".to_owned(),
+            Subject::Fenced(node) => format!("broker {node} is no longer reported as fenced"),
+            Subject::Unreachable(node, link) => {
+                format!("node {node} is no longer reported as unreachable for {link}")
+            }
+            Subject::Stuck(node) => format!("the replicas on node {node} are no longer reported as stuck"),
+        }
+    }
+
+    /// How long the trouble must be in the facts before it is reported. The others have lasted before they get there.
+    fn reported_after(self) -> Duration {
+        match self {
+            Subject::Fenced(_) => FENCED_FOR,
+            Subject::Unreachable(..) => SILENT_FOR,
+            Subject::NoQuorum | Subject::Isolated | Subject::Stuck(_) => Duration::ZERO,
+        }
+    }
+}
+
+/// Something that an operator should look after.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Trouble {
+    pub subject: Subject,
+    /// The number of affected partitions, or else 1.
+    pub count: usize,
+    /// One line, with advice.
+    pub text: String,
+}
+
+/// A line for the log.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Change {
+    Began(Trouble),
+    Ended(Subject),
+}
+
+/// The troubles of one node over time.
+#[derive(Clone, Debug, Default)]
+pub struct Troubles {
+    /// Since when each is in the facts without interruption.
+    since: BTreeMap<Subject, Instant>,
+    reported: Vec<Trouble>,
+}
+
+impl Troubles {
+    /// Takes the present facts, and returns what has changed for the operator.
+    pub fn step(&mut self, facts: &Facts<'_>, now: Instant) -> Vec<Change> {
+        let mut present = facts.troubles(now);
+        let since = |subject| self.since.get(&subject).copied().unwrap_or(now);
+        self.since = present.iter().map(|trouble| (trouble.subject, since(trouble.subject))).collect();
+        present.retain(|trouble| self.since[&trouble.subject] + trouble.subject.reported_after() <= now);
+        let lacks = |all: &[Trouble], one: &Trouble| all.iter().all(|other| other.subject != one.subject);
+        let ended = self.reported.iter().filter(|trouble| lacks(&present, trouble));
+        let began = present.iter().filter(|trouble| lacks(&self.reported, trouble));
+        let ended = ended.map(|trouble| Change::Ended(trouble.subject));
+        let changes = ended.chain(began.cloned().map(Change::Began)).collect();
+        self.reported = present;
+        changes
+    }
+
+    /// The troubles that have lasted long enough.
+    pub fn reported(&self) -> &[Trouble] {
+        &self.reported
+    }
+}
+
+impl Facts<'_> {
+    fn troubles(&self, now: Instant) -> Vec<Trouble> {
+        let mut troubles = vec![];
+        let mut add = |subject, count, text: String| troubles.push(Trouble { subject, count, text });
+        if self.quorum_at + SILENT_FOR <= now {
+            let text = "this node reaches no metadata quorum: leaders, ISRs and topics cannot change. A majority of the voters \
+                        must run and reach each other";
+            add(Subject::NoQuorum, 1, text.to_owned());
+        }
+        if self.isolated.count > 0 {
+            let text = format!(
+                "this node is isolated from the controller and from replicas that may lead by now, so it accepts no records for {}",
+                self.isolated
+            );
+            add(Subject::Isolated, self.isolated.count, text);
+        }
+        for broker in self.image.brokers().filter(|broker| broker.fenced && self.is_needed(broker.node)) {
+            let text = match broker.node {
+                node if node == self.node => {
+                    format!("this broker, {node}, is fenced: it leads no partitions until the controller hears from it")
+                }
+                node => format!("broker {node} is fenced: it has ended, cannot reach the controller, or is still starting"),
+            };
+            add(Subject::Fenced(broker.node), 1, text);
+        }
+        for ((node, link), error) in self.unreachable.iter().filter(|((node, _), _)| self.is_needed(*node)) {
+            let error = error.replace(char::is_control, " ");
+            let text = format!(
+                "node {node} is unreachable for {link} ({error}): check its process, the network and its controller listener"
+            );
+            add(Subject::Unreachable(*node, *link), 1, text);
+        }
+        // Those of a fenced broker are no news.
+        for (node, partitions) in self.stuck.iter().filter(|(node, _)| self.image.is_alive(**node)) {
+            let text = format!(
+                "the replicas of {partitions} on node {node} make no progress: check its log, its disks and the link to it"
+            );
+            add(Subject::Stuck(*node), partitions.count, text);
+        }
+        troubles
+    }
+
+    /// A broker stays registered when it has left for good. Nothing depends on it once it is fenced and has neither vote nor replicas.
+    fn is_needed(&self, node: NodeId) -> bool {
+        node == self.node
+            || self.voters.contains(&node)
+            || self.image.is_alive(node)
+            || self.image.replicas_on(node).all > 0
+    }
+}

@@ -1,0 +1,157 @@
+//! The replicas that may lead next, as the present leader sees them.
+//!
+//! `acks=1` is answered before any follower has the records, so a change of leader may lose them. A planned change need not. During
+//! a *handover* the leader answers `acks=1` only for records that all possible successors have. It is *drained* once they also have all
+//! that it acknowledged before, and only then is the controller asked to elect. Producers are delayed meanwhile, but never rejected.
+//!
+//! A leader without a controller cannot know whether it still leads. A *rival* is a replica that the controller may have elected.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use norn_protocol::types::{NodeId, Offset};
+
+use super::isr::IsrRequests;
+use super::progress::Progress;
+use super::state::Shared;
+
+/// A planned change of leader.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Handover {
+    /// The preferred replica may be elected until this time.
+    Preferred { until: Instant },
+    /// The broker shuts down. Members of the ISR that still lack acknowledged records at this time leave it, if another has them.
+    Shutdown { waits_until: Instant },
+}
+
+/// The handovers of a replica. They outlast leader epochs: a broker may be elected while it shuts down.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Handovers {
+    preferred_until: Option<Instant>,
+    is_shutting_down: bool,
+    /// `None` once a shutdown has waited long enough for slow members of the ISR.
+    waits_until: Option<Instant>,
+}
+
+impl Handovers {
+    pub fn begin(&mut self, handover: Handover) {
+        match handover {
+            Handover::Preferred { until } => self.preferred_until = self.preferred_until.max(Some(until)),
+            Handover::Shutdown { .. } if self.is_shutting_down => {}
+            Handover::Shutdown { waits_until } => {
+                (self.is_shutting_down, self.waits_until) = (true, Some(waits_until));
+            }
+        }
+    }
+
+    pub fn expire(&mut self, now: Instant) {
+        self.preferred_until = self.preferred_until.filter(|until| now < *until);
+        self.waits_until = self.waits_until.filter(|until| now < *until);
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.preferred_until.into_iter().chain(self.waits_until).min()
+    }
+}
+
+/// What a leader does for clients while its node has no controller.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Service {
+    /// No other replica can have been elected.
+    #[default]
+    Full,
+    /// The processes of all rivals seem to have ended, so clients have no better broker to read from. New records are rejected
+    /// nevertheless: a firewall may refuse connections too.
+    ReadOnly,
+    /// Clients are sent to the replica that the controller has most likely elected.
+    Redirect(NodeId),
+}
+
+/// A leader's knowledge of the other replicas.
+pub(super) struct Successors<'a> {
+    pub shared: &'a Shared,
+    pub followers: &'a BTreeMap<NodeId, Progress>,
+    pub isr_requests: &'a IsrRequests,
+    /// The end of the records that this leader or an earlier one may have acknowledged for `acks=1`.
+    pub acknowledged: Offset,
+    /// Whether the leader has asked for a successor because of its disk. That cannot wait for a drain.
+    pub has_resigned: bool,
+}
+
+impl Successors<'_> {
+    /// The offset up to which `acks=1` may be answered.
+    pub fn acknowledgeable(&self) -> Offset {
+        let handovers = &self.shared.handovers;
+        let is_awaited = self.has_resigned
+            || handovers.is_shutting_down
+            || handovers.preferred_until.is_some() && self.has_preferred();
+        let flushed = self.shared.flushed_offset();
+        match is_awaited {
+            true => self.common_end().map_or(flushed, |end| end.min(flushed)),
+            false => flushed,
+        }
+    }
+
+    /// Whether each possible successor has all acknowledged records.
+    pub fn are_drained(&self) -> bool {
+        self.common_end().is_none_or(|end| end >= self.acknowledged)
+    }
+
+    /// Whether the preferred replica is another one, and may be in the ISR.
+    pub fn has_preferred(&self) -> bool {
+        let first = self.shared.partition.as_ref().and_then(|partition| partition.replicas.first());
+        first.is_some_and(|first| self.members().any(|node| node == *first))
+    }
+
+    /// Whether a shutdown needs this follower outside the ISR, since its election would lose acknowledged records.
+    pub fn excludes(&self, node: NodeId) -> bool {
+        let handovers = &self.shared.handovers;
+        let has_all = |node| self.end_on(node) >= self.acknowledged;
+        if !handovers.is_shutting_down || has_all(node) {
+            return false;
+        }
+        let is_member = self.shared.isr().any(|member| *member == node);
+        !is_member || handovers.waits_until.is_none() && self.members().any(has_all)
+    }
+
+    /// What the leader does while it has no controller. `is_superseded`: a follower has named a later leader epoch. `is_any_electable`:
+    /// the topic permits unclean elections. The addresses of the `ended` nodes refuse connections.
+    pub fn service(&self, is_superseded: bool, is_any_electable: bool, ended: &BTreeSet<NodeId>) -> Service {
+        let Some(partition) = &self.shared.partition else { return Service::Full };
+        // The controller's order: first the ISR, then the ELR, each in the order of the replicas.
+        let rank = |node: NodeId| match self.members().any(|member| member == node) {
+            true => Some(0),
+            false if partition.elr.contains(&node) => Some(1),
+            false => (is_any_electable || is_superseded).then_some(2),
+        };
+        let rivals = partition.replicas.iter().copied().filter(|node| {
+            self.followers.get(node).is_some_and(|follower| is_superseded || follower.broker_epoch.is_none())
+        });
+        let ranked = rivals.filter_map(|node| Some((ended.contains(&node), rank(node)?, node)));
+        match ranked.min_by_key(|(has_ended, rank, _)| (*has_ended, *rank)) {
+            None => Service::Full,
+            Some((true, ..)) => Service::ReadOnly,
+            Some((false, _, node)) => Service::Redirect(node),
+        }
+    }
+
+    /// The other members of the maximal ISR.
+    fn members(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.isr_requests.maximal_isr(self.shared).filter(|node| *node != self.shared.node)
+    }
+
+    /// The end of the records that all possible successors have; `None` if there is no successor. A replica of the ELR is elected
+    /// after the leader's end, so it counts while it runs.
+    fn common_end(&self) -> Option<Offset> {
+        let eligible = self.shared.partition.iter().flat_map(|partition| &partition.elr).copied();
+        let is_connected =
+            |node: &NodeId| self.followers.get(node).is_some_and(|follower| follower.broker_epoch.is_some());
+        self.members().chain(eligible.filter(is_connected)).map(|node| self.end_on(node)).min()
+    }
+
+    /// An electable replica has all committed records, even before its first acknowledgement in this epoch.
+    fn end_on(&self, node: NodeId) -> Offset {
+        let flushed = self.followers.get(&node).and_then(|follower| follower.flushed);
+        flushed.unwrap_or(Offset::ZERO).max(self.shared.log.high_watermark)
+    }
+}

@@ -1,0 +1,64 @@
+//! Asks each node of a cluster for the troubles that only it can know: whom it does not reach, and which followers are stuck.
+
+use bytes::Bytes;
+use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
+use norn_broker::TROUBLES_TAG;
+use norn_env::clock::{self, Duration};
+use norn_env::task;
+
+use crate::client::{host_port, Connection};
+
+/// How long a node may take to answer. The others report one that hangs.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The request for all brokers of the cluster, and for the troubles of the one that answers.
+pub fn request() -> DescribeClusterRequest {
+    DescribeClusterRequest::default()
+        .with_endpoint_type(1)
+        .with_include_fenced_brokers(true)
+        .with_unknown_tagged_field(TROUBLES_TAG, Bytes::new())
+}
+
+/// What the nodes say.
+#[derive(Default)]
+pub struct Troubles {
+    /// Each with the node that reports it.
+    pub lines: Vec<String>,
+    /// Nodes that did not answer. That alone is no trouble of the cluster: this machine may reach only some of them.
+    pub silent: Vec<i32>,
+}
+
+/// The troubles in the `first` response, and those of all other brokers that it lists. None for brokers that lack the tagged field.
+pub async fn of_all(first: &DescribeClusterResponse) -> Troubles {
+    let mut troubles = Troubles::default();
+    if !first.unknown_tagged_fields.contains_key(&TROUBLES_TAG) {
+        return troubles;
+    }
+    troubles.lines.extend(lines(first));
+    // Each node names itself as the controller.
+    let others = first.brokers.iter().filter(|broker| broker.broker_id != first.controller_id);
+    let asked: Vec<_> = others
+        .map(|broker| (broker.broker_id, task::spawn("troubles", ask(host_port(&broker.host, broker.port)))))
+        .collect();
+    for (node, answer) in asked {
+        let answer = answer.await.ok().flatten();
+        match answer.filter(|answer| answer.controller_id == node && answer.cluster_id == first.cluster_id) {
+            Some(answer) => troubles.lines.extend(lines(&answer)),
+            None => troubles.silent.push(node.0),
+        }
+    }
+    troubles
+}
+
+async fn ask(address: String) -> Option<DescribeClusterResponse> {
+    let asked = async { Connection::open(&address).await?.call(&request()).await };
+    clock::timeout_at(clock::now() + ANSWER_TIMEOUT, asked).await.ok()?.ok()
+}
+
+fn lines(response: &DescribeClusterResponse) -> Vec<String> {
+    let text = response.unknown_tagged_fields.get(&TROUBLES_TAG).map(|bytes| String::from_utf8_lossy(bytes));
+    let of_node = |line: &str| {
+        format!("node {} says: {}", response.controller_id.0, line.replace(char::is_control, " "))
+    };
+    text.unwrap_or_default().lines().map(of_node).collect()
+}
