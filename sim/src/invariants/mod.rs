@@ -4,6 +4,7 @@
 //! failures are rare in a seed, and certain in a fleet. So brokers show their steps with `observe!`, and these checks fail at the
 //! first one. Each keeps its own account of the cluster, and takes no decision of a broker for granted.
 
+mod leader_acks;
 mod partition;
 mod quorum;
 mod restarts;
@@ -21,6 +22,7 @@ use norn_env::sim::{node, probes, world};
 use norn_protocol::types::{BrokerEpoch, NodeId, TopicId};
 use tokio::sync::Notify;
 
+use self::leader_acks::{LeaderAckCheck, Moment};
 use self::partition::PartitionCheck;
 use self::quorum::QuorumCheck;
 use self::restarts::{RestartCheck, DISK_FAULTS};
@@ -61,6 +63,8 @@ struct Cluster {
     /// The index of the newest image that each node has applied.
     applied: BTreeMap<NodeId, u64>,
     partitions: BTreeMap<(TopicId, i32), PartitionCheck>,
+    leader_acks: BTreeMap<(TopicId, i32), LeaderAckCheck>,
+    broker_count: usize,
     quorum: QuorumCheck,
     restarts: RestartCheck,
     /// The incarnations that have begun to listen for clients.
@@ -75,7 +79,8 @@ impl Invariants {
     pub fn watch(brokers: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<FaultLog>>) -> Self {
         let voters = (1..).zip(brokers.iter()).filter(|(_, host)| host.spec.is_voter()).map(|(id, _)| id);
         let quorum = QuorumCheck::new(voters.collect());
-        let cluster = Arc::new(Mutex::new(Cluster { quorum, ..Cluster::default() }));
+        let cluster =
+            Arc::new(Mutex::new(Cluster { quorum, broker_count: brokers.len(), ..Cluster::default() }));
         if brokers.len() > 1 {
             let cluster = cluster.clone();
             probes::set_observer(move |value| {
@@ -119,7 +124,8 @@ impl Cluster {
                     host.exits().iter().any(is_clean)
                         && !periods.iter().any(|period| DISK_FAULTS.contains(&period.fault.kind()))
                 };
-                self.of_broker(process, observation, is_intact)
+                let acks = self.of_leader(host, process, observation, fault_log);
+                self.of_broker(process, observation, is_intact).and(acks)
             }
             None => {
                 let observation = value.downcast_ref().expect("only brokers and their quorums show values");
@@ -153,6 +159,21 @@ impl Cluster {
                 .metadata_lags
                 .push((node.0 as usize - 1, since..=now));
         }
+    }
+
+    fn of_leader(
+        &mut self,
+        host: &BrokerHost,
+        process: Process,
+        observation: &Observation,
+        fault_log: &Mutex<FaultLog>,
+    ) -> Checked {
+        let Observation::Replica(log, observation) = observation else { return Ok(()) };
+        let session = &|| Duration::from_millis(host.largest_setting("broker.session.timeout.ms", 9_000));
+        let fault_log = &*fault_log.lock().expect("no holder panics");
+        let moment = Moment { now: world().elapsed(), fault_log, brokers: self.broker_count, session };
+        let check = self.leader_acks.entry((log.topic_id, log.partition)).or_default();
+        check.observe(process, observation, &moment).map_err(|finding| of(log, finding))
     }
 
     fn of_broker(
@@ -196,6 +217,8 @@ impl Cluster {
         }
         for changed in &delta.changed {
             for index in &changed.partitions {
+                let acks = self.leader_acks.entry((changed.topic.id, index.0)).or_default();
+                acks.assign(changed.topic.partition(*index).cloned(), &image);
                 let partition = self.partitions.entry((changed.topic.id, index.0)).or_default();
                 let assigned = partition.assign(changed.topic.partition(*index).cloned(), &image);
                 let name = format_args!("{}-{}", changed.topic.name, index.0);

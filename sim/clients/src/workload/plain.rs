@@ -117,7 +117,15 @@ async fn session(
 async fn record_response(actor: &mut Actor, oldest: Option<(Pending<'_, ProduceRequest>, Sent)>) -> bool {
     let Some((pending, Sent { tp, first, count })) = oldest else { return true };
     let Ok((response, span)) = pending.answer(actor.cluster.deadline()).await else { return false };
+    let may_be_lost =
+        matches!(actor.me.role, Role::Plain { acks: 1, .. }) && actor.plan.replication_factor > 1;
     match ProduceAnswer::all(&response)[..] {
+        // For the checkers the outcome stays unknown. Whether a fault explains a loss depends on how the leader changed, which only the
+        // simulator's invariant `leader-acked` sees.
+        [ProduceAnswer { error: 0, .. }] if may_be_lost => {
+            actor.cluster.worked();
+            true
+        }
         [ProduceAnswer { error: 0, base_offset, append_time, .. }] => {
             actor.cluster.worked();
             let (base, append_time) = (Some(base_offset), (append_time >= 0).then_some(append_time));

@@ -158,8 +158,8 @@ impl Plan {
         }
     }
 
-    /// The plan for topics with so many replicas. A failover may lose what only the leader has acknowledged, so nobody asks for
-    /// that.
+    /// The plan for topics with so many replicas. A failover may lose what only the leader has acknowledged, which would leave a gap
+    /// in the sequences of an idempotent producer. So only the others use `acks=1`, as with Kafka's clients.
     pub fn replicated(mut self, replication_factor: i16, rng: &Stream) -> Self {
         self.replication_factor = replication_factor;
         for topic in self.topics.iter_mut().filter(|topic| !topic.auto) {
@@ -170,8 +170,10 @@ impl Plan {
             }
         }
         for client in &mut self.clients {
-            if let Role::Idempotent { acks, .. } | Role::Plain { acks, .. } = &mut client.role {
-                *acks = if *acks == 1 { -1 } else { *acks };
+            match &mut client.role {
+                Role::Idempotent { acks, .. } => *acks = -1,
+                Role::Plain { acks: acks @ -1, .. } if rng.chance(0.4) => *acks = 1,
+                _ => {}
             }
         }
         self

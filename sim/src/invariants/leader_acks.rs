@@ -1,0 +1,253 @@
+//! What `acks=1` promises in a cluster.
+//!
+//! - `leader-acked`: a leader begins without an acknowledged record only if a fault explains that. No fault explains it after a
+//!   *handover*, which is a shutdown or a preferred election, unless the leader has waited for its followers in vain.
+//! - `isolated-leader`: a replaced leader without any link to another broker stops to acknowledge when its session is over.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use norn_broker::ReplicaObservation;
+use norn_core::metadata::{Image, Partition};
+use norn_core::replica::{EpochEnd, ReplicaState};
+use norn_protocol::types::{LeaderEpoch, NodeId, Offset};
+
+use super::{ensure, Checked, Process};
+use crate::faults::injector::FaultLog;
+use crate::faults::{Direction, Fault};
+
+/// How long a shutdown waits for followers.
+const DRAINS_FOR: Duration = Duration::from_secs(10);
+/// How long a broker may take to notice that its connections are silent, however short its session is.
+const SILENCE_NOTICED_WITHIN: Duration = Duration::from_secs(5);
+/// How long it may take to pass that on to its partitions.
+const REACTS_WITHIN: Duration = Duration::from_secs(1);
+
+/// The world at the moment of an observation.
+pub(super) struct Moment<'a> {
+    pub now: Duration,
+    pub fault_log: &'a FaultLog,
+    pub brokers: usize,
+    /// `broker.session.timeout.ms` of the observed broker.
+    pub session: &'a dyn Fn() -> Duration,
+}
+
+/// The acknowledgements and leaders of one partition.
+#[derive(Default)]
+pub(super) struct LeaderAckCheck {
+    /// In the newest image.
+    assignment: Option<Arc<Partition>>,
+    /// The epochs that began with a handover.
+    planned: BTreeSet<LeaderEpoch>,
+    /// The last record that the leader of each epoch began with.
+    inherited: BTreeMap<LeaderEpoch, EpochEnd>,
+    /// The newest epoch in which each node has led, and its high watermark.
+    leaders: BTreeMap<NodeId, (LeaderEpoch, Offset)>,
+    uncommitted: Vec<Ack>,
+    /// When each process was first seen to serve producers.
+    serving_since: BTreeMap<Process, Duration>,
+}
+
+#[derive(Clone, Copy)]
+struct Ack {
+    node: NodeId,
+    epoch: LeaderEpoch,
+    first: Offset,
+    at: Duration,
+}
+
+impl Ack {
+    /// Whether a later leader that begins with this log lacks the batch.
+    fn is_lost(&self, last: EpochEnd) -> bool {
+        self.first >= last.end || last.epoch != LeaderEpoch::NONE && last.epoch < self.epoch
+    }
+}
+
+impl LeaderAckCheck {
+    /// The newest image has another state of the partition.
+    pub fn assign(&mut self, assignment: Option<Arc<Partition>>, image: &Image) {
+        let former = std::mem::replace(&mut self.assignment, assignment.clone());
+        let Some((former, next)) = former.zip(assignment) else { return };
+        let (Some(leader), Some(successor)) = (former.leader, next.leader) else { return };
+        let is_stopping = image.broker(leader).is_some_and(|broker| broker.shutting_down && !broker.fenced);
+        // A leader that fails or resigns leaves the ISR.
+        let is_preferred = next.replicas[0] == successor && next.isr.contains(&leader);
+        let is_next = next.leader_epoch.0 == former.leader_epoch.0 + 1 && former.isr.contains(&successor);
+        if is_next && successor != leader && (is_stopping || is_preferred) {
+            self.planned.insert(next.leader_epoch);
+        }
+    }
+
+    pub fn observe(
+        &mut self,
+        process: Process,
+        observation: &ReplicaObservation,
+        moment: &Moment<'_>,
+    ) -> Checked {
+        match observation {
+            ReplicaObservation::State(state) => self.leads(process.node, state, moment),
+            ReplicaObservation::AcknowledgedByLeader(first) => self.acknowledged(process, *first, moment),
+            _ => Ok(()),
+        }
+    }
+
+    fn leads(&mut self, node: NodeId, state: &ReplicaState, moment: &Moment<'_>) -> Checked {
+        let Some(epoch) = state.leads_in else { return Ok(()) };
+        self.leaders.insert(node, (epoch, state.high_watermark));
+        let mut checked = Ok(());
+        if !self.inherited.contains_key(&epoch) {
+            self.inherited.insert(epoch, state.last);
+            let lost = self.uncommitted.extract_if(.., |ack| ack.epoch < epoch && ack.is_lost(state.last));
+            // The oldest shows how long its leader has waited.
+            if let Some(oldest) = Vec::from_iter(lost).first() {
+                checked = self.check_loss(oldest, epoch, moment);
+            }
+        }
+        self.uncommitted.retain(|ack| ack.epoch > epoch || ack.first >= state.high_watermark);
+        checked
+    }
+
+    fn acknowledged(&mut self, process: Process, first: Offset, moment: &Moment<'_>) -> Checked {
+        let node = process.node;
+        let Some((epoch, high_watermark)) = self.leaders.get(&node).copied() else { return Ok(()) };
+        let ack = Ack { node, epoch, first, at: moment.now };
+        let serving_since = *self.serving_since.entry(process).or_insert(moment.now);
+        if first < high_watermark {
+            return Ok(());
+        }
+        let lacking = self.inherited.range(LeaderEpoch(epoch.0 + 1)..).find(|(_, last)| ack.is_lost(**last));
+        let Some((later, _)) = lacking else {
+            self.uncommitted.push(ack);
+            return Ok(());
+        };
+        self.check_loss(&ack, *later, moment).and(self.check_isolation(&ack, serving_since, moment))
+    }
+
+    /// The leader of the `later` epoch lacks the batch.
+    fn check_loss(&self, ack: &Ack, later: LeaderEpoch, moment: &Moment<'_>) -> Checked {
+        let is_handover = (ack.epoch.0 + 1..=later.0).all(|epoch| self.planned.contains(&LeaderEpoch(epoch)));
+        let mut faults = moment.fault_log.periods.iter().filter(|period| *period.span.start() <= moment.now);
+        let has_fault = faults.any(|period| may_lose_records(&period.fault, ack.node));
+        let has_waited = moment.now - ack.at >= DRAINS_FOR;
+        ensure(has_fault && (!is_handover || has_waited), "leader-acked", || {
+            let cause = if is_handover { "after a handover" } else { "without any fault" };
+            format!(
+                "node {} has acknowledged offset {} for acks=1 in epoch {}, and the leader of epoch {later} lacks it {cause}",
+                ack.node, ack.first, ack.epoch
+            )
+        })
+    }
+
+    /// The batch was acknowledged after another leader had begun.
+    fn check_isolation(&self, ack: &Ack, serving_since: Duration, moment: &Moment<'_>) -> Checked {
+        // A leader cannot expect an unclean election that an operator requests.
+        let is_clean = self.assignment.as_ref().is_some_and(|known| known.last_unclean_epoch <= ack.epoch);
+        let Some(since) = isolated_since(ack.node, moment).filter(|_| is_clean) else { return Ok(()) };
+        let isolated_for = moment.now - since.max(serving_since);
+        let allowed = (moment.session)().max(SILENCE_NOTICED_WITHIN) + REACTS_WITHIN;
+        // A process that was suspended finds requests and expired timers at the same moment.
+        let mut periods = moment.fault_log.periods.iter().filter(|period| period.meets(since, moment.now));
+        let was_suspended = periods.any(|period| matches!(period.fault.kind(), "pause" | "at-probe"));
+        ensure(isolated_for <= allowed || was_suspended, "isolated-leader", || {
+            format!(
+                "node {} acknowledges offset {} in epoch {}, which is over, after {isolated_for:?} without a link to any broker",
+                ack.node, ack.first, ack.epoch
+            )
+        })
+    }
+}
+
+/// Whether the fault may take the leadership from this node unasked, or keep a successor behind. Its own clean stop does neither.
+fn may_lose_records(fault: &Fault, leader: NodeId) -> bool {
+    match fault {
+        Fault::GracefulStop { broker, .. } | Fault::Reconfigure { broker, .. } => {
+            *broker as i32 + 1 != leader.0
+        }
+        _ => !["link-", "client-", "clock-"].iter().any(|family| fault.kind().starts_with(family)),
+    }
+}
+
+/// Since when all links between the node and the other brokers are interrupted, if they are.
+fn isolated_since(node: NodeId, moment: &Moment<'_>) -> Option<Duration> {
+    let own = node.0 as usize - 1;
+    let interrupted_since = |peer: usize| {
+        let active = moment.fault_log.periods.iter().filter(|period| period.span.contains(&moment.now));
+        let cuts = active.filter(|period| {
+            matches!(period.fault, Fault::PeerCut { broker, other, cut: Direction::Both, .. }
+                if [(own, peer), (peer, own)].contains(&(broker, other)))
+        });
+        cuts.map(|period| *period.span.start()).min()
+    };
+    let mut peers = (0..moment.brokers).filter(|peer| *peer != own);
+    peers.try_fold(Duration::ZERO, |since, peer| Some(since.max(interrupted_since(peer)?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_core::metadata::{FlushMode, PartitionEpoch};
+
+    use super::*;
+    use crate::faults::injector::FaultPeriod;
+
+    fn partition(leader: i32, epoch: i32, isr: &[i32]) -> Option<Arc<Partition>> {
+        Some(Arc::new(Partition {
+            replicas: vec![NodeId(2), NodeId(1)],
+            directories: vec![uuid::Uuid::nil(); 2],
+            isr: isr.iter().copied().map(NodeId).collect(),
+            leader: Some(NodeId(leader)),
+            leader_epoch: LeaderEpoch(epoch),
+            partition_epoch: PartitionEpoch(epoch),
+            elr: BTreeSet::new(),
+            last_unclean_epoch: LeaderEpoch::NONE,
+        }))
+    }
+
+    fn leads(epoch: i32, end: i64) -> ReplicaObservation {
+        ReplicaObservation::State(ReplicaState {
+            partition_epoch: Some(PartitionEpoch(epoch)),
+            leads_in: Some(LeaderEpoch(epoch)),
+            last: EpochEnd { epoch: LeaderEpoch(0), end: Offset(end) },
+            flushed: Offset(end),
+            high_watermark: Offset(0),
+            flush_mode: FlushMode::Sync,
+            may_have_more: false,
+        })
+    }
+
+    /// Node 1 acknowledges offset 4. Node 2 takes over with this ISR and log end, and then node 1 acknowledges offset 5 at `late_s`.
+    fn failed(fault: Option<Fault>, isr: &[i32], end: i64, late_s: Option<u64>) -> Option<String> {
+        let period = |fault| FaultPeriod { fault, span: Duration::ZERO..=Duration::MAX };
+        let fault_log = FaultLog { periods: fault.into_iter().map(period).collect(), ..FaultLog::default() };
+        let mut check = LeaderAckCheck::default();
+        check.assign(partition(1, 0, &[1, 2]), &Image::default());
+        check.assign(partition(2, 1, isr), &Image::default());
+        let ack = |offset| ReplicaObservation::AcknowledgedByLeader(Offset(offset));
+        let steps = [(1, leads(0, 0), 0), (1, ack(4), 0), (2, leads(1, end), 1)];
+        steps.into_iter().chain(late_s.map(|at| (1, ack(5), at))).find_map(|(node, observation, seconds)| {
+            let (now, session) = (Duration::from_secs(seconds), &|| Duration::from_secs(9));
+            let moment = Moment { now, fault_log: &fault_log, brokers: 2, session };
+            let process = Process { node: NodeId(node), incarnation: 1 };
+            check.observe(process, &observation, &moment).err().map(|finding| finding.checker)
+        })
+    }
+
+    #[test]
+    fn only_a_failover_with_a_fault_may_lose_a_record() {
+        let (kill, stop) = (Fault::Restart { broker: 0 }, Fault::GracefulStop { broker: 0, down_ms: 1 });
+        let lost = Some("leader-acked".to_owned());
+        assert_eq!(failed(None, &[2], 5, None), None);
+        assert_eq!(failed(None, &[2], 4, None), lost);
+        assert_eq!(failed(Some(stop), &[2], 4, None), lost);
+        assert_eq!(failed(Some(kill.clone()), &[2], 4, Some(2)), None);
+        assert_eq!(failed(Some(kill.clone()), &[1, 2], 4, None), lost);
+        assert_eq!(failed(Some(kill), &[1, 2], 5, Some(2)), lost);
+    }
+
+    #[test]
+    fn an_isolated_leader_may_acknowledge_for_one_session() {
+        let cut = || Some(Fault::PeerCut { broker: 1, other: 0, cut: Direction::Both, for_ms: 20_000 });
+        assert_eq!(failed(cut(), &[2], 5, Some(10)), None);
+        assert_eq!(failed(cut(), &[2], 5, Some(11)), Some("isolated-leader".to_owned()));
+    }
+}
