@@ -2,11 +2,45 @@
 
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use super::Share;
+use super::{Share, Shortage};
 
 /// Directory with this process's open descriptors.
 const OPEN: &str = "/proc/self/fd";
+
+/// The open files of all disks.
+static FILES: AtomicU64 = AtomicU64::new(0);
+/// Whether the log has told of the present shortage.
+static IS_SHORTAGE_LOGGED: AtomicBool = AtomicBool::new(false);
+
+/// Counts one open file until it is dropped.
+pub(crate) struct CountedFile(());
+
+impl CountedFile {
+    pub(crate) fn new() -> Self {
+        FILES.fetch_add(1, Relaxed);
+        CountedFile(())
+    }
+}
+
+impl Drop for CountedFile {
+    fn drop(&mut self) {
+        FILES.fetch_sub(1, Relaxed);
+    }
+}
+
+pub(super) fn shortage() -> Option<Shortage> {
+    let (files, limit) = (FILES.load(Relaxed), limit().ok()?);
+    let shortage = (files >= Share::Segments.of(limit, files)).then_some(Shortage { files, limit });
+    match shortage {
+        Some(shortage) if !IS_SHORTAGE_LOGGED.swap(true, Relaxed) => tracing::warn!("{shortage}"),
+        // Retention and rolls keep the number close to the share, which is still the same shortage.
+        None if files < limit / 8 * 5 => IS_SHORTAGE_LOGGED.store(false, Relaxed),
+        _ => {}
+    }
+    shortage
+}
 
 /// The limit before and after [`raise_limit`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,19 +90,19 @@ pub(crate) fn explain(error: io::Error) -> io::Error {
     }
 }
 
-/// Rejects a new connection to the broker if its share of descriptors is used up.
-pub(crate) fn check_connection(socket: &impl AsRawFd) -> io::Result<()> {
-    check(socket.as_raw_fd(), limit()?, Share::Connections)
+/// Rejects a new connection if its share of descriptors is used up.
+pub(crate) fn check_socket(socket: &impl AsRawFd, share: Share) -> io::Result<()> {
+    check(socket.as_raw_fd(), limit()?, FILES.load(Relaxed), share)
 }
 
 /// Rejects a new connection for metrics or health if its share of descriptors is used up.
 pub fn check_probe(socket: &impl AsRawFd) -> io::Result<()> {
-    check(socket.as_raw_fd(), limit()?, Share::Probes)
+    check_socket(socket, Share::Probes)
 }
 
 pub(super) fn left(share: Share) -> Option<u64> {
     let limit = limit().ok()?;
-    Some(share.of(limit).saturating_sub(taken(limit, OPEN)?))
+    Some(share.of(limit, FILES.load(Relaxed)).saturating_sub(taken(limit, OPEN)?))
 }
 
 /// The number of open descriptors; `None` without /proc, or without permission to read it.
@@ -87,17 +121,26 @@ fn taken(limit: u64, open: &str) -> Option<u64> {
 }
 
 impl Share {
-    fn of(self, limit: u64) -> u64 {
-        limit / 8 * self as u64
+    fn of(self, limit: u64, files: u64) -> u64 {
+        let files = files.clamp(limit / 2, limit);
+        let beside_files = |eighths| files + (limit - files) / 8 * eighths;
+        match self {
+            Share::NewLogs => limit / 8 * 4,
+            Share::Segments => limit / 8 * 6,
+            Share::Start => limit - limit / 16,
+            Share::Connections => beside_files(4),
+            Share::Probes => beside_files(6),
+            Share::Peers => beside_files(7),
+        }
     }
 }
 
 /// A new descriptor is the lowest free number, so that it tells how many are in use.
-fn check(new: RawFd, limit: u64, share: Share) -> io::Result<()> {
+fn check(new: RawFd, limit: u64, files: u64, share: Share) -> io::Result<()> {
     let taken = u64::try_from(new).unwrap_or(0) + 1;
-    match taken > share.of(limit) {
+    match taken > share.of(limit, files) {
         true => Err(io::Error::other(format!(
-            "{taken} of {limit} file descriptors are taken, the rest is kept for files; raise the limit of open files (ulimit -n)"
+            "{taken} of {limit} file descriptors are taken, the rest is kept for files and other nodes; raise the limit of open files (ulimit -n)"
         ))),
         false => Ok(()),
     }
@@ -109,12 +152,12 @@ mod tests {
 
     #[test]
     fn connections_leave_a_quarter_of_the_descriptors_and_probes_an_eighth() {
-        assert!(check(767, 1024, Share::Connections).is_ok());
-        let error = check(768, 1024, Share::Connections).unwrap_err().to_string();
+        assert!(check(767, 1024, 10, Share::Connections).is_ok());
+        let error = check(768, 1024, 10, Share::Connections).unwrap_err().to_string();
         assert!(error.starts_with("769 of 1024 file descriptors are taken"), "{error}");
-        assert!(check(895, 1024, Share::Probes).is_ok());
-        assert!(check(896, 1024, Share::Probes).is_err());
-        assert!(check(i32::MAX, libc::RLIM_INFINITY, Share::Connections).is_ok());
+        assert!(check(895, 1024, 10, Share::Probes).is_ok());
+        assert!(check(896, 1024, 10, Share::Probes).is_err());
+        assert!(check(i32::MAX, libc::RLIM_INFINITY, 10, Share::Connections).is_ok());
     }
 
     #[test]
@@ -127,10 +170,15 @@ mod tests {
 
     #[test]
     fn what_is_created_can_be_started_and_what_is_started_connected_to() {
-        let shares = [Share::NewLogs, Share::Start, Share::Connections, Share::Probes];
-        assert_eq!(shares.map(|share| share.of(300)), [148, 185, 222, 259]);
-        for limit in [64, 300, 1024, 1 << 20] {
-            assert!(shares.map(|share| share.of(limit) + 8).is_sorted_by(|less, more| less + 8 <= *more));
+        for limit in [256, 300, 1024, 1 << 20] {
+            let shares = [Share::NewLogs, Share::Segments, Share::Start].map(|share| share.of(limit, 0));
+            assert!(shares.is_sorted_by(|less, more| less + 32 <= *more));
+            for files in [0, shares[0], shares[1]] {
+                let sockets =
+                    [Share::Connections, Share::Probes, Share::Peers].map(|share| share.of(limit, files));
+                assert!(files + 32 <= sockets[0] && sockets[2] + 8 <= limit, "{files} {sockets:?}");
+                assert!(sockets.is_sorted_by(|less, more| less + 8 <= *more));
+            }
         }
         assert!(0 < left(Share::NewLogs).unwrap());
     }

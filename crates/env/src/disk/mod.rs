@@ -23,6 +23,8 @@ mod boot_id;
 #[cfg(not(madsim))]
 mod calls;
 #[cfg(not(madsim))]
+mod open_file;
+#[cfg(not(madsim))]
 mod pool;
 #[cfg(not(madsim))]
 mod real;
@@ -343,7 +345,8 @@ impl File {
         self.wait("length", self.back.len()).await
     }
 
-    /// As [`File::read_at`], but never blocks: `None` if the page cache does not have the bytes.
+    /// As [`File::read_at`], but never blocks: `None` if the page cache does not have the bytes. The real disk also
+    /// gives `None` for a range beyond the end of the file.
     pub fn read_cached(&self, pos: u64, len: usize) -> Option<io::Result<Bytes>> {
         let read = self.back.read_cached(pos, len);
         match self.check_trusted() {

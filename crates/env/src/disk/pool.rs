@@ -2,7 +2,7 @@
 //!
 //! A [`Pool`] has a lane per kind of work, with a queue and a few threads each. So a write does not wait behind the syncs of
 //! segments, nor a read behind a truncation. Threads start when there is work, and end after some idle time. The queues need no
-//! limit, since a task waits for each job.
+//! limit, since a task waits for each job, or the job holds a file descriptor.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -32,6 +32,8 @@ pub(super) enum Lane {
     Meta,
     /// Many small operations in a row, see [`Pool::run_together`].
     Together,
+    /// Closing files, see [`Closer`].
+    Close,
 }
 
 thread_local! {
@@ -40,14 +42,14 @@ thread_local! {
 }
 
 impl Lane {
-    const ALL: [Lane; 5] = [Lane::Write, Lane::Read, Lane::Sync, Lane::Meta, Lane::Together];
+    const ALL: [Lane; 6] = [Lane::Write, Lane::Read, Lane::Sync, Lane::Meta, Lane::Together, Lane::Close];
 
     /// The most threads of this lane. Syncs and reads profit from the depth of a device's queue, and one that stalls
     /// must not delay the others. The other lanes need a second thread only in case the first one waits for the
     /// device.
     const fn threads_max(self) -> usize {
         match self {
-            Lane::Write | Lane::Together => 4,
+            Lane::Write | Lane::Together | Lane::Close => 4,
             Lane::Read => 8,
             Lane::Sync => 8,
             Lane::Meta => 2,
@@ -61,6 +63,7 @@ impl Lane {
             Lane::Sync => 's',
             Lane::Meta => 'm',
             Lane::Together => 't',
+            Lane::Close => 'c',
         }
     }
 }
@@ -95,6 +98,10 @@ impl Pool {
                 Arc::new(Queue { lane, state: Mutex::new(State::default()), work: Condvar::new() })
             }),
         }
+    }
+
+    pub(super) fn closer(&self) -> Closer {
+        Closer(self.lanes[Lane::Close as usize].clone())
     }
 
     /// Runs `op` on a thread of the lane. It begins when the returned future is first polled, and runs to its end
@@ -162,6 +169,18 @@ impl Pool {
         Queue::push(&self.lanes[lane as usize], job)?;
         answer(result).await?;
         Ok(answer(last_result))
+    }
+}
+
+/// Drops values on the threads of a pool, for which nobody waits.
+pub(super) struct Closer(Arc<Queue>);
+
+impl Closer {
+    pub(super) fn close(&self, open: impl Send + 'static) {
+        if !RUNS_TOGETHER.get() {
+            // Without a thread the job is dropped here, and the value with it.
+            let _could_not_start = self.0.push(Box::new(move || drop(open)));
+        }
     }
 }
 
@@ -287,6 +306,20 @@ mod tests {
         }
         drop(release);
         assert!(join_all(syncs).await.into_iter().all(|sync| sync.is_err()));
+    }
+
+    #[test]
+    fn a_value_is_closed_on_a_thread_of_the_pool_even_after_the_pool_is_dropped() {
+        struct Open(mpsc::Sender<Option<String>>);
+        impl Drop for Open {
+            fn drop(&mut self) {
+                self.0.send(std::thread::current().name().map(str::to_owned)).unwrap();
+            }
+        }
+        let (closed, closed_on) = mpsc::channel();
+        let closer = Pool::new().closer();
+        closer.close(Open(closed));
+        assert_eq!(closed_on.recv().unwrap().unwrap(), "norn-disk-c1");
     }
 
     #[tokio::test]

@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::calls::{allocate, pread, pread_nowait, space, touch, write_all};
+use super::open_file::OpenFile;
 use super::pool::{Lane, Pool};
 use super::{DirEntry, Open, Space};
 use crate::{clock, descriptors};
@@ -51,7 +52,7 @@ pub(super) struct File(Arc<Opened>);
 struct Opened {
     disk: Disk,
     path: Box<str>,
-    file: fs::File,
+    file: OpenFile,
     sync_failed: AtomicBool,
     /// Of two syncs at once, Linux reports an error to one. The other must not return before `sync_failed` is set.
     syncing: Mutex<()>,
@@ -144,6 +145,7 @@ impl Disk {
                 Ok(file)
             })
             .await?;
+        let file = OpenFile::new(file, &self.0.pool);
         let (sync_failed, syncing) = Default::default();
         Ok(File(Arc::new(Opened { disk: self.clone(), path: path.into(), file, sync_failed, syncing })))
     }
@@ -305,8 +307,8 @@ impl File {
         loop {
             let want = len - bytes.len();
             match pread_nowait(&self.0.file, &mut bytes, want, pos) {
-                // A short read means that the rest is not cached, or that the file ends: read again.
-                Ok(0) => return Some(Ok(bytes.into())),
+                // Linux 5.9 and 5.10 may return 0 before the end of the file (readv(2)). Only a blocking read tells.
+                Ok(0) => return None,
                 Ok(_) if bytes.len() == len => return Some(Ok(bytes.into())),
                 Ok(_) => {}
                 Err(error) => {
@@ -333,7 +335,6 @@ impl File {
 
     fn is_cached(&self, pos: u64, len: u64) -> bool {
         let mut samples = (pos..pos + len).step_by(SAMPLE_STEP).chain([(pos + len).saturating_sub(1)]);
-        // Beyond the end of the file there is nothing to read.
         samples.all(|at| matches!(self.read_cached(at, 1), Some(Ok(_))))
     }
 
@@ -465,9 +466,9 @@ mod tests {
             assert!(known);
             touch(&file.0.file, 0, SAMPLE_STEP as u64).unwrap();
             assert!(file.is_cached(0, SAMPLE_STEP as u64));
-            // Beyond its end there is nothing to wait for.
             touch(&file.0.file, 0, 2 * len).unwrap();
-            assert!(file.is_cached(0, 2 * len));
+            assert!(file.is_cached(0, len));
+            assert!(file.read_cached(len - 1, 2).is_none(), "only a blocking read finds the end");
         });
     }
 

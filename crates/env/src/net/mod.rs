@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -13,14 +13,18 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::clock::Instant;
+use crate::descriptors::Share;
 use crate::disk;
 #[cfg(madsim)]
 use crate::sim::net::socket as back;
 use crate::task::{idle, wait};
+mod dial;
 #[cfg(not(madsim))]
 mod real;
+mod resolver;
 #[cfg(not(madsim))]
 use real as back;
+pub(crate) use resolver::Resolver;
 
 #[cfg(test)]
 mod tests;
@@ -41,7 +45,7 @@ impl Port {
 
     /// Begins to listen. `AddrInUse` if another process that had reserved the address listens by now.
     pub fn listen(self) -> io::Result<Listener> {
-        self.0.listen().map(Listener)
+        self.0.listen().map(|listener| Listener(listener, Share::Connections))
     }
 
     /// The reserved address, with its port.
@@ -51,7 +55,7 @@ impl Port {
 }
 
 /// A listening socket. Dropping it refuses new connections, and resets those that were not accepted.
-pub struct Listener(back::Listener);
+pub struct Listener(back::Listener, Share);
 
 impl Listener {
     /// Reserves `addr` and listens, as [`Port`] does in two steps.
@@ -59,11 +63,17 @@ impl Listener {
         Port::bind(addr)?.listen()
     }
 
+    /// Lets the connections take this share of the descriptors, instead of that of clients.
+    pub fn with_share(self, share: Share) -> Self {
+        Listener(self.0, share)
+    }
+
     /// Accepts the next connection, with its peer's address. Errors are temporary, as for lack of descriptors: log
     /// them, wait a little and accept again.
     pub async fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
         let (stream, peer) =
             idle(|| format!("a connection to {}", self.local_addr()), self.0.accept()).await?;
+        stream.check_share(self.1)?;
         Ok((Stream(stream), peer))
     }
 
@@ -90,18 +100,16 @@ impl Stream {
     }
 
     /// Resolves the host, which may be a name or an IP address, and connects to the first of its addresses that accepts.
-    /// Errors as of [`Stream::connect`], and if the name is unknown.
+    /// While the name server is slow or fails, these are the last addresses that this process has got. Errors as of
+    /// [`Stream::connect`], and if the name is unknown.
     pub async fn connect_to(host: &str, port: u16, deadline: Instant) -> io::Result<Self> {
-        let resolve = crate::clock::timeout_at(deadline, back::resolve(host, port));
-        let addrs = wait(|| format!("the address of {host}"), resolve).await??;
-        let mut result = Err(io::Error::new(io::ErrorKind::NotFound, format!("{host} has no address")));
-        for addr in addrs {
-            result = Self::connect(addr, deadline).await;
-            if result.is_ok() {
-                break;
-            }
+        if let Ok(ip) = host.parse::<IpAddr>() {
+            return Self::connect(SocketAddr::new(ip.to_canonical(), port), deadline).await;
         }
-        result
+        let resolver: Resolver = back::resolver();
+        let stream = dial::connect_to_any(resolver.resolve(host, deadline).await?, port, deadline).await?;
+        resolver.reached(host, stream.peer_addr().ip());
+        Ok(stream)
     }
 
     /// Splits the connection into its two directions. It closes when both are dropped. Dropping the write half alone

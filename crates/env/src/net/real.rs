@@ -6,6 +6,7 @@ use std::io::{self, IoSlice};
 use std::net::{Ipv6Addr, SocketAddr};
 use std::os::fd::{AsRawFd, RawFd};
 use std::pin::Pin;
+use std::sync::LazyLock;
 use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -13,7 +14,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest, Re
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-use crate::{descriptors, disk};
+use super::Resolver;
+use crate::descriptors::{self, Share};
+use crate::disk;
 
 /// Connections that the kernel queues until they are accepted.
 const BACKLOG: u32 = 1024;
@@ -73,11 +76,15 @@ fn is_ipv6_missing(error: &io::Error) -> bool {
 
 /// Lets an IPv6 socket accept IPv4 connections, whatever the system's default is (`net.ipv6.bindv6only`).
 fn take_ipv4_too(socket: &TcpSocket) -> io::Result<()> {
-    let off: libc::c_int = 0;
-    let len = size_of_val(&off) as libc::socklen_t;
-    let (fd, value) = (socket.as_raw_fd(), std::ptr::from_ref(&off).cast());
+    set_option(socket, libc::IPPROTO_IPV6, libc::IPV6_V6ONLY, false)
+}
+
+fn set_option(socket: &impl AsRawFd, level: libc::c_int, name: libc::c_int, is_on: bool) -> io::Result<()> {
+    let value = libc::c_int::from(is_on);
+    let len = size_of_val(&value) as libc::socklen_t;
     // SAFETY: the descriptor is borrowed from its owner; the option's value is a local of that length.
-    match unsafe { libc::setsockopt(fd, libc::IPPROTO_IPV6, libc::IPV6_V6ONLY, value, len) } {
+    match unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, std::ptr::from_ref(&value).cast(), len) }
+    {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
@@ -96,7 +103,6 @@ pub(super) struct Listener {
 impl Listener {
     pub(super) async fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
         let (stream, peer) = self.inner.accept().await.map_err(descriptors::explain)?;
-        descriptors::check_connection(&stream)?;
         let peer = canonical(peer);
         Ok((Stream::new(stream, peer)?, peer))
     }
@@ -110,9 +116,16 @@ impl Listener {
     }
 }
 
-/// All addresses of a host.
-pub(super) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    Ok(tokio::net::lookup_host((host, port)).await?.map(canonical).collect())
+/// What this process has looked up.
+pub(super) fn resolver() -> Resolver {
+    static RESOLVER: LazyLock<Resolver> = LazyLock::new(Resolver::default);
+    RESOLVER.clone()
+}
+
+/// All addresses of a host, without a port.
+pub(super) async fn resolve(host: &str) -> io::Result<Vec<SocketAddr>> {
+    let plain = |addr: SocketAddr| if addr.ip().to_canonical().is_ipv4() { canonical(addr) } else { addr };
+    Ok(tokio::net::lookup_host((host, 0)).await?.map(plain).collect())
 }
 
 pub(super) struct Stream {
@@ -124,11 +137,17 @@ pub(super) struct Stream {
 impl Stream {
     fn new(inner: TcpStream, peer: SocketAddr) -> io::Result<Self> {
         inner.set_nodelay(true)?;
+        // As in Kafka, with the system's timings.
+        set_option(&inner, libc::SOL_SOCKET, libc::SO_KEEPALIVE, true)?;
         Ok(Self { local: canonical(inner.local_addr()?), inner, peer })
     }
 
     pub(super) async fn connect(addr: SocketAddr) -> io::Result<Self> {
         Self::new(TcpStream::connect(addr).await?, addr)
+    }
+
+    pub(super) fn check_share(&self, share: Share) -> io::Result<()> {
+        descriptors::check_socket(&self.inner, share)
     }
 
     pub(super) fn split(self) -> (ReadHalf, WriteHalf) {

@@ -98,9 +98,29 @@ impl NetCtl {
         self.with(|state| state.links.lose(a, b, probability));
     }
 
-    /// Lets each connection from `a` to `b` deliver only so many bytes per second, one by one.
+    /// Lets each connection from `a` to `b` deliver only so many bytes per second, in small pieces.
     pub fn throttle(&self, a: u64, b: u64, bytes_per_s: u64) {
-        self.with(|state| state.links.throttle(a, b, bytes_per_s));
+        self.with(|state| state.links.throttle(a, b, Some(bytes_per_s)));
+    }
+
+    /// Ends the throttle from `a` to `b`, also for the bytes in transit.
+    pub fn unthrottle(&self, a: u64, b: u64) {
+        self.with(|state| {
+            state.links.throttle(a, b, None);
+            state.hurry(a, b);
+        });
+    }
+
+    /// Lets each lookup of a name on this host take `delay`. All are answered by `until`.
+    pub fn slow_lookups(&self, node: u64, delay: Duration, until: Instant) {
+        self.with(|state| {
+            state.hosts.get_mut(&node).expect("no such node").slow_lookups = Some((delay, until))
+        });
+    }
+
+    /// Gives the name of this host a first address at which nothing answers, until then.
+    pub fn add_dead_address(&self, node: u64, until: Instant) {
+        self.with(|state| state.hosts.get_mut(&node).expect("no such node").dead_address_until = Some(until));
     }
 
     /// The links that are cut.

@@ -16,7 +16,7 @@ struct Link {
     cut_since: Option<Instant>,
     slower: f64,
     loss: f64,
-    /// The bytes per second of each connection, which then delivers them one by one.
+    /// The bytes per second of each connection, which then delivers them in small pieces.
     throttle: Option<u64>,
 }
 
@@ -57,8 +57,8 @@ impl Links {
         self.change(src, dst).loss = loss;
     }
 
-    pub(super) fn throttle(&mut self, src: u64, dst: u64, bytes_per_s: u64) {
-        self.change(src, dst).throttle = Some(bytes_per_s);
+    pub(super) fn throttle(&mut self, src: u64, dst: u64, bytes_per_s: Option<u64>) {
+        self.change(src, dst).throttle = bytes_per_s;
     }
 
     pub(super) fn throttled_to(&self, src: u64, dst: u64) -> Option<u64> {

@@ -11,6 +11,7 @@ mod connect;
 mod ctl;
 mod events;
 mod link;
+mod names;
 pub(crate) mod socket;
 mod state;
 #[cfg(test)]

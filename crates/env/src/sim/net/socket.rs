@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -13,7 +13,9 @@ use tokio::io::ReadBuf;
 
 use super::conn::Side;
 use super::connect::Syn;
+pub(crate) use super::names::{resolve, resolver};
 use crate::clock;
+use crate::descriptors::Share;
 use crate::disk;
 use crate::sim::node;
 use crate::sim::world::{world, World};
@@ -85,20 +87,6 @@ impl Drop for Endpoint {
     }
 }
 
-/// The address of a simulated host, by its name or as an IP address.
-pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    let world = world();
-    let ip = match host.parse() {
-        Ok(ip) => Some(ip),
-        Err(_) if host == "localhost" => Some(Ipv4Addr::LOCALHOST.into()),
-        Err(_) => world
-            .names
-            .resolve(node::current(), host)
-            .and_then(|node| world.net.with(|state| state.ip_of(node))),
-    };
-    Ok(ip.map(|ip| SocketAddr::new(ip, port)).into_iter().collect())
-}
-
 pub(crate) struct Stream {
     end: Endpoint,
     local: SocketAddr,
@@ -135,6 +123,11 @@ impl Stream {
             clock::sleep(retry).await;
             retry = (retry * 2).min(SYN_RETRY_MAX);
         }
+    }
+
+    /// Simulated nodes have no limit of descriptors.
+    pub(crate) fn check_share(&self, _: Share) -> io::Result<()> {
+        Ok(())
     }
 
     pub(crate) fn split(self) -> (ReadHalf, WriteHalf) {

@@ -15,11 +15,14 @@ use super::ctl::Stats;
 use super::events::Event;
 use super::link::Links;
 use super::{NetConfig, Stream};
+use crate::net::Resolver;
 use crate::sim::recording::Recorded;
 use crate::sim::trace::Trace;
 
 /// The most places at which one write is split.
 const CUTS_MAX: usize = 6;
+/// A throttled link delivers so many pieces a second, unless they would have less than a byte.
+const THROTTLED_PIECES_PER_S: u64 = 10;
 
 /// A host, which survives its processes.
 pub(super) struct Host {
@@ -29,6 +32,12 @@ pub(super) struct Host {
     pub(super) next_port: u16,
     /// Until when `accept` fails, as it does without a free descriptor.
     pub(super) accept_fails_until: Option<Instant>,
+    /// What its process has looked up.
+    pub(super) resolver: Resolver,
+    /// How long its lookups take, and until when.
+    pub(super) slow_lookups: Option<(Duration, Instant)>,
+    /// Until when its name has a first address that does not answer.
+    pub(super) dead_address_until: Option<Instant>,
 }
 
 pub(super) struct State {
@@ -77,8 +86,16 @@ impl State {
     pub(super) fn add_host(&mut self, node: u64) {
         let ip = Ipv4Addr::new(10, 0, (node >> 8) as u8, node as u8).into();
         let next_port = super::connect::first_port(&self.random);
-        let host =
-            Host { ip, powered: true, accept_fails_until: None, listeners: BTreeMap::new(), next_port };
+        let host = Host {
+            ip,
+            powered: true,
+            accept_fails_until: None,
+            listeners: BTreeMap::new(),
+            next_port,
+            resolver: Resolver::default(),
+            slow_lookups: None,
+            dead_address_until: None,
+        };
         self.hosts.entry(node).or_insert(host);
     }
 
@@ -144,8 +161,9 @@ impl State {
     fn send(&mut self, id: u64, side: Side, bufs: &mut VecDeque<Bytes>, n: usize) {
         let (src, dst) = self.conns[&id].route(side);
         self.trace.record(|| Recorded::Sent { conn: id, side, src, dst, len: n as u64 });
-        let mut cuts =
-            if self.links.throttled_to(src, dst).is_some() { (1..n).collect() } else { self.cuts(n) };
+        let piece =
+            self.links.throttled_to(src, dst).map(|rate| (rate / THROTTLED_PIECES_PER_S).max(1) as usize);
+        let mut cuts = piece.map_or_else(|| self.cuts(n), |piece| (piece..n).step_by(piece).collect());
         cuts.push(n);
         let mut at = 0;
         for cut in cuts {
@@ -202,6 +220,20 @@ impl State {
         }
         pipe.last_arrival = pipe.last_arrival.max(self.now + delay);
         pipe.last_arrival
+    }
+
+    /// Lets the bytes from `src` to `dst` that wait behind a throttle arrive as on a free link.
+    pub(super) fn hurry(&mut self, src: u64, dst: u64) {
+        for (id, side) in self.ends_of(src) {
+            if self.conns[&id].route(side).1 != dst {
+                continue;
+            }
+            let by = self.now + self.delay(src, dst);
+            let pipe = &mut self.conns.get_mut(&id).expect("listed above").pipes[side];
+            pipe.flight.iter_mut().for_each(|(arrival, _)| *arrival = by.min(*arrival));
+            (pipe.last_arrival, pipe.wire_free, pipe.delivery) = (pipe.last_arrival.min(by), self.now, false);
+            self.schedule_delivery(id, side);
+        }
     }
 
     /// Ensures that an event delivers the bytes in transit.
@@ -325,6 +357,7 @@ impl State {
     pub(super) fn process_killed(&mut self, node: u64) {
         let Some(host) = self.hosts.get_mut(&node) else { return };
         let powered = host.powered;
+        host.resolver = Resolver::default();
         for listening in std::mem::take(&mut host.listeners).into_values() {
             self.dropped.extend(listening.wakers);
         }

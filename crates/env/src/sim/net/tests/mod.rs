@@ -2,6 +2,7 @@
 
 mod faults;
 mod flow;
+mod names;
 mod traces;
 
 use std::collections::VecDeque;

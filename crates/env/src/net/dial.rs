@@ -1,0 +1,47 @@
+//! Connects to whichever address of a host accepts first (RFC 8305), so that a silent address does not take the whole deadline.
+
+use std::io;
+
+use futures::stream::{FuturesUnordered, StreamExt};
+
+use super::resolver::Addresses;
+use super::Stream;
+use crate::clock::{self, Duration, Instant};
+
+/// How long an attempt runs alone before the next address is tried beside it. Less if the deadline would not leave time for all.
+const HEAD_START: Duration = Duration::from_millis(250);
+
+/// Returns the first connection. If there is none, returns the error that says most about the host.
+pub(super) async fn connect_to_any(addresses: Addresses, port: u16, deadline: Instant) -> io::Result<Stream> {
+    let Addresses { all, is_first_proven } = addresses;
+    let head_start =
+        HEAD_START.min(deadline.saturating_duration_since(clock::now()) / (2 * all.len() as u32));
+    let mut untried = all.into_iter().enumerate();
+    let (mut attempts, mut errors) = (FuturesUnordered::new(), vec![]);
+    loop {
+        if let Some((index, mut addr)) = untried.next() {
+            addr.set_port(port);
+            attempts.push(async move { (index, Stream::connect(addr, deadline).await) });
+        }
+        let ended = match untried.len() {
+            0 => Ok(attempts.next().await),
+            _ => clock::timeout_at(clock::now() + head_start, attempts.next()).await,
+        };
+        match ended {
+            Ok(Some((_, Ok(stream)))) => return Ok(stream),
+            Ok(Some((index, Err(error)))) => errors.push((is_first_proven && index == 0, error)),
+            Ok(None) => break,
+            Err(_) => {}
+        }
+    }
+    // Callers conclude from a refusal that the process has ended. It may still listen at an address that is silent, unless the
+    // refusal comes from where it has listened.
+    let weight = |(is_proven, error): &(bool, io::Error)| {
+        (
+            *is_proven,
+            error.kind() == io::ErrorKind::TimedOut,
+            error.kind() == io::ErrorKind::ConnectionRefused,
+        )
+    };
+    Err(errors.into_iter().max_by_key(weight).expect("a host has an address").1)
+}
