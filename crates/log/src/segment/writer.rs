@@ -4,7 +4,8 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use norn_env::disk::{Disk, File, Open};
+use norn_env::descriptors;
+use norn_env::disk::{Disk, Open};
 use norn_protocol::batch::{Batch, BatchHeader};
 use norn_protocol::types::Offset;
 
@@ -25,7 +26,6 @@ pub(crate) struct Writer {
 enum IndexFile {
     /// The file holds `entries` index entries in blocks of `len` bytes.
     Kept {
-        file: Option<File>,
         entries: usize,
         len: u64,
     },
@@ -48,7 +48,7 @@ impl Writer {
         entries: usize,
         len: u64,
     ) -> Writer {
-        let index_file = IndexFile::Kept { file: None, entries, len };
+        let index_file = IndexFile::Kept { entries, len };
         Writer { segment, disk: disk.clone(), first_ts, index_file }
     }
 
@@ -69,10 +69,13 @@ impl Writer {
             size += batch.header.total_len() as u64;
             let last = offset.0 - base.0 + i64::from(batch.header.last_offset_delta);
             let first_ts = *first_ts.get_or_insert(timestamp);
-            let full = size > limits.segment_bytes.min(SEGMENT_BYTES_MAX)
+            let is_due =
+                size > limits.segment_bytes || timestamp.saturating_sub(first_ts) > limits.segment_ms;
+            // Each segment is an open file. With too many, the broker could accept no connection, and not start again.
+            let full = size > SEGMENT_BYTES_MAX
                 || last >= OFFSETS_MAX
                 || index_full
-                || timestamp.saturating_sub(first_ts) > limits.segment_ms;
+                || is_due && descriptors::shortage().is_none();
             !(started && full)
         };
         batches.iter().take_while(fits).count()
@@ -124,15 +127,13 @@ impl Writer {
     }
 
     async fn write_index(&mut self, seal: bool) -> io::Result<()> {
-        let IndexFile::Kept { file, entries, len } = &mut self.index_file else { return Ok(()) };
+        let IndexFile::Kept { entries, len } = &mut self.index_file else { return Ok(()) };
         let new = self.segment.entries_from(*entries);
         if new.is_empty() && (!seal || *entries == 0) {
             return Ok(());
         }
-        let file = match file {
-            Some(file) => file,
-            None => file.insert(self.disk.open_file(&self.segment.index_path(), Open::Create).await?),
-        };
+        // Not kept open: a log counts as one descriptor, and blocks are megabytes of records apart.
+        let file = self.disk.open_file(&self.segment.index_path(), Open::Create).await?;
         let mut bytes = Vec::with_capacity(2);
         if !new.is_empty() {
             bytes.push(encode_block(&new));
