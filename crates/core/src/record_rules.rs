@@ -8,6 +8,8 @@ use crate::Millis;
 
 /// Kafka's `RecordBatch.NO_TIMESTAMP`.
 const NO_TIMESTAMP: i64 = -1;
+/// The longest batch under any setting: it has to fit into one frame of replication, together with a header.
+const BATCH_BYTES_MAX: i32 = i32::MAX - 1024;
 
 /// The topic settings that records or batches can violate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,7 +26,7 @@ impl RecordRules {
     pub fn of(config: &TopicConfig) -> RecordRules {
         let limits = (config.message_timestamp_before_max_ms, config.message_timestamp_after_max_ms);
         RecordRules {
-            batch_bytes_max: config.max_message_bytes.max(0) as usize,
+            batch_bytes_max: config.max_message_bytes.clamp(0, BATCH_BYTES_MAX) as usize,
             timestamps: (config.message_timestamp_type == TimestampSource::CreateTime).then_some(limits),
             keys: config.cleanup_policy.compact,
         }

@@ -45,6 +45,11 @@ impl FrameReader {
         FrameReader { buf: BytesMut::new(), max }
     }
 
+    /// Changes the limit for the following frames.
+    pub fn set_max(&mut self, max: usize) {
+        self.max = max;
+    }
+
     /// The buffer to which received bytes must be appended. It has free space for at least a part of the current
     /// frame.
     pub fn buf(&mut self) -> &mut BytesMut {

@@ -223,6 +223,9 @@ impl PartitionState {
 
     fn tick(&mut self) {
         let now = clock::now();
+        for (node, delay) in self.links.delays(&self.watched) {
+            self.step(Event::LinkDelayed { node, delay });
+        }
         self.step(Event::Tick);
         self.acks.reject_writing(ErrorCode::RequestTimedOut, |request| request.deadline <= now);
         self.check_stall();

@@ -1,9 +1,10 @@
 //! Accepts the connections of other nodes, and owns their tasks.
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{fmt::Display, io, net::SocketAddr, sync::Arc};
 
 use norn_env::{
     clock::{self, Duration},
+    descriptors::Share,
     net::{Io, Listener, Port, Stream},
     select,
     task::{Shutdown, Tasks},
@@ -23,6 +24,8 @@ const CONNECTIONS_MAX: usize = 1024;
 const PURPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept, such as for lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// The least time between two log messages about connections that are not accepted.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The port for other nodes.
 pub(crate) struct PeerAcceptor {
@@ -33,13 +36,25 @@ pub(crate) struct PeerAcceptor {
 impl PeerAcceptor {
     /// Opens the port.
     pub fn listen(port: Port, context: Arc<PeerContext>) -> io::Result<PeerAcceptor> {
-        Ok(PeerAcceptor { listener: port.listen()?, context })
+        Ok(PeerAcceptor { listener: port.listen()?.with_share(Share::Peers), context })
     }
 
     /// Runs until shutdown, which ends all connections.
     pub async fn run(self, mut shutdown: Shutdown) {
         let mut connections: Tasks<()> = Tasks::new();
+        let mut next_warning = clock::now();
+        let mut warn_of = |cause: &dyn Display| {
+            if clock::now() >= next_warning {
+                next_warning = clock::now() + LOG_INTERVAL;
+                warn!("could not accept the connection of another node: {cause}");
+            }
+        };
         loop {
+            if connections.len() >= CONNECTIONS_MAX {
+                warn_of(&format!(
+                    "{CONNECTIONS_MAX} are open; check what else connects to the port for nodes"
+                ));
+            }
             select! {
                 _ = shutdown.signaled() => return,
                 Some(_) = connections.join_next(), if !connections.is_empty() => {}
@@ -54,7 +69,7 @@ impl PeerAcceptor {
                     }
                     Err(error) => {
                         norn_env::sometimes!("accept of a node fails");
-                        warn!("could not accept the connection of another node: {error}");
+                        warn_of(&error);
                         clock::sleep(ACCEPT_PAUSE).await;
                     }
                 },

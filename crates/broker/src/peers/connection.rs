@@ -10,10 +10,14 @@ use norn_env::{
 };
 use norn_protocol::frame::FrameReader;
 
-/// The largest frame: a message of Raft with one of the longest commands, or a part of a partition's log.
+/// The largest frame without records: a message of Raft with one of the longest commands is far below it.
 pub(super) const FRAME_BYTES_MAX: usize = 128 << 20;
-/// How long the peer may take to accept bytes. Then the connection is closed.
-pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the peer may take to accept any bytes, apart from the time for those before them. Then the connection is closed.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The slowest link that is sure to work, in bytes per second of one connection.
+const RATE_MIN: u64 = 16 << 10;
+/// The most bytes that the kernels and proxies between two nodes are assumed to hold.
+const BUFFERED_BYTES_MAX: u64 = 8 << 20;
 
 /// What a connection is for, which its first bytes say.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,12 +59,14 @@ pub(crate) struct FrameSource {
 pub(crate) struct FrameSink {
     half: WriteHalf,
     queue: VecDeque<Bytes>,
+    /// The bytes of all frames so far.
+    pushed: u64,
 }
 
 /// Splits a connection for frames.
 pub(super) fn frames(reader: ReadHalf, writer: WriteHalf) -> (FrameSource, FrameSink) {
     let source = FrameSource { half: reader, frames: FrameReader::new(FRAME_BYTES_MAX) };
-    (source, FrameSink { half: writer, queue: VecDeque::new() })
+    (source, FrameSink { half: writer, queue: VecDeque::new(), pushed: 0 })
 }
 
 /// Opens a connection for this purpose.
@@ -94,10 +100,36 @@ impl FrameSource {
             if let Some(frame) = self.received()? {
                 return Ok(frame);
             }
-            if self.half.read_buf(self.frames.buf()).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
+            self.read().await?;
         }
+    }
+
+    /// The next frame, however long it takes, unless no byte arrives for `silence_max`. Dropping the future loses nothing.
+    pub async fn next_unless_silent(&mut self, silence_max: Duration) -> io::Result<Bytes> {
+        loop {
+            if let Some(frame) = self.received()? {
+                return Ok(frame);
+            }
+            self.read_within(silence_max).await?;
+        }
+    }
+
+    /// Waits for more bytes.
+    pub async fn read_within(&mut self, silence_max: Duration) -> io::Result<()> {
+        clock::timeout_at(clock::now() + silence_max, self.read()).await?
+    }
+
+    async fn read(&mut self) -> io::Result<()> {
+        match self.half.read_buf(self.frames.buf()).await? {
+            0 => Err(io::ErrorKind::UnexpectedEof.into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Accepts frames of any length, as for a batch of records: settings allow those up to the range of the length field. Memory is
+    /// taken only as bytes arrive.
+    pub fn accept_any_length(&mut self) {
+        self.frames.set_max(i32::MAX as usize);
     }
 
     /// The next frame, if all of it is here.
@@ -117,10 +149,29 @@ impl FrameSink {
         let len = u32::try_from(frame.len()).expect("a frame is bounded");
         self.queue.push_back(Bytes::copy_from_slice(&len.to_be_bytes()));
         self.queue.push_back(frame);
+        self.pushed += u64::from(len);
     }
 
-    /// Sends all frames. An error if the peer does not accept them in time.
+    /// Whether all frames are sent.
+    pub fn is_flushed(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    /// How long bytes that are sent may still be on their way over the slowest link. The sender does not see their progress: even the
+    /// kernel takes more only when a large part of its buffer is free.
+    pub fn drain_time(&self) -> Duration {
+        Duration::from_secs(self.pushed.min(BUFFERED_BYTES_MAX) / RATE_MIN)
+    }
+
+    /// Sends all frames, however long it takes. An error if the peer accepts nothing for too long. Dropping the future loses nothing.
     pub async fn flush(&mut self) -> io::Result<()> {
-        clock::timeout_at(clock::now() + WRITE_TIMEOUT, self.half.write_all(&mut self.queue)).await?
+        let unsent = |queue: &VecDeque<Bytes>| (queue.len(), queue.front().map(Bytes::len));
+        loop {
+            let (before, deadline) = (unsent(&self.queue), clock::now() + WRITE_TIMEOUT + self.drain_time());
+            match clock::timeout_at(deadline, self.half.write_all(&mut self.queue)).await {
+                Err(_) if unsent(&self.queue) != before => {}
+                written => return written?,
+            }
+        }
     }
 }

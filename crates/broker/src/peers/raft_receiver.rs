@@ -3,7 +3,10 @@
 use std::io;
 
 use bytes::Bytes;
-use norn_env::{clock, task::wait};
+use norn_env::{
+    clock::{self, Duration},
+    task::wait,
+};
 use norn_quorum::{Incoming, RaftMessage};
 
 use super::{
@@ -11,6 +14,11 @@ use super::{
     context::{PeerContext, PeerReport, GREETING_TIMEOUT},
     greeting::Greeting,
 };
+
+/// A sender pings far more often. After this time it has lost the connection without this end being told.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// While a long frame arrives, the last confirmation is repeated this often, so that the sender sees the progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Reads the greeting and answers it. `None` if this node refuses the other.
 pub(super) async fn greeted(
@@ -35,11 +43,17 @@ pub(super) async fn run(
     let Some(greeting) = greeted(&mut source, &mut sink, context).await? else { return Ok(()) };
     let from = greeting.hello.from;
     let mut received = 0u64;
+    let mut confirmed_at = clock::now();
     loop {
-        let mut frames = vec![source.next().await?];
+        let mut frames = vec![];
         while let Some(frame) = source.received()? {
             frames.push(frame);
         }
+        if frames.is_empty() && clock::now() < confirmed_at + PROGRESS_INTERVAL {
+            source.read_within(SILENCE_MAX).await?;
+            continue;
+        }
+        confirmed_at = clock::now();
         received += frames.len() as u64;
         sink.push(Bytes::copy_from_slice(&received.to_be_bytes()));
         sink.flush().await?;

@@ -22,9 +22,13 @@ use super::{
     snapshot,
 };
 
-/// How long the peer may take to confirm a frame. After that its process or the network counts as hanging, and the sender
+/// How long the peer may take to confirm a frame or a part of it. After that its process or the network counts as hanging, and the sender
 /// reconnects, which may take another route.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
+/// An idle connection sends a ping after this time, so that both ends notice when it is broken.
+const PING_INTERVAL: Duration = Duration::from_secs(2);
+/// From this length on, a frame is not sent again while it is on its way.
+const LONG_FRAME_BYTES: usize = 16 << 10;
 /// The messages that are written together.
 const MESSAGES_PER_WRITE: usize = 64;
 
@@ -109,14 +113,23 @@ struct Confirmations {
     deadline: Option<Instant>,
     /// A question whether the process runs, and the frame that asks it.
     question: Option<(u64, u64)>,
+    /// The last long frame and its number, until it is confirmed.
+    long_frame: Option<(Bytes, u64)>,
 }
 
 impl Confirmations {
-    fn sent(&mut self, frames: u64) {
-        self.sent += frames;
-        if self.confirmed < self.sent {
-            self.deadline.get_or_insert(clock::now() + CONFIRM_TIMEOUT);
+    /// Adds a frame to those that are sent, and awaits its confirmation.
+    fn send(&mut self, frame: Bytes, sink: &mut FrameSink) {
+        if frame.len() >= LONG_FRAME_BYTES {
+            // Raft repeats entries at each answer to a heartbeat. Behind a long frame on a slow link, hundreds of those come at once.
+            if self.long_frame.as_ref().is_some_and(|(on_its_way, _)| *on_its_way == frame) {
+                return;
+            }
+            self.long_frame = Some((frame.clone(), self.sent + 1));
         }
+        sink.push(frame);
+        self.sent += 1;
+        self.deadline.get_or_insert_with(|| clock::now() + CONFIRM_TIMEOUT);
     }
 
     /// Returns the question that is answered.
@@ -124,6 +137,7 @@ impl Confirmations {
         let count = confirmation.try_into().map_err(|_| io::ErrorKind::InvalidData)?;
         self.confirmed = u64::from_be_bytes(count);
         self.deadline = (self.confirmed < self.sent).then(|| clock::now() + CONFIRM_TIMEOUT);
+        self.long_frame.take_if(|(_, frame)| *frame <= self.confirmed);
         Ok(self.question.take_if(|(_, frame)| *frame <= self.confirmed).map(|(question, _)| question))
     }
 }
@@ -140,30 +154,27 @@ async fn carry(
     let mut confirmations = Confirmations::default();
     let mut sending: Option<Handle<()>> = None;
     loop {
+        let is_flushed = sink.is_flushed();
         select! {
             confirmation = source.next() => {
                 if let Some(question) = confirmations.received(&confirmation?)? {
                     context.liveness.answered(raft_id, question);
                 }
             }
+            // Confirmations are read meanwhile: they tell whether a write that takes long makes progress.
+            flushed = sink.flush(), if !is_flushed => flushed?,
             Ok(()) = questions.changed(), if confirmations.question.is_none() => {
                 // A later question needs a later answer.
                 let question = *questions.borrow_and_update();
-                sink.push(Bytes::new());
-                sink.flush().await?;
-                confirmations.sent(1);
+                confirmations.send(Bytes::new(), &mut sink);
                 confirmations.question = Some((question, confirmations.sent));
             }
-            first = task::idle(|| format!("a message to node {}", member.node), messages.recv()) => {
+            first = task::idle(|| format!("a message to node {}", member.node), messages.recv()), if is_flushed => {
                 let Some(first) = first else { return Ok(()) };
                 let more = std::iter::from_fn(|| messages.try_recv().ok()).take(MESSAGES_PER_WRITE - 1);
-                let mut frames = 0;
                 for outgoing in std::iter::once(first).chain(more) {
                     match outgoing {
-                        Outgoing::Message(message) => {
-                            sink.push(message.encode());
-                            frames += 1;
-                        }
+                        Outgoing::Message(message) => confirmations.send(message.encode(), &mut sink),
                         Outgoing::Snapshot(message, send) => {
                             let sent = snapshot::send(member.clone(), message, send, context.clone());
                             // Raft sends one at a time, so that an earlier one is of no use any more.
@@ -171,12 +182,13 @@ async fn carry(
                         }
                     }
                 }
-                sink.flush().await?;
-                confirmations.sent(frames);
             }
             _ = finished(&mut sending), if sending.is_some() => sending = None,
-            _ = clock::sleep_until(confirmations.deadline.unwrap_or_else(clock::now)), if confirmations.deadline.is_some() => {
-                return Err(io::ErrorKind::TimedOut.into());
+            _ = clock::sleep_until(confirmations.deadline.unwrap_or_else(|| clock::now() + PING_INTERVAL)) => {
+                if confirmations.deadline.is_some() {
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
+                confirmations.send(Bytes::new(), &mut sink);
             }
         }
     }

@@ -18,7 +18,7 @@ use super::{
 };
 
 const CHUNK_BYTES: u64 = 256 << 10;
-/// How long the receiver may take from the last byte to its confirmation, and between two chunks.
+/// How long the receiver may take from the last byte to its confirmation, and the sender from one byte to the next.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn send(
@@ -59,7 +59,7 @@ async fn try_send(member: &Member, message: &RaftMessage, context: &PeerContext)
     }
     sink.push(Bytes::new());
     sink.flush().await?;
-    source.next_by(clock::now() + PROGRESS_TIMEOUT).await.map(drop)
+    source.next_unless_silent(PROGRESS_TIMEOUT + sink.drain_time()).await.map(drop)
 }
 
 /// Receives one snapshot.
@@ -71,7 +71,7 @@ pub(super) async fn receive(
     if greeted(&mut source, &mut sink, context).await?.is_none() {
         return Ok(());
     }
-    let message = RaftMessage::decode(&source.next_by(clock::now() + PROGRESS_TIMEOUT).await?);
+    let message = RaftMessage::decode(&source.next_unless_silent(PROGRESS_TIMEOUT).await?);
     let message = message.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))?;
     let stored = store(&mut source, &message, context).await;
     if let Err(error) = stored {
@@ -104,7 +104,7 @@ async fn copy(
     file: &mut ReceivedSnapshot,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     loop {
-        let chunk = source.next_by(clock::now() + PROGRESS_TIMEOUT).await?;
+        let chunk = source.next_unless_silent(PROGRESS_TIMEOUT).await?;
         if chunk.is_empty() {
             return Ok(file.finish().await?);
         }

@@ -82,10 +82,10 @@ impl Backlogs {
         !self.round_robin.is_empty() && !self.is_full()
     }
 
-    /// Ends the backlogs of partitions that this broker no longer leads, or that the follower has left.
-    pub fn end_abandoned(&mut self, now: Instant) {
+    /// Ends the backlogs of partitions that this broker no longer leads, or that the follower has left. `delay` is the link's.
+    pub fn end_abandoned(&mut self, now: Instant, delay: Duration) {
         let is_abandoned = |backlog: &Backlog| {
-            !backlog.unacknowledged.is_empty() && backlog.progress_at + ABANDONED_AFTER <= now
+            !backlog.unacknowledged.is_empty() && backlog.progress_at + ABANDONED_AFTER + delay <= now
         };
         let abandoned = self.backlogs.iter().filter(|(_, backlog)| is_abandoned(backlog));
         for partition in abandoned.map(|(partition, _)| *partition).collect::<Vec<_>>() {
@@ -254,9 +254,10 @@ mod tests {
         run(|| async {
             let mut backlogs = Backlogs::new(1);
             backlogs.sent(P(1), Offset(1), Some(message(1, 1)));
-            backlogs.end_abandoned(clock::now());
+            backlogs.end_abandoned(clock::now(), Duration::ZERO);
+            backlogs.end_abandoned(clock::now() + ABANDONED_AFTER, ABANDONED_AFTER);
             assert!(!backlogs.is_empty());
-            backlogs.end_abandoned(clock::now() + ABANDONED_AFTER);
+            backlogs.end_abandoned(clock::now() + ABANDONED_AFTER, Duration::ZERO);
             assert!(backlogs.is_empty() && backlogs.unacknowledged == 0);
         });
     }

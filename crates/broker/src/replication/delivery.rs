@@ -3,13 +3,13 @@
 use std::{collections::BTreeMap, io, sync::Arc};
 
 use norn_core::replica::Body;
-use norn_env::{clock, select};
+use norn_env::{clock, select, task};
 use norn_protocol::types::TopicId;
 use tokio::sync::watch;
 
 use super::{
     messages::{decode, Received},
-    SILENCE_MAX,
+    LONG_BYTES, SILENCE_MAX,
 };
 use crate::{partition::PartitionTable, peers::FrameSource};
 
@@ -38,16 +38,17 @@ impl EarlyMessages {
 }
 
 /// Passes all messages until the connection ends. `pass` returns a message whose partition is not open yet, since the other broker
-/// was faster: it gets the message once it is open.
+/// was faster: it gets the message once it is open. `arrived` sees each message once, before that.
 pub(super) async fn pass_all(
     mut source: FrameSource,
     mut partitions: watch::Receiver<Arc<PartitionTable>>,
+    arrived: impl Fn(&Received),
     pass: impl Fn(Received, &PartitionTable) -> Option<Received>,
 ) -> io::Result<()> {
     let mut early = EarlyMessages::default();
     loop {
         let frame = select! {
-            frame = source.next_by(clock::now() + SILENCE_MAX) => frame?,
+            frame = source.next_unless_silent(SILENCE_MAX) => frame?,
             Ok(()) = partitions.changed(), if !early.0.is_empty() => {
                 let table = partitions.borrow_and_update().clone();
                 early.pass_all(|received| pass(received, &table));
@@ -57,7 +58,8 @@ pub(super) async fn pass_all(
         if frame.is_empty() {
             continue;
         }
-        let received = decode(frame)?;
+        let received = task::compute(frame.len() > LONG_BYTES, || decode(frame))?;
+        arrived(&received);
         if let Body::Diverged { .. } = received.message.body {
             if let Some(delay) = norn_env::fail_point!("order to truncate is late") {
                 clock::sleep(delay).await;

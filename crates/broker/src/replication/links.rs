@@ -1,15 +1,17 @@
 //! The queues to other brokers, which all partitions share.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
 
 use norn_core::replica::{Body, Message};
+use norn_env::clock::{self, Duration, Instant};
 use norn_log::{FilePosition, LogView};
 use norn_protocol::types::{BrokerEpoch, NodeId, TopicId};
 use tokio::sync::mpsc;
 
+use super::transit::Transit;
 use crate::partition::ControlMailbox;
 
 /// Messages in the queue of one connection. Each partition has a few on their way.
@@ -23,6 +25,9 @@ pub(crate) struct ToReplica {
     /// Where the connection finds the records of an Append.
     pub records: Option<Records>,
 }
+
+/// A message of a leader, and when it was queued.
+pub(super) type Queued = (ToReplica, Instant);
 
 /// A leader's log, up to the end of an Append.
 #[derive(Clone, Debug)]
@@ -42,7 +47,9 @@ pub(crate) struct Links {
 #[derive(Debug, Default)]
 struct Link {
     /// The connection to the broker for leaders here, with a queue for each data directory, and the broker's epoch.
-    to_followers: Option<(BrokerEpoch, Vec<mpsc::Sender<ToReplica>>)>,
+    to_followers: Option<(BrokerEpoch, Vec<mpsc::Sender<Queued>>)>,
+    /// What is on its way on that connection.
+    transit: Arc<Transit>,
     /// The connection from the broker, for followers here.
     to_leaders: Option<mpsc::Sender<ToReplica>>,
     /// The partitions that have a replica there.
@@ -75,16 +82,25 @@ impl Links {
 
     /// Sends a message if there is a connection whose queue has space.
     pub fn send(&self, node: NodeId, message: ToReplica) {
+        let now = clock::now();
         let links = self.links();
         let Some(link) = links.get(&node) else { return };
         let is_of_leader =
             matches!(message.message.body, Body::Open { .. } | Body::Diverged { .. } | Body::Append(_));
-        let queue = match is_of_leader {
-            true => link.to_followers.as_ref().and_then(|(_, queues)| queues.get(self.dir)),
-            false => link.to_leaders.as_ref(),
-        };
         // The rest of the protocol expects losses.
-        let _sent = queue.is_some_and(|queue| queue.try_send(message).is_ok());
+        let _sent = match is_of_leader {
+            true => {
+                let queue = link.to_followers.as_ref().and_then(|(_, queues)| queues.get(self.dir));
+                queue.is_some_and(|queue| queue.try_send((message, now)).is_ok())
+            }
+            false => link.to_leaders.as_ref().is_some_and(|queue| queue.try_send(message).is_ok()),
+        };
+    }
+
+    /// Those of these brokers whose connections deliver a leader's messages late at present, with the delays.
+    pub fn delays(&self, nodes: &BTreeSet<NodeId>) -> Vec<(NodeId, Duration)> {
+        let delay = |node: &NodeId| Some((*node, self.links().get(node)?.transit.delay(clock::now())));
+        nodes.iter().filter_map(delay).filter(|(_, delay)| !delay.is_zero()).collect()
     }
 
     /// A connection to the broker with this epoch is open. Returns its queues, one for each of so many data directories.
@@ -93,11 +109,12 @@ impl Links {
         node: NodeId,
         epoch: BrokerEpoch,
         dirs: usize,
-    ) -> Vec<mpsc::Receiver<ToReplica>> {
+        transit: Arc<Transit>,
+    ) -> Vec<mpsc::Receiver<Queued>> {
         let (senders, queues) = (0..dirs).map(|_| mpsc::channel(QUEUE_LEN)).unzip();
         let mut links = self.links();
         let link = links.entry(node).or_default();
-        link.to_followers = Some((epoch, senders));
+        (link.to_followers, link.transit) = (Some((epoch, senders)), transit);
         link.notify(node, Some(epoch));
         queues
     }
@@ -106,7 +123,7 @@ impl Links {
     pub(super) fn disconnected(&self, node: NodeId) {
         let mut links = self.links();
         let link = links.entry(node).or_default();
-        link.to_followers = None;
+        (link.to_followers, link.transit) = (None, Arc::default());
         link.notify(node, None);
     }
 

@@ -8,6 +8,7 @@
 //! - `sender` owns a connection to a follower's broker, `receiver` one from a leader's. `delivery` passes what arrives on either to
 //!   the partitions.
 //! - `records` reads what is sent, and verifies it. `backlogs` keeps what is too long for one message.
+//! - `transit` measures the delay of a slow link, by which leaders postpone their repetitions.
 
 mod backlogs;
 mod delivery;
@@ -16,6 +17,7 @@ mod messages;
 mod receiver;
 mod records;
 mod sender;
+mod transit;
 
 pub(crate) use links::{Links, Records, ToReplica};
 pub(crate) use receiver::Receiver;
@@ -33,10 +35,12 @@ use tokio::sync::watch;
 
 use crate::{health::Reachability, metrics::Metrics, partition::PartitionTable};
 
-/// An idle connection sends an empty frame after this time ...
+/// A leader's idle connection sends an empty frame after this time, and a follower's a receipt.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
-/// ... and ends if nothing has arrived for this long.
+/// A connection ends if no byte has arrived for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// Records that take longer to verify or copy than other tasks should wait.
+const LONG_BYTES: usize = 8 << 20;
 
 /// Whether a batch continues an Append from `first` on that has records up to `end`. Its first batch may begin earlier: a log may
 /// start within a batch (DeleteRecords, KIP-107), whose records are sent as a whole.

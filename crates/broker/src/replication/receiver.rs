@@ -1,6 +1,12 @@
 //! Connections from the brokers of leaders.
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::{
+        atomic::{AtomicU32, Ordering::Relaxed},
+        Arc,
+    },
+};
 
 use bytes::Bytes;
 use norn_core::replica::{Body, EpochEnd};
@@ -14,6 +20,7 @@ use super::{
     links::{Records, ToReplica},
     messages::{encode, Received},
     records::read_batches,
+    transit::receipt,
     Connections, IDLE_INTERVAL, SILENCE_MAX,
 };
 use crate::{
@@ -60,11 +67,14 @@ impl Receiver {
         let node = leader.node;
         norn_env::sometimes!("connected for replication");
         debug!(%node, "replicating from another broker");
+        source.accept_any_length();
         let queue = links.accepted(node);
+        let messages = AtomicU32::new(0);
+        let arrived = |_: &Received| _ = messages.fetch_add(1, Relaxed);
         let pass = |received, table: &PartitionTable| self.pass(node, received, table);
         select! {
-            ended = answer_all(node, queue, sink) => ended,
-            ended = pass_all(source, partitions.clone(), pass) => ended,
+            ended = answer_all(node, queue, sink, &messages) => ended,
+            ended = pass_all(source, partitions.clone(), arrived, pass) => ended,
         }
     }
 
@@ -113,7 +123,9 @@ impl Receiver {
         }
         let bytes: usize = batches.iter().map(|batch| batch.bytes.len()).sum();
         self.connections.metrics.replicated_in(bytes);
-        let permit = if bytes > 0 { self.unwritten[partition.dir()].try_acquire(bytes) } else { None };
+        // The last records may exceed the budget: a batch of its size would never find all of it free on a busy broker.
+        let unwritten = &self.unwritten[partition.dir()];
+        let permit = (bytes > 0 && !unwritten.is_exhausted()).then(|| unwritten.acquire_beyond(bytes));
         if bytes == 0 || permit.is_some() {
             partition.append(ReceivedAppend { from, message, batches, permit });
         }
@@ -121,14 +133,16 @@ impl Receiver {
     }
 }
 
-/// Sends the followers' answers.
+/// Sends the followers' answers, and receipts for the `messages` that have arrived.
 async fn answer_all(
     node: NodeId,
     mut queue: mpsc::Receiver<ToReplica>,
     mut sink: FrameSink,
+    messages: &AtomicU32,
 ) -> io::Result<()> {
+    let mut receipt_at = clock::now();
     loop {
-        let idle = clock::timeout_at(clock::now() + IDLE_INTERVAL, queue.recv());
+        let idle = clock::timeout_at(receipt_at, queue.recv());
         match task::idle(|| format!("answers for node {node}"), idle).await {
             Ok(Some(first)) => {
                 let mut next = Some(first);
@@ -139,7 +153,11 @@ async fn answer_all(
             }
             // Another connection of this broker has replaced this one.
             Ok(None) => return Ok(()),
-            Err(_) => sink.push(Bytes::new()),
+            Err(_) => {}
+        }
+        if receipt_at <= clock::now() {
+            receipt_at = clock::now() + IDLE_INTERVAL;
+            sink.push(receipt(messages.load(Relaxed)));
         }
         sink.flush().await?;
     }

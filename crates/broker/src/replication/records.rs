@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use norn_core::replica::EpochEnd;
+use norn_env::task;
 use norn_log::{FileRange, ReadError};
 use norn_protocol::batch::{verify_crc, BatchIter};
 
-use super::{continues, links::Records};
+use super::{continues, links::Records, LONG_BYTES};
 
 /// The records that are read at once, unless a single batch is longer.
 const RECORDS_MAX: u64 = 1 << 20;
@@ -35,7 +36,7 @@ async fn read(records: &Records, prev: EpochEnd) -> Result<Option<(Bytes, EpochE
     };
     let read = range.file.read_at(range.pos, range.len as usize).await;
     let bytes = read.map_err(|source| ReadError::Io { path: range.file.path().to_owned(), source })?;
-    complete_batches(&range, &bytes, prev).map(Some)
+    task::compute(bytes.len() > LONG_BYTES, || complete_batches(&range, &bytes, prev)).map(Some)
 }
 
 /// The first of these batches, and the position after it.

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     io,
+    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use norn_core::{
     replica::{Append, Body, Message},
 };
 use norn_env::{
-    clock::{self, Duration},
+    clock::{self, Duration, Instant},
     select,
     task::{self, Handle},
 };
@@ -23,10 +24,11 @@ use tracing::debug;
 use super::{
     backlogs::{Acknowledgements, Backlogs},
     delivery::pass_all,
-    links::ToReplica,
+    links::{Queued, ToReplica},
     messages::{encode, Received},
     records::{first_batch, read_batches},
-    Connections, Identity, IDLE_INTERVAL,
+    transit::{as_receipt, Transit},
+    Connections, Identity, IDLE_INTERVAL, LONG_BYTES,
 };
 use crate::{
     partition::PartitionTable,
@@ -64,19 +66,26 @@ async fn keep_connected(node: NodeId, context: Connections) {
             Ok((follower, source, sink)) => {
                 backoff = Backoff::default();
                 reach.opened();
-                let queues = context.links.connected(node, follower.broker_epoch, context.dirs);
+                let transit = Arc::new(Transit::default());
+                let arrived = |received: &Received| {
+                    if let Some(messages) = as_receipt(received) {
+                        transit.arrived(messages, clock::now());
+                    }
+                };
+                let queues =
+                    context.links.connected(node, follower.broker_epoch, context.dirs, transit.clone());
                 let acknowledgements: Vec<_> = queues.iter().map(|_| Acknowledgements::default()).collect();
                 let pass = |received, table: &PartitionTable| pass(node, received, table, &acknowledgements);
                 let (writer, frames) = mpsc::channel(1);
                 let of_dirs = queues.into_iter().zip(&acknowledgements);
                 let senders = of_dirs.map(|(queue, acknowledgements)| {
-                    send_all(node, queue, writer.clone(), acknowledgements, &context)
+                    send_all(node, queue, writer.clone(), acknowledgements, &transit, &context)
                 });
                 let ended = select! {
                     // Another connection has replaced this one.
                     _ = join_all(senders) => Ok(()),
-                    ended = write_all(node, frames, sink) => ended,
-                    ended = pass_all(source, context.partitions.clone(), pass) => ended,
+                    ended = write_all(node, frames, sink, &transit) => ended,
+                    ended = pass_all(source, context.partitions.clone(), arrived, pass) => ended,
                 };
                 context.links.disconnected(node);
                 ended.err()
@@ -127,10 +136,11 @@ fn pass(
 }
 
 /// Frames that are written together.
-#[derive(Default)]
 struct Frames {
     frames: Vec<Bytes>,
     bytes: usize,
+    /// When the oldest of their messages was queued.
+    queued_at: Instant,
 }
 
 impl Frames {
@@ -141,11 +151,19 @@ impl Frames {
 }
 
 /// Writes the frames of all data directories.
-async fn write_all(node: NodeId, mut frames: mpsc::Receiver<Frames>, mut sink: FrameSink) -> io::Result<()> {
+async fn write_all(
+    node: NodeId,
+    mut frames: mpsc::Receiver<Frames>,
+    mut sink: FrameSink,
+    transit: &Transit,
+) -> io::Result<()> {
     loop {
         let next = clock::timeout_at(clock::now() + IDLE_INTERVAL, frames.recv());
         match task::idle(|| format!("records for node {node}"), next).await {
-            Ok(Some(next)) => next.frames.into_iter().for_each(|frame| sink.push(frame)),
+            Ok(Some(next)) => {
+                transit.sent(next.frames.len(), next.queued_at);
+                next.frames.into_iter().for_each(|frame| sink.push(frame));
+            }
             Ok(None) => return Ok(()),
             Err(_) => sink.push(Bytes::new()),
         }
@@ -157,9 +175,10 @@ async fn write_all(node: NodeId, mut frames: mpsc::Receiver<Frames>, mut sink: F
 /// since a disk that does not respond must not delay the partitions of another one.
 async fn send_all(
     node: NodeId,
-    mut queue: mpsc::Receiver<ToReplica>,
+    mut queue: mpsc::Receiver<Queued>,
     writer: mpsc::Sender<Frames>,
     acknowledgements: &Acknowledgements,
+    transit: &Transit,
     context: &Connections,
 ) {
     let mut backlogs = Backlogs::new(context.dirs);
@@ -173,8 +192,9 @@ async fn send_all(
                 None => return,
             },
         };
-        let mut frames = Frames::default();
-        while let Some(outgoing) = next.take() {
+        let queued_at = next.as_ref().map_or_else(clock::now, |(_, at)| *at);
+        let mut frames = Frames { frames: vec![], bytes: 0, queued_at };
+        while let Some((outgoing, _)) = next.take() {
             if let Some(outgoing) = backlogs.add(outgoing) {
                 push(outgoing, &mut frames, &mut backlogs, context).await;
             }
@@ -185,7 +205,7 @@ async fn send_all(
         acknowledgements.pass_to(&mut backlogs);
         if checked_at + IDLE_INTERVAL <= clock::now() {
             checked_at = clock::now();
-            backlogs.end_abandoned(checked_at);
+            backlogs.end_abandoned(checked_at, transit.delay(checked_at));
         }
         if let Some(append) = backlogs.next() {
             push(append, &mut frames, &mut backlogs, context).await;
@@ -199,7 +219,7 @@ async fn send_all(
 
 /// What a data directory without anything to send waits for.
 enum Next {
-    Message(ToReplica),
+    Message(Queued),
     /// A long Append may go on.
     Acknowledged,
     /// Appends may have been abandoned.
@@ -209,7 +229,7 @@ enum Next {
 /// `None` if another connection has replaced this one.
 async fn next_message(
     node: NodeId,
-    queue: &mut mpsc::Receiver<ToReplica>,
+    queue: &mut mpsc::Receiver<Queued>,
     acknowledgements: &Acknowledgements,
     has_backlogs: bool,
 ) -> Option<Next> {
@@ -269,7 +289,7 @@ async fn push_part(
     }
     context.metrics.replicated_out(bytes.len());
     // The receiver derives end and epochs from the batches.
-    frames.push(encode(id, &message, &bytes));
+    frames.push(task::compute(bytes.len() > LONG_BYTES, || encode(id, &message, &bytes)));
     let has_more = last.end < append.end;
     let rest = has_more.then(|| {
         let body = Body::Append(Append { prev: last, ..append.clone() });

@@ -10,9 +10,12 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::{
+    future::{BoxFuture, Shared},
+    FutureExt,
+};
 use http::uri::PathAndQuery;
 use hyper::{body::Incoming, client::conn::http2};
-use hyper_util::rt::TokioIo;
 use norn_core::metadata::{Endpoint, Image};
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -28,6 +31,7 @@ use tracing::debug;
 use super::{
     drain::{DrainRequest, DrainResponse, DRAIN_LEADERS},
     runtime::{Clock, ConnectionTasks},
+    watched::{self, PING_TIMEOUT},
     AwaitLeadersRequest, AwaitLeadersResponse, ForwardRequest, ForwardResponse, LogEndRequest,
     LogEndResponse, ReadRecordsRequest, ReadRecordsResponse, AWAIT_LEADERS, FORWARD, LOG_END,
     MESSAGE_BYTES_MAX, MISDIRECTED, READ_RECORDS, TO_CLUSTER, TO_NODE,
@@ -35,15 +39,23 @@ use super::{
 
 /// How long a connection may take to open.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A connection without an answer to a ping for so long is closed, which ends its calls.
+/// A quiet connection sends a ping after this time. If no byte has arrived for the second, it is closed, which ends its calls.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-const PING_TIMEOUT: Duration = Duration::from_secs(2);
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// Bytes of an answer that the other node may send before they are read. Few, since the updates are all that it hears while it sends a
+/// long answer over a slow link.
+const ANSWER_WINDOW: u32 = 256 << 10;
+/// How long records may take to arrive over a connection that never falls silent.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// A connection that is being opened, or the outcome of that. All calls to a node wait for the same one.
+type Opening = Arc<Shared<BoxFuture<'static, Result<Channel, Status>>>>;
 
 /// The connections to other nodes. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Clients {
     // Locked only to copy or replace a channel, never across an await.
-    channels: Arc<Mutex<BTreeMap<NodeId, Channel>>>,
+    channels: Arc<Mutex<BTreeMap<NodeId, Opening>>>,
     image: watch::Receiver<Arc<Image>>,
 }
 
@@ -53,7 +65,7 @@ impl Clients {
         Clients { channels: Arc::default(), image }
     }
 
-    fn channels(&self) -> MutexGuard<'_, BTreeMap<NodeId, Channel>> {
+    fn channels(&self) -> MutexGuard<'_, BTreeMap<NodeId, Opening>> {
         self.channels.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -79,7 +91,7 @@ impl Clients {
         self.query((node, endpoint), AWAIT_LEADERS, request, deadline).await
     }
 
-    /// Asks a replica of a partition for records.
+    /// Asks a replica of a partition for records. The deadline is for reading them: their transfer may take longer.
     pub async fn read_records(
         &self,
         node: NodeId,
@@ -127,20 +139,38 @@ impl Clients {
         Answered: prost::Message + Default + 'static,
     {
         let (node, _) = to;
-        let was_connected = self.open_channel(node).is_some();
+        let earlier = self.channels().get(&node).cloned();
+        let earlier = earlier.filter(|opening| is_open(opening) == Some(true));
         match self.call(to, method, request.clone(), deadline).await {
             // An error that the other node has sent has no source.
-            Err(status) if was_connected && status.source().is_some() => {
+            Err(status) if earlier.is_some() && status.source().is_some() => {
                 debug!(%node, "a call is repeated on a new connection: {status}");
-                self.channels().remove(&node);
+                earlier.iter().for_each(|broken| self.forget(node, broken));
                 self.call(to, method, request, deadline).await
             }
             answer => answer,
         }
     }
 
-    fn open_channel(&self, node: NodeId) -> Option<Channel> {
-        self.channels().get(&node).filter(|channel| !channel.send.is_closed()).cloned()
+    /// The connection to the node. Begins to open one unless that is done or under way.
+    fn opening(&self, node: NodeId, endpoint: &Endpoint) -> Opening {
+        let mut channels = self.channels();
+        if let Some(opening) = channels.get(&node).filter(|opening| is_open(opening) != Some(false)) {
+            return opening.clone();
+        }
+        // In a task, since the call that has begun it may end before the others.
+        let connect = Channel::connect(endpoint.clone(), clock::now() + CONNECT_TIMEOUT);
+        let connect = task::spawn(format!("connect for calls to node {node}"), connect);
+        let connect =
+            connect.map(|ended| ended.unwrap_or_else(|_| Err(Status::unavailable("the broker stops"))));
+        let opening = Arc::new(connect.boxed().shared());
+        channels.insert(node, opening.clone());
+        opening
+    }
+
+    /// Lets the next call open another connection, unless another call has done so.
+    fn forget(&self, node: NodeId, useless: &Opening) {
+        self.channels().retain(|other, opening| *other != node || !Arc::ptr_eq(opening, useless));
     }
 
     async fn call<Asked, Answered>(
@@ -154,18 +184,19 @@ impl Clients {
         Asked: prost::Message + 'static,
         Answered: prost::Message + Default + 'static,
     {
-        let channel = match self.open_channel(node) {
-            Some(channel) => channel,
-            None => {
-                let channel =
-                    Channel::connect(endpoint, deadline.min(clock::now() + CONNECT_TIMEOUT)).await?;
-                self.channels().insert(node, channel.clone());
-                channel
-            }
+        let opening = self.opening(node, endpoint);
+        let opened = clock::timeout_at(deadline, Shared::clone(&opening));
+        let opened =
+            task::wait(|| format!("a connection to node {node}"), opened).on_nodes(|| vec![node.0]).await;
+        let channel = opened.map_err(|elapsed| Status::unavailable(elapsed.to_string()))??;
+        // Settings allow batches of any length. The other node keeps the deadline itself.
+        let (bytes_max, answered_by) = match method {
+            READ_RECORDS => (usize::MAX, deadline + TRANSFER_TIMEOUT),
+            _ => (MESSAGE_BYTES_MAX, deadline),
         };
         let origin = http::Uri::from_static("http://norn");
         let grpc = tonic::client::Grpc::with_origin(channel, origin);
-        let mut grpc = grpc.max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let mut grpc = grpc.max_decoding_message_size(bytes_max);
         let mut request = Request::new(request);
         request.set_timeout(deadline.saturating_duration_since(clock::now()));
         request.metadata_mut().insert(TO_NODE, node.0.into());
@@ -178,18 +209,23 @@ impl Clients {
             grpc.unary(request, PathAndQuery::from_static(method), codec).await
         };
         let answered =
-            task::wait(|| format!("node {node} to answer a call"), clock::timeout_at(deadline, call));
+            task::wait(|| format!("node {node} to answer a call"), clock::timeout_at(answered_by, call));
         match answered.on_nodes(|| vec![node.0]).await {
             Ok(Err(status)) if status.code() == MISDIRECTED => {
                 norn_env::sometimes!("call reaches another node");
                 // The next call resolves the name again.
-                self.channels().remove(&node);
+                self.forget(node, &opening);
                 Err(status)
             }
             Ok(answer) => answer.map(tonic::Response::into_inner),
             Err(_) => Err(Status::deadline_exceeded("no answer in time")),
         }
     }
+}
+
+/// Whether the connection has opened and still works; `None` while it is being opened.
+fn is_open(opening: &Opening) -> Option<bool> {
+    Some(Shared::clone(opening).now_or_never()?.is_ok_and(|channel| !channel.send.is_closed()))
 }
 
 /// An HTTP/2 connection. It closes with its last clone.
@@ -200,14 +236,15 @@ struct Channel {
 }
 
 impl Channel {
-    async fn connect(endpoint: &Endpoint, deadline: Instant) -> Result<Channel, Status> {
+    async fn connect(endpoint: Endpoint, deadline: Instant) -> Result<Channel, Status> {
         let unavailable = |error: &dyn std::fmt::Display| Status::unavailable(error.to_string());
         let stream = Stream::connect_to(&endpoint.host, endpoint.port, deadline).await;
         let (reader, writer) = stream.map_err(|error| unavailable(&error))?.split();
         let name = format!("calls to {}:{}", endpoint.host, endpoint.port);
         let mut http = http2::Builder::new(ConnectionTasks::of_caller(name.clone()));
         http.timer(Clock).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
-        let handshake = http.handshake(TokioIo::new(Io::new(Bytes::new(), reader, writer)));
+        http.keep_alive_while_idle(true).initial_stream_window_size(ANSWER_WINDOW);
+        let handshake = http.handshake(watched::watch(Io::new(Bytes::new(), reader, writer), SILENCE_MAX));
         let (send, connection) = match clock::timeout_at(deadline, handshake).await {
             Ok(Ok(opened)) => opened,
             Ok(Err(error)) => return Err(unavailable(&error)),

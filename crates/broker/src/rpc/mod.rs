@@ -16,6 +16,7 @@ mod client;
 mod drain;
 mod runtime;
 mod server;
+mod watched;
 
 pub(crate) use client::Clients;
 pub(crate) use drain::{drain_leaders, DrainRequest};
@@ -32,7 +33,7 @@ const TO_NODE: &str = "norn-node-id";
 const TO_CLUSTER: &str = "norn-cluster-id";
 /// The status of a call that has reached another node than its addressee, and was not carried out.
 const MISDIRECTED: tonic::Code = tonic::Code::FailedPrecondition;
-/// The longest message. A request for thousands of topics is far below it.
+/// The longest message without records. A request for thousands of topics is far below it.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 /// A request for the controller.

@@ -4,7 +4,6 @@ use std::{convert::Infallible, future::Future, net::SocketAddr, sync::Arc};
 
 use futures::future::BoxFuture;
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
-use hyper_util::rt::TokioIo;
 use norn_env::{
     clock::{self, Duration, Instant},
     net::Io,
@@ -18,6 +17,7 @@ use uuid::Uuid;
 use super::{
     drain::{drain_leaders, DRAIN_LEADERS},
     runtime::{Clock, ConnectionTasks},
+    watched::{watch, PING_TIMEOUT},
     AwaitLeadersRequest, AwaitLeadersResponse, ForwardRequest, ForwardResponse, LogEndRequest,
     LogEndResponse, ReadRecordsRequest, ReadRecordsResponse, AWAIT_LEADERS, FORWARD, LOG_END,
     MESSAGE_BYTES_MAX, MISDIRECTED, READ_RECORDS, TO_CLUSTER, TO_NODE,
@@ -32,11 +32,13 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Calls of one connection at once.
 const CALLS_MAX: u32 = 1024;
 /// Bytes that a caller may send before they are read: of one call, and of all calls of a connection. The second is larger, so
-/// that a call that is not read stops no other.
-const CALL_WINDOW: u32 = 256 << 10;
+/// that a call that is not read stops no other. The first is small, since its updates are all that a caller hears while it sends
+/// a long request over a slow link.
+const CALL_WINDOW: u32 = 64 << 10;
 const CONNECTION_WINDOW: u32 = 16 << 20;
 const PING_INTERVAL: Duration = Duration::from_secs(5);
-const PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// A connection ends if no byte has arrived for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Serves until the connection ends.
 pub(crate) async fn serve(io: Io, peer: SocketAddr, context: Arc<PeerContext>) -> hyper::Result<()> {
@@ -52,7 +54,7 @@ pub(crate) async fn serve(io: Io, peer: SocketAddr, context: Arc<PeerContext>) -
         let answer = answer(request.map(Body::new), context.clone());
         async move { Ok::<_, Infallible>(answer.await) }
     });
-    http.serve_connection(TokioIo::new(io), service).await
+    http.serve_connection(watch(io, SILENCE_MAX), service).await
 }
 
 async fn answer(request: http::Request<Body>, context: Arc<PeerContext>) -> http::Response<Body> {

@@ -163,6 +163,12 @@ impl Leader {
         }
     }
 
+    pub fn link_delayed(&mut self, node: NodeId, delay: Duration, now: Instant) {
+        if let Some(follower) = self.followers.get_mut(&node) {
+            follower.link_delayed(delay, now);
+        }
+    }
+
     pub fn disconnected(&mut self, node: NodeId, log_end: Offset, now: Instant) {
         if let Some(follower) = self.followers.get_mut(&node) {
             follower.disconnected(log_end, now);

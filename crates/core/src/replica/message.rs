@@ -120,6 +120,8 @@ pub enum Event {
     Connected { node: NodeId, broker_epoch: BrokerEpoch },
     /// The connection to another replica is closed; no message of it follows.
     Disconnected { node: NodeId },
+    /// Messages to another replica take this much longer than usual at present. The task says so before a `Tick`.
+    LinkDelayed { node: NodeId, delay: Duration },
     /// Another replica sent a message. An Append is handed over only while [`super::Replica::is_writing`] is false.
     Received { from: NodeId, message: Message },
     /// The outcome of an AlterPartition request. Each request gets one.

@@ -46,6 +46,8 @@ pub(super) struct Progress {
     attempt: u32,
     state: State,
     retry_at: Option<Instant>,
+    /// No retry happens before this, since the link was still carrying earlier messages.
+    retry_held_until: Instant,
     /// The last instant at which the follower had everything that the leader had at that instant. `None` since it reported that
     /// its disk does not respond.
     caught_up_at: Option<Instant>,
@@ -86,6 +88,7 @@ impl Progress {
             attempt: 0,
             state: State::Idle,
             retry_at: None,
+            retry_held_until: now,
             caught_up_at: Some(now),
             has_caught_up: false,
             target: (now, log_end),
@@ -256,13 +259,21 @@ impl Progress {
     /// Ends an old verdict on the disk, and opens the exchange again after too long without progress.
     pub fn tick(&mut self, lead: Lead, now: Instant, actions: &mut Vec<Action>) {
         self.slow_until = self.slow_until.filter(|until| now < *until);
-        if self.retry_at.is_some_and(|at| at <= now) {
+        if self.retry_at().is_some_and(|at| at <= now) {
             self.open(lead, now, actions);
         }
     }
 
     pub fn retry_at(&self) -> Option<Instant> {
-        self.retry_at
+        self.retry_at.map(|at| at.max(self.retry_held_until))
+    }
+
+    /// Postpones a retry by the link's delay: another Open would void the records that are still on their way. The delay changes, so
+    /// the retry is held only for a short time at once.
+    pub fn link_delayed(&mut self, delay: Duration, now: Instant) {
+        if self.retry_at.is_some_and(|at| at <= now && now < at + delay) {
+            self.retry_held_until = now + RETRY / 2;
+        }
     }
 
     /// Updates when the follower was last caught up, by its flushed offset and the leader's present and earlier log ends.

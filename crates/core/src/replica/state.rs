@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 use norn_protocol::ErrorCode;
@@ -274,6 +274,12 @@ impl Replica {
         }
     }
 
+    fn link_delayed(&mut self, node: NodeId, delay: Duration, now: Instant) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.link_delayed(node, delay, now);
+        }
+    }
+
     fn not_leading(&self) -> ErrorCode {
         match self.role {
             Role::Offline(_) => ErrorCode::KafkaStorageError,
@@ -302,6 +308,7 @@ impl Replica {
                     leader.disconnected(node, self.shared.log.end, now);
                 }
             }
+            Event::LinkDelayed { node, delay } => self.link_delayed(node, delay, now),
             Event::Received { from, message } => self.receive(from, message, now, actions),
             Event::HandOver(handover) => self.shared.handovers.begin(handover),
             Event::Tick => {

@@ -4,6 +4,7 @@ mod follower;
 mod handover;
 mod model;
 mod slow_disk;
+mod slow_link;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

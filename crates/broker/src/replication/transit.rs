@@ -1,0 +1,128 @@
+//! Measures how long messages take to reach the broker of followers.
+//!
+//! A leader repeats a message that has no answer in time. Behind a slow link the message is not lost but still on its way, in buffers
+//! that the sender cannot see, and the repetition would void it. So the receiver sends receipts, which count the messages that have
+//! arrived, and leaders wait longer by the delay that these show.
+
+use std::{
+    collections::VecDeque,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use bytes::Bytes;
+use norn_core::replica::{Body, Message, OpenId};
+use norn_env::clock::{Duration, Instant};
+use norn_protocol::types::{LeaderEpoch, TopicId};
+
+use super::{
+    messages::{encode, Received},
+    IDLE_INTERVAL,
+};
+
+/// Writes that are told apart: one that follows the previous so closely counts as a part of it.
+const RESOLUTION: Duration = Duration::from_millis(50);
+/// Writes without a receipt that are kept. Later ones count as a part of the last.
+const WRITES_MAX: usize = 4096;
+
+/// A receipt is an answer for a partition that cannot exist, so that a broker which knows no receipts drops it.
+const NO_PARTITION: (TopicId, i32) = (TopicId::NONE, -1);
+
+/// The frame which says that so many messages have arrived on this connection. The number wraps.
+pub(super) fn receipt(messages: u32) -> Bytes {
+    let id = OpenId { leader_epoch: LeaderEpoch::NONE, attempt: messages };
+    encode(NO_PARTITION, &Message { id, body: Body::NotYet }, &[])
+}
+
+/// The number in a receipt; `None` for any other message.
+pub(super) fn as_receipt(received: &Received) -> Option<u32> {
+    (received.partition == NO_PARTITION).then_some(received.message.id.attempt)
+}
+
+/// The messages of one connection that have no receipt yet. The connection's task changes it, and partitions read it.
+#[derive(Debug, Default)]
+pub(super) struct Transit(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    sent: u32,
+    /// For each write, when its oldest message was queued, and the number of its last one.
+    writes: VecDeque<(Instant, u32)>,
+    /// The longest time of a message in the last receipt, whose answer may still be due. `None` before the first receipt, which an
+    /// older broker never sends.
+    last_transit: Option<Duration>,
+}
+
+impl Transit {
+    // Locked only for these three calls, never across an await.
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// So many messages are written, of which the oldest was queued at this time.
+    pub fn sent(&self, messages: usize, queued_at: Instant) {
+        let state = &mut *self.state();
+        state.sent = state.sent.wrapping_add(messages as u32);
+        let is_full = state.writes.len() >= WRITES_MAX;
+        match state.writes.back_mut() {
+            Some((at, last)) if is_full || queued_at < *at + RESOLUTION => *last = state.sent,
+            _ => state.writes.push_back((queued_at, state.sent)),
+        }
+    }
+
+    /// A receipt for so many messages has come.
+    pub fn arrived(&self, messages: u32, now: Instant) {
+        let mut state = self.state();
+        let oldest = state.writes.front().map(|(at, _)| *at);
+        let before = state.writes.len();
+        while state.writes.pop_front_if(|(_, last)| messages.wrapping_sub(*last) as i32 >= 0).is_some() {}
+        let arrived_from = oldest.filter(|_| state.writes.len() < before).unwrap_or(now);
+        state.last_transit = Some(now.saturating_duration_since(arrived_from));
+    }
+
+    /// How much longer than on a free link a message takes now. There its receipt comes within [`IDLE_INTERVAL`].
+    pub fn delay(&self, now: Instant) -> Duration {
+        let state = self.state();
+        let Some(last_transit) = state.last_transit else { return Duration::ZERO };
+        let oldest = state.writes.front().map_or(now, |(at, _)| *at);
+        now.saturating_duration_since(oldest).max(last_transit).saturating_sub(IDLE_INTERVAL + RESOLUTION)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::messages::decode, *};
+
+    const SECOND: Duration = Duration::from_secs(1);
+    const FREE: Duration = Duration::from_millis(550);
+
+    #[test]
+    fn the_delay_is_that_of_the_oldest_message_until_the_receipt_after_its_own() {
+        let (transit, start) = (Transit::default(), norn_env::clock::now());
+        // The count wraps between the two writes.
+        transit.state().sent = u32::MAX - 2;
+        transit.sent(2, start);
+        transit.sent(3, start + 4 * SECOND);
+        transit.arrived(u32::MAX - 1, start + 5 * SECOND);
+        assert_eq!(transit.delay(start + 5 * SECOND), 5 * SECOND - FREE);
+        transit.arrived(u32::MAX, start + 6 * SECOND);
+        assert_eq!(transit.delay(start + 7 * SECOND), 6 * SECOND - FREE);
+        transit.arrived(1, start + 7 * SECOND);
+        assert_eq!(transit.delay(start + 7 * SECOND), 3 * SECOND - FREE);
+        transit.arrived(2, start + 8 * SECOND);
+        transit.arrived(2, start + 9 * SECOND);
+        assert_eq!(transit.delay(start + 99 * SECOND), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_broker_that_sends_no_receipts_delays_nothing_and_costs_little() {
+        let (transit, start) = (Transit::default(), norn_env::clock::now());
+        (0..10_000).for_each(|second| transit.sent(1, start + second * SECOND));
+        assert_eq!(transit.delay(start + 10_000 * SECOND), Duration::ZERO);
+        assert_eq!(transit.state().writes.len(), WRITES_MAX);
+    }
+
+    #[test]
+    fn a_receipt_is_a_message_of_a_known_kind() {
+        assert_eq!(as_receipt(&decode(receipt(u32::MAX)).unwrap()), Some(u32::MAX));
+    }
+}

@@ -1,0 +1,88 @@
+//! Ends a connection on which nothing arrives any more.
+//!
+//! `hyper` times the answer to each ping. On a slow link that answer waits behind a long message, although bytes arrive all the time. So
+//! pings only keep an idle connection audible, and any byte counts as a sign of life.
+
+use std::{
+    io::{self, IoSlice},
+    pin::Pin,
+    task::{ready, Context, Poll},
+};
+
+use futures::{future::BoxFuture, FutureExt};
+use hyper_util::rt::TokioIo;
+use norn_env::{
+    clock::{self, Duration, Instant},
+    net::Io,
+};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// `hyper`'s own limit for the answer to a ping. It ends a connection that `hyper` does not read because it cannot write.
+pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// A connection whose reads fail after too long a silence.
+pub(super) struct Watched {
+    io: Io,
+    silence_max: Duration,
+    heard_at: Instant,
+    /// Ends no later than the silence is too long. It is not set anew for each read.
+    alarm: BoxFuture<'static, ()>,
+}
+
+/// The connection for `hyper`.
+pub(super) fn watch(io: Io, silence_max: Duration) -> TokioIo<Watched> {
+    let heard_at = clock::now();
+    TokioIo::new(Watched {
+        io,
+        silence_max,
+        heard_at,
+        alarm: clock::sleep_until(heard_at + silence_max).boxed(),
+    })
+}
+
+impl AsyncRead for Watched {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if let Poll::Ready(read) = Pin::new(&mut self.io).poll_read(cx, buf) {
+            self.heard_at = clock::now();
+            return Poll::Ready(read);
+        }
+        loop {
+            ready!(self.alarm.poll_unpin(cx));
+            let deadline = self.heard_at + self.silence_max;
+            self.alarm = clock::sleep_until(deadline).boxed();
+            if deadline <= clock::now() {
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            }
+        }
+    }
+}
+
+impl AsyncWrite for Watched {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.io.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}

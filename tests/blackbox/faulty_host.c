@@ -1,0 +1,45 @@
+// What real machines do to a process: a library for LD_PRELOAD. Each variable switches one fault on.
+//
+// NORN_TEST_LOOKUP_MS  Names that end in ".test" resolve to 127.0.0.1 after so many milliseconds.
+// NORN_TEST_DEAD_FIRST They have 127.0.0.2 as their first address.
+// NORN_TEST_EARLY_END  preadv2 returns 0, as Linux 5.9 may before the end of a file.
+// NORN_TEST_CLOSES     The name of each thread that closes a removed segment is added to this file.
+
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <netdb.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/prctl.h>
+#include <sys/uio.h>
+#include <unistd.h>
+
+#define NEXT(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
+
+int getaddrinfo(const char *name, const char *service, const struct addrinfo *hints, struct addrinfo **found) {
+    const char *suffix = name ? strrchr(name, '.') : NULL, *ms = getenv("NORN_TEST_LOOKUP_MS");
+    if (!suffix || strcmp(suffix, ".test")) return NEXT(getaddrinfo)(name, service, hints, found);
+    if (ms) usleep(1000 * atoi(ms));
+    if (getenv("NORN_TEST_DEAD_FIRST") && !NEXT(getaddrinfo)("127.0.0.2", service, hints, found)) {
+        while (*found) found = &(*found)->ai_next;
+    }
+    return NEXT(getaddrinfo)("127.0.0.1", service, hints, found);
+}
+
+ssize_t preadv2(int fd, const struct iovec *slices, int count, off_t at, int flags) {
+    return getenv("NORN_TEST_EARLY_END") ? 0 : NEXT(preadv2)(fd, slices, count, at, flags);
+}
+
+int close(int fd) {
+    const char *closes = getenv("NORN_TEST_CLOSES");
+    char link[64], path[4096] = "", thread[17] = "";
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    if (closes && readlink(link, path, sizeof path - 1) > 0 && strstr(path, ".log (deleted)")) {
+        FILE *file = fopen(closes, "ae");
+        prctl(PR_GET_NAME, thread);
+        fprintf(file, "%s\n", thread);
+        fclose(file);
+    }
+    return NEXT(close)(fd);
+}

@@ -1,0 +1,91 @@
+"""Tests that nodes work together over slow links, and that broken connections between them end."""
+
+import pathlib
+import socket
+
+import pytest
+from confluent_kafka.admin import AdminClient, NewTopic
+from peer_links import create, in_sync, linked_cluster, produce, start_all, wait_until
+from test_slow_client import fetch_all
+
+
+@pytest.fixture
+def brokers(tmp_path):
+    with linked_cluster(tmp_path, socket__request__max__bytes=200 << 20) as brokers:
+        start_all(brokers)
+        yield brokers
+
+
+def segment(broker, topic):
+    return pathlib.Path(broker.settings["log.dirs"], f"{topic}-0", f"{0:020}.log")
+
+
+@pytest.mark.parametrize(
+    ("partitions", "sizes"), [(1, [1_000_000]), (3, [400_000])], ids=["one long batch", "batches behind each other"]
+)
+def test_a_follower_behind_a_slow_link_gets_each_record_once(brokers, partitions, sizes):
+    leader, _, follower = brokers
+    create(leader, "t", [1, 2, 3], partitions)
+    follower.stop()
+    produce(leader, "t", sizes, partitions)
+    follower.relay.rate, before = 200_000, follower.relay.passed
+    follower.start()
+    wait_until(lambda: 3 in in_sync(leader, "t"), follower)
+    assert follower.relay.passed - before < 1.5 * partitions * sum(sizes)
+
+
+def test_a_node_behind_a_slow_link_gets_a_long_entry_of_the_metadata(brokers):
+    first, _, slow = brokers
+    slow.stop()
+    admin = AdminClient({"bootstrap.servers": first.bootstrap, "log_level": 0})
+    config = {"leader.replication.throttled.replicas": ",".join(["0:1"] * 7_500)}
+    topics = [NewTopic(f"t{n}", 1, replica_assignment=[[1]], config=config) for n in range(30)]
+    for created in admin.create_topics(topics).values():
+        created.result(60)
+    slow.relay.rate, before = 200_000, slow.relay.passed
+    slow.start(60)
+    assert 900_000 < slow.relay.passed - before < 4_000_000
+
+
+def test_corrupt_records_are_replaced_over_a_slow_link(brokers):
+    source, corrupt, _ = brokers
+    create(source, "t", [2, 1])
+    produce(source, "t", [1_000_000, 10])
+    with open(segment(corrupt, "t"), "r+b") as file:
+        file.seek(5_000)
+        file.write(b"y")
+    source.relay.rate = 150_000
+
+    def is_replaced():
+        # A broker verifies records that a consumer fetches again.
+        with socket.create_connection(("127.0.0.1", corrupt.port), 10) as consumer:
+            consumer.sendall(fetch_all("t", 1))
+            consumer.recv(4)
+        return "replaced corrupt records" in corrupt.log()
+
+    wait_until(is_replaced, corrupt)
+    assert segment(corrupt, "t").read_bytes() == segment(source, "t").read_bytes()
+
+
+def test_a_batch_of_any_allowed_length_is_replicated(brokers):
+    leader, follower, _ = brokers
+    create(leader, "t", [1, 2], **{"max.message.bytes": str(200 << 20), "min.insync.replicas": "2", "flush.mode": "async"})
+    produce(leader, "t", [129 << 20])
+    assert segment(follower, "t").stat().st_size > 129 << 20
+
+
+def test_connections_that_the_other_node_has_lost_are_closed(brokers):
+    for broker in brokers:
+        broker.relay.abandon()
+    assert all(len(broker.relay.abandoned) >= 4 for broker in brokers), "Raft and replication, from two nodes"
+    wait_until(lambda: not any(broker.relay.abandoned for broker in brokers), brokers[0], 40)
+
+
+def test_concurrent_calls_to_a_new_controller_share_a_connection(brokers):
+    for node, leader in enumerate(brokers, 1):
+        create(leader, f"t{node}", [node, node % 3 + 1, (node + 1) % 3 + 1], 40)
+    for broker in brokers:
+        broker.stop()
+        broker.start()
+        wait_until(lambda: all(len(in_sync(brokers[0], f"t{node}")) == 3 for node in (1, 2, 3)), broker)
+    assert sum(broker.relay.calls for broker in brokers) <= 18, "three processes of each node, and two others for each"
