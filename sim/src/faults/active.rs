@@ -11,6 +11,8 @@ pub(super) enum Target {
     Slow(u64, u64),
     /// The packet loss from one node to another.
     Loss(u64, u64),
+    /// The bandwidth from one node to another.
+    Throttle(u64, u64),
     /// The interruption from one node to another.
     Cut(u64, u64),
     /// A suspended process, by its node and its incarnation.

@@ -11,7 +11,7 @@ use norn_env::{clock, sim};
 use super::active::{ActiveFaults, Target};
 use super::bit_flip::Corrupted;
 use super::links::Peers;
-use super::Fault;
+use super::{slow_network, Fault};
 use crate::tape::Timed;
 use crate::world::{BrokerHost, Clients};
 
@@ -254,6 +254,7 @@ impl FaultInjector {
             Fault::PeerCut { broker, other, cut, for_ms } => {
                 self.link_cut(&fault, *broker, Peers::Broker(*other), *cut, *for_ms).await;
             }
+            _ if slow_network::KINDS.contains(&fault.kind()) => self.slow_network(&fault).await,
             Fault::PeerReset { broker, other } => {
                 self.link_reset(&fault, *broker, Peers::Broker(*other));
             }

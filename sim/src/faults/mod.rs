@@ -16,6 +16,7 @@ pub mod injector;
 mod links;
 pub mod log_damage;
 mod process;
+pub mod slow_network;
 #[cfg(test)]
 mod tests;
 pub mod unsynced;
@@ -96,6 +97,12 @@ pub enum Fault {
     PeerLoss { broker: usize, other: usize, percent: u32, for_ms: u64 },
     /// No bytes arrive from one broker at another, in one direction or both.
     PeerCut { broker: usize, other: usize, cut: Direction, for_ms: u64 },
+    /// Each connection from the other broker to this one carries only so many bytes a second.
+    PeerThrottle { broker: usize, other: usize, bytes_per_s: u32, for_ms: u64 },
+    /// The broker's lookups of names take this long.
+    SlowResolver { broker: usize, delay_ms: u64, for_ms: u64 },
+    /// The broker's name has a first address at which nothing answers.
+    DeadAddress { broker: usize, for_ms: u64 },
     /// The connections between two brokers are reset.
     PeerReset { broker: usize, other: usize },
     /// For one broker, the name of another resolves to the address of the broker `to`, as when containers have swapped addresses. The
@@ -199,7 +206,7 @@ pub enum Direction {
 
 impl Fault {
     /// The names of all kinds, for reports.
-    pub const KINDS: [&'static str; 36] = [
+    pub const KINDS: [&'static str; 40] = [
         "kill",
         "restart",
         "pause",
@@ -237,6 +244,9 @@ impl Fault {
         "peer-loss",
         "address-change",
         "at-unsynced",
+        "peer-throttle",
+        "slow-resolver",
+        "dead-address",
     ];
 
     /// Whether the fault ends at once, and so has no effect.
@@ -284,6 +294,9 @@ impl Fault {
             | Self::PeerLoss { broker, .. }
             | Self::AddressChange { broker, .. }
             | Self::PeerCut { broker, .. }
+            | Self::PeerThrottle { broker, .. }
+            | Self::SlowResolver { broker, .. }
+            | Self::DeadAddress { broker, .. }
             | Self::PeerReset { broker, .. }
             | Self::PeerMisresolved { broker, .. }
             | Self::ClockJump { broker, .. }
@@ -309,10 +322,13 @@ impl Fault {
     /// The brokers that may not hear meanwhile that others have taken their place.
     pub fn isolated(&self) -> Vec<usize> {
         match self {
-            Self::Pause { broker, .. } | Self::AcceptError { broker, .. } => vec![*broker],
+            Self::Pause { broker, .. }
+            | Self::AcceptError { broker, .. }
+            | Self::SlowResolver { broker, .. } => vec![*broker],
             Self::PeerCut { broker, other, .. }
             | Self::PeerSlow { broker, other, .. }
             | Self::PeerLoss { broker, other, .. }
+            | Self::PeerThrottle { broker, other, .. }
             | Self::PeerMisresolved { broker, other, .. } => {
                 vec![*broker, *other]
             }
@@ -384,6 +400,9 @@ impl Fault {
             | Self::AtProbe { for_ms, .. }
             | Self::FailPoint { for_ms, .. }
             | Self::PeerMisresolved { for_ms, .. }
+            | Self::PeerThrottle { for_ms, .. }
+            | Self::SlowResolver { for_ms, .. }
+            | Self::DeadAddress { for_ms, .. }
             | Self::DiskError { for_ms, .. }
             | Self::DiskFull { for_ms, .. }
             | Self::LinkSlow { for_ms, .. }
@@ -428,6 +447,9 @@ impl Fault {
             Self::PeerLoss { .. } => "peer-loss",
             Self::AddressChange { .. } => "address-change",
             Self::PeerCut { .. } => "peer-cut",
+            Self::PeerThrottle { .. } => "peer-throttle",
+            Self::SlowResolver { .. } => "slow-resolver",
+            Self::DeadAddress { .. } => "dead-address",
             Self::PeerReset { .. } => "peer-reset",
             Self::PeerMisresolved { .. } => "peer-misresolved",
             Self::ClientCrash { .. } => "client-crash",

@@ -244,5 +244,7 @@ fn of(partition: impl std::fmt::Display, finding: Finding) -> Finding {
 fn is_delayed(fault_log: &FaultLog, since: Duration, until: Duration) -> bool {
     let mut periods = fault_log.periods.iter().filter(|period| period.meets(since, until));
     !fault_log.healed.is_zero()
-        || periods.any(|period| matches!(period.fault.kind(), "pause" | "peer-slow" | "peer-loss"))
+        || periods.any(|period| {
+            matches!(period.fault.kind(), "pause" | "peer-slow" | "peer-loss" | "peer-throttle")
+        })
 }

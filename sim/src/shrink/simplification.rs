@@ -108,6 +108,7 @@ fn keep_brokers(tape: &mut Tape, count: usize) {
         Fault::PeerCut { other, .. }
         | Fault::PeerSlow { other, .. }
         | Fault::PeerLoss { other, .. }
+        | Fault::PeerThrottle { other, .. }
         | Fault::PeerReset { other, .. }
             if other >= count =>
         {

@@ -6,7 +6,7 @@ use norn_env::sim::Stream;
 
 use super::{config, BrokerNode, Timed, World};
 use crate::faults::fail_points::{self, FAIL_POINTS};
-use crate::faults::{log_damage, Direction, DiskVerb, Fault, FileKind, Mistake, Strike};
+use crate::faults::{log_damage, slow_network, Direction, DiskVerb, Fault, FileKind, Mistake, Strike};
 use crate::probes::KNOWN;
 
 /// One in this many seeds has no faults.
@@ -76,7 +76,7 @@ impl World {
             "disk-replace" => replaceable(self).next().is_some(),
             "disk-restore" => self.brokers.len() > 1 && self.brokers[0].dir_count() > 1,
             "segment-loss" | "log-damage" | "fail-point" | "address-change" => self.brokers.len() > 1,
-            kind if is_fail_point(kind) => self.brokers.len() > 1,
+            kind if is_fail_point(kind) || slow_network::KINDS.contains(&kind) => self.brokers.len() > 1,
             kind => self.brokers.len() > 1 || !kind.starts_with("peer-"),
         }
     }
@@ -143,6 +143,7 @@ fn probability(kind: &str) -> f64 {
         "write-stall" | "bad-start" | "accept-error" | "client-pause" | "segment-loss" => 0.15,
         "peer-loss" | "address-change" => 0.2,
         "fail-point" | "at-unsynced" => 0.25,
+        "peer-throttle" | "slow-resolver" | "dead-address" => 0.25,
         // Few worlds can have it.
         "disk-restore" => 0.7,
         _ => 0.4,
@@ -209,6 +210,7 @@ fn peer_fault(kind: &str, rng: &Stream, (broker, other): (usize, usize), for_ms:
             Fault::PeerCut { broker, other, cut, for_ms }
         }
         "peer-reset" => Fault::PeerReset { broker, other },
+        kind if slow_network::KINDS.contains(&kind) => slow_network::draw(kind, rng, (broker, other), for_ms),
         other => unreachable!("{other} is not a kind of fault"),
     }
 }

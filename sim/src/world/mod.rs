@@ -14,6 +14,7 @@ mod orphans;
 mod permits;
 mod replicas;
 mod retention;
+mod slow_network;
 mod stability;
 
 use std::net::SocketAddr;
@@ -258,6 +259,9 @@ async fn inspect(
     permits::record_budgets(brokers, &workload.history).await;
     if let Some(baseline) = baseline {
         findings.extend(baseline.check(brokers).await);
+    }
+    if findings.is_empty() {
+        findings.extend(slow_network::check(tape.seed, brokers, workload.bootstrap.clone()).await);
     }
     let mut waits = vec![];
     findings.extend(failover::check(tape, brokers, workload.bootstrap, fault_log, &mut waits).await);

@@ -1,0 +1,110 @@
+//! `slow-network`: brokers that can reach each other only slowly still connect and replicate.
+//!
+//! The faults of a tape end, and a cluster that takes slow for dead heals with them. So some healed clusters get one such condition
+//! that lasts: a link on which one batch takes many seconds, name servers that answer after the deadline of a connection, or names whose
+//! first address is dead. Their connections are reset, and a follower has to copy a batch.
+
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::time::Duration;
+
+use norn_clients::broker_name;
+use norn_clients::workload::slow_network::{produce_batch, TOPIC};
+use norn_env::clock::{self, Instant};
+use norn_env::sim::{DiskCtl, NetCtl, Stream};
+
+use super::{client_hosts, disks, BrokerHost};
+use crate::report::Finding;
+
+/// The probability that a cluster is checked.
+const CHECKED: f64 = 0.6;
+/// The rate of a slow link, and the seconds that the batch takes on it. It stays below the default of `message.max.bytes`.
+const BYTES_PER_S: Range<u64> = 16 << 10..48 << 10;
+const TRANSFER_S: Range<u64> = 4..9;
+const LOOKUP_MS: Range<u64> = 2_500..10_000;
+/// The length of the batch where the link is not slow.
+const SHORT_BATCH_BYTES: usize = 1_000;
+/// The time limit: an election, the creation of a topic on slow disks, and the transfer.
+const COPIED_WITHIN: Duration = Duration::from_secs(45);
+const POLL_PAUSE: Duration = Duration::from_millis(500);
+/// How long the cluster is left alone afterwards.
+const RECOVERS_FOR: Duration = Duration::from_secs(2);
+
+/// What is slow.
+#[derive(Clone, Copy, Debug)]
+enum Slowness {
+    Link { bytes_per_s: u64, transfer_s: u64 },
+    Lookups(Duration),
+    DeadFirstAddresses,
+}
+
+/// Checks some of the clusters.
+pub async fn check(seed: u64, brokers: &[BrokerHost], bootstrap: Vec<SocketAddr>) -> Option<Finding> {
+    let rng = Stream::detached(seed, "slow-network");
+    if brokers.len() < 2 || !rng.chance(CHECKED) {
+        return None;
+    }
+    let slowness = match rng.below(4) {
+        0 => Slowness::Lookups(Duration::from_millis(rng.range(LOOKUP_MS))),
+        1 => Slowness::DeadFirstAddresses,
+        _ => Slowness::Link { bytes_per_s: rng.range(BYTES_PER_S), transfer_s: rng.range(TRANSFER_S) },
+    };
+    let leader = rng.below(brokers.len() as u64) as usize;
+    let replicas = [leader, (leader + 1) % brokers.len()];
+    tracing::info!(target: "norn_sim::slow_network", "the check `slow-network` begins with {slowness:?}");
+    let deadline = clock::now() + COPIED_WITHIN;
+    let copied =
+        clock::timeout_at(deadline, copy(seed, brokers, bootstrap, replicas, (slowness, deadline))).await;
+    let [leader, follower] = replicas.map(|index| brokers[index].key);
+    NetCtl::current().unthrottle(leader, follower);
+    slow_down_names(brokers, slowness, clock::now());
+    clock::sleep(RECOVERS_FOR).await;
+    let [leader, follower] = replicas.map(broker_name);
+    let detail =
+        format!("{follower} has not copied a batch of {leader} within {COPIED_WITHIN:?}, with {slowness:?}");
+    copied.is_err().then(|| Finding::new("slow-network", detail))
+}
+
+/// Makes the network slow, and returns when the second of the replicas has what the first has got.
+async fn copy(
+    seed: u64,
+    brokers: &[BrokerHost],
+    bootstrap: Vec<SocketAddr>,
+    replicas: [usize; 2],
+    (slowness, until): (Slowness, Instant),
+) {
+    let [leader, follower] = replicas.map(|index| &brokers[index]);
+    let bytes = match slowness {
+        Slowness::Link { bytes_per_s, transfer_s } => {
+            NetCtl::current().throttle(leader.key, follower.key, bytes_per_s);
+            (bytes_per_s * transfer_s) as usize
+        }
+        Slowness::Lookups(_) | Slowness::DeadFirstAddresses => SHORT_BATCH_BYTES,
+    };
+    slow_down_names(brokers, slowness, until);
+    NetCtl::current().reset_connections(leader.key, Some(follower.key));
+    let ids = replicas.map(|index| index as i32 + 1);
+    client_hosts::on_host(TOPIC, 8, produce_batch(seed, bootstrap, ids, bytes)).await;
+    // A leader that resigns for its slow disk loses a batch that only it has.
+    while has_batch(leader) && !has_batch(follower) {
+        clock::sleep(POLL_PAUSE).await;
+    }
+}
+
+fn slow_down_names(brokers: &[BrokerHost], slowness: Slowness, until: Instant) {
+    for broker in brokers {
+        match slowness {
+            Slowness::Lookups(delay) => NetCtl::current().slow_lookups(broker.key, delay, until),
+            Slowness::DeadFirstAddresses => NetCtl::current().add_dead_address(broker.key, until),
+            Slowness::Link { .. } => {}
+        }
+    }
+}
+
+fn has_batch(broker: &BrokerHost) -> bool {
+    let (disk, dir) = (DiskCtl::current(), format!("/{TOPIC}-0/"));
+    let files = disk.files(broker.key);
+    let mut segments = files.iter().filter(|file| file.path.contains(&dir) && file.path.ends_with(".log"));
+    segments
+        .any(|file| !disks::stored_batches(&disk.read_cached(broker.key, &file.path, 0, 1_024)).is_empty())
+}
