@@ -45,6 +45,6 @@ pub use controller::{StoredBatch, StoredMetadata, StoredMetadataError};
 pub use error::BrokerError;
 pub use health::TROUBLES_TAG;
 pub use monitor::Monitor;
-pub use observation::{Observation, ReplicaObservation};
+pub use observation::{GroupObservation, Observation, ReplicaObservation};
 pub use progress::StartStep;
 pub use startup::start;

@@ -7,7 +7,7 @@ use norn_core::{
     replica::ReplicaState,
 };
 use norn_log::LogId;
-use norn_protocol::types::{BrokerEpoch, NodeId, Offset};
+use norn_protocol::types::{BrokerEpoch, NodeId, Offset, TopicId};
 
 /// The value of an `observe!` in this crate.
 #[derive(Debug)]
@@ -22,6 +22,8 @@ pub enum Observation {
     /// The incarnation with this epoch listens for clients.
     Listening(BrokerEpoch),
     Replica(LogId, ReplicaObservation),
+    /// Of the coordinator of this partition of the offsets topic.
+    Group(TopicId, i32, GroupObservation),
 }
 
 /// What the task of a partition shows.
@@ -35,6 +37,10 @@ pub enum ReplicaObservation {
     Acknowledged(Offset),
     /// The same with `acks=1`.
     AcknowledgedByLeader(Offset),
+    /// The log begins at this offset.
+    LogStart(Offset),
+    /// The replica acknowledges DeleteRecords with this log start offset.
+    Deleted(Offset),
     /// The leader sends an AlterPartition request.
     IsrRequested { request: u64, partition_epoch: PartitionEpoch, isr: Vec<(NodeId, BrokerEpoch)> },
     /// The controller has rejected that request.
@@ -43,4 +49,17 @@ pub enum ReplicaObservation {
     CoordinatorLoads(u64),
     /// The partition takes records of the group coordinator with this number.
     CoordinatorAppends(u64),
+}
+
+/// What the task of a group coordinator shows. It numbers its requests and its appends.
+#[derive(Debug)]
+pub enum GroupObservation {
+    /// A new coordinator begins.
+    Started,
+    /// The coordinator has ordered an append while it handled a request.
+    Appends { request: u64, append: u64 },
+    /// The partition has answered that the records of an append begin at this offset.
+    Appended { append: u64, first: Offset },
+    /// The coordinator answers a request. `has_changed` says that it acknowledges a commit or a deletion.
+    Answers { request: u64, has_changed: bool },
 }

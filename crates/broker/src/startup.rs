@@ -265,7 +265,10 @@ fn context(
         metrics: partitions.metrics.clone(),
         metadata_dir_stalls: partitions.metadata_dir_stalls.clone(),
         budgets,
-        fetch_session_slots: Budget::new("fetch sessions", config.network.fetch_session_slots as u64),
+        fetch_session_slots: Budget::of_pending_work(
+            "fetch sessions",
+            config.network.fetch_session_slots as u64,
+        ),
         stopping,
         effective_config: partitions.effective_config.clone(),
         config,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use tokio::sync::{Notify, Semaphore};
 
+use crate::pending::PendingWork;
 use crate::task;
 
 /// A limit; see the module. Cheap to clone; all clones share one limit. First come, first served.
@@ -24,6 +25,17 @@ struct Shared {
     waits: AtomicU64,
     waiting: AtomicUsize,
     contended: Notify,
+    shown: PendingWork,
+}
+
+impl Shared {
+    fn in_flight(&self) -> u64 {
+        u64::from(self.limit) - self.free.available_permits() as u64 + self.excess.load(Relaxed)
+    }
+
+    fn show(&self) {
+        self.shown.show(|| [("permits", self.in_flight() as usize)]);
+    }
 }
 
 /// A part of a [`Budget`]. Dropping it frees it.
@@ -37,15 +49,25 @@ pub struct Permit {
 impl Budget {
     /// `name`: what the wait-for report says that a task waits for, behind the amount. `limit`: up to 2³²-1; 0 admits nothing.
     pub fn new(name: impl Into<Cow<'static, str>>, limit: u64) -> Self {
+        Self::with(name.into(), limit, PendingWork::default())
+    }
+
+    /// As [`Budget::new`], for permits that an idle node does not hold. The simulator checks that.
+    pub fn of_pending_work(name: &'static str, limit: u64) -> Self {
+        Self::with(name.into(), limit, PendingWork::of(name))
+    }
+
+    fn with(name: Cow<'static, str>, limit: u64, shown: PendingWork) -> Self {
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         Budget(Arc::new(Shared {
-            name: name.into(),
+            name,
             limit,
             free: Semaphore::new(limit as usize),
             excess: AtomicU64::new(0),
             waits: AtomicU64::new(0),
             waiting: AtomicUsize::new(0),
             contended: Notify::new(),
+            shown,
         }))
     }
 
@@ -65,7 +87,7 @@ impl Budget {
 
     /// What is in flight now.
     pub fn in_flight(&self) -> u64 {
-        self.limit() - self.0.free.available_permits() as u64 + self.0.excess.load(Relaxed)
+        self.0.in_flight()
     }
 
     pub fn is_exhausted(&self) -> bool {
@@ -128,6 +150,7 @@ impl Budget {
     }
 
     fn permit(&self, within: u32, excess: u64) -> Permit {
+        self.0.show();
         Permit { shared: self.0.clone(), within, excess }
     }
 }
@@ -143,6 +166,7 @@ impl Drop for Permit {
     fn drop(&mut self) {
         self.shared.free.add_permits(self.within as usize);
         self.shared.excess.fetch_sub(self.excess, Relaxed);
+        self.shared.show();
     }
 }
 

@@ -11,6 +11,7 @@ pub mod clock;
 pub mod descriptors;
 pub mod disk;
 pub mod net;
+pub mod pending;
 pub mod probe;
 pub mod rand;
 pub mod seeded;

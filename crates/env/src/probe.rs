@@ -1,4 +1,4 @@
-//! Probes for the simulator: `sometimes!`, `buggify!`, `fail_point!` and `observe!`. They cost nothing in production.
+//! Probes for the simulator: `sometimes!`, `buggify!`, `limit!`, `fail_point!` and `observe!`. They cost nothing in production.
 
 /// Says that a rare situation was met. A large sweep that never meets it fails.
 #[cfg(madsim)]
@@ -40,6 +40,26 @@ macro_rules! buggify {
         let _: &str = $name;
         $(let _: f64 = $probability;)?
         false
+    }};
+}
+
+/// An internal limit: its usual value, or in some seeds one from the range `small`. A leak then exhausts it within a short run, and
+/// the code at the limit runs too.
+#[cfg(madsim)]
+#[macro_export]
+macro_rules! limit {
+    ($name:literal, $usual:expr, $small:expr) => {
+        $crate::sim::probes::limit($name, $usual, $small)
+    };
+}
+
+/// An internal limit, which is small in some simulations. Always its usual value in production.
+#[cfg(not(madsim))]
+#[macro_export]
+macro_rules! limit {
+    ($name:literal, $usual:expr, $small:expr) => {{
+        let (_, usual, _): (&str, usize, ::std::ops::Range<usize>) = ($name, $usual, $small);
+        usual
     }};
 }
 
@@ -90,6 +110,7 @@ mod tests {
         assert!(!crate::buggify!("no-world"));
         assert!(!crate::buggify!("no-world", 1.0));
         assert_eq!(crate::fail_point!("no-world"), None);
+        assert_eq!(crate::limit!("no-world", 64, 1..4), 64);
         crate::observe!(1);
     }
 }

@@ -128,8 +128,11 @@ impl<S: StateMachine> Driver<S> {
         norn_env::observe!(Observation::Members(self.core.machine.members.clone()));
         let mut tick = self.next_tick();
         let mut is_closing = false;
+        let shown = norn_env::pending::PendingWork::of("the quorum");
+        let reads_max = norn_env::limit!("reads of the quorum", READS_MAX, 16..32);
         loop {
             self.drive()?;
+            shown.show(|| self.pending_work());
             if is_closing && !self.core.is_resigning() {
                 return self.finish().await;
             }
@@ -137,7 +140,7 @@ impl<S: StateMachine> Driver<S> {
                 closing: !is_closing,
                 proposals: !is_closing && self.core.accepts_proposals(),
                 messages: self.core.accepts_messages(),
-                reads: self.reads.len() < READS_MAX,
+                reads: self.reads.len() < reads_max,
                 ready: self.core.has_ready(),
             };
             match self.channels.next(&mut tick, &mut self.snapshot_tasks, accepts).await {
@@ -152,6 +155,17 @@ impl<S: StateMachine> Driver<S> {
                 other => self.wakeup(other).await?,
             }
         }
+    }
+
+    fn pending_work(&self) -> [(&'static str, usize); 5] {
+        let SnapshotTasks { storing, loading, .. } = &self.snapshot_tasks;
+        [
+            ("proposals", self.proposals.len()),
+            ("reads", self.reads.len()),
+            ("jobs for the writer", self.jobs.len()),
+            ("unfinished Readies and entries", self.core.unfinished()),
+            ("snapshot tasks", usize::from(storing.is_some()) + usize::from(loading.is_some())),
+        ]
     }
 
     fn next_tick(&self) -> Tick {

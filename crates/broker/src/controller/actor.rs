@@ -23,6 +23,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
+    pending::PendingWork,
     select,
     task::{self, Handle},
 };
@@ -76,6 +77,7 @@ struct ControllerActor {
     next_committed: u64,
     /// Responses to requests without a batch, each waiting for a ReadIndex.
     confirmations: FuturesUnordered<Confirmation>,
+    shown: PendingWork,
 }
 
 /// The quorum has ended.
@@ -98,7 +100,7 @@ pub(crate) struct ControllerSetup {
 /// Starts the controller's task.
 pub(crate) fn start(setup: ControllerSetup) -> (RequestSender, Handle<()>) {
     let ControllerSetup { config, incarnation, quorum, state, reports: (reporter, reports), remote } = setup;
-    let (queue, requests) = mpsc::channel(REQUESTS_MAX);
+    let (queue, requests) = mpsc::channel(norn_env::limit!("the controller's queue", REQUESTS_MAX, 1..4));
     let peers = remote.as_ref().map(|remote| remote.peers.clone());
     let actor = ControllerActor {
         node: config.node,
@@ -117,6 +119,7 @@ pub(crate) fn start(setup: ControllerSetup) -> (RequestSender, Handle<()>) {
         proposals: FuturesOrdered::new(),
         next_committed: 0,
         confirmations: FuturesUnordered::new(),
+        shown: PendingWork::of("the controller"),
     };
     let sender = RequestSender { queue, reports: reporter, remote };
     (sender, task::spawn("controller", actor.run()))
@@ -125,6 +128,7 @@ pub(crate) fn start(setup: ControllerSetup) -> (RequestSender, Handle<()>) {
 impl ControllerActor {
     async fn run(mut self) {
         loop {
+            self.show_pending();
             let status = *self.status.borrow_and_update();
             let ended = match status.leader {
                 Some(leader) if leader == self.node.0 as u64 => self.lead(status.term).await,
@@ -160,8 +164,10 @@ impl ControllerActor {
                 _ => Ok(()),
             };
         }
+        let in_flight_max = norn_env::limit!("the controller's batches in flight", IN_FLIGHT_MAX, 6..12);
         loop {
-            let has_capacity = self.controller.in_flight() + self.confirmations.len() < IN_FLIGHT_MAX;
+            self.show_pending();
+            let has_capacity = self.controller.in_flight() + self.confirmations.len() < in_flight_max;
             select! {
                 changed = self.status.changed() => {
                     changed.map_err(|_| QuorumStopped).inspect_err(|_| self.resign())?;
@@ -226,6 +232,18 @@ impl ControllerActor {
         self.next_tick = clock::now();
         self.step(Event::Elected { term, state });
         true
+    }
+
+    fn show_pending(&self) {
+        self.shown.show(|| {
+            [
+                ("unanswered requests", self.unanswered.len()),
+                ("batches in flight", self.controller.in_flight()),
+                ("proposals", self.proposals.len()),
+                ("confirmations", self.confirmations.len()),
+                ("dials", self.dials.len()),
+            ]
+        });
     }
 
     /// Ends the term. The outcome of all unanswered requests is unknown, so their senders repeat them.

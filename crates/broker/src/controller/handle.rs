@@ -13,6 +13,7 @@ use norn_core::{
 use norn_env::{
     budget::{Budget, Permit},
     clock::{self, Duration, Instant},
+    pending::PendingWork,
     task::wait,
 };
 use norn_protocol::{
@@ -62,6 +63,13 @@ struct Inner {
 struct Unanswered {
     counters: BTreeSet<u64>,
     next: u64,
+    shown: PendingWork,
+}
+
+impl Unanswered {
+    fn show(&self) {
+        self.shown.show(|| [("unanswered requests", self.counters.len())]);
+    }
 }
 
 impl Controller {
@@ -103,8 +111,11 @@ impl Controller {
         if !registered {
             return Err(RequestError::Stopped);
         }
-        let unanswered = Mutex::default();
-        let in_flight = Budget::new("this broker's requests to the controller", OUTCOMES_MAX as u64 / 2);
+        let shown = PendingWork::of("this broker's requests to the controller");
+        let unanswered = Mutex::new(Unanswered { shown, ..Unanswered::default() });
+        let in_flight_max = norn_env::limit!("requests to the controller", OUTCOMES_MAX / 2, 16..32);
+        let in_flight =
+            Budget::of_pending_work("this broker's requests to the controller", in_flight_max as u64);
         let health = Arc::default();
         let inner =
             Inner { quorum, sender, image, node, incarnation, broker_epoch, unanswered, in_flight, health };
@@ -341,6 +352,7 @@ impl Inner {
         let counter = unanswered.next;
         unanswered.next += 1;
         unanswered.counters.insert(counter);
+        unanswered.show();
         let lowest_unanswered = unanswered.counters.first().copied().unwrap_or(counter);
         let id = RequestId { node: self.node, broker_epoch: self.broker_epoch, counter };
         (UnansweredRequest { inner: self, counter }, RequestHeader { id, lowest_unanswered, is_retry: false })
@@ -357,5 +369,6 @@ impl Drop for UnansweredRequest<'_> {
     fn drop(&mut self) {
         let mut unanswered = self.inner.unanswered.lock().unwrap_or_else(PoisonError::into_inner);
         unanswered.counters.remove(&self.counter);
+        unanswered.show();
     }
 }

@@ -101,7 +101,7 @@ pub(crate) async fn recover(
         peers,
         status: quorum.status(),
         image: image.clone(),
-        replica_reads: Budget::new("records of other replicas", REPLICA_READS_MAX),
+        replica_reads: Budget::of_pending_work("records of other replicas", REPLICA_READS_MAX),
     });
     let (sender, controller_task) = actor::start(ControllerSetup {
         config: controller_config(config),

@@ -14,14 +14,22 @@ use norn_core::{
     group::{Action, AppendToken, Coordinator, Event, GroupConfig, Record, Response, Slot},
     Millis,
 };
-use norn_env::{clock, select, task};
-use norn_protocol::{types::LeaderEpoch, ErrorCode};
+use norn_env::{clock, pending::PendingWork, select, task};
+use norn_protocol::{
+    types::{LeaderEpoch, Offset},
+    ErrorCode,
+};
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{debug, info, warn};
 
-use super::{deadline_order::DeadlineOrder, handle::Message, load};
+use super::{
+    deadline_order::DeadlineOrder,
+    handle::{Message, OFFSETS_TOPIC},
+    load,
+};
 use crate::controller::Controller;
 use crate::partition::{Acks, CoordinatorIncarnation, Origin, Partition, Produce, Produced, ReadySet};
+use crate::{GroupObservation, Observation};
 
 /// How long the commit of an append may take. Then its outcome is unknown.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -51,7 +59,7 @@ pub(crate) enum CoordinatorEnd {
     Shutdown,
 }
 
-type AppendOutcome = (AppendToken, Result<(), AppendFailure>);
+type AppendOutcome = (AppendToken, Result<Offset, AppendFailure>);
 
 enum AppendFailure {
     /// The records are not in the log.
@@ -69,6 +77,7 @@ struct Actor {
     actions: Vec<Action>,
     appends: FuturesUnordered<BoxFuture<'static, AppendOutcome>>,
     deadline_order: DeadlineOrder,
+    shown: PendingWork,
 }
 
 /// Runs one coordinator to its end.
@@ -79,6 +88,7 @@ pub(crate) async fn run(setup: Setup) -> CoordinatorEnd {
     let mut loading = load::load(partition.clone(), epoch, setup.incarnation, setup.config.clone()).boxed();
     let mut actor = Actor::new(setup);
     let end = loop {
+        actor.show_pending();
         let view = partition.view();
         if view.epoch != epoch || view.unavailable.is_some() {
             break CoordinatorEnd::EpochOver(epoch);
@@ -96,7 +106,8 @@ pub(crate) async fn run(setup: Setup) -> CoordinatorEnd {
                 Err(error) => break CoordinatorEnd::Unreadable(error),
             },
             Some(outcome) = actor.appends.next(), if !actor.appends.is_empty() => match outcome {
-                (token, Ok(())) => {
+                (token, Ok(first)) => {
+                    actor.observe(GroupObservation::Appended { append: token.0, first });
                     norn_env::sometimes!("group records committed, before their response");
                     actor.step(Event::Appended { token, result: Ok(()) }).await;
                 }
@@ -132,7 +143,11 @@ pub(crate) async fn run(setup: Setup) -> CoordinatorEnd {
 
 impl Actor {
     fn new(setup: Setup) -> Actor {
-        Actor {
+        let actor = Actor {
+            shown: PendingWork::of(format_args!(
+                "the coordinator of {OFFSETS_TOPIC}-{}",
+                setup.partition.index()
+            )),
             setup,
             state: None,
             pending: BTreeMap::new(),
@@ -140,7 +155,26 @@ impl Actor {
             actions: vec![],
             appends: FuturesUnordered::new(),
             deadline_order: DeadlineOrder::default(),
-        }
+        };
+        actor.observe(GroupObservation::Started);
+        actor
+    }
+
+    /// Shows something to the simulator's checks.
+    fn observe(&self, observation: GroupObservation) {
+        let partition = &self.setup.partition;
+        norn_env::observe!(Observation::Group(partition.topic_id(), partition.index(), observation));
+    }
+
+    fn show_pending(&self) {
+        self.shown.show(|| {
+            [
+                ("loads", usize::from(self.state.is_none())),
+                ("unanswered requests", self.pending.len()),
+                ("appends", self.appends.len()),
+                ("uncommitted changes", self.state.as_ref().map_or(0, Coordinator::uncommitted)),
+            ]
+        });
     }
 
     async fn receive(&mut self, message: Message) {
@@ -159,18 +193,28 @@ impl Actor {
                     return;
                 }
                 self.pending.insert(slot, reply);
-                self.step(event).await;
+                self.decide(event);
+                for action in &self.actions {
+                    if let Action::Append { token, .. } = action {
+                        self.observe(GroupObservation::Appends { request: slot.0, append: token.0 });
+                    }
+                }
+                self.perform().await;
             }
         }
     }
 
     async fn step(&mut self, event: Event) {
+        self.decide(event);
+        self.perform().await;
+    }
+
+    fn decide(&mut self, event: Event) {
         if let Some(state) = &mut self.state {
             let partition = self.setup.partition.index();
             debug!(partition, event = event.name(), group = event.group(), "group coordinator handles event");
             let image = self.setup.controller.image();
             state.step(event, clock::now(), Millis(clock::wall_ms()), &*image, &mut self.actions);
-            self.perform().await;
         }
     }
 
@@ -181,6 +225,10 @@ impl Actor {
                 Action::Reply { slot, response } => {
                     debug!(partition = self.setup.partition.index(), slot = slot.0, "group request answered");
                     probe(&response);
+                    self.observe(GroupObservation::Answers {
+                        request: slot.0,
+                        has_changed: has_changed(&response),
+                    });
                     if let Some(reply) = self.pending.remove(&slot) {
                         // The receiver may be gone: its connection was closed, or its deadline has passed.
                         let _ = reply.send(response);
@@ -273,12 +321,23 @@ fn probe(response: &Response) {
     }
 }
 
-/// `Ok` if the partition has committed the records.
+/// Whether the response acknowledges a commit or a deletion.
+fn has_changed(response: &Response) -> bool {
+    match response {
+        Response::CommitOffsets(offsets) | Response::DeleteOffsets(Ok(offsets)) => {
+            offsets.topics.iter().flat_map(|(_, outcomes)| outcomes).any(|outcome| outcome.error.is_none())
+        }
+        Response::DeleteGroup(deleted) => deleted.is_ok(),
+        _ => false,
+    }
+}
+
+/// The offset of the first record, if the partition has committed the records.
 fn outcome(
     produced: Result<Result<Produced, ErrorCode>, oneshot::error::RecvError>,
-) -> Result<(), AppendFailure> {
+) -> Result<Offset, AppendFailure> {
     match produced {
-        Ok(Ok(_)) => Ok(()),
+        Ok(Ok(produced)) => Ok(produced.base_offset),
         Ok(Err(
             error @ (ErrorCode::NotEnoughReplicas
             | ErrorCode::MessageTooLarge

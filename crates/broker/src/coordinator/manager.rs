@@ -82,10 +82,12 @@ impl CoordinatorManager {
 
     pub async fn run(mut self, mut shutdown: Shutdown) {
         let mut images = self.controller.images();
+        let shown = norn_env::pending::PendingWork::of("the manager of coordinators");
         loop {
             let image = images.borrow_and_update().clone();
             self.report_deleted_topics(image);
             self.start_missing();
+            shown.show(|| [("coordinators to start again", self.not_before.len())]);
             let retry = self.not_before.values().min().copied();
             select! {
                 _ = shutdown.signaled() => return,
@@ -136,7 +138,7 @@ impl CoordinatorManager {
             if !ready || self.running.contains_key(&index) {
                 continue;
             }
-            let (tx, queue) = mpsc::channel(QUEUE_LEN);
+            let (tx, queue) = mpsc::channel(norn_env::limit!("a coordinator's queue", QUEUE_LEN, 1..4));
             self.started += 1;
             let setup = Setup {
                 partition: partition.clone(),

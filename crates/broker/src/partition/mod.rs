@@ -12,6 +12,7 @@ mod leadership;
 mod manager;
 mod message;
 mod pending_acks;
+mod pending_work;
 mod read_errors;
 mod readiness;
 mod ready_set;

@@ -96,6 +96,11 @@ impl PendingAcks {
         self.written.remove(&slot)
     }
 
+    /// The number of requests in both phases.
+    pub fn count(&self) -> usize {
+        self.writing.len() + self.written.len() + self.deleting.len()
+    }
+
     /// Closes all reply channels, which producers receive as NOT_LEADER_OR_FOLLOWER.
     pub fn clear(&mut self) {
         self.writing.clear();

@@ -126,16 +126,19 @@ pub(super) struct PartitionState {
     pub(super) view_is_stale: bool,
     count: PartitionCount,
     pub(super) standing: Standing,
+    pub(super) shown: norn_env::pending::PendingWork,
 }
 
 impl PartitionState {
     /// The state of a partition whose log was just opened.
     pub fn new(setup: StateSetup, log: &PartitionLog) -> Self {
         norn_env::observe!(Observation::Replica(setup.id.clone(), ReplicaObservation::Opened));
+        norn_env::observe!(Observation::Replica(setup.id.clone(), ReplicaObservation::LogStart(log.start())));
         let settings = replica_settings(&setup.config, setup.limits);
         PartitionState {
             replica: Replica::new(setup.node, settings, opened_log(log)),
             standing: Standing::new(setup.id.clone(), setup.controller.health().clone()),
+            shown: norn_env::pending::PendingWork::of(&setup.id),
             id: setup.id,
             node: setup.node,
             producers: setup.producers,
@@ -194,6 +197,7 @@ impl PartitionState {
 
     /// Waits for one event that does not need the log, and handles it. Cancel-safe.
     pub async fn serve_next(&mut self) {
+        self.show_pending();
         let deadline = self.next_deadline();
         select! {
             messages = self.control.receive() => self.handle_control(messages),
@@ -393,6 +397,7 @@ impl PartitionState {
                     // A producer with a response must be able to read its records.
                     self.publish();
                     if let Some(reply) = self.acks.take_deletion(slot) {
+                        result.iter().for_each(|start| self.observe(|| ReplicaObservation::Deleted(*start)));
                         // The sender may have timed out.
                         let _ = reply.send(result);
                     } else if let Some((acks, response)) = self.acks.take_response(slot) {
@@ -417,6 +422,7 @@ impl PartitionState {
 
     /// Must be called after each operation that changed the log.
     pub fn log_changed(&mut self, log: &PartitionLog) {
+        self.observe(|| ReplicaObservation::LogStart(log.start()));
         self.log_snapshot = log.snapshot(self.replica.bounds().high_watermark);
         self.view_is_stale = true;
     }

@@ -45,6 +45,8 @@ pub(super) async fn run(
     let mut connected: Option<Uuid> = None;
     let mut questions = context.liveness.questions();
     let reach = context.liveness.reachability.track(NodeId(node as i32), Link::Raft, raft_id);
+    let shown = norn_env::pending::PendingWork::of(format_args!("Raft's messages to node {node}"));
+    shown.show(|| [("connections to open", 1)]);
     loop {
         let question = *questions.borrow_and_update();
         let attempt = connect(&member, &context).await;
@@ -61,6 +63,7 @@ pub(super) async fn run(
             Ok((incarnation, source, sink)) => {
                 norn_env::sometimes!("connected for Raft");
                 debug!(node, "connected for Raft's messages");
+                shown.show(|| []);
                 (connected, backoff) = (Some(incarnation), Backoff::default());
                 context.liveness.connected(raft_id, node, question);
                 reach.opened();
@@ -83,6 +86,7 @@ pub(super) async fn run(
             }
         };
         reach.failed(&error);
+        shown.show(|| [("connections to open", 1)]);
         debug!(node, "no connection for Raft's messages: {error}");
         backoff.pause(&format!("connect to node {node}")).await;
     }

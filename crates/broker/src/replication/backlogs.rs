@@ -53,7 +53,8 @@ impl Backlogs {
     /// parts.
     pub fn new(dirs: usize) -> Self {
         let (backlogs, round_robin) = Default::default();
-        let unacknowledged_max = (ALL_PARTS_MAX / dirs.max(1)).max(1);
+        let unacknowledged_max =
+            (norn_env::limit!("unacknowledged parts", ALL_PARTS_MAX, 4..12) / dirs.max(1)).max(1);
         Backlogs { backlogs, round_robin, unacknowledged: 0, unacknowledged_max }
     }
 

@@ -46,7 +46,8 @@ pub(crate) struct Receiver {
 impl Receiver {
     pub fn new(connections: Connections) -> Receiver {
         let share = (UNWRITTEN_BYTES_MAX / connections.dirs.max(1) as u64).max(UNWRITTEN_BYTES_MIN);
-        let unwritten = |_| Budget::new("records of leaders that are not written", share);
+        let share = norn_env::limit!("unwritten records of leaders", share as usize, 4 << 20..8 << 20) as u64;
+        let unwritten = |_| Budget::of_pending_work("records of leaders that are not written", share);
         Receiver { unwritten: (0..connections.dirs).map(unwritten).collect(), connections }
     }
 

@@ -183,7 +183,9 @@ async fn send_all(
 ) {
     let mut backlogs = Backlogs::new(context.dirs);
     let mut checked_at = clock::now();
+    let shown = norn_env::pending::PendingWork::of(format_args!("replication to node {node}"));
     loop {
+        shown.show(|| [("long Appends", usize::from(!backlogs.is_empty()))]);
         let mut next = match backlogs.can_send() {
             true => queue.try_recv().ok(),
             false => match next_message(node, &mut queue, acknowledgements, !backlogs.is_empty()).await {

@@ -7,10 +7,19 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
+use norn_env::pending::PendingWork;
+
 /// Counts the open connections of all listeners.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct OpenConnections {
     by_ip: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
+    shown: Arc<PendingWork>,
+}
+
+impl Default for OpenConnections {
+    fn default() -> Self {
+        OpenConnections { by_ip: Arc::default(), shown: Arc::new(PendingWork::of("client connections")) }
+    }
 }
 
 /// The current limits. Both settings can change while the broker runs.
@@ -25,6 +34,7 @@ pub(crate) struct ConnectionLimits {
 pub(super) struct ConnectionPermit {
     ip: IpAddr,
     by_ip: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
+    shown: Arc<PendingWork>,
 }
 
 impl OpenConnections {
@@ -40,7 +50,8 @@ impl OpenConnections {
             return Err(format!("max.connections.per.ip={per_ip_max}"));
         }
         by_ip.insert(ip, from_ip + 1);
-        Ok(ConnectionPermit { ip, by_ip: self.by_ip.clone() })
+        self.shown.show(|| [("addresses", by_ip.len())]);
+        Ok(ConnectionPermit { ip, by_ip: self.by_ip.clone(), shown: self.shown.clone() })
     }
 
     pub fn count(&self) -> usize {
@@ -57,6 +68,7 @@ impl Drop for ConnectionPermit {
                 by_ip.remove(&self.ip);
             }
         }
+        self.shown.show(|| [("addresses", by_ip.len())]);
     }
 }
 

@@ -68,6 +68,10 @@ impl Appends {
         token
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.pending.len()
+    }
+
     pub(super) fn get_mut(&mut self, token: AppendToken) -> Option<&mut PendingAppend> {
         self.pending.get_mut(&token)
     }

@@ -67,6 +67,11 @@ impl Coordinator {
         self.timers.next()
     }
 
+    /// The number of appends without an outcome, and of groups with offsets in such appends.
+    pub fn uncommitted(&self) -> usize {
+        self.appends.count() + self.offsets.groups_in_flight()
+    }
+
     /// Ends the coordinator, since its partition has another leader or its log has failed. All pending requests are
     /// answered with NOT_COORDINATOR.
     pub fn unload(mut self, actions: &mut Vec<Action>) {

@@ -33,6 +33,10 @@ pub(super) struct InFlight {
 }
 
 impl Offsets {
+    pub(super) fn groups_in_flight(&self) -> usize {
+        self.in_flight.len()
+    }
+
     /// The committed offsets of a group after one of its partitions, ordered by topic and partition.
     pub(super) fn of_group<'a>(
         &'a self,

@@ -129,6 +129,10 @@ impl Leader {
         self.lead.epoch
     }
 
+    pub fn busy_followers(&self) -> usize {
+        self.followers.values().filter(|follower| follower.is_busy()).count()
+    }
+
     pub fn pending(&self) -> usize {
         self.until_durable.len() + self.until_committed.len() + self.until_deleted.len()
     }

@@ -95,6 +95,11 @@ impl Progress {
         }
     }
 
+    /// Whether the exchange is not open yet, or waits for an acknowledgement.
+    pub fn is_busy(&self) -> bool {
+        !matches!(&self.state, State::Replicating { unacknowledged, .. } if unacknowledged.is_empty())
+    }
+
     /// A connection to this incarnation is open.
     pub fn connected(
         &mut self,

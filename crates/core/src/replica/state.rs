@@ -221,6 +221,11 @@ impl Replica {
         self.leader().map_or(0, Leader::pending)
     }
 
+    /// The number of followers that are not connected, or have not acknowledged all that they were sent. 0 unless this replica leads.
+    pub fn busy_followers(&self) -> usize {
+        self.leader().map_or(0, Leader::busy_followers)
+    }
+
     /// What the pending acks wait for: each replica in sync with its flushed offset. Empty unless this replica leads.
     pub fn describe_pending(&self) -> String {
         self.leader().map(|leader| leader.describe_pending(&self.shared)).unwrap_or_default()

@@ -13,6 +13,7 @@ pub mod disk;
 pub mod interpose;
 pub mod net;
 pub mod node;
+pub mod pending;
 pub mod probes;
 pub mod random;
 pub mod recording;

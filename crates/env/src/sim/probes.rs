@@ -1,9 +1,10 @@
-//! The implementation of `sometimes!`, `buggify!`, `fail_point!` and `observe!` in a simulation.
+//! The implementation of `sometimes!`, `buggify!`, `limit!`, `fail_point!` and `observe!` in a simulation.
 
 use std::any::Any;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, OnceLock};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
@@ -34,7 +35,9 @@ pub struct FailRule {
 }
 
 pub(crate) struct Probes {
-    observer: OnceLock<Observer>,
+    observers: Mutex<Vec<Observer>>,
+    pub(super) pending: super::pending::Registry,
+    has_small_limits: AtomicBool,
     fail_rules: Mutex<Vec<FailRule>>,
     hits: Mutex<BTreeMap<&'static str, u64>>,
     /// The callers of [`next_hit`].
@@ -47,7 +50,9 @@ pub(crate) struct Probes {
 impl Probes {
     pub(crate) fn new(buggify: bool, seed: u64, random: Stream) -> Self {
         Self {
-            observer: OnceLock::new(),
+            observers: Mutex::default(),
+            pending: super::pending::Registry::default(),
+            has_small_limits: AtomicBool::new(false),
             fail_rules: Mutex::default(),
             hits: Mutex::default(),
             waiting: Mutex::default(),
@@ -110,6 +115,27 @@ pub fn buggify(name: &'static str, probability: Option<f64>) -> bool {
     yes
 }
 
+/// Makes half of the `limit!`s small. Call it before the first broker starts.
+pub fn use_small_limits() {
+    world().probes.has_small_limits.store(true, Ordering::Relaxed);
+}
+
+/// The value of the limit `name`, which is the same on all nodes and at all times.
+pub fn limit(name: &'static str, usual: usize, small: Range<usize>) -> usize {
+    let Some(world) = try_world() else { return usual };
+    let drawn = mix(derive(world.probes.seed, name)) as usize;
+    if !world.probes.has_small_limits.load(Ordering::Relaxed) || drawn.is_multiple_of(2) {
+        return usual;
+    }
+    world.probes.hits.lock().expect("no holder panics").insert(name, 1);
+    small.start + drawn / 2 % small.len()
+}
+
+/// How often a probe was hit, or a `buggify!` point took effect.
+pub fn hits(name: &str) -> u64 {
+    world().probes.hits.lock().expect("no holder panics").get(name).copied().unwrap_or_default()
+}
+
 /// Adds a rule, and returns its number.
 pub fn add_fail_rule(rule: FailRule) -> usize {
     let world = world();
@@ -137,14 +163,14 @@ pub fn fail_point(name: &'static str) -> Option<Duration> {
     Some(rule.delay_max.min(rule.until - now).mul_f64(probes.random.unit()))
 }
 
-/// Sets the world's only observer.
-pub fn set_observer(observer: impl Fn(&dyn Any) + Send + Sync + 'static) {
-    assert!(world().probes.observer.set(Box::new(observer)).is_ok(), "a world has one observer");
+/// Adds an observer to the world.
+pub fn add_observer(observer: impl Fn(&dyn Any) + Send + Sync + 'static) {
+    world().probes.observers.lock().expect("no holder panics").push(Box::new(observer));
 }
 
-/// Passes a value to the observer, if there is one.
+/// Passes a value to all observers.
 pub fn observe(value: &dyn Any) {
-    if let Some(observer) = try_world().as_ref().and_then(|world| world.probes.observer.get()) {
-        observer(value);
+    if let Some(world) = try_world() {
+        world.probes.observers.lock().expect("no holder panics").iter().for_each(|observer| observer(value));
     }
 }

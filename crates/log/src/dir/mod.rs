@@ -166,7 +166,7 @@ impl LogDir {
             is_journal_corrupt,
             group_commit: GroupCommitHandle::new(Arc::new(Submit(queue.clone()))),
             queue,
-            creations: Budget::new("new logs", CREATIONS_MAX),
+            creations: Budget::of_pending_work("new logs", CREATIONS_MAX),
             health,
             has_marker,
             closing: Arc::new(trigger),

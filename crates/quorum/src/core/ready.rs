@@ -99,6 +99,11 @@ impl<S: StateMachine> Core<S> {
         self.in_flight.has_space() && !self.snapshots.installing() && self.node.has_ready()
     }
 
+    /// The proposals that are not applied, and one more if a Ready is not durable.
+    pub fn unfinished(&self) -> usize {
+        self.pending.len() + usize::from(!self.in_flight.is_empty())
+    }
+
     fn handle(&mut self, mut ready: Ready, actions: &mut Vec<Action>) -> Result<(), QuorumError> {
         let number = ready.number();
         let messages = ready.take_messages();

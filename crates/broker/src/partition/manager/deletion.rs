@@ -46,7 +46,7 @@ pub(super) struct LogDeleter {
 
 impl LogDeleter {
     pub fn new(dir: LogDir) -> Self {
-        LogDeleter { dir, removal: Budget::new("the removal of other logs", 1) }
+        LogDeleter { dir, removal: Budget::of_pending_work("the removal of other logs", 1) }
     }
 
     /// Renames a closed log. Returns the new name, or `None` if no files are left to remove.

@@ -196,11 +196,13 @@ impl PartitionManager {
         let mut retention = clock::now() + self.setup.storage.retention_check_interval;
         self.measure_free_space();
         let mut shutdown = self.setup.shutdown.clone();
+        let shown = norn_env::pending::PendingWork::of("the partition manager");
         loop {
             let image = images.borrow_and_update().clone();
             self.reconcile_image(image);
             self.open_next();
             self.table.publish();
+            shown.show(|| self.pending_work());
             let reopen_at = self.reopen_at;
             select! {
                 _ = shutdown.signaled() => break,
@@ -231,6 +233,18 @@ impl PartitionManager {
             }
         }
         self.close().await
+    }
+
+    fn pending_work(&self) -> [(&'static str, usize); 7] {
+        [
+            ("logs to open", self.to_open.waiting()),
+            ("logs that wait for their names", self.names.waiting()),
+            ("logs that are being opened", self.opening.len()),
+            ("logs that are being opened again", self.reopening.len()),
+            ("starting partitions", self.starting.len()),
+            ("logs that are being renamed", self.renaming.len()),
+            ("removals and reports", self.background.len()),
+        ]
     }
 
     /// Handles a task that ended before the shutdown.

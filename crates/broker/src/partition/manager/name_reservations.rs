@@ -24,6 +24,10 @@ impl NameReservations {
 
     /// Reserves the name of a log in the data directory `dir`. An existing reservation moves to that directory.
     pub fn reserve(&mut self, log: &LogId, dir: usize) {
+        // A partition that changes while its log is being opened has waited for its own name.
+        if self.waiting.get(&log.dir_name()) == Some(&(log.topic_id, log.partition)) {
+            self.waiting.remove(&log.dir_name());
+        }
         self.counts[dir] += 1;
         if let Some(before) = self.reserved.insert(log.dir_name(), dir) {
             self.counts[before] -= 1;
@@ -47,6 +51,11 @@ impl NameReservations {
             self.counts[dir] -= 1;
         }
         self.waiting.remove(&name)
+    }
+
+    /// The number of partitions that wait for their names.
+    pub fn waiting(&self) -> usize {
+        self.waiting.len()
     }
 
     /// The number of logs in each data directory.
@@ -76,5 +85,16 @@ mod tests {
         assert_eq!(names.counts(), [0, 0]);
         assert!(!names.is_reserved(&log(3)));
         assert_eq!(names.release(&log(1)), None);
+    }
+
+    #[test]
+    fn a_partition_stops_waiting_once_it_has_the_name() {
+        let log = |n: u128| LogId { topic: "t".into(), partition: 0, topic_id: TopicId(Uuid::from_u128(n)) };
+        let mut names = NameReservations::new(1);
+        names.wait_for(&log(2));
+        names.reserve(&log(1), 0);
+        assert_eq!(names.waiting(), 1);
+        names.reserve(&log(2), 0);
+        assert_eq!(names.waiting(), 0);
     }
 }

@@ -32,6 +32,10 @@ impl OpenQueue {
         self.next.contains(&id) || self.dirs.iter().any(|dir| dir.waiting.contains(&id))
     }
 
+    pub fn waiting(&self) -> usize {
+        self.next.len() + self.dirs.iter().map(|dir| dir.waiting.len()).sum::<usize>()
+    }
+
     pub fn insert(&mut self, id: Id) {
         if !self.contains(id) {
             self.next.insert(id);
@@ -55,7 +59,7 @@ impl OpenQueue {
     }
 
     fn is_below_limit(&self, dir: usize) -> bool {
-        self.dirs[dir].opening < OPENING_MAX
+        self.dirs[dir].opening < norn_env::limit!("logs that are being opened", OPENING_MAX, 2..4)
     }
 
     /// Counts an opening in the directory, which must [`end`](Self::end). Returns false if there are too many: then

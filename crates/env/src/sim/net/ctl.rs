@@ -17,6 +17,8 @@ pub struct Stats {
     pub bytes: u64,
     /// Ends of connections that were reset.
     pub resets: u64,
+    /// Connections that broke by [`NetConfig::reset_probability`].
+    pub random_resets: u64,
     /// Ends of connections that were aborted after sending in vain for too long.
     pub gave_up: u64,
 }
@@ -176,6 +178,11 @@ impl NetCtl {
             state.hosts.get_mut(&node).expect("no such node").powered = true;
             state.resume(Some(node), None);
         });
+    }
+
+    /// When all packets that are in transit now will have arrived. `None` while some wait for a link or a host.
+    pub fn drained_by(&self) -> Option<Instant> {
+        self.with(|state| state.drained_by())
     }
 
     /// The number of connections that a process can still notice.

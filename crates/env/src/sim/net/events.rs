@@ -52,6 +52,7 @@ impl State {
             return self.stall(id, side);
         }
         if src != dst && self.random.chance(self.config.reset_probability) {
+            self.stats.random_resets += 1;
             return self.break_both(id);
         }
         let conn = self.conns.get_mut(&id).expect("looked up above");

@@ -6,6 +6,7 @@
 //! Hosts are nodes by their key (see [`super::node`]). Each has one address: 10.0.x.y for node 256x+y, unless it gets
 //! another.
 
+mod backlog;
 mod conn;
 mod connect;
 mod ctl;

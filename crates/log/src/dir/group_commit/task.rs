@@ -55,6 +55,7 @@ impl GroupCommitTask {
     /// recovers.
     pub async fn run(mut self, mut closing: Shutdown) -> Result<Option<CleanShutdown>, SyncError> {
         let mut closed = false;
+        let shown = norn_env::pending::PendingWork::of("group commits");
         let ended = loop {
             if let Err(error) = self.feed(closed) {
                 break Err(error);
@@ -66,6 +67,7 @@ impl GroupCommitTask {
             if closed && self.planner.is_idle() && self.queue.is_empty() {
                 break self.sync_all().await.map(|()| !self.planner.has_failed());
             }
+            shown.show(|| [("commits", usize::from(!self.planner.is_idle() || !self.queue.is_empty()))]);
             let event = self.next_event(&mut closing, closed).await;
             closed |= matches!(event, Event::Closing);
             if let Err(error) = self.step(event) {

@@ -1,0 +1,34 @@
+//! Shows the simulator how much work is pending in a component's tables and queues. It costs nothing in production.
+//!
+//! An entry that is never removed harms nobody until a limit is reached, which may take weeks. The simulator finds it at once: all
+//! tables must be empty when the cluster is idle. The tables also tell when a cluster has caught up after a fault.
+
+/// The tables of one component. They disappear when it is dropped. The default shows nothing.
+#[derive(Debug, Default)]
+pub struct PendingWork {
+    #[cfg(madsim)]
+    tables: Option<std::sync::Arc<crate::sim::pending::Tables>>,
+}
+
+impl PendingWork {
+    /// `owner` names the component in findings.
+    pub fn of(owner: impl std::fmt::Display) -> Self {
+        #[cfg(not(madsim))]
+        let _ = owner;
+        Self {
+            #[cfg(madsim)]
+            tables: crate::sim::pending::Tables::register(&owner),
+        }
+    }
+
+    /// Replaces the names and lengths of the tables. A task calls this before each wait. Production does not call `lengths`.
+    #[inline]
+    pub fn show<const N: usize>(&self, lengths: impl FnOnce() -> [(&'static str, usize); N]) {
+        #[cfg(not(madsim))]
+        let _ = lengths;
+        #[cfg(madsim)]
+        if let Some(tables) = &self.tables {
+            tables.set(&lengths());
+        }
+    }
+}
