@@ -30,6 +30,8 @@ pub struct FaultLog {
     pub damaged_logs: Vec<(String, i32)>,
     /// When each broker lacked metadata that another one had applied, for longer than a few messages take.
     pub metadata_lags: Vec<(usize, RangeInclusive<Duration>)>,
+    /// When the cluster had recovered from them.
+    pub aftermath: crate::world::Aftermath,
     /// When all faults ended.
     pub healed: Duration,
     /// Findings of the faults themselves, such as a broker that does not stop.

@@ -4,6 +4,7 @@
 //! failures are rare in a seed, and certain in a fleet. So brokers show their steps with `observe!`, and these checks fail at the
 //! first one. Each keeps its own account of the cluster, and takes no decision of a broker for granted.
 
+mod groups;
 mod leader_acks;
 mod partition;
 mod quorum;
@@ -17,11 +18,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use norn_broker::{Observation, ReplicaObservation};
+use norn_clients::check::NOTED_LAG_MIN;
 use norn_core::metadata::{Image, ImageDelta};
 use norn_env::sim::{node, probes, world};
 use norn_protocol::types::{BrokerEpoch, NodeId, TopicId};
 use tokio::sync::Notify;
 
+use self::groups::GroupCheck;
 use self::leader_acks::{LeaderAckCheck, Moment};
 use self::partition::PartitionCheck;
 use self::quorum::QuorumCheck;
@@ -29,9 +32,6 @@ use self::restarts::{RestartCheck, DISK_FAULTS};
 use crate::faults::injector::FaultLog;
 use crate::report::{Finding, Terms};
 use crate::world::{BrokerHost, Exit};
-
-/// The shortest lag of a node's metadata that is noted.
-const NOTED_LAG_MIN: Duration = Duration::from_millis(20);
 
 /// A broken invariant is an error.
 type Checked = Result<(), Finding>;
@@ -65,6 +65,7 @@ struct Cluster {
     partitions: BTreeMap<(TopicId, i32), PartitionCheck>,
     leader_acks: BTreeMap<(TopicId, i32), LeaderAckCheck>,
     broker_count: usize,
+    groups: BTreeMap<(NodeId, TopicId, i32), GroupCheck>,
     quorum: QuorumCheck,
     restarts: RestartCheck,
     /// The incarnations that have begun to listen for clients.
@@ -83,7 +84,7 @@ impl Invariants {
             Arc::new(Mutex::new(Cluster { quorum, broker_count: brokers.len(), ..Cluster::default() }));
         if brokers.len() > 1 {
             let cluster = cluster.clone();
-            probes::set_observer(move |value| {
+            probes::add_observer(move |value| {
                 let key = node::current();
                 let Some(index) = brokers.iter().position(|host| host.key == key) else { return };
                 cluster.lock().expect("no holder panics").observe(&brokers[index], index, value, &fault_log);
@@ -130,7 +131,10 @@ impl Cluster {
             None => {
                 let observation = value.downcast_ref().expect("only brokers and their quorums show values");
                 let now = world().elapsed();
-                let is_delayed = |since| is_delayed(&fault_log.lock().expect("no holder panics"), since, now);
+                let is_delayed = |since| {
+                    host.was_suspended()
+                        || is_delayed(&fault_log.lock().expect("no holder panics"), since, now)
+                };
                 self.quorum.observe(process, observation, now, is_delayed)
             }
         };
@@ -192,6 +196,12 @@ impl Cluster {
                 self.listening.insert(*epoch);
                 Ok(())
             }
+            Observation::Group(topic, index, observation) => {
+                let committed = self.partitions.entry((*topic, *index)).or_default().committed();
+                let group = self.groups.entry((process.node, *topic, *index)).or_default();
+                let checked = group.observe(process.node, observation, committed);
+                checked.map_err(|finding| of(format_args!("__consumer_offsets-{index}"), finding))
+            }
             Observation::Replica(log, observation) => {
                 let id = (log.topic_id, log.partition);
                 let kept = match observation {
@@ -239,12 +249,8 @@ fn of(partition: impl std::fmt::Display, finding: Finding) -> Finding {
     Finding { detail: format!("{partition}: {}", finding.detail), ..finding }
 }
 
-/// Whether a node may have missed what others did in this time, although it has heard from them. The check `failover` suspends
-/// nodes after the faults of the tape.
+/// Whether a node may have missed what others did in this time, although it has heard from them.
 fn is_delayed(fault_log: &FaultLog, since: Duration, until: Duration) -> bool {
     let mut periods = fault_log.periods.iter().filter(|period| period.meets(since, until));
-    !fault_log.healed.is_zero()
-        || periods.any(|period| {
-            matches!(period.fault.kind(), "pause" | "peer-slow" | "peer-loss" | "peer-throttle")
-        })
+    periods.any(|period| matches!(period.fault.kind(), "pause" | "peer-slow" | "peer-loss" | "peer-throttle"))
 }

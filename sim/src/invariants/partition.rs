@@ -5,6 +5,7 @@
 //! - `committed-prefix`: each replica that the controller may elect has flushed all committed records (KIP-497, KIP-966), and no
 //!   follower takes more for committed than a leader has. `acks=all` is acknowledged only for committed records. Under `flush.mode=async`,
 //!   a replica that has lost committed records with its power stays electable only if no other one is.
+//! - `acked-electable`: each replica that the controller may elect has deleted the records whose deletion was acknowledged.
 //! - `isr-membership`: a replica joins the ISR only for what its present incarnation has acknowledged (KIP-903).
 //! - `one-coordinator`: once a group coordinator loads the log, no earlier one adds to it.
 
@@ -27,6 +28,8 @@ pub(super) struct PartitionCheck {
     replicas: BTreeMap<NodeId, Replica>,
     /// The highest high watermark of any leader, and the newest epoch with records below it.
     committed: Option<(Offset, Option<LeaderEpoch>)>,
+    /// The highest log start offset that DeleteRecords has acknowledged.
+    deleted: Option<Offset>,
     /// AlterPartition requests that the controller may still carry out.
     requests: Vec<IsrRequest>,
     /// Whether committed records may be lost: under `flush.mode=async`, or after an unclean election.
@@ -44,6 +47,7 @@ struct Epoch {
 struct Replica {
     /// Kept after the end of its process: what is flushed stays.
     state: Option<ReplicaState>,
+    log_start: Option<Offset>,
     /// The process that has shown that state.
     incarnation: u64,
     /// The newest that its present task has applied.
@@ -83,6 +87,11 @@ impl PartitionCheck {
             }
             ReplicaObservation::Acknowledged(first) => return self.check_acknowledged(process.node, *first),
             ReplicaObservation::AcknowledgedByLeader(_) => {}
+            ReplicaObservation::LogStart(start) => replica.log_start = Some(*start),
+            ReplicaObservation::Deleted(start) => {
+                self.deleted = self.deleted.max(Some(*start));
+                return self.check_electable(image);
+            }
             ReplicaObservation::IsrRequested { request, partition_epoch, isr } => {
                 self.requests.push(IsrRequest {
                     id: (process.node, *request),
@@ -103,6 +112,11 @@ impl PartitionCheck {
             }
         }
         Ok(())
+    }
+
+    /// The highest high watermark of any leader.
+    pub fn committed(&self) -> Offset {
+        self.committed.map_or(Offset::ZERO, |(committed, _)| committed)
     }
 
     /// The newest image has another state of the partition; `None` if its topic is deleted.
@@ -196,7 +210,7 @@ impl PartitionCheck {
 
     /// Clients lose a record that is acknowledged too early only if its few replicas fail before the others have it.
     fn check_acknowledged(&self, node: NodeId, first: Offset) -> Checked {
-        let committed = self.committed.map_or(Offset::ZERO, |(committed, _)| committed);
+        let committed = self.committed();
         ensure(first < committed, "committed-prefix", || {
             format!("node {node} acknowledges offset {first} for acks=all, and only the records up to {committed} are committed")
         })
@@ -229,7 +243,16 @@ impl PartitionCheck {
             let has_all = flushed >= committed && (last == LeaderEpoch::NONE || Some(last) >= epoch);
             ensure(has_all, "committed-prefix", || {
                 format!("node {node} {role} with records up to {flushed} in epoch {last}, and those up to {committed} are committed")
-            })
+            })?;
+            self.check_deleted(node, role)
+        })
+    }
+
+    fn check_deleted(&self, node: NodeId, role: &str) -> Checked {
+        let start = self.replicas.get(&node).and_then(|replica| replica.log_start).unwrap_or(Offset::ZERO);
+        let deleted = self.deleted.unwrap_or(Offset::ZERO);
+        ensure(start >= deleted, "acked-electable", || {
+            format!("node {node} {role} with records from {start} on, and the deletion of those before {deleted} is acknowledged")
         })
     }
 }

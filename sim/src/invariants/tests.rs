@@ -95,6 +95,18 @@ fn only_committed_records_are_acknowledged() {
 }
 
 #[test]
+fn an_acknowledged_deletion_holds_on_each_electable_replica() {
+    for (start, expected) in [(3, None), (2, Some("acked-electable"))] {
+        let mut check = partition();
+        let mut observe = |node, step| failed(check.observe(process(node), &step, &Image::default()));
+        observe(1, ReplicaObservation::LogStart(Offset(3)));
+        observe(2, ReplicaObservation::LogStart(Offset(start)));
+        assert_eq!(observe(1, ReplicaObservation::Deleted(Offset(3))).as_deref(), expected);
+        assert_eq!(assign(&mut check, 2, &[1], &[2]).as_deref(), expected);
+    }
+}
+
+#[test]
 fn a_former_leader_gains_records_of_its_epoch_only_from_its_last_write() {
     for (may_have_more, expected) in [(true, None), (false, Some("log-matching"))] {
         let mut check = partition();

@@ -7,7 +7,7 @@ use super::logs::Logged;
 use crate::faults::injector::FaultLog;
 use crate::faults::{Fault, FileKind};
 
-/// How long after a disk fault the next process may find its consequences.
+/// The next process may find the consequences of a disk fault until the cluster has recovered, and must have done so within this time.
 const TAKEN_OVER_WITHIN: Duration = Duration::from_secs(10);
 
 /// The first unexplained error.
@@ -20,7 +20,9 @@ pub fn unexplained<'a>(errors: &'a [Logged], fault_log: &FaultLog) -> Option<&'a
 fn of_a_bad_disk(error: &Logged, fault_log: &FaultLog) -> bool {
     fault_log.periods.iter().any(|period| {
         let bad = matches!(period.fault.kind(), "disk-error" | "disk-full" | "bad-start");
-        bad && period.meets(error.at.saturating_sub(TAKEN_OVER_WITHIN), error.at)
+        let end = *period.span.end();
+        let taken_over = fault_log.aftermath.recovered_from(end).min(end + TAKEN_OVER_WITHIN);
+        bad && (*period.span.start()..=taken_over).contains(&error.at)
     })
 }
 
@@ -81,6 +83,10 @@ mod tests {
         let explained = |at_s| unexplained(&error(at_s, "log is offline"), &fault_log).is_none();
         assert_eq!([9, 10, 25, 26].map(explained), [false, true, true, false]);
         assert!(unexplained(&error(12, ""), &FaultLog::default()).is_some());
+        let aftermath =
+            crate::world::Aftermath::with_recoveries(vec![Duration::from_secs(16)..=Duration::from_secs(17)]);
+        let recovered = FaultLog { aftermath, ..fault_log };
+        assert_eq!([17, 18].map(|at_s| unexplained(&error(at_s, ""), &recovered).is_none()), [true, false]);
     }
 
     #[test]

@@ -35,6 +35,7 @@ pub enum Simplification {
     Brokers(usize),
     NoReseeds,
     NoBuggify,
+    UsualLimits,
     /// The network loses and resets nothing by itself.
     ReliableNetwork,
     RightClocks,
@@ -58,6 +59,7 @@ impl Simplification {
             Self::NoIdlePartitions,
             Self::NoReseeds,
             Self::NoBuggify,
+            Self::UsualLimits,
             Self::ReliableNetwork,
             Self::RightClocks,
         ]);
@@ -77,6 +79,7 @@ impl Simplification {
             Self::Brokers(count) => keep_brokers(&mut tape, *count),
             Self::NoReseeds => tape.reseeds.clear(),
             Self::NoBuggify => tape.world.buggify = false,
+            Self::UsualLimits => tape.world.small_limits = false,
             Self::ReliableNetwork => tape.world.net.heal(),
             Self::RightClocks => {
                 brokers.for_each(|broker| (broker.clock_offset_ms, broker.clock_drift_ppm) = (0, 0))
@@ -131,6 +134,7 @@ impl fmt::Display for Simplification {
             Self::NoScenario(scenario) => write!(f, "no scenario {scenario:?}"),
             Self::OnePartition(topic) => write!(f, "one partition of {topic}"),
             Self::Default(name) => write!(f, "default {name}"),
+            Self::UsualLimits => write!(f, "the usual limits"),
             Self::RoundTimes(ms) => write!(f, "faults at multiples of {ms} ms"),
         }
     }

@@ -8,7 +8,9 @@ use norn_clients::workload::WorldShape;
 use norn_env::sim::net::NetConfig;
 use norn_env::sim::Stream;
 
-use super::{config, focus, replication_factor, schedule, BrokerNode, DiskSpeed, Phases, Tape, World};
+use super::{
+    config, focus, limits, replication_factor, schedule, BrokerNode, DiskSpeed, Phases, Tape, World,
+};
 use crate::faults::Fault;
 
 impl Tape {
@@ -20,6 +22,7 @@ impl Tape {
             brokers: brokers(seed),
             net: net(&stream("tape/net")),
             buggify: stream("tape/buggify").chance(0.7),
+            small_limits: false,
             phases,
         };
         let shape =
@@ -40,6 +43,7 @@ impl Tape {
         let mut tape = Self { seed, focus: None, world, faults, clients, reseeds: vec![] };
         focus::draw(&stream("tape/focus"), &mut tape);
         tape.fit_journals();
+        limits::draw(&stream("tape/small-limits"), &mut tape);
         tape
     }
 

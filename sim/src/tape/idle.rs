@@ -52,7 +52,7 @@ impl Tape {
         Self {
             seed,
             focus: None,
-            world: World { brokers: vec![broker], net: NetConfig::default(), buggify: false, phases },
+            world: calm_world(broker, phases),
             faults: vec![],
             reseeds: vec![],
             clients: Plan {
@@ -70,4 +70,9 @@ impl Tape {
             },
         }
     }
+}
+
+/// One broker on the default network, without rare branches or small limits.
+fn calm_world(broker: BrokerNode, phases: Phases) -> World {
+    World { brokers: vec![broker], net: NetConfig::default(), buggify: false, small_limits: false, phases }
 }

@@ -7,6 +7,7 @@ mod draw;
 pub mod focus;
 mod fork;
 mod idle;
+mod limits;
 mod schedule;
 mod validation;
 
@@ -67,6 +68,9 @@ pub struct World {
     pub net: NetConfig,
     /// Whether `buggify!` takes rare branches.
     pub buggify: bool,
+    /// Whether some internal limits of the brokers are small. The seed determines which.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub small_limits: bool,
     pub phases: Phases,
 }
 

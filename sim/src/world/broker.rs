@@ -74,6 +74,7 @@ struct State {
     stop_requests: usize,
     /// Whether a fault has switched the power off.
     power_lost: bool,
+    was_suspended: bool,
     exits: Vec<Exit>,
     /// When processes ended, for any reason, and when the next ones began.
     restarts: Vec<Duration>,
@@ -116,6 +117,7 @@ impl BrokerHost {
             met_full_disk: false,
             stop_requests: 0,
             power_lost: false,
+            was_suspended: false,
             exits: vec![],
             restarts: vec![],
         };
@@ -172,6 +174,16 @@ impl BrokerHost {
         });
         Handle::current().kill(self.id);
         self.changed.send_replace(incarnation);
+    }
+
+    /// Suspends the process after the faults of the tape.
+    pub fn suspend(&self) {
+        self.with(|state| state.was_suspended = true);
+        Handle::current().pause(self.id);
+    }
+
+    pub fn was_suspended(&self) -> bool {
+        self.with(|state| state.was_suspended)
     }
 
     /// Starts a process, unless one is running.
@@ -305,10 +317,19 @@ impl BrokerHost {
 
     /// The largest value that a setting has had for any process.
     pub fn largest_setting(&self, name: &str, default: u64) -> u64 {
+        self.fold_setting(name, default, u64::max)
+    }
+
+    /// The smallest such value.
+    pub fn smallest_setting(&self, name: &str, default: u64) -> u64 {
+        self.fold_setting(name, default, u64::min)
+    }
+
+    fn fold_setting(&self, name: &str, default: u64, choose: fn(u64, u64) -> u64) -> u64 {
         let value = |settings: &BTreeMap<String, String>| {
             settings.get(name).and_then(|text| text.parse().ok()).unwrap_or(default)
         };
-        self.with(|state| state.former_settings.iter().map(value).fold(value(&state.settings), u64::max))
+        self.with(|state| state.former_settings.iter().map(value).fold(value(&state.settings), choose))
     }
 
     /// A setting of the next process.

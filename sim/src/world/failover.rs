@@ -280,7 +280,7 @@ async fn lose(brokers: &[BrokerHost], index: usize, loss: Loss) {
             broker.allow_start();
         }
         Loss::Killed => broker.kill(),
-        Loss::Suspended => Handle::current().pause(broker.id),
+        Loss::Suspended => broker.suspend(),
         Loss::Stopped => {
             broker.tell_to_stop();
             broker.ended().await;

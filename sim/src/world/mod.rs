@@ -9,9 +9,11 @@ mod disks;
 mod ending;
 mod failover;
 mod gauges;
+mod idle;
 pub mod metadata_logs;
 mod orphans;
 mod permits;
+mod recovery;
 mod replicas;
 mod retention;
 mod slow_network;
@@ -31,6 +33,7 @@ use norn_clients::workload::{Phase, Plan, Workload, WorldShape};
 use norn_env::sim::disk::Latency;
 use norn_env::sim::{self, world, ClockCtl};
 use norn_env::{clock, task};
+pub use recovery::Aftermath;
 use tokio::sync::watch;
 
 use crate::faults::clean_shutdown;
@@ -82,6 +85,9 @@ pub async fn execute(
     fault_log: Arc<Mutex<FaultLog>>,
 ) -> Result<Outcome, ConfigRejected> {
     let began = world().elapsed();
+    if tape.world.small_limits {
+        sim::probes::use_small_limits();
+    }
     let mut brokers = vec![];
     for (index, spec) in tape.world.brokers.iter().enumerate() {
         brokers.push(BrokerHost::build(index, spec.clone())?);
@@ -89,6 +95,10 @@ pub async fn execute(
     let brokers = Arc::new(brokers);
     let invariants = Invariants::watch(brokers.clone(), fault_log.clone());
     let mut managers = task::Tasks::new();
+    managers.spawn(
+        "watcher of recoveries",
+        recovery::Watcher::new(&tape, brokers.clone(), fault_log.clone()).run(),
+    );
     for broker in brokers.iter() {
         managers.spawn(format!("manager of {}", sim::node::name(broker.key)), broker.clone().manage());
     }
@@ -257,6 +267,10 @@ async fn inspect(
     disks::record_logs(brokers, &workload.history, began).await;
     findings.extend(orphans::check(brokers).await);
     permits::record_budgets(brokers, &workload.history).await;
+    if findings.is_empty() {
+        findings
+            .extend(idle::check(brokers, Clients { count: tape.clients.client_count() }, fault_log).await);
+    }
     if let Some(baseline) = baseline {
         findings.extend(baseline.check(brokers).await);
     }
@@ -360,6 +374,7 @@ fn context(tape: &Tape, brokers: &[BrokerHost], fault_log: &FaultLog, began: Dur
             // At the end of all faults, brokers that had disk faults are restarted.
             .chain([FaultSpan { client: None, span: since(fault_log.healed)..=since(fault_log.healed) }])
             .collect(),
+        causes: Some(recovery::causes(tape, brokers, fault_log, began)),
         latencies_max: latencies_max(tape),
         transfer_of_mib_max: transfer_of_mib_max(tape),
         clock_max_ms: Some(clock_max_ms(began)),

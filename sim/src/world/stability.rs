@@ -30,11 +30,7 @@ pub struct Baseline(Vec<(Monitor, [u64; 2])>);
 impl Baseline {
     /// `None` for a single broker, and in a world where a response may take as long as one of the brokers' timeouts: `latency`.
     pub fn take(brokers: &[BrokerHost], latency: Duration) -> Option<Self> {
-        let has_time = |broker: &BrokerHost| {
-            let lag_time_max = broker.duration("replica.lag.time.max.ms", 30_000);
-            latency < LATENCY_MAX.min(broker.stall_timeout()).min(lag_time_max)
-        };
-        if brokers.len() < 2 || !brokers.iter().all(has_time) {
+        if brokers.len() < 2 || !has_time(brokers, latency) {
             return None;
         }
         let of = |broker: &BrokerHost| broker.monitor().map(|monitor| (monitor.clone(), values(&monitor)));
@@ -57,6 +53,14 @@ impl Baseline {
             ))
         })
     }
+}
+
+/// Whether a response that takes `latency` is within all timeouts of the brokers.
+pub fn has_time(brokers: &[BrokerHost], latency: Duration) -> bool {
+    brokers.iter().all(|broker| {
+        let lag_time_max = broker.duration("replica.lag.time.max.ms", 30_000);
+        latency < LATENCY_MAX.min(broker.stall_timeout()).min(lag_time_max)
+    })
 }
 
 /// The most fenced brokers that any broker knows of.

@@ -8,10 +8,12 @@ use serde::{Deserialize, Serialize};
 use super::event::printed_id;
 use super::event::{Span, TopicPartition};
 
-/// How long a healthy broker may take to learn of a change of the metadata.
+/// The limit on how long a broker takes after a fault to learn of a change of the metadata.
 const METADATA_LAG: Duration = Duration::from_secs(5);
-/// How long a leader may be isolated at most, and somewhat longer.
+/// The limit on how long a deposed leader answers.
 const ISOLATION_MAX: Duration = Duration::from_secs(40);
+/// A shorter lag is not among [`CheckContext::metadata_lags`].
+pub const NOTED_LAG_MIN: Duration = Duration::from_millis(20);
 
 /// The faults and restarts of a run. Times are virtual, from the start of the history ([`super::History::now`]).
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -27,6 +29,9 @@ pub struct CheckContext {
     pub restarts: Vec<(usize, Duration)>,
     /// When faults were active that may delay responses.
     pub fault_spans: Vec<FaultSpan>,
+    /// For how long each fault had effects. Only the simulator knows. Otherwise a fault excuses as much as the limits on recovery permit.
+    #[serde(default)]
+    pub causes: Option<Causes>,
     /// How long a response may take without faults, beyond what its request allows: while `buggify!` takes rare branches, and after
     /// all faults.
     pub latencies_max: [Duration; 2],
@@ -58,6 +63,40 @@ pub struct FaultSpan {
     /// The affected client; `None` stands for all.
     pub client: Option<u32>,
     pub span: RangeInclusive<Duration>,
+}
+
+/// All that may explain the trouble of a client.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Causes {
+    /// From the start of each fault, election or creation of a topic until the cluster was seen to have recovered from it.
+    pub spans: Vec<FaultSpan>,
+    /// The start of the first fault or election.
+    pub first_fault: Option<Duration>,
+    /// The start of the first fault whose effects may show at any later time.
+    pub lasting_since: Option<Duration>,
+    /// The smallest `connections.max.idle.ms`.
+    pub idle_max: Duration,
+}
+
+impl Causes {
+    /// Whether a cause was felt within the span, by this client or, with `None`, by any.
+    pub fn explain(&self, client: Option<u32>, span: Span) -> bool {
+        let is_felt =
+            |cause: &&FaultSpan| client.is_none() || cause.client.is_none() || cause.client == client;
+        self.lasting_since.is_some_and(|since| since <= span.done)
+            || self.spans.iter().filter(is_felt).any(|cause| cause.meets(span))
+    }
+
+    /// Whether there was a fault or an election up to this time.
+    pub fn had_fault(&self, by: Duration) -> bool {
+        self.first_fault.is_some_and(|first| first <= by)
+    }
+}
+
+impl FaultSpan {
+    fn meets(&self, span: Span) -> bool {
+        *self.span.start() <= span.done && *self.span.end() >= span.sent
+    }
 }
 
 /// A batch with a flipped bit.
@@ -129,8 +168,26 @@ impl CheckContext {
         if self.single_broker {
             return Some(sent);
         }
+        if let Some(known) = self.known_when_recovered(sent) {
+            return Some(known);
+        }
         let healed = self.fault_spans.iter().map(|span| *span.span.end()).max().unwrap_or_default();
         (sent >= healed + METADATA_LAG).then(|| sent - METADATA_LAG)
+    }
+
+    /// What all brokers had applied at this time, if the cluster was seen to have recovered from all faults then.
+    fn known_when_recovered(&self, at: Duration) -> Option<Duration> {
+        if self.causes.as_ref()?.explain(None, Span { sent: at, done: at }) {
+            return None;
+        }
+        let lags = self.metadata_lags.iter().filter(|(_, lag)| lag.contains(&at));
+        Some(lags.map(|(_, lag)| *lag.start()).fold(at.saturating_sub(NOTED_LAG_MIN), Duration::min))
+    }
+
+    /// Whether a fault that ended at `end` may be felt at `at`: the cluster was not seen to have recovered, and `limit` has not passed.
+    pub fn is_felt(&self, end: Duration, at: Duration, limit: Duration) -> bool {
+        let at_that_time = Span { sent: at, done: at };
+        at <= end || at <= end + limit && self.causes.as_ref().is_none_or(|it| it.explain(None, at_that_time))
     }
 
     /// Until when a broker that gave this answer had certainly heard who leads: until the request, or until it was isolated or fell behind.
@@ -143,7 +200,8 @@ impl CheckContext {
         // Backwards, since the next isolation may begin before the broker has heard what it missed in the last.
         let isolations = self.isolations.iter().rev().filter(|(of, _)| *of == broker);
         isolations.fold(current_until, |until, (_, isolation)| {
-            let is_felt = *isolation.start() <= span.done && *isolation.end() + METADATA_LAG >= until;
+            let is_felt =
+                *isolation.start() <= span.done && self.is_felt(*isolation.end(), until, METADATA_LAG);
             if is_felt {
                 until.min(*isolation.start())
             } else {
@@ -152,14 +210,21 @@ impl CheckContext {
         })
     }
 
-    /// When whoever may lead has heard that records were deleted, which a client has learned at this time. An isolated leader may have
-    /// a successor for as long.
-    pub fn deleted_by(&self, done: Duration) -> Duration {
+    /// The time up to which any broker that answers this request knows of all acknowledged deletions of records. A leader that a fault keeps
+    /// from hearing of its successor does not know the later ones.
+    pub fn deletions_known_by(&self, span: Span) -> Duration {
         if self.single_broker {
-            done
-        } else {
-            done + ISOLATION_MAX
+            return span.sent;
         }
+        let limit = span.sent.saturating_sub(ISOLATION_MAX);
+        let Some(causes) = &self.causes else { return limit };
+        let mut at = span.sent;
+        // Backwards, since the next fault may begin before the cluster has recovered from the last.
+        while let Some(cause) = causes.spans.iter().find(|it| *it.span.start() < at && at <= *it.span.end()) {
+            at = *cause.span.start();
+        }
+        self.known_when_recovered(at.saturating_sub(Duration::from_nanos(1)))
+            .map_or(limit, |known| known.max(limit))
     }
 
     /// Whether a process of this broker ended or began between the two times.

@@ -129,6 +129,24 @@ pub enum Trim {
     Retention,
 }
 
+/// What a member of a group has done or heard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MemberStep {
+    /// The client begins to join or to leave.
+    ChangeBegan,
+    /// The client has ended that, with any outcome.
+    ChangeEnded,
+    /// The client leads a generation with so many members.
+    Leads { members: usize },
+    /// The coordinator has accepted a SyncGroup or a Heartbeat of a member with these timeouts.
+    Renewed { session: Duration, rebalance: Duration },
+    /// A Heartbeat has told of a rebalance.
+    Rebalancing,
+    /// The coordinator does not count the client as a member of the current generation.
+    Evicted { error: i16 },
+}
+
 /// One observation of a client.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -264,6 +282,13 @@ pub enum Event {
     },
     /// A Fetch that was to wait for so long brought nothing before.
     Early { client: u32, wait: Duration, span: Span },
+    /// A response to a client that sends only valid requests had this error.
+    Errored { client: u32, what: String, error: i16, span: Span },
+    /// The broker with this index, or the network, has ended a connection. `span` begins with its last response. `sent_unanswered`: it has
+    /// carried a Produce with acks=0.
+    Disconnected { client: u32, broker: usize, sent_unanswered: bool, span: Span },
+    /// A step of a group's member, which was in this generation.
+    Member { client: u32, group: Arc<str>, generation: i32, step: MemberStep, span: Span },
     /// A client received bytes that are no valid response to its request.
     Malformed { client: u32, detail: String, at: Duration },
     /// The memory still reserved in a broker's budgets when it is idle.

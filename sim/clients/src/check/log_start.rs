@@ -12,6 +12,8 @@ use super::log::Log;
 /// An observation about the log start offset.
 struct Observation {
     span: Span,
+    /// The broker knew all log starts up to this time.
+    informed: Duration,
     offset: i64,
     what: &'static str,
 }
@@ -23,7 +25,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         let (tp, span, offset, what) = match event {
             Event::Start { tp, start, deleted, span } => {
                 if *deleted || ctx.single_broker {
-                    starts.entry(tp).or_default().push((ctx.deleted_by(span.done), *start));
+                    starts.entry(tp).or_default().push((span.done, *start));
                 }
                 (tp, span, *start, "the log start")
             }
@@ -39,7 +41,11 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             }
             _ => continue,
         };
-        observations.entry(tp).or_default().push(Observation { span: *span, offset, what });
+        // Only deletions count in a cluster, so most partitions have nothing to compare with.
+        if starts.contains_key(tp) {
+            let informed = ctx.deletions_known_by(*span);
+            observations.entry(tp).or_default().push(Observation { span: *span, informed, offset, what });
+        }
     }
     starts
         .into_iter()
@@ -54,12 +60,12 @@ fn decreases(
     mut observations: Vec<Observation>,
 ) -> Vec<String> {
     starts.sort_unstable();
-    observations.sort_by_key(|observation| observation.span.sent);
+    observations.sort_by_key(|observation| observation.informed);
     let mut starts = starts.into_iter().peekable();
     let mut most: Option<(Duration, i64)> = None;
     let mut found = vec![];
-    for Observation { span, offset, what } in observations {
-        while let Some((done, start)) = starts.next_if(|(done, _)| *done <= span.sent) {
+    for Observation { span, informed, offset, what } in observations {
+        while let Some((done, start)) = starts.next_if(|(done, _)| *done <= informed) {
             if most.is_none_or(|(_, before)| start > before) {
                 most = Some((done, start));
             }
@@ -122,6 +128,23 @@ mod tests {
             check(&Log::of(&[first, start(2, 80, 81)]), &CheckContext::default()).len()
         };
         assert_eq!((found(false), found(true)), (0, 1));
+    }
+
+    #[test]
+    fn only_a_fault_since_the_deletion_excuses_a_former_leader() {
+        use super::super::context::{Causes, FaultSpan};
+        let found = |faults: &[(u64, u64)]| {
+            let spans = faults
+                .iter()
+                .map(|(from, to)| FaultSpan { client: None, span: secs(*from)..=secs(*to) })
+                .collect();
+            let causes = Some(Causes { spans, first_fault: None, lasting_since: None, idle_max: secs(600) });
+            let deleted = Event::Start { tp: tp(), start: 3, deleted: true, span: span(10, 11) };
+            check(&Log::of(&[deleted, start(2, 20, 21)]), &CheckContext { causes, ..CheckContext::default() })
+                .len()
+        };
+        assert_eq!([found(&[]), found(&[(9, 15)]), found(&[(14, 22)])], [1, 1, 1]);
+        assert_eq!([found(&[(9, 22)]), found(&[(9, 15), (14, 22)])], [0, 0]);
     }
 
     #[test]

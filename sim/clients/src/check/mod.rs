@@ -34,12 +34,13 @@ mod stats;
 #[cfg(test)]
 mod testing;
 mod timeouts;
+mod undisturbed;
 mod unique_offsets;
 mod well_formed;
 
-pub use context::{CheckContext, FaultSpan, Flip};
+pub use context::{Causes, CheckContext, FaultSpan, Flip, NOTED_LAG_MIN};
 pub use event::{
-    AskedTime, Content, Event, ListedTopic, Reader, Seen, Span, TopicFacts, TopicPartition, Trim,
+    AskedTime, Content, Event, ListedTopic, MemberStep, Reader, Seen, Span, TopicFacts, TopicPartition, Trim,
 };
 pub use history::{History, OpGuard};
 pub use linearizable::{TopicAnswer, TopicOp};
@@ -81,6 +82,7 @@ const CHECKERS: &[Checker] = &[
     ("liveness", liveness::check),
     ("quiet-timeouts", timeouts::check),
     ("latency", latency::check),
+    ("undisturbed", undisturbed::check),
     ("bounded", bounded::check),
     ("permits-whole", permits::check),
 ];

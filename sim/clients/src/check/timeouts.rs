@@ -1,15 +1,14 @@
-//! `quiet-timeouts`: a request gets its response in time unless a fault is active, or has just ended. A fault of one
+//! `quiet-timeouts`: a request gets its response in time unless the cluster has not recovered from a fault. A fault of one
 //! client's links excuses only that client. `liveness` checks connections opened after all faults.
 
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::context::{CheckContext, FaultSpan};
 use super::event::{Event, Span};
 use super::log::Log;
 
-/// How long a fault may have effects after its end: a process starts, a peer retransmits.
-const FELT_FOR: Duration = Duration::from_secs(6);
+/// A fault has effects after its end: a process starts, a peer retransmits. A recovery that takes longer than this excuses no delay.
+const RECOVERED_WITHIN: Duration = Duration::from_secs(6);
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut found = vec![];
@@ -28,13 +27,19 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
 
 /// Whether a fault may have delayed the response.
 pub(super) fn is_excused(ctx: &CheckContext, client: u32, span: Span) -> bool {
-    ctx.fault_spans.iter().any(|fault| meets(fault, client, span))
+    ctx.fault_spans.iter().any(|fault| meets(ctx, fault, client, span))
 }
 
-fn meets(fault: &FaultSpan, client: u32, span: Span) -> bool {
-    let felt: RangeInclusive<Duration> = *fault.span.start()..=*fault.span.end() + FELT_FOR;
-    let overlaps = *felt.start() <= span.done && *felt.end() >= span.sent;
-    overlaps && fault.client.is_none_or(|affected| affected == client)
+fn meets(ctx: &CheckContext, fault: &FaultSpan, client: u32, span: Span) -> bool {
+    let (start, end) = (*fault.span.start(), *fault.span.end());
+    let is_felt = || match &ctx.causes {
+        Some(causes) => causes.explain(Some(client), span),
+        None => true,
+    };
+    fault.client.is_none_or(|affected| affected == client)
+        && start <= span.done
+        && span.sent <= end + RECOVERED_WITHIN
+        && is_felt()
 }
 
 #[cfg(test)]
@@ -60,6 +65,25 @@ mod tests {
         assert_eq!(verdict(&[(None, 10, 13)], &[timed_out()]), 1);
         assert_eq!(verdict(&[(None, 31, 40)], &[timed_out()]), 1);
         assert_eq!(verdict(&[], &[timed_out()]), 1);
+    }
+
+    #[test]
+    fn a_fault_excuses_nothing_after_the_cluster_has_recovered() {
+        let found = |recovered| {
+            let fault = |to| vec![FaultSpan { client: None, span: secs(10)..=secs(to) }];
+            let causes = super::super::Causes {
+                spans: fault(recovered),
+                first_fault: None,
+                lasting_since: None,
+                idle_max: secs(600),
+            };
+            check(
+                &Log::of(&[timed_out()]),
+                &CheckContext { fault_spans: fault(18), causes: Some(causes), ..ctx() },
+            )
+            .len()
+        };
+        assert_eq!([19, 20].map(found), [1, 0]);
     }
 
     #[test]

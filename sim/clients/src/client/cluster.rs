@@ -77,7 +77,7 @@ impl Cluster {
     ) -> Self {
         let request_timeout = Duration::from_millis(style.request_timeout_ms);
         Self {
-            who: Identity { client, name: name.into(), history, request_timeout },
+            who: Identity { client, name: name.into(), history, request_timeout, expects_success: false },
             choice: style.versions,
             rng,
             bootstrap,
@@ -87,6 +87,11 @@ impl Cluster {
             epochs: BTreeMap::new(),
             backoff: BACKOFF_MIN,
         }
+    }
+
+    /// Records each error of later connections, since the client sends only requests that should succeed.
+    pub fn expect_success(&mut self) {
+        self.who.expects_success = true;
     }
 
     /// The client's number.

@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::allowance;
 use super::error::CallError;
-use super::first_error::first_error;
+use super::first_error::{codes, first_error};
 use super::wire::{decode_response, encode_request, next_frame};
 use crate::check::{Event, History, Span};
 
@@ -39,6 +39,8 @@ pub struct Identity {
     pub history: History,
     /// The request timeout.
     pub request_timeout: Duration,
+    /// Whether all its requests are valid, and concern topics that are never deleted. The history then has each error.
+    pub expects_success: bool,
 }
 
 /// The pause before each byte in slow reading.
@@ -77,6 +79,7 @@ struct Waiting {
     next_correlation: i32,
     /// When the last response arrived. The broker takes the next request then.
     answered: Duration,
+    sent_unanswered: bool,
     closed: bool,
 }
 
@@ -92,8 +95,8 @@ impl Connection {
         let stream = Stream::connect(addr, deadline).await.map_err(|_| CallError::Lost)?;
         let (reader, writer) = stream.split();
         let (outgoing, queue) = mpsc::channel(QUEUE);
-        let waiting = Arc::new(Mutex::new(Waiting::default()));
-        let io = run(reader, writer, queue, waiting.clone(), who.clone());
+        let waiting = Arc::new(Mutex::new(Waiting { answered: who.history.now(), ..Waiting::default() }));
+        let io = run(reader, writer, queue, waiting.clone(), who.clone(), broker);
         let io = task::spawn(format!("connection of {}", who.name), io);
         let opened = who.history.now();
         let io = Mutex::new(Some(io));
@@ -164,6 +167,7 @@ impl Connection {
     /// Sends a request without a response (Produce with acks=0).
     pub async fn send_unanswered<R: Request>(&self, version: i16, request: &R) -> Result<(), CallError> {
         let bytes = self.encode(self.next_correlation(), version, request)?;
+        self.waiting().sent_unanswered = true;
         self.push(Outgoing { bytes, reply: None }).await
     }
 
@@ -277,10 +281,22 @@ impl<R: Request> Pending<'_, R> {
             }
         };
         who.history.note_response(who.client, (R::KEY, self.version), frame.clone());
+        note_errors(who, R::KEY, self.version, &frame, span);
         match decode_response::<R>(self.version, frame) {
             Ok(response) => Ok((response, span)),
             Err(error) => Err(self.connection.malformed(format!("{}: {error}", what()))),
         }
+    }
+}
+
+/// Records the errors in a response. Metadata has some for topics that are still to be created.
+fn note_errors(who: &Identity, key: i16, version: i16, frame: &Bytes, span: Span) {
+    let api = ApiKey::try_from(key).ok().filter(|api| who.expects_success && *api != ApiKey::Metadata);
+    let mut errors = api.and_then(|api| codes(api, version, frame)).unwrap_or_default();
+    errors.retain(|error| *error != 0);
+    errors.dedup();
+    for error in errors {
+        who.history.record(Event::Errored { client: who.client, what: name(key, version), error, span });
     }
 }
 
@@ -296,12 +312,19 @@ async fn run(
     queue: mpsc::Receiver<Outgoing>,
     waiting: Arc<Mutex<Waiting>>,
     who: Identity,
+    broker: usize,
 ) {
     select! {
         () = read(reader, &waiting, &who) => {}
         () = write(writer, queue, &waiting) => {}
     }
-    waiting.lock().expect("no holder panics").close();
+    let mut waiting = waiting.lock().expect("no holder panics");
+    // A broker may disconnect a client that does not read its responses.
+    if !waiting.closed && !waiting.reads_slowly {
+        let (sent_unanswered, span) = (waiting.sent_unanswered, who.history.since(waiting.answered));
+        who.history.record(Event::Disconnected { client: who.client, broker, sent_unanswered, span });
+    }
+    waiting.close();
 }
 
 async fn write(mut writer: WriteHalf, mut queue: mpsc::Receiver<Outgoing>, waiting: &Mutex<Waiting>) {

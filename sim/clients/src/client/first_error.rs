@@ -44,7 +44,7 @@ fn first_code(key: ApiKey, version: i16, frame: &Bytes) -> Option<i16> {
     codes(key, version, frame)?.into_iter().find(|code| *code != 0)
 }
 
-fn codes(key: ApiKey, version: i16, frame: &Bytes) -> Option<Vec<i16>> {
+pub(super) fn codes(key: ApiKey, version: i16, frame: &Bytes) -> Option<Vec<i16>> {
     // The codes of the whole response, of the items in one of its lists or of their partitions, or with `+` of both.
     macro_rules! codes {
         ($request:ty) => {

@@ -330,7 +330,10 @@ async fn commit(
             assignment.committed.extend(offsets);
             Ok(None)
         }
-        error => Ok(Some(after_error(error))),
+        error => {
+            membership.note_eviction(actor, error);
+            Ok(Some(after_error(error)))
+        }
     }
 }
 

@@ -13,8 +13,10 @@ use norn_env::clock::Duration;
 
 use super::actor::Actor;
 use super::commits::Committer;
-use super::errors::MEMBER_ID_REQUIRED;
-use crate::check::{Event, TopicPartition};
+use super::errors::{
+    FENCED_INSTANCE_ID, ILLEGAL_GENERATION, MEMBER_ID_REQUIRED, REBALANCE_IN_PROGRESS, UNKNOWN_MEMBER_ID,
+};
+use crate::check::{Event, MemberStep, Span, TopicPartition};
 use crate::client::{CallError, Connection};
 
 /// The rebalance timeout.
@@ -82,8 +84,39 @@ impl Membership {
         self.generation = -1;
     }
 
+    fn note(&self, actor: &Actor, step: MemberStep, span: Option<Span>) {
+        let span = span.unwrap_or_else(|| actor.history().since(actor.history().now()));
+        let (client, group) = (actor.cluster.client(), self.group.clone());
+        actor.record(Event::Member { client, group, generation: self.generation, step, span });
+    }
+
+    fn renewed(&self) -> MemberStep {
+        let ms = |ms: i32| Duration::from_millis(ms as u64);
+        MemberStep::Renewed { session: ms(self.session_ms), rebalance: ms(REBALANCE_MS) }
+    }
+
+    /// Records if the error of a response, which has just arrived, says that the client is no member any more.
+    pub fn note_eviction(&self, actor: &Actor, error: i16) {
+        if matches!(error, UNKNOWN_MEMBER_ID | ILLEGAL_GENERATION | FENCED_INSTANCE_ID) {
+            self.note(actor, MemberStep::Evicted { error }, None);
+        }
+    }
+
     /// Joins and syncs. Returns the assigned partitions.
     pub async fn join(
+        &mut self,
+        actor: &mut Actor,
+        connection: &Connection,
+        topic: &str,
+        partitions: i32,
+    ) -> Result<Vec<i32>, JoinError> {
+        self.note(actor, MemberStep::ChangeBegan, None);
+        let joined = self.join_and_sync(actor, connection, topic, partitions).await;
+        self.note(actor, MemberStep::ChangeEnded, None);
+        joined
+    }
+
+    async fn join_and_sync(
         &mut self,
         actor: &mut Actor,
         connection: &Connection,
@@ -146,6 +179,9 @@ impl Membership {
     ) -> Result<Vec<i32>, JoinError> {
         members.sort_by(|a, b| a.member_id.cmp(&b.member_id));
         let count = members.len() as i32;
+        if count > 0 {
+            self.note(actor, MemberStep::Leads { members: members.len() }, None);
+        }
         let share = |(i, member): (usize, &JoinGroupResponseMember)| {
             let mine: Vec<String> =
                 (0..partitions).filter(|p| p % count == i as i32).map(|p| p.to_string()).collect();
@@ -176,6 +212,7 @@ impl Membership {
         if response.error_code != 0 {
             return Err(JoinError::Error(response.error_code));
         }
+        self.note(actor, self.renewed(), Some(span));
         let shares = String::from_utf8_lossy(&response.assignment).into_owned();
         let mine: Vec<i32> = shares.split(',').filter_map(|p| p.parse().ok()).collect();
         actor.record(Event::Assigned {
@@ -198,7 +235,13 @@ impl Membership {
                 .with_member_id(text(&self.member))
                 .with_group_instance_id(self.instance.as_deref().map(text))
         };
-        Ok(actor.cluster.call(connection, floor, request).await?.0.error_code)
+        let (response, span) = actor.cluster.call(connection, floor, request).await?;
+        match response.error_code {
+            0 => self.note(actor, self.renewed(), Some(span)),
+            REBALANCE_IN_PROGRESS => self.note(actor, MemberStep::Rebalancing, Some(span)),
+            error => self.note_eviction(actor, error),
+        }
+        Ok(response.error_code)
     }
 
     /// Leaves the group.
@@ -213,7 +256,10 @@ impl Membership {
                     .with_group_instance_id(self.instance.as_deref().map(text))]),
             }
         };
-        let (response, _) = actor.cluster.call(connection, floor, request).await?;
+        self.note(actor, MemberStep::ChangeBegan, None);
+        let left = actor.cluster.call(connection, floor, request).await;
+        self.note(actor, MemberStep::ChangeEnded, None);
+        let (response, _) = left?;
         self.reset();
         Ok(response.error_code)
     }

@@ -107,6 +107,17 @@ fn announce(plan: &Plan, history: &History) {
 }
 
 async fn work(actor: &mut Actor) {
+    let keeps_rules = match actor.me.role {
+        Role::Idempotent { .. } | Role::Consumer { .. } | Role::Member { .. } | Role::Committer { .. } => {
+            true
+        }
+        // It sends the batches of all partitions to the leader of one.
+        Role::Plain { .. } => actor.plan.replication_factor == 1,
+        _ => false,
+    };
+    if keeps_rules {
+        actor.cluster.expect_success();
+    }
     match actor.me.role {
         Role::Idempotent { .. } => idempotent::run(actor).await,
         Role::Plain { .. } => plain::run(actor).await,

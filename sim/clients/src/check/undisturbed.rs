@@ -1,0 +1,251 @@
+//! `undisturbed`: a client that keeps the rules gets no error, loses no connection, and stays in its group without a rebalance, unless a
+//! fault or another client explains it.
+//!
+//! Clients retry, reconnect and rejoin, so that no other check notices a broker that makes them do so all the time.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kafka_protocol::ResponseError;
+
+use super::context::{Causes, CheckContext};
+use super::event::{Event, MemberStep, Span};
+use super::log::Log;
+
+pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
+    let Some(causes) = &ctx.causes else { return vec![] };
+    let mut groups: BTreeMap<&str, Group> = BTreeMap::new();
+    // When each stream of an idempotent producer began.
+    let mut streams = BTreeMap::new();
+    let mut found = vec![];
+    for event in log.events {
+        let unexplained = match event {
+            Event::Errored { client, what, error, span } => {
+                let is_unexplained = is_error_unexplained(ctx, causes, *client, *error, *span);
+                is_unexplained.then(|| (*client, span.done, format!("got {} for {what}", name(*error))))
+            }
+            Event::Disconnected { client, broker, sent_unanswered, span } => {
+                let is_idle = span.done - span.sent + ctx.latency_max(span.sent) >= causes.idle_max;
+                // A broker can report the error of a Produce with acks=0 in no other way, and their producer does not keep to the leaders.
+                let is_error = *sent_unanswered && !ctx.single_broker;
+                let is_unexplained = !is_idle && !is_error && !causes.explain(Some(*client), *span);
+                is_unexplained.then(|| {
+                    (*client, span.done, format!("lost its connection to {}", crate::broker_name(*broker)))
+                })
+            }
+            Event::Produced { first, at, .. } => {
+                streams.entry((first.client, first.stream)).or_insert(*at);
+                None
+            }
+            Event::SequenceRejected { tp, first, error, at } => {
+                let sent = streams.get(&(first.client, first.stream)).copied().unwrap_or_default();
+                let is_unexplained = !causes.explain(None, Span { sent, done: *at });
+                is_unexplained.then(|| (first.client, *at, format!("got {error} for its next batch to {tp}")))
+            }
+            Event::Member { client, group, generation, step, span } => {
+                let what = groups.entry(group).or_default().step(causes, *client, *generation, *step, *span);
+                what.map(|what| (*client, span.done, format!("{what} in generation {generation} of {group}")))
+            }
+            _ => None,
+        };
+        found.extend(unexplained.map(|(client, at, what)| {
+            format!(
+                "client {client} {what} at {:.3} s, and no fault or other client explains it",
+                at.as_secs_f64()
+            )
+        }));
+    }
+    found
+}
+
+fn name(error: i16) -> String {
+    ResponseError::try_from_code(error).map_or_else(|| format!("error {error}"), |error| format!("{error:?}"))
+}
+
+fn is_error_unexplained(ctx: &CheckContext, causes: &Causes, client: u32, error: i16, span: Span) -> bool {
+    use ResponseError as E;
+    let may_be_late = match ResponseError::try_from_code(error) {
+        // A step of the protocol, or the subject of `order` or `latency`.
+        Some(E::MemberIdRequired | E::DuplicateSequenceNumber | E::OffsetOutOfRange | E::RequestTimedOut) => {
+            return false
+        }
+        // These follow the rejection of an earlier batch. `Event::SequenceRejected` has the others.
+        Some(E::OutOfOrderSequenceNumber | E::InvalidProducerEpoch | E::UnknownProducerId) => return false,
+        // `Event::Member` has these.
+        Some(E::RebalanceInProgress | E::IllegalGeneration | E::UnknownMemberId | E::FencedInstanceId) => {
+            return false
+        }
+        // A client learns of a new leader only when it next uses the former one.
+        Some(E::NotLeaderOrFollower | E::NotCoordinator) => !ctx.single_broker,
+        Some(E::FencedLeaderEpoch) => true,
+        // A group keeps the members that a fault has left behind for a session, and a new coordinator knows only one protocol of each.
+        Some(E::GroupMaxSizeReached | E::InconsistentGroupProtocol) => true,
+        // A session ends with its connection, and `Event::Disconnected` has that.
+        Some(E::FetchSessionIdNotFound) => return false,
+        // What a fault has done to a file shows when the file is read.
+        Some(E::KafkaStorageError | E::CorruptMessage) => true,
+        _ => false,
+    };
+    !(may_be_late && causes.had_fault(span.done) || causes.explain(Some(client), span))
+}
+
+/// What the members of a group have seen so far.
+#[derive(Default)]
+struct Group {
+    /// The newest generation whose leader was told its members, and their number.
+    size: Option<(i32, usize)>,
+    /// The last renewal of each client's session.
+    renewals: BTreeMap<u32, Renewal>,
+    /// When the last join or leave of each client ended; `Duration::MAX` while it is in progress.
+    changes: BTreeMap<u32, Duration>,
+}
+
+#[derive(Clone, Copy)]
+struct Renewal {
+    generation: i32,
+    sent: Duration,
+    session: Duration,
+    rebalance: Duration,
+}
+
+impl Group {
+    /// Returns what happened to the client, if nothing explains it.
+    fn step(
+        &mut self,
+        causes: &Causes,
+        client: u32,
+        generation: i32,
+        step: MemberStep,
+        span: Span,
+    ) -> Option<String> {
+        match step {
+            MemberStep::ChangeBegan => {
+                self.renewals.remove(&client);
+                self.changes.insert(client, Duration::MAX);
+            }
+            MemberStep::ChangeEnded => _ = self.changes.insert(client, span.done),
+            MemberStep::Leads { members } => self.size = Some((generation, members)),
+            MemberStep::Renewed { session, rebalance } => {
+                self.renewals.insert(client, Renewal { generation, sent: span.sent, session, rebalance });
+            }
+            MemberStep::Rebalancing => {
+                let last = self.undisturbed_since(causes, client, span.done)?;
+                let alive = self
+                    .renewals
+                    .values()
+                    .filter(|it| it.generation == generation && span.done < it.sent + it.session);
+                let is_complete = self.size == Some((generation, alive.count()));
+                let is_asked_for = self.changes.values().any(|ended| *ended >= last.sent);
+                return (is_complete && !is_asked_for).then(|| "was told of a rebalance".to_owned());
+            }
+            MemberStep::Evicted { error } => {
+                let last = self.undisturbed_since(causes, client, span.done)?;
+                self.renewals.remove(&client);
+                // A rebalance may have begun right after the renewal, and have ended without this member.
+                let was_in_time = span.done < last.sent + last.session.min(last.rebalance);
+                return was_in_time.then(|| format!("was evicted with {}", name(error)));
+            }
+        }
+        None
+    }
+
+    /// The client's last renewal, unless a fault has struck since. That of another client may delay a join.
+    fn undisturbed_since(&self, causes: &Causes, client: u32, done: Duration) -> Option<Renewal> {
+        self.renewals
+            .get(&client)
+            .copied()
+            .filter(|last| !causes.explain(None, Span { sent: last.sent, done }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::context::FaultSpan;
+    use super::super::testing::*;
+    use super::*;
+
+    /// Checks the events of a cluster whose fault, if any, is felt from second 10 to 12. Connections may be idle for 30 s.
+    fn verdict(fault: Option<Option<u32>>, events: &[Event]) -> usize {
+        let spans = Vec::from_iter(fault.map(|client| FaultSpan { client, span: secs(10)..=secs(12) }));
+        let causes =
+            Causes { spans, first_fault: fault.map(|_| secs(10)), lasting_since: None, idle_max: secs(30) };
+        check(&Log::of(events), &CheckContext { causes: Some(causes), ..CheckContext::default() }).len()
+    }
+
+    fn errored(error: ResponseError, at: u64) -> [Event; 1] {
+        [Event::Errored {
+            client: 1,
+            what: "Produce v9".to_owned(),
+            error: error.code(),
+            span: span(at, at + 1),
+        }]
+    }
+
+    #[test]
+    fn an_error_needs_a_fault_that_the_client_feels() {
+        let found = |fault, at| verdict(fault, &errored(ResponseError::NotEnoughReplicas, at));
+        assert_eq!([8, 9, 12, 13].map(|at| found(Some(None), at)), [1, 0, 0, 1]);
+        assert_eq!([None, Some(Some(1)), Some(Some(2))].map(|fault| found(fault, 11)), [1, 0, 1]);
+    }
+
+    #[test]
+    fn a_client_may_meet_a_former_leader_long_after_a_fault() {
+        let found = |at| verdict(Some(None), &errored(ResponseError::NotLeaderOrFollower, at));
+        assert_eq!([5, 50].map(found), [1, 0]);
+    }
+
+    #[test]
+    fn a_connection_ends_by_a_fault_or_when_it_is_idle() {
+        let found = |sent_unanswered, answered, at| {
+            verdict(
+                Some(None),
+                &[Event::Disconnected { client: 1, broker: 0, sent_unanswered, span: span(answered, at) }],
+            )
+        };
+        assert_eq!([(9, 20), (20, 21), (20, 50)].map(|(answered, at)| found(false, answered, at)), [0, 1, 0]);
+        assert_eq!(found(true, 20, 21), 0);
+    }
+
+    #[test]
+    fn a_sequence_is_rejected_only_after_a_fault_in_its_stream() {
+        let rejected = |at| Event::SequenceRejected {
+            tp: tp(),
+            first: content(3),
+            error: "error 45".into(),
+            at: secs(at),
+        };
+        assert_eq!([9, 20].map(|at| verdict(Some(None), &[produced(0, 3), rejected(at)])), [1, 0]);
+    }
+
+    fn member(client: u32, step: MemberStep, at: u64) -> Event {
+        Event::Member { client, group: "g".into(), generation: 1, step, span: span(at, at) }
+    }
+
+    /// Client 1 renews its session of 6 s at second 20, and client 2 at `other`.
+    fn group_then(other: u64, last: &[Event]) -> usize {
+        let renewed = MemberStep::Renewed { session: secs(6), rebalance: secs(4) };
+        let first = [
+            member(1, MemberStep::Leads { members: 2 }, 13),
+            member(2, renewed, other),
+            member(1, renewed, 20),
+        ];
+        verdict(Some(None), &[&first, last].concat())
+    }
+
+    #[test]
+    fn a_member_is_evicted_only_if_it_is_late() {
+        let found = |at| group_then(19, &[member(1, MemberStep::Evicted { error: 25 }, at)]);
+        assert_eq!([23, 24].map(found), [1, 0]);
+    }
+
+    #[test]
+    fn a_rebalance_needs_a_member_that_joins_or_leaves_or_is_silent() {
+        let told = || member(1, MemberStep::Rebalancing, 22);
+        assert_eq!([19, 15].map(|other| group_then(other, &[told()])), [1, 0]);
+        assert_eq!(group_then(19, &[member(3, MemberStep::ChangeBegan, 21), told()]), 0);
+        assert_eq!(
+            [19, 21].map(|at| group_then(19, &[member(3, MemberStep::ChangeEnded, at), told()])),
+            [1, 0]
+        );
+    }
+}
