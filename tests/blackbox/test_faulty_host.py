@@ -4,12 +4,14 @@ import pathlib
 import socket
 import subprocess
 from contextlib import ExitStack, closing, suppress
+from urllib.error import HTTPError
+from urllib.request import urlopen
 
 import pytest
 from broker import NORN, Broker
 from confluent_kafka import Consumer, Producer, TopicPartition
 from peer_links import create, in_sync, linked_cluster, produce, start_all, wait_until
-from test_descriptors import SEGMENT, limit, segments
+from test_descriptors import SEGMENT, health, limit, segments
 
 
 @pytest.fixture(scope="module")
@@ -96,6 +98,11 @@ def test_a_broker_whose_segments_reach_the_limit_serves_and_starts_again(tmp_pat
         assert producer.flush(60) == 0
         broker.wait_for_log("instead of rolling")
         assert 170 < segments(broker, "t") <= 192
+        with pytest.raises(HTTPError) as unhealthy:
+            health(broker)
+        assert "(ulimit -n)" in unhealthy.value.read().decode()
+        with urlopen(f"http://127.0.0.1:{broker.http}/metrics", timeout=10) as metrics:
+            assert b"norn_descriptor_shortage 1" in metrics.read()
         assert broker.stop() == 0
         broker.start()
         assert end_offset(broker, "t") == 300

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use norn_core::health::Obstacle;
+use norn_env::descriptors;
 use norn_log::dir::Health;
 use norn_protocol::types::NodeId;
 use norn_quorum::Status;
@@ -73,6 +74,7 @@ impl Monitor {
                 "the metadata log waits for a disk that does not respond: clients are turned away".to_owned(),
             );
         }
+        reasons.extend(descriptors::shortage().map(|shortage| shortage.to_string()));
         reasons.extend(self.board.report().troubles.iter().map(|trouble| trouble.text.clone()));
         if reasons.is_empty() {
             Ok(())

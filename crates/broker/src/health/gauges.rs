@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use norn_core::health::Subject;
+use norn_env::descriptors;
 use norn_protocol::types::NodeId;
 use prometheus_client::{
     collector::Collector,
@@ -53,6 +54,11 @@ impl Collector for Gauges {
                 "norn_isolated_partitions",
                 "Partitions that accept no records, since others may lead them",
                 isolated,
+            ),
+            (
+                "norn_descriptor_shortage",
+                "1 while segments do not roll for lack of file descriptors",
+                descriptors::shortage().is_some().into(),
             ),
         ];
         gauges.iter().try_for_each(|(name, help, value)| {
