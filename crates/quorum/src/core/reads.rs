@@ -4,6 +4,9 @@
 //! no committed entry of its term, when it is deposed, and while no leader is known. So each request is repeated
 //! until its reads time out. Its context has the node's id, its incarnation and a counter, so that no late response
 //! to another request, even from before a restart, is taken for its own.
+//!
+//! Each transmission has a context of its own. raft-rs would queue a finished context again, and a late heartbeat response for its
+//! first copy would then confirm all reads before it in the queue, even on a deposed leader (etcd-io/raft#397).
 
 use super::{Action, Token};
 use crate::error::ReadError;
@@ -25,6 +28,8 @@ struct ReadIndexRequest {
     index: Option<u64>,
     /// The tick at which the request was last sent; `None` if it has to be sent now.
     sent_at: Option<u64>,
+    /// How often it was sent. The response to any transmission counts, since all follow the beginning of its reads.
+    transmissions: u64,
 }
 
 /// The reads of one node; see the module.
@@ -79,7 +84,8 @@ impl Reads {
             let due = request.sent_at.is_none_or(|sent_at| now >= sent_at + REPEAT_TICKS);
             if request.index.is_none() && due {
                 request.sent_at = Some(now);
-                node.read_index(context(self.raft_id, self.incarnation, *counter));
+                request.transmissions += 1;
+                node.read_index(context(&[self.raft_id, self.incarnation, *counter, request.transmissions]));
             }
         }
     }
@@ -107,12 +113,12 @@ impl Reads {
     }
 }
 
-fn context(raft_id: u64, incarnation: u64, counter: u64) -> Vec<u8> {
-    [raft_id, incarnation, counter].iter().flat_map(|part| part.to_le_bytes()).collect()
+fn context(parts: &[u64]) -> Vec<u8> {
+    parts.iter().flat_map(|part| part.to_le_bytes()).collect()
 }
 
 /// The counter in a context, if this incarnation of this node has sent it.
 fn counter(raft_id: u64, incarnation: u64, context: &[u8]) -> Option<u64> {
-    let ours = context.len() == 24 && context[..16] == self::context(raft_id, incarnation, 0)[..16];
-    ours.then(|| context[16..].try_into().ok().map(u64::from_le_bytes))?
+    let rest = context.strip_prefix(&self::context(&[raft_id, incarnation])[..])?;
+    rest.first_chunk().copied().map(u64::from_le_bytes)
 }
