@@ -1,6 +1,7 @@
 // Makes the disk of a process slow, or lets it hang: a library for LD_PRELOAD.
 //
 // While the file NORN_TEST_SLOW_DISK contains a number, each sync takes that many times as long. While the number is 0, none ends.
+// A negative number adds that many milliseconds to each sync, whatever the disk below takes.
 
 #define _GNU_SOURCE
 #include <errno.h>
@@ -32,6 +33,7 @@ static int slowly(int call, int fd) {
     long took = now_us() - began, times;
     while ((times = factor()) == 0) usleep(10000);
     if (times > 1) usleep(took * (times - 1));
+    if (times < 0) usleep(-times * 1000);
     errno = error;
     return failed;
 }

@@ -319,32 +319,3 @@ def test_the_wait_for_report_names_the_replica_that_holds_up_a_producer(cluster)
     finally:
         frozen.process.send_signal(signal.SIGCONT)
     assert "http.port" in norn("debug", "waits", cluster.nodes[0].address).stderr
-
-
-def roll_back_a_follower(cluster, copy):
-    """Restarts a follower of the quorum with an old copy of its metadata log. Returns it if it ends, and nothing if it serves."""
-    wait_until_healthy(cluster.bootstrap)
-    node = next(node for node in cluster.nodes if not node.metric("kafka_controller_kafkacontroller_activecontrollercount"))
-    metadata = node.data / "data/__cluster_metadata"
-    shutil.copytree(metadata, copy)
-    assert norn("topic", "create", copy.name, "-b", node.address).returncode == 0
-    node.stop()
-    node.process.wait(30)
-    shutil.rmtree(metadata)
-    shutil.move(copy, metadata)
-    node.start()
-    try:
-        node.wait_until_served()
-    except SystemExit:
-        return node
-
-
-def test_a_voter_with_an_old_copy_of_its_metadata_ends_and_its_advice_works(cluster, tmp_path):
-    # Only the leader of that time knows what the node has confirmed, and a busy machine may elect another.
-    node = roll_back_a_follower(cluster, tmp_path / "first") or roll_back_a_follower(cluster, tmp_path / "second")
-    assert node.process.wait(30) == 1
-    assert "the log is an old copy" in (node.data / "log").read_text()
-    shutil.rmtree(node.data / "data")
-    node.start()
-    node.wait_until_served()
-    wait_until_healthy(cluster.bootstrap)

@@ -20,6 +20,8 @@ pub enum StartStep {
     TakePorts,
     OpenDirectories,
     RecoverMetadata,
+    /// Only if the metadata log is corrupt or missing.
+    RepairMetadata,
     JoinQuorum,
     FindLogs,
     Register,
@@ -42,6 +44,9 @@ impl fmt::Display for StartStep {
             StartStep::TakePorts => "binding the ports of the listeners",
             StartStep::OpenDirectories => "opening the data directories",
             StartStep::RecoverMetadata => "recovering the cluster's metadata",
+            StartStep::RepairMetadata => {
+                "waiting for a majority of the voters, to replace this node's metadata log"
+            }
             StartStep::JoinQuorum => "waiting for the metadata quorum to have a leader",
             StartStep::FindLogs => "finding the logs in the data directories",
             StartStep::Register => "waiting for the controller to register this broker",

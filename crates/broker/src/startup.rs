@@ -246,6 +246,7 @@ fn context(
 ) -> Context {
     let paths = dirs.dirs.iter().map(|dir| dir.disk().root().display().to_string());
     let budgets = Budgets::new(config.network.queued_max_request_bytes, paths);
+    partitions.metrics.register_collector(controller.metadata_repairs());
     partitions.metrics.register_collector(budgets.clone());
     partitions.metrics.register_collector(ClusterMetrics::new(&controller));
     let replicas = Replicas {

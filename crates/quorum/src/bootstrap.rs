@@ -8,9 +8,10 @@ use crate::record::Record;
 use crate::replay::{self, Replay, ReplayError, Replayed};
 use crate::replicated::Replicated;
 use crate::snapshot::{self, Snapshot};
+use crate::synced_end::SyncedEnd;
 use crate::StateMachine;
 use norn_env::disk::Disk;
-use norn_log::wal::{Wal, WalError};
+use norn_log::wal::{Wal, WalError, WalRecovery};
 use raft::eraftpb::{HardState, SnapshotMetadata};
 
 /// Returns the WAL, ready for appends, and the state that Raft starts with: index 0 if there is no log. The state machine
@@ -18,13 +19,15 @@ use raft::eraftpb::{HardState, SnapshotMetadata};
 pub(crate) async fn replay(
     config: &QuorumConfig,
     disk: &Disk,
+    synced_end: &SyncedEnd,
     machine: &mut impl StateMachine,
 ) -> Result<(Wal, Replayed), QuorumError> {
     let dir = &config.dir;
     let mut replay = Replay::default();
     let mut replayed = Ok(());
     let mut visit = |record| replay_record(&mut replay, &mut replayed, &record);
-    let (wal, report) = Wal::open(disk.clone(), dir, config.wal, &mut visit).await?;
+    let is_complete = |found: &WalRecovery| synced_end.check(config, found);
+    let (wal, report) = Wal::open_if(disk.clone(), dir, config.wal, &mut visit, is_complete).await?;
     replayed.map_err(replay_error(dir))?;
     if let Some(installed) = replay.installed() {
         snapshot::promote_received(disk, dir, installed).await?;

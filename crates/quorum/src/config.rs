@@ -9,14 +9,20 @@ use uuid::Uuid;
 pub struct QuorumConfig {
     /// `node.id` of this node.
     pub node_id: u64,
-    /// Id of the data directory that contains `dir`.
+    /// The quorum's id for the data directory that contains `dir`. It changes when the log is replaced.
     pub directory_id: Uuid,
     /// Directory of the WAL and the snapshots, below the disk's root.
     pub dir: String,
     /// According to the data directory, `dir` has contained a log. If that log is missing, so are its votes.
     pub had_log: bool,
-    /// The shortest time without a leader before a voter campaigns.
+    /// No other node votes.
+    pub is_only_voter: bool,
+    /// The shortest silence of a leader before a voter campaigns, and of a majority before a leader resigns.
+    pub fetch_timeout: Duration,
+    /// The shortest time between two campaigns of a voter that knows no leader.
     pub election_timeout: Duration,
+    /// The most time that is added to that after elections without a winner.
+    pub election_backoff_max: Duration,
     /// The interval of Raft's clock. A leader sends heartbeats every second tick.
     pub tick: Duration,
     /// The most proposals in the driver's queue, and the most that it has proposed and not applied yet. Further
@@ -54,7 +60,10 @@ impl QuorumConfig {
             directory_id,
             dir: METADATA_DIR.to_owned(),
             had_log: false,
+            is_only_voter: false,
+            fetch_timeout: Duration::from_millis(300),
             election_timeout: Duration::from_millis(300),
+            election_backoff_max: Duration::from_secs(1),
             tick: Duration::from_millis(50),
             proposals_max: 1024,
             proposal_bytes_max: 8 << 20,
@@ -72,7 +81,7 @@ impl QuorumConfig {
         raft::Config {
             id,
             applied,
-            election_tick: self.election_ticks(),
+            election_tick: self.timeout_ticks(self.fetch_timeout),
             heartbeat_tick: HEARTBEAT_TICKS,
             max_size_per_msg: MESSAGE_BYTES_MAX,
             max_inflight_msgs: MESSAGES_IN_FLIGHT_MAX,
@@ -91,10 +100,14 @@ impl QuorumConfig {
         u64::try_from(ticks).unwrap_or(u64::MAX).max(1)
     }
 
-    /// The election timeout in ticks. raft-rs requires more than the two between heartbeats.
-    pub(crate) fn election_ticks(&self) -> usize {
-        let ticks = self.election_timeout.as_millis().div_ceil(self.tick.as_millis().max(1));
-        usize::try_from(ticks).unwrap_or(usize::MAX).max(HEARTBEAT_TICKS + 1)
+    /// A timeout in ticks. raft-rs requires more than the two between heartbeats.
+    pub(crate) fn timeout_ticks(&self, timeout: Duration) -> usize {
+        self.ticks(timeout).max(HEARTBEAT_TICKS + 1)
+    }
+
+    /// A time in ticks, rounded up.
+    pub(crate) fn ticks(&self, time: Duration) -> usize {
+        usize::try_from(time.as_millis().div_ceil(self.tick.as_millis().max(1))).unwrap_or(usize::MAX)
     }
 }
 

@@ -235,6 +235,9 @@ impl<S: StateMachine> Driver<S> {
             Incoming::Message(RaftMessage(message)) => Event::Message(message),
             Incoming::Ended { raft_id } => Event::PeerEnded(raft_id),
             Incoming::Admit(member) => Event::Admit(member),
+            Incoming::SnapshotUnreadable(RaftMessage(message)) => {
+                Event::SnapshotUnreadable { index: message.get_snapshot().get_metadata().index }
+            }
             Incoming::Removed => return Err(QuorumError::Removed),
         })
     }

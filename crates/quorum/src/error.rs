@@ -35,6 +35,12 @@ pub enum QuorumError {
     /// The data directory has contained a log.
     #[error("the metadata log {dir} is missing. {REMEDY}. To start an empty cluster, move the contents of all log.dirs away")]
     LogMissing { dir: String },
+    /// The WAL ends before frames that this node has synced.
+    #[error(
+        "the metadata log {dir} lacks its last {missing} synced writes: it is truncated, corrupt at its end, or an old copy. {REMEDY}. \
+         To start with it nevertheless, and lose the changes that no other voter has, remove {note}"
+    )]
+    Shortened { dir: String, missing: u64, note: String },
     /// The leader knows that this node had entries which it lacks now.
     #[error(
         "the metadata log ends at entry {last}, but this node has confirmed entry {confirmed} before: the log is an old copy, or its \
@@ -62,6 +68,34 @@ pub enum QuorumError {
 }
 
 impl QuorumError {
+    /// Whether this node's log has lost votes or entries, so that only a new log under a new Raft id helps. A failing disk, or a
+    /// log of a newer build, is no such loss.
+    pub fn is_loss(&self) -> bool {
+        match self {
+            QuorumError::Replay { what, .. } => !crate::record::is_of_newer_build(what),
+            QuorumError::Wal(WalError::Corrupt { .. })
+            | QuorumError::SnapshotCorrupt { .. }
+            | QuorumError::LogMissing { .. }
+            | QuorumError::Shortened { .. }
+            | QuorumError::RolledBack { .. } => true,
+            _ => false,
+        }
+    }
+
+    /// Whether a snapshot's file is the cause, so that a new file helps.
+    pub fn is_unreadable_snapshot(&self) -> bool {
+        matches!(
+            self,
+            QuorumError::SnapshotCorrupt { .. } | QuorumError::SnapshotDisk { operation: "reading", .. }
+        )
+    }
+
+    /// The message without its advice to the operator, for a caller that does the repair itself.
+    pub fn without_remedy(&self) -> String {
+        let message = self.to_string();
+        message.split(REMEDY).next().unwrap_or_default().trim_end_matches(['.', ' ']).to_owned()
+    }
+
     /// Whether the disk had no space for a snapshot.
     pub(crate) fn is_full(&self) -> bool {
         matches!(self, QuorumError::SnapshotDisk { source, .. } if source.kind() == io::ErrorKind::StorageFull)

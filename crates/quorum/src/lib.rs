@@ -23,8 +23,11 @@ mod replicated;
 mod snapshot;
 mod storage;
 mod stored;
+mod synced_end;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod tests_losses;
 #[cfg(test)]
 mod tests_peers;
 mod transport;

@@ -9,6 +9,7 @@ use crate::members::Founders;
 use crate::replay::Replayed;
 use crate::replicated::Replicated;
 use crate::snapshot::SnapshotFiles;
+use crate::synced_end::SyncedEnd;
 use crate::transport::{self, Peers};
 use crate::{bootstrap, driver, writer, QuorumExit, StateMachine};
 use norn_env::disk::Disk;
@@ -31,6 +32,7 @@ pub struct MetadataLog<S> {
     config: QuorumConfig,
     disk: Disk,
     wal: Wal,
+    synced_end: SyncedEnd,
     /// Index 0 if there is no log yet.
     replayed: Replayed,
     machine: Replicated<S>,
@@ -47,11 +49,13 @@ impl<S: StateMachine> MetadataLog<S> {
             return Err(missing());
         }
         let mut machine = Replicated::new(machine);
-        let (wal, replayed) = bootstrap::replay(&config, &disk, &mut machine).await?;
+        let mut synced_end = SyncedEnd::read(&disk, config.directory_id).await;
+        let (wal, replayed) = bootstrap::replay(&config, &disk, &synced_end, &mut machine).await?;
         if config.had_log && replayed.snapshot.index == 0 {
             return Err(missing());
         }
-        Ok(MetadataLog { config, disk, wal, replayed, machine, raft_id: None })
+        synced_end.note(wal.next_sequence()).await;
+        Ok(MetadataLog { config, disk, wal, synced_end, replayed, machine, raft_id: None })
     }
 
     /// What [`Founding`] decides upon.
@@ -65,10 +69,7 @@ impl<S: StateMachine> MetadataLog<S> {
 
     /// What this node says of itself in a Hello. `cluster_id` is that of its data directories.
     pub fn identity(&self, incarnation: Uuid, cluster_id: Option<String>) -> Identity {
-        let QuorumConfig { node_id, directory_id, .. } = self.config;
-        let newer = u16::from(norn_env::buggify!("a newer build speaks another version too", 0.5));
-        let protocol = ProtocolVersions { max: PROTOCOL.max + newer, ..PROTOCOL };
-        Identity { node: node_id, directory: directory_id, incarnation, protocol, cluster_id }
+        Identity::of_this_build(self.config.node_id, self.config.directory_id, incarnation, cluster_id)
     }
 
     /// The error for a directory whose log, and with it its votes, is gone.
@@ -115,7 +116,7 @@ impl<S: StateMachine> MetadataLog<S> {
     /// # Panics
     /// If the node has not begun to take part.
     pub fn start(self, peers: Peers) -> Result<(Quorum, Handle<QuorumExit>), QuorumError> {
-        let MetadataLog { config, disk, wal, replayed, machine, raft_id } = self;
+        let MetadataLog { config, disk, wal, synced_end, replayed, machine, raft_id } = self;
         let raft_id = raft_id.expect("a node takes part before it starts");
         let members = replayed.members(&machine.members);
         let core = Core::new(config.clone(), raft_id, replayed, machine, wal.bytes(), rand::u64())?;
@@ -130,6 +131,7 @@ impl<S: StateMachine> MetadataLog<S> {
             disk: disk.clone(),
             dir: config.dir.clone(),
             wal,
+            synced_end,
             jobs: waiting_jobs,
             done: done_sender,
         };
@@ -151,6 +153,20 @@ impl<S: StateMachine> MetadataLog<S> {
         let (closing, has_rejected) = (Arc::new(trigger), Arc::default());
         let quorum = Quorum { proposals, has_rejected, reads, proposal_bytes_max, status, members, closing };
         Ok((quorum, task))
+    }
+}
+
+impl Identity {
+    /// The identity of a process that speaks the protocol of this build.
+    pub fn of_this_build(
+        node: u64,
+        directory: Uuid,
+        incarnation: Uuid,
+        cluster_id: Option<String>,
+    ) -> Identity {
+        let newer = u16::from(norn_env::buggify!("a newer build speaks another version too", 0.5));
+        let protocol = ProtocolVersions { max: PROTOCOL.max + newer, ..PROTOCOL };
+        Identity { node, directory, incarnation, protocol, cluster_id }
     }
 }
 

@@ -13,6 +13,14 @@ const HARD_STATE: u8 = 2;
 const LOCAL_SNAPSHOT: u8 = 3;
 const INSTALLED_SNAPSHOT: u8 = 4;
 
+const NEWER_VERSION: &str = "a record of a newer version: start a newer Norn";
+const UNKNOWN_KIND: &str = "a record of an unknown kind: start a newer Norn";
+
+/// Whether this error of [`Record::decode`] is about a valid record of a newer build.
+pub(crate) fn is_of_newer_build(what: &str) -> bool {
+    [NEWER_VERSION, UNKNOWN_KIND].contains(&what)
+}
+
 /// One record of the metadata WAL.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Record {
@@ -46,14 +54,14 @@ impl Record {
     pub fn decode(payload: &Bytes) -> Result<Record, &'static str> {
         let [version, kind, body @ ..] = payload.as_ref() else { return Err("a record has no header") };
         if *version != VERSION {
-            return Err("a record of a newer version: start a newer Norn");
+            return Err(NEWER_VERSION);
         }
         let record = match *kind {
             ENTRY => Entry::parse_from_bytes(body).map(Record::Entry),
             HARD_STATE => HardState::parse_from_bytes(body).map(Record::HardState),
             LOCAL_SNAPSHOT => SnapshotMetadata::parse_from_bytes(body).map(Record::Local),
             INSTALLED_SNAPSHOT => SnapshotMetadata::parse_from_bytes(body).map(Record::Installed),
-            _ => return Err("a record of an unknown kind: start a newer Norn"),
+            _ => return Err(UNKNOWN_KIND),
         };
         record.map_err(|_| "a record does not decode")
     }

@@ -7,10 +7,13 @@
 //! from an older snapshot, whose WAL may be gone. A start removes temporary files that a crash has left.
 //!
 //! A snapshot from a leader is first stored under a received name. It gets its final name after the WAL has recorded
-//! it as installed. If a crash comes in between, the next start renames it.
+//! it as installed. If a crash comes in between, the next start renames it. [`transfer`] verifies it on both nodes.
+
+mod transfer;
+
+pub use transfer::{ReceivedSnapshot, SnapshotFiles};
 
 use crate::error::{Fatal, QuorumError};
-use crate::transport::RaftMessage;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use norn_env::disk::{Disk, File, Open};
 use norn_env::task;
@@ -87,7 +90,11 @@ impl Reader {
     /// Opens the latest snapshot in the directory, and reads its metadata.
     async fn newest(disk: &Disk, dir: &str) -> Result<Option<Reader>, QuorumError> {
         let Some(index) = list(disk, dir).await?.pop() else { return Ok(None) };
-        let path = format!("{dir}/{}", file_name(index));
+        Reader::open(disk, format!("{dir}/{}", file_name(index)), index).await.map(Some)
+    }
+
+    /// Opens a file that has to contain the snapshot at `index`, and reads its metadata.
+    async fn open(disk: &Disk, path: String, index: u64) -> Result<Reader, QuorumError> {
         let file = disk.open_file(&path, Open::Read).await.map_err(disk_error("opening", &path))?;
         let length = file.len().await.map_err(disk_error("reading", &path))?;
         let metadata = SnapshotMetadata::default();
@@ -99,7 +106,7 @@ impl Reader {
         }
         reader.metadata = reader.decode_metadata(&mut payload)?;
         match reader.metadata.index == index {
-            true => Ok(Some(reader)),
+            true => Ok(reader),
             false => Err(reader.corrupt("the index in its name is wrong")),
         }
     }
@@ -260,79 +267,6 @@ pub(crate) async fn load_to(
     Ok(())
 }
 
-/// The snapshot files of a metadata log, for the transport that copies them from node to node.
-#[derive(Clone)]
-pub struct SnapshotFiles {
-    disk: Disk,
-    dir: String,
-}
-
-impl SnapshotFiles {
-    pub(crate) fn new(disk: Disk, dir: String) -> SnapshotFiles {
-        SnapshotFiles { disk, dir }
-    }
-
-    /// The file of the snapshot that the message names, and its length. An error if a newer one has replaced it.
-    pub async fn open(&self, message: &RaftMessage) -> Result<(File, u64), QuorumError> {
-        let path = format!("{}/{}", self.dir, file_name(message.0.get_snapshot().get_metadata().index));
-        let file = self.disk.open_file(&path, Open::Read).await.map_err(disk_error("opening", &path))?;
-        let len = file.len().await.map_err(disk_error("reading", &path))?;
-        Ok((file, len))
-    }
-
-    /// Begins to store the snapshot that the message names. Two at once need different numbers.
-    pub async fn receive(&self, message: &RaftMessage, number: u64) -> Result<ReceivedSnapshot, QuorumError> {
-        let received = received_name(message.0.get_snapshot().get_metadata());
-        let (path, partial) =
-            (format!("{}/{received}", self.dir), format!("{}/{RECEIVED}{number}.tmp", self.dir));
-        let file = self.disk.open_file(&partial, Open::Create).await;
-        let file = file.map_err(disk_error("creating", &partial))?;
-        file.truncate(0).await.map_err(disk_error("truncating", &partial))?;
-        Ok(ReceivedSnapshot {
-            disk: self.disk.clone(),
-            dir: self.dir.clone(),
-            file,
-            partial,
-            path,
-            length: 0,
-        })
-    }
-}
-
-/// A snapshot that a peer is sending. One that is neither finished nor discarded is removed by the next start.
-pub struct ReceivedSnapshot {
-    disk: Disk,
-    dir: String,
-    file: File,
-    partial: String,
-    path: String,
-    length: u64,
-}
-
-impl ReceivedSnapshot {
-    /// Appends the next bytes of the file.
-    pub async fn write(&mut self, bytes: Bytes) -> Result<(), QuorumError> {
-        let (at, len) = (self.length, bytes.len() as u64);
-        self.file.write_at(at, vec![bytes]).await.map_err(disk_error("writing", &self.partial))?;
-        self.length += len;
-        Ok(())
-    }
-
-    /// Makes the file durable under its received name. After that, Raft may get the message.
-    pub async fn finish(&self) -> Result<(), QuorumError> {
-        let ReceivedSnapshot { disk, dir, file, partial, path, .. } = self;
-        file.sync_data().await.map_err(disk_error("syncing", partial))?;
-        disk.rename(partial, path).await.map_err(disk_error("renaming", partial))?;
-        disk.sync_dir(dir).await.map_err(disk_error("syncing the directory of", path))
-    }
-
-    /// Frees the space of a snapshot that was not finished.
-    pub async fn discard(self) {
-        // It is missing if only the sync of its directory failed.
-        let _ = self.disk.remove(&self.partial).await;
-    }
-}
-
 /// The name of a received snapshot that is not installed yet.
 fn received_name(metadata: &SnapshotMetadata) -> String {
     format!("{RECEIVED}{:020}-{:020}", metadata.index, metadata.term)
@@ -391,17 +325,17 @@ mod tests {
     use norn_env::testing::run;
     use std::path::Path;
 
-    fn metadata() -> SnapshotMetadata {
+    pub(super) fn metadata() -> SnapshotMetadata {
         let mut metadata = SnapshotMetadata { index: 12, term: 3, ..SnapshotMetadata::default() };
         metadata.mut_conf_state().voters.push(1);
         metadata
     }
 
-    fn chunks(count: u8) -> Vec<Bytes> {
+    pub(super) fn chunks(count: u8) -> Vec<Bytes> {
         (0..count).map(|n| Bytes::from(vec![n; 40])).collect()
     }
 
-    async fn stored(root: &Path, chunks: Vec<Bytes>) -> Disk {
+    pub(super) async fn stored(root: &Path, chunks: Vec<Bytes>) -> Disk {
         let disk = Disk::open(root).unwrap();
         disk.create_dir_all("m").await.unwrap();
         let snapshot = Snapshot { metadata: metadata(), chunks: Box::new(chunks.into_iter()) };
@@ -420,7 +354,7 @@ mod tests {
         Ok(chunks)
     }
 
-    async fn file(disk: &Disk) -> (File, Bytes) {
+    pub(super) async fn file(disk: &Disk) -> (File, Bytes) {
         let file = disk.open_file(&format!("m/{}", file_name(12)), Open::Write).await.unwrap();
         let bytes = file.read_at(0, file.len().await.unwrap() as usize).await.unwrap();
         (file, bytes)

@@ -24,6 +24,8 @@ pub struct Storage {
     snapshot: SnapshotMetadata,
     /// Whether raft-rs has requested a snapshot that does not exist.
     snapshot_requested: Cell<bool>,
+    /// Whether the file of `snapshot` cannot be read.
+    is_snapshot_withdrawn: bool,
 }
 
 impl Storage {
@@ -37,12 +39,22 @@ impl Storage {
             entries: entries.into(),
             snapshot,
             snapshot_requested: Cell::new(false),
+            is_snapshot_withdrawn: false,
         }
     }
 
     /// Whether a snapshot was requested since the last call.
     pub fn take_snapshot_request(&mut self) -> bool {
         self.snapshot_requested.replace(false)
+    }
+
+    /// Offers the snapshot at `index` to no further peer, if it is the latest. The next snapshot ends this.
+    pub fn withdraw_snapshot(&mut self, index: u64) {
+        self.is_snapshot_withdrawn |= index == self.snapshot.index;
+    }
+
+    pub fn is_snapshot_withdrawn(&self) -> bool {
+        self.is_snapshot_withdrawn
     }
 
     pub fn set_conf_state(&mut self, state: ConfState) {
@@ -55,6 +67,7 @@ impl Storage {
         self.base = (snapshot.index, snapshot.term);
         self.conf_state = snapshot.get_conf_state().clone();
         self.snapshot = snapshot.clone();
+        self.is_snapshot_withdrawn = false;
     }
 
     /// Appends entries. They replace existing ones from their first index on.
@@ -111,6 +124,7 @@ impl Storage {
             self.base = (entry.index, entry.term);
         }
         self.snapshot = snapshot.clone();
+        self.is_snapshot_withdrawn = false;
     }
 
     fn last(&self) -> u64 {
@@ -170,6 +184,9 @@ impl raft::Storage for Storage {
     /// The latest snapshot's metadata; its content is sent from the file. If the snapshot does not list `to` as a
     /// member, it is useless for that peer: then a new one is requested.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
+        if self.is_snapshot_withdrawn {
+            return Err(StorageError::SnapshotTemporarilyUnavailable.into());
+        }
         let state = self.snapshot.get_conf_state();
         let member = [&state.voters, &state.learners, &state.voters_outgoing, &state.learners_next];
         let listed = member.iter().any(|ids| ids.contains(&to));

@@ -70,15 +70,10 @@ async fn start_some(root: &std::path::Path, nodes: &[u64], carriers: &mut Vec<Ha
             let carrier = carry(waiting, sender.clone(), between, config().dir);
             carriers.push(task::spawn("carrier", carrier));
         }
-        // Two of three voters need one another, so one slow sync on a busy machine would depose the leader.
-        let election_timeout = clock::Duration::from_secs(2);
-        let config = QuorumConfig {
-            node_id: *node,
-            election_timeout,
-            snapshot_entries: 20,
-            tail_entries: 2,
-            ..config()
-        };
+        // Two of three voters need one another, so a pause on a busy machine would depose the leader.
+        let fetch_timeout = clock::Duration::from_secs(2);
+        let config =
+            QuorumConfig { node_id: *node, fetch_timeout, snapshot_entries: 20, tail_entries: 2, ..config() };
         let (_, incoming) = inboxes.remove(node).unwrap();
         let log = Log::default();
         let mut opened = MetadataLog::open(config, disks[node].clone(), log.clone()).await.unwrap();

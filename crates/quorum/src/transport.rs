@@ -78,6 +78,8 @@ pub enum Incoming {
     Removed,
     /// A data directory that is not a member asks to follow.
     Admit(Member),
+    /// This node's file of the snapshot that the message names is corrupt or missing, so that it cannot be sent.
+    SnapshotUnreadable(RaftMessage),
 }
 
 /// The queues between a driver and its transport.

@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use crate::error::QuorumError;
 use crate::record::Record;
 use crate::snapshot;
+use crate::synced_end::SyncedEnd;
 
 /// Limits of one append: the Readies that share it, and the bytes from which on it takes no more. A single Ready is
 /// bounded by the uncommitted proposals.
@@ -44,6 +45,7 @@ pub(crate) struct Writer {
     pub disk: Disk,
     pub dir: String,
     pub wal: Wal,
+    pub synced_end: SyncedEnd,
     pub jobs: mpsc::Receiver<Job>,
     pub done: mpsc::Sender<Done>,
 }
@@ -76,6 +78,8 @@ impl Writer {
                     self.done.send(done),
                 )
                 .await;
+                // After the report, so that no commit waits for it.
+                self.synced_end.note(self.wal.next_sequence()).await;
                 if sent.is_err() {
                     return Ok(());
                 }

@@ -50,8 +50,13 @@ pub(super) fn quorum(values: &Values) -> Result<Option<Quorum>, Box<ConfigError>
     Ok(Some(Quorum { voters, listener }))
 }
 
-/// Sets the defaults that depend on the number of voters. Stated values remain.
+/// Sets the defaults that depend on other settings of the quorum. Stated values remain.
 pub(super) fn set_defaults(values: &mut Values) {
+    if let Some(election) =
+        values.stated("controller.quorum.election.timeout.ms").map(|stated| stated.value.clone())
+    {
+        values.set_default("controller.quorum.fetch.timeout.ms", &election);
+    }
     let replicas = list(values.value(VOTERS).unwrap_or_default()).len().min(REPLICAS_MAX);
     if replicas > 1 {
         values.set_default("default.replication.factor", &replicas.to_string());
@@ -88,4 +93,25 @@ fn parse_voter(voter: &str) -> Option<(i32, Endpoint)> {
     let port = port.parse().ok().filter(|port| *port > 0)?;
     let id = id.trim().parse().ok().filter(|id| *id >= 0)?;
     (!host.is_empty()).then(|| (id, Endpoint { host: host.to_owned(), port }))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::{Config, Layer, Source};
+
+    #[test]
+    fn the_fetch_timeout_follows_the_election_timeout_unless_it_is_stated() {
+        let timeouts = |stated: &[(&str, &str)]| {
+            let layer = |(name, ms): &(&str, &str)| {
+                Layer::new(Source::Default, format!("controller.quorum.{name}.timeout.ms"), *ms)
+            };
+            let (config, warnings) = Config::from_layers(stated.iter().map(layer).collect()).unwrap();
+            assert!(warnings.is_empty(), "{warnings:?}");
+            (config.quorum_timeouts.election.as_millis(), config.quorum_timeouts.fetch.as_millis())
+        };
+        assert_eq!(timeouts(&[]), (300, 300));
+        assert_eq!(timeouts(&[("election", "1000")]), (1000, 1000));
+        assert_eq!(timeouts(&[("fetch", "2000")]), (300, 2000));
+        assert_eq!(timeouts(&[("election", "1000"), ("fetch", "2000")]), (1000, 2000));
+    }
 }

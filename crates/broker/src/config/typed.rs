@@ -26,6 +26,7 @@ pub struct Config {
     pub quorum: Option<Quorum>,
     /// `http.port`. 0 means any free port, and `None` no port.
     pub http_port: Option<u16>,
+    pub quorum_timeouts: QuorumTimeouts,
     pub sessions: Sessions,
     pub replication: Replication,
     pub network: Network,
@@ -35,6 +36,17 @@ pub struct Config {
     pub offsets: Offsets,
     pub producers: Producers,
     pub(super) values: Values,
+}
+
+/// The timeouts of the metadata quorum.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QuorumTimeouts {
+    /// `controller.quorum.election.timeout.ms`.
+    pub election: Duration,
+    /// `controller.quorum.election.backoff.max.ms`.
+    pub election_backoff_max: Duration,
+    /// `controller.quorum.fetch.timeout.ms`.
+    pub fetch: Duration,
 }
 
 /// Sessions of brokers with the controller.
@@ -192,6 +204,7 @@ impl Config {
             listeners,
             quorum,
             http_port: u16::try_from(v.number("http.port")).ok(),
+            quorum_timeouts: v.quorum_timeouts(),
             sessions: v.sessions(),
             replication: v.replication(),
             network: v.network(),
@@ -264,6 +277,14 @@ impl ValidValues<'_> {
         Replication {
             lag_time_max: self.millis("replica.lag.time.max.ms"),
             leader_imbalance_check_interval: self.0.flag("auto.leader.rebalance.enable").then_some(interval),
+        }
+    }
+
+    fn quorum_timeouts(&self) -> QuorumTimeouts {
+        QuorumTimeouts {
+            election: self.millis("controller.quorum.election.timeout.ms"),
+            election_backoff_max: self.millis("controller.quorum.election.backoff.max.ms"),
+            fetch: self.millis("controller.quorum.fetch.timeout.ms"),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -13,7 +13,6 @@ use norn_core::{
 use norn_env::{
     budget::{Budget, Permit},
     clock::{self, Duration, Instant},
-    pending::PendingWork,
     task::wait,
 };
 use norn_protocol::{
@@ -25,8 +24,15 @@ use tokio::sync::watch;
 use tracing::warn;
 use uuid::Uuid;
 
-use super::request::{RequestError, RequestSender, ATTEMPT_TIMEOUT, RETRY_PAUSE};
-use crate::{handover::Led, health::Board, peers::PeerReport};
+use super::{
+    request::{RequestError, RequestSender, ATTEMPT_TIMEOUT, RETRY_PAUSE},
+    unanswered::Unanswered,
+};
+use crate::{
+    handover::Led,
+    health::Board,
+    peers::{MetadataRepairs, PeerReport},
+};
 
 /// The timeout of each attempt, for requests that are repeated until the controller has decided.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -52,24 +58,10 @@ struct Inner {
     node: NodeId,
     incarnation: Uuid,
     broker_epoch: BrokerEpoch,
-    unanswered: Mutex<Unanswered>,
-    /// Bounds the requests without an answer, since the controller remembers the outcome of each.
+    unanswered: Unanswered,
+    /// Bounds the requests that are under way.
     in_flight: Budget,
     health: Arc<Board>,
-}
-
-/// The numbers of this broker's requests that have no answer yet.
-#[derive(Default)]
-struct Unanswered {
-    counters: BTreeSet<u64>,
-    next: u64,
-    shown: PendingWork,
-}
-
-impl Unanswered {
-    fn show(&self) {
-        self.shown.show(|| [("unanswered requests", self.counters.len())]);
-    }
 }
 
 impl Controller {
@@ -111,8 +103,7 @@ impl Controller {
         if !registered {
             return Err(RequestError::Stopped);
         }
-        let shown = PendingWork::of("this broker's requests to the controller");
-        let unanswered = Mutex::new(Unanswered { shown, ..Unanswered::default() });
+        let unanswered = Unanswered::new(OUTCOMES_MAX as u64);
         let in_flight_max = norn_env::limit!("requests to the controller", OUTCOMES_MAX / 2, 16..32);
         let in_flight =
             Budget::of_pending_work("this broker's requests to the controller", in_flight_max as u64);
@@ -172,6 +163,11 @@ impl Controller {
         remote.metadata_log_ends(nodes.into_iter(), clock::now() + LOG_ENDS_TIMEOUT).await
     }
 
+    /// The repairs of this node's metadata files.
+    pub fn metadata_repairs(&self) -> MetadataRepairs {
+        self.inner.sender.remote.as_ref().map(|remote| remote.peers.repairs.clone()).unwrap_or_default()
+    }
+
     /// This broker's node id.
     pub fn node(&self) -> NodeId {
         self.inner.node
@@ -201,7 +197,10 @@ impl Controller {
         let inner = &*self.inner;
         let permit = clock::timeout_at(deadline, inner.in_flight.acquire(1)).await;
         let _permit = permit.map_err(|_| RequestError::DeadlineExceeded)?;
-        let (_unanswered, header) = inner.begin_request();
+        let numbered = clock::timeout_at(deadline, inner.unanswered.begin()).await;
+        let numbered = numbered.map_err(|_| RequestError::DeadlineExceeded)?;
+        let id = RequestId { node: inner.node, broker_epoch: inner.broker_epoch, counter: numbered.counter };
+        let header = RequestHeader { id, lowest_unanswered: numbered.lowest_unanswered, is_retry: false };
         inner.sender.request(Some(header), capacity, request, deadline).await
     }
 
@@ -263,6 +262,10 @@ impl Controller {
         loop {
             match self.request(request.clone(), clock::now() + ATTEMPT_TIMEOUT).await {
                 Err(RequestError::DeadlineExceeded) => {}
+                Err(error @ RequestError::Failed(_)) if !error.is_decision() => {
+                    wait(|| "the next attempt to reach the controller".into(), clock::sleep(DECISION_PAUSE))
+                        .await;
+                }
                 answered => return answered,
             }
         }
@@ -336,39 +339,11 @@ impl Controller {
     async fn request_until_decided(&self, request: Request) {
         loop {
             match self.request(request.clone(), clock::now() + DECISION_TIMEOUT).await {
-                Ok(_) | Err(RequestError::Failed(_)) => return,
+                Ok(_) => return,
+                Err(error) if error.is_decision() => return,
                 Err(error) => warn!("no answer from the controller, retrying {request:?}: {error}"),
             }
             wait(|| "the next attempt to reach the controller".into(), clock::sleep(DECISION_PAUSE)).await;
         }
-    }
-}
-
-impl Inner {
-    /// Assigns an id to a request. Its header also names the oldest unanswered request, before which the controller may forget
-    /// all outcomes.
-    fn begin_request(&self) -> (UnansweredRequest<'_>, RequestHeader) {
-        let mut unanswered = self.unanswered.lock().unwrap_or_else(PoisonError::into_inner);
-        let counter = unanswered.next;
-        unanswered.next += 1;
-        unanswered.counters.insert(counter);
-        unanswered.show();
-        let lowest_unanswered = unanswered.counters.first().copied().unwrap_or(counter);
-        let id = RequestId { node: self.node, broker_epoch: self.broker_epoch, counter };
-        (UnansweredRequest { inner: self, counter }, RequestHeader { id, lowest_unanswered, is_retry: false })
-    }
-}
-
-/// Counts a request as unanswered until it is dropped.
-struct UnansweredRequest<'a> {
-    inner: &'a Inner,
-    counter: u64,
-}
-
-impl Drop for UnansweredRequest<'_> {
-    fn drop(&mut self) {
-        let mut unanswered = self.inner.unanswered.lock().unwrap_or_else(PoisonError::into_inner);
-        unanswered.counters.remove(&self.counter);
-        unanswered.show();
     }
 }

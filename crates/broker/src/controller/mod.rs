@@ -10,6 +10,7 @@ mod metadata_machine;
 mod recovery;
 mod request;
 mod stored;
+mod unanswered;
 
 #[cfg(test)]
 pub(crate) use actor::{start, ControllerSetup};

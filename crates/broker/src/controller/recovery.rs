@@ -15,7 +15,10 @@ use norn_env::{
 };
 use norn_log::dir::{FoundLogs, LogDir};
 use norn_protocol::types::{format_uuid, NodeId};
-use norn_quorum::{founding::LogAtStart, MetadataLog, Peers, Quorum, QuorumConfig, QuorumExit, ReadError};
+use norn_quorum::{
+    founding::{Identity, LogAtStart},
+    MetadataLog, Peers, Quorum, QuorumConfig, QuorumExit, ReadError,
+};
 use tokio::sync::{mpsc, watch};
 use uuid::Uuid;
 
@@ -28,7 +31,8 @@ use crate::{
     config::{effective_edits, Config, BROKER_CONFIGS},
     data_dirs::{find_logs, had_metadata, LogsOnDisk},
     error::BrokerError,
-    peers::{self, JoinedPeers, PeerSetup, PeerTasks, REPORTS_MAX},
+    listeners,
+    peers::{self, JoinedPeers, PeerReport, PeerSetup, PeerTasks, REPORTS_MAX},
     progress::{Progress, StartStep},
     rpc::Clients,
 };
@@ -65,36 +69,12 @@ pub(crate) async fn recover(
     logs: Vec<FoundLogs>,
     progress: &Progress,
 ) -> Result<(StartedController, LogsOnDisk), BrokerError> {
-    let (machine, PublishedMetadata { image, state }) = MetadataMachine::new();
-    let snapshot_entries = config.storage.metadata_snapshot_entries;
-    let is_only_voter =
-        config.quorum.as_ref().is_none_or(|quorum| quorum.voters.keys().eq([&config.node_id]));
-    let quorum_config = QuorumConfig {
-        snapshot_entries,
-        tail_entries: snapshot_entries / SNAPSHOT_TO_TAIL,
-        write_stall_timeout: config.storage.metadata_stall_timeout,
-        had_log: had_metadata(dirs, &logs, is_only_voter),
-        ..QuorumConfig::new(config.node_id as u64, dirs[0].meta().directory_id)
-    };
-    let opening = MetadataLog::open(quorum_config, dirs[0].disk().clone(), machine);
-    let mut log = progress.step(StartStep::RecoverMetadata, opening).await?;
     let reports = mpsc::channel(REPORTS_MAX);
-    let cluster_id = dirs.iter().find_map(|dir| dir.meta().cluster_id.clone());
-    let joined = match config.quorum.as_ref().zip(peer_port) {
-        None => {
-            begin_alone(&mut log, config.node_id).await?;
-            None
-        }
-        Some((settings, port)) => {
-            let (reports, image) = (reports.0.clone(), image.clone());
-            let setup = PeerSetup { settings, port, incarnation, cluster_id, reports, image };
-            Some(progress.step(StartStep::JoinQuorum, peers::join(setup, &mut log)).await?)
-        }
-    };
-    dirs[0].note_metadata_log().await?;
-    let (quorum, mut quorum_task, peers) = start_quorum(log, joined)?;
+    let start = QuorumStart { config, incarnation, logs: &logs, reports: &reports.0, progress };
+    let CurrentQuorum { quorum, quorum_task, peers, published } =
+        start.run_or_repair(peer_port, dirs).await?;
+    let PublishedMetadata { image, state } = published;
     let context = peers.as_ref().map(|peers| peers.context.clone());
-    progress.step(StartStep::JoinQuorum, wait_until_current(&quorum, &mut quorum_task)).await?;
     let remote = context.clone().map(|peers| Remote {
         node: NodeId(config.node_id),
         clients: Clients::new(image.clone()),
@@ -116,6 +96,108 @@ pub(crate) async fn recover(
     let found = join_dirs(dirs, &cluster_id, logs, &image, NodeId(config.node_id));
     let logs = progress.step(StartStep::FindLogs, found).await?;
     Ok((StartedController { quorum, quorum_task, sender, controller_task, image, peers }, logs))
+}
+
+/// What this node needs to take its place in the quorum.
+struct QuorumStart<'a> {
+    config: &'a Config,
+    incarnation: Uuid,
+    logs: &'a [FoundLogs],
+    reports: &'a mpsc::Sender<PeerReport>,
+    progress: &'a Progress,
+}
+
+/// A running quorum, of which this node has applied everything that was committed before its start.
+struct CurrentQuorum {
+    quorum: Quorum,
+    quorum_task: Handle<QuorumExit>,
+    peers: Option<PeerTasks>,
+    published: PublishedMetadata,
+}
+
+impl QuorumStart<'_> {
+    /// As [`QuorumStart::run`]. If the log turns out to have lost votes or entries, runs once more with a new one.
+    async fn run_or_repair(
+        &self,
+        mut port: Option<Port>,
+        dirs: &mut [LogDir],
+    ) -> Result<CurrentQuorum, BrokerError> {
+        let QuorumStart { config, incarnation, progress, .. } = *self;
+        let (loss, settings) = match (self.run(&mut port, dirs).await, &config.quorum) {
+            (Err(BrokerError::Quorum(error)), Some(settings)) if error.is_loss() => (error, settings),
+            (started, _) => return started,
+        };
+        // A loss that only the leader could tell has closed the port.
+        let port = port.map_or_else(|| listeners::bind_port(&settings.listener), Ok)?;
+        let own = Identity::of_this_build(
+            config.node_id as u64,
+            dirs[0].meta().quorum_id(),
+            incarnation,
+            cluster_id(dirs),
+        );
+        progress.step(StartStep::RepairMetadata, peers::renew_log(settings, own, &mut dirs[0], loss)).await?;
+        let current = self.run(&mut Some(port), dirs).await?;
+        current.peers.iter().for_each(|peers| peers.context.repairs.count_replaced_log());
+        Ok(current)
+    }
+
+    /// Recovers the log, joins the quorum, and catches up with it. Takes the port once the log is recovered.
+    async fn run(
+        &self,
+        peer_port: &mut Option<Port>,
+        dirs: &mut [LogDir],
+    ) -> Result<CurrentQuorum, BrokerError> {
+        let QuorumStart { config, incarnation, logs, reports, progress } = *self;
+        let (machine, published) = MetadataMachine::new();
+        let opening = MetadataLog::open(quorum_config(config, dirs, logs), dirs[0].disk().clone(), machine);
+        let mut log = progress.step(StartStep::RecoverMetadata, opening).await?;
+        let joined = match config.quorum.as_ref().zip(peer_port.take()) {
+            None => {
+                begin_alone(&mut log, config.node_id).await?;
+                None
+            }
+            Some((settings, port)) => {
+                let (reports, image, cluster_id) =
+                    (reports.clone(), published.image.clone(), cluster_id(dirs));
+                let setup = PeerSetup { settings, port, incarnation, cluster_id, reports, image };
+                Some(progress.step(StartStep::JoinQuorum, peers::join(setup, &mut log)).await?)
+            }
+        };
+        dirs[0].note_metadata_log().await?;
+        let (quorum, mut quorum_task, peers) = start_quorum(log, joined)?;
+        let current =
+            progress.step(StartStep::JoinQuorum, wait_until_current(&quorum, &mut quorum_task)).await;
+        if let Err(error) = current {
+            if let Some(peers) = peers {
+                peers.close().await;
+            }
+            return Err(error);
+        }
+        Ok(CurrentQuorum { quorum, quorum_task, peers, published })
+    }
+}
+
+/// The cluster that the data directories belong to.
+fn cluster_id(dirs: &[LogDir]) -> Option<String> {
+    dirs.iter().find_map(|dir| dir.meta().cluster_id.clone())
+}
+
+fn quorum_config(config: &Config, dirs: &[LogDir], logs: &[FoundLogs]) -> QuorumConfig {
+    let snapshot_entries = config.storage.metadata_snapshot_entries;
+    let is_only_voter =
+        config.quorum.as_ref().is_none_or(|quorum| quorum.voters.keys().eq([&config.node_id]));
+    let timeouts = &config.quorum_timeouts;
+    QuorumConfig {
+        snapshot_entries,
+        tail_entries: snapshot_entries / SNAPSHOT_TO_TAIL,
+        write_stall_timeout: config.storage.metadata_stall_timeout,
+        fetch_timeout: timeouts.fetch,
+        election_timeout: timeouts.election,
+        election_backoff_max: timeouts.election_backoff_max,
+        had_log: had_metadata(dirs, logs, is_only_voter),
+        is_only_voter,
+        ..QuorumConfig::new(config.node_id as u64, dirs[0].meta().quorum_id())
+    }
 }
 
 /// Makes the data directories those of the cluster, and identifies their logs.

@@ -60,6 +60,12 @@ impl RequestError {
         }
     }
 
+    /// Whether the controller has decided against the request. It also fails requests that it has not looked at, with the code
+    /// that lets clients retry.
+    pub fn is_decision(&self) -> bool {
+        matches!(self, RequestError::Failed(failure) if failure.code != ErrorCode::RequestTimedOut)
+    }
+
     /// The error for a response of a wrong type.
     pub fn unexpected(response: &Response) -> RequestError {
         RequestError::Unexpected(format!("{response:?}"))

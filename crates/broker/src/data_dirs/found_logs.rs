@@ -34,7 +34,8 @@ pub(crate) fn had_metadata(dirs: &[LogDir], logs: &[FoundLogs], is_only_voter: b
     let has_data = dirs.iter().any(was_used)
         || logs.iter().any(|found| !found.logs.is_empty() || !found.unidentified.is_empty());
     let had_log = dirs.first().is_some_and(|dir| dir.meta().had_metadata_log);
-    if has_data && !had_log && !is_only_voter {
+    let is_renewed = dirs.first().is_some_and(|dir| dir.meta().metadata_log_id.is_some());
+    if has_data && !had_log && !is_renewed && !is_only_voter {
         warn!(
             "the first data directory never had a metadata log, and others have data: this node copies the metadata from other nodes. \
              If the disk that was there still exists, stop this broker, mount it, and start again"

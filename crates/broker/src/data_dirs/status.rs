@@ -34,10 +34,10 @@ impl DataDirs {
         DataDirs(dirs.collect())
     }
 
-    /// The id of the directory that contains the metadata, which is the first one.
+    /// The quorum's id for the directory that contains the metadata, which is the first one.
     pub fn metadata_id(&self) -> Option<Uuid> {
         let (_, dir) = self.0.first()?.open.as_ref()?;
-        Some(dir.meta().directory_id)
+        Some(dir.meta().quorum_id())
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &DataDir> {

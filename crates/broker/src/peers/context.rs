@@ -20,6 +20,7 @@ use super::{
     connection::Purpose,
     greeting::{Answer, Greeting},
     liveness::Liveness,
+    repairs::MetadataRepairs,
 };
 use crate::{controller::RequestSender, replication::Receiver};
 
@@ -68,6 +69,7 @@ pub(crate) struct PeerContext {
     pub(super) last_snapshot: AtomicU64,
     reports: mpsc::Sender<PeerReport>,
     pub liveness: Liveness,
+    pub repairs: MetadataRepairs,
     /// The way to the controller's task, once that runs.
     controller: watch::Sender<Option<RequestSender>>,
     /// The way to the followers among this broker's partitions, once they are open.
@@ -105,6 +107,7 @@ impl PeerContext {
             last_snapshot: AtomicU64::new(0),
             reports,
             liveness: Liveness::default(),
+            repairs: MetadataRepairs::default(),
             controller: watch::Sender::default(),
             replication: watch::Sender::default(),
         };

@@ -18,10 +18,14 @@ mod liveness;
 mod members;
 mod raft_receiver;
 mod raft_sender;
+mod renewal;
+mod repairs;
 mod snapshot;
 mod start;
 
 pub(crate) use backoff::Backoff;
 pub(crate) use connection::{open, FrameSink, FrameSource, Purpose};
 pub(crate) use context::{PeerContext, PeerReport, REPORTS_MAX};
+pub(crate) use renewal::renew_log;
+pub(crate) use repairs::MetadataRepairs;
 pub(crate) use start::{check_voters, join, JoinedPeers, PeerSetup, PeerTasks};

@@ -1,5 +1,5 @@
 //! Copies a snapshot of the metadata to a member that lags: the message that names it, its file, and an empty frame. The
-//! receiver confirms once the file is durable and its quorum has the message.
+//! receiver confirms once the file is verified and durable, and its quorum has the message.
 
 use std::{
     io,
@@ -7,8 +7,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use norn_env::clock::{self, Duration};
-use norn_quorum::{Incoming, Member, RaftMessage, ReceivedSnapshot, SnapshotSend};
+use norn_env::{
+    clock::{self, Duration},
+    disk::File,
+};
+use norn_quorum::{Incoming, Member, QuorumError, RaftMessage, ReceivedSnapshot, SnapshotSend};
 use tracing::{debug, warn};
 
 use super::{
@@ -20,6 +23,8 @@ use super::{
 const CHUNK_BYTES: u64 = 256 << 10;
 /// How long the receiver may take from the last byte to its confirmation, and the sender from one byte to the next.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the sender of a snapshot that was not stored waits for that news. It sends the same again at once.
+const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) async fn send(
     member: Member,
@@ -30,15 +35,37 @@ pub(super) async fn send(
     if let Some(delay) = norn_env::fail_point!("snapshot is lost") {
         return clock::sleep(delay).await;
     }
-    match try_send(&member, &message, &context).await {
+    let file = match context.files.open(&message).await {
+        Ok(Some(file)) => file,
+        Ok(None) => return,
+        Err(error) => return not_opened(&error, message, &context).await,
+    };
+    match try_send(&member, &message, file, &context).await {
         Ok(()) => send.delivered(),
         // Dropping `send` reports the failure, and Raft tries again.
         Err(error) => debug!(node = member.node, "a snapshot of the metadata was not delivered: {error}"),
     }
 }
 
-async fn try_send(member: &Member, message: &RaftMessage, context: &PeerContext) -> io::Result<()> {
-    let (file, len) = context.files.open(message).await.map_err(io::Error::other)?;
+/// Has the quorum write a new snapshot from its memory, if the file is the reason.
+async fn not_opened(error: &QuorumError, message: RaftMessage, context: &PeerContext) {
+    if !error.is_unreadable_snapshot() {
+        return debug!("a snapshot of the metadata was not sent: {error}");
+    }
+    warn!("this node writes a new snapshot of the metadata, check its disk: {}", error.without_remedy());
+    context.repairs.count_unreadable_snapshot();
+    // If the quorum is busy, the next attempt to send the snapshot reports it again.
+    if context.incoming.try_send(Incoming::SnapshotUnreadable(message)).is_err() {
+        clock::sleep(FAILURE_PAUSE).await;
+    }
+}
+
+async fn try_send(
+    member: &Member,
+    message: &RaftMessage,
+    (file, len): (File, u64),
+    context: &PeerContext,
+) -> io::Result<()> {
     let endpoint = context.endpoint_of(member.node).ok_or(io::ErrorKind::NotFound)?;
     let deadline = clock::now() + GREETING_TIMEOUT;
     let (answer, mut source, mut sink) =
@@ -68,14 +95,15 @@ pub(super) async fn receive(
     mut sink: FrameSink,
     context: &PeerContext,
 ) -> io::Result<()> {
-    if greeted(&mut source, &mut sink, context).await?.is_none() {
-        return Ok(());
-    }
+    let Some(greeting) = greeted(&mut source, &mut sink, context).await? else { return Ok(()) };
     let message = RaftMessage::decode(&source.next_unless_silent(PROGRESS_TIMEOUT).await?);
     let message = message.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))?;
     let stored = store(&mut source, &message, context).await;
     if let Err(error) = stored {
-        warn!("a snapshot of the metadata could not be received: {error}");
+        let reason = error.downcast_ref().map_or_else(|| error.to_string(), QuorumError::without_remedy);
+        let node = greeting.hello.from.node;
+        warn!("a snapshot of the metadata could not be received from node {node}, and replaces nothing: {reason}");
+        clock::sleep(FAILURE_PAUSE).await;
         return Ok(());
     }
     if context.incoming.send(Incoming::Message(message)).await.is_ok() {

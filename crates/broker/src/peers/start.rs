@@ -46,9 +46,16 @@ pub(crate) struct JoinedPeers {
 /// The tasks of all connections to other nodes. They end when this is dropped.
 pub(crate) struct PeerTasks {
     pub context: Arc<PeerContext>,
-    _acceptor: Component<()>,
+    acceptor: Component<()>,
     _members: Handle<()>,
     _greetings: Handle<()>,
+}
+
+impl PeerTasks {
+    /// Ends the tasks, and returns once the port is free.
+    pub async fn close(self) {
+        let _result = task::wait(|| "the port for other nodes to close".into(), self.acceptor.end()).await;
+    }
 }
 
 /// Opens the port for other nodes, and waits until this node takes part in the quorum.
@@ -110,7 +117,7 @@ impl JoinedPeers {
         let members = follow_members(raft_id, outgoing, context.clone(), quorum.members());
         let tasks = PeerTasks {
             context,
-            _acceptor: acceptor,
+            acceptor,
             _members: task::spawn("members of the quorum", members),
             _greetings: task::spawn("greetings of other nodes", joining.answer_greetings(quorum.members())),
         };

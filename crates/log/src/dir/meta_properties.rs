@@ -28,10 +28,18 @@ pub struct Meta {
     pub cluster_id: Option<String>,
     /// The node has voted, or may have, with a metadata log in this directory. If that log is missing, so are its votes.
     pub had_metadata_log: bool,
+    /// Drawn when the metadata log is replaced; see [`Meta::quorum_id`].
+    pub metadata_log_id: Option<Uuid>,
     pub format_version: u32,
 }
 
 impl Meta {
+    /// The id under which the directory takes part in the metadata quorum. A replaced log gets another one than the directory,
+    /// whose id must remain: the controller would take its replicas for lost.
+    pub fn quorum_id(&self) -> Uuid {
+        self.metadata_log_id.unwrap_or(self.directory_id)
+    }
+
     /// A directory that was empty.
     fn new(node_id: i32) -> Meta {
         Meta {
@@ -39,16 +47,21 @@ impl Meta {
             directory_id: Uuid::from_bytes(norn_env::rand::uuid_bytes()),
             cluster_id: None,
             had_metadata_log: false,
+            metadata_log_id: None,
             format_version: FORMAT_VERSION,
         }
     }
 
     fn to_properties(&self) -> String {
         let mut out = String::from("# Written by Norn. Do not change.\nversion=1\n");
-        let Meta { node_id, directory_id, cluster_id, had_metadata_log, format_version } = self;
+        let Meta { node_id, directory_id, cluster_id, had_metadata_log, metadata_log_id, format_version } =
+            self;
         let _ = writeln!(out, "node.id={node_id}\ndirectory.id={}", format_uuid(*directory_id));
         if let Some(cluster_id) = cluster_id {
             let _ = writeln!(out, "cluster.id={cluster_id}");
+        }
+        if let Some(id) = metadata_log_id {
+            let _ = writeln!(out, "norn.metadata.log.id={}", format_uuid(*id));
         }
         let _ = writeln!(out, "norn.metadata.log={had_metadata_log}\nnorn.format.version={format_version}");
         out
@@ -57,7 +70,7 @@ impl Meta {
     /// Parses the file's text. An error has the line number and what is wrong. Unknown keys, of a newer Kafka or
     /// Norn, are ignored: the format version says whether they matter.
     fn parse(text: &str) -> Result<Meta, (usize, String)> {
-        let (mut cluster_id, mut had_metadata_log) = (None, false);
+        let (mut cluster_id, mut had_metadata_log, mut metadata_log_id) = (None, false, None);
         let (mut node_id, mut directory_id, mut format_version) = (None, None, None);
         let mut last = 0;
         for (number, line) in text.lines().enumerate() {
@@ -70,12 +83,11 @@ impl Meta {
                 line.split_once('=').ok_or((last, format!("expected key=value, found {line:?}")))?;
             let (key, value) = (key.trim(), value.trim());
             let invalid = |expected: &str| (last, format!("{key} must be {expected}, found {value:?}"));
+            let id = || parse_uuid(value).ok_or_else(|| invalid("16 bytes in URL-safe base64"));
             match key {
                 "cluster.id" => cluster_id = Some(value.to_owned()),
-                "directory.id" => {
-                    let id = parse_uuid(value).ok_or_else(|| invalid("16 bytes in URL-safe base64"))?;
-                    directory_id = Some(id);
-                }
+                "directory.id" => directory_id = Some(id()?),
+                "norn.metadata.log.id" => metadata_log_id = Some(id()?),
                 "node.id" => node_id = Some(value.parse().map_err(|_| invalid("a number"))?),
                 "norn.metadata.log" => {
                     had_metadata_log = value.parse().map_err(|_| invalid("true or false"))?;
@@ -92,6 +104,7 @@ impl Meta {
             directory_id: directory_id.ok_or_else(|| missing("directory.id"))?,
             cluster_id,
             had_metadata_log,
+            metadata_log_id,
             format_version: format_version.ok_or_else(|| missing("norn.format.version"))?,
         })
     }
@@ -176,6 +189,7 @@ mod tests {
             directory_id: Uuid::from_bytes(*b"my-directory-id\0"),
             cluster_id: Some("MkU3OEVBNTcwNTJENDM2Qg".to_owned()),
             had_metadata_log: true,
+            metadata_log_id: Some(Uuid::max()),
             format_version: FORMAT_VERSION,
         }
     }
@@ -185,7 +199,7 @@ mod tests {
         let text = meta().to_properties() + "some.later.key = x\n";
         assert!(text.contains("\ndirectory.id=bXktZGlyZWN0b3J5LWlkAA\n"), "{text}");
         assert_eq!(Meta::parse(&text), Ok(meta()));
-        let without = Meta { cluster_id: None, had_metadata_log: false, ..meta() };
+        let without = Meta { cluster_id: None, had_metadata_log: false, metadata_log_id: None, ..meta() };
         assert_eq!(Meta::parse(&without.to_properties()), Ok(without));
     }
 

@@ -16,6 +16,7 @@ mod listing;
 mod log_state;
 mod logs;
 mod meta_properties;
+mod metadata_log;
 #[cfg(test)]
 mod tests;
 

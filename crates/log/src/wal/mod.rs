@@ -39,6 +39,8 @@ pub struct WalRecovery {
     pub records: u64,
     /// The truncated torn tail: file, position, bytes. None of it was ever acknowledged.
     pub torn_tail: Option<(String, u64, u64)>,
+    /// See [`Wal::next_sequence`].
+    pub next_sequence: u64,
 }
 
 /// A segment on disk.
@@ -72,9 +74,21 @@ impl Wal {
         config: WalConfig,
         visit: &mut (dyn FnMut(Record) + Send),
     ) -> Result<(Wal, WalRecovery), WalError> {
+        Wal::open_if(disk, dir, config, visit, |_| Ok(())).await
+    }
+
+    /// As [`Wal::open`], if `accept` has no objection to what was found. Otherwise no file is changed.
+    pub async fn open_if<E: From<WalError>>(
+        disk: Disk,
+        dir: &str,
+        config: WalConfig,
+        visit: &mut (dyn FnMut(Record) + Send),
+        accept: impl FnOnce(&WalRecovery) -> Result<(), E>,
+    ) -> Result<(Wal, WalRecovery), E> {
         create_dir(&disk, dir).await?;
         let Found { mut segments, last, next_sequence, report } =
             read_segments(&disk, dir, Open::Write, visit).await?;
+        accept(&report)?;
         // The last process may have died before it synced the name of a segment, or of a snapshot beside them.
         disk.sync_dir(dir).await.map_err(WalError::disk("syncing", dir))?;
         if let Some(last) = last.as_ref().filter(|last| last.length > 0) {
@@ -145,6 +159,11 @@ impl Wal {
             self.stopped = false;
         }
         Ok(())
+    }
+
+    /// The sequence of the next append. It never falls in the life of a WAL, and all earlier appends are durable.
+    pub fn next_sequence(&self) -> u64 {
+        self.next_sequence
     }
 
     /// Total bytes of all segments.
@@ -218,6 +237,7 @@ async fn read_segments(
         recovered.records.into_iter().for_each(&mut *visit);
         found.last = Some(LastSegment { file, path, length, valid: bytes.slice(..recovered.end as usize) });
     }
+    found.report.next_sequence = found.next_sequence;
     Ok(found)
 }
 

@@ -1,14 +1,26 @@
-//! Draws election timeouts from a seed.
+//! Decides when a voter campaigns.
 //!
 //! raft-rs draws a timeout from the operating system's entropy whenever its role, term or leader changes. The core
-//! replaces it at once by one of its own, so that a history depends on its seed alone.
+//! replaces it at once by one of its own, so that a history depends on its seed alone. While no leader is known, the core
+//! counts the ticks itself.
+//!
+//! A vote is synced before it is sent, so that an election takes a sync of the candidate and then one of a voter. A fixed timeout
+//! would be too long for good disks, or end each election on slow ones. So a candidate adds time for as long as its own sync took,
+//! and all voters add time after each election without a winner.
 
+use crate::config::QuorumConfig;
 use crate::storage::Storage;
-use raft::{Raft, StateRole};
+use raft::eraftpb::{Message, MessageType};
+use raft::{Raft, StateRole, INVALID_ID};
 
 /// The ticks between the campaigns of two followers whose leader has ended. Both at once could split the vote, and then each
 /// waits for a whole election timeout.
 const STAGGER_TICKS: usize = 2;
+
+/// For each tick of its own sync a candidate waits so many for the votes: a voter may have to finish an earlier sync first.
+const TICKS_PER_SYNC_TICK: usize = 2;
+/// It waits in this way for at most the time after which a write counts as stalled, divided by this.
+const STALL_TO_SYNC_WAIT: usize = 4;
 
 /// A small random number generator (SplitMix64), which is not for secrets.
 #[derive(Debug, Clone)]
@@ -34,25 +46,53 @@ impl SeededRandom {
     }
 }
 
-/// The current election timeout, and the state that it was drawn for.
+/// The limits of the configuration, in ticks.
+#[derive(Debug)]
+struct Limits {
+    fetch: usize,
+    election: usize,
+    backoff: usize,
+    sync_wait: usize,
+}
+
+/// The time until the next campaign, and the state that it was drawn for.
 #[derive(Debug)]
 pub(super) struct Elections {
     random: SeededRandom,
-    /// The shortest timeout in ticks. As in raft-rs, the longest is one less than twice that.
-    min: usize,
+    limits: Limits,
+    /// Ticks for which a known leader may be silent.
     timeout: usize,
+    /// Ticks until the next campaign, while no leader is known.
+    wait: usize,
+    /// The part of `wait` that the candidate's sync has added.
+    sync_wait: usize,
+    /// Ticks that are added to the wait after the next vote.
+    backoff: usize,
     seen: (u64, StateRole, u64),
+    /// The last term in which this node has voted or known a leader.
+    counted_term: u64,
     /// The term whose leader has ended, until this node campaigns or hears of a leader.
     ended_in: Option<u64>,
 }
 
 impl Elections {
-    pub fn new(seed: u64, min: usize) -> Elections {
+    /// `term` is the one that the node starts in.
+    pub fn new(seed: u64, config: &QuorumConfig, term: u64) -> Elections {
+        let limits = Limits {
+            fetch: config.timeout_ticks(config.fetch_timeout),
+            election: config.timeout_ticks(config.election_timeout),
+            backoff: config.ticks(config.election_backoff_max),
+            sync_wait: config.ticks(config.write_stall_timeout) / STALL_TO_SYNC_WAIT,
+        };
         Elections {
             random: SeededRandom::new(seed),
-            min,
-            timeout: min,
+            timeout: limits.fetch,
+            wait: limits.election,
+            limits,
+            sync_wait: 0,
+            backoff: 0,
             seen: (u64::MAX, StateRole::Follower, 0),
+            counted_term: term,
             ended_in: None,
         }
     }
@@ -63,8 +103,38 @@ impl Elections {
         self.replace_timeout(raft);
         let voters = raft.prs().conf().voters().ids();
         let rank = voters.iter().filter(|voter| *voter != gone && *voter < raft.id).count();
-        raft.election_elapsed = self.timeout.saturating_sub(1 + rank * STAGGER_TICKS);
+        self.wait = self.wait.min(1 + rank * STAGGER_TICKS);
         self.ended_in = Some(raft.term);
+    }
+
+    /// Takes note of a peer's message. A rival in the same term explains an election without a winner, and more time would not help.
+    pub fn received(&mut self, raft: &Raft<Storage>, message: &Message) {
+        let is_rival = message.get_msg_type() == MessageType::MsgRequestVote && message.term == raft.term;
+        if is_rival && raft.state == StateRole::Candidate {
+            self.backoff = 0;
+        }
+    }
+
+    /// Counts a tick in which this node waits for its own disk.
+    pub fn tick_while_syncing(&mut self, raft: &Raft<Storage>) {
+        if raft.state == StateRole::Candidate && self.sync_wait < self.limits.sync_wait {
+            self.sync_wait += TICKS_PER_SYNC_TICK;
+            self.wait += TICKS_PER_SYNC_TICK;
+        }
+    }
+
+    /// Counts any other tick. Returns whether raft-rs gets it too: without a leader, only the one at which it has to campaign.
+    pub fn tick(&mut self, raft: &mut Raft<Storage>) -> bool {
+        if raft.leader_id != INVALID_ID {
+            return true;
+        }
+        self.wait = self.wait.saturating_sub(1);
+        let is_due = self.wait == 0;
+        if is_due {
+            self.wait = self.draw(self.limits.election);
+            raft.election_elapsed = self.timeout;
+        }
+        is_due
     }
 
     /// Replaces raft-rs's timeout by this node's own. Returns whether role, term or leader have changed.
@@ -73,13 +143,32 @@ impl Elections {
         let changed = now != self.seen;
         if changed {
             self.seen = now;
-            self.timeout = self.min + self.random.below(self.min as u64) as usize;
+            (self.timeout, self.wait) = (self.draw(self.limits.fetch), self.draw(self.limits.election));
+            self.sync_wait = 0;
             if self.ended_in.take() == Some(raft.term) && raft.state == StateRole::PreCandidate {
                 let followers = raft.prs().conf().voters().ids().iter().count() - 1;
-                raft.election_elapsed = self.timeout.saturating_sub(followers * STAGGER_TICKS);
+                self.wait = self.wait.min(followers * STAGGER_TICKS);
             }
         }
+        self.back_off(raft);
         raft.set_randomized_election_timeout(self.timeout);
         changed
+    }
+
+    /// Waits longer after each vote, until there is a leader. Voters do so too, or one with a fast disk would interrupt each
+    /// election that needs a slow one.
+    fn back_off(&mut self, raft: &Raft<Storage>) {
+        if raft.leader_id != INVALID_ID {
+            (self.counted_term, self.backoff) = (raft.term, 0);
+        } else if raft.vote != INVALID_ID && raft.term > self.counted_term {
+            self.counted_term = raft.term;
+            self.wait = self.draw(self.limits.election) + self.backoff;
+            self.backoff = (2 * self.backoff).max(self.limits.election).min(self.limits.backoff);
+        }
+    }
+
+    /// At least `min`, and less than twice that, as in raft-rs.
+    fn draw(&mut self, min: usize) -> usize {
+        min + self.random.below(min as u64) as usize
     }
 }

@@ -59,6 +59,8 @@ pub(crate) enum Event {
     SnapshotStored(SnapshotMetadata),
     /// The disk has no space for the file of a local snapshot.
     SnapshotNotStored,
+    /// The file of the snapshot at this index is corrupt or missing.
+    SnapshotUnreadable { index: u64 },
     /// The WAL records the local snapshot.
     SnapshotRecorded(SnapshotMetadata),
     /// The next chunk of the installed snapshot.
@@ -116,6 +118,8 @@ pub(crate) struct Core<S> {
     applied: (u64, u64),
     /// Ticks since the start.
     ticks: u64,
+    /// The tick until which a leader that resigns waits for its successor.
+    resigns_until: u64,
 }
 
 impl<S: StateMachine> Core<S> {
@@ -137,13 +141,14 @@ impl<S: StateMachine> Core<S> {
         let mut core = Core {
             written: node.store().hard_state().clone(),
             has_rejected: false,
-            elections: election::Elections::new(seed, config.election_ticks()),
+            elections: election::Elections::new(seed, &config, node.raft.term),
             reads: Reads::new(id, seed),
             pending: Pending::default(),
             in_flight: InFlight::default(),
             snapshots,
             applied,
             ticks: 0,
+            resigns_until: 0,
             config,
             node,
             machine,
@@ -171,6 +176,7 @@ impl<S: StateMachine> Core<S> {
             Event::Persisted { number } => self.persisted(number, actions),
             Event::SnapshotStored(metadata) => self.snapshot_stored(metadata, actions),
             Event::SnapshotNotStored => self.snapshots.postpone(self.ticks),
+            Event::SnapshotUnreadable { index } => self.node.mut_store().withdraw_snapshot(index),
             Event::SnapshotRecorded(metadata) => self.snapshot_recorded(&metadata),
             Event::Chunk(chunk) => self.restore_chunk(&chunk)?,
             Event::Restored => self.restored()?,
@@ -273,7 +279,9 @@ impl<S: StateMachine> Core<S> {
         // A node must not campaign with entries that are not durable. While a snapshot is installed, raft-rs finds no
         // entries in the log.
         let behind = self.node.raft.state != StateRole::Leader && !self.in_flight.is_empty();
-        if !behind && self.accepts_messages() {
+        if behind {
+            self.elections.tick_while_syncing(&self.node.raft);
+        } else if self.accepts_messages() && self.elections.tick(&mut self.node.raft) {
             if self.node.raft.election_elapsed + 1 == self.node.raft.election_timeout() {
                 self.replace_voter();
             }
@@ -295,12 +303,14 @@ impl<S: StateMachine> Core<S> {
         if let Some(id) = successor.map(|(id, _)| *id) {
             norn_env::sometimes!("quorum leadership transferred");
             self.node.transfer_leader(id);
+            self.resigns_until = self.ticks + self.config.timeout_ticks(self.config.election_timeout) as u64;
         }
     }
 
     /// Whether this leader waits for its successor, for an election timeout at most.
     pub fn is_resigning(&self) -> bool {
-        self.node.raft.state == StateRole::Leader && self.node.raft.lead_transferee.is_some()
+        let raft = &self.node.raft;
+        raft.state == StateRole::Leader && raft.lead_transferee.is_some() && self.ticks < self.resigns_until
     }
 
     /// A follower whose leader has ended campaigns soon. With the leader it also forgets the lease (CheckQuorum) that would
@@ -334,6 +344,7 @@ impl<S: StateMachine> Core<S> {
         if message.to != self.node.raft.id || !self.accepts_messages() {
             return;
         }
+        self.elections.received(&self.node.raft, &message);
         if message.has_snapshot() {
             norn_env::observe!(Observation::SnapshotReceived {
                 index: message.get_snapshot().get_metadata().index

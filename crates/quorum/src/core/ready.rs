@@ -1,6 +1,6 @@
 //! Handles a Ready of raft-rs in the order that makes Raft safe. A leader's messages are sent at once; records go to
 //! the writer; entries become visible to Raft; committed entries go to the state machine. Other nodes' messages leave
-//! once their Ready and all before it are durable.
+//! once their Ready and all before it are durable, except for those that promise nothing about the disk.
 
 use super::{Action, Core};
 use crate::error::QuorumError;
@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 
 /// Readies that are handled at once. Each may have 4 MiB of commands to apply, which delays the next tick.
 const READIES_PER_DRIVE_MAX: usize = 4;
-/// Readies that may be in flight to the writer. Few have records; the others are heartbeats that wait behind these.
+/// Readies that may be in flight to the writer. Few have records; the others have responses that wait behind these.
 const READIES_IN_FLIGHT_MAX: usize = 1024;
 /// Bytes of records that may be in flight to the writer: four of a leader's largest appends.
 const BYTES_IN_FLIGHT_MAX: usize = 64 << 20;
@@ -51,7 +51,13 @@ impl InFlight {
 
     fn push(&mut self, ready: InFlightReady) {
         self.bytes += ready.bytes.unwrap_or(0);
-        self.readies.push_back(ready);
+        match self.readies.back_mut() {
+            // The heartbeats of many reads must not fill the queue during one slow sync.
+            Some(last) if last.bytes.is_none() && ready.bytes.is_none() && ready.messages.is_empty() => {
+                last.number = ready.number;
+            }
+            _ => self.readies.push_back(ready),
+        }
     }
 
     /// Removes the Readies that are durable, now that all records up to Ready `number` are; 0 if the writer has made none
@@ -72,6 +78,14 @@ impl InFlight {
         }
         (messages, number)
     }
+}
+
+/// Whether a message of a node that does not lead has to wait until its Ready is durable.
+///
+/// The response to a heartbeat only says that this node knows no later term, which no crash can make untrue. Behind a slow sync it
+/// would come so late that the leader resigns. A request for a read says nothing at all.
+fn waits_for_sync(message: &Message) -> bool {
+    !matches!(message.get_msg_type(), MessageType::MsgHeartbeatResponse | MessageType::MsgReadIndex)
 }
 
 impl<S: StateMachine> Core<S> {
@@ -122,6 +136,8 @@ impl<S: StateMachine> Core<S> {
         self.node.mut_store().append(ready.entries());
         let committed = ready.take_committed_entries();
         let messages = ready.take_persisted_messages();
+        let (messages, prompt) = messages.into_iter().partition(waits_for_sync);
+        self.send(prompt, actions);
         let bytes = (!records.is_empty()).then(|| records.iter().map(|record| record.payload.len()).sum());
         self.in_flight.push(InFlightReady { number, bytes, messages });
         if !records.is_empty() {

@@ -104,7 +104,7 @@ impl Snapshots {
 
 impl<S: StateMachine> Core<S> {
     /// Begins a snapshot of the applied state if the WAL has grown enough since the last, or if a peer needs a newer
-    /// one.
+    /// one. An unreadable snapshot is replaced even at the same index: the next entry may need the peer that waits for it.
     pub(super) fn take_snapshot_if_due(&mut self, actions: &mut Vec<Action>) {
         let wanted = self.node.mut_store().take_snapshot_request();
         let progress = &mut self.snapshots;
@@ -112,7 +112,8 @@ impl<S: StateMachine> Core<S> {
         let grown =
             entries >= self.config.snapshot_entries || progress.wal_bytes >= self.config.snapshot_bytes;
         let can_begin = progress.is_idle() && self.ticks >= progress.not_before;
-        if entries == 0 || !(grown || wanted) || !can_begin {
+        let is_due = entries > 0 && (grown || wanted) || self.node.store().is_snapshot_withdrawn();
+        if !is_due || !can_begin {
             return;
         }
         let metadata = self.node.store().snapshot_at(self.applied.0);

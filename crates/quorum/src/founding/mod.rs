@@ -19,6 +19,7 @@ mod hello;
 #[cfg(test)]
 mod histories;
 mod obstacle;
+mod renewal;
 #[cfg(test)]
 mod tests;
 
@@ -35,7 +36,7 @@ pub enum LogAtStart {
     None,
     /// With the members that it lists.
     Founded(Members),
-    /// The directory had one, as `meta.properties` says, and it is gone with its votes.
+    /// The directory had one, as `meta.properties` says, and it is gone or corrupt, with its votes.
     Missing,
 }
 
@@ -64,9 +65,9 @@ pub enum Action {
     Refuse(HelloError),
     /// Have the leader add the node that said Hello as a learner, as [`Members::admit`] has it.
     Admit(Identity),
-    /// Give the data directory a new id, durably, and start again with it.
+    /// Quarantine what is left of the log. Then give the directory a new id in the quorum, durably, and start again with it.
     RenewDirectory,
-    /// End the start: the log is missing, and no other node can have it.
+    /// End the start: the log is missing, and the other voters are too few to replace it.
     LogMissing,
     /// Take part. Without a log, first write the founding snapshot of these founders, then to `meta.properties` that there is
     /// a log, both durably.
@@ -104,10 +105,8 @@ impl Founding {
         if self.raft_id.is_some() {
             return;
         }
-        if self.log == LogAtStart::Missing {
-            let is_alone = self.stated.iter().all(|node| *node == self.own.node);
-            actions.push(if is_alone { Action::LogMissing } else { Action::RenewDirectory });
-            return;
+        if let Some(decided) = self.renewal() {
+            return actions.push(decided);
         }
         self.start_if_decided(actions);
         if self.raft_id.is_none() {
@@ -125,6 +124,7 @@ impl Founding {
             _ => self.hello().accept(&hello),
         };
         self.answers.insert(asked, accepted.map(|()| hello));
+        actions.extend(self.renewal());
         self.start_if_decided(actions);
     }
 
@@ -172,7 +172,9 @@ impl Founding {
     fn listed(&self) -> Option<(Members, u64)> {
         let own_log = match &self.log {
             LogAtStart::Founded(members) => Some(members),
-            _ => None,
+            LogAtStart::None => None,
+            // Its Raft id must not be used again.
+            LogAtStart::Missing => return None,
         };
         let others = self.members_of_others();
         let newest = others.into_iter().chain(own_log).max_by_key(|members| members.last_raft_id())?;

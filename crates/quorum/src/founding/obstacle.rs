@@ -30,6 +30,11 @@ pub enum Obstacle {
          disks that they had"
     )]
     NoOtherLog { voters: Vec<u64> },
+    #[error(
+        "a majority of the voters {voters:?} must be up with intact metadata logs: start them. If too few have one, stop this \
+         node, and restore its __cluster_metadata from a copy"
+    )]
+    NoMajority { voters: Vec<u64> },
     #[error("the stated voters have the metadata of two clusters: correct their addresses")]
     TwoClusters,
 }
@@ -37,7 +42,7 @@ pub enum Obstacle {
 impl Founding {
     /// What this node waits for; nothing once it takes part.
     pub fn obstacles(&self) -> Vec<Obstacle> {
-        if self.raft_id.is_some() || self.log == LogAtStart::Missing {
+        if self.raft_id.is_some() {
             return vec![];
         }
         let others = self.stated.iter().filter(|node| **node != self.own.node);
@@ -49,7 +54,9 @@ impl Founding {
         let mut obstacles: Vec<Obstacle> = missing.collect();
         let answers = || self.answers.values().flatten();
         let is_founded = answers().any(|hello| matches!(hello.log, HelloLog::Founded(_)));
-        if let Some(members) = self.members_of_others().first() {
+        if self.log == LogAtStart::Missing {
+            obstacles.push(Obstacle::NoMajority { voters: self.stated.iter().copied().collect() });
+        } else if let Some(members) = self.members_of_others().first() {
             let voters = members.founders().keys().copied().collect();
             obstacles.push(Obstacle::NotAdmitted { voters });
         } else if is_founded {

@@ -44,6 +44,31 @@ fn a_lost_log_ends_the_start_of_one_node_and_renews_the_directory_of_a_voter_amo
 }
 
 #[test]
+fn a_node_of_a_cluster_renews_its_lost_log_only_once_the_other_voters_are_a_majority() {
+    let lost = |node, stated| {
+        founding(Identity { cluster_id: Some("c".to_owned()), ..identity(node) }, stated, LogAtStart::Missing)
+    };
+    let answer = |from: Identity, stated: &[u64], log| Event::Answer {
+        asked: from.node,
+        hello: founding(from, stated, log).hello(),
+    };
+    let (three, intact) = ([1, 2, 3], |stated: &[u64]| LogAtStart::Founded(members(stated)));
+    let mut voter = lost(1, &three[..]);
+    assert!(matches!(
+        step(&mut voter, Event::Tick)[..],
+        [Action::Ask { to: 2, .. }, Action::Ask { to: 3, .. }]
+    ));
+    assert_eq!(step(&mut voter, answer(identity(2), &three, intact(&three))), []);
+    assert_eq!(step(&mut voter, answer(identity(3), &three, LogAtStart::Missing)), []);
+    let learner = Identity { directory: Uuid::max(), ..identity(3) };
+    assert_eq!(step(&mut voter, answer(learner, &three, intact(&three))), []);
+    assert_eq!(voter.obstacles(), [Obstacle::NoMajority { voters: three.to_vec() }]);
+    assert_eq!(step(&mut voter, answer(identity(3), &three, intact(&three))), [Action::RenewDirectory]);
+    assert_eq!(step(&mut lost(1, &[1, 2]), Event::Tick), [Action::LogMissing]);
+    assert_eq!(step(&mut lost(2, &[1]), answer(identity(1), &[1], intact(&[1]))), [Action::RenewDirectory]);
+}
+
+#[test]
 fn voters_whose_disks_have_data_of_a_cluster_found_no_other() {
     let with_data = |node| Identity { cluster_id: Some("old".to_owned()), ..identity(node) };
     for (first, second) in [(with_data(1), identity(2)), (identity(1), with_data(2))] {

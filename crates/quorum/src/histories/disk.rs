@@ -149,6 +149,16 @@ impl Disk {
         self.storing = None;
     }
 
+    /// Whether the writer has work.
+    pub fn is_busy(&self) -> bool {
+        !self.steps.is_empty()
+    }
+
+    /// Loses the file of the latest snapshot. Returns its index.
+    pub fn lose_snapshot(&mut self) -> Option<u64> {
+        self.files.pop_last().map(|(index, _)| index)
+    }
+
     /// Whether it has a metadata log.
     pub fn has_log(&self) -> bool {
         !self.files.is_empty()

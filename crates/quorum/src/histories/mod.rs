@@ -5,7 +5,10 @@
 mod check;
 mod disk;
 mod healing;
+mod late_responses;
 mod machine;
+mod timeouts;
+mod unreadable_snapshots;
 mod wipes;
 mod world;
 

@@ -63,8 +63,8 @@ impl Node {
 
 /// A message in transit, with the file of a snapshot.
 #[derive(Clone)]
-struct Envelope {
-    message: Message,
+pub(super) struct Envelope {
+    pub message: Message,
     file: Option<(u64, File)>,
 }
 
@@ -73,7 +73,7 @@ pub(super) struct World {
     pub(super) random: SeededRandom,
     /// By node id.
     pub(super) nodes: Vec<Node>,
-    in_transit: Vec<Envelope>,
+    pub(super) in_transit: Vec<Envelope>,
     pub(super) partitioned: BTreeSet<(u64, u64)>,
     pub(super) check: Check,
     last_token: u64,
@@ -84,6 +84,8 @@ pub(super) struct World {
     pub trace: Vec<String>,
     pub digest: u64,
     pub(super) loss: u64,
+    /// Changes the settings of each node that starts.
+    pub(super) configure: fn(&mut QuorumConfig),
 }
 
 fn config(node: u64, random: &mut SeededRandom) -> QuorumConfig {
@@ -117,6 +119,7 @@ impl World {
             trace: vec![],
             digest: 0,
             loss,
+            configure: |_| {},
         }
     }
 
@@ -149,7 +152,8 @@ impl World {
         if !self.nodes[at].disk.has_log() {
             return self.join(at);
         }
-        let config = config(at as u64, &mut self.random);
+        let mut config = config(at as u64, &mut self.random);
+        (self.configure)(&mut config);
         let seed = self.random.next();
         let node = &mut self.nodes[at];
         let recovered = node.disk.recover();
@@ -286,7 +290,7 @@ impl World {
         }
     }
 
-    fn arrive(&mut self, envelope: Envelope) -> Result<(), String> {
+    pub(super) fn arrive(&mut self, envelope: Envelope) -> Result<(), String> {
         let peer = envelope.message.to;
         let (Some(from), Some(to)) = (self.at(envelope.message.from), self.at(peer)) else {
             return self.lose(envelope);
@@ -420,7 +424,7 @@ impl World {
     }
 
     /// Starts all nodes. Returns the first leader, once the others have heard of it.
-    fn first_leader(&mut self) -> Result<usize, String> {
+    pub(super) fn first_leader(&mut self) -> Result<usize, String> {
         self.loss = 0;
         (0..self.nodes.len()).try_for_each(|at| self.start(at))?;
         loop {

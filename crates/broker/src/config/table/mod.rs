@@ -2,6 +2,7 @@
 //! says otherwise. Kafka's other settings are in `unsupported`.
 
 mod log;
+mod quorum;
 
 use norn_core::controller::INTERNAL_TOPICS_SETTING;
 use norn_core::metadata::ConfigType::{Boolean, Int, List, Long, Short, String};
@@ -407,8 +408,9 @@ const INTERNAL: [ConfigDef; 3] = [
     .hidden(),
 ];
 
-const AREAS: [&[ConfigDef]; 12] = [
+const AREAS: [&[ConfigDef]; 13] = [
     &NODE,
+    &quorum::TIMEOUTS,
     &SESSIONS,
     &REPLICATION,
     &LISTENERS,

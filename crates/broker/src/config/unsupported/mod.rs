@@ -22,7 +22,6 @@ pub(super) struct UnsupportedGroup {
 /// Settings for which Norn's behaviour corresponds to another value than Kafka's default.
 const OWN_VALUES: &[(&str, Option<&str>)] = &[
     ("controller.quorum.append.linger.ms", Some("0")),
-    ("controller.quorum.election.timeout.ms", Some("300")),
     ("group.consumer.migration.policy", Some("disabled")),
     ("group.coordinator.append.linger.ms", Some("0")),
     ("group.coordinator.rebalance.protocols", Some("classic")),

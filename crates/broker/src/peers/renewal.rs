@@ -1,0 +1,94 @@
+//! Replaces a metadata log that is corrupt or missing by an empty one, which the quorum then fills.
+//!
+//! The node's port for other nodes is closed meanwhile, since it has nothing to answer with.
+
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+use norn_core::metadata::Endpoint;
+use norn_env::{
+    clock::{self, Duration},
+    task,
+};
+use norn_log::dir::LogDir;
+use norn_quorum::{
+    founding::{Action, Event, Founding, Identity, LogAtStart},
+    QuorumError,
+};
+use tracing::{error, warn};
+
+use super::{connection::Purpose, context::GREETING_TIMEOUT, greeting::Greeting};
+use crate::{config, error::BrokerError};
+
+/// Pause between two rounds of questions to the voters.
+const ASK_PAUSE: Duration = Duration::from_millis(200);
+/// Pause between two warnings while there is no majority.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Waits until a majority of the voters runs without this node, without a time limit. Then quarantines the log in `dir`.
+///
+/// # Errors
+/// `loss` itself, if the other voters are too few.
+pub(crate) async fn renew_log(
+    settings: &config::Quorum,
+    own: Identity,
+    dir: &mut LogDir,
+    loss: QuorumError,
+) -> Result<(), BrokerError> {
+    let root = dir.disk().root().display().to_string();
+    let mut log_at = clock::now();
+    loop {
+        // A new one for each round, so that only voters count that run at the same time.
+        let stated = settings.voters.keys().map(|node| *node as u64).collect();
+        let mut founding = Founding::new(own.clone(), stated, LogAtStart::Missing);
+        let decided = ask_voters(&mut founding, settings).await;
+        if decided.contains(&Action::LogMissing) {
+            return Err(loss.into());
+        }
+        if decided.contains(&Action::RenewDirectory) {
+            break;
+        }
+        if clock::now() >= log_at {
+            log_at = clock::now() + LOG_INTERVAL;
+            let obstacles: Vec<String> = founding.obstacles().iter().map(ToString::to_string).collect();
+            warn!(
+                "the metadata log in {root} cannot be replaced yet: {}. The reason to replace it: {loss}",
+                obstacles.join("; ")
+            );
+        }
+        task::wait(|| "a majority of the voters".into(), clock::sleep(ASK_PAUSE)).await;
+    }
+    error!("the metadata log in {root} cannot be used: {}", loss.without_remedy());
+    norn_env::sometimes!("metadata log is lost, before its quarantine");
+    let kept = dir.renew_metadata_log().await?;
+    let kept = kept.map(|name| {
+        format!(" The former files are in {root}/{name}; remove them when they are no longer needed.")
+    });
+    warn!(
+        "this node copies a new metadata log from the quorum, and joins it under a new Raft id. The logs of its partitions stay.{}",
+        kept.unwrap_or_default()
+    );
+    Ok(())
+}
+
+/// Asks each other voter once. Returns the decisions.
+async fn ask_voters(founding: &mut Founding, settings: &config::Quorum) -> Vec<Action> {
+    let endpoints: BTreeMap<u64, Endpoint> =
+        settings.voters.iter().map(|(node, at)| (*node as u64, Endpoint::from(at))).collect();
+    let mut actions = vec![];
+    founding.step(Event::Tick, &mut actions);
+    let questions = actions.iter().filter_map(|action| {
+        let Action::Ask { to, hello } = action else { return None };
+        let greeting =
+            Greeting { hello: hello.clone(), endpoint: Endpoint::from(&settings.listener.advertised) };
+        let (asked, endpoint) = (*to, endpoints.get(to)?);
+        Some(async move {
+            let sent = greeting.send(endpoint, Purpose::Raft, clock::now() + GREETING_TIMEOUT).await;
+            sent.ok().map(|(answer, ..)| Event::Answer { asked, hello: answer.hello })
+        })
+    });
+    let answers = join_all(questions.collect::<Vec<_>>());
+    let answers = task::wait(|| "the answers of the voters".into(), answers).await;
+    answers.into_iter().flatten().for_each(|answer| founding.step(answer, &mut actions));
+    actions
+}

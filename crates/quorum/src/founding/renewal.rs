@@ -1,0 +1,32 @@
+//! Decides when a node whose log is lost may begin anew under another id. Until then it changes nothing on its disk: without a
+//! quorum, its own files or a copy of them may be the operator's only remedy.
+
+use super::{Action, Founding, HelloLog, LogAtStart};
+
+/// The fewest voters among which the others are a majority without one of them.
+const VOTERS_MIN: usize = 3;
+
+impl Founding {
+    /// What a node without its log has to do. `None` while it waits for answers, and for any other node.
+    pub(super) fn renewal(&self) -> Option<Action> {
+        if self.log != LogAtStart::Missing {
+            return None;
+        }
+        if self.stated.contains(&self.own.node) && self.stated.len() < VOTERS_MIN {
+            return Some(Action::LogMissing);
+        }
+        // A node that never completed a start has nothing to keep, and the others may need it to found their cluster.
+        (self.own.cluster_id.is_none() || self.has_other_majority()).then_some(Action::RenewDirectory)
+    }
+
+    /// Whether a majority of the newest voters has answered, each with the log that it votes with.
+    fn has_other_majority(&self) -> bool {
+        let newest = self.members_of_others().into_iter().max_by_key(|members| members.last_raft_id());
+        newest.is_some_and(|newest| {
+            let with_log =
+                self.answers.values().flatten().filter(|hello| matches!(hello.log, HelloLog::Founded(_)));
+            let raft_ids = with_log.filter_map(|hello| newest.raft_id(hello.from.node, hello.from.directory));
+            2 * raft_ids.filter(|raft_id| newest.is_voter(*raft_id)).count() > newest.voters().count()
+        })
+    }
+}

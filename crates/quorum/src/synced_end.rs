@@ -1,0 +1,82 @@
+//! Notes how far the metadata WAL is synced, in a file outside of the log's directory.
+//!
+//! A WAL that was truncated, or replaced by an older copy, looks like one whose last writes never happened. Its node would vote
+//! as if it had not confirmed them, and could elect a leader that lacks committed entries. The note lets a start tell the two apart.
+//!
+//! The note follows each sync of the WAL, and is not synced itself. So it is a lower bound: after a loss of power it may be old or
+//! unreadable, but never ahead. It is one frame, with the WAL's next sequence as its own, and the log's id as its payload.
+
+use crate::config::QuorumConfig;
+use crate::error::QuorumError;
+use bytes::Bytes;
+use norn_env::disk::{Disk, File, Open};
+use norn_env::task;
+use norn_log::frames;
+use norn_log::wal::WalRecovery;
+use uuid::Uuid;
+
+/// The note's file, in the root of the data directory.
+const FILE: &str = ".metadata-log-end";
+
+/// The note of one log; see the module.
+pub(crate) struct SyncedEnd {
+    /// `None` until the first write, and while the disk has no space for the file.
+    file: Option<File>,
+    disk: Disk,
+    log_id: Uuid,
+    /// The sequence in the file; 0 if it has none for this log.
+    noted: u64,
+}
+
+impl SyncedEnd {
+    /// Reads the note. One that is unreadable, or of another log, says nothing.
+    pub async fn read(disk: &Disk, log_id: Uuid) -> SyncedEnd {
+        let bytes = disk.read_file(FILE).await.ok().flatten().unwrap_or_default();
+        let frame = frames::scan(&bytes, 0, None).frames.into_iter().next();
+        let noted =
+            frame.filter(|frame| frame.payload == log_id.as_bytes()[..]).map_or(0, |frame| frame.sequence);
+        SyncedEnd { file: None, disk: disk.clone(), log_id, noted }
+    }
+
+    /// Rejects a WAL that ends before the note. The only voter may start from an intact older copy, since it has no other remedy.
+    pub fn check(&self, config: &QuorumConfig, found: &WalRecovery) -> Result<(), QuorumError> {
+        let missing = self.noted.saturating_sub(found.next_sequence);
+        if missing == 0 || !config.had_log {
+            return Ok(());
+        }
+        let root = self.disk.root().display();
+        let dir = format!("{root}/{}", config.dir);
+        if config.is_only_voter && found.torn_tail.is_none() {
+            tracing::warn!("the metadata log {dir} lacks its last {missing} synced writes, as an old copy does: their changes are lost");
+            return Ok(());
+        }
+        Err(QuorumError::Shortened { dir, missing, note: format!("{root}/{FILE}") })
+    }
+
+    /// Notes that all appends before this sequence are durable. A failure leaves an older note, which is still true.
+    pub async fn note(&mut self, next_sequence: u64) {
+        if next_sequence == self.noted {
+            return;
+        }
+        let written =
+            task::wait(|| "metadata WAL: the note of its end".to_owned(), self.write(next_sequence));
+        match written.await {
+            Ok(()) => self.noted = next_sequence,
+            Err(error) => tracing::debug!("{FILE} was not written: {error}"),
+        }
+    }
+
+    async fn write(&mut self, next_sequence: u64) -> std::io::Result<()> {
+        let file = match &mut self.file {
+            Some(file) => file,
+            none => none.insert(self.disk.open_file(FILE, Open::Create).await?),
+        };
+        let id = Bytes::copy_from_slice(self.log_id.as_bytes());
+        file.write_at(0, vec![frames::header(next_sequence, std::slice::from_ref(&id)), id]).await?;
+        if next_sequence < self.noted {
+            // The higher one must not return after a loss of power.
+            file.sync_data().await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,202 @@
+"""The metadata quorum of three real processes: corrupt logs and snapshots, slow disks, and its timeouts."""
+
+import shutil
+import signal
+import subprocess
+import time
+
+import pytest
+from broker import ROOT, norn, wait_until_healthy
+from cluster import Cluster, wait_for
+from confluent_kafka import Producer
+from confluent_kafka.admin import AdminClient, NewTopic
+
+RECORDS = 20
+
+
+def cluster_with(tmp_path, *settings):
+    cluster = Cluster(3, tmp_path)
+    for node in cluster.nodes:
+        node.settings += settings
+    return cluster
+
+
+def metadata(node):
+    return node.data / "data/__cluster_metadata"
+
+
+def newest(node, pattern):
+    return max(metadata(node).glob(pattern))
+
+
+def log(node):
+    return (node.data / "log").read_text()
+
+
+def roles(nodes):
+    """The controller, and then the other nodes."""
+
+    def is_controller(node):
+        return node.metric("kafka_controller_kafkacontroller_activecontrollercount") == 1
+
+    wait_for(lambda: sum(map(is_controller, nodes)) == 1)
+    return sorted(nodes, key=is_controller, reverse=True)
+
+
+def stop(node):
+    node.stop()
+    assert node.process.wait(60) == 0, log(node)
+
+
+def start(node):
+    node.start()
+    node.wait_until_served()
+
+
+def flip(path, position):
+    content = bytearray(path.read_bytes())
+    content[position] ^= 4
+    path.write_bytes(content)
+
+
+def create(node, name, **options):
+    admin = AdminClient({"bootstrap.servers": node.address})
+    admin.create_topics([NewTopic(name, 1, **options)], operation_timeout=50, request_timeout=55)[name].result()
+
+
+def produce(bootstrap, topic):
+    producer, errors = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True}), []
+    for number in range(RECORDS):
+        producer.produce(topic, str(number), partition=0, on_delivery=lambda error, _: errors.append(error))
+    assert producer.flush(60) == 0 and errors == [None] * RECORDS
+
+
+def consume(bootstrap, topic):
+    command = ["kcat", "-b", bootstrap, "-C", "-t", topic, "-o", "beginning", "-e", "-q"]
+    return subprocess.run(command, capture_output=True, text=True, timeout=60, check=True).stdout.split()
+
+
+HARMS = {
+    "directory removed": lambda node: shutil.rmtree(metadata(node)),
+    "snapshot flipped": lambda node: flip(newest(node, "snapshot-*"), 40),
+    "WAL flipped": lambda node: flip(newest(node, "*.wal"), 100),
+    "WAL truncated": lambda node: newest(node, "*.wal").write_bytes(newest(node, "*.wal").read_bytes()[:-200]),
+    "WAL emptied": lambda node: newest(node, "*.wal").write_bytes(b""),
+    "snapshot removed": lambda node: newest(node, "snapshot-*").unlink(),
+}
+
+
+def test_each_node_in_turn_replaces_a_lost_metadata_log_and_keeps_its_partitions(tmp_path):
+    with cluster_with(tmp_path) as cluster:
+        wait_until_healthy(cluster.bootstrap)
+        for node in cluster.nodes:
+            create(node, f"only-{node.id}", replica_assignment=[[node.id]], config={"min.insync.replicas": "1"})
+            produce(cluster.bootstrap, f"only-{node.id}")
+        for (name, harm), node in zip(HARMS.items(), cluster.nodes * 2):
+            stop(node)
+            harm(node)
+            left = {path.name: path.read_bytes() for path in metadata(node).glob("*")}
+            before = set((node.data / "data").glob("*-corrupt"))
+            start(node)
+            assert node.metric("norn_metadata_log_repairs_total") == 1, name
+            kept = set((node.data / "data").glob("*-corrupt")) - before
+            assert {path.name: path.read_bytes() for directory in kept for path in directory.iterdir()} == left, name
+            # Only then it votes again, which the next node needs.
+            wait_until_healthy(node.address)
+        for node in cluster.nodes:
+            assert sum("WARN" in line and "copies a new metadata log" in line for line in log(node).splitlines()) == 2
+            assert consume(cluster.bootstrap, f"only-{node.id}") == [str(number) for number in range(RECORDS)]
+
+
+@pytest.mark.parametrize("copied", ["data/__cluster_metadata", "data"])
+def test_a_voter_with_an_old_copy_of_its_metadata_replaces_it(tmp_path, copied):
+    # Of a copy of the whole data directory only the leader knows, so it has to stay.
+    with cluster_with(tmp_path, "controller.quorum.fetch.timeout.ms=2000") as cluster:
+        wait_until_healthy(cluster.bootstrap)
+        _, node, _ = roles(cluster.nodes)
+        stop(node)
+        shutil.copytree(node.data / copied, tmp_path / "copy")
+        start(node)
+        create(node, "later", replica_assignment=[[node.id]])
+        stop(node)
+        shutil.rmtree(node.data / copied)
+        shutil.move(tmp_path / "copy", node.data / copied)
+        start(node)
+        assert node.metric("norn_metadata_log_repairs_total") == 1
+        assert "old copy" in log(node)
+        wait_until_healthy(cluster.bootstrap)
+
+
+def test_without_a_majority_a_corrupt_log_stays_as_it_is_and_its_node_waits(tmp_path):
+    with cluster_with(tmp_path) as cluster:
+        wait_until_healthy(cluster.bootstrap)
+        _, absent, node = roles(cluster.nodes)
+        absent.kill()
+        node.kill()
+        flip(newest(node, "*.wal"), 100)
+        corrupt = newest(node, "*.wal").read_bytes()
+        node.start()
+        wait_for(lambda: "must be up with intact metadata logs" in log(node))
+        assert f"node {absent.id} has not answered" in log(node)
+        assert newest(node, "*.wal").read_bytes() == corrupt
+        start(absent)
+        node.wait_until_served()
+        wait_until_healthy(cluster.bootstrap)
+
+
+def test_a_leader_replaces_its_corrupt_snapshot_and_does_not_send_it(tmp_path):
+    with cluster_with(tmp_path, "internal.metadata.snapshot.entries=30", "controller.quorum.fetch.timeout.ms=20000") as cluster:
+        wait_until_healthy(cluster.bootstrap)
+        leader, follower, _ = roles(cluster.nodes)
+        stop(follower)
+        # The snapshot after the next is beyond the entries that the leader keeps for followers, and none follows it soon.
+        topics = 0
+        for _ in range(2):
+            before = newest(leader, "snapshot-*")
+            while newest(leader, "snapshot-*") == before:
+                create(leader, f"topic-{topics}", replica_assignment=[[leader.id]])
+                topics += 1
+        flip(newest(leader, "snapshot-*"), -50)
+        start(follower)
+        assert leader.metric("norn_metadata_snapshot_repairs_total") >= 1
+        assert "writes a new snapshot" in log(leader)
+        assert f"topic-{topics - 1}" in norn("topic", "list", "-b", follower.address).stdout
+        stop(leader)
+        start(leader)
+        assert [node.metric("norn_metadata_log_repairs_total") for node in cluster.nodes] == [0, 0, 0]
+
+
+def test_with_syncs_of_a_second_the_controller_is_replaced_and_commits(tmp_path, monkeypatch):
+    library, delay = tmp_path / "slow_disk.so", tmp_path / "delay"
+    subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", library, ROOT / "cluster/slow_disk.c"], check=True)
+    monkeypatch.setenv("LD_PRELOAD", str(library))
+    monkeypatch.setenv("NORN_TEST_SLOW_DISK", str(delay))
+    with cluster_with(tmp_path) as cluster:
+        wait_until_healthy(cluster.bootstrap)
+        controller, *rest = roles(cluster.nodes)
+        create(controller, "orders", replica_assignment=[[controller.id, *(node.id for node in rest)]])
+        produce(cluster.bootstrap, "orders")
+        delay.write_text("-1000")
+        try:
+            controller.kill()
+            create(rest[0], "later", replica_assignment=[[rest[0].id]])
+            produce(",".join(node.address for node in rest), "orders")
+        finally:
+            delay.unlink()
+
+
+def test_a_silent_controller_stays_for_the_stated_timeout_and_an_ended_one_does_not(tmp_path):
+    with cluster_with(tmp_path, "controller.quorum.fetch.timeout.ms=600000", "controller.quorum.election.timeout.ms=500") as cluster:
+        wait_until_healthy(cluster.bootstrap)
+        controller, *rest = roles(cluster.nodes)
+        assert "controller.quorum" not in "".join(line for line in log(controller).splitlines() if "WARN" in line)
+        controller.process.send_signal(signal.SIGSTOP)
+        try:
+            # Several times the default.
+            time.sleep(2)
+            assert [node.metric("kafka_server_raftmetrics_current_leader") for node in rest] == [controller.id] * 2
+        finally:
+            controller.process.send_signal(signal.SIGCONT)
+        create(controller, "awake", replica_assignment=[[controller.id]])
+        controller.kill()
+        assert roles(rest)
