@@ -24,6 +24,10 @@ impl Mistake {
         Self::LostWal,
     ];
 
+    fn is_of_metadata(self) -> bool {
+        matches!(self, Self::CorruptSnapshot | Self::CorruptWal | Self::LostSnapshot | Self::LostWal)
+    }
+
     /// Whether a mistake in the metadata log concerns this file.
     fn concerns(self, path: &str) -> bool {
         match self {
@@ -44,6 +48,10 @@ impl FaultInjector {
     ) {
         let host = &self.brokers[broker];
         if !host.is_running() || !host.served() || host.met_failing_disk() || host.met_full_disk() {
+            return;
+        }
+        // Such a node does not wait for the operator's repair: that is the fault `metadata-damage`.
+        if mistake.is_of_metadata() && host.spec.can_lose_metadata() {
             return;
         }
         self.announce(fault);

@@ -298,6 +298,9 @@ impl FaultInjector {
             Fault::BadStart { broker, mistake, choice, for_ms } => {
                 self.bad_start(&fault, *broker, *mistake, *choice, *for_ms).await
             }
+            Fault::MetadataDamage { broker, harm, choice, down_ms } => {
+                self.metadata_damage(&fault, *broker, (*harm, *choice), *down_ms).await;
+            }
             Fault::DiskRestore { broker, dir, age_ms, down_ms } => {
                 self.disk_restore(&fault, *broker, *dir, *age_ms, *down_ms).await;
             }

@@ -15,6 +15,7 @@ mod files;
 pub mod injector;
 mod links;
 pub mod log_damage;
+mod metadata;
 mod process;
 pub mod slow_network;
 #[cfg(test)]
@@ -27,6 +28,7 @@ use norn_clients::broker_name;
 use serde::{Deserialize, Serialize};
 
 use self::log_damage::{Harm, Scope};
+pub use self::metadata::MetadataHarm;
 
 /// A fault of a tape. Brokers and clients are counted from 0. Faults of clients that the world does not have are
 /// ignored.
@@ -122,6 +124,9 @@ pub enum Fault {
     /// The process ends, and before the next one starts a file loses a bit, or is lost. The broker can do without each of these
     /// files. `choice` selects file and bit.
     FileDamage { broker: usize, file: FileKind, is_lost: bool, choice: u64, down_ms: u64 },
+    /// The process is killed, and its metadata log is harmed before the next one starts, if the other voters can replace it. `choice`
+    /// selects file and position.
+    MetadataDamage { broker: usize, harm: MetadataHarm, choice: u64, down_ms: u64 },
     /// The broker is restarted with something wrong, and may refuse to start. Later the operator repairs it and restarts the broker.
     /// `choice` selects a corrupt byte.
     BadStart { broker: usize, mistake: Mistake, choice: u64, for_ms: u64 },
@@ -206,7 +211,7 @@ pub enum Direction {
 
 impl Fault {
     /// The names of all kinds, for reports.
-    pub const KINDS: [&'static str; 40] = [
+    pub const KINDS: [&'static str; 41] = [
         "kill",
         "restart",
         "pause",
@@ -233,6 +238,7 @@ impl Fault {
         "write-stall",
         "file-damage",
         "bad-start",
+        "metadata-damage",
         "disk-restore",
         "accept-error",
         "client-pause",
@@ -303,6 +309,7 @@ impl Fault {
             | Self::WriteStall { broker, .. }
             | Self::FileDamage { broker, .. }
             | Self::BadStart { broker, .. }
+            | Self::MetadataDamage { broker, .. }
             | Self::DiskRestore { broker, .. }
             | Self::AcceptError { broker, .. }
             | Self::FailPoint { broker, .. }
@@ -382,6 +389,7 @@ impl Fault {
             | Self::GracefulStop { down_ms, .. }
             | Self::Reconfigure { down_ms, .. }
             | Self::DiskReplace { down_ms, .. }
+            | Self::MetadataDamage { down_ms, .. }
             | Self::FileDamage { down_ms, .. }
             | Self::SegmentLoss { down_ms, .. }
             | Self::LogDamage { down_ms, .. }
@@ -458,6 +466,7 @@ impl Fault {
             Self::WriteStall { .. } => "write-stall",
             Self::FileDamage { .. } => "file-damage",
             Self::BadStart { .. } => "bad-start",
+            Self::MetadataDamage { .. } => "metadata-damage",
             Self::DiskRestore { .. } => "disk-restore",
             Self::AcceptError { .. } => "accept-error",
             Self::ClientPause { .. } => "client-pause",

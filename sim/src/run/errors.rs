@@ -35,6 +35,9 @@ fn of_a_damaged_file(error: &Logged, fault_log: &FaultLog) -> bool {
             Fault::FileDamage { file: FileKind::Journal, .. } => {
                 error.line.contains("a journal file is corrupt or missing")
             }
+            Fault::MetadataDamage { .. } => {
+                error.line.contains("the metadata log in") && error.line.contains("cannot be used")
+            }
             _ => false,
         }
     })

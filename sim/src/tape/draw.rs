@@ -35,6 +35,7 @@ impl Tape {
         let mut faults = schedule::draw(&stream("tape/faults"), &world, clients.client_count());
         schedule::disturb_stops(&stream("tape/disturbed-stops"), &mut faults);
         schedule::interrupt_syncs(&stream("tape/interrupted-syncs"), &world, &mut faults);
+        super::quorum::slow_all_disks(&stream("tape/all-disks-slow"), &world, &mut faults);
         schedule::black_out(&stream("tape/black-outs"), &world, &mut faults);
         schedule::fail_in_series(&stream("tape/series"), &world, &mut faults);
         schedule::part(&stream("tape/partings"), &world, &mut faults);

@@ -8,6 +8,7 @@ pub mod focus;
 mod fork;
 mod idle;
 mod limits;
+mod quorum;
 mod schedule;
 mod validation;
 
@@ -105,6 +106,11 @@ impl BrokerNode {
     /// Whether the node votes, as long as it has the disk with its metadata log.
     pub fn is_voter(&self) -> bool {
         self.config.get("node.id").is_some_and(|own| self.voters().contains(&own.as_str()))
+    }
+
+    /// Whether the other voters are enough to give this node a new metadata log.
+    pub fn can_lose_metadata(&self) -> bool {
+        self.voters().len() >= if self.is_voter() { 3 } else { 1 }
     }
 
     /// The ids of the voters, as the configuration names them.

@@ -74,6 +74,7 @@ impl World {
     pub fn permits(&self, kind: &str) -> bool {
         match kind {
             "disk-replace" => replaceable(self).next().is_some(),
+            "metadata-damage" => self.brokers.iter().any(BrokerNode::can_lose_metadata),
             "disk-restore" => self.brokers.len() > 1 && self.brokers[0].dir_count() > 1,
             "segment-loss" | "log-damage" | "fail-point" | "address-change" => self.brokers.len() > 1,
             kind if is_fail_point(kind) || slow_network::KINDS.contains(&kind) => self.brokers.len() > 1,
@@ -240,7 +241,7 @@ pub fn black_out(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
 
 /// Adds episodes to some clusters, at random intervals around `every_ms`. `episode` adds the faults of one that begins at the given
 /// time (ms), and returns its end.
-fn add_episodes(
+pub(super) fn add_episodes(
     rng: &Stream,
     world: &World,
     faults: &mut Vec<Timed>,
@@ -429,6 +430,7 @@ fn other_fault(kind: &str, rng: &Stream, world: &World, broker: usize, for_ms: u
             choice: rng.u64(),
             for_ms: rng.range(500..5_000),
         },
+        "metadata-damage" => super::quorum::metadata_damage(rng, world, broker, for_ms),
         "disk-restore" => {
             Fault::DiskRestore { broker, dir: dir_from(1), age_ms: for_ms, down_ms: rng.range(1_000..5_000) }
         }

@@ -82,7 +82,7 @@ fn of_disks(
     );
     let queued_max = broker.largest_setting("queued.max.request.bytes", REQUEST_BYTES) + journal_bytes;
     gauge("bytes in the queues of disks", writes.iter().sum(), queued_max * broker.spec.dir_count() as u64);
-    gauge("snapshots of the metadata", with("/snapshot-").count() as u64, SNAPSHOTS_MAX);
+    gauge("snapshots of the metadata", with("/__cluster_metadata/snapshot-").count() as u64, SNAPSHOTS_MAX);
 }
 
 fn of_memory(broker: &BrokerHost, gauge: impl Fn(&str, u64, u64)) {

@@ -117,6 +117,22 @@ pub async fn images_of_others(brokers: &[BrokerHost], broker: usize) -> Option<V
     others().all(|other| other.is_running() && other.served()).then_some(images)
 }
 
+/// Whether the others can do without the broker's metadata log: all serve with logs that can be read, and vote if they should.
+pub async fn others_vote(brokers: &[BrokerHost], broker: usize) -> bool {
+    let others = || brokers.iter().enumerate().filter(|(index, _)| *index != broker).map(|(_, other)| other);
+    let processes = || Vec::from_iter(others().map(|other| other.monitor().map(|_| other.incarnation())));
+    let (before, node) = (processes(), broker as u64 + 1);
+    for other in others() {
+        let all_vote =
+            move |stored: StoredMetadata| Ok(stored.members().replacements().all(|it| it.node == node));
+        if other.monitor().is_none() || read_stored(other, all_vote).await != Ok(true) {
+            return false;
+        }
+    }
+    // Another fault may have stopped one of them meanwhile, to harm its log too.
+    !before.contains(&None) && processes() == before
+}
+
 /// Whether all replicas of one of the topic's partitions are in one rack, though there are several.
 pub async fn is_in_one_rack(brokers: &[BrokerHost], topic: &'static str) -> bool {
     let rack_of = |broker: &BrokerHost| broker.spec.config.get("broker.rack").cloned();

@@ -16,6 +16,7 @@ mod permits;
 mod recovery;
 mod replicas;
 mod retention;
+mod slow_disks;
 mod slow_network;
 mod stability;
 
@@ -279,6 +280,9 @@ async fn inspect(
     }
     let mut waits = vec![];
     findings.extend(failover::check(tape, brokers, workload.bootstrap, fault_log, &mut waits).await);
+    if findings.is_empty() {
+        findings.extend(slow_disks::check(tape, brokers, fault_log, &mut waits).await);
+    }
     waits
 }
 

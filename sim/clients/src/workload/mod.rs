@@ -27,6 +27,7 @@ pub mod scenarios;
 mod setup;
 mod shape;
 mod short_lived;
+pub mod slow_disks;
 pub mod slow_network;
 mod slow_reader;
 

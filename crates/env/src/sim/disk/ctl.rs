@@ -243,6 +243,11 @@ impl DiskCtl {
         });
     }
 
+    /// Truncates a file, as another process may. Returns whether it exists.
+    pub fn truncate(&self, node: u64, path: &str, len: u64) -> bool {
+        self.content(node, path, |content| content.truncate(len)).is_some()
+    }
+
     /// The node's files, sorted by path.
     pub fn files(&self, node: u64) -> Vec<DiskFile> {
         self.0.with(node, |node| {

@@ -1,0 +1,202 @@
+//! What operators and disks do to the files of the metadata log, in a cluster whose other voters can replace it. Nobody repairs
+//! anything: the node must notice the loss, and must not take part as its former self.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use norn_clients::broker_name;
+use norn_env::clock;
+use norn_env::sim::disk::DiskFile;
+use norn_env::sim::DiskCtl;
+use norn_log::dir::METADATA_DIR;
+use serde::{Deserialize, Serialize};
+
+use super::bit_flip::pick;
+use super::files::protected_len;
+use super::injector::FaultInjector;
+use super::Fault;
+use crate::report::Finding;
+use crate::world::{metadata_logs, BrokerHost};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a bit stays flipped in the snapshot of a running node, in which time the follower asks for it.
+const FLIPPED_FOR_MS: u64 = 4_000;
+
+/// What happens to a metadata log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MetadataHarm {
+    RemoveFile,
+    EmptyFile,
+    TruncateFile,
+    FlipBit,
+    EmptyDir,
+    RemoveDir,
+    /// The stopped node keeps its files and falls behind. A bit flips in the snapshot that the running leader is about to send it.
+    FlipLeaderSnapshot,
+}
+
+impl MetadataHarm {
+    /// The harms to the stopped node's own files.
+    pub const OWN: [Self; 6] = [
+        Self::RemoveFile,
+        Self::EmptyFile,
+        Self::TruncateFile,
+        Self::FlipBit,
+        Self::EmptyDir,
+        Self::RemoveDir,
+    ];
+}
+
+impl FaultInjector {
+    pub(super) async fn metadata_damage(
+        &self,
+        fault: &Fault,
+        broker: usize,
+        (harm, choice): (MetadataHarm, u64),
+        down_ms: u64,
+    ) {
+        let host = &self.brokers[broker];
+        if !serves(host) || host.met_failing_disk() || host.met_full_disk() {
+            return;
+        }
+        if harm == MetadataHarm::FlipLeaderSnapshot {
+            return self.flip_leader_snapshot(fault, broker, choice, down_ms).await;
+        }
+        if !host.spec.can_lose_metadata() {
+            return;
+        }
+        self.announce(fault);
+        host.keep_stopped();
+        host.kill();
+        let identity = meta_properties(host);
+        let mut is_loss = false;
+        // The end of all faults may have started the node meanwhile.
+        if metadata_logs::others_vote(&self.brokers, broker).await && !host.is_running() {
+            DiskCtl::current().sync_all(host.key);
+            is_loss = inflict(host, harm, choice);
+            DiskCtl::current().sync_all(host.key);
+            self.count(fault);
+        }
+        self.wait_ms(down_ms).await;
+        host.allow_start();
+        if is_loss && self.comes_true(self.end, || serves(host)).await && meta_properties(host) == identity {
+            let detail =
+                format!("{} takes part as its former self in spite of {harm:?}", broker_name(broker));
+            self.fault_log
+                .lock()
+                .expect("no holder panics")
+                .findings
+                .push(Finding::new("start-refused", detail));
+        }
+    }
+
+    /// Keeps the follower stopped until the leader has a newer snapshot, for `down_ms` at most.
+    async fn flip_leader_snapshot(&self, fault: &Fault, broker: usize, choice: u64, down_ms: u64) {
+        let follower = &self.brokers[broker];
+        let leads = |host: &&BrokerHost| host.monitor().is_some_and(|monitor| monitor.is_controller());
+        let Some(leader) = self.brokers.iter().find(leads) else { return };
+        let takes_snapshots = leader.setting("internal.metadata.snapshot.entries").is_some();
+        if leader.key == follower.key || !takes_snapshots || !leader.spec.can_lose_metadata() {
+            return;
+        }
+        self.announce(fault);
+        follower.keep_stopped();
+        follower.kill();
+        let newest = || snapshots(leader).pop().map(|file| file.path);
+        let before = newest();
+        let has_newer = self.comes_true(self.after_ms(down_ms), || newest() != before).await;
+        // By then the WAL has recorded the snapshot.
+        self.wait_ms(200).await;
+        follower.allow_start();
+        let Some(file) = snapshots(leader).pop().filter(|_| has_newer && serves(leader)) else { return };
+        let Some(position) = choice.checked_rem(file.len) else { return };
+        let disks = DiskCtl::current();
+        let flip = || disks.flip_bit(leader.key, &file.path, position, (choice >> 61) as u8);
+        let content = || disks.read_raw(leader.key, &file.path, 0, file.len as usize);
+        if !flip() {
+            return;
+        }
+        tracing::info!(target: "norn_sim::fault", "a bit of the leader's {} is flipped", file.path);
+        self.count(fault);
+        let flipped = content();
+        self.wait_ms(FLIPPED_FOR_MS).await;
+        // A snapshot that nobody has read stays corrupt, which the checks of the disks would report.
+        if content() == flipped && flip() && leader.is_running() && !leader.served() {
+            leader.keep_stopped();
+            leader.kill();
+            leader.allow_start();
+        }
+    }
+
+    /// Whether the condition holds before the deadline.
+    async fn comes_true(&self, deadline: clock::Instant, condition: impl Fn() -> bool) -> bool {
+        while clock::now() < deadline {
+            if condition() {
+                return true;
+            }
+            clock::sleep_until(deadline.min(clock::now() + POLL_INTERVAL)).await;
+        }
+        false
+    }
+}
+
+/// Harms the log of a stopped node. Returns whether it has certainly lost something that the node needs.
+fn inflict(host: &BrokerHost, harm: MetadataHarm, choice: u64) -> bool {
+    let (disks, files) = (DiskCtl::current(), log_files(host));
+    let Some(file) = pick(&files, choice) else { return false };
+    let position = (choice >> 16).checked_rem(file.len).unwrap_or(0);
+    let is_positioned = matches!(harm, MetadataHarm::TruncateFile | MetadataHarm::FlipBit);
+    let is_loss = is_needed(host, &files, file, if is_positioned { position } else { 0 });
+    let harmed = match harm {
+        MetadataHarm::RemoveFile => disks.remove(host.key, &file.path),
+        MetadataHarm::EmptyFile => disks.truncate(host.key, &file.path, 0),
+        MetadataHarm::TruncateFile => disks.truncate(host.key, &file.path, position),
+        MetadataHarm::FlipBit => disks.flip_bit(host.key, &file.path, position, (choice >> 61) as u8),
+        MetadataHarm::EmptyDir | MetadataHarm::RemoveDir => {
+            files.iter().for_each(|file| _ = disks.remove(host.key, &file.path));
+            if harm == MetadataHarm::RemoveDir {
+                disks.remove_empty_dir(host.key, &log_dir(host));
+            }
+            return true;
+        }
+        MetadataHarm::FlipLeaderSnapshot => unreachable!("it concerns another node"),
+    };
+    tracing::info!(target: "norn_sim::fault", "{} is damaged", file.path);
+    harmed && is_loss
+}
+
+/// Whether the byte is in the only snapshot, or in an acknowledged write of the newest WAL segment.
+fn is_needed(host: &BrokerHost, files: &[DiskFile], file: &DiskFile, position: u64) -> bool {
+    let is_wal = |file: &&DiskFile| file.path.ends_with(".wal");
+    let is_needed_file = match is_wal(&file) {
+        true => files.iter().rfind(is_wal) == Some(file),
+        false => files.iter().filter(|file| !is_wal(file)).count() == 1,
+    };
+    is_needed_file && position < protected_len(host.key, file)
+}
+
+fn serves(host: &BrokerHost) -> bool {
+    host.is_running() && host.served()
+}
+
+fn log_dir(host: &BrokerHost) -> String {
+    format!("{}/{METADATA_DIR}", host.data_dirs()[0])
+}
+
+/// The files of the metadata log, by name.
+fn log_files(host: &BrokerHost) -> Vec<DiskFile> {
+    let (mut files, prefix) = (DiskCtl::current().files(host.key), format!("{}/", log_dir(host)));
+    files.retain(|file| file.path.starts_with(&prefix));
+    files
+}
+
+/// The snapshots, the newest last.
+fn snapshots(host: &BrokerHost) -> Vec<DiskFile> {
+    log_files(host).into_iter().filter(|file| file.path.contains("/snapshot-")).collect()
+}
+
+/// The file with the id under which the node takes part.
+fn meta_properties(host: &BrokerHost) -> Bytes {
+    DiskCtl::current().read_cached(host.key, &format!("{}/meta.properties", host.data_dirs()[0]), 0, 1 << 10)
+}

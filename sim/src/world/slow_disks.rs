@@ -1,0 +1,79 @@
+//! `failover` on slow disks: while each sync on each node takes up to a second, a cluster that loses its controller elects another one,
+//! changes its metadata, and acknowledges records.
+//!
+//! Some worlds with three or more voters end with this. One load saturates the disks of all nodes at once, and a quorum whose timeouts
+//! are shorter than a sync then has no leader. During the faults of a tape nothing shows that, since it heals with the disks.
+
+use std::time::Duration;
+
+use norn_clients::broker_name;
+use norn_clients::workload::slow_disks::go_on;
+use norn_env::clock;
+use norn_env::sim::disk::Latency;
+use norn_env::sim::{DiskCtl, Stream};
+
+use super::{bootstrap, client_hosts, metadata_logs, BrokerHost};
+use crate::faults::injector::FaultLog;
+use crate::report::Finding;
+use crate::run::{logs, waits};
+use crate::tape::Tape;
+
+/// The share of the worlds that can have this check, and have it.
+const SHARE: f64 = 0.25;
+const SYNC_MS: std::ops::Range<u64> = 700..1_000;
+/// The time limit for the client, and for the return of the former controller.
+const LASTS_MAX: Duration = Duration::from_secs(75);
+/// Under lower limits for a disk or a follower, replicas leave their ISRs as the settings demand.
+const REPLICA_LIMIT_MIN: Duration = Duration::from_secs(8);
+
+/// Reports a cluster that does not go on. Then `waits` gets the wait-for report.
+pub async fn check(
+    tape: &Tape,
+    brokers: &[BrokerHost],
+    fault_log: &FaultLog,
+    waits: &mut Vec<String>,
+) -> Option<Finding> {
+    let rng = Stream::detached(tape.seed, "slow-disks");
+    let voters = brokers.iter().filter(|broker| broker.spec.is_voter()).count();
+    // The failover before may have left a broker without power, or without its vote.
+    let is_whole = || brokers.iter().all(|broker| broker.monitor().is_some());
+    if voters < 3
+        || !rng.chance(SHARE)
+        || !is_whole()
+        || !metadata_logs::differences(brokers, fault_log).await.is_empty()
+    {
+        return None;
+    }
+    let index = brokers.iter().position(|broker| broker.monitor().is_some_and(|it| it.is_controller()))?;
+    let (lost, name, sync) = (&brokers[index], broker_name(index), Duration::from_millis(rng.range(SYNC_MS)));
+    tracing::info!(target: logs::LOSSES, broker = %name, "{name} is Killed by the check `failover`, and all syncs take {sync:?}");
+    for broker in brokers {
+        let latency =
+            Latency { sync: sync..sync + Duration::from_millis(1), slow: 0.0, ..broker.spec.disk.latency(1) };
+        DiskCtl::current().set_latency(broker.key, latency);
+    }
+    lost.keep_stopped();
+    lost.kill();
+    let mut others = bootstrap(brokers);
+    others.remove(index);
+    let limit =
+        |broker: &BrokerHost| broker.stall_timeout().min(broker.duration("replica.lag.time.max.ms", 30_000));
+    let produces = brokers.iter().all(|broker| limit(broker) >= REPLICA_LIMIT_MIN);
+    let client = client_hosts::on_host("slow-disks", 17, go_on(tape.seed, others, produces));
+    let mut failure =
+        clock::timeout_at(clock::now() + LASTS_MAX, client).await.err().map(|_| "clients do not go on");
+    if failure.is_some() {
+        *waits = waits::lines().await;
+    }
+    brokers.iter().for_each(|broker| DiskCtl::current().set_latency(broker.key, broker.spec.disk.latency(1)));
+    tracing::info!(target: logs::LOSSES, "the lost broker is started again");
+    lost.heal();
+    let deadline = clock::now() + LASTS_MAX;
+    while failure.is_none() && !lost.served() {
+        clock::sleep(Duration::from_millis(100)).await;
+        failure = (clock::now() >= deadline).then_some("the former controller does not return");
+    }
+    let detail =
+        format!("{} within {LASTS_MAX:?} when {name} was Killed, and all syncs took {sync:?}", failure?);
+    Some(Finding::new("failover", detail))
+}
