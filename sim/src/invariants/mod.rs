@@ -118,6 +118,13 @@ impl Cluster {
                 if let Observation::Image(image) = observation {
                     self.note_lag(process.node, image.applied(), fault_log);
                 }
+                if let Observation::Replica(log, ReplicaObservation::Opened) = observation {
+                    // The checkpoint file of a log start is its only evidence.
+                    let damaged = &fault_log.lock().expect("no holder panics").damaged_logs;
+                    if damaged.contains(&(log.topic.to_string(), log.partition)) {
+                        self.partitions.entry((log.topic_id, log.partition)).or_default().forget_deletions();
+                    }
+                }
                 let is_intact = |incarnation| {
                     let is_clean =
                         |exit: &Exit| exit.incarnation == incarnation && exit.served && exit.error.is_none();

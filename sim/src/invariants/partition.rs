@@ -114,6 +114,11 @@ impl PartitionCheck {
         Ok(())
     }
 
+    /// An operator may have taken a replica's log start away.
+    pub fn forget_deletions(&mut self) {
+        self.deleted = None;
+    }
+
     /// The highest high watermark of any leader.
     pub fn committed(&self) -> Offset {
         self.committed.map_or(Offset::ZERO, |(committed, _)| committed)

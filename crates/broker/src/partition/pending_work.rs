@@ -1,4 +1,9 @@
-//! Shows the simulator what a partition has not finished.
+//! Shows what a partition has not finished: to the simulator, and in the wait-for report.
+
+use std::future::Future;
+
+use norn_core::replica::Replica;
+use norn_env::task;
 
 use super::state::PartitionState;
 
@@ -17,4 +22,10 @@ impl PartitionState {
             ]
         });
     }
+}
+
+/// Shows in the wait-for report what the pending acks wait for. Pending forever.
+pub(super) fn pending_acks(replica: &Replica) -> impl Future<Output = ()> + '_ {
+    let followers = || replica.awaited_followers().iter().map(|node| node.0).collect();
+    task::wait(|| replica.describe_pending(), std::future::pending()).on_nodes(followers)
 }

@@ -15,7 +15,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
-    select, task,
+    select,
 };
 use norn_log::{LogError, LogId, LogSnapshot, PartitionLog, SyncError, SyncTicket};
 use norn_protocol::{
@@ -29,6 +29,7 @@ use super::{
     leadership::decided,
     message::CoordinatorIncarnation,
     pending_acks::PendingAcks,
+    pending_work::pending_acks,
     repair::Repairs,
     replication::{Altering, LogOrder},
     settings::{replica_settings, ReplicaLimits},
@@ -494,10 +495,4 @@ async fn next_synced(syncs: &mut FuturesOrdered<SyncTicket>) -> Result<Offset, S
         Some(synced) => synced,
         None => std::future::pending().await,
     }
-}
-
-/// Shows in the wait-for report what the pending acks wait for. Pending forever.
-fn pending_acks(replica: &Replica) -> impl Future<Output = ()> + '_ {
-    let followers = || replica.awaited_followers().iter().map(|node| node.0).collect();
-    task::wait(|| replica.describe_pending(), std::future::pending()).on_nodes(followers)
 }
