@@ -1,4 +1,4 @@
-# A sweep on Kubernetes: 200 pods, at most 50 at a time, each with its share of a million seeds. docs/sweeps.md says more.
+# A sweep on Kubernetes: 200 pods, at most 50 at a time, each with its share of a million seeds. See docs/simulator/sweeps.md.
 apiVersion: batch/v1
 kind: Job
 metadata:
