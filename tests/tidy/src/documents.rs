@@ -37,15 +37,18 @@ pub fn check_document(
             found.push(Violation::new(at(), format!("make {target}: no such target")));
         }
         let words = line.split(|c: char| !(c.is_alphanumeric() || "._-/".contains(c)));
-        for name in
-            words.filter(|word| word.ends_with(".md") && word.starts_with(|c: char| c.is_ascii_uppercase()))
-        {
+        for name in words.map(|word| word.trim_end_matches('.')).filter(|word| names_document(word)) {
             if !exists(name) {
                 found.push(Violation::new(at(), format!("{name}: no such file")));
             }
         }
     }
     found
+}
+
+/// Whether a word is the path of a document from the root. Other Markdown files may be outputs, or relative links.
+fn names_document(word: &str) -> bool {
+    word.ends_with(".md") && (word.starts_with("docs/") || word.starts_with(|c: char| c.is_ascii_uppercase()))
 }
 
 /// The targets of `make` commands in a line: in backquotes, or if the line is an indented command.
@@ -88,5 +91,11 @@ mod tests {
         let found =
             check_document("README.md", "See GONE.md and [it](HERE.md).", "", |name| name == "HERE.md");
         assert_eq!(found, [Violation::new("README.md:1", "GONE.md: no such file")]);
+    }
+
+    #[test]
+    fn a_missing_page_is_reported_and_an_output_is_not() {
+        let found = check_document("a.rs", "It writes target/board.md; see docs/gone.md.", "", |_| false);
+        assert_eq!(found, [Violation::new("a.rs:1", "docs/gone.md: no such file")]);
     }
 }

@@ -12,6 +12,7 @@ pub mod code;
 pub mod deps;
 pub mod documents;
 pub mod lengths;
+pub mod links;
 pub mod probes;
 pub mod source;
 pub mod terms;

@@ -1,4 +1,4 @@
-//! The Rust files of the tree.
+//! The files of the tree.
 
 use std::{
     fs, io,
@@ -68,26 +68,37 @@ pub fn read_tree(root: &Path) -> io::Result<Vec<Source>> {
     let mut paths = vec![];
     for folder in ROOTS {
         if root.join(folder).is_dir() {
-            walk(&root.join(folder), &mut paths)?;
+            walk(&root.join(folder), ".rs", &mut paths)?;
         }
     }
     paths.sort();
-    let read = |path: PathBuf| {
-        let name = path.strip_prefix(root).unwrap_or(&path).to_string_lossy().replace('\\', "/");
-        Ok(Source::new(name, fs::read_to_string(&path)?))
-    };
+    let read = |path: PathBuf| Ok(Source::new(relative(root, &path), fs::read_to_string(&path)?));
     paths.into_iter().map(read).collect()
 }
 
-fn walk(folder: &Path, found: &mut Vec<PathBuf>) -> io::Result<()> {
+/// The paths of the manual: the Markdown files in the root, and all files in `docs`.
+pub fn manual(root: &Path) -> io::Result<Vec<String>> {
+    let mut paths = vec![];
+    for entry in fs::read_dir(root)? {
+        paths.extend(Some(entry?.path()).filter(|path| path.extension().is_some_and(|end| end == "md")));
+    }
+    walk(&root.join("docs"), "", &mut paths)?;
+    Ok(paths.iter().map(|path| relative(root, path)).collect())
+}
+
+fn relative(root: &Path, path: &Path) -> String {
+    path.strip_prefix(root).unwrap_or(path).to_string_lossy().replace('\\', "/")
+}
+
+fn walk(folder: &Path, suffix: &str, found: &mut Vec<PathBuf>) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let name = entry.file_name();
         if entry.file_type()?.is_dir() {
             if !SKIPPED.iter().any(|skipped| name == **skipped) {
-                walk(&entry.path(), found)?;
+                walk(&entry.path(), suffix, found)?;
             }
-        } else if name.to_string_lossy().ends_with(".rs") {
+        } else if name.to_string_lossy().ends_with(suffix) {
             found.push(entry.path());
         }
     }

@@ -2,9 +2,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "reads the tree it is part of")]
 
-use std::fs;
+use std::{collections::BTreeMap, fs};
 
-use norn_tidy::{builds, deps, documents, lengths, probes, source, terms, words, Violation};
+use norn_tidy::{builds, deps, documents, lengths, links, probes, source, terms, words, Violation};
 
 #[track_caller]
 fn nothing(mut found: Vec<Violation>) {
@@ -19,6 +19,20 @@ fn tree() -> Vec<source::Source> {
 
 fn text_of(name: &str) -> String {
     fs::read_to_string(source::root().join(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
+}
+
+fn manual() -> Vec<String> {
+    source::manual(&source::root()).expect("the manual can be listed")
+}
+
+/// The texts of the manual's Markdown files, by path.
+fn pages() -> BTreeMap<String, String> {
+    let pages = manual().into_iter().filter(|path| path.ends_with(".md"));
+    pages.map(|path| (path.clone(), text_of(&path))).collect()
+}
+
+fn exists(path: &str) -> bool {
+    source::root().join(path).exists()
 }
 
 #[test]
@@ -72,8 +86,16 @@ fn every_make_target_has_a_description() {
 #[test]
 fn documents_name_commands_and_files_that_exist() {
     let makefile = text_of("Makefile");
-    let exists = |name: &str| source::root().join(name).exists();
-    for document in ["README.md", "ARCHITECTURE.md", "BENCHMARKS.md"] {
-        nothing(documents::check_document(document, &text_of(document), &makefile, exists));
-    }
+    let check = |(path, text): (String, String)| documents::check_document(&path, &text, &makefile, exists);
+    nothing(pages().into_iter().flat_map(check).collect());
+}
+
+#[test]
+fn links_lead_to_files_and_headings_that_exist() {
+    nothing(links::check_targets(&pages(), exists));
+}
+
+#[test]
+fn the_readme_links_to_every_page_and_a_page_to_every_picture() {
+    nothing(links::check_unlinked(&pages(), &manual()));
 }
