@@ -186,7 +186,8 @@ def test_with_syncs_of_a_second_the_controller_is_replaced_and_commits(tmp_path,
 
 
 def test_a_silent_controller_stays_for_the_stated_timeout_and_an_ended_one_does_not(tmp_path):
-    with cluster_with(tmp_path, "controller.quorum.fetch.timeout.ms=600000", "controller.quorum.election.timeout.ms=500") as cluster:
+    timeouts = {"fetch.timeout": 600_000, "election.timeout": 500, "election.backoff.max": 2_000, "request.timeout": 10_000}
+    with cluster_with(tmp_path, *(f"controller.quorum.{name}.ms={ms}" for name, ms in timeouts.items())) as cluster:
         wait_until_healthy(cluster.bootstrap)
         controller, *rest = roles(cluster.nodes)
         assert "controller.quorum" not in "".join(line for line in log(controller).splitlines() if "WARN" in line)

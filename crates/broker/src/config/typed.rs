@@ -47,6 +47,8 @@ pub struct QuorumTimeouts {
     pub election_backoff_max: Duration,
     /// `controller.quorum.fetch.timeout.ms`.
     pub fetch: Duration,
+    /// `controller.quorum.request.timeout.ms`.
+    pub request: Duration,
 }
 
 /// Sessions of brokers with the controller.
@@ -285,6 +287,7 @@ impl ValidValues<'_> {
             election: self.millis("controller.quorum.election.timeout.ms"),
             election_backoff_max: self.millis("controller.quorum.election.backoff.max.ms"),
             fetch: self.millis("controller.quorum.fetch.timeout.ms"),
+            request: self.millis("controller.quorum.request.timeout.ms"),
         }
     }
 

@@ -159,7 +159,9 @@ impl QuorumStart<'_> {
             Some((settings, port)) => {
                 let (reports, image, cluster_id) =
                     (reports.clone(), published.image.clone(), cluster_id(dirs));
-                let setup = PeerSetup { settings, port, incarnation, cluster_id, reports, image };
+                let request_timeout = config.quorum_timeouts.request;
+                let setup =
+                    PeerSetup { settings, request_timeout, port, incarnation, cluster_id, reports, image };
                 Some(progress.step(StartStep::JoinQuorum, peers::join(setup, &mut log)).await?)
             }
         };

@@ -70,6 +70,8 @@ pub(crate) struct PeerContext {
     reports: mpsc::Sender<PeerReport>,
     pub liveness: Liveness,
     pub repairs: MetadataRepairs,
+    /// `controller.quorum.request.timeout.ms`.
+    pub(super) request_timeout: Duration,
     /// The way to the controller's task, once that runs.
     controller: watch::Sender<Option<RequestSender>>,
     /// The way to the followers among this broker's partitions, once they are open.
@@ -91,6 +93,7 @@ impl PeerContext {
         hello: Hello,
         files: SnapshotFiles,
         reports: mpsc::Sender<PeerReport>,
+        request_timeout: Duration,
     ) -> (PeerContext, Received) {
         let (greetings, greeted) = mpsc::channel(GREETINGS_MAX);
         let (incoming, received) = mpsc::channel(INCOMING_MAX);
@@ -108,6 +111,7 @@ impl PeerContext {
             reports,
             liveness: Liveness::default(),
             repairs: MetadataRepairs::default(),
+            request_timeout,
             controller: watch::Sender::default(),
             replication: watch::Sender::default(),
         };

@@ -22,9 +22,8 @@ use super::{
     snapshot,
 };
 
-/// How long the peer may take to confirm a frame or a part of it. After that its process or the network counts as hanging, and the sender
-/// reconnects, which may take another route.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
+/// The least time that the peer may take to confirm, whatever the settings say. It confirms parts of a long frame more often.
+const CONFIRM_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// An idle connection sends a ping after this time, so that both ends notice when it is broken.
 const PING_INTERVAL: Duration = Duration::from_secs(2);
 /// From this length on, a frame is not sent again while it is on its way.
@@ -111,6 +110,9 @@ async fn connect(member: &Member, context: &PeerContext) -> io::Result<(Uuid, Fr
 /// What the process on the other end has confirmed. It counts the frames that it has received.
 #[derive(Default)]
 struct Confirmations {
+    /// How long the peer may take to confirm a frame or a part of it. After that its process or the network counts as hanging, and
+    /// the sender reconnects, which may take another route.
+    timeout: Duration,
     sent: u64,
     confirmed: u64,
     /// When the connection counts as ended, unless the process confirms more before.
@@ -133,14 +135,14 @@ impl Confirmations {
         }
         sink.push(frame);
         self.sent += 1;
-        self.deadline.get_or_insert_with(|| clock::now() + CONFIRM_TIMEOUT);
+        self.deadline.get_or_insert_with(|| clock::now() + self.timeout);
     }
 
     /// Returns the question that is answered.
     fn received(&mut self, confirmation: &[u8]) -> io::Result<Option<u64>> {
         let count = confirmation.try_into().map_err(|_| io::ErrorKind::InvalidData)?;
         self.confirmed = u64::from_be_bytes(count);
-        self.deadline = (self.confirmed < self.sent).then(|| clock::now() + CONFIRM_TIMEOUT);
+        self.deadline = (self.confirmed < self.sent).then(|| clock::now() + self.timeout);
         self.long_frame.take_if(|(_, frame)| *frame <= self.confirmed);
         Ok(self.question.take_if(|(_, frame)| *frame <= self.confirmed).map(|(question, _)| question))
     }
@@ -155,7 +157,8 @@ async fn carry(
     questions: &mut watch::Receiver<u64>,
     context: &Arc<PeerContext>,
 ) -> io::Result<()> {
-    let mut confirmations = Confirmations::default();
+    let timeout = context.request_timeout.max(CONFIRM_TIMEOUT_MIN);
+    let mut confirmations = Confirmations { timeout, ..Confirmations::default() };
     let mut sending: Option<Handle<()>> = None;
     loop {
         let is_flushed = sink.is_flushed();

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use norn_core::metadata::{Endpoint, Image};
 use norn_env::{
+    clock::Duration,
     net::Port,
     task::{self, Handle},
 };
@@ -26,6 +27,7 @@ use crate::{component::Component, config, error::BrokerError, listeners};
 /// What this node needs to connect to the other nodes and to identify itself to them.
 pub(crate) struct PeerSetup<'a> {
     pub settings: &'a config::Quorum,
+    pub request_timeout: Duration,
     pub port: Port,
     pub incarnation: Uuid,
     /// That of the data directories.
@@ -63,7 +65,7 @@ pub(crate) async fn join<S: StateMachine>(
     setup: PeerSetup<'_>,
     log: &mut MetadataLog<S>,
 ) -> Result<JoinedPeers, BrokerError> {
-    let PeerSetup { settings, port, incarnation, cluster_id, reports, image } = setup;
+    let PeerSetup { settings, request_timeout, port, incarnation, cluster_id, reports, image } = setup;
     if let LogAtStart::Founded(members) = log.at_start() {
         // With other voters it could wait for answers for ever.
         check_voters(members.founders(), settings.voters.keys().copied())?;
@@ -72,8 +74,15 @@ pub(crate) async fn join<S: StateMachine>(
     let founding = Founding::new(log.identity(incarnation, cluster_id), voters, log.at_start());
     let endpoints = settings.voters.iter().map(|(node, at)| (*node as u64, Endpoint::from(at))).collect();
     let own = Endpoint::from(&settings.listener.advertised);
-    let (context, received) =
-        PeerContext::new(own, endpoints, image, founding.hello(), log.snapshot_files(), reports);
+    let (context, received) = PeerContext::new(
+        own,
+        endpoints,
+        image,
+        founding.hello(),
+        log.snapshot_files(),
+        reports,
+        request_timeout,
+    );
     let context = Arc::new(context);
     let acceptor = PeerAcceptor::listen(port, context.clone());
     let acceptor = acceptor.map_err(|source| listeners::cannot_listen(&settings.listener, source))?;

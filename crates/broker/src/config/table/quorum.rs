@@ -5,7 +5,7 @@ use norn_core::metadata::{Allowed, ConfigDef};
 
 use super::with_default;
 
-pub(super) const TIMEOUTS: [ConfigDef; 3] = [
+pub(super) const TIMEOUTS: [ConfigDef; 4] = [
     with_default(
         "controller.quorum.election.timeout.ms",
         Int,
@@ -29,5 +29,13 @@ pub(super) const TIMEOUTS: [ConfigDef; 3] = [
         "1000",
         Allowed::AtLeast(0),
         "After each election without a winner the voters wait longer for the next one: at most by this time.",
+    ),
+    with_default(
+        "controller.quorum.request.timeout.ms",
+        Int,
+        "3000",
+        Allowed::AtLeast(0),
+        "How long another node may take to confirm a message of the metadata quorum, or a part of one; at least 1000 ms. Then this \
+         node connects again. Kafka's default is 2000.",
     ),
 ];

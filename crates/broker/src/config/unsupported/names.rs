@@ -375,7 +375,6 @@ const QUORUM: UnsupportedGroup = UnsupportedGroup {
         ("controller.quorum.auto.join.enable", Boolean, Some("false")),
         ("controller.quorum.fetch.max.bytes", Int, Some("1048576")),
         ("controller.quorum.fetch.snapshot.max.bytes", Int, Some("1048576")),
-        ("controller.quorum.request.timeout.ms", Int, Some("2000")),
         ("controller.quorum.retry.backoff.ms", Int, Some("20")),
         ("early.start.listeners", List, None),
         ("internal.metadata.delete.delay.millis", Long, Some("60000")),
