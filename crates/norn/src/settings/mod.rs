@@ -1,6 +1,7 @@
 //! Reads settings from a configuration file, `NORN_*` variables and `--set`. `norn_broker::config` validates and combines
 //! them.
 
+mod kubernetes;
 mod properties;
 #[cfg(test)]
 mod tests;
@@ -109,6 +110,9 @@ pub fn from_environment(
         let Ok(var) = var.into_string() else { continue };
         let key = property_of_env(&var).filter(|_| !value.is_empty() && is_setting(&var));
         let Some(key) = key else { continue };
+        if kubernetes::is_service_variable(&var, &value.to_string_lossy()) {
+            continue;
+        }
         let Ok(value) = value.into_string() else { return Err(SettingsError::EnvNotUtf8 { var }) };
         layers.push(Layer::new(Source::Env { var }, key, value));
     }
@@ -117,10 +121,7 @@ pub fn from_environment(
 }
 
 fn is_setting(var: &str) -> bool {
-    // Kubernetes sets these variables to the address of a service named "norn".
-    let is_service_address =
-        var == "NORN_PORT" || ["NORN_SERVICE_", "NORN_PORT_"].iter().any(|prefix| var.starts_with(prefix));
-    !is_service_address && !NOT_SETTINGS.contains(&var) && !var.starts_with(TEST_PREFIX)
+    !NOT_SETTINGS.contains(&var) && !var.starts_with(TEST_PREFIX)
 }
 
 /// The settings in `--set key=value` arguments.

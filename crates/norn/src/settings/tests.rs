@@ -119,6 +119,35 @@ fn only_variables_that_are_settings_become_layers() {
 }
 
 #[test]
+fn the_variables_of_any_kubernetes_service_are_no_settings() {
+    let injected = [
+        ("SERVICE_HOST", "10.0.0.1"),
+        ("SERVICE_PORT", "9092"),
+        ("SERVICE_PORT_TCP_CLIENTS", "9092"),
+        ("PORT", "tcp://10.0.0.1:9092"),
+        ("PORT", "udp://[fd00::1]:53"),
+        ("PORT_9092_TCP", "tcp://10.0.0.1:9092"),
+        ("PORT_9092_TCP_PROTO", "tcp"),
+        ("PORT_53_UDP_PORT", "53"),
+        ("PORT_9092_SCTP_ADDR", "10.0.0.1"),
+    ];
+    let count =
+        |var: String, value: &str| from_environment([(var.into(), value.into())].into_iter()).unwrap().len();
+    for service in ["NORN", "NORN_1", "NORN_BOOTSTRAP", "NORN_HTTP", "NORN_KAFKA_PORT_SERVICE"] {
+        for (suffix, value) in injected {
+            assert_eq!(count(format!("{service}_{suffix}"), value), 0, "{service}_{suffix}");
+        }
+    }
+    // A setting, and misspelt ones that must be reported.
+    for var in ["NORN_HTTP_PORT", "NORN_HTPP_PORT", "NORN_HTTP_PORT_NUMBER_TCP", "NORN_ADVERTISED_HOST"] {
+        assert_eq!(count(var.to_owned(), "9644"), 1, "{var}");
+    }
+    for setting in norn_broker::config::settings() {
+        assert_eq!(count(norn_broker::config::env_of_property(setting.name), "1"), 1, "{}", setting.name);
+    }
+}
+
+#[test]
 fn the_error_for_a_variable_that_is_not_utf_8_contains_its_name() {
     let bad = OsString::from_vec(b"/\xffdata".to_vec());
     let others = ["HOME", "NORN_TEST_DIR"].map(|var| (OsString::from(var), bad.clone()));
