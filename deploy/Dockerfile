@@ -10,7 +10,9 @@ RUN useradd --system norn && install -d -o norn /data
 COPY --from=build /norn/target/release/norn /usr/local/bin/norn
 USER norn
 VOLUME /data
-ENV NORN_LOG_DIRS=/data NORN_LISTENERS=PLAINTEXT://0.0.0.0:9092
+# All interfaces, advertised under the container's host name. Clients outside its network need NORN_ADVERTISED_LISTENERS, such as
+# PLAINTEXT://localhost:9092 with -p 9092:9092.
+ENV NORN_LOG_DIRS=/data NORN_LISTENERS=PLAINTEXT://:9092
 EXPOSE 9092 9093 9644
 ENTRYPOINT ["norn"]
 CMD ["serve"]

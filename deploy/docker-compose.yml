@@ -4,11 +4,11 @@
 # norn-1:9092,norn-2:9092,norn-3:9092.
 
 x-node: &node
-  image: norn
+  # Without `image`, each service has a tag of its own: builds that run together cannot share one.
   build: { context: .., dockerfile: deploy/Dockerfile }
   restart: unless-stopped
-  # A shutdown hands over its leaderships and closes all logs.
-  stop_grace_period: 60s
+  # A shutdown hands over its leaderships and closes all logs. With disks that hang, its limits add up to about 90 s.
+  stop_grace_period: 120s
   ulimits: { nofile: 1048576 }
   healthcheck:
     test: ["CMD", "bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/9644 && printf 'GET /readyz HTTP/1.0\\r\\n\\r\\n' >&3 && grep -q ' 200 ' <&3"]
@@ -19,6 +19,8 @@ x-settings: &settings
   NORN_LISTENER_SECURITY_PROTOCOL_MAP: NETWORK:PLAINTEXT,HOST:PLAINTEXT
   NORN_INTER_BROKER_LISTENER_NAME: NETWORK
   NORN_LOG_DIRS: /data
+  # A container that is killed takes its address with it, so no refused connection shows its end, and a failover takes this long.
+  NORN_BROKER_SESSION_TIMEOUT_MS: 3000
 
 services:
   norn-1:

@@ -18,11 +18,12 @@ spec:
           args:
             - |
               shard=$((JOB_COMPLETION_INDEX + 1))
-              norn-sim sweep --seeds 1..1000001 --shard "$shard/200" --json "/results/$shard.json" --resume
+              norn-sim sweep --seeds 1..1000001 --shard "$shard/200" --jobs 4 --json "/results/$shard.json" --resume
               # A failed seed (10 to 14) is a result, which `merge` reports. After any other error the pod runs again.
               case $? in 0|1[0-4]) ;; *) exit 1 ;; esac
           resources:
             requests: {cpu: "4", memory: 4Gi}
+            limits: {cpu: "4", memory: 4Gi}
           volumeMounts:
             - {name: results, mountPath: /results}
       volumes:
