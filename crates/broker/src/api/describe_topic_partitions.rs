@@ -11,12 +11,12 @@ use kafka_protocol::messages::{
 };
 use norn_core::{
     admin::Pager,
-    metadata::{Image, Partition, Topic},
+    metadata::{Partition, Topic},
     operations,
 };
 use norn_protocol::{topic, types::PartitionIndex, ErrorCode};
 
-use super::{metadata::offline_replicas, strings::str_bytes, Call, Yielder};
+use super::{listener_view::ListenerView, strings::str_bytes, Call, Yielder};
 use crate::{controller::Controller, server::Reply};
 
 pub(super) async fn handle(
@@ -30,6 +30,7 @@ pub(super) async fn handle(
         Ok(start) => start,
         Err(error) => return call.ready(&error_response(&request, error)),
     };
+    let view = ListenerView { image: &image, listener: &call.client.listener };
     let first = start.as_ref().map_or_else(String::new, |(name, _)| name.clone());
     let mut pager = Pager::new(start, request.response_partition_limit);
     let (mut topics, mut yielder) = (vec![], Yielder::default());
@@ -39,7 +40,7 @@ pub(super) async fn handle(
             if !pager.begin(&topic.name) {
                 break;
             }
-            topics.push(existing_topic(topic, &mut pager, &image));
+            topics.push(existing_topic(topic, &mut pager, view));
         }
     } else {
         let names: BTreeSet<&str> = request.topics.iter().map(|topic| topic.name.as_str()).collect();
@@ -49,7 +50,7 @@ pub(super) async fn handle(
                 break;
             }
             topics.push(match image.topic_by_name(name) {
-                Some(topic) => existing_topic(topic, &mut pager, &image),
+                Some(topic) => existing_topic(topic, &mut pager, view),
                 None => unknown_topic(name),
             });
         }
@@ -96,10 +97,14 @@ fn unknown_topic(name: &str) -> DescribeTopicPartitionsResponseTopic {
         .with_topic_authorized_operations(operations::TOPIC)
 }
 
-fn existing_topic(topic: &Topic, pager: &mut Pager, image: &Image) -> DescribeTopicPartitionsResponseTopic {
+fn existing_topic(
+    topic: &Topic,
+    pager: &mut Pager,
+    view: ListenerView<'_>,
+) -> DescribeTopicPartitionsResponseTopic {
     let range = pager.take(&topic.name, topic.partition_count() as usize);
     let page = topic.partitions_from(PartitionIndex(range.start as i32)).take(range.len());
-    let partitions = page.map(|(index, p)| partition(index.0, p, image));
+    let partitions = page.map(|(index, p)| partition(index.0, p, view));
     DescribeTopicPartitionsResponseTopic::default()
         .with_name(Some(TopicName(str_bytes(&topic.name))))
         .with_topic_id(topic.id.0)
@@ -108,14 +113,18 @@ fn existing_topic(topic: &Topic, pager: &mut Pager, image: &Image) -> DescribeTo
         .with_topic_authorized_operations(operations::TOPIC)
 }
 
-fn partition(index: i32, partition: &Partition, image: &Image) -> DescribeTopicPartitionsResponsePartition {
+fn partition(
+    index: i32,
+    partition: &Partition,
+    view: ListenerView<'_>,
+) -> DescribeTopicPartitionsResponsePartition {
     DescribeTopicPartitionsResponsePartition::default()
         .with_partition_index(index)
-        .with_leader_id(BrokerId(partition.leader.map_or(-1, |node| node.0)))
+        .with_leader_id(view.leader(partition).unwrap_or(BrokerId(-1)))
         .with_leader_epoch(partition.leader_epoch.0)
         .with_replica_nodes(partition.replicas.iter().map(|node| BrokerId(node.0)).collect())
         .with_isr_nodes(partition.isr.iter().map(|node| BrokerId(node.0)).collect())
         .with_eligible_leader_replicas(Some(partition.elr.iter().map(|node| BrokerId(node.0)).collect()))
         .with_last_known_elr(Some(vec![]))
-        .with_offline_replicas(offline_replicas(partition, image))
+        .with_offline_replicas(view.offline_replicas(partition))
 }

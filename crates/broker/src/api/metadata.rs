@@ -17,7 +17,7 @@ use norn_core::{
 use norn_env::clock::Duration;
 use norn_protocol::{topic, types::TopicId, ErrorCode};
 
-use super::{error_code, strings::str_bytes, Call, TopicCreator, Yielder};
+use super::{error_code, listener_view::ListenerView, strings::str_bytes, Call, TopicCreator, Yielder};
 use crate::{config::Config, controller::Controller, server::Reply};
 
 /// How long the creation of missing topics may take. Then the client gets LEADER_NOT_AVAILABLE, and retries.
@@ -25,6 +25,9 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// From this version on, the name of a topic with an unknown id is null. Before, it is empty.
 const NULL_NAME_SINCE: i16 = 12;
+
+/// From this version on, clients know LISTENER_NOT_FOUND. Before, they get LEADER_NOT_AVAILABLE.
+const LISTENER_NOT_FOUND_SINCE: i16 = 6;
 
 /// A topic as the request names it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,16 +67,17 @@ pub(super) async fn handle(
             image = controller.image_for_clients();
         }
     }
+    let view = ListenerView { image: &image, listener: &call.client.listener };
     let (mut topics, mut yielder) = (vec![], Yielder::default());
     if all {
         for topic in image.topics_by_name() {
             yielder.tick().await;
-            topics.push(existing_topic(topic, &image));
+            topics.push(existing_topic(topic, view, call.version));
         }
     }
     for key in requested {
         yielder.tick().await;
-        topics.push(topic_response(key, &image, &failed, call.version));
+        topics.push(topic_response(key, view, &failed, call.version));
     }
     let of_topic = operations::if_asked(request.include_topic_authorized_operations, operations::TOPIC);
     for topic in topics.iter_mut().filter(|topic| topic.error_code != ErrorCode::UnknownTopicId.code()) {
@@ -123,16 +127,16 @@ fn requested_topics(request: &MetadataRequest) -> Vec<TopicKey> {
 
 fn topic_response(
     key: TopicKey,
-    image: &Image,
+    view: ListenerView<'_>,
     failed: &BTreeMap<String, ErrorCode>,
     version: i16,
 ) -> MetadataResponseTopic {
     let existing = match &key {
-        TopicKey::Name(name) => image.topic_by_name(name),
-        TopicKey::Id(id) => image.topic(*id),
+        TopicKey::Name(name) => view.image.topic_by_name(name),
+        TopicKey::Id(id) => view.image.topic(*id),
     };
     if let Some(topic) = existing {
-        return existing_topic(topic, image);
+        return existing_topic(topic, view, version);
     }
     let response = MetadataResponseTopic::default();
     match key {
@@ -152,8 +156,8 @@ fn topic_response(
     }
 }
 
-fn existing_topic(topic: &Arc<Topic>, image: &Image) -> MetadataResponseTopic {
-    let partitions = topic.partitions().map(|(index, p)| partition(index.0, p, image));
+fn existing_topic(topic: &Arc<Topic>, view: ListenerView<'_>, version: i16) -> MetadataResponseTopic {
+    let partitions = topic.partitions().map(|(index, p)| partition(index.0, p, view, version));
     MetadataResponseTopic::default()
         .with_name(Some(TopicName(str_bytes(&topic.name))))
         .with_topic_id(topic.id.0)
@@ -161,23 +165,22 @@ fn existing_topic(topic: &Arc<Topic>, image: &Image) -> MetadataResponseTopic {
         .with_partitions(partitions.collect())
 }
 
-/// The unavailable replicas of a partition.
-pub(super) fn offline_replicas(partition: &Partition, image: &Image) -> Vec<BrokerId> {
-    // A replica on a live broker that could be elected, and is not, has resigned because its log is offline.
-    let failed =
-        |node| partition.leader.is_none() && (partition.isr.contains(node) || partition.elr.contains(node));
-    let offline = partition.replicas.iter().filter(|node| !image.serves(partition, **node) || failed(*node));
-    offline.map(|node| BrokerId(node.0)).collect()
-}
-
-fn partition(index: i32, partition: &Partition, image: &Image) -> MetadataResponsePartition {
-    let error = partition.leader.is_none().then_some(ErrorCode::LeaderNotAvailable);
+fn partition(
+    index: i32,
+    partition: &Partition,
+    view: ListenerView<'_>,
+    version: i16,
+) -> MetadataResponsePartition {
+    let leader = view.leader(partition).map_err(|error| match version {
+        LISTENER_NOT_FOUND_SINCE.. => error,
+        _ => ErrorCode::LeaderNotAvailable,
+    });
     MetadataResponsePartition::default()
-        .with_error_code(error_code(error))
+        .with_error_code(error_code(leader.err()))
         .with_partition_index(index)
-        .with_leader_id(BrokerId(partition.leader.map_or(-1, |node| node.0)))
+        .with_leader_id(leader.unwrap_or(BrokerId(-1)))
         .with_leader_epoch(partition.leader_epoch.0)
         .with_replica_nodes(partition.replicas.iter().map(|node| BrokerId(node.0)).collect())
         .with_isr_nodes(partition.isr.iter().map(|node| BrokerId(node.0)).collect())
-        .with_offline_replicas(offline_replicas(partition, image))
+        .with_offline_replicas(view.offline_replicas(partition))
 }

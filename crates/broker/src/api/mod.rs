@@ -46,6 +46,7 @@ mod list_config_resources;
 mod list_groups;
 mod list_offsets;
 mod list_partition_reassignments;
+mod listener_view;
 mod metadata;
 mod new_leader;
 mod offset_commit;
