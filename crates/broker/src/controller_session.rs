@@ -21,7 +21,8 @@ const UNFENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed request.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Keeps the session alive. The broker is unfenced only when `can_serve` is true, that is, when clients can connect.
+/// Keeps the session alive. The broker is unfenced only when `can_serve` is true, that is, when clients can connect, and not
+/// once it shuts down.
 pub(crate) async fn run(
     controller: Controller,
     heartbeat_interval: Duration,
@@ -31,7 +32,10 @@ pub(crate) async fn run(
     let mut unfencing: Option<BoxFuture<'static, ()>> = None;
     let mut heartbeat = clock::now();
     loop {
-        let registered = images.borrow_and_update().broker(controller.node()).map(|it| (it.epoch, it.fenced));
+        let registered = images
+            .borrow_and_update()
+            .broker(controller.node())
+            .map(|it| (it.epoch, it.fenced && !it.shutting_down));
         let Some((epoch, fenced)) = registered else { return };
         if epoch != controller.broker_epoch() {
             return;

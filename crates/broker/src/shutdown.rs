@@ -1,9 +1,15 @@
-//! The order of a shutdown: first drain the leaders, and move leadership to other brokers. Then end the components in the reverse order of their
-//! start. Last, close the metadata quorum and the data directories.
+//! The order of a shutdown: first drain the leaders, and move leadership to other brokers. Then end the components in the reverse
+//! order of their start, and have the broker fenced once its listeners are closed. Last, close the metadata quorum and the data
+//! directories.
 //!
 //! Data directories close concurrently, so that one that hangs does not cost the others their clean-shutdown markers.
 
-use futures::{future::join_all, FutureExt};
+use std::pin::pin;
+
+use futures::{
+    future::{join, join_all, maybe_done},
+    FutureExt,
+};
 use norn_env::{
     clock::{self, Duration, Instant},
     select,
@@ -13,10 +19,20 @@ use norn_log::dir::{Health, LogDir};
 use norn_quorum::{Quorum, QuorumExit};
 use tracing::{info, warn};
 
-use crate::{broker::Broker, error::BrokerError, handover, membership::Membership, partition::CloseReport};
+use crate::{
+    broker::Broker, controller::Controller, error::BrokerError, handover, membership::Membership,
+    partition::CloseReport,
+};
 
 /// How long the controller may take to move leadership. Then the shutdown continues anyway.
 const MOVE_LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long clients may take their last responses before the broker is fenced. It still leads the partitions that nobody else can,
+/// and fencing fails their pending requests.
+const FENCE_DELAY_MAX: Duration = Duration::from_millis(500);
+
+/// How long the controller may take to fence the broker. Otherwise it does so when the process has ended.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a shutdown waits for a new leader of the quorum.
 const LEADERLESS_MAX: Duration = Duration::from_secs(1);
@@ -43,19 +59,37 @@ impl Broker {
             moved = self.membership.controller.begin_shutdown(deadline) => moved.map_err(|error| error.to_string()),
             () = quorum_lost(&self.membership.quorum) => Err("the metadata quorum has no leader".to_owned()),
         };
-        if let Err(error) = moved {
+        if let Err(error) = &moved {
             norn_env::sometimes!("controlled shutdown fails");
             warn!("this broker's partitions get new leaders only after its end: {error}");
         }
-        let _ = self.servers.end().await;
-        let _ = self.coordinators.end().await;
-        let partitions = self.partitions.end().await.unwrap_or_else(|_| CloseReport {
+        let mut servers = pin!(maybe_done(self.servers.end()));
+        let _ = clock::timeout_at(clock::now() + FENCE_DELAY_MAX, &mut servers).await;
+        let fenced = async {
+            if moved.is_ok() && self.membership.peers.is_some() {
+                fence(&self.membership.controller).await;
+            }
+        };
+        let ended = async {
+            servers.await;
+            let _ = self.coordinators.end().await;
+            self.partitions.end().await
+        };
+        let ((), partitions) = join(fenced, ended).await;
+        let partitions = partitions.unwrap_or_else(|_| CloseReport {
             failed: vec!["the partition manager was stopped".into()],
             ..CloseReport::default()
         });
         let Membership { quorum, quorum_task, session, .. } = self.membership;
         drop(session);
         close_storage(partitions, quorum, quorum_task, &self.dirs.dirs, began).await
+    }
+}
+
+/// Asks the controller to fence this broker.
+async fn fence(controller: &Controller) {
+    if let Err(error) = controller.end_shutdown(clock::now() + FENCE_TIMEOUT).await {
+        info!("other brokers may name this one to clients until its process has ended: {error}");
     }
 }
 

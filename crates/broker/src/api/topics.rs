@@ -25,12 +25,17 @@ use crate::{
 const SEGMENT_BYTES_MIN: i32 = 1 << 20;
 const INTERNAL_SEGMENT_BYTES_MIN: i32 = 256;
 
+/// How long after this broker's start a new topic waits for other brokers that are fenced. Nodes that start together are unfenced one
+/// after the other, and the first would be the preferred leader of all partitions of a topic that a waiting client creates.
+const STARTED_TOGETHER_WITHIN: Duration = Duration::from_secs(2);
+
 /// Sends requests for new topics to the controller, and follows their partitions on this broker.
 pub(crate) struct TopicCreator {
     controller: Controller,
     tables: watch::Receiver<Arc<PartitionTable>>,
     /// The settings of the offsets topic.
     offsets: Offsets,
+    started: Instant,
 }
 
 impl TopicCreator {
@@ -39,7 +44,7 @@ impl TopicCreator {
         tables: watch::Receiver<Arc<PartitionTable>>,
         config: &Config,
     ) -> Self {
-        TopicCreator { controller, tables, offsets: config.offsets.clone() }
+        TopicCreator { controller, tables, offsets: config.offsets.clone(), started: clock::now() }
     }
 
     /// Creates topics with the cluster's defaults. Returns those that could not be created. A topic that another client has
@@ -120,6 +125,7 @@ impl TopicCreator {
             return Ok(vec![]);
         }
         let CreateOptions { validate_only, protect_internal, deadline } = options;
+        self.wait_for_starting_brokers(deadline).await;
         let request = Request::CreateTopics { topics, validate_only, protect_internal };
         match self.controller.request_with(self.log_capacity(), request, deadline).await? {
             Response::Topics(created) => {
@@ -127,6 +133,19 @@ impl TopicCreator {
                 Ok(created)
             }
             other => Err(RequestError::unexpected(&other)),
+        }
+    }
+
+    /// Waits while other brokers may be about to serve, but leaves half of the time until the deadline to the request.
+    async fn wait_for_starting_brokers(&self, deadline: Instant) {
+        let now = clock::now();
+        let until =
+            (self.started + STARTED_TOGETHER_WITHIN).min(now + deadline.saturating_duration_since(now) / 2);
+        if now < until {
+            let mut images = self.controller.images();
+            let serving =
+                images.wait_for(|image| image.brokers().all(|broker| !broker.fenced || broker.shutting_down));
+            let _ = task::wait(|| "other brokers to start".into(), clock::timeout_at(until, serving)).await;
         }
     }
 

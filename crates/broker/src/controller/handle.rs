@@ -148,18 +148,22 @@ impl Controller {
         self.inner.quorum.members().borrow().clone()
     }
 
-    /// Whether responses to clients list the broker: it is not fenced, or its process has just ended.
+    /// Whether responses to clients list the broker: it is not fenced, or its process has just ended without a shutdown.
+    /// Admin clients ask each broker that is listed.
     pub fn is_listed(&self, broker: &Broker) -> bool {
         let remote = self.inner.sender.remote.as_ref();
-        !broker.fenced || remote.is_some_and(|remote| remote.has_just_ended(broker))
+        !broker.fenced || !broker.shutting_down && remote.is_some_and(|remote| remote.has_just_ended(broker))
     }
 
     /// The index of the last entry in the metadata log of each other member that answers in time, by node and data directory.
     pub async fn metadata_log_ends(&self) -> BTreeMap<(u64, Uuid), u64> {
         let Some(remote) = &self.inner.sender.remote else { return BTreeMap::new() };
         let members = self.members();
-        let nodes: BTreeSet<u64> =
+        let mut nodes: BTreeSet<u64> =
             members.raft_ids().filter_map(|raft_id| members.node_id(raft_id)).collect();
+        for stopped in self.image().brokers().filter(|broker| broker.fenced && broker.shutting_down) {
+            nodes.remove(&(stopped.node.0 as u64));
+        }
         remote.metadata_log_ends(nodes.into_iter(), clock::now() + LOG_ENDS_TIMEOUT).await
     }
 
@@ -283,11 +287,17 @@ impl Controller {
     /// when the other brokers know the new leaders and can redirect this broker's clients, or after a second.
     pub async fn begin_shutdown(&self, deadline: Instant) -> Result<(), RequestError> {
         let (node, broker_epoch) = (self.inner.node, self.inner.broker_epoch);
-        self.request(Request::BeginShutdown { node, broker_epoch }, deadline).await?;
+        self.request(Request::BeginShutdown { node, broker_epoch, fence: false }, deadline).await?;
         if let Some(remote) = &self.inner.sender.remote {
             remote.await_handover(deadline.min(clock::now() + LEADERS_TIMEOUT)).await;
         }
         Ok(())
+    }
+
+    /// Has this broker fenced for the rest of its incarnation, so that no other broker names it to clients.
+    pub async fn end_shutdown(&self, deadline: Instant) -> Result<(), RequestError> {
+        let (node, broker_epoch) = (self.inner.node, self.inner.broker_epoch);
+        self.request(Request::BeginShutdown { node, broker_epoch, fence: true }, deadline).await.map(drop)
     }
 
     /// Reports the online data directories of this broker. Repeats the request until the controller has answered.

@@ -78,7 +78,7 @@ pub(crate) fn find_missing_dirs(
         for (id, replicas) in &missing {
             error!(
                 "1 of {all} data directories of this node is missing (id {id}): its {replicas} replicas are offline. Mount \
-                 the disk that was there, or delete their topics to go on without it"
+                 the disk that was there. To go on without their records, run an unclean leader election, or delete their topics"
             );
         }
         let reason = "it is missing: its disk is not mounted, or another is in its place";

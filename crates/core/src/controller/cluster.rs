@@ -129,7 +129,7 @@ pub(super) fn unfence(
 }
 
 /// Begins a controlled shutdown. The broker hands its leaderships over and leaves the ISRs that have other members. Partitions
-/// that nobody else can lead stay with it until its process ends.
+/// that nobody else can lead stay with it until it is fenced.
 pub(super) fn begin_shutdown(
     draft: &mut Draft<'_>,
     node: NodeId,
@@ -139,6 +139,17 @@ pub(super) fn begin_shutdown(
         draft.write_splitting(&Record::BrokerShutdown { node, epoch });
         remove_ineligible(draft);
     }
+    Ok(Response::Done)
+}
+
+/// Ends a controlled shutdown: fences the broker, which does not serve again in this incarnation.
+pub(super) fn end_shutdown(
+    draft: &mut Draft<'_>,
+    node: NodeId,
+    epoch: BrokerEpoch,
+) -> Result<Response, ControllerError> {
+    begin_shutdown(draft, node, epoch)?;
+    fence(draft, node, epoch);
     Ok(Response::Done)
 }
 

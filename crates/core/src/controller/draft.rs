@@ -58,7 +58,14 @@ impl<'a> Draft<'a> {
         self.apply(record);
     }
 
-    /// Writes the outcome of the request at the end of the last batch. An outcome is bounded, so the batch still fits an entry.
+    /// Writes a few records atomically. They may begin a new batch, as in [`Draft::write_splitting`].
+    pub fn write_splitting_before(&mut self, records: &[Record]) {
+        let Some((first, rest)) = records.split_first() else { return };
+        self.write_splitting(first);
+        rest.iter().for_each(|record| self.write_last(record));
+    }
+
+    /// Writes a small record, such as the outcome of the request, at the end of the last batch. The batch still fits an entry.
     pub fn write_last(&mut self, record: &Record) {
         if self.last.is_empty() {
             self.last = Batch::begin();

@@ -4,8 +4,9 @@
 
 use std::time::Duration;
 
-use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
+use norn_protocol::types::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use super::draft::Draft;
 use super::error::ControllerError;
@@ -22,15 +23,15 @@ const UNCLEAN_INTERVAL: Duration = Duration::from_secs(300);
 /// When unclean elections are due.
 #[derive(Debug, Default)]
 pub(super) struct UncleanElections {
-    /// The brokers that were alive at the last one.
-    alive: Vec<NodeId>,
+    /// The registrations that were alive at the last one. A broker may restart between two ticks.
+    alive: Vec<BrokerEpoch>,
     ticks_left: u32,
 }
 
 impl UncleanElections {
     fn is_due(&mut self, image: &Image) -> bool {
-        let alive: Vec<NodeId> =
-            image.brokers().map(|broker| broker.node).filter(|node| image.is_alive(*node)).collect();
+        let alive: Vec<BrokerEpoch> =
+            image.brokers().filter(|broker| !broker.fenced).map(|broker| broker.epoch).collect();
         self.ticks_left = self.ticks_left.saturating_sub(1);
         let is_due = alive != self.alive || self.ticks_left == 0;
         if is_due {
@@ -45,7 +46,8 @@ impl UncleanElections {
 pub enum Election {
     /// The first replica, if it is in sync.
     Preferred,
-    /// Any live replica of a partition that has no leader. Committed records that it lacks are lost.
+    /// Any live replica of a partition that has no leader. Committed records that it lacks are lost: all of them, if only a
+    /// replica is left whose data directory is gone.
     Unclean,
 }
 
@@ -93,16 +95,18 @@ fn elect(
     if !election.is_needed(partition) {
         return Err(ControllerError::ElectionNotNeeded);
     }
-    let can_lead = |node| image.is_eligible(partition, node) && !sessions.is_offline(node, (topic, index));
-    let next = match election {
+    match election {
         Election::Preferred => {
-            preferred(partition, can_lead).ok_or(ControllerError::PreferredLeaderNotAvailable)?
+            let can_lead =
+                |node| image.is_eligible(partition, node) && !sessions.is_offline(node, (topic, index));
+            let next = preferred(partition, can_lead).ok_or(ControllerError::PreferredLeaderNotAvailable)?;
+            change(draft, topic, index, next).map(drop)
         }
         Election::Unclean => {
-            unclean(partition, can_lead).ok_or(ControllerError::EligibleLeadersNotAvailable)?
+            let records = unclean_records(image, sessions, (topic, index), partition);
+            draft.write(&records.ok_or(ControllerError::EligibleLeadersNotAvailable)?)
         }
-    };
-    change(draft, topic, index, next).map(drop)
+    }
 }
 
 /// The partition under its first replica; `None` if that one is not in sync or cannot lead.
@@ -122,6 +126,38 @@ fn unclean(partition: &Partition, can_lead: impl Fn(NodeId) -> bool) -> Option<P
     Some(partition.elect_uncleanly(leader))
 }
 
+/// The records of an unclean election; `None` if no replica can lead.
+fn unclean_records(
+    image: &Image,
+    sessions: &Sessions,
+    (topic, index): (TopicId, PartitionIndex),
+    partition: &Partition,
+) -> Option<Vec<Record>> {
+    let is_online = |node| !sessions.is_offline(node, (topic, index));
+    let mut records = vec![];
+    let next = match unclean(partition, |node| image.is_eligible(partition, node) && is_online(node)) {
+        Some(next) => next,
+        None => {
+            let node = last_in_sync_without_directory(image, partition).filter(|node| is_online(*node))?;
+            // The broker chooses the directory, since only it knows whether the former one is gone or cannot be opened.
+            records.push(Record::ReplicaDirectory { topic, index, node, directory: Uuid::nil() });
+            partition.elect_uncleanly(node)
+        }
+    };
+    let change = partition.change_to(next.limit_eligible(min_insync_replicas(image, topic)));
+    records.push(Record::PartitionChange { topic, index, change });
+    Some(records)
+}
+
+/// The replica that the partition waits for, if its broker is back without the replica's data directory. `None` if another replica
+/// has every committed record: an empty leader would erase them.
+fn last_in_sync_without_directory(image: &Image, partition: &Partition) -> Option<NodeId> {
+    let node = *partition.isr.first().filter(|_| partition.isr.len() == 1 && partition.elr.is_empty())?;
+    let can_begin_anew =
+        image.broker(node).is_some_and(|broker| broker.is_active() && !broker.directories.is_empty());
+    (can_begin_anew && !image.has_directory(partition, node)).then_some(node)
+}
+
 impl Lead {
     /// Elects replicas that may lack committed records, where nobody else can lead and `unclean.leader.election.enable` is set.
     pub(super) fn elect_uncleanly(&mut self, config: &ControllerConfig, actions: &mut Vec<Action>) {
@@ -139,16 +175,9 @@ impl Lead {
                 continue;
             }
             for (index, partition) in leaderless {
-                let replica = (topic.id, index);
-                let can_lead =
-                    |node| image.is_eligible(partition, node) && !self.sessions.is_offline(node, replica);
-                if let Some(next) = unclean(partition, can_lead) {
-                    let next = next.limit_eligible(min_insync_replicas(&image, topic.id));
-                    let change = partition.change_to(next);
-                    changes.push(Record::PartitionChange { topic: topic.id, index, change });
-                }
+                changes.extend(unclean_records(&image, &self.sessions, (topic.id, index), partition));
             }
         }
-        self.write(|draft| changes.iter().for_each(|change| draft.write_splitting(change)), actions);
+        self.write(|draft| changes.iter().for_each(|records| draft.write_splitting_before(records)), actions);
     }
 }

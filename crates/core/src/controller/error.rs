@@ -95,9 +95,11 @@ pub enum ControllerError {
     NoReplicas,
     #[error(
         "Unable to replicate the partition {factor} time(s): The target replication factor of {factor} \
-         cannot be reached because only {alive} broker(s) are registered."
+         cannot be reached because only {registered} broker(s) are registered."
     )]
-    TooFewBrokers { factor: usize, alive: usize },
+    TooFewBrokers { factor: usize, registered: usize },
+    #[error("Unable to replicate the partition {factor} time(s): All brokers are currently fenced.")]
+    NoActiveBroker { factor: usize },
     #[error("A manual partition assignment was specified, but {field} was not set to -1.")]
     CountBesideAssignment { field: &'static str },
     #[error("The manual partition assignment includes no replicas for partition {partition}.")]
@@ -182,7 +184,9 @@ impl ControllerError {
             | E::TooFewDescriptors { .. }
             | E::InternalTopic { .. }
             | E::ImageFull { .. } => ErrorCode::PolicyViolation,
-            E::NoReplicas | E::TooFewBrokers { .. } => ErrorCode::InvalidReplicationFactor,
+            E::NoReplicas | E::TooFewBrokers { .. } | E::NoActiveBroker { .. } => {
+                ErrorCode::InvalidReplicationFactor
+            }
             E::EmptyAssignment { .. }
             | E::DuplicateReplica { .. }
             | E::UnknownReplica { .. }

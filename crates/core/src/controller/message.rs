@@ -176,6 +176,10 @@ pub enum Request {
     BeginShutdown {
         node: NodeId,
         broker_epoch: BrokerEpoch,
+        /// The broker serves no clients any more, and is to be fenced. A field and not a request of its own, since a controller of
+        /// an earlier build ignores the one and rejects the other.
+        #[serde(default)]
+        fence: bool,
     },
     /// These data directories of a broker work, and no others.
     SetDirectories {

@@ -1,5 +1,8 @@
-//! Places new replicas: the preferred leader on the broker with the fewest preferred leaders, and followers on other racks first.
-//! The first follower, who leads after a failure, is each other broker in turn. The others go to the brokers with the fewest replicas.
+//! Places new replicas, so that each broker gets its share of each topic. The preferred leader goes to the broker that leads the fewest
+//! partitions of the topic, and among those to the one that leads the fewest of all. Followers go to other racks first. The first
+//! follower, who leads after a failure, is each other broker in turn. The others go to the brokers with the fewest replicas.
+//!
+//! A broker that is down gets followers only where the others do not suffice, and no preferred leader.
 //!
 //! Without randomness, unlike Kafka's `StripedReplicaPlacer`: equal images give equal assignments.
 
@@ -9,7 +12,7 @@ use norn_protocol::types::NodeId;
 use uuid::Uuid;
 
 use super::error::ControllerError;
-use crate::metadata::{Broker, Image, ReplicaCount};
+use crate::metadata::{Broker, Image, ReplicaCount, Topic};
 
 /// The load of each broker, including replicas placed for earlier items of the same request.
 #[derive(Clone, Debug)]
@@ -21,12 +24,21 @@ pub struct Placement {
 
 #[derive(Clone, Debug)]
 struct Load {
-    /// Whether it may be given replicas, except by hand.
+    /// Whether it can lead and join an ISR now.
     active: bool,
     rack: Option<String>,
     replicas: ReplicaCount,
+    /// Its replicas of the topic that is being assigned.
+    of_topic: ReplicaCount,
     /// How many replicas each of its working data directories has.
     directories: Vec<(Uuid, usize)>,
+}
+
+impl Load {
+    fn count_for_topic(&mut self, is_preferred: bool) {
+        self.of_topic.all += 1;
+        self.of_topic.preferred += usize::from(is_preferred);
+    }
 }
 
 impl Placement {
@@ -36,6 +48,7 @@ impl Placement {
             active: broker.is_active(),
             rack: broker.rack.clone(),
             replicas: image.replicas_on(broker.node),
+            of_topic: ReplicaCount::default(),
             directories: broker.directories.iter().map(|id| (*id, image.replicas_in(*id))).collect(),
         };
         let brokers = image.brokers().map(|broker| (broker.node, load(broker))).collect();
@@ -47,13 +60,25 @@ impl Placement {
         self.placed
     }
 
-    /// Assigns replicas to new partitions, `factor` to each.
-    pub fn assign(&mut self, partitions: usize, factor: usize) -> Result<Vec<Vec<NodeId>>, ControllerError> {
-        let alive = self.brokers.values().filter(|load| load.active).count();
-        if factor > alive {
-            return Err(ControllerError::TooFewBrokers { factor, alive });
+    /// The replicas for new partitions, `factor` for each. `grown` is their topic, if it exists already.
+    pub fn assign(
+        &self,
+        grown: Option<&Topic>,
+        partitions: usize,
+        factor: usize,
+    ) -> Result<Vec<Vec<NodeId>>, ControllerError> {
+        let registered = self.brokers.len();
+        if factor > registered {
+            return Err(ControllerError::TooFewBrokers { factor, registered });
         }
-        Ok((0..partitions).map(|_| self.next(factor)).collect())
+        if !self.brokers.values().any(|load| load.active) {
+            return Err(ControllerError::NoActiveBroker { factor });
+        }
+        let mut scratch = self.clone();
+        for (_, partition) in grown.into_iter().flat_map(Topic::partitions) {
+            scratch.count_for_topic(&partition.replicas);
+        }
+        Ok((0..partitions).map(|_| scratch.next(factor)).collect())
     }
 
     /// Adds a partition with these replicas to the load. Returns for each replica the data directory of its broker with the
@@ -73,30 +98,47 @@ impl Placement {
         directories
     }
 
+    fn count_for_topic(&mut self, replicas: &[NodeId]) {
+        for (index, node) in replicas.iter().enumerate() {
+            self.brokers.get_mut(node).into_iter().for_each(|load| load.count_for_topic(index == 0));
+        }
+    }
+
     fn next(&mut self, factor: usize) -> Vec<NodeId> {
         let mut replicas: Vec<NodeId> = Vec::with_capacity(factor);
         let mut racks = BTreeSet::new();
         while replicas.len() < factor {
-            let free = self.brokers.iter().filter(|(node, load)| load.active && !replicas.contains(node));
-            // The leader goes where the fewest lead, since it does the most work. A broker without a
-            // rack is a rack of its own.
-            let rank = |(node, load): &(&NodeId, &Load)| match replicas.is_empty() {
-                true => (false, load.replicas.preferred, load.replicas.all, **node),
-                false => {
-                    let shares_rack = load.rack.as_ref().is_some_and(|rack| racks.contains(rack));
-                    (shares_rack, load.replicas.all, load.replicas.preferred, **node)
-                }
-            };
             let chosen = match replicas[..] {
-                [leader] => self.successor_of(leader),
-                _ => free.min_by_key(rank),
+                [] => self.leader(),
+                [leader] => self.successor_of(leader).or_else(|| self.follower(&replicas, &racks)),
+                _ => self.follower(&replicas, &racks),
             };
             let Some((node, load)) = chosen else { break };
             racks.extend(load.rack.clone());
             replicas.push(*node);
         }
         self.place(&replicas);
+        self.count_for_topic(&replicas);
         replicas
+    }
+
+    /// The preferred leader of the next partition. The topic counts first: otherwise a new broker would lead all of a busy topic.
+    fn leader(&self) -> Option<(&NodeId, &Load)> {
+        let active = self.brokers.iter().filter(|(_, load)| load.active);
+        active.min_by_key(|(_, load)| (load.of_topic.preferred, load.replicas.preferred, load.replicas.all))
+    }
+
+    /// A further follower for a partition that has `replicas` in `racks`. A broker without a rack is a rack of its own.
+    fn follower(&self, replicas: &[NodeId], racks: &BTreeSet<String>) -> Option<(&NodeId, &Load)> {
+        let active = self.brokers.values().filter(|load| load.active);
+        // One more than the fewest is no excess, which lets the totals of the brokers even out.
+        let share = active.map(|load| load.of_topic.all + 1).min()?;
+        let free = self.brokers.iter().filter(|(node, _)| !replicas.contains(node));
+        free.min_by_key(|(_, load)| {
+            let shares_rack = load.rack.as_ref().is_some_and(|rack| racks.contains(rack));
+            let excess = load.of_topic.all.saturating_sub(share);
+            (!load.active, shares_rack, excess, load.replicas.all, load.replicas.preferred)
+        })
     }
 
     /// The first follower of a broker's next partition. If it were always the same, one broker would get all leaderships of another

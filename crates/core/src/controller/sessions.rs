@@ -162,7 +162,8 @@ impl Lead {
         actions: &mut Vec<Action>,
     ) {
         let registered = self.state.image().broker(node).filter(|broker| broker.epoch == epoch);
-        let Some(incarnation) = registered.map(|broker| broker.incarnation) else { return };
+        let registered = registered.map(|broker| (broker.incarnation, broker.shutting_down));
+        let Some((incarnation, shutting_down)) = registered else { return };
         match event {
             SessionEvent::Heard => self.sessions.heard(self.state.image(), node, epoch),
             SessionEvent::Hello { incarnation: answered } if answered == incarnation => {
@@ -171,6 +172,8 @@ impl Lead {
             }
             // The process that was registered is gone: its address is another's.
             SessionEvent::Hello { .. } => self.end_session(config, node, epoch, actions),
+            // The end was announced. A dial may never be refused: a container takes its address with it.
+            SessionEvent::StreamEnded if shutting_down => self.end_session(config, node, epoch, actions),
             SessionEvent::StreamEnded => {
                 if let Some(session) = self.sessions.of(node, epoch) {
                     session.suspicion = Some(Suspicion::default());

@@ -147,7 +147,7 @@ fn assignments(
         _ => {}
     }
     bounded(placement, partitions)?;
-    placement.clone().assign(partitions, factor)
+    placement.assign(None, partitions, factor)
 }
 
 fn new_partitions<'a>(
@@ -319,7 +319,7 @@ fn grow(
             check_replicas(image, assigned, current, factor)?;
             assigned.clone()
         }
-        None => placement.clone().assign(added, factor)?,
+        None => placement.assign(Some(topic), added, factor)?,
     };
     if !config.change_internal_topics {
         protect_from_growth(topic)?;

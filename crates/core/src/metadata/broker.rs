@@ -49,15 +49,15 @@ pub struct Broker {
     pub logs_max: Option<u32>,
     /// The `min.insync.replicas` that it applies to topics for which nothing else is set. 0 stands for 1.
     pub min_insync_replicas: u32,
-    /// A fenced broker leads no partition, joins no ISR and gets no new replicas. It has not asked to serve yet, or its session
-    /// has ended.
+    /// A fenced broker leads no partition and joins no ISR. It has not asked to serve yet, or its session has ended, or it has
+    /// shut down.
     pub fenced: bool,
     /// A broker that shuts down is not elected and joins no ISR until its next incarnation.
     pub shutting_down: bool,
 }
 
 impl Broker {
-    /// Whether it may be elected, join an ISR or be given replicas.
+    /// Whether it may be elected or join an ISR.
     pub fn is_active(&self) -> bool {
         !self.fenced && !self.shutting_down
     }

@@ -3,7 +3,7 @@
 use futures::FutureExt;
 use norn_core::controller::Request;
 use norn_log::{dir::Health, LogId};
-use norn_protocol::types::PartitionIndex;
+use norn_protocol::types::{LeaderEpoch, PartitionIndex};
 use uuid::Uuid;
 
 use super::{assigned, PartitionManager};
@@ -21,6 +21,11 @@ impl PartitionManager {
         let available =
             assigned_dir.and_then(|id| self.setup.dirs.iter().position(|dir| dir.meta().directory_id == id));
         if assigned_dir.is_some() && available.is_none() && (is_in_sync || self.setup.has_unopened_dirs) {
+            return vec![];
+        }
+        // An unclean election names no directory. It gives up a log that is lost, not one whose disk fails for now.
+        let is_unclean = partition.is_some_and(|partition| partition.last_unclean_epoch != LeaderEpoch::NONE);
+        if assigned_dir.is_none() && is_unclean && self.setup.has_unopened_dirs {
             return vec![];
         }
         let mut dirs = self.emptiest_dirs();

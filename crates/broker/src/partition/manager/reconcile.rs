@@ -106,7 +106,7 @@ impl PartitionManager {
     }
 
     /// Whether a replica that is offline because its data directory is missing may now begin with an empty log, as after an
-    /// unclean election of another replica. If so, it no longer counts as offline.
+    /// unclean election. If so, it no longer counts as offline.
     fn can_begin_anew(&mut self, id: Id) -> bool {
         let missing = self.offline.get(&id).filter(|offline| offline.dir.is_none());
         let can = missing.is_some_and(|offline| !self.dirs_for_new_log(&offline.log).is_empty());

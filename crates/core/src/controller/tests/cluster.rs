@@ -211,6 +211,37 @@ fn a_broker_that_shuts_down_hands_over_what_others_can_lead_and_serves_the_rest(
 }
 
 #[test]
+fn a_broker_that_has_shut_down_is_fenced_at_once() {
+    type End = fn(&mut Cluster);
+    let asks: End = |cluster| assert_eq!(cluster.ask(end_shutdown(1, 1)), Response::Done);
+    let disconnects: End = |cluster| {
+        let (node, broker_epoch, event) = (NodeId(1), BrokerEpoch(1), SessionEvent::StreamEnded);
+        let actions = cluster.step(Event::Session { node, broker_epoch, event });
+        assert!(cluster.commit_all(actions).is_empty(), "it is not dialed");
+    };
+    for end in [asks, disconnects] {
+        let mut cluster = Cluster::of(2);
+        cluster.assign("alone", 1, &[&[1]]).unwrap();
+        cluster.ask(shut_down(1, 1));
+        assert!(cluster.image().is_alive(NodeId(1)));
+        end(&mut cluster);
+        assert!(!cluster.image().is_alive(NodeId(1)));
+        assert_eq!(cluster.led(1), (None, 1, 1, vec![1]));
+        assert_eq!(cluster.fail(unfence(1, 1)), failed(ControllerError::ShuttingDown { node: NodeId(1) }));
+        cluster.start(register(1, 7));
+        assert_eq!(cluster.fail(end_shutdown(1, 1)).code, ErrorCode::StaleBrokerEpoch, "a late copy");
+        assert_eq!(cluster.led(1).0, Some(1));
+    }
+}
+
+#[test]
+fn the_shutdown_of_an_earlier_build_fences_nobody() {
+    let sent = r#"{"BeginShutdown":{"node":1,"broker_epoch":1}}"#;
+    let request: Request = serde_json::from_str(sent).unwrap();
+    assert!(matches!(request, Request::BeginShutdown { fence: false, .. }));
+}
+
+#[test]
 fn a_leader_that_resigns_is_followed_by_one_in_sync_or_by_none() {
     let mut cluster = Cluster::of(2);
     cluster.assign("both", 1, &[&[1, 2]]).unwrap();

@@ -68,6 +68,48 @@ fn a_topic_that_permits_it_is_led_by_a_replica_that_was_not_in_sync() {
     assert_eq!(cluster.led(2).0, Some(2));
 }
 
+/// Broker 1 returns with another data directory.
+fn replace_disk(cluster: &mut Cluster) {
+    cluster.start(Request::RegisterBroker(registration(1, 7, &[999])));
+}
+
+#[test]
+fn an_unclean_election_begins_a_partition_anew_whose_only_disk_is_lost() {
+    let mut cluster = Cluster::of(2);
+    let configs = vec![("unclean.leader.election.enable".to_owned(), Some("true".to_owned()))];
+    cluster
+        .create(CreatableTopic { assignments: by_hand(&[&[1]]), id: id(1), configs, ..plain("permits") })
+        .unwrap();
+    cluster.assign("refuses", 2, &[&[1]]).unwrap();
+    // The broker is back before the next tick.
+    tick(&mut cluster);
+    replace_disk(&mut cluster);
+    tick(&mut cluster);
+    assert_eq!((cluster.led(1).0, cluster.led(2).0), (Some(1), None));
+    assert_eq!(code(elected(&mut cluster, Election::Preferred, 2)), ErrorCode::PreferredLeaderNotAvailable);
+    assert_eq!(elected(&mut cluster, Election::Unclean, 2), Ok(()));
+    for partition in [1, 2].map(|topic| cluster.partition(topic, 0)) {
+        assert_eq!(
+            (partition.leader, partition.last_unclean_epoch),
+            (Some(NodeId(1)), partition.leader_epoch)
+        );
+        assert_eq!(partition.directories, [Uuid::nil()]);
+    }
+}
+
+#[test]
+fn a_replica_without_its_directory_is_elected_only_if_no_other_has_more() {
+    let mut cluster = Cluster::of(2);
+    cluster.assign("behind", 1, &[&[1, 2]]).unwrap();
+    cluster.assign("complete", 2, &[&[2, 1]]).unwrap();
+    cluster.ask(alter_isr(1, 0, 0, &[(1, 1)]));
+    replace_disk(&mut cluster);
+    assert_eq!(elected(&mut cluster, Election::Unclean, 1), Ok(()));
+    assert_eq!(cluster.led(1).0, Some(2));
+    cluster.fence(2);
+    assert_eq!(code(elected(&mut cluster, Election::Unclean, 2)), ErrorCode::EligibleLeadersNotAvailable);
+}
+
 /// Ticks once, while both brokers are heard.
 fn tick(cluster: &mut Cluster) {
     for node in [1, 2] {

@@ -369,7 +369,11 @@ fn unfence(node: i32, broker_epoch: i64) -> Request {
 }
 
 fn shut_down(node: i32, broker_epoch: i64) -> Request {
-    Request::BeginShutdown { node: NodeId(node), broker_epoch: BrokerEpoch(broker_epoch) }
+    Request::BeginShutdown { node: NodeId(node), broker_epoch: BrokerEpoch(broker_epoch), fence: false }
+}
+
+fn end_shutdown(node: i32, broker_epoch: i64) -> Request {
+    Request::BeginShutdown { node: NodeId(node), broker_epoch: BrokerEpoch(broker_epoch), fence: true }
 }
 
 fn set_directories(node: i32, broker_epoch: i64, directories: &[u128]) -> Request {

@@ -18,6 +18,10 @@ struct Named {
     configs: BTreeMap<String, String>,
 }
 
+fn can_place(image: &Image, factor: usize) -> bool {
+    factor <= image.brokers().count() && image.brokers().any(|broker| broker.is_active())
+}
+
 impl Names {
     /// What an image holds.
     pub fn of(image: &Image) -> Names {
@@ -75,8 +79,7 @@ impl Names {
                 let partitions = if asked.partitions == -1 { 2 } else { asked.partitions as usize };
                 let factor =
                     if asked.replication_factor == -1 { 1 } else { asked.replication_factor as usize };
-                let alive = image.brokers().filter(|broker| broker.is_active()).count();
-                if factor > alive {
+                if !can_place(image, factor) {
                     return false;
                 }
                 (partitions, factor)
@@ -104,9 +107,8 @@ impl Names {
     }
 
     fn grow(&mut self, image: &Image, asked: &PartitionsToCreate) -> bool {
-        let alive = image.brokers().filter(|broker| broker.is_active()).count();
         match self.topics.get_mut(&asked.name) {
-            Some(topic) if asked.total as usize > topic.partitions && topic.factor <= alive => {
+            Some(topic) if asked.total as usize > topic.partitions && can_place(image, topic.factor) => {
                 topic.partitions = asked.total as usize;
                 true
             }

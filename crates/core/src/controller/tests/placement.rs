@@ -69,7 +69,34 @@ proptest! {
             counts.values().max().unwrap() - counts.values().min().unwrap()
         };
         prop_assert!(spread(&preferred) <= 1, "leaders {:?}", preferred);
-        prop_assert!(spread(&replicas) <= 2 || !even, "replicas {:?}", replicas);
+        prop_assert!(spread(&replicas) <= 4 || !even, "replicas {:?}", replicas);
+    }
+
+    #[test]
+    fn the_brokers_that_are_up_share_the_leaders_of_each_topic(
+        brokers in 2..7_i32,
+        down in 0..6_i32,
+        earlier in prop::collection::vec(1..3_i32, 1..30),
+        (partitions, added, factor) in (1..20_i32, 1..20_i32, 1..7_i16),
+    ) {
+        let mut cluster = Cluster::of(brokers);
+        let earlier: Vec<&[i32]> = earlier.iter().map(std::slice::from_ref).collect();
+        cluster.assign("earlier", 1, &earlier).unwrap();
+        let up = (brokers - down).max(1);
+        (up + 1..=brokers).for_each(|node| cluster.fence(node));
+        let replication_factor = factor.min(brokers as i16);
+        cluster.create(CreatableTopic { partitions, replication_factor, ..plain("t") }).unwrap();
+        cluster.item(grow("t", partitions + added, None)).unwrap();
+        let mut led: BTreeMap<NodeId, usize> = (1..=up).map(|node| (NodeId(node), 0)).collect();
+        for (_, partition) in cluster.image().topic_by_name("t").unwrap().partitions() {
+            let replicas: BTreeSet<NodeId> = partition.replicas.iter().copied().collect();
+            prop_assert_eq!(replicas.len(), replication_factor as usize);
+            prop_assert_eq!(partition.leader, Some(partition.replicas[0]));
+            prop_assert_eq!(partition.isr.len(), replicas.len().min(up as usize), "those that are up come first");
+            *led.get_mut(&partition.replicas[0]).unwrap() += 1;
+            let (fewest, most) = (led.values().min().unwrap(), led.values().max().unwrap());
+            prop_assert!(most - fewest <= 1, "leaders {:?}", led);
+        }
     }
 }
 
@@ -85,4 +112,24 @@ fn the_partitions_of_a_broker_have_each_other_one_as_successor_equally_often() {
         }
         assert!(counts.values().all(|count| *count == 2), "{counts:?}");
     }
+}
+
+#[test]
+fn a_new_broker_gets_only_its_share_of_a_new_topic() {
+    let mut cluster = Cluster::of(5);
+    cluster.create(CreatableTopic { partitions: 500, replication_factor: 3, ..plain("earlier") }).unwrap();
+    cluster.start(register(6, 6));
+    cluster.create(CreatableTopic { partitions: 60, replication_factor: 3, ..plain("busy") }).unwrap();
+    let share = cluster.image().replicas_on(NodeId(6));
+    assert!(share.preferred == 10 && (28..=32).contains(&share.all), "{share:?}");
+}
+
+#[test]
+fn a_topic_needs_one_broker_that_is_up() {
+    let mut cluster = Cluster::of(1);
+    cluster.fence(1);
+    assert_eq!(
+        cluster.create(plain("t")).unwrap_err(),
+        failed(ControllerError::NoActiveBroker { factor: 1 })
+    );
 }

@@ -68,7 +68,8 @@ fn of_brokers() -> impl Strategy<Value = Request> {
         4 => (node(), 0..2_u128)
             .prop_map(|(node, disk)| Request::RegisterBroker(registration(node, 0, &[disk]))),
         5 => (node(), 0..12_i64).prop_map(|(node, epoch)| unfence(node, epoch)),
-        1 => (node(), 0..12_i64).prop_map(|(node, epoch)| shut_down(node, epoch)),
+        1 => (node(), 0..12_i64, any::<bool>())
+            .prop_map(|(node, epoch, ends)| if ends { end_shutdown(node, epoch) } else { shut_down(node, epoch) }),
         1 => (node(), 0..12_i64, prop::collection::vec(0..2_u128, 0..2))
             .prop_map(|(node, epoch, directories)| set_directories(node, epoch, &directories)),
         1 => (node(), 0..12_i64, 0..4_u128, 0..2_u128)
@@ -143,7 +144,7 @@ pub fn aim(image: &Image, request: &mut Request) {
             replicas.iter_mut().for_each(|(id, ..)| *id = aimed(id).map_or(*id, |topic| topic.id));
         }
         Request::UnfenceBroker { node, broker_epoch }
-        | Request::BeginShutdown { node, broker_epoch }
+        | Request::BeginShutdown { node, broker_epoch, .. }
         | Request::SetDirectories { node, broker_epoch, .. }
         | Request::AllocateProducerIds { node, broker_epoch, .. } => *broker_epoch = epoch_of(node),
         Request::DeleteTopics { ids } => {

@@ -89,7 +89,7 @@ impl World {
         self.totals.shutdowns += 1;
         self.nodes[at].is_shutting_down = true;
         self.note(|_| format!("node {id} shuts down"));
-        self.cluster.ask(Request::BeginShutdown { node: id, broker_epoch });
+        self.cluster.ask(Request::BeginShutdown { node: id, broker_epoch, fence: false });
         let partition = self.cluster.partition();
         match partition.leader == Some(id) && partition.isr.len() > 1 {
             true => Err(format!("liveness: node {id} shuts down and leads, though others are in sync")),
