@@ -17,7 +17,7 @@ use tracing::{error, info};
 use crate::{
     component::Component,
     controller::quorum_ended,
-    data_dirs::OpenDirs,
+    data_dirs::{OpenDirs, UnavailableDirs},
     error::BrokerError,
     health::Questions,
     membership::Membership,
@@ -63,7 +63,11 @@ impl Broker {
         Monitor {
             metrics: self.metrics.clone(),
             dirs,
-            lost: self.dirs.unavailable.clone(),
+            lost: UnavailableDirs {
+                at_start: self.dirs.unavailable.clone(),
+                images: self.membership.controller.images(),
+            },
+            protocol_warning: self.membership.protocol_warning.clone(),
             node: self.membership.controller.node(),
             quorum: self.membership.controller.quorum_status(),
             board: self.membership.controller.health().clone(),
@@ -100,7 +104,6 @@ impl Broker {
                 () = self.servers.failed() => return Err(BrokerError::TaskEnded("a listener")),
                 Some((_, exit)) = self.dirs.tasks.join_next(), if !self.dirs.tasks.is_empty() => {
                     offline += 1;
-                    self.metrics.offline_dirs(offline + self.dirs.unavailable.len());
                     match exit {
                         Ok(Err(cause)) => error!("{cause}; its partitions are offline, all others stay available"),
                         _ => error!("the task of a data directory ended unexpectedly; its partitions are offline"),

@@ -14,6 +14,11 @@ pub enum BrokerError {
     Bind { listener: String, source: io::Error },
     #[error("{listener} names a host that is not an IP address of this machine; set listeners to one, or leave it empty for all")]
     BindHost { listener: String },
+    #[error(
+        "listener.security.protocol.map: listener {listener} uses {protocol}, and Norn only supports PLAINTEXT yet, also between nodes. \
+         To run without encryption and authentication, set {listener}:PLAINTEXT there"
+    )]
+    PeerProtocol { listener: String, protocol: String },
     #[error("log.dirs: {dir} cannot be used: {source}")]
     Disk { dir: String, source: io::Error },
     #[error(transparent)]

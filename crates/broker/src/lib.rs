@@ -30,6 +30,7 @@ mod metrics;
 mod monitor;
 mod observation;
 mod partition;
+mod peer_protocol;
 mod peers;
 mod producer_ids;
 mod progress;

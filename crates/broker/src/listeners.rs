@@ -14,22 +14,18 @@ use crate::{config::Listener, error::BrokerError, server::Acceptor};
 /// Until [`listen`], connections are refused, and clients soon retry. In the backlog of an open port, their requests would
 /// time out instead. Kafka's acceptors open their ports late, too.
 pub(crate) fn bind(listeners: &mut [Listener]) -> Result<Vec<Port>, BrokerError> {
-    let mut ports = vec![];
-    for listener in listeners {
-        let port = bind_port(listener)?;
-        if listener.advertised.port == 0 {
-            listener.advertised.port = port.local_addr().port();
-        }
-        ports.push(port);
-    }
-    Ok(ports)
+    listeners.iter_mut().map(bind_port).collect()
 }
 
-/// Binds the port of one listener.
-pub(crate) fn bind_port(listener: &Listener) -> Result<Port, BrokerError> {
+/// Binds the port of one listener, as [`bind`] does.
+pub(crate) fn bind_port(listener: &mut Listener) -> Result<Port, BrokerError> {
     let addr = listener.bind.socket_addr();
     let addr = addr.ok_or_else(|| BrokerError::BindHost { listener: url(listener) })?;
-    Port::bind(addr).map_err(|source| cannot_listen(listener, source))
+    let port = Port::bind(addr).map_err(|source| cannot_listen(listener, source))?;
+    if listener.advertised.port == 0 {
+        listener.advertised.port = port.local_addr().port();
+    }
+    Ok(port)
 }
 
 /// The advertised endpoints by listener name, for the registration of this broker.

@@ -23,7 +23,7 @@ use crate::{
     controller_session,
     data_dirs::{self, LogsOnDisk, OpenDirs},
     error::BrokerError,
-    listeners,
+    listeners, peer_protocol,
     peers::PeerTasks,
     progress::{Progress, StartStep},
 };
@@ -39,6 +39,8 @@ pub(crate) struct Membership {
     pub peers: Option<PeerTasks>,
     /// Set to true when clients can connect. The session then asks the controller to unfence the broker.
     pub can_serve: watch::Sender<bool>,
+    /// See [`peer_protocol::warning`].
+    pub protocol_warning: Option<String>,
 }
 
 /// Joins the cluster. There is no time limit, but the shutdown signal ends it.
@@ -69,6 +71,7 @@ async fn register(
     open: &mut OpenDirs,
     progress: &Progress,
 ) -> Result<(Membership, LogsOnDisk), BrokerError> {
+    peer_protocol::check(config, &open.dirs)?;
     let incarnation = Uuid::from_bytes(rand::uuid_bytes());
     let logs = std::mem::take(&mut open.logs);
     let (started, logs) = recover(config, incarnation, peer_port, &mut open.dirs, logs, progress).await?;
@@ -91,8 +94,16 @@ async fn register(
     let (can_serve, serving) = watch::channel(false);
     let session = controller_session::run(controller.clone(), config.sessions.heartbeat_interval, serving);
     let session = task::spawn("session with the controller", session);
-    let membership =
-        Membership { quorum, quorum_task, controller_task, controller, session, peers, can_serve };
+    let membership = Membership {
+        quorum,
+        quorum_task,
+        controller_task,
+        controller,
+        session,
+        peers,
+        can_serve,
+        protocol_warning: peer_protocol::warning(config),
+    };
     Ok((membership, logs))
 }
 

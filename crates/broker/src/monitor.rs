@@ -10,6 +10,7 @@ use norn_quorum::Status;
 use tokio::sync::watch;
 
 use crate::{
+    data_dirs::UnavailableDirs,
     health::{Board, Questions},
     metrics::Metrics,
 };
@@ -21,7 +22,9 @@ pub struct Monitor {
     /// Open data directories.
     pub(crate) dirs: Vec<(String, watch::Receiver<Health>)>,
     /// Data directories that could not be opened, with the reasons.
-    pub(crate) lost: Vec<(String, String)>,
+    pub(crate) lost: UnavailableDirs,
+    /// Set if the settings ask for a protocol between nodes that is not in use.
+    pub(crate) protocol_warning: Option<String>,
     pub(crate) node: NodeId,
     /// Says whether this node is the controller.
     pub(crate) quorum: watch::Receiver<Status>,
@@ -38,6 +41,8 @@ impl Monitor {
     /// All metrics in Prometheus' text format.
     pub fn metrics(&self) -> String {
         self.metrics.active_controller(self.is_controller());
+        let offline = self.dirs.iter().filter(|(_, health)| matches!(*health.borrow(), Health::Offline(_)));
+        self.metrics.offline_dirs(offline.count() + self.lost.iter().count());
         self.metrics.render()
     }
 
@@ -76,6 +81,7 @@ impl Monitor {
         }
         reasons.extend(descriptors::shortage().map(|shortage| shortage.to_string()));
         reasons.extend(self.board.report().troubles.iter().map(|trouble| trouble.text.clone()));
+        reasons.extend(self.protocol_warning.clone());
         if reasons.is_empty() {
             Ok(())
         } else {

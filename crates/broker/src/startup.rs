@@ -89,7 +89,7 @@ async fn start_in_order(
     let began = clock::now();
     let ports = listeners::bind(&mut config.listeners)?;
     let peer_port =
-        config.quorum.as_ref().map(|quorum| listeners::bind_port(&quorum.listener)).transpose()?;
+        config.quorum.as_mut().map(|quorum| listeners::bind_port(&mut quorum.listener)).transpose()?;
     let mut dirs = open_dirs(&config, &progress).await?;
     let (membership, logs) = membership::join(&config, peer_port, &mut dirs, &progress).await?;
     let controller = membership.controller.clone();
@@ -162,7 +162,6 @@ async fn start_partitions(
     progress: &Progress,
 ) -> Partitions {
     let metrics = Metrics::new(HANDLED);
-    metrics.offline_dirs(dirs.unavailable.len());
     let effective_config = Arc::new(EffectiveConfig::new(config));
     let (stop, shutdown) = task::shutdown();
     let stalls = Vec::from_iter(dirs.dirs.iter().map(|_| DirStalls::default()));

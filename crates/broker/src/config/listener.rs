@@ -31,6 +31,16 @@ impl Endpoint {
         Some(SocketAddr::new(ip, self.port))
     }
 
+    /// Whether the host is empty, 0.0.0.0 or [::].
+    pub(super) fn is_all_interfaces(&self) -> bool {
+        self.host.is_empty() || self.is_wildcard()
+    }
+
+    /// Whether only this machine can connect to the host.
+    pub(super) fn is_loopback(&self) -> bool {
+        self.socket_addr().is_some_and(|address| address.ip().is_loopback())
+    }
+
     /// Whether the host is 0.0.0.0 or [::], to which no client can connect.
     fn is_wildcard(&self) -> bool {
         match self.host.parse() {

@@ -30,4 +30,6 @@ pub use typed::{Config, Groups, Network, Offsets, Producers, QuorumTimeouts, Sto
 pub use values::{Stated, Values};
 
 #[cfg(test)]
+mod quorum_tests;
+#[cfg(test)]
 mod tests;

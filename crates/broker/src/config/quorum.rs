@@ -6,7 +6,7 @@ use norn_core::metadata::list;
 
 use super::cluster::{invalid, node_id, unsupported};
 use super::error::ConfigError;
-use super::listener::{self, Endpoint, Listener};
+use super::listener::{self, Endpoint, Listener, NamedEndpoint};
 use super::values::Values;
 
 pub(super) const VOTERS: &str = "controller.quorum.voters";
@@ -21,6 +21,8 @@ pub struct Quorum {
     pub voters: BTreeMap<i32, Endpoint>,
     /// Where other nodes connect to this one.
     pub listener: Listener,
+    /// The protocol that the settings ask of that listener, unless it is PLAINTEXT. Only a node that has run before starts with one.
+    pub unsupported_protocol: Option<String>,
 }
 
 /// The quorum of a cluster; `None` for a node that is alone. A single voter is not: brokers without a vote may join it.
@@ -39,7 +41,8 @@ pub(super) fn quorum(values: &Values) -> Result<Option<Quorum>, Box<ConfigError>
         return Ok(None);
     }
     let node = node_id(values);
-    let listener = controller_listener(values).or_else(|| of_voter(voters.get(&node)?));
+    let listener =
+        controller_listener(values, &voters, node).or_else(|| Some(of_voter(values, voters.get(&node)?)));
     let listener = listener.ok_or_else(|| {
         let reason = format!(
             "none of them is this node, whose node.id is {node}: correct node.id, or, for a broker that does not vote, add \
@@ -47,7 +50,8 @@ pub(super) fn quorum(values: &Values) -> Result<Option<Quorum>, Box<ConfigError>
         );
         Box::new(unsupported(values, VOTERS, reason))
     })?;
-    Ok(Some(Quorum { voters, listener }))
+    let unsupported_protocol = unsupported_protocol(values, &listener.name);
+    Ok(Some(Quorum { voters, listener, unsupported_protocol }))
 }
 
 /// Sets the defaults that depend on other settings of the quorum. Stated values remain.
@@ -65,25 +69,63 @@ pub(super) fn set_defaults(values: &mut Values) {
     }
 }
 
-/// The first listener for controllers, if there is one.
-fn controller_listener(values: &Values) -> Option<Listener> {
+/// The listener for controllers, if there is one. Of several, the one at this voter's port, or else the first.
+fn controller_listener(values: &Values, voters: &BTreeMap<i32, Endpoint>, node: i32) -> Option<Listener> {
     let names = values.list(CONTROLLER_LISTENERS);
     let parse = |name: &str| values.value(name).and_then(listener::parse_list).unwrap_or_default();
-    let found = parse("listeners")
+    let own = voters.get(&node);
+    let NamedEndpoint { name, endpoint: mut bind } = parse("listeners")
         .into_iter()
-        .find(|listener| names.iter().any(|name| name.eq_ignore_ascii_case(&listener.name)))?;
-    let advertised = listener::advertised_endpoint(&found, &parse("advertised.listeners"))?;
-    Some(Listener { name: found.name, bind: found.endpoint, advertised })
+        .filter(|listener| names.iter().any(|name| name.eq_ignore_ascii_case(&listener.name)))
+        .min_by_key(|listener| own.is_some_and(|own| own.port != listener.endpoint.port))?;
+    if let Some(own) = own.filter(|_| bind.port == 0 && voters.len() > 1) {
+        // The other voters would find no other port.
+        bind.port = own.port;
+    }
+    let stated =
+        parse("advertised.listeners").into_iter().find(|other| other.name == name).map(|it| it.endpoint);
+    let advertised = match (stated, own.filter(|own| is_for_others(own, &bind, voters))) {
+        (Some(stated), _) if !stated.is_all_interfaces() => stated,
+        (_, Some(own)) => own.clone(),
+        (stated, None) => named_or_this_machine(stated.unwrap_or_else(|| bind.clone())),
+    };
+    Some(Listener { name, bind, advertised })
+}
+
+/// Whether other nodes reach this voter at `own`, its address in the list of voters. A node may call itself `localhost` or `0.0.0.0`
+/// there, while the others have another list.
+fn is_for_others(own: &Endpoint, bind: &Endpoint, voters: &BTreeMap<i32, Endpoint>) -> bool {
+    let is_one_machine =
+        voters.values().all(Endpoint::is_loopback) && (bind.is_loopback() || bind.is_all_interfaces());
+    !own.is_all_interfaces() && (!own.is_loopback() || is_one_machine)
+}
+
+/// The endpoint to advertise for this one. An empty host stands for this machine's name.
+fn named_or_this_machine(mut endpoint: Endpoint) -> Endpoint {
+    if endpoint.is_all_interfaces() {
+        endpoint.host.clear();
+    }
+    endpoint
 }
 
 /// A voter without a listener for controllers listens where the others connect.
-fn of_voter(endpoint: &Endpoint) -> Option<Listener> {
+fn of_voter(values: &Values, endpoint: &Endpoint) -> Listener {
     let mut bind = endpoint.clone();
     if bind.socket_addr().is_none() {
         // A name, which other nodes resolve.
         bind.host.clear();
     }
-    Some(Listener { name: "CONTROLLER".to_owned(), bind, advertised: endpoint.clone() })
+    let name =
+        values.list(CONTROLLER_LISTENERS).first().map_or("CONTROLLER", String::as_str).to_ascii_uppercase();
+    Listener { name, bind, advertised: named_or_this_machine(endpoint.clone()) }
+}
+
+/// The protocol of the listener for controllers, unless it is PLAINTEXT. As in Kafka, that is the default for such a listener.
+fn unsupported_protocol(values: &Values, name: &str) -> Option<String> {
+    let map = listener::parse_protocol_map(values.value("listener.security.protocol.map")?)?;
+    map.into_iter()
+        .find(|(listener, protocol)| listener == name && protocol != "PLAINTEXT")
+        .map(|(_, protocol)| protocol)
 }
 
 fn parse_voter(voter: &str) -> Option<(i32, Endpoint)> {

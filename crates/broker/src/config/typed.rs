@@ -191,11 +191,16 @@ impl Config {
 
     /// Sets this machine's name as the advertised host of listeners on all interfaces without `advertised.listeners`.
     pub fn set_host_name(&mut self, name: &str) {
-        for listener in &mut self.listeners {
+        for listener in self.all_listeners_mut() {
             if listener.advertised.host.is_empty() {
                 listener.advertised.host = name.to_owned();
             }
         }
+    }
+
+    /// The listeners for clients, and the one for other nodes.
+    pub fn all_listeners_mut(&mut self) -> impl Iterator<Item = &mut Listener> {
+        self.listeners.iter_mut().chain(self.quorum.as_mut().map(|quorum| &mut quorum.listener))
     }
 
     fn build(values: Values, listeners: Vec<Listener>, quorum: Option<Quorum>) -> Config {

@@ -6,6 +6,7 @@
 //! - `status`: are they online, and how large are their volumes? For requests.
 //! - `free_space`: do they have space for more records?
 //! - `stalls`: do their disks respond?
+//! - `unavailable`: which of those that the start lacked are still needed?
 //!
 //! An open directory is identified by its index in [`OpenDirs::dirs`].
 
@@ -15,6 +16,7 @@ mod open;
 mod replicas;
 mod stalls;
 mod status;
+mod unavailable;
 
 pub(crate) use found_logs::{find_logs, had_metadata, LogsOnDisk};
 pub(crate) use free_space::FreeSpace;
@@ -22,3 +24,4 @@ pub(crate) use open::{close_unused, ids, note_boot, open_all, OpenDirs};
 pub(crate) use replicas::{find_missing_dirs, report_moved};
 pub(crate) use stalls::{DirStall, DirStalls};
 pub(crate) use status::{DataDir, DataDirs};
+pub(crate) use unavailable::UnavailableDirs;

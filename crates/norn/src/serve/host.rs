@@ -29,7 +29,7 @@ pub struct ResolveError {
 
 /// Resolves the host names in the listeners to IP addresses.
 pub async fn resolve(config: &mut Config) -> Result<(), ResolveError> {
-    for listener in &mut config.listeners {
+    for listener in config.all_listeners_mut() {
         if listener.bind.socket_addr().is_none() {
             listener.bind = resolve_one(&listener.bind).await?;
         }

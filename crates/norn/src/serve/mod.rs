@@ -18,6 +18,7 @@ use std::time::Duration;
 pub use logging::LogFormat;
 use node::NodeError;
 use norn_broker::config::{Config, Layer, Warning};
+use norn_broker::BrokerError;
 use norn_env::descriptors::{self, Raised};
 use norn_env::task;
 
@@ -66,7 +67,10 @@ pub fn run(args: &ServeArgs) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{error}");
-            ExitCode::FAILURE
+            match error {
+                NodeError::Broker(BrokerError::PeerProtocol { .. }) => ExitCode::from(INVALID_CONFIG),
+                _ => ExitCode::FAILURE,
+            }
         }
     };
     logging::flush();

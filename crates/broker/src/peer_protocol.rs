@@ -1,0 +1,31 @@
+//! Settings that ask for encryption or authentication between nodes, which Norn lacks. A new node refuses them. A node that has run
+//! before goes on in plaintext and warns, so that an upgrade does not stop a cluster.
+
+use norn_log::dir::LogDir;
+use tracing::warn;
+
+use crate::{config::Config, error::BrokerError};
+
+/// The warning for the log and for health, if the settings ask for another protocol than PLAINTEXT.
+pub(crate) fn warning(config: &Config) -> Option<String> {
+    let quorum = config.quorum.as_ref()?;
+    let (listener, protocol) = (&quorum.listener.name, quorum.unsupported_protocol.as_ref()?);
+    Some(format!(
+        "listener {listener} is set to {protocol}, but the traffic between nodes is plaintext, without encryption or authentication: \
+         protect its port in another way, and set {listener}:PLAINTEXT in listener.security.protocol.map"
+    ))
+}
+
+/// Fails for a new node with such settings, and logs the warning for another one.
+pub(crate) fn check(config: &Config, dirs: &[LogDir]) -> Result<(), BrokerError> {
+    let Some(quorum) = &config.quorum else { return Ok(()) };
+    // A refused start has created the directories, and has written neither of these.
+    let has_run = dirs.iter().any(|dir| dir.meta().had_metadata_log || dir.meta().cluster_id.is_some());
+    if let Some(protocol) = quorum.unsupported_protocol.clone().filter(|_| !has_run) {
+        return Err(BrokerError::PeerProtocol { listener: quorum.listener.name.clone(), protocol });
+    }
+    if let Some(warning) = warning(config) {
+        warn!("{warning}");
+    }
+    Ok(())
+}

@@ -1,0 +1,104 @@
+"""What administrators and new clients can do while a node is down, and after it has lost its disk."""
+
+import shutil
+from collections import Counter
+
+import pytest
+from broker import Broker, norn, wait_until_healthy
+from cluster import Cluster, wait_for
+from confluent_kafka import Consumer, ElectionType, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
+from test_cluster_settings import page
+
+SECONDS = 60
+
+
+def admin_of(address):
+    return AdminClient({"bootstrap.servers": address, "log_level": 0})
+
+
+def partitions(admin, topic):
+    return list(admin.list_topics(timeout=SECONDS).topics[topic].partitions.values())
+
+
+def produce(address, topic, partition=0):
+    """The offset of a new record."""
+    results = []
+    producer = Producer({"bootstrap.servers": address, "acks": "all", "log_level": 0})
+    producer.produce(topic, b"one", partition=partition, on_delivery=lambda error, record: results.append((error, record.offset())))
+    producer.flush(SECONDS)
+    [(error, offset)] = results
+    assert error is None
+    return offset
+
+
+def test_topics_and_groups_begin_while_a_node_is_stopped(tmp_path):
+    with Cluster(3, tmp_path) as cluster:
+        wait_until_healthy(cluster.bootstrap)
+        first, _, third = cluster.nodes
+        third.stop()
+        assert third.process.wait(SECONDS) == 0
+        admin = admin_of(first.address)
+        admin.create_topics([NewTopic("skewed", 8, replica_assignment=[[1]] * 8)])["skewed"].result(SECONDS)
+        assert sorted(admin.list_topics(timeout=SECONDS).brokers) == [1, 2]
+        assert admin.list_consumer_groups().result(SECONDS).errors == []
+        assert norn("group", "list", "-b", first.address).returncode == 0
+        admin.create_topics([NewTopic("orders", 4, 3)])["orders"].result(SECONDS)
+        admin.create_partitions([NewPartitions("orders", 6)])["orders"].result(SECONDS)
+        wait_for(lambda: len(partitions(admin, "orders")) == 6)
+        assert Counter(partition.leader for partition in partitions(admin, "orders")) == {1: 3, 2: 3}
+        assert produce(first.address, "orders", 5) == produce(first.address, "automatic") == 0
+        consumer = Consumer({"bootstrap.servers": first.address, "group.id": "first", "log_level": 0})
+        [committed] = consumer.commit(offsets=[TopicPartition("orders", 5, 1)], asynchronous=False)
+        consumer.close()
+        assert committed.error is None
+        third.start()
+        third.wait_until_served()
+        wait_for(lambda: all(len(partition.isrs) == 3 for partition in partitions(admin, "orders")))
+
+
+def elect_uncleanly(admin, topic):
+    [error] = admin.elect_leaders(ElectionType.UNCLEAN, [TopicPartition(topic, 0)]).result(SECONDS).values()
+    assert error is None
+
+
+@pytest.fixture
+def two_disks(tmp_path):
+    """A stopped broker, and the data directory that has the only replica of `orders`, with one record."""
+    disks = [tmp_path / "one", tmp_path / "two"]
+    broker = Broker(tmp_path, log__dirs=",".join(map(str, disks)))
+    with broker:
+        admin = admin_of(broker.bootstrap)
+        for name in ("others", "orders"):
+            admin.create_topics([NewTopic(name, 1, 1)])[name].result(SECONDS)
+            assert produce(broker.bootstrap, name) == 0
+        assert broker.stop() == 0
+    assert (disks[1] / "orders-0").exists()
+    return broker, disks[1]
+
+
+def test_an_unclean_election_brings_back_a_partition_whose_disk_is_lost(two_disks):
+    broker, disk = two_disks
+    shutil.rmtree(disk)
+    with broker:
+        admin = admin_of(broker.bootstrap)
+        assert partitions(admin, "orders")[0].leader == -1
+        elect_uncleanly(admin, "orders")
+        assert (produce(broker.bootstrap, "orders"), produce(broker.bootstrap, "others")) == (0, 1)
+        wait_for(lambda: page(broker, "/healthz").strip() == "ok")
+    with broker:
+        assert produce(broker.bootstrap, "orders") == 1
+
+
+def test_an_unclean_election_keeps_the_records_on_a_disk_that_cannot_be_opened(two_disks, tmp_path):
+    broker, disk = two_disks
+    disk.rename(tmp_path / "away")
+    disk.write_text("no directory")
+    with broker:
+        admin = admin_of(broker.bootstrap)
+        elect_uncleanly(admin, "orders")
+        wait_for(lambda: partitions(admin, "orders")[0].leader == -1)
+    disk.unlink()
+    (tmp_path / "away").rename(disk)
+    with broker:
+        assert produce(broker.bootstrap, "orders") == 1
