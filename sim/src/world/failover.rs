@@ -4,8 +4,8 @@
 //! killed, stopped or suspended, or its disks hang, or it returns at once with an empty disk, or all brokers lose power and one of them
 //! does not return. Nothing else bounds the time without an acknowledgement: a cluster that notices a dead process only by a timeout heals too.
 //!
-//! A process that was killed or stopped is then started again, and must return to its ISRs while clients produce. The other phases let
-//! it wait for the end of the load.
+//! While a process that was killed or stopped is down, a topic must be created, grown and filled. The process is then started again, and
+//! must return to its ISRs while clients produce. The other phases let it wait for the end of the load.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -14,6 +14,7 @@ use std::time::Duration;
 use madsim::runtime::Handle;
 use norn_clients::broker_name;
 use norn_clients::workload::failover::{self, LongestGap, Stage};
+use norn_clients::workload::node_down::{self, Down};
 use norn_env::sim::{DiskCtl, NetCtl, Stream};
 use norn_env::{clock, task};
 use tokio::sync::watch;
@@ -161,11 +162,10 @@ pub async fn check(
         Some(_) if !is_changed => format!("no topic was created within {CHANGED_WITHIN:?} {when}"),
         Some((gap_max, Ok(Some(true)))) if gap <= gap_max => {
             tracing::info!(target: "norn_sim::failover", "no acknowledgement for {gap:?} {when}");
-            if in_time(bring_back(tape.seed, bootstrap, lost, loss), waits).await.is_some() {
+            let Err(wrong) = go_on(tape.seed, bootstrap, (index, lost), loss, waits).await else {
                 return vec![];
-            }
-            let when = occasion(index, loss, lost_at);
-            format!("a restarted broker is not in sync within {LASTS_MAX:?} under load, {when}")
+            };
+            format!("{wrong}, {}", occasion(index, loss, lost_at))
         }
         Some((gap_max, Ok(Some(true)))) => {
             format!("{partition}: no acknowledgement for {gap:?} {when}; the limit is {gap_max:?}")
@@ -184,15 +184,33 @@ async fn in_time<T>(work: impl Future<Output = T>, waits: &mut Vec<String>) -> O
     ended
 }
 
-/// Starts a broker again if its process has ended, and waits until it serves and is in the ISRs of the producers' topic.
-async fn bring_back(seed: u64, bootstrap: Vec<SocketAddr>, broker: &BrokerHost, loss: Loss) {
-    if matches!(loss, Loss::Killed | Loss::Stopped) {
-        tracing::info!(target: logs::LOSSES, "the lost broker is started again");
-        broker.allow_start();
-        let broker = broker.clone();
-        let load = failover::load_until_in_sync(seed, bootstrap, move || broker.served());
-        super::client_hosts::on_host("failover-load", 6, load).await;
+/// If the lost broker's process has ended: creates, grows and fills a topic, and then brings the broker back.
+async fn go_on(
+    seed: u64,
+    bootstrap: Vec<SocketAddr>,
+    (index, lost): (usize, &BrokerHost),
+    loss: Loss,
+    waits: &mut Vec<String>,
+) -> Result<(), String> {
+    if !matches!(loss, Loss::Killed | Loss::Stopped) {
+        return Ok(());
     }
+    let work =
+        node_down::administer(seed, bootstrap.clone(), Down { index, was_stopped: loss == Loss::Stopped });
+    let done = in_time(super::client_hosts::on_host("node-down", 20, work), waits).await.flatten();
+    done.ok_or_else(|| format!("no topic is created, grown and filled within {LASTS_MAX:?}"))??;
+    let back = in_time(bring_back(seed, bootstrap, lost), waits).await;
+    back.ok_or_else(|| format!("a restarted broker is not in sync within {LASTS_MAX:?} under load"))
+}
+
+/// Starts a broker again, and waits until it serves and is in the ISRs of the producers' topic and of the one created without it.
+async fn bring_back(seed: u64, bootstrap: Vec<SocketAddr>, broker: &BrokerHost) {
+    tracing::info!(target: logs::LOSSES, "the lost broker is started again");
+    broker.allow_start();
+    let broker = broker.clone();
+    let load = failover::load_until_in_sync(seed, bootstrap.clone(), move || broker.served());
+    super::client_hosts::on_host("failover-load", 6, load).await;
+    super::client_hosts::on_host("node-back", 21, node_down::until_in_sync(seed, bootstrap)).await;
 }
 
 /// Lets a broker that is suspended or hung go on, so that it can be stopped.

@@ -15,6 +15,7 @@ mod limits;
 mod member;
 mod membership;
 pub mod names;
+pub mod node_down;
 mod own_group;
 mod phase;
 mod plain;

@@ -1,0 +1,168 @@
+//! The administrator of the check `failover` while a broker is down. It creates and grows a topic with a replica on every broker, and
+//! fills it. The brokers that are up must share its leaders, and the other one must get in sync when it returns.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use kafka_protocol::messages::create_topics_request::CreatableReplicaAssignment;
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::{BrokerId, MetadataRequest, MetadataResponse, ProduceRequest};
+use kafka_protocol::protocol::Request;
+use norn_env::clock;
+use norn_env::seeded::Stream;
+
+use super::errors::{passes, INVALID_PARTITIONS, TOPIC_ALREADY_EXISTS};
+use super::requests::{self, TIMEOUT_MS};
+use crate::check::{Content, History};
+use crate::client::{
+    encode_batch, produce_request, topic_name, BatchSpec, CallError, ClientOptions, Cluster, Compression,
+    ProduceAnswer, VersionChoice,
+};
+
+const TOPIC: &str = "node-down";
+/// The partitions of the topic when it is created, and when it has grown.
+const PARTITIONS: [i32; 2] = [3, 7];
+/// The partitions that one broker leads beforehand, so that the totals of the brokers differ.
+const SKEW: i32 = 4;
+const REQUEST_TIMEOUT_MS: u64 = 5_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The broker that is down.
+#[derive(Clone, Copy, Debug)]
+pub struct Down {
+    /// Its position among the addresses of all brokers.
+    pub index: usize,
+    /// Whether it has shut down cleanly.
+    pub was_stopped: bool,
+}
+
+/// Creates, grows and fills the topic. An error says what was wrong.
+pub async fn administer(seed: u64, mut bootstrap: Vec<SocketAddr>, down: Down) -> Result<(), String> {
+    let mut up: Vec<i32> = (1..=bootstrap.len() as i32).collect();
+    let (replicas, absent) = (up.len(), up.remove(down.index));
+    bootstrap.remove(down.index);
+    // One broker answers all requests, so each response shows the changes before it.
+    let mut cluster = client(seed, "node-down", bootstrap[..1].to_vec());
+    let on_first = |index| {
+        CreatableReplicaAssignment::default()
+            .with_partition_index(index)
+            .with_broker_ids(vec![BrokerId(up[0])])
+    };
+    let skewed = requests::topic("skewed", -1).with_assignments((0..SKEW).map(on_first).collect());
+    let topic = requests::topic(TOPIC, PARTITIONS[0]).with_replication_factor(replicas as i16);
+    for topic in [skewed, topic] {
+        let create = requests::create(topic);
+        change(&mut cluster, bootstrap[0], create, TOPIC_ALREADY_EXISTS, |it| it.topics[0].error_code)
+            .await?;
+    }
+    let grow = requests::grow(TOPIC, PARTITIONS[1]);
+    change(&mut cluster, bootstrap[0], grow, INVALID_PARTITIONS, |it| it.results[0].error_code).await?;
+    let metadata = call(&mut cluster, bootstrap[0], describe()).await;
+    if down.was_stopped && metadata.brokers.iter().any(|broker| broker.node_id.0 == absent) {
+        return Err(format!("Metadata lists node {absent}"));
+    }
+    check_placement(&metadata, &up)?;
+    for partition in 0..PARTITIONS[1] {
+        while produce(&mut cluster, partition).await != Ok(true) {
+            cluster.forget(TOPIC);
+            cluster.pause().await;
+        }
+    }
+    Ok(())
+}
+
+/// Waits until all replicas of the topic are in sync.
+pub async fn until_in_sync(seed: u64, bootstrap: Vec<SocketAddr>) {
+    let (asked, replicas) = (bootstrap[0], bootstrap.len());
+    let mut cluster = client(seed, "node-back", bootstrap);
+    loop {
+        let metadata = call(&mut cluster, asked, describe()).await;
+        let partitions = metadata.topics.iter().flat_map(|topic| &topic.partitions);
+        if partitions.filter(|partition| partition.isr_nodes.len() == replicas).count()
+            == PARTITIONS[1] as usize
+        {
+            return;
+        }
+        clock::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn check_placement(metadata: &MetadataResponse, up: &[i32]) -> Result<(), String> {
+    let mut preferred: BTreeMap<i32, i32> = up.iter().map(|node| (*node, 0)).collect();
+    for partition in metadata.topics.iter().flat_map(|topic| &topic.partitions) {
+        let replicas = &partition.replica_nodes;
+        match replicas.first().and_then(|first| preferred.get_mut(&first.0)) {
+            Some(count) if replicas.len() == up.len() + 1 => *count += 1,
+            _ => return Err(format!("{TOPIC}-{} has the replicas {replicas:?}", partition.partition_index)),
+        }
+    }
+    let share = PARTITIONS[1] / up.len() as i32;
+    let is_even = preferred.values().all(|count| (share..=share + 1).contains(count));
+    match is_even && preferred.values().sum::<i32>() == PARTITIONS[1] {
+        true => Ok(()),
+        false => Err(format!(
+            "the {} partitions of {TOPIC} have these preferred leaders: {preferred:?}",
+            PARTITIONS[1]
+        )),
+    }
+}
+
+fn client(seed: u64, name: &str, bootstrap: Vec<SocketAddr>) -> Cluster {
+    let options = ClientOptions { versions: VersionChoice::Newest, request_timeout_ms: REQUEST_TIMEOUT_MS };
+    Cluster::new(0, name, bootstrap, &options, History::new(), Stream::detached(seed, name))
+}
+
+fn describe() -> MetadataRequest {
+    let topic = MetadataRequestTopic::default().with_name(Some(topic_name(TOPIC)));
+    MetadataRequest::default().with_topics(Some(vec![topic])).with_allow_auto_topic_creation(false)
+}
+
+/// Repeats a request until the broker responds.
+async fn call<R: Request + Clone + 'static>(
+    cluster: &mut Cluster,
+    broker: SocketAddr,
+    request: R,
+) -> R::Response {
+    loop {
+        if let Ok(connection) = cluster.connect(broker).await {
+            if let Ok((response, _)) = cluster.call(&connection, 0, |_| request.clone()).await {
+                return response;
+            }
+        }
+        cluster.hang_up();
+        cluster.pause().await;
+    }
+}
+
+/// Repeats a change until it has succeeded. `repeated` is the error that says that an earlier attempt has.
+async fn change<R: Request + Clone + 'static>(
+    cluster: &mut Cluster,
+    broker: SocketAddr,
+    request: R,
+    repeated: i16,
+    error_of: fn(&R::Response) -> i16,
+) -> Result<(), String> {
+    loop {
+        let error = error_of(&call(cluster, broker, request.clone()).await);
+        match error {
+            _ if error == 0 || error == repeated => return Ok(()),
+            _ if passes(error) => cluster.pause().await,
+            _ => return Err(format!("a topic cannot be created or grown: error {error}")),
+        }
+    }
+}
+
+/// Whether one record with `acks=all` is acknowledged.
+async fn produce(cluster: &mut Cluster, partition: i32) -> Result<bool, CallError> {
+    let (connection, id) = cluster.leader(TOPIC, partition).await;
+    let first = Content { client: cluster.client(), stream: 0, counter: 0 };
+    let (compression, timestamp) = (Compression::None, clock::wall_ms());
+    let spec =
+        BatchSpec { first, count: 1, padding: 0, compression, producer: None, timestamp, scatter_ms: 0 };
+    let request = |version| {
+        produce_request(version, -1, TIMEOUT_MS, (TOPIC, id), vec![(partition, encode_batch(&spec))])
+    };
+    let (response, _) = cluster.call::<ProduceRequest>(&connection, 7, request).await?;
+    Ok(ProduceAnswer::all(&response).first().is_some_and(|answer| answer.error == 0))
+}
