@@ -22,8 +22,10 @@ pub(crate) fn bind_port(listener: &mut Listener) -> Result<Port, BrokerError> {
     let addr = listener.bind.socket_addr();
     let addr = addr.ok_or_else(|| BrokerError::BindHost { listener: url(listener) })?;
     let port = Port::bind(addr).map_err(|source| cannot_listen(listener, source))?;
+    // A listener that is bound again must get the port that it has advertised.
+    listener.bind.port = port.local_addr().port();
     if listener.advertised.port == 0 {
-        listener.advertised.port = port.local_addr().port();
+        listener.advertised.port = listener.bind.port;
     }
     Ok(port)
 }

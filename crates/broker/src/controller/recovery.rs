@@ -128,7 +128,7 @@ impl QuorumStart<'_> {
             (started, _) => return started,
         };
         // A loss that only the leader could tell has closed the port.
-        let port = port.map_or_else(|| listeners::bind_port(&settings.listener), Ok)?;
+        let port = port.map_or_else(|| listeners::bind_port(&mut settings.listener.clone()), Ok)?;
         let own = Identity::of_this_build(
             config.node_id as u64,
             dirs[0].meta().quorum_id(),
