@@ -4,10 +4,10 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 bin=${VENV:-.venv}/bin
 
-"$bin/ruff" check --quiet
+failed=0
+"$bin/ruff" check --quiet || failed=1
 # One run for each directory, since their modules share names.
 files=$("$bin/ruff" check --show-files | grep '\.py$')
-failed=0
 while read -r directory; do
   own=()
   while read -r file; do
