@@ -130,7 +130,7 @@ pub(super) fn unfence(
 
 /// Begins a controlled shutdown. The broker hands its leaderships over and leaves the ISRs that have other members. Partitions
 /// that nobody else can lead stay with it until it is fenced.
-pub(super) fn begin_shutdown(
+fn begin_shutdown(
     draft: &mut Draft<'_>,
     node: NodeId,
     epoch: BrokerEpoch,
@@ -142,14 +142,17 @@ pub(super) fn begin_shutdown(
     Ok(Response::Done)
 }
 
-/// Ends a controlled shutdown: fences the broker, which does not serve again in this incarnation.
-pub(super) fn end_shutdown(
+/// A step of a controlled shutdown. The last one fences the broker, which does not serve again in this incarnation.
+pub(super) fn shut_down(
     draft: &mut Draft<'_>,
     node: NodeId,
     epoch: BrokerEpoch,
+    is_last: bool,
 ) -> Result<Response, ControllerError> {
     begin_shutdown(draft, node, epoch)?;
-    fence(draft, node, epoch);
+    if is_last {
+        fence(draft, node, epoch);
+    }
     Ok(Response::Done)
 }
 

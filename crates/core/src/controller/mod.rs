@@ -331,11 +331,8 @@ fn decide(
         Request::FormCluster { cluster_id, feature_level } => cluster::form(draft, cluster_id, feature_level),
         Request::RegisterBroker(registration) => cluster::register(draft, registration),
         Request::UnfenceBroker { node, broker_epoch } => cluster::unfence(draft, node, broker_epoch),
-        Request::BeginShutdown { node, broker_epoch, fence: false } => {
-            cluster::begin_shutdown(draft, node, broker_epoch)
-        }
-        Request::BeginShutdown { node, broker_epoch, fence: true } => {
-            cluster::end_shutdown(draft, node, broker_epoch)
+        Request::BeginShutdown { node, broker_epoch, fence } => {
+            cluster::shut_down(draft, node, broker_epoch, fence)
         }
         Request::SetDirectories { node, broker_epoch, directories } => {
             cluster::set_directories(draft, node, broker_epoch, directories)
