@@ -20,7 +20,9 @@ use crate::world::{metadata_logs, BrokerHost};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a bit stays flipped in the snapshot of a running node, in which time the follower asks for it.
-const FLIPPED_FOR_MS: u64 = 4_000;
+const FLIPPED_FOR_MS: u64 = 3_000;
+/// So many entries may wait in the leader's queue for a follower that is down, which then needs no snapshot for them.
+const QUEUED_ENTRIES_MAX: u64 = 32;
 
 /// What happens to a metadata log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,7 +93,7 @@ impl FaultInjector {
         }
     }
 
-    /// Keeps the follower stopped until the leader has a newer snapshot, for `down_ms` at most.
+    /// Keeps the follower stopped until it needs the leader's snapshot, for `down_ms` at most.
     async fn flip_leader_snapshot(&self, fault: &Fault, broker: usize, choice: u64, down_ms: u64) {
         let follower = &self.brokers[broker];
         let leads = |host: &&BrokerHost| host.monitor().is_some_and(|monitor| monitor.is_controller());
@@ -103,30 +105,43 @@ impl FaultInjector {
         self.announce(fault);
         follower.keep_stopped();
         follower.kill();
-        let newest = || snapshots(leader).pop().map(|file| file.path);
-        let before = newest();
-        let has_newer = self.comes_true(self.after_ms(down_ms), || newest() != before).await;
-        // By then the WAL has recorded the snapshot.
-        self.wait_ms(200).await;
+        let needed_from = log_end(leader).unwrap_or(0) + QUEUED_ENTRIES_MAX;
+        let index = |file: DiskFile| file.path.rsplit('-').next()?.parse::<u64>().ok();
+        let is_needed = || snapshots(leader).pop().and_then(index) > Some(needed_from);
+        self.comes_true(self.after_ms(down_ms), is_needed).await;
         follower.allow_start();
-        let Some(file) = snapshots(leader).pop().filter(|_| has_newer && serves(leader)) else { return };
-        let Some(position) = choice.checked_rem(file.len) else { return };
-        let disks = DiskCtl::current();
-        let flip = || disks.flip_bit(leader.key, &file.path, position, (choice >> 61) as u8);
-        let content = || disks.read_raw(leader.key, &file.path, 0, file.len as usize);
-        if !flip() {
-            return;
+        if self.flip_new_snapshots(leader, choice).await {
+            self.count(fault);
         }
-        tracing::info!(target: "norn_sim::fault", "a bit of the leader's {} is flipped", file.path);
-        self.count(fault);
-        let flipped = content();
-        self.wait_ms(FLIPPED_FOR_MS).await;
+    }
+
+    /// Flips a bit in each snapshot that the node has in the next moments, unless it has the name of the last one. Returns whether
+    /// there was any.
+    async fn flip_new_snapshots(&self, host: &BrokerHost, choice: u64) -> bool {
+        let (disks, until) = (DiskCtl::current(), self.after_ms(FLIPPED_FOR_MS));
+        let flip = |file: &DiskFile| {
+            disks.flip_bit(host.key, &file.path, choice % file.len.max(1), (choice >> 61) as u8)
+        };
+        let content = |file: &DiskFile| disks.read_raw(host.key, &file.path, 0, file.len as usize);
+        let mut last: Option<(DiskFile, Bytes)> = None;
+        while clock::now() < until && serves(host) {
+            let is_new = |file: &DiskFile| last.as_ref().is_none_or(|(last, _)| last.path != file.path);
+            if let Some(file) = snapshots(host).pop().filter(is_new).filter(flip) {
+                tracing::info!(target: "norn_sim::fault", "a bit of the leader's {} is flipped", file.path);
+                let flipped = content(&file);
+                last = Some((file, flipped));
+            }
+            clock::sleep_until(until.min(clock::now() + POLL_INTERVAL)).await;
+        }
+        clock::sleep_until(until).await;
+        let Some((file, flipped)) = last else { return false };
         // A snapshot that nobody has read stays corrupt, which the checks of the disks would report.
-        if content() == flipped && flip() && leader.is_running() && !leader.served() {
-            leader.keep_stopped();
-            leader.kill();
-            leader.allow_start();
+        if content(&file) == flipped && flip(&file) && host.is_running() && !host.served() {
+            host.keep_stopped();
+            host.kill();
+            host.allow_start();
         }
+        true
     }
 
     /// Whether the condition holds before the deadline.
@@ -178,6 +193,14 @@ fn is_needed(host: &BrokerHost, files: &[DiskFile], file: &DiskFile, position: u
 
 fn serves(host: &BrokerHost) -> bool {
     host.is_running() && host.served()
+}
+
+/// The index of the last entry in the metadata log of a node that serves.
+fn log_end(host: &BrokerHost) -> Option<u64> {
+    let metrics = host.monitor()?.metrics();
+    metrics
+        .lines()
+        .find_map(|line| line.strip_prefix("kafka_server_raftmetrics_log_end_offset ")?.parse().ok())
 }
 
 fn log_dir(host: &BrokerHost) -> String {

@@ -15,7 +15,7 @@ pub(super) fn metadata_damage(rng: &Stream, world: &World, broker: usize, for_ms
     let has_snapshots =
         world.brokers.iter().any(|node| node.config.contains_key("internal.metadata.snapshot.entries"));
     let (harm, down_ms) = match has_snapshots && rng.chance(0.6) {
-        true => (MetadataHarm::FlipLeaderSnapshot, 8_000),
+        true => (MetadataHarm::FlipLeaderSnapshot, 15_000),
         false => (*rng.pick(&MetadataHarm::OWN), for_ms.min(1_000)),
     };
     Fault::MetadataDamage { broker, harm, choice: rng.u64(), down_ms }
