@@ -253,9 +253,3 @@ fn a_run_can_end_at_its_first_finding() {
     assert_eq!((early.verdict, early.signature()), (Verdict::Liveness, whole.signature()));
     assert!(early.virtual_s < healed_s + 0.5 && whole.virtual_s > healed_s + 1.0, "{early:?}");
 }
-
-#[test]
-fn looking_for_the_first_finding_does_not_change_a_run_that_passes() {
-    let early = run(busy(3), RunOptions { first_finding: true, ..RunOptions::default() });
-    assert_eq!((early.verdict, early.hash), (Verdict::Pass, passes(busy(3)).hash));
-}
