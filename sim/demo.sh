@@ -41,7 +41,7 @@ show() {
   [[ $(field verdict) == hang && $(field hash) == "$hash" ]] || fail "seed $seed did not repeat its hang"
   say replay "Seed $seed hangs again, with the same hash $hash."
 
-  with_bug shrink timeout --signal INT $SHRINK_S $buggy shrink --seed "$seed" --stall-limit $STALL_S --out "$tape"
+  with_bug shrink timeout --foreground --signal INT $SHRINK_S $buggy shrink --seed "$seed" --stall-limit $STALL_S --out "$tape"
   [[ -s $tape && $(left faults) ]] || fail 'shrink wrote no tape'
   say shrink "It still hangs with $(left faults) and $(left clients): $tape"
 
