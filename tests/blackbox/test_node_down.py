@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 from broker import Broker, norn, wait_until_healthy
 from cluster import Cluster, wait_for
-from confluent_kafka import Consumer, ElectionType, Producer, TopicPartition
+from confluent_kafka import Consumer, ElectionType, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 from test_cluster_settings import page
 
@@ -32,6 +32,15 @@ def produce(address, topic, partition=0):
     return offset
 
 
+def commits(consumer, offset):
+    """Whether the offset is committed. A new coordinator loads its log first."""
+    try:
+        [committed] = consumer.commit(offsets=[offset], asynchronous=False)
+    except KafkaException:
+        return False
+    return committed.error is None
+
+
 def test_topics_and_groups_begin_while_a_node_is_stopped(tmp_path):
     with Cluster(3, tmp_path) as cluster:
         wait_until_healthy(cluster.bootstrap)
@@ -49,9 +58,8 @@ def test_topics_and_groups_begin_while_a_node_is_stopped(tmp_path):
         assert Counter(partition.leader for partition in partitions(admin, "orders")) == {1: 3, 2: 3}
         assert produce(first.address, "orders", 5) == produce(first.address, "automatic") == 0
         consumer = Consumer({"bootstrap.servers": first.address, "group.id": "first", "log_level": 0})
-        [committed] = consumer.commit(offsets=[TopicPartition("orders", 5, 1)], asynchronous=False)
+        wait_for(lambda: commits(consumer, TopicPartition("orders", 5, 1)))
         consumer.close()
-        assert committed.error is None
         third.start()
         third.wait_until_served()
         wait_for(lambda: all(len(partition.isrs) == 3 for partition in partitions(admin, "orders")))
