@@ -4,7 +4,6 @@ import pathlib
 import socket
 import subprocess
 from contextlib import ExitStack, closing, suppress
-from urllib.error import HTTPError
 from urllib.request import urlopen
 
 import pytest
@@ -95,12 +94,11 @@ def test_a_broker_whose_segments_reach_the_limit_serves_and_starts_again(tmp_pat
         producer = Producer({"bootstrap.servers": broker.bootstrap, "batch.num.messages": 1})
         for number in range(300):
             producer.produce("t", b"x", timestamp=1_000 + 10 * number)
-        assert producer.flush(60) == 0
+            # One by one, so that the files of a roll are closed before the next: they count as well.
+            assert producer.flush(60) == 0
         broker.wait_for_log("instead of rolling")
         assert 170 < segments(broker, "t") <= 192
-        with pytest.raises(HTTPError) as unhealthy:
-            health(broker)
-        assert "(ulimit -n)" in unhealthy.value.read().decode()
+        assert "(ulimit -n)" in health(broker)
         with urlopen(f"http://127.0.0.1:{broker.http}/metrics", timeout=10) as metrics:
             assert b"norn_descriptor_shortage 1" in metrics.read()
         assert broker.stop() == 0
