@@ -4,6 +4,7 @@
 //!   *handover*, which is a shutdown or a preferred election, unless the leader has waited for its followers in vain.
 //! - `isolated-leader`: a replaced leader without any link to another broker stops to acknowledge when its session is over.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -96,8 +97,8 @@ impl LeaderAckCheck {
         let Some(epoch) = state.leads_in else { return Ok(()) };
         self.leaders.insert(node, (epoch, state.high_watermark));
         let mut checked = Ok(());
-        if !self.inherited.contains_key(&epoch) {
-            self.inherited.insert(epoch, state.last);
+        if let Entry::Vacant(inherited) = self.inherited.entry(epoch) {
+            inherited.insert(state.last);
             let lost = self.uncommitted.extract_if(.., |ack| ack.epoch < epoch && ack.is_lost(state.last));
             // The oldest shows how long its leader has waited.
             if let Some(oldest) = Vec::from_iter(lost).first() {

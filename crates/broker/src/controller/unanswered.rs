@@ -37,7 +37,8 @@ pub(super) struct Numbered<'a> {
 impl Unanswered {
     /// `outcomes_max`: how many outcomes the controller keeps.
     pub fn new(outcomes_max: u64) -> Unanswered {
-        let places = Budget::of_pending_work("outcomes that the controller keeps for this broker", outcomes_max);
+        let places =
+            Budget::of_pending_work("outcomes that the controller keeps for this broker", outcomes_max);
         Unanswered { places, window: Mutex::default() }
     }
 
