@@ -40,8 +40,16 @@ pub enum Harm {
 }
 
 impl Scope {
-    const ALL: [Self; 6] =
-        [Self::File, Self::File, Self::Segment, Self::FirstSegments, Self::LastSegments, Self::Directory];
+    /// The scopes that lose the most are drawn twice as often.
+    const ALL: [Self; 7] = [
+        Self::File,
+        Self::Segment,
+        Self::FirstSegments,
+        Self::FirstSegments,
+        Self::LastSegments,
+        Self::Directory,
+        Self::Directory,
+    ];
 
     /// Whether it includes a file of the same log as `drawn`.
     fn includes(self, drawn: &str, path: &str) -> bool {
@@ -106,7 +114,10 @@ impl FaultInjector {
             let logs =
                 logs.into_iter().filter(|dir| images.iter().all(|image| self.is_spare(broker, dir, image)));
             let logs: BTreeSet<String> = logs.map(str::to_owned).collect();
-            files.retain(|path, _| logs.contains(dir_of(path)));
+            // A loss is easiest to see in the topic that keeps all its records.
+            let is_kept = |path: &String| path.contains("/t0-");
+            let is_aimed = choice >> 8 & 1 == 0 && logs.iter().any(is_kept);
+            files.retain(|path, _| logs.contains(dir_of(path)) && (!is_aimed || is_kept(path)));
             if let Some(dir) = damage(host, (&files, &older), (scope, harm, choice)) {
                 tracing::info!(target: "norn_sim::fault", "{dir} is damaged");
                 self.count(fault);
@@ -170,15 +181,15 @@ fn damage(
         let next = match (harm, scope) {
             (Harm::Remove, _) | (Harm::Empty, Scope::Directory) => None,
             (Harm::OlderCopy, _) => older.get(path).cloned(),
-            // Without this file, only a name that is used once tells the topic.
-            _ if path.ends_with("/partition.metadata") && !path.contains("/t0-") => now.cloned(),
             (Harm::Empty, _) => Some(Bytes::new()),
             (Harm::Truncate, _) => {
                 now.map(|bytes| bytes.slice(..(choice >> 16) as usize % bytes.len().max(1)))
             }
         };
-        let is_only_identity =
-            scope != Scope::Directory && path.ends_with("/partition.metadata") && !path.contains("/t0-");
+        // Without this file, only a name that is used once tells the topic.
+        let is_only_identity = (scope != Scope::Directory || harm == Harm::Truncate)
+            && path.ends_with("/partition.metadata")
+            && !path.contains("/t0-");
         if next.as_ref() != now && !is_only_identity {
             has_changed = true;
             match next {
