@@ -26,6 +26,7 @@ class Node:
     def __init__(self, node_id, voters, data):
         self.id = node_id
         self.data = data / str(node_id)
+        self.log_dirs = [self.data / "data"]
         self.port = free_port()
         self._voters = voters
         self.settings = [f"listeners=PLAINTEXT://{self.address}"]
@@ -38,7 +39,7 @@ class Node:
 
     def start(self):
         self.data.mkdir(parents=True, exist_ok=True)
-        settings = [*self.settings, f"log.dirs={self.data / 'data'}", "http.port=0"]
+        settings = [*self.settings, f"log.dirs={','.join(map(str, self.log_dirs))}", "http.port=0"]
         arguments = ["--node-id", str(self.id), "--cluster", self._voters, *(word for value in settings for word in ("--set", value))]
         with open(self.data / "log", "a") as log:
             self.process = subprocess.Popen([BINARY, "serve", *arguments], stdout=subprocess.PIPE, stderr=log, text=True)

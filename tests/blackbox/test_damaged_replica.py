@@ -1,6 +1,7 @@
 """The files of one replica are damaged while its node is stopped. The node repairs itself, and leads afterwards."""
 
 import os
+import pathlib
 import random
 import shutil
 import urllib.request
@@ -82,7 +83,10 @@ def make_leader(cluster, node, partition):
 
 
 def records(node, partition):
-    return b"".join(path.read_bytes() for path in sorted((node.data / "data" / f"{TOPIC}-{partition}").glob("*.log")))
+    """The bytes of a replica's segments; none while one is being replaced."""
+    with suppress(FileNotFoundError):
+        return b"".join(path.read_bytes() for path in sorted((node.data / "data" / f"{TOPIC}-{partition}").glob("*.log")))
+    return b""
 
 
 def assert_nothing_lost(cluster, acked, nodes):
@@ -164,6 +168,58 @@ def test_the_only_eligible_replica_stays_offline_until_another_is_elected(cluste
     wait_for(second_leads)
     make_leader(cluster, first, 0)
     assert_nothing_lost(cluster, acked, [first, second])
+
+
+@pytest.mark.parametrize("flush_mode", ["sync", "async"])
+def test_a_killed_leader_misses_what_was_cut_from_its_segment(cluster, flush_mode):
+    """With syncs, the journal restores the segment's last bytes and its length. Without, no offset counts as flushed."""
+    create(cluster, [[1, 2]] * PARTITIONS, **{"flush.mode": flush_mode, "min.insync.replicas": "1"})
+    acked, (first, second, _) = fill(cluster.bootstrap, 1), cluster.nodes
+    load = Load(cluster.bootstrap, TOPIC, 30, 0.01, **{"enable.idempotence": True})
+    wait_for(lambda: len(load.acked) > 600)
+    load.stop()
+    stop(second)
+    first.kill()
+    os.truncate(min((first.data / "data" / f"{TOPIC}-0").glob("*.log")), 5000)
+    start(first, second)
+    wait_for(lambda: first.metric("norn_log_losses_total") == 1)
+    make_leader(cluster, first, 0)
+    assert_nothing_lost(cluster, acked | load.acked, [first, second])
+
+
+def test_an_older_copy_on_the_last_leader_gets_the_records_after_a_deletion(cluster, tmp_path):
+    create(cluster, [[1, 2]] * PARTITIONS, **{"min.insync.replicas": "1"})
+    first, second, _ = cluster.nodes
+    log = first.data / "data" / f"{TOPIC}-0"
+    fill(cluster.bootstrap, 1)
+    shutil.copytree(log, tmp_path / "older", ignore=shutil.ignore_patterns("*.tmp"))
+    log_start = max(fill(cluster.bootstrap, 2))[1] - 100
+    admin = admin_of(cluster.bootstrap)
+    for deleted in admin.delete_records([TopicPartition(TOPIC, 0, log_start)]).values():
+        deleted.result(30)
+    stop(second)
+    stop(first)
+    shutil.rmtree(log)
+    shutil.copytree(tmp_path / "older", log)
+    start(first, second)
+    wait_for(lambda: records(first, 0) and records(second, 0).endswith(records(first, 0)))
+    assert len(records(first, 0)) > 100 * 4000
+
+
+def test_a_log_that_was_moved_and_cut_is_copied_again(tmp_path):
+    cluster = Cluster(3, tmp_path)
+    node = cluster.nodes[0]
+    node.log_dirs.append(node.data / "other")
+    with cluster:
+        create(cluster, [[1, 2, 3]] * PARTITIONS)
+        fill(cluster.bootstrap, 1)
+        stop(node)
+        (log,) = node.data.glob(f"*/{TOPIC}-0")
+        moved = shutil.move(log, node.data / ("data" if log.parent.name == "other" else "other"))
+        os.truncate(min(pathlib.Path(moved).glob("*.log")), 5000)
+        start(node)
+        make_leader(cluster, node, 0)
+        assert node.metric("norn_log_losses_total") == 1
 
 
 def test_a_single_replica_whose_directory_is_removed_begins_anew(tmp_path):

@@ -133,9 +133,9 @@ impl PartitionState {
         self.step(Event::Repairing(true));
     }
 
-    /// Ends the pause of a restoring log, whose missing records may have been truncated.
+    /// Ends a pause, since the missing records may have been truncated or deleted.
     pub(super) fn search_missing_now(&mut self) {
-        if self.repairs.is_restoring() && matches!(self.repairs.stage, Stage::Pausing(_)) {
+        if matches!(self.repairs.stage, Stage::Pausing(_)) {
             self.repairs.stop();
             self.search_ended(SearchEnd::PauseOver);
         }
@@ -259,12 +259,12 @@ impl PartitionState {
         self.search_replicas();
     }
 
-    /// Deletes a leader's first records, which are missing from `offset` on, as far as a follower has. They were not lost then, but the
-    /// checkpoint of their deletion was.
+    /// Deletes a leader's records as far as a follower has, if that includes the missing ones at `offset`. They were deleted, not lost:
+    /// the checkpoint of the log start is missing or old.
     fn adopt_log_start(&mut self, offset: Offset) {
         let bounds = self.replica.bounds();
         let start = self.replica.followers_log_start().map(|start| start.min(bounds.high_watermark));
-        if let Some(start) = start.filter(|start| offset <= bounds.start && *start > bounds.start) {
+        if let Some(start) = start.filter(|start| *start > offset.max(bounds.start)) {
             self.log_updates.orders.push(LogOrder::DeleteRecords { start });
         }
     }
@@ -345,6 +345,7 @@ impl Actor {
             {
                 state.producers.restore(header, Millis(clock::wall_ms()));
             }
+            state.log_changed(&self.log);
             // The replacement may be for a part of them.
             state.repairs.corrupt.insert(next);
         } else {

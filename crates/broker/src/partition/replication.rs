@@ -250,6 +250,7 @@ impl Actor {
                 if let Some(deleted) = self.state.serve_during(self.log.delete_before(start)).await {
                     deleted?;
                     self.state.log_start_changed(&self.log);
+                    self.state.search_missing_now();
                 }
                 Ok(())
             }

@@ -48,6 +48,11 @@ impl LogState {
         self.high_watermark.min(self.flushed.end)
     }
 
+    /// The high watermark, if it lies above the flushed offset. Only a loss of power explains a log that ends before it.
+    pub fn unflushed_high_watermark(&self) -> Option<Offset> {
+        Some(self.high_watermark).filter(|at| *at > self.flushed.end)
+    }
+
     /// Takes over a newer high watermark.
     pub fn raise_high_watermark(&mut self, to: Offset) {
         self.high_watermark = self.high_watermark.max(to);

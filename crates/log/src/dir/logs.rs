@@ -12,7 +12,8 @@ use crate::partition::{self, LastShutdown, OpenLog, PartitionLog, Recovered, Vis
 use crate::segment::LOG_SUFFIX;
 use norn_env::task;
 use norn_protocol::types::Offset;
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 
 /// What a data directory has recorded of a log that an operator has moved to another one.
@@ -49,8 +50,9 @@ impl LogDir {
             false => self.current_state(key).await?,
         };
         let recorded = self.recorded(&name, &known, first);
-        let moved = self.moved_here.get(&id).filter(|_| known == LogState::default());
-        let MovedLog { last_shutdown, high_watermark } = *moved.unwrap_or(&recorded);
+        let written = self.written.get(&name).copied().filter(|_| first).unwrap_or(Offset::ZERO);
+        let moved = self.moved_here().get(&id).copied().filter(|_| known == LogState::default());
+        let MovedLog { last_shutdown, high_watermark } = moved.unwrap_or(recorded);
         let open = OpenLog {
             disk: self.disk().clone(),
             dir: name,
@@ -61,6 +63,7 @@ impl LogDir {
             creations: self.creations.clone(),
             last_shutdown,
             high_watermark,
+            written,
             epochs: known.epochs,
             // The journal of the former directory may have had some of its epochs.
             is_journal_corrupt: self.is_journal_corrupt || moved.is_some(),
@@ -105,7 +108,11 @@ impl LogDir {
 
     /// Imports the state that another data directory had recorded of a log that was moved here.
     pub fn take_over(&mut self, id: &LogId, moved: MovedLog) {
-        Arc::make_mut(&mut self.moved_here).insert(id.clone(), moved);
+        self.moved_here().insert(id.clone(), moved);
+    }
+
+    fn moved_here(&self) -> MutexGuard<'_, BTreeMap<LogId, MovedLog>> {
+        self.moved_here.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Has the journal forget a log that is not open.
@@ -188,6 +195,7 @@ impl LogDir {
     /// Frees the name of a log that has [lost records](LogError::RecordsLost), so that it begins anew. Returns the name under which its
     /// remaining records are kept, if there are any.
     pub async fn discard_lost(&self, id: &LogId) -> Result<Option<String>, LogError> {
+        self.moved_here().remove(id);
         self.discard_empty(id).await?;
         self.rename_log(id, RenameReason::Stray).await
     }

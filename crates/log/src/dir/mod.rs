@@ -40,8 +40,9 @@ use crate::log_id::LogId;
 use norn_env::budget::Budget;
 use norn_env::disk::{DirLock, Disk, Open};
 use norn_env::task::{self, Handle, Shutdown, ShutdownTrigger};
+use norn_protocol::types::Offset;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::{oneshot, watch};
 
 /// The file that a process keeps locked while it uses the directory, as in Kafka. It contains a [`Disk::boot_id`], by which a
@@ -99,8 +100,10 @@ pub struct LogDir {
     is_journal_corrupt: bool,
     /// Logs that the last process closed, which end at their flushed offset.
     closed: Arc<BTreeSet<Arc<str>>>,
+    /// Offsets above the flushed ones that logs had reached, if no power was lost since.
+    written: Arc<BTreeMap<Arc<str>, Offset>>,
     /// Logs that were moved here from other directories.
-    moved_here: Arc<BTreeMap<LogId, MovedLog>>,
+    moved_here: Arc<Mutex<BTreeMap<LogId, MovedLog>>>,
     queue: Arc<Queue>,
     group_commit: GroupCommitHandle,
     creations: Budget,
@@ -130,7 +133,7 @@ impl LogDir {
         let (meta, new) =
             meta_properties::load_or_create(&files, config.node_id, config.cluster_id.as_deref()).await?;
         report.new = new;
-        let LastProcess { next_sequence, logs, closed, newest_journal_file, is_journal_corrupt } =
+        let LastProcess { next_sequence, logs, closed, written, newest_journal_file, is_journal_corrupt } =
             last_process(&files, config.journal, &mut report).await?;
         // A log that a clean shutdown has not closed may have unsynced writes of a process that was killed before.
         let is_synced = report.new || report.clean && closed.len() == logs.len();
@@ -160,6 +163,7 @@ impl LogDir {
         let dir = LogDir {
             files,
             meta: Arc::new(meta),
+            written: Arc::new(if may_hide_loss || is_journal_corrupt { BTreeMap::new() } else { written }),
             report: Arc::new(report),
             logs: Arc::new(logs),
             closed: Arc::new(closed),
@@ -276,6 +280,8 @@ struct LastProcess {
     logs: LogStates,
     /// Logs that were closed.
     closed: BTreeSet<Arc<str>>,
+    /// High watermarks above flushed offsets.
+    written: BTreeMap<Arc<str>, Offset>,
     /// The journal file with the latest frame.
     newest_journal_file: Option<String>,
     is_journal_corrupt: bool,
@@ -325,6 +331,7 @@ async fn last_process(
     Ok(LastProcess {
         next_sequence: plan.next_sequence,
         logs: plan.logs,
+        written: plan.written,
         closed: BTreeSet::new(),
         newest_journal_file: journal.newest_file,
         is_journal_corrupt: journal.frames == 0 || !journal.corrupt.is_empty(),

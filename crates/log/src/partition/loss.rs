@@ -35,12 +35,12 @@ impl OpenLog {
 
     /// Fails if a log that is about to be created has had records. `entries` are the files in its directory.
     pub(super) fn check_is_new(&self, entries: &[DirEntry]) -> Result<(), LogError> {
-        // Without syncs, only the epochs tell of records that a killed process has written.
+        // A process may have been killed before the journal had more of its first records than their epoch.
         let may_have_unflushed = self.config.flush == FlushMode::Async
             && matches!(self.last_shutdown, LastShutdown::Unclean { .. })
             && !self.epochs.is_empty()
             && !entries.iter().any(|entry| entry.name.ends_with(LOG_SUFFIX));
-        match self.recorded_end() > Offset::ZERO || may_have_unflushed {
+        match self.recorded_end().max(self.written) > Offset::ZERO || may_have_unflushed {
             true => Err(self.lost("its directory was removed or emptied")),
             false => Ok(()),
         }
@@ -91,6 +91,16 @@ impl OpenLog {
         Ok(files)
     }
 
+    /// Whether a replica ends before records that it has written and not synced. If so, they count as flushed from now on, so that
+    /// another recovery reports them. The first one has synced all that is left.
+    pub(super) fn expect_written(&mut self, segments: &[RecoveredSegment]) -> bool {
+        let is_short = segments.last().is_some_and(|last| last.segment.next_offset() < self.written);
+        if is_short && self.is_replicated {
+            self.last_shutdown = LastShutdown::Unclean { flushed: self.written };
+        }
+        is_short && self.is_replicated
+    }
+
     /// Compares the stored epochs of a replica with its records. Returns the epochs to go on with.
     pub(super) async fn check_epochs(
         &self,
@@ -101,7 +111,7 @@ impl OpenLog {
         if !self.is_replicated {
             return Ok(stored);
         }
-        let has_lost = segments.iter().any(|recovered| recovered.lost_tail);
+        let has_lost = segments.iter().any(|recovered| recovered.is_incomplete);
         let epochs = match &stored {
             // After a corruption of the journal, all epochs are compared with the records anyway.
             Stored::Valid(_) if self.is_journal_corrupt => return Ok(stored),

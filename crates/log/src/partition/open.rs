@@ -38,6 +38,8 @@ pub struct OpenLog {
     pub last_shutdown: LastShutdown,
     /// The high watermark that the last process recorded.
     pub high_watermark: Offset,
+    /// An offset that the log has reached, perhaps without a sync, and that no loss of power can have taken.
+    pub written: Offset,
     /// Changes of the log's epochs since their checkpoint file was written.
     pub epochs: EpochChanges,
     /// Some of these changes may be missing, since the journal is corrupt.
@@ -69,7 +71,7 @@ pub struct Recovered {
     pub truncated_bytes: u64,
     /// Corrupt ranges below the flushed offset that the scan has found. Reads find the others.
     pub corrupt: Vec<CorruptRange>,
-    /// A segment lacks durable records at its end, or all of them. They are among the corrupt ranges.
+    /// A segment lacks durable records. They are among the corrupt ranges.
     pub has_lost_records: bool,
     /// The high watermark that the last process recorded. Records below it were committed and durable on this disk.
     pub high_watermark: Offset,
@@ -117,6 +119,34 @@ impl LogOpener {
             Stored::Valid(epochs) if !self.open.is_journal_corrupt => epochs,
             Stored::Valid(_) | Stored::Missing | Stored::Corrupt => &EpochCache::default(),
         };
+        let mut segments = self.recover_segments(&files, trusted).await?;
+        if self.open.expect_written(&segments) {
+            let files = Vec::from_iter(segments.iter().map(|it| (it.segment.base(), it.segment.size())));
+            self.report.corrupt.clear();
+            segments = self.recover_segments(&files, trusted).await?;
+        }
+        let epochs = self.open.check_epochs(epochs, &segments, start).await?;
+        self.report.has_lost_records = segments.iter().any(|recovered| recovered.is_incomplete);
+        // The last process may have died before it synced what it had created, renamed or removed. From now on records
+        // are acknowledged that need these files, and a loss of power would take them.
+        if matches!(self.open.last_shutdown, LastShutdown::Unclean { .. }) && !self.report.created {
+            let synced = self.open.disk.sync_dir(&self.open.dir).await;
+            synced.map_err(LogError::io("sync", &*self.open.dir))?;
+        }
+        let snapshots = entries.iter().filter_map(|e| parse_name(&e.name, SNAPSHOT_SUFFIX)).collect();
+        let mut log = self.assemble(&segments, start, snapshots).await?;
+        self.report.epochs_from_records =
+            log.recover_epochs(epochs, &self.open.epochs, self.open.is_journal_corrupt).await?;
+        self.report.high_watermark = self.open.high_watermark;
+        Ok((log, self.report))
+    }
+
+    /// Recovers the segments with these base offsets and lengths, up to the first that ends in a torn write.
+    async fn recover_segments(
+        &mut self,
+        files: &[(Offset, u64)],
+        trusted: &EpochCache,
+    ) -> Result<Vec<RecoveredSegment>, LogError> {
         let mut segments: Vec<RecoveredSegment> = Vec::new();
         for (at, &(base, len)) in files.iter().enumerate() {
             let next = files.get(at + 1).map(|(next, _)| *next);
@@ -130,20 +160,7 @@ impl LogOpener {
                 break;
             }
         }
-        let epochs = self.open.check_epochs(epochs, &segments, start).await?;
-        self.report.has_lost_records = segments.iter().any(|recovered| recovered.lost_tail);
-        // The last process may have died before it synced what it had created, renamed or removed. From now on records
-        // are acknowledged that need these files, and a loss of power would take them.
-        if matches!(self.open.last_shutdown, LastShutdown::Unclean { .. }) && !self.report.created {
-            let synced = self.open.disk.sync_dir(&self.open.dir).await;
-            synced.map_err(LogError::io("sync", &*self.open.dir))?;
-        }
-        let snapshots = entries.iter().filter_map(|e| parse_name(&e.name, SNAPSHOT_SUFFIX)).collect();
-        let mut log = self.assemble(&segments, start, snapshots).await?;
-        self.report.epochs_from_records =
-            log.recover_epochs(epochs, &self.open.epochs, self.open.is_journal_corrupt).await?;
-        self.report.high_watermark = self.open.high_watermark;
-        Ok((log, self.report))
+        Ok(segments)
     }
 
     /// Removes the last segments with their indexes, which a new segment at the same offset would take for its own.

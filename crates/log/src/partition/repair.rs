@@ -7,6 +7,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use norn_env::disk::Open;
 use norn_protocol::batch::{BatchHeader, BatchIter};
 use norn_protocol::types::Offset;
 
@@ -14,7 +15,7 @@ use super::{LogView, PartitionLog};
 use crate::error::{LogError, ReadError};
 use crate::segment::recovery_scan::CorruptRange;
 use crate::segment::validation::{validate, Check, Validity};
-use crate::segment::SEGMENT_BYTES_MAX;
+use crate::segment::{path, Opened, Segment, LOG_SUFFIX, SEGMENT_BYTES_MAX};
 
 /// Valid batches for a part of a corrupt range.
 #[derive(Clone, Debug)]
@@ -30,6 +31,8 @@ pub struct Replacement {
     /// The truncations that had begun when the corrupt range was found.
     truncations: usize,
     next: Offset,
+    /// All that the segment still has is deleted. An empty one at `first` takes its place, and gets the batches next time.
+    is_rebased: bool,
 }
 
 impl Replacement {
@@ -61,6 +64,21 @@ impl LogView {
     /// `None` if there is none: offsets, leader epochs and lengths must be those of the lost batches.
     pub fn replacement(&self, range: &CorruptRange, batches: &Bytes) -> Option<Replacement> {
         let segment = self.segment_of(range.first)?;
+        let (first, _) = BatchIter::new(batches).next()?.ok()?;
+        let is_lost_tail = self.segments.get(1).is_some_and(|second| second.base() == range.next);
+        if is_lost_tail && range.first < first.base_offset && first.base_offset <= self.start {
+            return Some(Replacement {
+                segment: segment.base(),
+                position: 0,
+                batches: Bytes::new(),
+                resized: None,
+                max_ts: -1,
+                first: first.base_offset,
+                truncations: self.truncations,
+                next: first.base_offset,
+                is_rebased: true,
+            });
+        }
         let (mut len, mut next, mut max_ts) = (0, range.first, -1);
         while next < range.next {
             let rest = &batches[len..];
@@ -90,6 +108,7 @@ impl LogView {
             first: range.first,
             truncations: self.truncations,
             next,
+            is_rebased: false,
         })
     }
 }
@@ -107,6 +126,11 @@ impl PartitionLog {
             return Ok(false);
         }
         self.begin_operation()?;
+        if replacement.is_rebased {
+            self.rebase_first_segment(replacement.first).await?;
+            self.in_operation = false;
+            return Ok(true);
+        }
         if segment.base() != self.writer.segment().base() {
             // The index knows nothing of these batches, so the next start scans the segment instead.
             self.remove_file(&segment.index_path()).await?;
@@ -117,5 +141,20 @@ impl PartitionLog {
         replaced.map_err(|e| self.failed("repair", segment.file().path(), e))?;
         self.in_operation = false;
         Ok(true)
+    }
+
+    /// Replaces the first segment, which is closed, by an empty one from `base` on. A start that finds both removes the old one.
+    async fn rebase_first_segment(&mut self, base: Offset) -> Result<(), LogError> {
+        let path = path(&self.dir, base, LOG_SUFFIX);
+        let file =
+            self.disk.open_file(&path, Open::CreateNew).await.map_err(|e| self.failed("create", &path, e))?;
+        self.disk.sync_dir(&self.dir).await.map_err(|e| self.failed("sync", &self.dir, e))?;
+        let next = self.segments[0].next_offset();
+        let opened = Opened { size: 0, next, max_ts: -1, verified_from: u64::MAX, entries: Some(vec![]) };
+        let empty = Segment::opened(self.disk.clone(), file, base, self.config.index_interval_bytes, opened);
+        let mut segments = self.segments.to_vec();
+        segments.insert(1, empty.into());
+        self.segments = segments.into();
+        self.remove_first_segments(1).await
     }
 }

@@ -32,6 +32,8 @@ pub(super) struct RecoveredSegment {
     pub index_kept: (usize, u64),
     /// Durable records at its end are missing.
     pub lost_tail: bool,
+    /// They are, or other replicas may have records that are corrupt here.
+    pub is_incomplete: bool,
     /// Its index did not describe it.
     pub was_scanned: bool,
 }
@@ -66,7 +68,13 @@ impl SegmentRecovery<'_> {
         match known {
             Some((opened, index_kept)) => {
                 let segment = self.opened(file, base, opened);
-                Ok(RecoveredSegment { segment, index_kept, lost_tail: false, was_scanned: false })
+                Ok(RecoveredSegment {
+                    segment,
+                    index_kept,
+                    lost_tail: false,
+                    is_incomplete: false,
+                    was_scanned: false,
+                })
             }
             None => self.recover_by_scan(file, base, len, next, was_flushed).await.map_err(io()),
         }
@@ -160,6 +168,7 @@ impl SegmentRecovery<'_> {
         self.report.scanned_bytes += scanned.scanned;
         let ScanResult { entries, size, next: reached, max_ts, verified_from, lost_tail, corrupt, .. } =
             scanned;
+        let is_incomplete = lost_tail || self.open.is_replicated && !corrupt.is_empty();
         self.report_corrupt(corrupt);
 
         let is_index_longer = last_stored.is_some_and(|e| u64::from(e.position) >= size)
@@ -177,10 +186,10 @@ impl SegmentRecovery<'_> {
         let opened = Opened { size, next: reached, max_ts, verified_from, entries: Some(entries) };
         let segment = self.opened(file, base, opened);
         // A seal would hide a loss from the next start.
-        if next.is_some() && !lost_tail {
+        if next.is_some() && !is_incomplete {
             Writer::resume(segment.clone(), &self.open.disk, None, 0, 0).seal().await;
         }
-        Ok(RecoveredSegment { segment, index_kept: (0, 0), lost_tail, was_scanned: true })
+        Ok(RecoveredSegment { segment, index_kept: (0, 0), lost_tail, is_incomplete, was_scanned: true })
     }
 
     fn report_corrupt(&mut self, ranges: Vec<CorruptRange>) {

@@ -136,7 +136,11 @@ async fn open_or_replace(
         }
         Err(lost @ LogError::RecordsLost { .. }) => {
             replica.discard(dir, id, lost).await?;
-            try_open(dir, replica, id, config).await
+            // Whatever fails now is no reason to discard the log again.
+            try_open(dir, replica, id, config).await.map_err(|cause| match cause {
+                LogError::RecordsLost { .. } => LogError::Offline { reason: cause.to_string().into() },
+                other => other,
+            })
         }
         opened => opened,
     }

@@ -1,9 +1,9 @@
 //! Plans the journal's writes: copies of dirty ranges, and records of what was synced in place.
 
 use super::cost::{self, DirtyBytes};
-use super::log_commit::LogCommit;
+use super::log_commit::{truncated_to, LogCommit};
 use super::planner::{Action, Planner, COPY_TIMEOUT};
-use super::unrecorded::Record;
+use super::unrecorded::{record_bytes, Record};
 use crate::dir::journal::entry::{encode_group_commit, Change, Entry};
 use crate::dir::journal::ring::{PlannedWrite, SegmentKey};
 use crate::dir::log_state;
@@ -196,11 +196,30 @@ impl Planner {
         let recorded = self.unrecorded.next_logs(space);
         let entries = |name: &Arc<str>| {
             let log = self.logs.get(name)?;
-            let changes = [Change::Flushed(log.flushed), Change::HighWatermark(log.high_watermark())];
-            Some(changes.map(|change| Entry { log: name.clone(), change }))
+            let high_watermarks = log.unflushed_high_watermark().into_iter().chain([log.high_watermark()]);
+            let changes =
+                [Change::Flushed(log.flushed)].into_iter().chain(high_watermarks.map(Change::HighWatermark));
+            let name = name.clone();
+            Some(changes.map(move |change| Entry { log: name.clone(), change }))
         };
         let entries = recorded.iter().filter_map(entries).flatten().collect();
         (recorded, entries)
+    }
+
+    /// Whether the log is truncated below a high watermark that the journal may have. A start would take that for a loss.
+    pub(super) fn revokes_unflushed(&self, commit: &LogCommit) -> bool {
+        let recorded = self.logs.get(&commit.log).and_then(|log| log.unflushed_high_watermark());
+        commit.file_changes().filter_map(truncated_to).any(|to| Some(to.end) < recorded)
+    }
+
+    /// Has the high watermarks above flushed offsets recorded again, which a checkpoint lacks. They may take a quarter of its file.
+    fn repeat_unflushed(&mut self, now: Instant) {
+        let mut space = self.config.file_bytes as usize / 4;
+        for (name, _) in self.logs.iter().filter(|(_, log)| log.unflushed_high_watermark().is_some()) {
+            let Some(left) = space.checked_sub(record_bytes(name)) else { return };
+            space = left;
+            self.unrecorded.add(name, 0, now);
+        }
     }
 
     /// The journal's write has completed.
@@ -214,6 +233,9 @@ impl Planner {
         }
         if !synced {
             return Ok(());
+        }
+        if write.has_checkpoint() {
+            self.repeat_unflushed(now);
         }
         match logs.is_empty() {
             true => norn_env::sometimes!("flushed-offsets-recorded"),

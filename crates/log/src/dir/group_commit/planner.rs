@@ -334,7 +334,8 @@ impl Planner {
         };
         let deletes_live_log =
             commit.deletes && (flushed.is_some() || self.ring.is_live_from(key(Offset(i64::MIN))));
-        self.has_journal() && (deletes_live_log || commit.file_changes().any(must))
+        self.has_journal()
+            && (deletes_live_log || commit.file_changes().any(must) || self.revokes_unflushed(commit))
     }
 
     /// Applies truncations and removals to the recorded state first, so that the journal never records what they

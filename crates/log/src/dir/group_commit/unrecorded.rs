@@ -19,8 +19,10 @@ const SYNC_AFTER: Duration = Duration::from_millis(500);
 /// writes again (see `partition::segment_recovery`), and worth the cost of a sync.
 const SYNC_BYTES: u64 = 16 << 20;
 
-/// Bytes of a log's flushed offset and high watermark in a frame, without its name, which each of the two has.
-const RECORD_BYTES: usize = 27 + 11;
+/// The most bytes of a log's flushed offset and high watermarks in a frame.
+pub(super) fn record_bytes(log: &str) -> usize {
+    27 + 2 * 11 + 3 * log.len()
+}
 
 /// How the journal records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,7 +104,7 @@ impl Unrecorded {
         };
         let before = self.last.iter().flat_map(|last| self.logs.range(..=last.clone()));
         let mut space = bytes_max;
-        let fits = |log: &&Arc<str>| match space.checked_sub(2 * log.len() + RECORD_BYTES) {
+        let fits = |log: &&Arc<str>| match space.checked_sub(record_bytes(log)) {
             Some(left) => {
                 space = left;
                 true
@@ -195,7 +197,7 @@ mod tests {
         (0..100).for_each(|n| unrecorded.add(&name(n), 1, now));
         let mut recorded = BTreeSet::new();
         for _ in 0..15 {
-            let next = unrecorded.next_logs(10 * (2 * name(0).len() + RECORD_BYTES));
+            let next = unrecorded.next_logs(10 * record_bytes(&name(0)));
             assert_eq!(next.len(), 10);
             unrecorded.sync_begun(&next);
             recorded.extend(next);

@@ -59,7 +59,8 @@ pub(in crate::dir) enum Change {
     /// The log's flushed offset, by the ranges of this group commit or by a sync in place.
     Flushed(RecoveryPoint),
     File(FileChange),
-    /// The log's high watermark. Everything below it was made durable by this group commit or an earlier one.
+    /// The log's high watermark. One above the flushed offset only says that its records were written, and is followed by one that
+    /// is not above it, which a build without that knowledge keeps.
     HighWatermark(Offset),
     Epochs(EpochChange),
     /// The log's directory is about to be removed.

@@ -8,6 +8,7 @@ use super::ring_files::{self, DIR};
 use super::JournalConfig;
 use crate::dir::error::DirError;
 use crate::dir::files::Files;
+use crate::error::none_if_missing;
 use crate::frames::{self, Frame, Tail};
 use crate::reserve;
 use crate::segment;
@@ -160,6 +161,13 @@ async fn write_segment(
     for operation in operations {
         match operation {
             FileOperation::Write { position, bytes } => {
+                if *position > length {
+                    // The file was shortened, and gets its length back with a gap. Without its index, recovery scans it.
+                    let index = segment::path(log, *base, segment::INDEX_SUFFIX);
+                    none_if_missing(files.disk.remove(&index).await)
+                        .map_err(files.error("removing", &index))?;
+                    files.disk.sync_dir(log).await.map_err(files.error("syncing", log))?;
+                }
                 report.bytes_written += bytes.len() as u64;
                 let write = || file.write_at(*position, vec![bytes.clone()]);
                 // Otherwise a full disk would keep the directory offline until the next start.

@@ -26,6 +26,8 @@ pub(in crate::dir) struct ReplayPlan {
     /// removed.
     pub segments: BTreeMap<(Arc<str>, Offset), Vec<FileOperation>>,
     pub logs: LogStates,
+    /// High watermarks above flushed offsets. While the machine has power, the logs have these records too.
+    pub written: BTreeMap<Arc<str>, Offset>,
     /// Sequence of the next frame.
     pub next_sequence: u64,
     /// The oldest frame that the replay needs. Older ones may be torn, if the power failed while their file was being
@@ -46,7 +48,7 @@ pub(in crate::dir) fn plan(frames: Vec<(u64, JournalFrame)>) -> ReplayPlan {
         plan.next_sequence = sequence + 1;
         match frame {
             // The checkpoint includes the states from all frames before it.
-            JournalFrame::Checkpoint { logs, .. } => plan.logs = logs,
+            JournalFrame::Checkpoint { logs, .. } => (plan.logs, plan.written) = (logs, BTreeMap::new()),
             JournalFrame::GroupCommit(entries) if sequence >= live_from => {
                 entries.into_iter().for_each(|entry| plan.entry(entry));
             }
@@ -58,7 +60,22 @@ pub(in crate::dir) fn plan(frames: Vec<(u64, JournalFrame)>) -> ReplayPlan {
 }
 
 impl ReplayPlan {
+    /// Keeps [`ReplayPlan::written`], which holds until a truncation.
+    fn note_written(&mut self, log: &Arc<str>, change: &Change) {
+        match change {
+            Change::HighWatermark(at) if self.logs.get(log).is_some_and(|state| *at > state.flushed.end) => {
+                self.written.insert(log.clone(), *at);
+            }
+            Change::File(FileChange::Created { segment: end } | FileChange::Truncating { end, .. }) => {
+                self.written.entry(log.clone()).and_modify(|at| *at = (*at).min(*end));
+            }
+            Change::LogDeleted => _ = self.written.remove(log),
+            _ => {}
+        }
+    }
+
     fn entry(&mut self, Entry { log, change }: Entry) {
+        self.note_written(&log, &change);
         match change {
             Change::Range { segment, position, bytes } => {
                 let bytes = bytes.concat().into();

@@ -68,6 +68,12 @@ pub(in crate::dir) struct PlannedWrite {
     checkpoint: Option<(u64, u64)>,
 }
 
+impl PlannedWrite {
+    pub fn has_checkpoint(&self) -> bool {
+        self.checkpoint.is_some()
+    }
+}
+
 /// Background work that makes the next file of the ring usable.
 #[derive(Debug)]
 pub(in crate::dir) enum BackgroundTask {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::dir::{DirConfig, DirExit, JournalConfig, LogDir};
 use crate::epoch_cache::EpochStart;
+use norn_env::clock::{self, Duration};
 use norn_env::task::Handle;
 
 type Files = BTreeMap<String, Bytes>;
@@ -184,5 +185,42 @@ fn a_discarded_log_begins_at_zero_and_its_remains_are_kept() {
         assert!(!dir.disk().list(&kept).await.unwrap().is_empty());
         let (log, recovered) = open_replica(&dir).await.unwrap();
         assert_eq!((log.start(), log.end(), recovered.has_lost_records), (Offset(0), Offset(0), false));
+    });
+}
+
+async fn kill(task: Handle<DirExit>) {
+    task.abort();
+    // A real process's writes do not continue after its death.
+    clock::sleep(Duration::from_millis(20)).await;
+    let _ = task.await;
+}
+
+/// Appends ten batches, records their high watermark, and ends without closing anything. Returns the name of their segment.
+async fn killed_after_writes(root: &Path, config: LogConfig) -> String {
+    let (dir, task) = open_dir(root).await;
+    let (mut log, _) = dir.open_replica(id(), config, true, &mut |_| {}).await.unwrap();
+    for _ in 0..10 {
+        append(&mut log, 2, 60, 0).await;
+    }
+    log.record_high_watermark(log.end());
+    clock::sleep(Duration::from_secs(1)).await;
+    drop((log, dir));
+    kill(task).await;
+    segment_name(0)
+}
+
+#[test]
+fn records_that_were_written_without_a_sync_are_missed_after_a_kill() {
+    run(|root| async move {
+        let name =
+            killed_after_writes(&root, LogConfig { flush: FlushMode::Async, ..LogConfig::default() }).await;
+        resize(&root, &name, -300).await;
+        for _ in 0..2 {
+            let (dir, task) = open_dir(&root).await;
+            let (log, recovered) = open_replica(&dir).await.unwrap();
+            assert_eq!((log.end(), recovered.has_lost_records), (Offset(20), true));
+            drop((log, dir));
+            kill(task).await;
+        }
     });
 }

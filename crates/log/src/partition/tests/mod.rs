@@ -54,6 +54,7 @@ fn options(root: &Path, config: &LogConfig, recovery_point: Option<i64>) -> Open
             None => LastShutdown::Clean(None),
         },
         high_watermark: Offset::ZERO,
+        written: Offset::ZERO,
         epochs: EpochChanges::default(),
         is_journal_corrupt: false,
         is_replicated: false,
