@@ -9,6 +9,7 @@ use crate::dir::error::DirError;
 use crate::dir::files::Files;
 use crate::dir::log_state::{LogState, LogStates};
 use bytes::Bytes;
+use norn_env::clock::{self, Duration};
 use norn_env::disk::{File, Open};
 
 /// Directory of the ring's files. No log can have this name.
@@ -18,6 +19,8 @@ pub(in crate::dir) const DIR: &str = ".journal";
 const PREPARE_CHUNK_BYTES: usize = 128 << 10;
 /// Bytes of zeros per sync. Group commits wait behind it at the device: for 20 ms if a whole file is synced at once.
 const PREPARE_SYNC_BYTES: u64 = 1 << 20;
+/// After a sync that takes longer, the rest is synced at once. The first writes to a new directory wait for the whole file.
+const PREPARE_SYNC_SLOW: Duration = Duration::from_millis(100);
 
 pub(super) fn path(index: usize) -> String {
     format!("{DIR}/{index:04}")
@@ -175,13 +178,15 @@ async fn fill(disk: &norn_env::disk::Disk, index: usize, file_bytes: u64) -> std
     let file = disk.open_file(&path(index), Open::Create).await?;
     file.allocate(file_bytes).await?;
     let zeros = Bytes::from(vec![0; PREPARE_CHUNK_BYTES.min(file_bytes as usize)]);
-    let mut position = 0;
+    let (mut position, mut is_slow) = (0, false);
     while position < file_bytes {
         let length = zeros.len().min((file_bytes - position) as usize);
         file.write_at(position, vec![zeros.slice(..length)]).await?;
         position += length as u64;
-        if position.is_multiple_of(PREPARE_SYNC_BYTES) || position == file_bytes {
+        if position.is_multiple_of(PREPARE_SYNC_BYTES) && !is_slow || position == file_bytes {
+            let began = clock::now();
             file.sync_data().await?;
+            is_slow = clock::now() - began > PREPARE_SYNC_SLOW;
         }
     }
     disk.sync_dir(DIR).await?;
