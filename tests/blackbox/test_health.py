@@ -1,6 +1,8 @@
 """What the nodes of a cluster tell their operator, what an isolated node does, and what a planned change of leader keeps."""
 
 import signal
+import socket
+import struct
 import urllib.error
 import urllib.request
 
@@ -132,6 +134,28 @@ def test_an_isolated_node_sends_its_clients_to_the_new_leader(tmp_path):
         cluster.is_silent = lambda *_: False
         assert_all_is_well(cluster)
         assert read(isolated, "local") == [b"nobody else can lead"]
+
+
+def heartbeat_error(node):
+    """The error code of a Heartbeat v0 for an unknown member."""
+    request = struct.pack(">hhih", 12, 0, 1, -1) + struct.pack(">h1sih1s", 1, b"g", 1, 1, b"m")
+    with socket.create_connection(("127.0.0.1", node.port), 30) as connection:
+        connection.sendall(struct.pack(">i", len(request)) + request)
+        return struct.unpack(">iih", connection.recv(10, socket.MSG_WAITALL))[2]
+
+
+def test_an_isolated_coordinator_sends_its_members_away(tmp_path):
+    with RelayedCluster(tmp_path, *SETTINGS) as cluster:
+        create(cluster, "orders", [1, 2, 3])
+        assert read(cluster.nodes[0], "orders") == []
+
+        def coordinators():
+            return [node for node in cluster.nodes if heartbeat_error(node) == KafkaError.UNKNOWN_MEMBER_ID]
+
+        wait_for(coordinators)
+        (isolated,) = coordinators()
+        cluster.is_silent = lambda nodes, _: isolated.id in nodes
+        wait_for(lambda: heartbeat_error(isolated) == KafkaError.NOT_COORDINATOR)
 
 
 def test_a_replica_that_gets_no_records_is_told_although_its_node_is_in_the_quorum(tmp_path):

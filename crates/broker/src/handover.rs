@@ -20,6 +20,7 @@ use norn_protocol::{
     types::{LeaderEpoch, NodeId, PartitionIndex, TopicId},
     ErrorCode,
 };
+use tokio::sync::oneshot::error::TryRecvError;
 use tracing::{info, warn};
 
 use crate::{
@@ -31,8 +32,10 @@ use crate::{
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leader on another node may take to answer, beyond that.
 const CALL_MARGIN: Duration = Duration::from_secs(1);
-/// How long a shutdown waits for followers. After half of it, members of an ISR that are behind others leave it.
+/// How long a shutdown waits for followers that make no progress. After half of it, members of an ISR that are behind others leave it.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long it waits for those that do. With its other steps, that fits the grace period of the files in `deploy/`.
+const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(35);
 /// How long the controller may take to elect. Far less than a drained leader expects the election.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a drained leader expects the election: as long as the quorum may take to commit it.
@@ -51,19 +54,35 @@ pub(crate) async fn drain_for_shutdown(controller: &Controller, table: &Partitio
     let handover = Handover::Shutdown { waits_until: began + SHUTDOWN_TIMEOUT / 2 };
     let handover = *controller.health().shutdown.get_or_init(|| handover);
     let leaders = table.iter().filter(|partition| partition.view().epoch != LeaderEpoch::NONE);
-    let drains: Vec<_> = leaders.map(|leader| (leader, leader.drain(handover, LeaderEpoch::NONE))).collect();
-    let mut undrained = Partitions::default();
-    for (leader, drained) in drains {
-        let drained = clock::timeout_at(began + SHUTDOWN_TIMEOUT, drained);
+    let mut drains: Vec<_> =
+        leaders.map(|leader| (leader, leader.drain(handover, LeaderEpoch::NONE))).collect();
+    let mut committed: Vec<_> = drains.iter().map(|(leader, _)| leader.view().high_watermark).collect();
+    let mut deadline = began + SHUTDOWN_TIMEOUT;
+    while let Some((_, drained)) = drains.last_mut() {
+        let drained = clock::timeout_at(deadline, drained);
         // The channel closes if the partition's task has ended.
-        if task::wait(|| "followers to get all acknowledged records".into(), drained).await.is_err() {
+        if task::wait(|| "followers to get all acknowledged records".into(), drained).await.is_ok() {
+            drains.pop();
+            continue;
+        }
+        let (index, leader) = (drains.len() - 1, drains[drains.len() - 1].0);
+        let now = leader.view().high_watermark;
+        if std::mem::replace(&mut committed[index], now) == now || deadline >= began + SHUTDOWN_TIME_MAX {
+            break;
+        }
+        deadline = (deadline + SHUTDOWN_TIMEOUT).min(began + SHUTDOWN_TIME_MAX);
+    }
+    let mut undrained = Partitions::default();
+    for (leader, mut drained) in drains {
+        if drained.try_recv() == Err(TryRecvError::Empty) {
             undrained.add(format_args!("{}-{}", leader.topic(), leader.index()));
         }
     }
     if undrained.count > 0 {
         warn!(
-            "the followers of {undrained} still lack records after {SHUTDOWN_TIMEOUT:?}. The shutdown goes on, and the next \
-             leaders may lose records that were acknowledged with acks=1"
+            "the followers of {undrained} still lack records after {:?}. The shutdown goes on, and the next \
+             leaders may lose records that were acknowledged with acks=1",
+            deadline - began
         );
     }
 }

@@ -62,7 +62,8 @@ impl Coordinators {
     /// The coordinator of a group. The error is NOT_COORDINATOR if it runs on another broker, COORDINATOR_LOAD_IN_PROGRESS
     /// if it will start on this one, and COORDINATOR_NOT_AVAILABLE if the offsets topic does not exist.
     pub fn of(&self, group_id: &str) -> Result<CoordinatorHandle, ErrorCode> {
-        let image = self.controller.image();
+        // An isolated broker must not seem to load its groups: their heartbeats would succeed for ever.
+        let image = self.controller.image_for_clients();
         let topic = image.topic_by_name(OFFSETS_TOPIC).ok_or(ErrorCode::CoordinatorNotAvailable)?;
         let index = group::partition_for(group_id, topic.partition_count());
         if let Some(running) = self.table.borrow().get(&index.0) {

@@ -21,6 +21,8 @@ pub(crate) struct Reachability(Arc<Mutex<BTreeMap<Key, Option<Failure>>>>);
 struct Failure {
     error: String,
     is_refused: bool,
+    /// Whether the last open connection went silent. That of a process that ends is closed.
+    was_silent: bool,
 }
 
 /// The entry of one connection, which ends with this value.
@@ -55,12 +57,15 @@ impl Reachability {
         unreachable
     }
 
-    /// The nodes whose addresses refuse connections, as they do after the end of a process.
+    /// The nodes whose addresses refuse connections, as they do after the end of a process. A firewall refuses them too, but leaves
+    /// the open ones without an answer.
     pub(super) fn refusing(&self) -> BTreeSet<NodeId> {
         let connections = self.connections();
-        let refused =
-            connections.iter().filter(|(_, failure)| failure.as_ref().is_some_and(|it| it.is_refused));
-        refused.map(|((node, ..), _)| *node).collect()
+        let nodes_with = |has: fn(&Failure) -> bool| -> BTreeSet<NodeId> {
+            let failed = connections.iter().filter(|(_, failure)| failure.as_ref().is_some_and(has));
+            failed.map(|((node, ..), _)| *node).collect()
+        };
+        &nodes_with(|failure| failure.is_refused) - &nodes_with(|failure| failure.was_silent)
     }
 
     /// Whether this node reaches any other broker.
@@ -79,7 +84,12 @@ impl Reach {
     /// The connection has ended, or could not be opened.
     pub fn failed(&self, error: &io::Error) {
         let is_refused = error.kind() == io::ErrorKind::ConnectionRefused;
-        self.all.connections().insert(self.key, Some(Failure { error: error.to_string(), is_refused }));
+        let mut connections = self.all.connections();
+        let was_silent = match connections.get(&self.key) {
+            Some(Some(earlier)) => earlier.was_silent,
+            Some(None) | None => error.kind() == io::ErrorKind::TimedOut,
+        };
+        connections.insert(self.key, Some(Failure { error: error.to_string(), is_refused, was_silent }));
     }
 }
 
@@ -105,5 +115,15 @@ mod tests {
         assert_eq!(all.refusing(), BTreeSet::from([node]));
         drop((former, present));
         assert!(all.unreachable().is_empty());
+    }
+
+    #[test]
+    fn a_node_that_went_silent_before_it_refuses_has_not_ended() {
+        let all = Reachability::default();
+        let reach = all.track(NodeId(2), Link::Raft, 2);
+        reach.opened();
+        reach.failed(&io::ErrorKind::TimedOut.into());
+        reach.failed(&io::ErrorKind::ConnectionRefused.into());
+        assert_eq!(all.refusing(), BTreeSet::new());
     }
 }

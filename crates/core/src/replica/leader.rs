@@ -41,7 +41,7 @@ pub(super) struct Leader {
     has_resigned: bool,
     /// The end of the records that this leader or an earlier one may have acknowledged for `acks=1`.
     acknowledged: Offset,
-    /// Whether a follower has named a later leader epoch.
+    /// Whether another replica has named a later leader epoch.
     pub is_superseded: bool,
 }
 

@@ -452,6 +452,9 @@ impl Replica {
             return;
         }
         if let Body::Open { partition_epoch } = message.body {
+            if let Role::Leader(leader) = &mut self.role {
+                leader.is_superseded |= message.id.leader_epoch > leader.epoch();
+            }
             let open = PendingOpen { leader: from, id: message.id, partition_epoch };
             let answer = answer_open(&open, self.shared.partition.as_deref(), self.shared.node);
             if matches!(answer, None | Some(Body::NotYet)) {

@@ -87,14 +87,14 @@ impl Successors<'_> {
             || handovers.preferred_until.is_some() && self.has_preferred();
         let flushed = self.shared.flushed_offset();
         match is_awaited {
-            true => self.common_end().map_or(flushed, |end| end.min(flushed)),
+            true => self.common_end(handovers.is_shutting_down).map_or(flushed, |end| end.min(flushed)),
             false => flushed,
         }
     }
 
     /// Whether each possible successor has all acknowledged records.
     pub fn are_drained(&self) -> bool {
-        self.common_end().is_none_or(|end| end >= self.acknowledged)
+        self.common_end(false).is_none_or(|end| end >= self.acknowledged)
     }
 
     /// Whether the preferred replica is another one, and may be in the ISR.
@@ -141,12 +141,15 @@ impl Successors<'_> {
     }
 
     /// The end of the records that all possible successors have; `None` if there is no successor. A replica of the ELR is elected
-    /// after the leader's end, so it counts while it runs.
-    fn common_end(&self) -> Option<Offset> {
+    /// after the leader's end, so it counts while it runs. `with_stopped`: also if it has stopped, since it may start first.
+    fn common_end(&self, with_stopped: bool) -> Option<Offset> {
         let eligible = self.shared.partition.iter().flat_map(|partition| &partition.elr).copied();
         let is_connected =
             |node: &NodeId| self.followers.get(node).is_some_and(|follower| follower.broker_epoch.is_some());
-        self.members().chain(eligible.filter(is_connected)).map(|node| self.end_on(node)).min()
+        self.members()
+            .chain(eligible.filter(|node| with_stopped || is_connected(node)))
+            .map(|node| self.end_on(node))
+            .min()
     }
 
     /// An electable replica has all committed records, even before its first acknowledgement in this epoch.

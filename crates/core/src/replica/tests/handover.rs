@@ -122,6 +122,28 @@ fn a_follower_in_a_later_epoch_shows_an_isolated_leader_that_it_was_replaced() {
 }
 
 #[test]
+fn so_does_an_open_of_its_successor() {
+    let mut node = Node::leading(sync(), &[1, 2], &[1, 2]);
+    node.acked(2, 5, 0);
+    let (from, id) = (NodeId(2), OpenId { leader_epoch: LeaderEpoch(6), attempt: 1 });
+    let body = Body::Open { partition_epoch: PartitionEpoch(9) };
+    node.step(Event::Received { from, message: Message { id, body } });
+    assert_eq!(node.replica.isolated_service(false, &BTreeSet::new()), Service::Redirect(from));
+}
+
+#[test]
+fn the_last_node_to_stop_acknowledges_nothing_that_an_eligible_replica_lacks() {
+    let mut node = Node::new(settings(FlushMode::Sync, 2), 0);
+    let Event::Assigned(alone) = partition(Some(1), 5, 0, &[1], &[1, 2]) else { unreachable!() };
+    node.step(Event::Assigned(Arc::new(Partition { elr: [NodeId(2)].into(), ..(*alone).clone() })));
+    shut_down(&mut node);
+    node.append(10);
+    node.wait(1, Acks::Leader, 0, 9);
+    assert_eq!(node.flush(10), []);
+    assert!(node.replica.is_drained());
+}
+
+#[test]
 fn a_follower_is_stuck_while_it_lacks_records_and_acknowledges_none() {
     let mut node = ahead(sync(), &[1, 2, 3], &[1, 2, 3, 4]);
     let mut stuck = StuckFollowers::default();
