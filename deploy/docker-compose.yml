@@ -7,7 +7,7 @@ x-node: &node
   # Without `image`, each service has a tag of its own: builds that run together cannot share one.
   build: { context: .., dockerfile: deploy/Dockerfile }
   restart: unless-stopped
-  # A shutdown hands over its leaderships and closes all logs. With disks that hang, its limits add up to about 90 s.
+  # A shutdown hands over its leaderships and closes all logs. With disks that hang, its limits add up to about 115 s.
   stop_grace_period: 120s
   ulimits: { nofile: 1048576 }
   healthcheck:
