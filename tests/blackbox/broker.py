@@ -13,6 +13,7 @@ from cluster import free_port
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 NORN = pathlib.Path(os.environ.get("NORN_TEST_BINARY", ROOT / "target/release/norn"))
+IS_OPTIMISED = NORN.parent.name != "debug"
 KCAT = "kcat"
 JAVA_JAR = ROOT / "tests/java/target/norn-java-tests.jar"
 # Full sizes, which take too long for `make test`.

@@ -7,11 +7,11 @@ import time
 
 import confluent_kafka
 import pytest
-from broker import FULL, Broker
+from broker import FULL, IS_OPTIMISED, Broker
 from load import Reader, create_topics, producers
 
 ROUNDS = int(os.environ.get("NORN_TEST_ROUNDS", "20"))
-START_MAX_S = 2
+START_MAX_S = 2 if IS_OPTIMISED else float("inf")
 
 
 @pytest.mark.slow
