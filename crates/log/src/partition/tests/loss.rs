@@ -215,10 +215,12 @@ fn records_that_were_written_without_a_sync_are_missed_after_a_kill() {
         let name =
             killed_after_writes(&root, LogConfig { flush: FlushMode::Async, ..LogConfig::default() }).await;
         resize(&root, &name, -300).await;
-        for _ in 0..2 {
+        for start in 1..=2 {
             let (dir, task) = open_dir(&root).await;
             let (log, recovered) = open_replica(&dir).await.unwrap();
-            assert_eq!((log.end(), recovered.has_lost_records), (Offset(20), true));
+            assert_eq!((log.end(), recovered.has_lost_records), (Offset(20), true), "start {start}");
+            // The journal records the end at which a log was opened a moment later.
+            clock::sleep(Duration::from_secs(1)).await;
             drop((log, dir));
             kill(task).await;
         }
