@@ -108,6 +108,7 @@ impl Group {
             }
         };
         if keeps_generation {
+            self.keep_session(&request.member_id, ctx);
             let response = self.join_response(&request.member_id, false);
             ctx.reply(slot, Response::Join(response));
         } else {

@@ -31,6 +31,7 @@ impl Group {
             }
             State::Stable => {
                 self.synced(&request.member_id, ctx);
+                self.keep_session(&request.member_id, ctx);
                 let response = self.sync_response(&request.member_id);
                 ctx.reply(slot, Response::Sync(response));
             }
