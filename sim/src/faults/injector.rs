@@ -28,6 +28,8 @@ pub struct FaultLog {
     pub corrupted: Vec<Corrupted>,
     /// The partitions of which an operator has damaged a replica.
     pub damaged_logs: Vec<(String, i32)>,
+    /// The nodes in `norn_env::sim` whose metadata log was harmed, and when.
+    pub damaged_metadata: Vec<(u64, Duration)>,
     /// When each broker lacked metadata that another one had applied, for longer than a few messages take.
     pub metadata_lags: Vec<(usize, RangeInclusive<Duration>)>,
     /// When the cluster had recovered from them.

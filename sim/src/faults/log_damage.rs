@@ -172,7 +172,16 @@ fn damage(
     (scope, harm, choice): (Scope, Harm, u64),
 ) -> Option<String> {
     let disks = DiskCtl::current();
-    let drawn = *pick(&Vec::from_iter(files.keys()), choice)?;
+    // Most logs have one segment, whose loss is that of the whole log.
+    let is_sealed = |path: &&String| {
+        let later = files.range::<String, _>(*path..).skip(1);
+        let mut later = later.take_while(|(other, _)| dir_of(other) == dir_of(path));
+        path.ends_with(".log") && later.any(has_records)
+    };
+    let sealed = Vec::from_iter(files.keys().filter(is_sealed));
+    let is_aimed = scope == Scope::FirstSegments && !sealed.is_empty();
+    let paths = if is_aimed { sealed } else { Vec::from_iter(files.keys()) };
+    let drawn = *pick(&paths, choice)?;
     let dir = dir_of(drawn);
     let is_included = |path: &&String| dir_of(path) == dir && scope.includes(drawn, path);
     let mut has_changed = false;

@@ -77,6 +77,7 @@ impl FaultInjector {
         if metadata_logs::others_vote(&self.brokers, broker).await && !host.is_running() {
             DiskCtl::current().sync_all(host.key);
             is_loss = inflict(host, harm, choice);
+            self.note_damaged_metadata(host);
             DiskCtl::current().sync_all(host.key);
             self.count(fault);
         }
@@ -128,6 +129,7 @@ impl FaultInjector {
             let is_new = |file: &DiskFile| last.as_ref().is_none_or(|(last, _)| last.path != file.path);
             if let Some(file) = snapshots(host).pop().filter(is_new).filter(flip) {
                 tracing::info!(target: "norn_sim::fault", "a bit of the leader's {} is flipped", file.path);
+                self.note_damaged_metadata(host);
                 let flipped = content(&file);
                 last = Some((file, flipped));
             }
@@ -142,6 +144,11 @@ impl FaultInjector {
             host.allow_start();
         }
         true
+    }
+
+    fn note_damaged_metadata(&self, host: &BrokerHost) {
+        let damage = (host.key, norn_env::sim::world().elapsed());
+        self.fault_log.lock().expect("no holder panics").damaged_metadata.push(damage);
     }
 
     /// Whether the condition holds before the deadline.

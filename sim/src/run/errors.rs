@@ -13,7 +13,9 @@ const TAKEN_OVER_WITHIN: Duration = Duration::from_secs(10);
 /// The first unexplained error.
 pub fn unexplained<'a>(errors: &'a [Logged], fault_log: &FaultLog) -> Option<&'a Logged> {
     errors.iter().find(|error| {
-        ![of_a_bad_disk, of_a_flip, of_a_damaged_file].iter().any(|explains| explains(error, fault_log))
+        ![of_a_bad_disk, of_a_flip, of_a_damaged_file, of_damaged_metadata]
+            .iter()
+            .any(|explains| explains(error, fault_log))
     })
 }
 
@@ -35,12 +37,16 @@ fn of_a_damaged_file(error: &Logged, fault_log: &FaultLog) -> bool {
             Fault::FileDamage { file: FileKind::Journal, .. } => {
                 error.line.contains("a journal file is corrupt or missing")
             }
-            Fault::MetadataDamage { .. } => {
-                error.line.contains("the metadata log in") && error.line.contains("cannot be used")
-            }
             _ => false,
         }
     })
+}
+
+/// Only the node whose own files were harmed may give up its metadata log.
+fn of_damaged_metadata(error: &Logged, fault_log: &FaultLog) -> bool {
+    fault_log.damaged_metadata.iter().any(|(node, at)| *node == error.node && *at <= error.at)
+        && error.line.contains("the metadata log in")
+        && error.line.contains("cannot be used")
 }
 
 fn of_a_flip(error: &Logged, fault_log: &FaultLog) -> bool {
@@ -75,7 +81,7 @@ mod tests {
     use crate::faults::DiskVerb;
 
     fn error(at_s: u64, line: &str) -> [Logged; 1] {
-        [Logged { at: Duration::from_secs(at_s), line: line.to_owned() }]
+        [Logged { at: Duration::from_secs(at_s), node: 1, line: line.to_owned() }]
     }
 
     #[test]
@@ -90,6 +96,16 @@ mod tests {
             crate::world::Aftermath::with_recoveries(vec![Duration::from_secs(16)..=Duration::from_secs(17)]);
         let recovered = FaultLog { aftermath, ..fault_log };
         assert_eq!([17, 18].map(|at_s| unexplained(&error(at_s, ""), &recovered).is_none()), [true, false]);
+    }
+
+    #[test]
+    fn damaged_metadata_explains_errors_of_that_node_only() {
+        let explained = |node, at_s| {
+            let damaged_metadata = vec![(node, Duration::from_secs(10))];
+            let errors = error(at_s, "the metadata log in /data/0 cannot be used");
+            unexplained(&errors, &FaultLog { damaged_metadata, ..FaultLog::default() }).is_none()
+        };
+        assert_eq!([explained(1, 11), explained(1, 9), explained(2, 11)], [true, false, false]);
     }
 
     #[test]

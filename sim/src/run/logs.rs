@@ -25,6 +25,8 @@ const ERRORS_MAX: usize = 1_000;
 pub struct Logged {
     /// The virtual time of the line.
     pub at: Duration,
+    /// The number of the node in `norn_env::sim`.
+    pub node: u64,
     pub line: String,
 }
 
@@ -129,12 +131,14 @@ impl<S: Subscriber> Layer<S> for Keep {
         if *event.metadata().level() != Level::ERROR {
             return;
         }
-        let at = TimeHandle::try_current().map_or(Duration::ZERO, |time| time.elapsed());
+        // Outside of the runtime there is no node.
+        let (at, node) =
+            TimeHandle::try_current().map_or((Duration::ZERO, 0), |time| (time.elapsed(), node::current()));
         let mut line = Line(format!("{:.3}s {}:", at.as_secs_f64(), event.metadata().target()));
         event.record(&mut line);
         ERRORS.with_borrow_mut(|errors| {
             if errors.len() < ERRORS_MAX {
-                errors.push(Logged { at, line: line.0 });
+                errors.push(Logged { at, node, line: line.0 });
             }
         });
     }

@@ -224,7 +224,11 @@ fn an_error_line_is_a_finding_unless_a_fault_explains_it() {
     let verdict = |fault_log: FaultLog, verdict| {
         let mut report = Report::bare(1, verdict, Finding::new("x", "y"));
         let line = "1.000s norn_broker: it broke".to_owned();
-        add_unexplained_error(&mut report, &[Logged { at: Duration::from_secs(1), line }], &fault_log);
+        add_unexplained_error(
+            &mut report,
+            &[Logged { at: Duration::from_secs(1), node: 1, line }],
+            &fault_log,
+        );
         (report.verdict, report.findings.len())
     };
     assert_eq!(verdict(FaultLog::default(), Verdict::Pass), (Verdict::Correctness, 2));
