@@ -284,8 +284,8 @@ pub enum Event {
     Early { client: u32, wait: Duration, span: Span },
     /// A response to a client that sends only valid requests had this error.
     Errored { client: u32, what: String, error: i16, span: Span },
-    /// The broker with this index, or the network, has ended a connection. `span` begins with its last response. `sent_unanswered`: it has
-    /// carried a Produce with acks=0.
+    /// The broker with this index, or the network, has ended a connection. `span` begins with its last answered request.
+    /// `sent_unanswered`: it has carried a Produce with acks=0.
     Disconnected { client: u32, broker: usize, sent_unanswered: bool, span: Span },
     /// A step of a group's member, which was in this generation.
     Member { client: u32, group: Arc<str>, generation: i32, step: MemberStep, span: Span },

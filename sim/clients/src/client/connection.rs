@@ -79,6 +79,9 @@ struct Waiting {
     next_correlation: i32,
     /// When the last response arrived. The broker takes the next request then.
     answered: Duration,
+    /// When the request of the last response was sent, or the connecting began. The broker has had the connection since then,
+    /// whereas a response may arrive long after the end of its process.
+    known_open: Duration,
     sent_unanswered: bool,
     closed: bool,
 }
@@ -92,10 +95,12 @@ impl Connection {
         version: i16,
     ) -> Result<Self, CallError> {
         let deadline = clock::now() + who.request_timeout;
+        let known_open = who.history.now();
         let stream = Stream::connect(addr, deadline).await.map_err(|_| CallError::Lost)?;
         let (reader, writer) = stream.split();
         let (outgoing, queue) = mpsc::channel(QUEUE);
-        let waiting = Arc::new(Mutex::new(Waiting { answered: who.history.now(), ..Waiting::default() }));
+        let waiting =
+            Arc::new(Mutex::new(Waiting { answered: who.history.now(), known_open, ..Waiting::default() }));
         let io = run(reader, writer, queue, waiting.clone(), who.clone(), broker);
         let io = task::spawn(format!("connection of {}", who.name), io);
         let opened = who.history.now();
@@ -321,7 +326,7 @@ async fn run(
     let mut waiting = waiting.lock().expect("no holder panics");
     // A broker may disconnect a client that does not read its responses.
     if !waiting.closed && !waiting.reads_slowly {
-        let (sent_unanswered, span) = (waiting.sent_unanswered, who.history.since(waiting.answered));
+        let (sent_unanswered, span) = (waiting.sent_unanswered, who.history.since(waiting.known_open));
         who.history.record(Event::Disconnected { client: who.client, broker, sent_unanswered, span });
     }
     waiting.close();
@@ -381,7 +386,9 @@ async fn read(mut reader: ReadHalf, waiting: &Mutex<Waiting>, who: &Identity) {
             };
             let (expected, last_answered) = {
                 let mut waiting = waiting.lock().expect("no holder panics");
-                (waiting.replies.pop_front(), std::mem::replace(&mut waiting.answered, who.history.now()))
+                let expected = waiting.replies.pop_front();
+                waiting.known_open = expected.as_ref().map_or(waiting.known_open, |reply| reply.sent);
+                (expected, std::mem::replace(&mut waiting.answered, who.history.now()))
             };
             // A client that reads slowly causes the delay itself.
             if let Some(reply) = expected.as_ref().filter(|_| !reads_slowly) {
