@@ -84,11 +84,11 @@ class Broker:
             time.sleep(0.01)
         raise AssertionError(f"the broker did not answer within {timeout} s:\n{self.log()}")
 
-    def answers(self):
+    def answers(self, within=2):
         """Whether the broker responds to ApiVersions v0."""
         try:
             with socket.create_connection(("127.0.0.1", self.port), 1) as s:
-                s.settimeout(2)
+                s.settimeout(within)
                 s.sendall(bytes.fromhex("0000000a" "0012" "0000" "00000001" "ffff"))
                 return len(s.recv(4)) == 4
         except OSError:

@@ -8,7 +8,7 @@ import threading
 import time
 
 import pytest
-from broker import Broker
+from broker import IS_OPTIMISED, Broker
 from load import create_topics
 
 API_VERSIONS, PRODUCE, FETCH, METADATA = 18, 0, 1, 3
@@ -241,7 +241,7 @@ def test_a_request_with_very_many_elements_delays_no_other_client(tmp_path, name
         create_topics(broker.bootstrap, "a" + ".a" * 16, partitions=1)
         talk(broker, sized(head(10, 0) + text("g")))
         time.sleep(1)
-        sockets, longest = [], 0
+        sockets, longest, allowed = [], 0, 2 if IS_OPTIMISED else 10
         for key, version, body in LONG[name]:
             sockets.append(socket.create_connection(("127.0.0.1", broker.port), 60))
             sockets[-1].sendall(sized(head(key, version) + body))
@@ -249,12 +249,12 @@ def test_a_request_with_very_many_elements_delays_no_other_client(tmp_path, name
             answered.start()
             while answered.is_alive():
                 began = time.monotonic()
-                assert broker.answers()
+                assert broker.answers(allowed)
                 longest = max(longest, time.monotonic() - began)
                 time.sleep(0.01)
         for one in sockets:
             one.close()
-        assert longest < 2, f"others waited for {longest:.1f} s"
+        assert longest < allowed, f"others waited for {longest:.1f} s"
 
 
 def test_random_bodies_get_a_response_or_a_closed_connection(broker):

@@ -202,8 +202,8 @@ def test_an_older_copy_on_the_last_leader_gets_the_records_after_a_deletion(clus
     shutil.rmtree(log)
     shutil.copytree(tmp_path / "older", log)
     start(first, second)
-    wait_for(lambda: records(first, 0) and records(second, 0).endswith(records(first, 0)))
-    assert len(records(first, 0)) > 100 * 4000
+    # The files are read once for both conditions, since the log is empty for a moment when it begins anew.
+    wait_for(lambda: len(copied := records(first, 0)) > 100 * 4000 and records(second, 0).endswith(copied))
 
 
 def test_a_log_that_was_moved_and_cut_is_copied_again(tmp_path):
