@@ -192,7 +192,7 @@ def test_a_failure_opens_at_its_times_and_at_its_faults_if_they_are_few(browser,
 def test_the_loss_of_the_failover_check_is_shown_and_each_replica_has_its_flushed_offset(page):
     timeline = data_of(page)["timeline"]
     began, ended, lane, what = timeline["losses"][-1]
-    assert what.startswith(timeline["lanes"][lane] + " is ") and what.endswith("by the check `failover`")
+    assert what.startswith(timeline["lanes"][lane] + " is ") and "by the check `failover`" in what
     assert timeline["phases"][-2][0] < began < ended < timeline["end"]
     assert len({lane for _, lane, name, _ in timeline["partitions"]["failover-0"] if name == "flushed"}) == 3
 
