@@ -8,8 +8,11 @@ import signal
 import socket
 import subprocess
 import time
+import urllib.error
+import urllib.request
 
 from cluster import free_port
+from confluent_kafka.admin import AdminClient
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 NORN = pathlib.Path(os.environ.get("NORN_TEST_BINARY", ROOT / "target/release/norn"))
@@ -23,6 +26,19 @@ FULL = os.environ.get("NORN_TEST_FULL") == "1"
 def norn(*args, env=None, timeout=30):
     """Runs a command of the binary to its end."""
     return subprocess.run([NORN, *args], capture_output=True, text=True, timeout=timeout, env={**os.environ, **(env or {})})
+
+
+def get(address, path, timeout=30):
+    """The status and the text of an HTTP answer, also of an error."""
+    try:
+        with urllib.request.urlopen(f"http://{address}{path}", timeout=timeout) as answer:
+            return answer.status, answer.read().decode()
+    except urllib.error.HTTPError as error:
+        return error.code, error.read().decode()
+
+
+def admin_of(address):
+    return AdminClient({"bootstrap.servers": address, "log_level": 0})
 
 
 def wait_until_healthy(bootstrap, timeout=60):

@@ -3,12 +3,10 @@
 import json
 import re
 import subprocess
-import urllib.error
-import urllib.request
 
 import confluent_kafka
 import pytest
-from broker import NORN, Broker, free_port, norn
+from broker import NORN, Broker, free_port, get, norn
 from load import commit
 
 
@@ -26,11 +24,7 @@ def error_output(*args, env=None):
 
 
 def ask(broker, path):
-    try:
-        with urllib.request.urlopen(f"http://127.0.0.1:{broker.http}{path}", timeout=10) as answer:
-            return answer.status, answer.read().decode()
-    except urllib.error.HTTPError as error:
-        return error.code, error.read().decode()
+    return get(f"127.0.0.1:{broker.http}", path, 10)
 
 
 def test_topics_are_created_listed_described_and_deleted(broker):

@@ -3,12 +3,10 @@
 import re
 import socket
 import subprocess
-import urllib.error
-import urllib.request
 from contextlib import ExitStack
 
 import pytest
-from broker import ROOT, Broker, free_port, norn, wait_until_healthy
+from broker import ROOT, Broker, free_port, get, norn, wait_until_healthy
 from cluster import Cluster, wait_for
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
@@ -24,10 +22,7 @@ def create(node, name, replicas):
 
 
 def page(broker, path):
-    try:
-        return urllib.request.urlopen(f"http://127.0.0.1:{broker.http}{path}", timeout=30).read().decode()
-    except urllib.error.HTTPError as error:
-        return error.read().decode()
+    return get(f"127.0.0.1:{broker.http}", path)[1]
 
 
 def ask(port, request, version, response_type):

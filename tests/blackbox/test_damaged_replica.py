@@ -8,9 +8,9 @@ import urllib.request
 from contextlib import suppress
 
 import pytest
-from broker import FULL, Broker, wait_until_healthy
+from broker import FULL, Broker, admin_of, wait_until_healthy
 from confluent_kafka import ElectionType, KafkaException, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka.admin import NewTopic
 from damage import HARMS, SCOPES, damage
 from load import PARTITIONS, Load, Reader
 
@@ -24,10 +24,6 @@ SEGMENT_BYTES = 1 << 20
 def cluster(tmp_path):
     with Cluster(3, tmp_path) as running:
         yield running
-
-
-def admin_of(bootstrap):
-    return AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
 
 
 def create(cluster, replicas, **configs):

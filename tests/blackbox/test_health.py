@@ -3,11 +3,9 @@
 import signal
 import socket
 import struct
-import urllib.error
-import urllib.request
 
 import pytest
-from broker import norn, wait_until_healthy
+from broker import get, norn, wait_until_healthy
 from cluster import Cluster, wait_for
 from confluent_kafka import Consumer, ElectionType, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
@@ -17,14 +15,6 @@ from relayed import REPLICATION, RelayedCluster
 # Readers create the offsets topic.
 SETTINGS = ("broker.session.timeout.ms=4000", "offsets.topic.num.partitions=1")
 GAUGES = ("quorum_unreachable", "unreachable_peers", "fenced", "fenced_brokers", "stuck_replicas", "isolated_partitions")
-
-
-def get(address, path):
-    try:
-        with urllib.request.urlopen(f"http://{address}{path}", timeout=30) as answer:
-            return answer.status, answer.read().decode()
-    except urllib.error.HTTPError as error:
-        return error.code, error.read().decode()
 
 
 def admin_at(node):

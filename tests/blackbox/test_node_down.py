@@ -4,17 +4,13 @@ import shutil
 from collections import Counter
 
 import pytest
-from broker import Broker, norn, wait_until_healthy
+from broker import Broker, admin_of, norn, wait_until_healthy
 from cluster import Cluster, wait_for
 from confluent_kafka import Consumer, ElectionType, KafkaException, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
+from confluent_kafka.admin import NewPartitions, NewTopic
 from test_cluster_settings import page
 
 SECONDS = 60
-
-
-def admin_of(address):
-    return AdminClient({"bootstrap.servers": address, "log_level": 0})
 
 
 def partitions(admin, topic):

@@ -4,20 +4,16 @@ import os
 import signal
 import time
 import urllib.error
-import urllib.request
 
 import confluent_kafka
 import pytest
-from broker import Broker
+from broker import Broker, get
 from confluent_kafka.admin import AdminClient, NewTopic
 
 
 def ask(broker, path):
     try:
-        with urllib.request.urlopen(f"http://127.0.0.1:{broker.http}{path}", timeout=5) as answer:
-            return answer.status, answer.read().decode()
-    except urllib.error.HTTPError as refused:
-        return refused.code, refused.read().decode()
+        return get(f"127.0.0.1:{broker.http}", path, 5)
     except urllib.error.URLError:
         return None, ""
 
