@@ -2,6 +2,7 @@
 //! identify each record, or detect corruption.
 
 use bytes::{Buf, BufMut, Bytes};
+use norn_env::clock;
 
 use super::batch::{self, Compression, Header, Record, Sequenced};
 use crate::check::{Content, Seen};
@@ -25,6 +26,14 @@ pub struct BatchSpec {
     /// The largest random difference of the records' timestamps to `timestamp`, in ms. With 0, each is 1 ms later
     /// than the previous one.
     pub scatter_ms: u64,
+}
+
+impl BatchSpec {
+    /// One record of this moment, without padding, compression or sequence.
+    pub fn single(first: Content) -> Self {
+        let (compression, timestamp) = (Compression::None, clock::wall_ms());
+        BatchSpec { first, count: 1, padding: 0, compression, producer: None, timestamp, scatter_ms: 0 }
+    }
 }
 
 /// Encodes the batch.

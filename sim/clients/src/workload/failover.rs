@@ -15,7 +15,6 @@ use tokio::sync::watch;
 use super::errors::{REQUEST_TIMED_OUT, TOPIC_ALREADY_EXISTS};
 use crate::check::{Content, History};
 use crate::client::topic_name;
-use crate::client::Compression;
 use crate::client::{
     encode_batch, produce_request, BatchSpec, CallError, ClientOptions, Cluster, ProduceAnswer, VersionChoice,
 };
@@ -242,15 +241,7 @@ async fn produce_one(
     let leader = cluster.leader_of(TOPIC, partition).ok_or(CallError::Lost)?;
     let id = cluster.topic(TOPIC).map(|topic| topic.id).unwrap_or_default();
     let connection = cluster.broker(leader).await.map_err(|_| Failure::NobodyThere)?;
-    let bytes = encode_batch(&BatchSpec {
-        first: Content { client: cluster.client(), stream: 0, counter },
-        count: 1,
-        padding: 0,
-        compression: Compression::None,
-        producer: None,
-        timestamp: clock::wall_ms(),
-        scatter_ms: 0,
-    });
+    let bytes = encode_batch(&BatchSpec::single(Content { client: cluster.client(), stream: 0, counter }));
     let version = cluster.version::<ProduceRequest>(&connection, 7)?;
     let request =
         produce_request(version, -1, REQUEST_TIMEOUT_MS as i32, (TOPIC, id), vec![(partition, bytes)]);

@@ -16,8 +16,8 @@ use super::errors::{passes, INVALID_PARTITIONS, TOPIC_ALREADY_EXISTS};
 use super::requests::{self, TIMEOUT_MS};
 use crate::check::{Content, History};
 use crate::client::{
-    encode_batch, produce_request, topic_name, BatchSpec, CallError, ClientOptions, Cluster, Compression,
-    ProduceAnswer, VersionChoice,
+    encode_batch, produce_request, topic_name, BatchSpec, CallError, ClientOptions, Cluster, ProduceAnswer,
+    VersionChoice,
 };
 
 const TOPIC: &str = "node-down";
@@ -156,10 +156,7 @@ async fn change<R: Request + Clone + 'static>(
 /// Whether one record with `acks=all` is acknowledged.
 async fn produce(cluster: &mut Cluster, partition: i32) -> Result<bool, CallError> {
     let (connection, id) = cluster.leader(TOPIC, partition).await;
-    let first = Content { client: cluster.client(), stream: 0, counter: 0 };
-    let (compression, timestamp) = (Compression::None, clock::wall_ms());
-    let spec =
-        BatchSpec { first, count: 1, padding: 0, compression, producer: None, timestamp, scatter_ms: 0 };
+    let spec = BatchSpec::single(Content { client: cluster.client(), stream: 0, counter: 0 });
     let request = |version| {
         produce_request(version, -1, TIMEOUT_MS, (TOPIC, id), vec![(partition, encode_batch(&spec))])
     };

@@ -4,14 +4,13 @@ use std::net::SocketAddr;
 
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::CreateTopicsRequest;
-use norn_env::clock;
 use norn_env::seeded::Stream;
 
 use super::errors::TOPIC_ALREADY_EXISTS;
 use super::failover::TOPIC;
 use crate::check::{Content, History};
 use crate::client::{
-    encode_batch, produce_request, topic_name, BatchSpec, ClientOptions, Cluster, Compression, ProduceAnswer,
+    encode_batch, produce_request, topic_name, BatchSpec, ClientOptions, Cluster, ProduceAnswer,
     VersionChoice,
 };
 
@@ -47,15 +46,7 @@ async fn create_topic(client: &mut Cluster) -> bool {
 }
 
 async fn produce(client: &mut Cluster) -> bool {
-    let batch = encode_batch(&BatchSpec {
-        first: Content { client: client.client(), stream: 1, counter: 0 },
-        count: 1,
-        padding: 0,
-        compression: Compression::None,
-        producer: None,
-        timestamp: clock::wall_ms(),
-        scatter_ms: 0,
-    });
+    let batch = encode_batch(&BatchSpec::single(Content { client: client.client(), stream: 1, counter: 0 }));
     let (connection, id) = client.leader(TOPIC, 0).await;
     let request = |version| produce_request(version, -1, REQUEST_TIMEOUT_MS, (TOPIC, id), vec![(0, batch)]);
     let answered = client.call(&connection, 7, request).await;
