@@ -364,18 +364,17 @@ mod tests {
     #[tokio::test]
     async fn operations_that_run_together_share_a_thread_until_another_wait() {
         let pool = Arc::new(Pool::new());
-        let (release, released) = oneshot::channel::<()>();
         let shared = pool.clone();
         let together = pool.run_together(async move {
             let thread = || shared.run(Lane::Meta, || Ok(std::thread::current().name().map(str::to_owned)));
             let first = [thread().await.unwrap(), thread().await.unwrap()];
             tokio::time::sleep(Duration::from_millis(1)).await;
-            released.await.unwrap();
+            // The timer may have expired before it was polled. This always waits.
+            tokio::task::yield_now().await;
             (first, thread().await.unwrap())
         });
-        let (outcome, ()) = futures::join!(together, async { release.send(()).unwrap() });
         let own = Some("norn-disk-t1".to_owned());
-        assert_eq!(outcome.unwrap(), ([own.clone(), own], Some("norn-disk-m1".to_owned())));
+        assert_eq!(together.await.unwrap(), ([own.clone(), own], Some("norn-disk-m1".to_owned())));
     }
 
     #[tokio::test]
