@@ -23,8 +23,15 @@ struct BatchEnd {
     offset: Offset,
     /// Largest timestamp of the segment up to here.
     max_ts: i64,
-    /// Corrupt bytes follow, up to this position. They hide the batch boundary that was asked for.
+    /// Corrupt or missing records follow, up to this position. They hide the batch boundary that was asked for.
     corrupt_until: Option<u64>,
+}
+
+impl BatchEnd {
+    /// The file ends here. If that is before `offset`, the records between are missing.
+    fn of_file(self, offset: Offset) -> BatchEnd {
+        BatchEnd { corrupt_until: (self.offset < offset).then_some(self.position), ..self }
+    }
 }
 
 impl PartitionLog {
@@ -137,11 +144,13 @@ impl PartitionLog {
         let first_ts = first_ts.map_err(|e| self.failed("read", segment.file().path(), e))?;
         self.writer = Writer::resume(segment, &self.disk, first_ts, 0, 0);
         self.segments = self.segments[..kept].into();
-        if corrupt_until.is_some() {
-            // The base of the next segment says where the corrupt records end.
-            self.roll_segment().await?;
+        // The base of the next segment says where the corrupt records end.
+        match corrupt_until {
+            // A seal would hide the missing records from the next start.
+            Some(until) if until == position => self.begin_segment(end, self.segments.to_vec()).await,
+            Some(_) => self.roll_segment().await,
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// Truncates the segment's file to `len` bytes, and removes the segments after it, of which `kept` is the first.
@@ -184,7 +193,8 @@ impl PartitionLog {
         let entries = segment.entries_from(0);
         let delta = u32::try_from(offset.0 - segment.base().0).unwrap_or(u32::MAX);
         let Some(entry) = floor_by_offset(&entries, delta).map(|at| entries[at]) else {
-            return Ok(BatchEnd { position: 0, offset: segment.base(), max_ts: -1, corrupt_until: None });
+            let start = BatchEnd { position: 0, offset: segment.base(), max_ts: -1, corrupt_until: None };
+            return Ok(start.of_file(offset));
         };
         let position = u64::from(entry.position);
         let first = segment.base().plus(i64::from(entry.delta));
@@ -213,7 +223,8 @@ impl PartitionLog {
                         false => BatchEnd { corrupt_until: Some(after.position()), ..end },
                     });
                 }
-                Next::Batch { .. } | Next::Corrupt | Next::End => return Ok(end),
+                Next::End => return Ok(end.of_file(offset)),
+                Next::Batch { .. } | Next::Corrupt => return Ok(end),
             }
         }
     }

@@ -234,6 +234,25 @@ fn a_truncation_within_corrupt_records_keeps_the_offsets_before_it() {
     });
 }
 
+#[test]
+fn a_truncation_within_missing_records_keeps_the_offsets_before_it() {
+    for kept in [0, 2] {
+        run(move |root| async move {
+            let whole = Bytes::from(closed_log(&root).await);
+            let batch_len = whole.len() / BATCHES as usize;
+            write_raw(&root, &segment_name(0), whole[..kept * batch_len].to_vec()).await;
+            let (mut log, _) = open(&root, &small(), None).await;
+            assert_eq!(log.truncate_to(Offset(8)).await.unwrap(), Offset(8));
+            log.close().await.unwrap();
+
+            let (mut log, recovered) = open(&root, &small(), None).await;
+            assert_eq!((log.end(), recovered.corrupt.len()), (Offset(8), 1), "{kept} batches kept");
+            repair_all(&mut log, &whole, whole.len()).await;
+            assert_eq!(offsets_from(&log, 0, 3000).await, Vec::from_iter(0..8));
+        });
+    }
+}
+
 fn parse_base(name: &str) -> i64 {
     name.strip_suffix(".log").unwrap().parse().unwrap()
 }
