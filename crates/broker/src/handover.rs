@@ -54,29 +54,32 @@ pub(crate) async fn drain_for_shutdown(controller: &Controller, table: &Partitio
     let handover = Handover::Shutdown { waits_until: began + SHUTDOWN_TIMEOUT / 2 };
     let handover = *controller.health().shutdown.get_or_init(|| handover);
     let leaders = table.iter().filter(|partition| partition.view().epoch != LeaderEpoch::NONE);
-    let mut drains: Vec<_> =
-        leaders.map(|leader| (leader, leader.drain(handover, LeaderEpoch::NONE))).collect();
-    let mut committed: Vec<_> = drains.iter().map(|(leader, _)| leader.view().high_watermark).collect();
+    let mut drains: Vec<_> = leaders
+        .map(|leader| (leader, leader.drain(handover, LeaderEpoch::NONE), leader.view().high_watermark))
+        .collect();
     let mut deadline = began + SHUTDOWN_TIMEOUT;
-    while let Some((_, drained)) = drains.last_mut() {
+    while let Some((_, drained, _)) = drains.last_mut() {
         let drained = clock::timeout_at(deadline, drained);
         // The channel closes if the partition's task has ended.
         if task::wait(|| "followers to get all acknowledged records".into(), drained).await.is_ok() {
             drains.pop();
             continue;
         }
-        let (index, leader) = (drains.len() - 1, drains[drains.len() - 1].0);
-        let now = leader.view().high_watermark;
-        if std::mem::replace(&mut committed[index], now) == now || deadline >= began + SHUTDOWN_TIME_MAX {
+        drains.retain_mut(|(_, drained, _)| drained.try_recv() == Err(TryRecvError::Empty));
+        // One stalled follower must not end the wait for partitions whose followers still advance.
+        let mut has_advanced = false;
+        for (leader, _, committed) in &mut drains {
+            let now = leader.view().high_watermark;
+            has_advanced |= std::mem::replace(committed, now) != now;
+        }
+        if !has_advanced || deadline >= began + SHUTDOWN_TIME_MAX {
             break;
         }
         deadline = (deadline + SHUTDOWN_TIMEOUT).min(began + SHUTDOWN_TIME_MAX);
     }
     let mut undrained = Partitions::default();
-    for (leader, mut drained) in drains {
-        if drained.try_recv() == Err(TryRecvError::Empty) {
-            undrained.add(format_args!("{}-{}", leader.topic(), leader.index()));
-        }
+    for (leader, ..) in drains {
+        undrained.add(format_args!("{}-{}", leader.topic(), leader.index()));
     }
     if undrained.count > 0 {
         warn!(
