@@ -6,8 +6,8 @@
 SHELL := /bin/bash
 CARGO ?= cargo
 export CARGO
-# For `norn version`.
-export NORN_COMMIT := $(shell git rev-parse --short=12 HEAD 2>/dev/null)
+# For `norn version`. Only the compiler gets this variable: a broker would take it for an unknown setting.
+STAMP := NORN_COMMIT=$(shell git rev-parse --short=12 HEAD 2>/dev/null)
 SIM   := RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR=target/sim $(CARGO)
 # Commands that select these packages and a test get the same features, and so share their libraries.
 BROKER := --locked --workspace --exclude norn-sim
@@ -37,16 +37,16 @@ demo: build-sim ## put two deadlocks back; see the simulator find, replay, shrin
 ##@ Build
 .PHONY: build build-quick build-sim build-drive
 build: ## build the fully optimised broker: target/release/norn
-	$(CARGO) build --release --locked -p norn
+	$(STAMP) $(CARGO) build --release --locked -p norn
 
 build-quick: ## build the broker without optimisation: target/debug/norn
-	$(CARGO) build $(BROKER) --bin norn --test watchdog
+	$(STAMP) $(CARGO) build $(BROKER) --bin norn --test watchdog
 
 build-sim: ## build the simulator: target/sim/release/norn-sim
 	sim/cargo.sh build --release --locked
 
 build-drive: ## build the simulator's clients for real brokers: target/debug/norn-drive
-	$(CARGO) build $(BROKER) --bin norn-drive --test watchdog
+	$(STAMP) $(CARGO) build $(BROKER) --bin norn-drive --test watchdog
 
 ##@ Test
 .PHONY: test test-all check fmt clippy lint-python unit unit-sim tools blackbox page-test sweep-short corpus deadlocks
@@ -78,7 +78,7 @@ lint-python: tools ## run ruff and mypy
 	tests/lint-python.sh
 
 unit: ## run the unit and property tests
-	$(CARGO) test $(BROKER) $(ARGS)
+	$(STAMP) $(CARGO) test $(BROKER) $(ARGS)
 
 unit-sim: ## run the unit tests in the simulator's build
 	sim/cargo.sh test --release --locked $(ARGS)
@@ -103,10 +103,10 @@ deadlocks: build-sim ## put the two deadlocks of `make demo` back, and check tha
 
 .PHONY: tidy ratchet reference
 tidy: ## check crate dependencies, banned calls and file lengths
-	$(CARGO) test $(BROKER) --test tree
+	$(STAMP) $(CARGO) test $(BROKER) --test tree
 
 ratchet: ## lower the exceptions to the length limits after shortening code
-	NORN_RATCHET=write $(CARGO) test $(BROKER) --test tree files_and_functions
+	NORN_RATCHET=write $(STAMP) $(CARGO) test $(BROKER) --test tree files_and_functions
 
 reference: build-quick tools ## regenerate the pages of settings, APIs and metrics in docs/reference
 	NORN_TEST_BINARY=$(CURDIR)/$(QUICK) PYTHONPATH=cluster $(VENV)/bin/python tests/blackbox/reference.py
