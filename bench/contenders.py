@@ -1,0 +1,106 @@
+"""The clusters that `beside_kafka.py` compares: Norn's and Apache Kafka's, started from the same settings."""
+
+import contextlib
+import socket
+import subprocess
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from broker import BINARY, Broker
+from confluent_kafka import KafkaException
+from confluent_kafka.admin import AdminClient
+
+START_SECONDS = 120
+# The options of Kafka's own start script.
+JAVA = ["java", "-Xms1g", "-Xmx1g", "-server", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35"]
+
+
+@dataclass
+class Contender:
+    """A running cluster. Node `n` is `processes[n - 1]`."""
+
+    name: str
+    bootstrap: str
+    processes: list[subprocess.Popen[bytes]]
+    admin: AdminClient
+
+    def cpu_s(self) -> float:
+        return sum(Broker(self.bootstrap, process.pid).usage().cpu_s for process in self.processes)
+
+    def peak_mb(self) -> float:
+        """The most memory that any of the nodes has held."""
+        return max(Broker(self.bootstrap, process.pid).usage().peak_mb for process in self.processes)
+
+
+@contextlib.contextmanager
+def norn(flush_mode: str, nodes: int, directory: Path) -> Iterator[Contender]:
+    bootstrap, files = write_settings(nodes, directory, {"flush.mode": flush_mode, "http.port": "-1"})
+    with running(f"Norn, {flush_mode}", bootstrap, {file: [str(BINARY), "serve", "--config", str(file)] for file in files}) as cluster:
+        yield cluster
+
+
+@contextlib.contextmanager
+def kafka(libs: Path, nodes: int, directory: Path) -> Iterator[Contender]:
+    bootstrap, files = write_settings(nodes, directory, {})
+    java = [*JAVA, "-cp", str(libs / "*")]
+    for file in files:
+        formatter = [*java, "kafka.tools.StorageTool", "format", "-t", "bm9ybmJlbmNobm9ybmJlbg", "-c", str(file)]
+        subprocess.run(formatter, check=True, stdout=subprocess.DEVNULL)
+    with running("Kafka", bootstrap, {file: [*java, "kafka.Kafka", str(file)] for file in files}) as cluster:
+        yield cluster
+
+
+def write_settings(nodes: int, directory: Path, own: dict[str, str]) -> tuple[str, list[Path]]:
+    """Returns the clients' addresses, and a file for each node."""
+    directory.mkdir(parents=True)
+    with contextlib.ExitStack() as probes:
+        ports = [probes.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(2 * nodes)]
+    clients, peers = ([f"127.0.0.1:{port}" for port in half] for half in (ports[:nodes], ports[nodes:]))
+    files = []
+    for node, (client, peer) in enumerate(zip(clients, peers, strict=True), 1):
+        settings = {
+            "process.roles": "broker,controller",
+            "node.id": node,
+            "controller.quorum.voters": ",".join(f"{voter}@{address}" for voter, address in enumerate(peers, 1)),
+            "listeners": f"PLAINTEXT://{client},CONTROLLER://{peer}",
+            "controller.listener.names": "CONTROLLER",
+            "log.dirs": directory / str(node),
+            "min.insync.replicas": min(nodes, 2),
+            "offsets.topic.replication.factor": nodes,
+            # Otherwise Kafka keeps the files of deleted topics for a minute, and writes them to the disk during other runs.
+            "log.segment.delete.delay.ms": 0,
+            **own,
+        }
+        files.append(directory / f"{node}.properties")
+        files[-1].write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
+    return ",".join(clients), files
+
+
+@contextlib.contextmanager
+def running(name: str, bootstrap: str, commands: dict[Path, list[str]]) -> Iterator[Contender]:
+    """Starts the nodes, each with its log beside its settings, and kills them in the end."""
+    processes: list[subprocess.Popen[bytes]] = []
+    try:
+        for file, command in commands.items():
+            with open(file.with_suffix(".log"), "w") as log:
+                processes.append(subprocess.Popen(command, stdout=log, stderr=log))
+        admin = AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
+        deadline = time.monotonic() + START_SECONDS
+        while brokers_of(admin) < len(commands):
+            if time.monotonic() > deadline or any(process.poll() is not None for process in processes):
+                raise SystemExit(f"{name} did not start:\n" + "".join(file.with_suffix(".log").read_text() for file in commands))
+            time.sleep(0.2)
+        yield Contender(name, bootstrap, processes, admin)
+    finally:
+        for process in processes:
+            process.kill()
+            process.wait()
+
+
+def brokers_of(admin: AdminClient) -> int:
+    try:
+        return len(admin.list_topics(timeout=2).brokers)
+    except KafkaException:
+        return 0
