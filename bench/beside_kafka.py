@@ -84,23 +84,18 @@ def write_records(path: Path, size: int, mb: int) -> Path:
 
 
 @contextlib.contextmanager
-def topic_of(cluster: Contender, partitions: int) -> Iterator[str]:
+def topic_of(cluster: Contender) -> Iterator[str]:
     name = f"bench-{uuid.uuid4().hex[:8]}"
-    cluster.admin.create_topics([NewTopic(name, partitions, len(cluster.processes))])[name].result(STALLED_S)
-    # The measurement must not include the wait for the first leader.
-    producer = Producer({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
-    for partition in range(partitions):
-        producer.produce(name, b"first", partition=partition)
-    producer.flush(STALLED_S)
+    cluster.admin.create_topics([NewTopic(name, 1, len(cluster.processes))])[name].result(STALLED_S)
     yield name
     cluster.admin.delete_topics([name])[name].result(STALLED_S)
 
 
 def one_round(cluster: Contender, inputs: dict[int, Path], pace: int, seconds: int) -> Figures:
     for size, path in inputs.items():
-        with topic_of(cluster, 1) as topic:
+        with topic_of(cluster) as topic:
             yield from throughput(cluster, topic, size, path)
-    with topic_of(cluster, 1) as topic:
+    with topic_of(cluster) as topic:
         _, seen = load.trickle(cluster.bootstrap, topic, 1024, pace, seconds)
     if len(seen) < pace * seconds:
         raise SystemExit(f"{cluster.name}: only {len(seen)} of {pace * seconds} single records were read")
@@ -113,6 +108,8 @@ def throughput(cluster: Contender, topic: str, size: int, path: Path) -> Figures
     """kcat fails if a record is not acknowledged, and does not end before it has read all."""
     count = path.stat().st_size // (size + 1)
     kcat = ["kcat", "-q", "-b", cluster.bootstrap, "-t", topic, "-p", "0"]
+    # The measurement must not include the wait for the first leader.
+    subprocess.run([*kcat, "-P"], input=b"first", check=True, timeout=STALLED_S)
     commands = {
         "produce": [*kcat, "-P", "-X", "acks=all", "-X", "batch.size=900000", "-l", str(path)],
         "consume": [*kcat, "-C", "-o", "1", "-c", str(count), "-X", "queued.max.messages.kbytes=1000000", "-X", "queued.min.messages=2000000"],
@@ -129,7 +126,7 @@ def last_round(cluster: Contender) -> Figures:
     """What can be measured only once. The cluster ends with it."""
     yield "peak memory of a node, MB", cluster.peak_mb()
     if len(cluster.processes) > 1:
-        with topic_of(cluster, 1) as topic:
+        with topic_of(cluster) as topic:
             yield "wait after kill -9 of the leader, s", failover(cluster, topic)
     for process in cluster.processes:
         process.kill()
