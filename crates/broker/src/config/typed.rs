@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use norn_core::controller::INTERNAL_TOPICS_SETTING;
-use norn_core::metadata::FlushMode;
+use norn_core::metadata::{FeatureLevel, FlushMode};
 
 use super::error::{ConfigError, Warning};
 use super::listener::Listener;
@@ -20,6 +20,8 @@ pub struct Config {
     pub node_id: i32,
     /// `broker.rack`.
     pub rack: Option<String>,
+    /// The highest feature level that this node supports.
+    pub feature_level_max: FeatureLevel,
     /// The listeners to open, at least one, without those for controllers.
     pub listeners: Vec<Listener>,
     /// The other nodes; `None` if this one is its whole cluster.
@@ -208,6 +210,7 @@ impl Config {
         Config {
             node_id: cluster::node_id(&values),
             rack: values.value("broker.rack").map(str::to_owned),
+            feature_level_max: v.feature_level_max(),
             listeners,
             quorum,
             http_port: u16::try_from(v.number("http.port")).ok(),
@@ -273,6 +276,11 @@ impl Default for Config {
 struct ValidValues<'a>(&'a Values);
 
 impl ValidValues<'_> {
+    fn feature_level_max(&self) -> FeatureLevel {
+        let stated = self.0.number("internal.feature.level.max");
+        stated.map_or(FeatureLevel::HIGHEST, |level| FeatureLevel(level as u16))
+    }
+
     fn sessions(&self) -> Sessions {
         let timeout = self.millis("broker.session.timeout.ms");
         let heartbeat_interval = self.millis("broker.heartbeat.interval.ms").min(timeout / 3);

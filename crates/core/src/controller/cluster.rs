@@ -46,7 +46,7 @@ pub(super) fn register(draft: &mut Draft<'_>, asked: Registration) -> Result<Res
         return Err(ControllerError::StaleRegistration { node: asked.node });
     }
     bounds::check_registration(&asked)?;
-    let level = image.feature_level();
+    let level = image.feature_level().0;
     if !asked.features.supports(level) {
         return Err(ControllerError::UnsupportedFeatureLevel { node: asked.node, level });
     }

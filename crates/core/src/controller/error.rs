@@ -9,7 +9,7 @@ use super::bounds::{CONFIG_VALUE_BYTES_MAX, IMAGE_BYTES_MAX};
 use super::internal::INTERNAL_TOPICS_SETTING;
 use super::message::ITEMS_MAX;
 use super::topics::PARTITIONS_MAX;
-use crate::metadata::{ConfigError, PartitionEpoch};
+use crate::metadata::{ConfigError, LevelTooLow, PartitionEpoch};
 
 /// A request that the present image does not allow.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -40,6 +40,8 @@ pub enum ControllerError {
     DuplicateRegistration { node: NodeId },
     #[error("the cluster is at feature level {level}, which the build of broker {node} does not support: upgrade it")]
     UnsupportedFeatureLevel { node: NodeId, level: u16 },
+    #[error(transparent)]
+    Level(#[from] LevelTooLow),
     #[error("broker {node} is shutting down: only its next start can serve")]
     ShuttingDown { node: NodeId },
     #[error("broker {node} has no working data directory {directory}")]
@@ -167,7 +169,7 @@ impl ControllerError {
             E::UnknownBroker { .. } => ErrorCode::BrokerIdNotRegistered,
             E::StaleBrokerEpoch { .. } | E::StaleRegistration { .. } => ErrorCode::StaleBrokerEpoch,
             E::DuplicateRegistration { .. } => ErrorCode::DuplicateBrokerRegistration,
-            E::UnsupportedFeatureLevel { .. } => ErrorCode::UnsupportedVersion,
+            E::UnsupportedFeatureLevel { .. } | E::Level(_) => ErrorCode::UnsupportedVersion,
             E::StaleLeaderEpoch { .. } => ErrorCode::FencedLeaderEpoch,
             E::StalePartitionEpoch { .. } => ErrorCode::InvalidUpdateVersion,
             E::IneligibleReplica { .. } => ErrorCode::IneligibleReplica,

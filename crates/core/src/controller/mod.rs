@@ -11,6 +11,7 @@ mod draft;
 mod elections;
 mod error;
 mod internal;
+mod levels;
 mod message;
 mod placement;
 mod producer_ids;

@@ -13,6 +13,7 @@ use uuid::Uuid;
 
 use super::broker::Broker;
 use super::config_def::ConfigMap;
+use super::level::FeatureLevel;
 use super::partition::Partition;
 use super::size;
 
@@ -135,8 +136,8 @@ impl Image {
     }
 
     /// The level of records and features that all nodes of the cluster support.
-    pub fn feature_level(&self) -> u16 {
-        self.feature_level
+    pub fn feature_level(&self) -> FeatureLevel {
+        FeatureLevel(self.feature_level)
     }
 
     /// All registered brokers, by node.

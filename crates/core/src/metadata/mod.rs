@@ -10,6 +10,7 @@ mod config_def;
 mod config_layers;
 mod delta;
 mod image;
+mod level;
 mod partition;
 mod record;
 mod redirect;
@@ -31,6 +32,7 @@ pub use config_def::{
 pub use config_layers::{ConfigLayers, ConfigSource, SetAt};
 pub use delta::{ImageDelta, TopicDelta};
 pub use image::{is_internal, Image, PartitionTotals, ReplicaCount, Topic};
+pub use level::{FeatureLevel, LevelTooLow};
 pub(crate) use partition::KNOWN_MEMBER;
 pub use partition::{Partition, PartitionChange, PartitionEpoch};
 pub(crate) use record::put_record;

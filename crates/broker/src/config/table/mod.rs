@@ -6,7 +6,7 @@ mod quorum;
 
 use norn_core::controller::INTERNAL_TOPICS_SETTING;
 use norn_core::metadata::ConfigType::{Boolean, Int, List, Long, Short, String};
-use norn_core::metadata::{Allowed, ConfigDef, ConfigTable, ConfigType, Synonym, UpdateMode};
+use norn_core::metadata::{Allowed, ConfigDef, ConfigTable, ConfigType, FeatureLevel, Synonym, UpdateMode};
 
 /// The default of `listener.security.protocol.map`: each protocol is also the name of a listener.
 const DEFAULT_PROTOCOL_MAP: &str =
@@ -380,8 +380,15 @@ const PRODUCERS: [ConfigDef; 3] = [
     ),
 ];
 
-/// For tests and the simulator, which need small files and frequent snapshots.
-const INTERNAL: [ConfigDef; 3] = [
+/// For tests and the simulator, which need small files, frequent snapshots and older builds.
+const INTERNAL: [ConfigDef; 4] = [
+    nullable(
+        "internal.feature.level.max",
+        Short,
+        Allowed::Between(FeatureLevel::FIRST.0 as i64, FeatureLevel::HIGHEST.0 as i64),
+        "Highest feature level that this node supports, as if it ran an older build.",
+    )
+    .hidden(),
     with_default(
         "internal.journal.file.bytes",
         Long,

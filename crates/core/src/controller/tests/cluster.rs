@@ -17,7 +17,7 @@ fn a_cluster_is_formed_once() {
     assert_eq!(cluster.ask(form("first", 3)), formed);
     assert_eq!(cluster.ask(form("second", 4)), formed);
     assert_eq!(cluster.image().cluster_id(), Some("first"));
-    assert_eq!(cluster.image().feature_level(), 3);
+    assert_eq!(cluster.image().feature_level().0, 3);
 }
 
 #[test]

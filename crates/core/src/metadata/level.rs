@@ -1,0 +1,62 @@
+//! The cluster's feature level, which says what nodes may write and send (Kafka's `metadata.version`, KIP-778).
+//!
+//! Writers and senders obey the level of their image. Readers accept all that their build knows, since their image may lag. Only
+//! the operator raises the level, and it never falls: until then, each node can go back to its former build.
+
+use std::fmt;
+
+use super::broker::FeatureRange;
+use super::image::Image;
+
+/// A set of record kinds, fields, messages and file formats. Each level includes those below it. An image without a cluster has
+/// level 0.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct FeatureLevel(pub u16);
+
+impl FeatureLevel {
+    /// The voters and the placement of replicas never change.
+    pub const FIRST: FeatureLevel = FeatureLevel(1);
+    /// Nodes join and leave, replicas move, and a node may be a controller only.
+    pub const NODE_CHANGES: FeatureLevel = FeatureLevel(2);
+    /// The highest level that this build knows.
+    pub const HIGHEST: FeatureLevel = FeatureLevel::NODE_CHANGES;
+
+    /// The levels that a node supports whose highest is this one.
+    pub fn and_below(self) -> FeatureRange {
+        FeatureRange { min: FeatureLevel::FIRST.0, max: self.0 }
+    }
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(formatter)
+    }
+}
+
+/// A feature that the cluster's level does not include.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error(
+    "{what} needs feature level {needed}, and the cluster is at level {current}: once all nodes run a build with that level, raise \
+     it with `norn cluster upgrade`."
+)]
+pub struct LevelTooLow {
+    /// The subject of the message, such as "Moving replicas".
+    pub what: &'static str,
+    pub needed: FeatureLevel,
+    pub current: FeatureLevel,
+}
+
+impl Image {
+    /// Whether what belongs to this level may be written and sent.
+    pub fn has_level(&self, level: FeatureLevel) -> bool {
+        self.feature_level() >= level
+    }
+
+    /// As [`Image::has_level`], with the error for whoever asks for `what`.
+    pub fn require_level(&self, needed: FeatureLevel, what: &'static str) -> Result<(), LevelTooLow> {
+        match self.has_level(needed) {
+            true => Ok(()),
+            false => Err(LevelTooLow { what, needed, current: self.feature_level() }),
+        }
+    }
+}
