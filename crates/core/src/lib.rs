@@ -11,6 +11,7 @@ pub mod metadata;
 pub mod operations;
 pub mod producer;
 pub mod record_rules;
+pub mod recovery;
 pub mod replica;
 mod time;
 

@@ -133,6 +133,7 @@ impl LogDir {
         let (meta, new) =
             meta_properties::load_or_create(&files, config.node_id, config.cluster_id.as_deref()).await?;
         report.new = new;
+        metadata_log::finish_switch(&files, &meta).await?;
         let LastProcess { next_sequence, logs, closed, written, newest_journal_file, is_journal_corrupt } =
             last_process(&files, config.journal, &mut report).await?;
         // A log that a clean shutdown has not closed may have unsynced writes of a process that was killed before.

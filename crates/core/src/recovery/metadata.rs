@@ -1,0 +1,141 @@
+//! The metadata with which a recovered cluster begins.
+//!
+//! Entries may have been committed that no survivor has. So the stored ISRs may be outdated, and clients and lost nodes may know
+//! later epochs and producer ids than the log does.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use norn_protocol::topic::TopicName;
+use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, ProducerId, TopicId};
+
+use super::report::{LogEnd, MetadataCopy, Report};
+use crate::metadata::{
+    ApplyError, Batch, Broker, FeatureLevel, Image, Partition, PartitionChange, PartitionEpoch, Record, State,
+};
+
+/// How far epochs advance in one recovery: beyond what lost entries can have used. Leader epochs allow some 2,000 recoveries.
+const EPOCH_JUMP: i64 = 1_000_000;
+/// The same for producer ids, of which each start of a broker takes a block.
+const PRODUCER_ID_JUMP: i64 = 1_000_000_000_000;
+
+/// What becomes of a partition.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PartitionPlan {
+    pub topic: TopicName,
+    pub index: PartitionIndex,
+    /// The survivors with the best log, which are equal. The first of them to start leads.
+    pub in_sync: BTreeSet<NodeId>,
+    /// The end of that log; `None` if no survivor has one.
+    pub end: Option<LogEnd>,
+    pub outlook: Outlook,
+}
+
+/// What is known about the records of a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Outlook {
+    /// A survivor had every committed record as of the last entry of the metadata log.
+    InSync,
+    /// No survivor had, so acknowledged records may be lost.
+    Behind,
+    /// No survivor has a log. The partition stays offline until a replica returns, or until an unclean election.
+    Offline,
+}
+
+/// The state after the copy's last entry and one more, which makes up for this many `recoveries`.
+pub(super) fn recovered(
+    copy: &MetadataCopy,
+    recoveries: u32,
+    survivors: &BTreeMap<NodeId, &Report>,
+) -> Result<(State, Vec<PartitionPlan>), ApplyError> {
+    let (image, recoveries) = (copy.state.image(), i64::from(recoveries));
+    let mut ends: BTreeMap<(TopicId, PartitionIndex), Vec<(NodeId, LogEnd)>> = BTreeMap::new();
+    for report in survivors.values() {
+        for log in &report.logs {
+            ends.entry((log.topic_id, log.partition))
+                .or_default()
+                .extend(log.end.map(|end| (report.node, end)));
+        }
+    }
+    let (mut records, mut plans) = (cluster_records(image, recoveries), vec![]);
+    for topic in image.topics_by_name() {
+        for (index, partition) in topic.partitions() {
+            let ends = ends.get(&(topic.id, index)).map_or(&[][..], Vec::as_slice);
+            let (end, in_sync) = best(partition, ends);
+            let outlook = match end {
+                None => Outlook::Offline,
+                Some(_) if in_sync.iter().any(|node| partition.is_electable(*node)) => Outlook::InSync,
+                Some(_) => Outlook::Behind,
+            };
+            let change = without_leader(partition, &in_sync, ends, recoveries);
+            records.push(Record::PartitionChange { topic: topic.id, index, change });
+            plans.push(PartitionPlan { topic: topic.name.clone(), index, in_sync, end, outlook });
+        }
+    }
+    let mut state = copy.state.clone();
+    state.apply(copy.last_index + 1, &Batch { records })?;
+    Ok((state, plans))
+}
+
+/// Raises the feature level to the one at which lost nodes can be removed, skips producer ids, and fences all brokers under new
+/// epochs, so that no process from before the recovery is taken for a present one.
+fn cluster_records(image: &Image, recoveries: i64) -> Vec<Record> {
+    let level = image.feature_level().max(FeatureLevel::NODE_CHANGES);
+    let first_epoch = ahead(image.last_broker_epoch().0, EPOCH_JUMP, recoveries, i64::MAX);
+    let next = ProducerId(ahead(image.next_producer_id().0, PRODUCER_ID_JUMP, recoveries, i64::MAX));
+    let mut records = vec![
+        Record::FeatureLevel { level: level.0 },
+        Record::ProducerIds { node: NodeId::NONE, broker_epoch: BrokerEpoch(first_epoch), next },
+    ];
+    for (number, broker) in (0..).zip(image.brokers()) {
+        let epoch = BrokerEpoch(first_epoch.saturating_add(number));
+        records.push(Record::RegisterBroker(Broker { epoch, fenced: true, ..broker.clone() }));
+    }
+    records
+}
+
+/// The best of the replicas' logs, and the nodes that have it.
+fn best(partition: &Partition, ends: &[(NodeId, LogEnd)]) -> (Option<LogEnd>, BTreeSet<NodeId>) {
+    let of_replicas = || ends.iter().filter(|(node, _)| partition.replicas.contains(node));
+    let greatest = |is_empty: bool| {
+        of_replicas().map(|(_, end)| *end).filter(|end| (end.epoch == LeaderEpoch::NONE) == is_empty).max()
+    };
+    let best = match (greatest(false), greatest(true)) {
+        // An empty log has no epoch to compare, but all before its end was committed, and then deleted.
+        (Some(filled), Some(empty)) if empty.offset > filled.offset => Some(empty),
+        (filled, empty) => filled.or(empty),
+    };
+    (best, of_replicas().filter(|(_, end)| Some(*end) == best).map(|(node, _)| *node).collect())
+}
+
+/// The partition in an unclean epoch, in which any replica may have to truncate committed records. The controller elects a leader
+/// when a member of the ISR starts. If no survivor is `in_sync`, ISR and ELR stay, since a lost node may return.
+fn without_leader(
+    partition: &Partition,
+    in_sync: &BTreeSet<NodeId>,
+    ends: &[(NodeId, LogEnd)],
+    recoveries: i64,
+) -> PartitionChange {
+    let jump = |epoch: i32| {
+        i32::try_from(ahead(epoch.into(), EPOCH_JUMP, recoveries, i32::MAX.into())).unwrap_or(i32::MAX)
+    };
+    let known = ends.iter().map(|(_, end)| end.epoch).fold(partition.leader_epoch, LeaderEpoch::max);
+    let leader_epoch = LeaderEpoch(jump(known.0));
+    let (isr, elr) = match in_sync.is_empty() {
+        true => (partition.isr.clone(), partition.elr.clone()),
+        false => (in_sync.clone(), BTreeSet::new()),
+    };
+    let partition_epoch = PartitionEpoch(jump(partition.partition_epoch.0));
+    PartitionChange {
+        isr,
+        leader: None,
+        leader_epoch,
+        partition_epoch,
+        elr,
+        last_unclean_epoch: leader_epoch,
+    }
+}
+
+/// `value` after this many jumps. They take at most half of what is left up to `max`.
+fn ahead(value: i64, jump: i64, jumps: i64, max: i64) -> i64 {
+    value + jump.saturating_mul(jumps).min(max.saturating_sub(value) / 2)
+}

@@ -1,0 +1,15 @@
+//! Plans the recovery of a cluster that has lost a majority of its voters for good.
+//!
+//! Each surviving node describes its disks in a [`Report`]. The [`Plan`] depends on these reports alone, so each survivor finds the
+//! same one, and carries out its own part. The node with the newest metadata log founds the quorum anew, as its only member. All
+//! others give up their metadata logs, and join it.
+
+mod metadata;
+mod plan;
+mod report;
+#[cfg(test)]
+mod tests;
+
+pub use metadata::{Outlook, PartitionPlan};
+pub use plan::{Plan, PlanError, Refounding};
+pub use report::{FoundLog, LogEnd, MetadataCopy, Report, ReportError};
