@@ -6,6 +6,7 @@ use norn_core::replica::Body;
 use norn_env::{clock, select, task};
 use norn_protocol::types::TopicId;
 use tokio::sync::watch;
+use tracing::warn;
 
 use super::{
     messages::{decode, Received},
@@ -38,14 +39,16 @@ impl EarlyMessages {
 }
 
 /// Passes all messages until the connection ends. `pass` returns a message whose partition is not open yet, since the other broker
-/// was faster: it gets the message once it is open. `arrived` sees each message once, before that.
+/// was faster: it gets the message once it is open. `arrived` sees each message once, before that, and `None`
+/// for one of an unknown kind. That one counts as lost, which its partition alone notices.
 pub(super) async fn pass_all(
     mut source: FrameSource,
     mut partitions: watch::Receiver<Arc<PartitionTable>>,
-    arrived: impl Fn(&Received),
+    arrived: impl Fn(Option<&Received>),
     pass: impl Fn(Received, &PartitionTable) -> Option<Received>,
 ) -> io::Result<()> {
     let mut early = EarlyMessages::default();
+    let mut has_warned = false;
     loop {
         let frame = select! {
             frame = source.next_unless_silent(SILENCE_MAX) => frame?,
@@ -58,8 +61,19 @@ pub(super) async fn pass_all(
         if frame.is_empty() {
             continue;
         }
-        let received = task::compute(frame.len() > LONG_BYTES, || decode(frame))?;
-        arrived(&received);
+        let received = match task::compute(frame.len() > LONG_BYTES, || decode(frame)) {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+                if !std::mem::replace(&mut has_warned, true) {
+                    warn!(
+                        "another broker sent {error}, whose replication may not advance: upgrade this node"
+                    );
+                }
+                arrived(None);
+                continue;
+            }
+            decoded => decoded?,
+        };
+        arrived(Some(&received));
         if let Body::Diverged { .. } = received.message.body {
             if let Some(delay) = norn_env::fail_point!("order to truncate is late") {
                 clock::sleep(delay).await;

@@ -163,7 +163,7 @@ pub(super) struct Received {
     pub batches: Vec<Batch>,
 }
 
-/// Reads a frame. The CRCs of its batches are checked.
+/// Reads a frame. The CRCs of its batches are checked. The error for a kind that only a newer build sends is `Unsupported`.
 pub(super) fn decode(mut frame: Bytes) -> io::Result<Received> {
     let fields = MessageFields::decode_length_delimited(&mut frame);
     let fields = fields.map_err(|error| invalid(error.to_string()))?;
@@ -192,7 +192,13 @@ pub(super) fn decode(mut frame: Bytes) -> io::Result<Received> {
                 DiskReport { time: from_us(fields.disk_time_us), slow_for: from_us(fields.slow_for_us) };
             Body::Ack { flushed: Offset(fields.offset), log_start: Offset(fields.log_start), disk }
         }
-        kind => return Err(invalid(format!("a message of the unknown kind {kind}: upgrade this node"))),
+        kind => {
+            let text = format!(
+                "a message of the unknown kind {kind} for partition {} of topic {topic}",
+                fields.partition
+            );
+            return Err(io::Error::new(io::ErrorKind::Unsupported, text));
+        }
     };
     Ok(Received { partition: (TopicId(topic), fields.partition), message: Message { id, body }, batches })
 }
@@ -252,6 +258,14 @@ mod tests {
         ] {
             read_back(body, &[]);
         }
+    }
+
+    #[test]
+    fn an_unknown_kind_is_told_from_a_corrupt_frame() {
+        let fields = MessageFields { topic: vec![1; 16], kind: 77, ..MessageFields::default() };
+        let frame = Bytes::from(fields.encode_length_delimited_to_vec());
+        assert_eq!(decode(frame.slice(..9)).unwrap_err().kind(), io::ErrorKind::InvalidData);
+        assert_eq!(decode(frame).unwrap_err().kind(), io::ErrorKind::Unsupported);
     }
 
     #[test]

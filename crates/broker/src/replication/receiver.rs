@@ -71,7 +71,7 @@ impl Receiver {
         source.accept_any_length();
         let queue = links.accepted(node);
         let messages = AtomicU32::new(0);
-        let arrived = |_: &Received| _ = messages.fetch_add(1, Relaxed);
+        let arrived = |_: Option<&Received>| _ = messages.fetch_add(1, Relaxed);
         let pass = |received, table: &PartitionTable| self.pass(node, received, table);
         select! {
             ended = answer_all(node, queue, sink, &messages) => ended,

@@ -67,8 +67,8 @@ async fn keep_connected(node: NodeId, context: Connections) {
                 backoff = Backoff::default();
                 reach.opened();
                 let transit = Arc::new(Transit::default());
-                let arrived = |received: &Received| {
-                    if let Some(messages) = as_receipt(received) {
+                let arrived = |received: Option<&Received>| {
+                    if let Some(messages) = received.and_then(as_receipt) {
                         transit.arrived(messages, clock::now());
                     }
                 };

@@ -41,6 +41,9 @@ pub enum DirError {
     /// A newer Norn has written a journal file.
     #[error("the journal file {file} in {dir} has format version {version}; start a newer Norn")]
     NewerJournal { dir: String, file: String, version: u8 },
+    /// A newer Norn has written a journal entry. Skipping it could lose acknowledged records.
+    #[error("the journal file {file} in {dir} has an entry of the unknown kind {kind}; start a newer Norn")]
+    NewerJournalEntry { dir: String, file: String, kind: u8 },
     /// The directory went offline.
     #[error("the data directory {dir} is offline: {reason}")]
     Offline { dir: String, reason: String },

@@ -42,7 +42,7 @@ pub(super) fn read_ring_file(bytes: &Bytes, found: &mut Vec<(u64, JournalFrame)>
     loop {
         let scan = frames::scan(bytes, at, None);
         let decoded = scan.frames.into_iter();
-        found.extend(decoded.filter_map(|frame| Some((frame.sequence, entry::decode(frame.payload)?))));
+        found.extend(decoded.filter_map(|frame| Some((frame.sequence, entry::decode(frame.payload)?.ok()?))));
         match scan.tail {
             Tail::Corrupt { next } => at = next,
             Tail::Clean | Tail::Torn | Tail::Newer { .. } => break,

@@ -128,24 +128,32 @@ pub(in crate::dir) fn encode_checkpoint(live_from: u64, logs: &LogStates, bytes_
     out.freeze()
 }
 
-/// Decodes a payload; `None` if a length is wrong or a kind unknown.
-pub(in crate::dir) fn decode(mut payload: Bytes) -> Option<JournalFrame> {
+/// A kind of frame or entry that only a newer build writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::dir) struct UnknownKind(pub u8);
+
+/// Decodes a payload; `None` if a length is wrong.
+pub(in crate::dir) fn decode(mut payload: Bytes) -> Option<Result<JournalFrame, UnknownKind>> {
     match payload.try_get_u8().ok()? {
         CHECKPOINT => {
             let live_from = payload.try_get_u64_le().ok()?;
-            Some(JournalFrame::Checkpoint { live_from, logs: log_state::decode(payload)? })
+            Some(Ok(JournalFrame::Checkpoint { live_from, logs: log_state::decode(payload)? }))
         }
         GROUP_COMMIT => decode_group_commit(payload),
-        _ => None,
+        kind => Some(Err(UnknownKind(kind))),
     }
 }
 
-fn decode_group_commit(mut payload: Bytes) -> Option<JournalFrame> {
+fn decode_group_commit(mut payload: Bytes) -> Option<Result<JournalFrame, UnknownKind>> {
     let count = payload.try_get_u32_le().ok()?;
     let mut entries = Vec::new();
     let mut lengths = Vec::new();
     for _ in 0..count {
         let kind = payload.try_get_u8().ok()?;
+        if !(RANGE..=EPOCHS_SAVED).contains(&kind) {
+            // Nothing is known about the bytes that follow.
+            return Some(Err(UnknownKind(kind)));
+        }
         let log = get_name(&mut payload)?;
         let change = match kind {
             RANGE => {
@@ -187,7 +195,7 @@ fn decode_group_commit(mut payload: Bytes) -> Option<JournalFrame> {
             bytes.push(range);
         }
     }
-    payload.is_empty().then_some(JournalFrame::GroupCommit(entries))
+    payload.is_empty().then_some(Ok(JournalFrame::GroupCommit(entries)))
 }
 
 #[cfg(test)]
@@ -223,7 +231,7 @@ pub(in crate::dir) mod tests {
         #[test]
         fn a_group_commit_reads_back_as_written(entries in prop::collection::vec(entry(), 0..12)) {
             let payload: Bytes = encode_group_commit(&entries).concat().into();
-            prop_assert_eq!(decode(payload), Some(JournalFrame::GroupCommit(entries)));
+            prop_assert_eq!(decode(payload), Some(Ok(JournalFrame::GroupCommit(entries))));
         }
 
         #[test]
@@ -237,7 +245,7 @@ pub(in crate::dir) mod tests {
         let bytes = vec![Bytes::from_static(b"ab"), Bytes::from_static(b"c")];
         let entry =
             Entry { log: "t-0".into(), change: Change::Range { segment: Offset(0), position: 4, bytes } };
-        let Some(JournalFrame::GroupCommit(read)) = decode(encode_group_commit(&[entry]).concat().into())
+        let Some(Ok(JournalFrame::GroupCommit(read))) = decode(encode_group_commit(&[entry]).concat().into())
         else {
             panic!("a group commit decodes as one");
         };

@@ -1,6 +1,6 @@
 //! Replays the journal at a start after a crash: reads its files, and writes their ranges into the segments.
 
-use super::entry::{self, JournalFrame};
+use super::entry::{self, JournalFrame, UnknownKind};
 use super::outdated;
 use super::replay_plan::{self, FileOperation, ReplayPlan};
 use super::ring::SegmentKey;
@@ -123,10 +123,19 @@ impl JournalContent {
             }
             self.newest =
                 self.newest.take().max(scan.frames.last().map(|last| (last.sequence, path.to_owned())));
+            // Behind corrupt bytes, what looks like a frame may be a part of a producer's record.
+            let is_from_start = at == 0;
             for Frame { sequence, at, payload } in scan.frames {
                 match entry::decode(payload) {
-                    Some(decoded) => self.frames.push((sequence, decoded)),
-                    None => self.corruptions.push(CorruptFrames {
+                    Some(Ok(decoded)) => self.frames.push((sequence, decoded)),
+                    Some(Err(UnknownKind(kind))) if is_from_start => {
+                        return Err(DirError::NewerJournalEntry {
+                            dir: files.dir(),
+                            file: path.to_owned(),
+                            kind,
+                        })
+                    }
+                    None | Some(Err(_)) => self.corruptions.push(CorruptFrames {
                         file: path.to_owned(),
                         at: at as u64,
                         before: sequence + 1,

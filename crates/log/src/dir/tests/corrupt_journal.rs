@@ -41,6 +41,30 @@ fn only_corrupt_frames_that_the_replay_needs_are_reported() {
 }
 
 #[test]
+fn a_valid_frame_of_an_unknown_kind_is_not_taken_for_corrupt() {
+    run(|| async {
+        // A frame of kind 77, and a group commit with one entry of that kind.
+        for payload in [&[77_u8][..], &[2, 1, 0, 0, 0, 77]] {
+            let root = tempfile::tempdir().unwrap();
+            let (dir, task) = open(root.path()).await;
+            fill(&dir, 1, 2).await;
+            crash(dir, task).await;
+            let disk = Disk::open(root.path()).unwrap();
+            for file in disk.list(".journal").await.unwrap() {
+                let file = disk.open_file(&format!(".journal/{}", file.name), Open::Write).await.unwrap();
+                let scan = crate::frames::scan(&file.read_at(0, 64 << 10).await.unwrap(), 0, None);
+                let Some(last) = scan.frames.last() else { continue };
+                let payload = Bytes::copy_from_slice(payload);
+                let header = crate::frames::header(last.sequence + 1, std::slice::from_ref(&payload));
+                file.write_at(last.end() as u64, vec![header, payload]).await.unwrap();
+            }
+            let error = LogDir::open(disk, config()).await.err();
+            assert!(matches!(error, Some(DirError::NewerJournalEntry { kind: 77, .. })), "{error:?}");
+        }
+    });
+}
+
+#[test]
 fn logs_verify_their_epochs_until_all_were_opened_after_a_corrupt_journal() {
     run(|| async {
         let root = tempfile::tempdir().unwrap();
