@@ -66,8 +66,8 @@ impl EffectiveConfig {
         }
     }
 
-    /// The settings of a topic on this broker. They were validated when they were set. If a later change of the defaults
-    /// contradicts them, the topic gets only defaults.
+    /// The settings of a topic on this broker. They were validated when they were set, but perhaps by another build, or
+    /// under other defaults. A topic whose settings are invalid here is frozen.
     pub fn topic_config(&self, image: &Image, topic: &Topic) -> TopicConfig {
         let layers = self.topic_layers(image, &topic.configs);
         if let Err(cause) = unkept_sync_interval(&layers) {
@@ -75,14 +75,15 @@ impl EffectiveConfig {
                 warn!(topic = %topic.name, "the topic is synced as with flush.mode=sync: {cause}");
             }
         }
-        TopicConfig::resolve(&layers).unwrap_or_else(|cause| {
+        TopicConfig::resolve_stored(&layers).unwrap_or_else(|cause| {
             if self.is_new_problem(topic.id, cause.to_string()) {
                 error!(
                     topic = %topic.name,
-                    "the topic's settings contradict each other, so it uses the built-in defaults: {cause}"
+                    "this node cannot honour the topic's settings, so it accepts no records for the topic and deletes none; correct \
+                     the setting, or upgrade this node: {cause}"
                 );
             }
-            TopicConfig::default()
+            TopicConfig::frozen()
         })
     }
 
@@ -90,5 +91,31 @@ impl EffectiveConfig {
     fn is_new_problem(&self, topic: TopicId, cause: String) -> bool {
         let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
         logged.insert(topic, cause.clone()) != Some(cause)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_core::metadata::{Batch, ConfigResource, Record, State};
+    use uuid::Uuid;
+
+    use super::*;
+
+    fn config_with(name: &str, value: &str) -> TopicConfig {
+        let (id, mut state) = (TopicId(Uuid::max()), State::new());
+        let (resource, name, value) = (ConfigResource::Topic(id), name.to_owned(), Some(value.to_owned()));
+        let records = vec![Record::Topic { id, name: "t".into() }, Record::Config { resource, name, value }];
+        state.apply(1, &Batch { records }).unwrap();
+        EffectiveConfig::new(&Config::default()).topic_config(state.image(), state.image().topic(id).unwrap())
+    }
+
+    #[test]
+    fn a_topic_with_an_unknown_setting_or_value_loses_no_records_and_gets_none() {
+        assert!(!config_with("cleanup.policy", "compact").is_frozen);
+        for (name, value) in [("cleanup.policy", "archive"), ("flush.mode", "twice"), ("archive.ms", "1")] {
+            let config = config_with(name, value);
+            assert!(config.is_frozen && !config.cleanup_policy.delete, "{name}");
+            assert_eq!((config.retention_ms, config.min_insync_replicas), (None, i32::MAX));
+        }
     }
 }

@@ -113,6 +113,8 @@ impl PartitionState {
         let is_too_large = batch.bytes.len() > self.config.max_message_bytes.max(0) as usize;
         let verdict = match self.replica.admit(acks) {
             _ if !is_current => Verdict::Rejected(ErrorCode::NotLeaderOrFollower),
+            // Producers retry, so the records arrive once the settings are corrected.
+            _ if self.config.is_frozen => Verdict::Rejected(without_space),
             Err(error) => Verdict::Rejected(error),
             Ok(()) if is_too_large => Verdict::Rejected(ErrorCode::MessageTooLarge),
             // The producer may send a batch again that is corrupt here, and about to be replaced.

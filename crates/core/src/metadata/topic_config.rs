@@ -60,6 +60,8 @@ pub struct TopicConfig {
     pub segment_jitter_ms: i64,
     pub segment_ms: i64,
     pub unclean_leader_election: bool,
+    /// Whether new records are rejected; see [`TopicConfig::frozen`].
+    pub is_frozen: bool,
 }
 
 impl TopicConfig {
@@ -98,6 +100,7 @@ impl TopicConfig {
             segment_jitter_ms: get.long("segment.jitter.ms")?,
             segment_ms: get.long("segment.ms")?,
             unclean_leader_election: get.flag("unclean.leader.election.enable")?,
+            is_frozen: false,
         };
         if config.min_compaction_lag_ms > config.max_compaction_lag_ms {
             return Err(ConfigError::Above {
@@ -108,6 +111,27 @@ impl TopicConfig {
             });
         }
         Ok(config)
+    }
+
+    /// As [`TopicConfig::resolve`], for settings that are stored. One that this build does not know is an error too.
+    pub fn resolve_stored(layers: &ConfigLayers<'_>) -> Result<TopicConfig, ConfigError> {
+        layers.topic.keys().try_for_each(|name| TOPIC_CONFIGS.get(name).map(drop))?;
+        TopicConfig::resolve(layers)
+    }
+
+    /// For a topic whose settings this build does not understand. Any other value could break a promise of the true one: no record
+    /// is accepted, none is deleted, and none is committed before all replicas have synced it.
+    pub fn frozen() -> TopicConfig {
+        TopicConfig {
+            cleanup_policy: CleanupPolicy { delete: false, compact: false },
+            flush_mode: FlushMode::Sync,
+            min_insync_replicas: i32::MAX,
+            retention_bytes: None,
+            retention_ms: None,
+            unclean_leader_election: false,
+            is_frozen: true,
+            ..TopicConfig::default()
+        }
     }
 
     /// The settings of a topic with these overrides on a broker on which nothing is set.
