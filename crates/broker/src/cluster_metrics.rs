@@ -43,6 +43,7 @@ impl Collector for ClusterMetrics {
         let controller = "kafka_controller_kafkacontroller";
         let raft = "kafka_server_raftmetrics";
         let applied = "kafka_server_brokermetadatametrics_last_applied_record_offset";
+        let level_max = image.broker(self.node).map_or(0, |broker| i64::from(broker.features.max));
         let gauges = [
             (format!("{controller}_activebrokercount"), "Brokers that are not fenced", counts.active),
             (format!("{controller}_fencedbrokercount"), "Brokers that are fenced", counts.fenced),
@@ -66,6 +67,8 @@ impl Collector for ClusterMetrics {
                 quorum.commit as i64,
             ),
             (format!("{raft}_log_end_offset"), "Last entry of the metadata log", quorum.last as i64),
+            ("norn_feature_level".to_owned(), "Feature level of the cluster", image.feature_level().0.into()),
+            ("norn_feature_level_max".to_owned(), "Highest feature level of this node's build", level_max),
             (applied.to_owned(), "Last entry of the metadata log that is applied", image.applied() as i64),
         ];
         gauges.iter().try_for_each(|(name, help, value)| {

@@ -1,10 +1,7 @@
 //! Joins the cluster: starts the metadata quorum and the controller on this node, registers this incarnation of the broker,
 //! and keeps its session.
 
-use norn_core::{
-    controller::Registration,
-    metadata::{Endpoint, FeatureRange},
-};
+use norn_core::{controller::Registration, metadata::Endpoint};
 use norn_env::{
     descriptors::{self, Share},
     net::Port,
@@ -19,11 +16,11 @@ use uuid::Uuid;
 
 use crate::{
     config::Config,
-    controller::{quorum_ended, recover, Controller, RequestError, StartedController, FEATURE_LEVEL},
+    controller::{quorum_ended, recover, Controller, RequestError, StartedController},
     controller_session,
     data_dirs::{self, LogsOnDisk, OpenDirs},
     error::BrokerError,
-    listeners, peer_protocol,
+    levels, listeners, peer_protocol,
     peers::PeerTasks,
     progress::{Progress, StartStep},
 };
@@ -111,7 +108,6 @@ fn registration(config: &Config, incarnation: Uuid, dirs: &[LogDir]) -> Registra
     let descriptors = descriptors::left(Share::NewLogs);
     // One port serves everything between nodes.
     let endpoint = config.quorum.as_ref().map(|quorum| Endpoint::from(&quorum.listener.advertised));
-    let newer = u16::from(norn_env::buggify!("a newer build supports the next feature level", 0.5));
     Registration {
         node: NodeId(config.node_id),
         incarnation,
@@ -121,7 +117,7 @@ fn registration(config: &Config, incarnation: Uuid, dirs: &[LogDir]) -> Registra
         replication: endpoint.clone(),
         rpc: endpoint,
         rack: config.rack.clone(),
-        features: FeatureRange { min: FEATURE_LEVEL, max: FEATURE_LEVEL + newer },
+        features: levels::supported(config),
         logs_max: descriptors.map(|left| u32::try_from(left).unwrap_or(u32::MAX)),
         min_insync_replicas: config.topics.min_insync_replicas,
         lost_unsynced: dirs.iter().any(|dir| dir.report().lost_unsynced).then_some(config.storage.flush_mode),

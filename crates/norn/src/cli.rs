@@ -15,6 +15,7 @@ use crate::debug::{self, WaitsError};
 use crate::metadata::{self, MetadataError};
 use crate::serve::{self, LogFormat};
 use crate::topic::NewTopic;
+use crate::upgrade::{upgrade, Upgrade};
 use crate::{cluster, group, topic};
 
 const EXAMPLES: &str = "\
@@ -204,6 +205,13 @@ enum ClusterCommand {
         #[command(flatten)]
         at: Bootstrap,
     },
+    /// Raise the feature level once all nodes run the new build; no node can return to an older one then
+    Upgrade {
+        #[command(flatten)]
+        asked: Upgrade,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
 }
 
 #[derive(Debug, Subcommand)]
@@ -311,6 +319,7 @@ async fn run_cluster(command: ClusterCommand) -> Result<String, ClientError> {
     match command {
         ClusterCommand::Describe { at } => cluster::describe(&mut at.connect().await?).await,
         ClusterCommand::Health { at } => cluster::health(&mut at.connect().await?).await,
+        ClusterCommand::Upgrade { asked, at } => upgrade(&mut at.connect().await?, &asked).await,
     }
 }
 

@@ -16,3 +16,5 @@ mod serve;
 pub mod settings;
 pub mod topic;
 mod troubles;
+#[cfg(not(madsim))]
+mod upgrade;

@@ -4,6 +4,8 @@ use norn_env::clock::Duration;
 use norn_log::{dir::METADATA_DIR, wal::WalConfig};
 use uuid::Uuid;
 
+use crate::founding::ProtocolVersions;
+
 /// The settings of one node's part in the metadata quorum.
 #[derive(Debug, Clone)]
 pub struct QuorumConfig {
@@ -17,6 +19,8 @@ pub struct QuorumConfig {
     pub had_log: bool,
     /// No other node votes.
     pub is_only_voter: bool,
+    /// What this node states in its first Hello.
+    pub protocol: ProtocolVersions,
     /// The shortest silence of a leader before a voter campaigns, and of a majority before a leader resigns.
     pub fetch_timeout: Duration,
     /// The shortest time between two campaigns of a voter that knows no leader.
@@ -61,6 +65,7 @@ impl QuorumConfig {
             dir: METADATA_DIR.to_owned(),
             had_log: false,
             is_only_voter: false,
+            protocol: ProtocolVersions::OF_THIS_BUILD,
             fetch_timeout: Duration::from_millis(300),
             election_timeout: Duration::from_millis(300),
             election_backoff_max: Duration::from_secs(1),

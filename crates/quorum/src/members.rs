@@ -176,6 +176,12 @@ impl Members {
             )));
         }
         let all = MembersFields::decode(body).map_err(|_| unreadable())?;
+        // The next change of the members, or the next snapshot, would drop them.
+        if all.encoded_len() != body.len() {
+            return Err(Fatal(
+                "the members of the quorum have unknown fields: start a newer Norn".to_owned(),
+            ));
+        }
         let member = |fields: MemberFields| {
             let directory = Uuid::from_slice(&fields.directory).map_err(|_| unreadable())?;
             Ok((fields.raft_id, Member { node: fields.node, directory }))
@@ -240,6 +246,8 @@ mod tests {
         assert_eq!(Members::decode(&encoded), Ok(members));
         let newer = [&[9], &encoded[1..]].concat();
         assert!(Members::decode(&newer).unwrap_err().0.contains("version 9: start a newer Norn"));
+        let with_field_99 = [&encoded[..], &[0x98, 0x06, 1]].concat();
+        assert!(Members::decode(&with_field_99).unwrap_err().0.contains("unknown fields"));
     }
 
     #[test]

@@ -24,9 +24,6 @@ use uuid::Uuid;
 /// Work that may wait in the writer's queue, and what it made durable that may wait for the driver.
 const JOBS_MAX: usize = 64;
 
-/// The versions of the protocol between nodes that this build speaks.
-const PROTOCOL: ProtocolVersions = ProtocolVersions { min: 1, max: 1 };
-
 /// A recovered metadata log, or the place for one. The node does not vote before [`MetadataLog::start`].
 pub struct MetadataLog<S> {
     config: QuorumConfig,
@@ -69,7 +66,9 @@ impl<S: StateMachine> MetadataLog<S> {
 
     /// What this node says of itself in a Hello. `cluster_id` is that of its data directories.
     pub fn identity(&self, incarnation: Uuid, cluster_id: Option<String>) -> Identity {
-        Identity::of_this_build(self.config.node_id, self.config.directory_id, incarnation, cluster_id)
+        let own =
+            Identity::of_this_build(self.config.node_id, self.config.directory_id, incarnation, cluster_id);
+        Identity { protocol: self.config.protocol, ..own }
     }
 
     /// The error for a directory whose log, and with it its votes, is gone.
@@ -164,8 +163,7 @@ impl Identity {
         incarnation: Uuid,
         cluster_id: Option<String>,
     ) -> Identity {
-        let newer = u16::from(norn_env::buggify!("a newer build speaks another version too", 0.5));
-        let protocol = ProtocolVersions { max: PROTOCOL.max + newer, ..PROTOCOL };
+        let protocol = ProtocolVersions::OF_THIS_BUILD;
         Identity { node, directory, incarnation, protocol, cluster_id }
     }
 }

@@ -6,28 +6,40 @@ use kafka_protocol::messages::{
     ApiKey, ApiVersionsRequest, ApiVersionsResponse,
 };
 use kafka_protocol::protocol::StrBytes;
-use norn_core::admin::{Feature, FEATURES};
+use norn_core::admin::{features, Feature};
 use norn_protocol::{versions, ErrorCode};
 
 use super::{Call, Responder, HANDLED};
-use crate::server::Reply;
+use crate::{config::Config, controller::Controller, server::Reply};
 
-pub(super) async fn handle(call: Call, request: ApiVersionsRequest) -> Reply {
+pub(super) async fn handle(
+    call: Call,
+    request: ApiVersionsRequest,
+    controller: &Controller,
+    config: &Config,
+) -> Reply {
     if call.version >= 3
         && !(is_name(&request.client_software_name) && is_name(&request.client_software_version))
     {
         return call.ready(&ApiVersionsResponse::default().with_error_code(ErrorCode::InvalidRequest.code()));
     }
-    call.ready(&supported(call.version))
+    let mut response = supported();
+    if call.version >= 3 {
+        let level = controller.image().feature_level();
+        add_features(&mut response, &features(config.feature_level_max, level));
+        // Clients keep the features with the highest epoch, and the level only rises.
+        response.finalized_features_epoch = level.0.into();
+    }
+    call.ready(&response)
 }
 
 /// The response to an ApiVersions request in an unsupported version.
 pub(super) fn unsupported_version(correlation: i32) -> Reply {
-    let body = supported(0).with_error_code(ErrorCode::UnsupportedVersion.code());
+    let body = supported().with_error_code(ErrorCode::UnsupportedVersion.code());
     Reply::Ready(Responder { key: ApiKey::ApiVersions, version: 0, correlation }.respond(&body))
 }
 
-fn supported(version: i16) -> ApiVersionsResponse {
+fn supported() -> ApiVersionsResponse {
     // Clients that find SaslHandshake missing name the cause themselves. The others send it anyway, and get its error.
     let advertised = HANDLED.iter().filter(|key| **key != ApiKey::SaslHandshake);
     let keys = advertised.filter_map(|key| versions::range(*key)).map(|range| {
@@ -36,24 +48,23 @@ fn supported(version: i16) -> ApiVersionsResponse {
             .with_min_version(range.advertised_min)
             .with_max_version(range.max)
     });
-    let mut response = ApiVersionsResponse::default().with_api_keys(keys.collect());
-    if version >= 3 {
-        let supported = FEATURES.map(|Feature { name, min, max, .. }| {
-            let name = StrBytes::from_static_str(name);
-            SupportedFeatureKey::default().with_name(name).with_min_version(min).with_max_version(max)
-        });
-        let finalized = FEATURES.map(|Feature { name, level, .. }| {
-            let name = StrBytes::from_static_str(name);
-            FinalizedFeatureKey::default()
-                .with_name(name)
-                .with_min_version_level(level)
-                .with_max_version_level(level)
-        });
-        response.supported_features = supported.into();
-        response.finalized_features = finalized.into();
-        response.finalized_features_epoch = 0;
-    }
-    response
+    ApiVersionsResponse::default().with_api_keys(keys.collect())
+}
+
+fn add_features(response: &mut ApiVersionsResponse, features: &[Feature]) {
+    let supported = features.iter().map(|&Feature { name, min, max, .. }| {
+        let name = StrBytes::from_static_str(name);
+        SupportedFeatureKey::default().with_name(name).with_min_version(min).with_max_version(max)
+    });
+    let finalized = features.iter().map(|&Feature { name, level, .. }| {
+        let name = StrBytes::from_static_str(name);
+        FinalizedFeatureKey::default()
+            .with_name(name)
+            .with_min_version_level(level)
+            .with_max_version_level(level)
+    });
+    response.supported_features = supported.collect();
+    response.finalized_features = finalized.collect();
 }
 
 /// Kafka's rule for the names of client software: letters and digits, and between them also dots and dashes.

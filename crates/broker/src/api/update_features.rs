@@ -1,21 +1,63 @@
-//! UpdateFeatures (key 57, KIP-584). `norn_core::admin` accepts only the current levels, so a valid request changes nothing.
+//! UpdateFeatures (key 57, KIP-584). Only `norn.version` can change, and only upwards.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::messages::{
     update_features_request::FeatureUpdateKey, update_features_response::UpdatableFeatureResult,
     UpdateFeaturesRequest, UpdateFeaturesResponse,
 };
-use norn_core::admin::{check_updates, FeatureUpdate};
-use norn_protocol::ErrorCode;
+use norn_core::{
+    admin::{check_updates, features, FeatureUpdate, NORN_VERSION},
+    controller::{Failure, Upgrade},
+    metadata::FeatureLevel,
+};
+use norn_env::clock::Instant;
+use norn_protocol::{types::NodeId, ErrorCode};
+use tracing::info;
 
 use super::{strings::str_bytes, Call};
-use crate::{controller::Controller, server::Reply};
+use crate::{config::Config, controller::Controller, server::Reply, EXEMPT_TAG};
 
 /// From this version on, the response has one result for all features.
 const WITHOUT_RESULTS_SINCE: i16 = 2;
 
-pub(super) async fn handle(call: Call, request: UpdateFeaturesRequest, controller: &Controller) -> Reply {
+pub(super) async fn handle(
+    call: Call,
+    request: UpdateFeaturesRequest,
+    controller: &Controller,
+    config: &Config,
+) -> Reply {
+    let (responder, deadline) = (call.responder(), call.deadline_of_replicas(request.timeout_ms));
+    let (controller, highest) = (controller.clone(), config.feature_level_max);
+    Reply::Pending(Box::pin(async move {
+        let response = UpdateFeaturesResponse::default().with_error_message(None);
+        responder.respond(&match update(&request, &controller, highest, deadline).await {
+            Ok(()) if responder.version < WITHOUT_RESULTS_SINCE => {
+                let result = |update: &FeatureUpdateKey| {
+                    UpdatableFeatureResult::default().with_feature(update.feature.clone()).with_error_message(None)
+                };
+                response.with_results(request.feature_updates.iter().map(result).collect())
+            }
+            Ok(()) => response,
+            Err(Failure { code, message }) => {
+                let message = match code {
+                    ErrorCode::InvalidUpdateVersion => {
+                        format!("The update failed for all features since the following feature had an error: {message}")
+                    }
+                    _ => message,
+                };
+                response.with_error_code(code.code()).with_error_message(Some(str_bytes(&message)))
+            }
+        })
+    }))
+}
+
+async fn update(
+    request: &UpdateFeaturesRequest,
+    controller: &Controller,
+    highest: FeatureLevel,
+    deadline: Instant,
+) -> Result<(), Failure> {
     // If a feature has several updates, the last one counts.
     let updates: BTreeMap<&str, FeatureUpdate> = request
         .feature_updates
@@ -25,26 +67,40 @@ pub(super) async fn handle(call: Call, request: UpdateFeaturesRequest, controlle
             (update.feature.as_str(), change)
         })
         .collect();
-    let response = UpdateFeaturesResponse::default();
-    call.ready(&match check_updates(controller.node(), &updates) {
-        Ok(()) if call.version < WITHOUT_RESULTS_SINCE => {
-            let result = |update: &FeatureUpdateKey| {
-                UpdatableFeatureResult::default()
-                    .with_feature(update.feature.clone())
-                    .with_error_message(None)
-            };
-            response
-                .with_results(request.feature_updates.iter().map(result).collect())
-                .with_error_message(None)
-        }
-        Ok(()) => response.with_error_message(None),
-        Err(reason) => {
-            let message = format!(
-                "The update failed for all features since the following feature had an error: {reason}"
-            );
-            response
-                .with_error_code(ErrorCode::InvalidUpdateVersion.code())
-                .with_error_message(Some(str_bytes(&message)))
-        }
+    let wanted = updates.get(NORN_VERSION).map(|update| update.level);
+    let image = match wanted {
+        Some(_) => controller.current_image(deadline).await?,
+        None => controller.image(),
+    };
+    let (current, invalid) =
+        (image.feature_level(), |message| Failure { code: ErrorCode::InvalidUpdateVersion, message });
+    check_updates(controller.node(), &features(highest, current), &updates).map_err(invalid)?;
+    let Some(level) = wanted.map(i16::unsigned_abs).filter(|level| *level > current.0) else { return Ok(()) };
+    let members = controller.members();
+    let voters = members
+        .voters()
+        .filter_map(|raft_id| members.node_id(raft_id))
+        .map(|node| NodeId(node as i32))
+        .collect();
+    let upgrade = Upgrade { level, voters, exempt: exempt(request)?, validate_only: request.validate_only };
+    // The controller checks again. But one of an older build does not know the request.
+    let checked = upgrade.check(&image);
+    checked.map_err(|error| {
+        invalid(format!("Invalid update version {level} for feature {NORN_VERSION}. {error}"))
+    })?;
+    controller.upgrade(upgrade, deadline).await?;
+    if !request.validate_only {
+        info!("raised the cluster's feature level from {current} to {level}");
+    }
+    Ok(())
+}
+
+/// The nodes that the request exempts.
+fn exempt(request: &UpdateFeaturesRequest) -> Result<BTreeSet<NodeId>, Failure> {
+    let field = request.unknown_tagged_fields.get(&EXEMPT_TAG).map_or(&[][..], |field| &field[..]);
+    let nodes = field.chunks(4).map(|id| Some(NodeId(i32::from_be_bytes(id.try_into().ok()?))));
+    nodes.collect::<Option<_>>().ok_or_else(|| Failure {
+        code: ErrorCode::InvalidRequest,
+        message: "The ids of exempt nodes must have four bytes each.".to_owned(),
     })
 }

@@ -7,7 +7,9 @@ use std::{
 
 use bytes::Bytes;
 use norn_core::{
-    controller::{LogCapacity, Registration, Request, RequestHeader, Response, OUTCOMES_MAX},
+    controller::{
+        Failure, LogCapacity, Registration, Request, RequestHeader, Response, Upgrade, OUTCOMES_MAX,
+    },
     metadata::{Broker, Image, RequestId},
 };
 use norn_env::{
@@ -198,6 +200,11 @@ impl Controller {
         if norn_env::buggify!("a change is slow to be proposed") {
             clock::sleep_until(deadline.min(clock::now() + Duration::from_secs(1))).await;
         }
+        if !self.image().has_level(request.level()) {
+            // An older controller would not know it. This node's image may lag.
+            let image = self.current_image(deadline).await?;
+            image.require_level(request.level(), "This request").map_err(Failure::from)?;
+        }
         let inner = &*self.inner;
         let permit = clock::timeout_at(deadline, inner.in_flight.acquire(1)).await;
         let _permit = permit.map_err(|_| RequestError::DeadlineExceeded)?;
@@ -206,6 +213,15 @@ impl Controller {
         let id = RequestId { node: inner.node, broker_epoch: inner.broker_epoch, counter: numbered.counter };
         let header = RequestHeader { id, lowest_unanswered: numbered.lowest_unanswered, is_retry: false };
         inner.sender.request(Some(header), capacity, request, deadline).await
+    }
+
+    /// Raises the feature level. Returns when the other brokers know it, or a second after it has risen.
+    pub async fn upgrade(&self, upgrade: Upgrade, deadline: Instant) -> Result<(), RequestError> {
+        self.request(Request::Upgrade(upgrade), deadline).await?;
+        if let Some(remote) = &self.inner.sender.remote {
+            remote.await_handover(deadline.min(clock::now() + LEADERS_TIMEOUT)).await;
+        }
+        Ok(())
     }
 
     /// Waits a moment for new leaders if a broker has just ended. A client that has lost its connection asks at once, and would

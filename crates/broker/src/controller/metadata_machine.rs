@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use norn_core::metadata::{Batch, Image, Restore, State};
+use norn_core::metadata::{Batch, FeatureLevel, Image, Restore, State};
 use norn_env::task;
 use norn_quorum::{Fatal, StateMachine};
 use tokio::sync::watch;
@@ -18,6 +18,8 @@ pub(crate) struct MetadataMachine {
     published: watch::Sender<State>,
     /// The part of a snapshot that was read so far.
     restoring: Restore,
+    /// The highest level that this node supports.
+    level_max: FeatureLevel,
 }
 
 /// The receivers of the latest metadata.
@@ -29,12 +31,28 @@ pub(crate) struct PublishedMetadata {
 }
 
 impl MetadataMachine {
-    pub fn new() -> (Self, PublishedMetadata) {
+    pub fn new(level_max: FeatureLevel) -> (Self, PublishedMetadata) {
         let (image, watched_image) = watch::channel(Arc::default());
         let (published, state) = watch::channel(State::default());
-        let machine =
-            MetadataMachine { state: State::default(), image, published, restoring: Restore::default() };
+        let machine = MetadataMachine {
+            state: State::default(),
+            image,
+            published,
+            restoring: Restore::default(),
+            level_max,
+        };
         (machine, PublishedMetadata { image: watched_image, state })
+    }
+
+    /// At a higher level, other nodes write and send what this one would misread.
+    fn check_level(&self) -> Result<(), Fatal> {
+        let (level, max) = (self.state.image().feature_level(), self.level_max);
+        match level <= max {
+            true => Ok(()),
+            false => Err(Fatal(format!(
+                "the cluster is at feature level {level}, and this node supports levels up to {max}: start a newer Norn"
+            ))),
+        }
     }
 }
 
@@ -45,6 +63,7 @@ impl StateMachine for MetadataMachine {
             tracing::trace!(index, ?batch, "metadata applied");
             self.state.apply(index, &batch).map_err(|error| Fatal(error.to_string()))
         })?;
+        self.check_level()?;
         // The controller decided on the responses before it proposed the batch.
         Ok(Bytes::new())
     }
@@ -67,6 +86,26 @@ impl StateMachine for MetadataMachine {
     fn restore_end(&mut self) -> Result<(), Fatal> {
         let restored = std::mem::take(&mut self.restoring);
         self.state = restored.finish().map_err(|error| Fatal(error.to_string()))?;
-        Ok(())
+        self.check_level()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_core::metadata::Record;
+
+    use super::*;
+
+    #[test]
+    fn a_level_above_the_highest_of_this_node_is_neither_applied_nor_restored() {
+        let records = vec![Record::Cluster { cluster_id: "c".to_owned() }, Record::FeatureLevel { level: 2 }];
+        let entry = Batch { records }.encode();
+        let machine = |level_max| MetadataMachine::new(FeatureLevel(level_max)).0;
+        let (mut newer, mut older) = (machine(2), machine(1));
+        newer.apply(1, &entry).unwrap();
+        newer.snapshot(100).for_each(|chunk| older.restore_chunk(&chunk).unwrap());
+        for Fatal(text) in [older.restore_end().unwrap_err(), machine(1).apply(1, &entry).unwrap_err()] {
+            assert!(text.contains("is at feature level 2, and this node supports levels up to 1"), "{text}");
+        }
     }
 }

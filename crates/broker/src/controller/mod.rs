@@ -5,6 +5,7 @@
 //! [`Controller`] for both.
 
 mod actor;
+mod forwarded;
 mod handle;
 mod metadata_machine;
 mod recovery;
@@ -16,6 +17,6 @@ mod unanswered;
 pub(crate) use actor::{start, ControllerSetup};
 pub(crate) use handle::Controller;
 pub(crate) use metadata_machine::{MetadataMachine, PublishedMetadata};
-pub(crate) use recovery::{quorum_ended, recover, StartedController, FEATURE_LEVEL};
+pub(crate) use recovery::{quorum_ended, recover, StartedController};
 pub(crate) use request::{Decided, RequestError, RequestSender};
 pub use stored::{StoredBatch, StoredMetadata, StoredMetadataError};

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use futures::future::OptionFuture;
 use norn_core::{
     controller::{ControllerConfig, Request, Response},
-    metadata::Image,
+    metadata::{FeatureLevel, Image},
 };
 use norn_env::{
     budget::Budget,
@@ -31,14 +32,11 @@ use crate::{
     config::{effective_edits, Config, BROKER_CONFIGS},
     data_dirs::{find_logs, had_metadata, LogsOnDisk},
     error::BrokerError,
-    listeners,
+    levels, listeners,
     peers::{self, JoinedPeers, PeerReport, PeerSetup, PeerTasks, REPORTS_MAX},
     progress::{Progress, StartStep},
     rpc::Clients,
 };
-
-/// The feature level of this build, which clients see in ApiVersions. Level 1 is the first.
-pub(crate) const FEATURE_LEVEL: u16 = 1;
 
 /// How many times more entries are between two snapshots than are kept before one, for followers that lag a little.
 const SNAPSHOT_TO_TAIL: u64 = 10;
@@ -92,7 +90,10 @@ pub(crate) async fn recover(
         remote,
     });
     context.into_iter().for_each(|context| context.set_controller(sender.clone()));
-    let cluster_id = form_cluster(&sender, &image).await?;
+    let founders = peers.as_ref().map(|peers| peers.context.levels.of_founders(&quorum));
+    let level = OptionFuture::from(founders).await.unwrap_or(config.feature_level_max);
+    let cluster_id = form_cluster(&sender, &image, level.min(config.feature_level_max)).await?;
+    levels::log_pending_upgrade(config, &image.borrow());
     let found = join_dirs(dirs, &cluster_id, logs, &image, NodeId(config.node_id));
     let logs = progress.step(StartStep::FindLogs, found).await?;
     Ok((StartedController { quorum, quorum_task, sender, controller_task, image, peers }, logs))
@@ -135,6 +136,7 @@ impl QuorumStart<'_> {
             incarnation,
             cluster_id(dirs),
         );
+        let own = Identity { protocol: levels::protocol(config), ..own };
         progress.step(StartStep::RepairMetadata, peers::renew_log(settings, own, &mut dirs[0], loss)).await?;
         let current = self.run(&mut Some(port), dirs).await?;
         current.peers.iter().for_each(|peers| peers.context.repairs.count_replaced_log());
@@ -148,7 +150,7 @@ impl QuorumStart<'_> {
         dirs: &mut [LogDir],
     ) -> Result<CurrentQuorum, BrokerError> {
         let QuorumStart { config, incarnation, logs, reports, progress } = *self;
-        let (machine, published) = MetadataMachine::new();
+        let (machine, published) = MetadataMachine::new(config.feature_level_max);
         let opening = MetadataLog::open(quorum_config(config, dirs, logs), dirs[0].disk().clone(), machine);
         let mut log = progress.step(StartStep::RecoverMetadata, opening).await?;
         let joined = match config.quorum.as_ref().zip(peer_port.take()) {
@@ -198,6 +200,7 @@ fn quorum_config(config: &Config, dirs: &[LogDir], logs: &[FoundLogs]) -> Quorum
         election_backoff_max: timeouts.election_backoff_max,
         had_log: had_metadata(dirs, logs, is_only_voter),
         is_only_voter,
+        protocol: levels::protocol(config),
         ..QuorumConfig::new(config.node_id as u64, dirs[0].meta().quorum_id())
     }
 }
@@ -265,16 +268,17 @@ pub(crate) fn quorum_ended(exit: Result<QuorumExit, Stopped>) -> BrokerError {
     }
 }
 
-/// Returns the id of the cluster. A new cluster gets a random one.
+/// Returns the id of the cluster. A new cluster gets a random one, and begins at `level`.
 async fn form_cluster(
     sender: &RequestSender,
     image: &watch::Receiver<Arc<Image>>,
+    level: FeatureLevel,
 ) -> Result<String, BrokerError> {
     if let Some(cluster_id) = image.borrow().cluster_id() {
         return Ok(cluster_id.to_owned());
     }
     let cluster_id = format_uuid(Uuid::from_bytes(rand::uuid_bytes()));
-    let form = Request::FormCluster { cluster_id, feature_level: FEATURE_LEVEL };
+    let form = Request::FormCluster { cluster_id, feature_level: level.0 };
     match sender.request_until_answered(form).await {
         Ok(Response::ClusterFormed { cluster_id }) => Ok(cluster_id),
         Ok(other) => Err(BrokerError::Register(RequestError::unexpected(&other).to_string())),

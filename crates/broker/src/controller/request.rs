@@ -22,11 +22,11 @@ use norn_protocol::{
     ErrorCode,
 };
 use norn_quorum::Status;
-use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
-use tracing::debug;
+use tracing::{debug, warn};
 use uuid::Uuid;
 
+use super::forwarded::Forwarded;
 use crate::{
     handover::Led,
     peers::{PeerContext, PeerReport},
@@ -90,14 +90,6 @@ pub(crate) struct Decided {
 }
 
 pub(super) type Reply = Result<Decided, NotController>;
-
-/// A request as it is forwarded to another node.
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Forwarded {
-    header: Option<RequestHeader>,
-    capacity: Option<LogCapacity>,
-    request: Request,
-}
 
 /// How requests reach the controller while it runs on another node.
 #[derive(Clone)]
@@ -193,11 +185,19 @@ impl RequestSender {
         request: &[u8],
         deadline: Instant,
     ) -> Result<Option<Decided>, RequestError> {
-        let forwarded = serde_json::from_slice(request).map_err(|error| {
-            RequestError::Unexpected(format!(
-                "a forwarded request cannot be read, upgrade this node: {error}"
-            ))
-        })?;
+        let forwarded = match Forwarded::decode(request) {
+            Ok(forwarded) => forwarded,
+            Err(_) if self.remote.as_ref().is_some_and(|remote| remote.leader().is_some()) => {
+                return Ok(None)
+            }
+            Err(error) => {
+                let message =
+                    format!("The controller does not understand the request ({error}): upgrade its node.");
+                warn!("rejected the request of another node: {}", message.escape_debug());
+                let response = Response::Failed(Failure { code: ErrorCode::UnsupportedVersion, message });
+                return Ok(Some(Decided { response, applied: 0 }));
+            }
+        };
         if let Some(delay) = norn_env::fail_point!("forwarded request is late") {
             clock::sleep(delay).await;
         }
@@ -283,8 +283,8 @@ impl Remote {
         self.await_brokers(&image, topics_of, deadline).await;
     }
 
-    /// Waits until all brokers know that this one shuts down, and know the new leaders of its partitions, or until the
-    /// deadline.
+    /// Waits until all brokers have the present image, or until the deadline. After a handover they then know that this one shuts
+    /// down, and the new leaders of its partitions.
     pub async fn await_handover(&self, deadline: Instant) {
         let image = self.image.borrow().clone();
         let others = image.brokers().filter(|broker| broker.node != self.node && !broker.fenced);
@@ -360,7 +360,7 @@ impl Remote {
     /// caller repeats the request under the same id.
     async fn forward(&self, leader: NodeId, request: &Forwarded, deadline: Instant) -> Reply {
         let endpoint = self.peers.endpoint_of(leader.0 as u64).ok_or(NotController)?;
-        let request = serde_json::to_vec(request).expect("a request has a form in JSON").into();
+        let request = request.encode();
         let call = self.clients.forward(leader, &endpoint, ForwardRequest { request }, deadline);
         let mut status = self.status.clone();
         let answer = select! {

@@ -53,7 +53,8 @@ fn soon() -> clock::Instant {
 
 /// Starts a controller, and creates a topic with this id, whose only partition this node leads.
 async fn controller(dir: &LogDir, id: TopicId) -> Controller {
-    let (machine, PublishedMetadata { image, state }) = MetadataMachine::new();
+    let (machine, PublishedMetadata { image, state }) =
+        MetadataMachine::new(norn_core::metadata::FeatureLevel::HIGHEST);
     let config = QuorumConfig::new(NODE.0 as u64, dir.meta().directory_id);
     let (quorum, task) = norn_quorum::start(config, dir.disk().clone(), machine).await.unwrap();
     let mut status = quorum.status();

@@ -19,6 +19,7 @@ use uuid::Uuid;
 use super::{
     connection::Purpose,
     greeting::{Answer, Greeting},
+    levels::Levels,
     liveness::Liveness,
     repairs::MetadataRepairs,
 };
@@ -68,6 +69,7 @@ pub(crate) struct PeerContext {
     /// Numbers the snapshots that this process has received.
     pub(super) last_snapshot: AtomicU64,
     reports: mpsc::Sender<PeerReport>,
+    pub levels: Levels,
     pub liveness: Liveness,
     pub repairs: MetadataRepairs,
     /// `controller.quorum.request.timeout.ms`.
@@ -98,6 +100,7 @@ impl PeerContext {
         let (greetings, greeted) = mpsc::channel(GREETINGS_MAX);
         let (incoming, received) = mpsc::channel(INCOMING_MAX);
         let context = PeerContext {
+            levels: Levels::new(&hello.from, image.clone()),
             endpoint,
             voters: endpoints.keys().copied().collect(),
             endpoints: Mutex::new(endpoints),
@@ -146,7 +149,9 @@ impl PeerContext {
 
     // Both are locked only to copy or replace a value, never across an await.
     pub(super) fn hello(&self) -> Hello {
-        self.hello.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        let mut hello = self.hello.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        hello.from.protocol = self.levels.protocol();
+        hello
     }
 
     pub(super) fn set_hello(&self, hello: Hello) {

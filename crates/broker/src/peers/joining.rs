@@ -67,6 +67,7 @@ impl Joining {
                     Some((asked, hello)) = self.asked.next(), if !self.asked.is_empty() => {
                         self.unanswered.remove(&asked);
                         let Some(hello) = hello else { continue };
+                        self.context.levels.heard(&hello.from);
                         Event::Answer { asked, hello }
                     }
                     Some(greeted) = self.greetings.recv() => {
@@ -125,6 +126,8 @@ impl Joining {
         let Greeted { greeting: Greeting { hello, endpoint }, reply } = greeted;
         let (node, directory, raft_id) = (hello.from.node, hello.from.directory, hello.raft_id);
         let mut actions = vec![];
+        self.context.levels.heard(&hello.from);
+        self.founding.set_protocol(self.context.levels.protocol());
         self.founding.step(Event::Hello(hello), &mut actions);
         let (mut answer, mut is_accepted) = (None, true);
         for action in actions {

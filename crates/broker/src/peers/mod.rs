@@ -14,6 +14,7 @@ mod connection;
 mod context;
 mod greeting;
 mod joining;
+mod levels;
 mod liveness;
 mod members;
 mod raft_receiver;

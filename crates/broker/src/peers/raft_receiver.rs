@@ -53,6 +53,11 @@ pub(super) async fn run(
             source.read_within(SILENCE_MAX).await?;
             continue;
         }
+        if from.protocol.max < context.levels.protocol().min {
+            return Err(io::Error::other(
+                "the cluster's feature level has risen above that of the node's build",
+            ));
+        }
         confirmed_at = clock::now();
         received += frames.len() as u64;
         sink.push(Bytes::copy_from_slice(&received.to_be_bytes()));

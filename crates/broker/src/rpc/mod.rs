@@ -39,7 +39,7 @@ const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// A request for the controller.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct ForwardRequest {
-    /// JSON of a `Forwarded` of the controller, whose fields have names, so that a newer build may add some.
+    /// JSON of a `Forwarded` of the controller, which is rejected unless all its fields are known.
     #[prost(bytes = "bytes", tag = "1")]
     pub request: Bytes,
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use norn_protocol::types::NodeId;
 
+use crate::metadata::FeatureLevel;
+
 /// A feature and its levels.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Feature {
@@ -12,15 +14,24 @@ pub struct Feature {
     pub min: i16,
     /// The highest level that this build supports.
     pub max: i16,
-    /// The level that the cluster has finalized. It never changes: there is no other to change to.
+    /// The level that the cluster has finalized.
     pub level: i16,
 }
 
 const METADATA_VERSION: &str = "metadata.version";
 
-/// The features that clients examine. `metadata.version` is that of Kafka 4.0, so that clients use current APIs and expect
-/// nothing newer.
-pub const FEATURES: [Feature; 1] = [Feature { name: METADATA_VERSION, min: 7, max: 25, level: 25 }];
+/// The name of the cluster's [`FeatureLevel`] for Kafka's tools.
+pub const NORN_VERSION: &str = "norn.version";
+
+/// The features of a node that supports levels up to `highest`, in a cluster at `level`. `metadata.version` is always that of
+/// Kafka 4.0, so that clients use current APIs and expect nothing newer.
+pub fn features(highest: FeatureLevel, level: FeatureLevel) -> [Feature; 2] {
+    let [min, max, level] = [FeatureLevel::FIRST, highest, level].map(|level| level.0 as i16);
+    [
+        Feature { name: METADATA_VERSION, min: 7, max: 25, level: 25 },
+        Feature { name: NORN_VERSION, min, max, level },
+    ]
+}
 
 /// One update of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,15 +45,19 @@ const UPGRADE: i8 = 1;
 const SAFE_DOWNGRADE: i8 = 2;
 const UNSAFE_DOWNGRADE: i8 = 3;
 
-/// Checks updates of feature levels. Only an update to the current level is valid, so a valid update changes nothing. The error
-/// is Kafka's message for the first invalid update (INVALID_UPDATE_VERSION).
-pub fn check_updates(node: NodeId, updates: &BTreeMap<&str, FeatureUpdate>) -> Result<(), String> {
-    updates.iter().try_for_each(|(name, update)| check(node, name, *update))
+/// Checks updates of feature levels against the `features` of this node. No level may fall. The error is Kafka's message for the
+/// first invalid update (INVALID_UPDATE_VERSION).
+pub fn check_updates(
+    node: NodeId,
+    features: &[Feature],
+    updates: &BTreeMap<&str, FeatureUpdate>,
+) -> Result<(), String> {
+    updates.iter().try_for_each(|(name, update)| check(node, features, name, *update))
 }
 
-fn check(node: NodeId, name: &str, update: FeatureUpdate) -> Result<(), String> {
+fn check(node: NodeId, features: &[Feature], name: &str, update: FeatureUpdate) -> Result<(), String> {
     let FeatureUpdate { level, upgrade_type } = update;
-    let feature = FEATURES.iter().find(|feature| feature.name == name);
+    let feature = features.iter().find(|feature| feature.name == name);
     let reason = if !(UPGRADE..=UNSAFE_DOWNGRADE).contains(&upgrade_type) {
         "The controller does not support the given upgrade type.".to_owned()
     } else if level < 0 {
@@ -83,7 +98,8 @@ mod tests {
     use super::*;
 
     fn check_one(name: &str, level: i16, upgrade_type: i8) -> Result<(), String> {
-        check_updates(NodeId(1), &BTreeMap::from([(name, FeatureUpdate { level, upgrade_type })]))
+        let features = features(FeatureLevel(3), FeatureLevel(2));
+        check_updates(NodeId(1), &features, &BTreeMap::from([(name, FeatureUpdate { level, upgrade_type })]))
     }
 
     #[test]
@@ -113,6 +129,15 @@ mod tests {
         assert!(rejected(20, UNSAFE_DOWNGRADE)
             .ends_with("Unsafe metadata downgrade is not supported in this version."));
         assert!(rejected(25, 0).ends_with("The controller does not support the given upgrade type."));
+    }
+
+    #[test]
+    fn the_level_of_norn_may_rise_as_far_as_this_node_supports() {
+        let is_valid = |level| {
+            [UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE]
+                .map(|kind| check_one(NORN_VERSION, level, kind).is_ok())
+        };
+        assert_eq!([0, 1, 2, 3, 4].map(is_valid), [[false; 3], [false; 3], [true; 3], [true; 3], [false; 3]]);
     }
 
     #[test]

@@ -7,7 +7,7 @@ mod reassignment;
 mod resources;
 mod scram;
 
-pub use features::{check_updates, Feature, FeatureUpdate, FEATURES};
+pub use features::{check_updates, features, Feature, FeatureUpdate, NORN_VERSION};
 pub use paging::{Pager, PARTITIONS_PER_PAGE_MAX};
 pub use quotas::{check_quota_filter, QuotaFilterError};
 pub use reassignment::{alter_reassignment, ReassignmentError};

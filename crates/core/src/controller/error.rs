@@ -7,6 +7,7 @@ use uuid::Uuid;
 
 use super::bounds::{CONFIG_VALUE_BYTES_MAX, IMAGE_BYTES_MAX};
 use super::internal::INTERNAL_TOPICS_SETTING;
+use super::levels::UpgradeError;
 use super::message::ITEMS_MAX;
 use super::topics::PARTITIONS_MAX;
 use crate::metadata::{ConfigError, LevelTooLow, PartitionEpoch};
@@ -42,6 +43,8 @@ pub enum ControllerError {
     UnsupportedFeatureLevel { node: NodeId, level: u16 },
     #[error(transparent)]
     Level(#[from] LevelTooLow),
+    #[error(transparent)]
+    Upgrade(#[from] UpgradeError),
     #[error("broker {node} is shutting down: only its next start can serve")]
     ShuttingDown { node: NodeId },
     #[error("broker {node} has no working data directory {directory}")]
@@ -171,7 +174,7 @@ impl ControllerError {
             E::DuplicateRegistration { .. } => ErrorCode::DuplicateBrokerRegistration,
             E::UnsupportedFeatureLevel { .. } | E::Level(_) => ErrorCode::UnsupportedVersion,
             E::StaleLeaderEpoch { .. } => ErrorCode::FencedLeaderEpoch,
-            E::StalePartitionEpoch { .. } => ErrorCode::InvalidUpdateVersion,
+            E::StalePartitionEpoch { .. } | E::Upgrade(_) => ErrorCode::InvalidUpdateVersion,
             E::IneligibleReplica { .. } => ErrorCode::IneligibleReplica,
             E::NoSuccessor | E::EligibleLeadersNotAvailable => ErrorCode::EligibleLeadersNotAvailable,
             E::ElectionNotNeeded => ErrorCode::ElectionNotNeeded,

@@ -1,8 +1,71 @@
-//! The feature level in the controller: which requests it allows.
+//! The feature level in the controller: when it may rise, and which requests it allows (Kafka's `FeatureControlManager`).
 
+use std::collections::BTreeSet;
+
+use norn_protocol::types::NodeId;
+use serde::{Deserialize, Serialize};
+
+use super::draft::Draft;
 use super::error::ControllerError;
-use super::message::{Failure, Request};
-use crate::metadata::{FeatureLevel, LevelTooLow};
+use super::message::{Failure, Request, Response};
+use crate::metadata::{FeatureLevel, Image, LevelTooLow, Record};
+
+/// The operator's request for a higher feature level.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Upgrade {
+    pub level: u16,
+    /// The voters of the quorum. Nothing is known about the build of one that has never registered.
+    pub voters: BTreeSet<NodeId>,
+    /// Dead nodes whose builds do not count. They return only with a build that has the level.
+    pub exempt: BTreeSet<NodeId>,
+    pub validate_only: bool,
+}
+
+/// Why the level cannot rise.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum UpgradeError {
+    #[error("Node {node} only supports versions {min}-{max}: restart it with a newer build.")]
+    OldBuild { node: NodeId, min: u16, max: u16 },
+    #[error(
+        "Node {node} is down, and has not registered with a build that supports this version: start it with one. If it is lost, \
+         use `norn cluster upgrade --exempt {node}`."
+    )]
+    Down { node: NodeId },
+    #[error("Node {node} cannot be exempted: it is not fenced. Restart it with a newer build, or stop it.")]
+    ExemptIsAlive { node: NodeId },
+    #[error("Node {node} cannot be exempted: the cluster has no such node.")]
+    ExemptIsUnknown { node: NodeId },
+}
+
+impl Upgrade {
+    /// Whether each node supports the level, or is dead and exempt.
+    pub fn check(&self, image: &Image) -> Result<(), UpgradeError> {
+        let nodes: BTreeSet<NodeId> =
+            image.brokers().map(|broker| broker.node).chain(self.voters.clone()).collect();
+        if let Some(node) = self.exempt.difference(&nodes).next() {
+            return Err(UpgradeError::ExemptIsUnknown { node: *node });
+        }
+        nodes.into_iter().try_for_each(|node| match (image.broker(node), self.exempt.contains(&node)) {
+            (Some(broker), _) if broker.features.supports(self.level) => Ok(()),
+            (Some(broker), true) if !broker.fenced => Err(UpgradeError::ExemptIsAlive { node }),
+            (Some(broker), false) if !broker.fenced => {
+                Err(UpgradeError::OldBuild { node, min: broker.features.min, max: broker.features.max })
+            }
+            (_, true) => Ok(()),
+            (_, false) => Err(UpgradeError::Down { node }),
+        })
+    }
+}
+
+/// Raises the level, unless it is as high already. A node that returns to an older build registers before this decision and
+/// prevents it, or after it and is rejected.
+pub(super) fn upgrade(draft: &mut Draft<'_>, upgrade: &Upgrade) -> Result<Response, ControllerError> {
+    if !draft.image().has_level(FeatureLevel(upgrade.level)) {
+        upgrade.check(draft.image())?;
+        draft.write(&[Record::FeatureLevel { level: upgrade.level }])?;
+    }
+    Ok(Response::Done)
+}
 
 impl Request {
     /// The level from which on every controller knows this kind of request. Below it, the request must not be sent.
@@ -26,6 +89,8 @@ impl Request {
                 | Request::ReplicaLost { .. }
                 | Request::ElectLeaders { .. }
                 | Request::Barrier
+                // Its sender has seen that all nodes support a higher level.
+                | Request::Upgrade(_)
         );
         match is_first {
             true => FeatureLevel::FIRST,

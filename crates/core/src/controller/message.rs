@@ -12,6 +12,7 @@ use uuid::Uuid;
 use super::configs::ResourceEdits;
 use super::elections::Election;
 use super::error::ControllerError;
+use super::levels::Upgrade;
 use super::topics::{CreatableTopic, PartitionsToCreate};
 use crate::metadata::{Endpoint, FeatureRange, FlushMode, PartitionEpoch, RequestId, State};
 
@@ -105,6 +106,7 @@ impl Request {
             Request::AssignDirectories { replicas, .. } => replicas.len(),
             Request::ElectLeaders { partitions, .. } => partitions.len(),
             Request::FormCluster { .. }
+            | Request::Upgrade(_)
             | Request::AllocateProducerIds { .. }
             | Request::AlterPartition { .. }
             | Request::ResignLeadership { .. }
@@ -164,6 +166,8 @@ pub enum Request {
         cluster_id: String,
         feature_level: u16,
     },
+    /// UpdateFeatures (KIP-584).
+    Upgrade(Upgrade),
     /// A broker process has started. From here on no partition is led in an epoch in which an earlier incarnation led.
     RegisterBroker(Registration),
     /// A broker asks to serve. First it applies its own registration, so that it does not lead in an epoch of its former

@@ -30,6 +30,7 @@ pub use configs::{replacing, ConfigEdit, ConfigOp, ConfigTarget, ResourceEdits, 
 pub use elections::Election;
 pub use error::ControllerError;
 pub use internal::INTERNAL_TOPICS_SETTING;
+pub use levels::{Upgrade, UpgradeError};
 pub use message::{
     Action, Asked, CreatedTopic, Event, Failure, LogCapacity, Registration, Request, RequestHeader, Response,
     SessionEvent, Ticket, ITEMS_MAX, PROBE_TIMEOUT,
@@ -297,6 +298,7 @@ impl Request {
     fn validate_only(&self) -> bool {
         match self {
             Request::CreateTopics { validate_only, .. }
+            | Request::Upgrade(Upgrade { validate_only, .. })
             | Request::CreatePartitions { validate_only, .. }
             | Request::AlterConfigs { validate_only, .. } => *validate_only,
             _ => false,
@@ -330,6 +332,7 @@ fn decide(
     }
     let decided = match request {
         Request::FormCluster { cluster_id, feature_level } => cluster::form(draft, cluster_id, feature_level),
+        Request::Upgrade(upgrade) => levels::upgrade(draft, &upgrade),
         Request::RegisterBroker(registration) => cluster::register(draft, registration),
         Request::UnfenceBroker { node, broker_epoch } => cluster::unfence(draft, node, broker_epoch),
         Request::BeginShutdown { node, broker_epoch, fence } => {

@@ -80,7 +80,9 @@ impl Hello {
             },
             cluster_id: fields.cluster_id,
         };
-        let log = match fields.members {
+        // Such a node is rejected, for a reason that says more than members which only a newer build reads.
+        let is_newer = from.protocol.min > ProtocolVersions::OF_THIS_BUILD.max;
+        let log = match fields.members.filter(|_| !is_newer) {
             Some(members) => HelloLog::Founded(Members::decode(&members).ok()?),
             None => {
                 let founder =

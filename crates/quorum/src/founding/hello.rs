@@ -4,11 +4,16 @@ use crate::members::{Founders, Members};
 use std::collections::BTreeSet;
 use uuid::Uuid;
 
-/// The versions of the protocol between nodes that a build speaks.
+/// The versions of the protocol between nodes that a node speaks: from its cluster's feature level to the highest of its build.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ProtocolVersions {
     pub min: u16,
     pub max: u16,
+}
+
+impl ProtocolVersions {
+    /// All that this build knows.
+    pub const OF_THIS_BUILD: ProtocolVersions = ProtocolVersions { min: 1, max: 2 };
 }
 
 /// Whose process it is.

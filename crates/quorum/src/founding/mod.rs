@@ -92,6 +92,11 @@ impl Founding {
         Founding { own, stated, log, answers: BTreeMap::new(), raft_id: None }
     }
 
+    /// From now on, only nodes with one of these versions are accepted.
+    pub fn set_protocol(&mut self, protocol: ProtocolVersions) {
+        self.own.protocol = protocol;
+    }
+
     pub fn step(&mut self, event: Event, actions: &mut Vec<Action>) {
         match event {
             Event::Tick => self.tick(actions),

@@ -9,6 +9,7 @@ mod flushing;
 mod histories;
 mod internal;
 mod invariants;
+mod levels;
 mod model_of_names;
 mod placement;
 mod random_requests;

@@ -1,0 +1,78 @@
+//! The encoding of requests that one node forwards to the controller on another: JSON with the names of their Rust types.
+
+use bytes::Bytes;
+use norn_core::controller::{LogCapacity, Request, RequestHeader};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// A request as it is forwarded to another node.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Forwarded {
+    pub header: Option<RequestHeader>,
+    pub capacity: Option<LogCapacity>,
+    pub request: Request,
+}
+
+/// Why a forwarded request is not executed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NotUnderstood {
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("unknown field `{0}`")]
+    Field(String),
+}
+
+impl Forwarded {
+    pub fn encode(&self) -> Bytes {
+        serde_json::to_vec(self).expect("a request has a form in JSON").into()
+    }
+
+    /// Reads a request of any build. Without one of its fields it might mean something else, so an unknown one is an error, at any
+    /// depth. `deny_unknown_fields` would have to be remembered for each type within a request.
+    pub fn decode(bytes: &[u8]) -> Result<Forwarded, NotUnderstood> {
+        let forwarded: Forwarded = serde_json::from_slice(bytes)?;
+        let understood = forwarded.encode();
+        if understood[..] == *bytes {
+            return Ok(forwarded);
+        }
+        let (sent, understood): (Value, Value) =
+            (serde_json::from_slice(bytes)?, serde_json::from_slice(&understood)?);
+        unknown_field(&sent, &understood)
+            .map_or(Ok(forwarded), |name| Err(NotUnderstood::Field(name.to_owned())))
+    }
+}
+
+/// The first field of `sent` that `understood` lacks.
+fn unknown_field<'a>(sent: &'a Value, understood: &Value) -> Option<&'a str> {
+    match (sent, understood) {
+        (Value::Object(sent), Value::Object(understood)) => sent.iter().find_map(|(name, value)| {
+            understood.get(name).map_or(Some(name.as_str()), |known| unknown_field(value, known))
+        }),
+        (Value::Array(sent), Value::Array(understood)) => {
+            sent.iter().zip(understood).find_map(|(value, known)| unknown_field(value, known))
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn error_of(request: &str) -> Option<String> {
+        let json = format!(r#"{{"header":null,"capacity":null,"request":{request}}}"#);
+        Forwarded::decode(json.as_bytes()).err().map(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_request_may_lack_newer_fields_but_has_no_unknown_one() {
+        let shutdown =
+            |more: &str| error_of(&format!(r#"{{"BeginShutdown":{{"node":1,"broker_epoch":2{more}}}}}"#));
+        assert_eq!([shutdown(""), shutdown(r#","fence":true"#)], [None, None]);
+        assert_eq!(shutdown(r#","unless_last":true"#).unwrap(), "unknown field `unless_last`");
+        let nested =
+            r#"{"CreatePartitions":{"validate_only":true,"topics":[{"name":"t","total":2,"rack":"a"}]}}"#;
+        assert_eq!(error_of(nested).unwrap(), "unknown field `rack`");
+        assert!(error_of(r#""Fly""#).unwrap().starts_with("unknown variant `Fly`"));
+    }
+}

@@ -1,0 +1,37 @@
+//! The feature levels that this node supports.
+
+use norn_core::metadata::{FeatureLevel, FeatureRange, Image};
+use norn_quorum::founding::ProtocolVersions;
+use tracing::info;
+
+use crate::config::Config;
+
+/// The tagged field of an UpdateFeatures request with the ids of dead nodes whose builds do not count, in four bytes each.
+pub const EXEMPT_TAG: i32 = 0x4E4F_524F;
+
+const _: () = assert!(ProtocolVersions::OF_THIS_BUILD.max == FeatureLevel::HIGHEST.0);
+
+/// The levels that this node states in its registration.
+pub(crate) fn supported(config: &Config) -> FeatureRange {
+    let highest = config.feature_level_max;
+    let is_newer = highest == FeatureLevel::HIGHEST
+        && norn_env::buggify!("a newer build supports the next feature level", 0.5);
+    FeatureLevel(highest.0 + u16::from(is_newer)).and_below()
+}
+
+/// The versions that this node states in a Hello before it knows its cluster's level.
+pub(crate) fn protocol(config: &Config) -> ProtocolVersions {
+    let FeatureRange { min, max } = supported(config);
+    ProtocolVersions { min, max }
+}
+
+/// Tells the operator if the cluster's level is below that of this build.
+pub(crate) fn log_pending_upgrade(config: &Config, image: &Image) {
+    let (level, highest) = (image.feature_level(), config.feature_level_max);
+    if level < highest {
+        info!(
+            "the cluster is at feature level {level}, and this build supports {highest}: `norn cluster upgrade` raises it, after \
+             which no node can return to an older build"
+        );
+    }
+}

@@ -1,0 +1,61 @@
+//! The feature level between nodes: whom this node accepts, and at which level a new cluster begins.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use norn_core::metadata::{FeatureLevel, Image};
+use norn_env::{
+    clock::{self, Duration},
+    task::wait,
+};
+use norn_quorum::{
+    founding::{Identity, ProtocolVersions},
+    Quorum,
+};
+use tokio::sync::watch;
+
+/// How long a node that has not heard all founders leaves the new cluster's first request to one that has.
+const FOUNDERS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// See the module.
+pub(crate) struct Levels {
+    own: ProtocolVersions,
+    image: watch::Receiver<Arc<Image>>,
+    /// The highest level in the last Hello of each node, until the cluster is formed.
+    heard: watch::Sender<BTreeMap<u64, u16>>,
+}
+
+impl Levels {
+    pub(super) fn new(own: &Identity, image: watch::Receiver<Arc<Image>>) -> Levels {
+        let heard = watch::Sender::new(BTreeMap::from([(own.node, own.protocol.max)]));
+        Levels { own: own.protocol, image, heard }
+    }
+
+    /// The versions that this node speaks now. A build without the cluster's level has none of them, and so gets no vote.
+    pub(super) fn protocol(&self) -> ProtocolVersions {
+        ProtocolVersions { min: self.own.min.max(self.image.borrow().feature_level().0), ..self.own }
+    }
+
+    /// Must be called with the Hello of each other node.
+    pub(super) fn heard(&self, from: &Identity) {
+        if self.image.borrow().cluster_id().is_none() {
+            self.heard.send_modify(|heard| _ = heard.insert(from.node, from.protocol.max));
+        }
+    }
+
+    /// The highest level that all founders support, for a cluster that is not formed yet. Each founder has heard all others, unless
+    /// it was restarted since. One that stays silent may have any build.
+    pub async fn of_founders(&self, quorum: &Quorum) -> FeatureLevel {
+        let founders: Vec<u64> = quorum.members().borrow().founders().keys().copied().collect();
+        let common = || {
+            let heard = self.heard.borrow();
+            founders.iter().map(|node| heard.get(node).copied()).min().flatten()
+        };
+        if common().is_none() {
+            let mut image = self.image.clone();
+            let formed = async { image.wait_for(|image| image.cluster_id().is_some()).await.is_ok() };
+            let formed = clock::timeout_at(clock::now() + FOUNDERS_TIMEOUT, formed);
+            let _formed = wait(|| "another founder to form the cluster".into(), formed).await;
+        }
+        common().map_or(FeatureLevel::FIRST, FeatureLevel)
+    }
+}
