@@ -94,7 +94,8 @@ fn data(record: &Record) -> Value {
             json!({ "brokerId": node, "brokerEpoch": epoch, "logDirs": ids(directories) })
         }
         Record::Topic { id, name } => json!({ "topicId": id.to_string(), "name": &**name }),
-        Record::Partition { topic, index, partition } => {
+        Record::Partition { topic, index, partition }
+        | Record::PartitionReplicas { topic, index, partition } => {
             json!({ "topicId": topic.to_string(), "partitionId": index, "partition": whole(partition) })
         }
         Record::PartitionChange { topic, index, change } => {
@@ -162,11 +163,16 @@ fn whole(partition: &Partition) -> Value {
         partition_epoch,
         elr,
         last_unclean_epoch,
+        reassignment,
     } = partition.clone();
     let mut whole =
         changed(&PartitionChange { isr, leader, leader_epoch, partition_epoch, elr, last_unclean_epoch });
     whole["replicas"] = json!(replicas);
     whole["directories"] = json!(ids(&directories));
+    if let Some(moving) = reassignment {
+        whole["originalReplicas"] = json!(moving.original);
+        whole["targetReplicas"] = json!(moving.target);
+    }
     whole
 }
 

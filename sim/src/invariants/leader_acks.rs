@@ -201,6 +201,7 @@ mod tests {
             partition_epoch: PartitionEpoch(epoch),
             elr: BTreeSet::new(),
             last_unclean_epoch: LeaderEpoch::NONE,
+            reassignment: None,
         }))
     }
 

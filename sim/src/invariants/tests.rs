@@ -49,6 +49,7 @@ fn assign(check: &mut PartitionCheck, partition_epoch: i32, isr: &[i32], elr: &[
         partition_epoch: PartitionEpoch(partition_epoch),
         elr: nodes(elr),
         last_unclean_epoch: LeaderEpoch::NONE,
+        reassignment: None,
     };
     failed(check.assign(Some(Arc::new(partition)), &Image::default()))
 }

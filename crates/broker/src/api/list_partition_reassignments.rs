@@ -1,11 +1,55 @@
-//! ListPartitionReassignments (key 46): always empty, since replicas are never moved. Unknown topics are no error, as in
-//! Kafka's `ReplicationControlManager.listPartitionReassignments`.
+//! ListPartitionReassignments (key 46, KIP-455): the partitions that move. As in Kafka, unknown topics and partitions are no error.
 
-use kafka_protocol::messages::{ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse};
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::Call;
-use crate::server::Reply;
+use kafka_protocol::messages::{
+    list_partition_reassignments_response::{OngoingPartitionReassignment, OngoingTopicReassignment},
+    BrokerId, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse, TopicName,
+};
+use norn_core::metadata::Partition;
+use norn_protocol::types::{NodeId, PartitionIndex};
 
-pub(super) async fn handle(call: Call, _request: ListPartitionReassignmentsRequest) -> Reply {
-    call.ready(&ListPartitionReassignmentsResponse::default().with_error_message(None))
+use super::{strings::str_bytes, Call, Yielder};
+use crate::{controller::Controller, server::Reply};
+
+pub(super) async fn handle(
+    call: Call,
+    request: ListPartitionReassignmentsRequest,
+    controller: &Controller,
+) -> Reply {
+    // An old image would show a move as complete that has just begun. Tools that describe topics ask too, and must work without
+    // a quorum.
+    controller.refresh().await;
+    let (image, mut yielder) = (controller.image(), Yielder::default());
+    let mut wanted = BTreeSet::new();
+    for requested in request.topics.as_deref().unwrap_or_default() {
+        yielder.tick().await;
+        let Some(topic) = image.topic_by_name(requested.name.as_str()) else { continue };
+        for index in &requested.partition_indexes {
+            yielder.tick().await;
+            let index = PartitionIndex(*index);
+            wanted.extend(topic.partition(index).map(|_| (topic.id, index)));
+        }
+    }
+    let mut by_topic: BTreeMap<&str, Vec<OngoingPartitionReassignment>> = BTreeMap::new();
+    for (topic, index, partition) in image.reassignments() {
+        yielder.tick().await;
+        if request.topics.is_none() || wanted.contains(&(topic.id, index)) {
+            by_topic.entry(&topic.name).or_default().push(ongoing(index, partition));
+        }
+    }
+    let topics = by_topic.into_iter().map(|(name, partitions)| {
+        OngoingTopicReassignment::default().with_name(TopicName(str_bytes(name))).with_partitions(partitions)
+    });
+    let response = ListPartitionReassignmentsResponse::default().with_error_message(None);
+    call.ready(&response.with_topics(topics.collect()))
+}
+
+fn ongoing(index: PartitionIndex, partition: &Partition) -> OngoingPartitionReassignment {
+    let id = |node: NodeId| BrokerId(node.0);
+    OngoingPartitionReassignment::default()
+        .with_partition_index(index.0)
+        .with_replicas(partition.replicas.iter().copied().map(id).collect())
+        .with_adding_replicas(partition.adding().map(id).collect())
+        .with_removing_replicas(partition.removing().map(id).collect())
 }

@@ -149,7 +149,7 @@ handlers! {
     ElectLeaders => elect_leaders(controller),
     IncrementalAlterConfigs => incremental_alter_configs(controller),
     AlterPartitionReassignments => alter_partition_reassignments(controller),
-    ListPartitionReassignments => list_partition_reassignments(),
+    ListPartitionReassignments => list_partition_reassignments(controller),
     OffsetDelete => offset_delete(coordinators, controller),
     DescribeClientQuotas => describe_client_quotas(),
     DescribeUserScramCredentials => describe_user_scram_credentials(),

@@ -65,6 +65,11 @@ pub(super) fn check_partitions(image: &Image, assignments: &[Vec<NodeId>]) -> Re
     check_image(image, partitions(assignments))
 }
 
+/// Checks that the image stays within its bound with so many more replicas.
+pub(super) fn check_replicas(image: &Image, added: usize) -> Result<(), ControllerError> {
+    check_image(image, size_of_partition(added) - size_of_partition(0))
+}
+
 /// Checks changes of the settings in `present`: the length of each value, and the size of the image.
 pub(super) fn check_configs(
     image: &Image,

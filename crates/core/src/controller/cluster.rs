@@ -8,6 +8,7 @@ use super::bounds;
 use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Failure, Registration, Response};
+use super::reassignment::complete_ready;
 use super::replication::{
     change, change_partitions, clear_eligible, elect_returned, flush_mode, lowers_min_insync_replicas,
     partition,
@@ -123,6 +124,8 @@ pub(super) fn unfence(
     }
     if present.fenced {
         change_partitions(draft, |image, _, partition| elect_returned(image, partition, node));
+        // Its registration may have lowered `min.insync.replicas`.
+        complete_ready(draft);
         draft.write_splitting(&Record::BrokerRegistrationChange { node, epoch, fenced: false });
     }
     Ok(Response::Done)

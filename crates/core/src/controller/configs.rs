@@ -10,6 +10,7 @@ use super::draft::Draft;
 use super::error::ControllerError;
 use super::internal::protect_from_expiry;
 use super::message::{Failure, Response};
+use super::reassignment::complete_ready;
 use super::replication::{clear_eligible, FLUSH_MODE, MIN_INSYNC_REPLICAS};
 use super::ControllerConfig;
 use crate::metadata::{
@@ -107,6 +108,7 @@ pub(super) fn alter_configs(
     draft: &mut Draft<'_>,
     resources: &[ResourceEdits],
 ) -> Response {
+    let mut concerns_moves = false;
     let items = resources.iter().map(|resource| {
         let (target, changes) = match &resource.target {
             ConfigTarget::Topic(name) => topic_changes(config, draft.image(), name, &resource.wanted)?,
@@ -117,6 +119,7 @@ pub(super) fn alter_configs(
         };
         if changes.iter().any(|change| [MIN_INSYNC_REPLICAS, FLUSH_MODE].contains(&change.name.as_str())) {
             clear_eligible(draft, target);
+            concerns_moves = true;
         }
         let records: Vec<Record> = changes
             .into_iter()
@@ -124,7 +127,11 @@ pub(super) fn alter_configs(
             .collect();
         Ok(draft.write(&records)?)
     });
-    Response::Items(items.collect::<Vec<Result<(), Failure>>>())
+    let items: Vec<Result<(), Failure>> = items.collect();
+    if concerns_moves {
+        complete_ready(draft);
+    }
+    Response::Items(items)
 }
 
 /// The changes of a topic's settings.

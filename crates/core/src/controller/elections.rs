@@ -11,7 +11,7 @@ use uuid::Uuid;
 use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Action, Failure, Response};
-use super::replication::{change, min_insync_replicas, partition};
+use super::replication::{change, min_insync_replicas, partition, record_of_change};
 use super::sessions::{ticks, Sessions};
 use super::{ControllerConfig, Lead};
 use crate::metadata::{ConfigLayers, Image, Partition, Record, TopicConfig};
@@ -122,7 +122,9 @@ fn unclean(partition: &Partition, can_lead: impl Fn(NodeId) -> bool) -> Option<P
     if clean.leader.is_some() {
         return Some(clean);
     }
-    let leader = partition.replicas.iter().copied().find(|node| can_lead(*node))?;
+    // A replica that a move adds may have copied next to nothing.
+    let leader =
+        partition.original().iter().chain(&partition.replicas).copied().find(|node| can_lead(*node))?;
     Some(partition.elect_uncleanly(leader))
 }
 
@@ -141,11 +143,10 @@ fn unclean_records(
             let node = last_in_sync_without_directory(image, partition).filter(|node| is_online(*node))?;
             // The broker chooses the directory, since only it knows whether the former one is gone or cannot be opened.
             records.push(Record::ReplicaDirectory { topic, index, node, directory: Uuid::nil() });
-            partition.elect_uncleanly(node)
+            partition.moved_to(node, Uuid::nil())?.elect_uncleanly(node)
         }
     };
-    let change = partition.change_to(next.limit_eligible(min_insync_replicas(image, topic)));
-    records.push(Record::PartitionChange { topic, index, change });
+    records.push(record_of_change((topic, index), partition, next, min_insync_replicas(image, topic)));
     Some(records)
 }
 

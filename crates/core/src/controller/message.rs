@@ -13,6 +13,7 @@ use super::configs::ResourceEdits;
 use super::elections::Election;
 use super::error::ControllerError;
 use super::levels::Upgrade;
+use super::reassignment::PartitionMove;
 use super::topics::{CreatableTopic, PartitionsToCreate};
 use crate::metadata::{Endpoint, FeatureRange, FlushMode, PartitionEpoch, RequestId, State};
 
@@ -105,6 +106,7 @@ impl Request {
             },
             Request::AssignDirectories { replicas, .. } => replicas.len(),
             Request::ElectLeaders { partitions, .. } => partitions.len(),
+            Request::Reassign { moves, .. } => moves.len(),
             Request::FormCluster { .. }
             | Request::Upgrade(_)
             | Request::AllocateProducerIds { .. }
@@ -221,7 +223,8 @@ pub enum Request {
         broker_epoch: BrokerEpoch,
         count: i32,
     },
-    /// A leader's change of its ISR (KIP-497), with the epoch of each member (KIP-903).
+    /// A leader's change of its ISR (KIP-497), with the epoch of each member (KIP-903). A leader that is moved away
+    /// hands over by asking for the ISR without itself.
     AlterPartition {
         topic: TopicId,
         partition: PartitionIndex,
@@ -257,6 +260,11 @@ pub enum Request {
     ElectLeaders {
         election: Election,
         partitions: Vec<(TopicId, PartitionIndex)>,
+    },
+    /// AlterPartitionReassignments (KIP-455).
+    Reassign {
+        moves: Vec<PartitionMove>,
+        may_change_factor: bool,
     },
     /// Changes nothing. Its answer proves that all earlier requests are committed.
     Barrier,

@@ -15,6 +15,7 @@ mod levels;
 mod message;
 mod placement;
 mod producer_ids;
+mod reassignment;
 mod replication;
 mod response;
 mod sessions;
@@ -35,6 +36,7 @@ pub use message::{
     Action, Asked, CreatedTopic, Event, Failure, LogCapacity, Registration, Request, RequestHeader, Response,
     SessionEvent, Ticket, ITEMS_MAX, PROBE_TIMEOUT,
 };
+pub use reassignment::{PartitionMove, ReassignmentError};
 pub use sessions::SESSION_TICK;
 pub use topics::{CreatableTopic, PartitionsToCreate, PARTITIONS_MAX};
 
@@ -162,6 +164,7 @@ impl Controller {
         let unclean = Default::default();
         let mut lead = Lead { term, state, next_batch: 0, in_flight: VecDeque::new(), sessions, unclean };
         lead.write(cluster::remove_ineligible, actions);
+        lead.write(reassignment::complete_ready, actions);
         lead.dial_all(actions);
         self.lead = Some(lead);
     }
@@ -314,6 +317,7 @@ impl Request {
             Request::AlterConfigs { resources, .. } => resources.len(),
             Request::AssignDirectories { replicas, .. } => replicas.len(),
             Request::ElectLeaders { partitions, .. } => partitions.len(),
+            Request::Reassign { moves, .. } => moves.len(),
             _ => 1,
         }
     }
@@ -375,6 +379,9 @@ fn decide(
         }
         Request::ElectLeaders { election, partitions } => {
             Ok(elections::elect_leaders(draft, sessions, election, &partitions))
+        }
+        Request::Reassign { moves, may_change_factor } => {
+            Ok(reassignment::reassign(draft, &moves, may_change_factor))
         }
         Request::Barrier => draft.write(&[Record::NoOp]).map(|()| Response::Done),
     };

@@ -85,17 +85,19 @@ impl Placement {
     /// fewest replicas, or a nil id if the broker has none online.
     pub fn place(&mut self, replicas: &[NodeId]) -> Vec<Uuid> {
         self.placed += 1;
-        let mut directories = vec![Uuid::nil(); replicas.len()];
-        for (index, (node, directory)) in replicas.iter().zip(&mut directories).enumerate() {
-            let Some(load) = self.brokers.get_mut(node) else { continue };
-            load.replicas.all += 1;
-            load.replicas.preferred += usize::from(index == 0);
-            if let Some((id, count)) = load.directories.iter_mut().min_by_key(|(_, count)| *count) {
-                *count += 1;
-                *directory = *id;
-            }
-        }
-        directories
+        replicas.iter().enumerate().map(|(index, node)| self.place_replica(*node, index == 0)).collect()
+    }
+
+    /// Adds one replica to the load, and returns its data directory.
+    pub fn place_replica(&mut self, node: NodeId, is_preferred: bool) -> Uuid {
+        let Some(load) = self.brokers.get_mut(&node) else { return Uuid::nil() };
+        load.replicas.all += 1;
+        load.replicas.preferred += usize::from(is_preferred);
+        let emptiest = load.directories.iter_mut().min_by_key(|(_, count)| *count);
+        emptiest.map_or(Uuid::nil(), |(id, count)| {
+            *count += 1;
+            *id
+        })
     }
 
     fn count_for_topic(&mut self, replicas: &[NodeId]) {

@@ -9,9 +9,9 @@ use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, Top
 use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::Response;
+use super::reassignment::handed_over;
 use crate::metadata::{
-    ConfigMap, ConfigResource, FlushMode, Image, Partition, PartitionChange, PartitionEpoch, Record, Topic,
-    KNOWN_MEMBER,
+    ConfigMap, ConfigResource, FlushMode, Image, Partition, PartitionEpoch, Record, Topic, KNOWN_MEMBER,
 };
 
 pub(super) const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
@@ -33,6 +33,9 @@ pub(super) fn alter_partition(
         return Err(ControllerError::StalePartitionEpoch { current: partition.partition_epoch });
     }
     let members: BTreeSet<_> = isr.iter().map(|(node, _)| *node).collect();
+    if let Some(next) = handed_over(image, topic, partition, &members) {
+        return change(draft, topic, index, next);
+    }
     let led = partition.leader.is_some_and(|leader| members.contains(&leader));
     if !led || members.iter().any(|node| !partition.replicas.contains(node)) {
         return Err(ControllerError::InvalidIsr);
@@ -155,11 +158,25 @@ pub(super) fn change(
     next: Partition,
 ) -> Result<Response, ControllerError> {
     let image = draft.image();
-    let next = next.limit_eligible(min_insync_replicas(image, topic));
-    let change = partition(image, topic, index)?.change_to(next);
-    let PartitionChange { leader_epoch, partition_epoch, .. } = change;
-    draft.write(&[Record::PartitionChange { topic, index, change }])?;
+    let present = partition(image, topic, index)?;
+    let record = record_of_change((topic, index), present, next, min_insync_replicas(image, topic));
+    draft.write(&[record])?;
+    let Partition { leader_epoch, partition_epoch, .. } = **partition(draft.image(), topic, index)?;
     Ok(Response::PartitionChanged { leader_epoch, partition_epoch })
+}
+
+/// The record that changes a partition to `next`, and completes its move if `next` is ready for that.
+pub(super) fn record_of_change(
+    (topic, index): (TopicId, PartitionIndex),
+    present: &Partition,
+    next: Partition,
+    min_insync_replicas: usize,
+) -> Record {
+    let next = next.complete_move(min_insync_replicas).limit_eligible(min_insync_replicas);
+    match next.replicas == present.replicas && next.reassignment == present.reassignment {
+        true => Record::PartitionChange { topic, index, change: present.change_to(next) },
+        false => Record::PartitionReplicas { topic, index, partition: present.succeeded_by(next) },
+    }
 }
 
 /// Changes each partition for which `next` gives a new state, in batches of bounded size. One pass over all partitions.
@@ -172,8 +189,7 @@ pub(super) fn change_partitions(
         let min_isr = LazyCell::new(|| min_insync_replicas(&image, topic.id));
         for (index, partition) in topic.partitions() {
             if let Some(next) = next(&image, topic, partition) {
-                let change = partition.change_to(next.limit_eligible(*min_isr));
-                draft.write_splitting(&Record::PartitionChange { topic: topic.id, index, change });
+                draft.write_splitting(&record_of_change((topic.id, index), partition, next, *min_isr));
             }
         }
     }

@@ -167,7 +167,7 @@ fn new_partitions<'a>(
 
 /// Rejects partitions for which a broker has too few file descriptors. `capacity` is that of the broker that received the
 /// request, and newer than its registration.
-fn check_capacity(
+pub(super) fn check_capacity(
     image: &Image,
     capacity: Option<LogCapacity>,
     assignments: &[Vec<NodeId>],

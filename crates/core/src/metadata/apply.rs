@@ -47,6 +47,9 @@ impl Image {
             Record::Topic { id, name } => self.insert_new(Topic::new(name.clone(), *id, ConfigMap::new())),
             Record::Partition { topic, index, partition } => self.add_partition(*topic, *index, partition),
             Record::PartitionChange { topic, index, change } => self.change_partition(*topic, *index, change),
+            Record::PartitionReplicas { topic, index, partition } => {
+                self.change_replicas(*topic, *index, partition)
+            }
             Record::ReplicaDirectory { topic, index, node, directory } => {
                 self.move_replica(*topic, *index, *node, *directory)
             }
@@ -122,6 +125,25 @@ impl Image {
         let before = std::mem::replace(partition, after.clone());
         self.count_partition(&before, -1);
         self.count_partition(&after, 1);
+        Ok(())
+    }
+
+    fn change_replicas(
+        &mut self,
+        topic: TopicId,
+        index: PartitionIndex,
+        next: &Partition,
+    ) -> Result<(), &'static str> {
+        let partition = self.topic_mut(topic).and_then(|topic| topic.partitions.get_mut(&index));
+        let partition = partition.ok_or("there is no such partition")?;
+        if next.partition_epoch <= partition.partition_epoch {
+            return Err("the partition epoch does not rise");
+        }
+        let after = Arc::new(next.clone());
+        let before = std::mem::replace(partition, after.clone());
+        self.resized(size::partition(&before), size::partition(&after));
+        self.count_replicas(topic, [(index, &before)], -1);
+        self.count_replicas(topic, [(index, &after)], 1);
         Ok(())
     }
 

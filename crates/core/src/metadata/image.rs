@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use norn_protocol::topic::{collision_key, TopicName};
 use norn_protocol::types::{BrokerEpoch, NodeId, PartitionIndex, ProducerId, TopicId};
 use uuid::Uuid;
@@ -64,9 +64,9 @@ impl Topic {
         }
     }
 
-    /// How many replicas each partition has.
+    /// How many replicas the first partition has. Moves can give others another number.
     pub fn replication_factor(&self) -> usize {
-        self.partition(PartitionIndex(0)).map_or(0, |partition| partition.replicas.len())
+        self.partition(PartitionIndex(0)).map_or(0, |partition| partition.replication_factor())
     }
 
     /// Whether clients should not write to it.
@@ -105,6 +105,8 @@ pub struct Image {
     in_directories: OrdMap<Uuid, usize>,
     /// The partitions in `topics`.
     partition_totals: PartitionTotals,
+    /// Index of the partitions in `topics` that move.
+    moving: OrdSet<(TopicId, PartitionIndex)>,
 }
 
 /// How many partitions the cluster has.
@@ -167,6 +169,14 @@ impl Image {
     /// How many partitions the cluster has.
     pub fn partition_totals(&self) -> PartitionTotals {
         self.partition_totals
+    }
+
+    /// The partitions that move, by topic id and index.
+    pub fn reassignments(&self) -> impl Iterator<Item = (&Arc<Topic>, PartitionIndex, &Arc<Partition>)> {
+        self.moving.iter().filter_map(|(id, index)| {
+            let topic = self.topic(*id)?;
+            Some((topic, *index, topic.partition(*index)?))
+        })
     }
 
     /// Whether the replica on `node` may lead and be in sync: its broker is active, and its data directory works.
@@ -267,8 +277,9 @@ impl Image {
         self.replicas = OrdMap::new();
         self.in_directories = OrdMap::new();
         self.partition_totals = PartitionTotals::default();
+        self.moving = OrdSet::new();
         for topic in self.topics.clone().values() {
-            self.count_replicas(topic.partitions.values(), 1);
+            self.count_replicas(topic.id, topic.partitions(), 1);
         }
     }
 
@@ -283,12 +294,22 @@ impl Image {
         }
     }
 
-    /// Updates the replica counts and the partition totals for partitions that were added (`by` = 1) or removed (-1).
-    fn count_replicas<'a>(&mut self, partitions: impl Iterator<Item = &'a Arc<Partition>>, by: isize) {
+    /// Updates the counts and the index of moves for partitions of a topic that were added (`by` = 1) or removed (-1).
+    pub(super) fn count_replicas<'a>(
+        &mut self,
+        topic: TopicId,
+        partitions: impl IntoIterator<Item = (PartitionIndex, &'a Arc<Partition>)>,
+        by: isize,
+    ) {
         let mut changes: BTreeMap<NodeId, (isize, isize)> = BTreeMap::new();
         let mut directories: BTreeMap<Uuid, isize> = BTreeMap::new();
-        for partition in partitions {
+        for (index, partition) in partitions {
             self.count_partition(partition, by);
+            match partition.reassignment {
+                Some(_) if by > 0 => _ = self.moving.insert((topic, index)),
+                Some(_) => _ = self.moving.remove(&(topic, index)),
+                None => {}
+            }
             partition.directories.iter().for_each(|id| *directories.entry(*id).or_default() += by);
             for (place, node) in partition.replicas.iter().enumerate() {
                 let (all, preferred) = changes.entry(*node).or_default();
@@ -331,7 +352,7 @@ impl Image {
 
     pub(super) fn insert_topic(&mut self, topic: Topic) {
         self.bytes += size::topic(&topic);
-        self.count_replicas(topic.partitions.values(), 1);
+        self.count_replicas(topic.id, topic.partitions(), 1);
         self.ids.insert(topic.name.clone(), topic.id);
         if has_collisions(&topic.name) {
             self.collisions.insert(collision_key(&topic.name), topic.name.clone());
@@ -352,7 +373,7 @@ impl Image {
     pub(super) fn remove_topic(&mut self, id: TopicId) -> Option<Arc<Topic>> {
         let topic = self.topics.remove(&id)?;
         self.bytes = self.bytes.saturating_sub(size::topic(&topic));
-        self.count_replicas(topic.partitions.values(), -1);
+        self.count_replicas(id, topic.partitions(), -1);
         self.ids.remove(&topic.name);
         if has_collisions(&topic.name) {
             self.collisions.remove(&collision_key(&topic.name));
@@ -363,13 +384,14 @@ impl Image {
     /// Adds partitions to a topic, if it exists.
     pub(super) fn add_partitions(&mut self, id: TopicId, partitions: Vec<Arc<Partition>>) {
         let Some(topic) = self.topic_mut(id) else { return };
+        let indexes = (topic.partition_count()..).map(PartitionIndex);
         topic.add_partitions(partitions.iter().cloned());
         self.bytes += partitions.iter().map(|partition| size::partition(partition)).sum::<usize>();
-        self.count_replicas(partitions.iter(), 1);
+        self.count_replicas(id, indexes.zip(&partitions), 1);
     }
 
-    /// The topic, for changes that leave name, id and replicas as they are. The caller reports a change of size to
-    /// [`Image::resized`], and a change of leader to [`Image::count_partition`].
+    /// The topic, for changes that leave name and id as they are. The caller reports a change of size to [`Image::resized`], one
+    /// of leader to [`Image::count_partition`], and one of replicas to [`Image::count_replicas`].
     pub(super) fn topic_mut(&mut self, id: TopicId) -> Option<&mut Topic> {
         self.topics.get_mut(&id).map(Arc::make_mut)
     }

@@ -7,6 +7,8 @@ use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::reassignment::Reassignment;
+
 /// Rises with every change of a partition; a change that was decided on an older one is stale.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct PartitionEpoch(pub i32);
@@ -31,16 +33,18 @@ pub struct Partition {
     pub isr: BTreeSet<NodeId>,
     /// `None` while the partition is offline.
     pub leader: Option<NodeId>,
-    /// Rises whenever the leader changes, and whenever a new incarnation of it takes over.
+    /// Rises whenever the leader changes, a new incarnation of it takes over, or a replica is removed.
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
     /// Eligible leader replicas (KIP-966): they are not in the ISR, but have every committed record.
     pub elr: BTreeSet<NodeId>,
     /// The newest epoch whose leader may lack committed records; [`LeaderEpoch::NONE`] if each had all of them.
     pub last_unclean_epoch: LeaderEpoch,
+    /// The move in progress. `replicas` then has those of both its lists.
+    pub reassignment: Option<Box<Reassignment>>,
 }
 
-/// The new values of all fields of a partition that can change, except directories.
+/// The new values of all fields of a partition that can change, except replicas and directories.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PartitionChange {
     pub isr: BTreeSet<NodeId>,
@@ -68,6 +72,7 @@ impl Partition {
             partition_epoch: PartitionEpoch(0),
             elr: BTreeSet::new(),
             last_unclean_epoch: LeaderEpoch::NONE,
+            reassignment: None,
         };
         partition.leader = partition.candidate(alive);
         partition
@@ -159,7 +164,7 @@ impl Partition {
     /// Clears the ELR unless the ISR is too small for the high watermark to advance. Otherwise replicas outside the ISR may
     /// lack records that were committed since they left (KIP-966).
     pub(crate) fn limit_eligible(mut self, min_insync_replicas: usize) -> Partition {
-        if self.isr.len() >= min_insync_replicas.min(self.replicas.len()) {
+        if self.isr.len() >= min_insync_replicas.min(self.replication_factor()) {
             self.elr.clear();
         }
         self.elr.retain(|node| !self.isr.contains(node));
@@ -179,7 +184,7 @@ impl Partition {
     }
 
     /// The partition with the replica on `node` in another data directory; `None` if there is no replica.
-    pub(super) fn moved_to(&self, node: NodeId, directory: Uuid) -> Option<Partition> {
+    pub(crate) fn moved_to(&self, node: NodeId, directory: Uuid) -> Option<Partition> {
         let at = self.replicas.iter().position(|replica| *replica == node)?;
         let mut next = self.clone();
         *next.directories.get_mut(at)? = directory;
@@ -197,6 +202,7 @@ impl Partition {
             partition_epoch: change.partition_epoch,
             elr: change.elr.clone(),
             last_unclean_epoch: change.last_unclean_epoch,
+            reassignment: self.reassignment.clone(),
         }
     }
 }

@@ -6,8 +6,9 @@ use norn_protocol::topic::TopicName;
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, ProducerId};
 
 use super::super::broker::{Broker, FeatureRange};
-use super::super::partition::{Partition, PartitionChange, PartitionEpoch};
+use super::super::partition::{PartitionChange, PartitionEpoch};
 use super::encoding::{put_fields, take_fields};
+use super::partition_fields::{PartitionFields, PartitionReplicasFields};
 use super::values::{
     ascending, bytes, endpoint, endpoint_fields, endpoints, epoch, listener_fields, number, topic, uuid,
     uuids, uuids_as_bytes, EndpointFields, ListenerFields,
@@ -57,6 +58,7 @@ kinds! {
     20, 1, "BrokerShutdownRecord" => BrokerShutdownFields for Record::BrokerShutdown { .. },
     21, 1, "BrokerDirectoriesRecord" => BrokerDirectoriesFields for Record::BrokerDirectories { .. },
     22, 1, "ReplicaDirectoryRecord" => ReplicaDirectoryFields for Record::ReplicaDirectory { .. },
+    23, 1, "PartitionReplicasRecord" => PartitionReplicasFields for Record::PartitionReplicas { .. },
     100, 1, "SnapshotHeaderRecord" => SnapshotHeaderFields for Record::SnapshotHeader { .. },
     101, 1, "SnapshotFooterRecord" => SnapshotFooterFields for Record::SnapshotFooter { .. },
 }
@@ -242,57 +244,6 @@ fields! {
     }
     Record::Topic { id, name } => TopicFields { id: bytes(*id), name: name.to_string() },
     |fields| Record::Topic { id: topic(&fields.id)?, name: TopicName::from(fields.name.as_str()) };
-
-    PartitionFields {
-        #[prost(bytes = "vec", tag = "1")]
-        topic: Vec<u8>,
-        #[prost(int32, tag = "2")]
-        index: i32,
-        #[prost(int32, repeated, tag = "3")]
-        replicas: Vec<i32>,
-        #[prost(int32, repeated, tag = "4")]
-        isr: Vec<i32>,
-        #[prost(int32, optional, tag = "5")]
-        leader: Option<i32>,
-        #[prost(int32, tag = "6")]
-        leader_epoch: i32,
-        #[prost(int32, tag = "7")]
-        partition_epoch: i32,
-        #[prost(bytes = "vec", repeated, tag = "10")]
-        directories: Vec<Vec<u8>>,
-        #[prost(int32, repeated, tag = "8")]
-        elr: Vec<i32>,
-        #[prost(int32, optional, tag = "9")]
-        last_unclean_epoch: Option<i32>,
-    }
-    Record::Partition { topic, index, partition } => PartitionFields {
-        topic: bytes(*topic),
-        index: index.0,
-        replicas: partition.replicas.iter().map(|node| node.0).collect(),
-        isr: partition.isr.iter().map(|node| node.0).collect(),
-        leader: partition.leader.map(|node| node.0),
-        leader_epoch: partition.leader_epoch.0,
-        partition_epoch: partition.partition_epoch.0,
-        directories: uuids_as_bytes(&partition.directories),
-        elr: partition.elr.iter().map(|node| node.0).collect(),
-        last_unclean_epoch: epoch(partition.last_unclean_epoch),
-    },
-    |fields| {
-        if fields.directories.len() != fields.replicas.len() {
-            return Err(Invalid("it has not as many directories as replicas".to_owned()));
-        }
-        let partition = Partition {
-            replicas: fields.replicas.into_iter().map(NodeId).collect(),
-            directories: uuids(&fields.directories)?,
-            isr: ascending(fields.isr)?,
-            leader: fields.leader.map(NodeId),
-            leader_epoch: LeaderEpoch(fields.leader_epoch),
-            partition_epoch: PartitionEpoch(fields.partition_epoch),
-            elr: ascending(fields.elr)?,
-            last_unclean_epoch: fields.last_unclean_epoch.map_or(LeaderEpoch::NONE, LeaderEpoch),
-        };
-        Record::Partition { topic: topic(&fields.topic)?, index: PartitionIndex(fields.index), partition }
-    };
 
     PartitionChangeFields {
         #[prost(bytes = "vec", tag = "1")]

@@ -6,6 +6,7 @@
 
 mod encoding;
 mod fields;
+mod partition_fields;
 mod values;
 
 use bytes::Bytes;
@@ -42,6 +43,8 @@ pub enum Record {
     Partition { topic: TopicId, index: PartitionIndex, partition: Partition },
     /// A partition has another leader, epoch or ISR.
     PartitionChange { topic: TopicId, index: PartitionIndex, change: PartitionChange },
+    /// A partition has other replicas, or another move in progress, and with that this state.
+    PartitionReplicas { topic: TopicId, index: PartitionIndex, partition: Partition },
     /// A replica is in this data directory of its broker.
     ReplicaDirectory { topic: TopicId, index: PartitionIndex, node: NodeId, directory: Uuid },
     /// A topic and its partitions and settings are gone.

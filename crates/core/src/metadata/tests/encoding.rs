@@ -185,7 +185,7 @@ proptest! {
     #[test]
     fn random_bytes_are_read_without_a_panic(
         bytes in prop::collection::vec(any::<u8>(), 0..200),
-        kind in prop_oneof![0..14_u8, 20..23_u8, 100..102_u8],
+        kind in prop_oneof![0..14_u8, 20..24_u8, 100..102_u8],
     ) {
         let _ = Batch::decode(&bytes);
         let _ = Batch::decode(&[&[0, 2, kind, 1][..], &bytes].concat());

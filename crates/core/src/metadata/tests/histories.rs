@@ -88,7 +88,13 @@ fn any_change() -> impl Strategy<Value = PartitionChange> {
 
 fn any_partition() -> impl Strategy<Value = Record> {
     let replicas = prop::collection::vec(node(), 0..4);
-    (topic_id(), 0..4_i32, replicas, any_change()).prop_map(|(topic, index, replicas, change)| {
+    let kind = (prop::bool::weighted(0.7), 0..4_usize);
+    (topic_id(), 0..4_i32, replicas, any_change(), kind).prop_map(|(topic, index, replicas, change, kind)| {
+        let (index, (is_new, added)) = (PartitionIndex(index), kind);
+        let reassignment = (1..replicas.len()).contains(&added).then(|| {
+            let (target, original) = replicas.split_at(added);
+            Box::new(crate::metadata::Reassignment { original: original.to_vec(), target: target.to_vec() })
+        });
         let PartitionChange { isr, leader, leader_epoch, partition_epoch, elr, last_unclean_epoch } = change;
         let directories = replicas.iter().map(|node| Uuid::from_u128(node.0 as u128 % 3)).collect();
         let partition = Partition {
@@ -100,8 +106,12 @@ fn any_partition() -> impl Strategy<Value = Record> {
             partition_epoch,
             elr,
             last_unclean_epoch,
+            reassignment,
         };
-        Record::Partition { topic, index: PartitionIndex(index), partition }
+        match is_new {
+            true => Record::Partition { topic, index, partition },
+            false => Record::PartitionReplicas { topic, index, partition },
+        }
     })
 }
 

@@ -39,6 +39,7 @@ fn partition(leader: Option<i32>, epoch: i32, partition_epoch: i32, isr: &[i32],
         partition_epoch: PartitionEpoch(partition_epoch),
         elr: BTreeSet::new(),
         last_unclean_epoch: LeaderEpoch::NONE,
+        reassignment: None,
     }))
 }
 

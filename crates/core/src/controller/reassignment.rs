@@ -1,0 +1,168 @@
+//! Starts, changes, cancels and completes moves of partitions (KIP-455). The image has all that a move needs, so a new
+//! controller continues it.
+//!
+//! The change that makes a move ready also completes it (`replication::record_of_change`). The exception is a move that
+//! removes the leader: the leader asks for the end itself, once its successors have all that it has acknowledged.
+
+use std::collections::BTreeSet;
+
+use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
+use norn_protocol::ErrorCode;
+use serde::{Deserialize, Serialize};
+
+use super::bounds;
+use super::draft::Draft;
+use super::error::ControllerError;
+use super::message::{Failure, Response};
+use super::placement::Placement;
+use super::replication::{min_insync_replicas, partition, record_of_change};
+use super::topics::check_capacity;
+use crate::metadata::{FeatureLevel, Image, MoveWait, Partition, Record};
+
+/// Where a partition is to move.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PartitionMove {
+    pub topic: TopicId,
+    pub partition: PartitionIndex,
+    /// The replicas, in order of preference. `None` cancels the move in progress.
+    pub target: Option<Vec<NodeId>>,
+}
+
+/// Why replicas are not reassigned. The texts are Kafka's.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ReassignmentError {
+    #[error("Unable to find a topic named {0}.")]
+    UnknownTopic(String),
+    #[error("Unable to find partition {0}:{1}.")]
+    UnknownPartition(String, i32),
+    #[error("No partition reassignment is in progress.")]
+    NotInProgress,
+    #[error("The manual partition assignment includes an empty replica list.")]
+    NoReplicas,
+    #[error("The replication factor is changed from {0} to {1}")]
+    ReplicationFactor(usize, usize),
+}
+
+impl ReassignmentError {
+    pub(super) fn code(&self) -> ErrorCode {
+        match self {
+            ReassignmentError::UnknownTopic(_) | ReassignmentError::UnknownPartition(..) => {
+                ErrorCode::UnknownTopicOrPartition
+            }
+            ReassignmentError::NotInProgress => ErrorCode::NoReassignmentInProgress,
+            ReassignmentError::NoReplicas => ErrorCode::InvalidReplicaAssignment,
+            ReassignmentError::ReplicationFactor(..) => ErrorCode::InvalidReplicationFactor,
+        }
+    }
+}
+
+impl PartitionMove {
+    /// Validates the move. Returns the partition's new target, or `None` if it has that target already.
+    pub fn check(
+        &self,
+        image: &Image,
+        may_change_factor: bool,
+    ) -> Result<Option<Vec<NodeId>>, ControllerError> {
+        let present = partition(image, self.topic, self.partition)?;
+        let target = match &self.target {
+            Some(target) => {
+                check_target(image, target)?;
+                let factor = present.target().len();
+                if !may_change_factor && target.len() != factor {
+                    return Err(ReassignmentError::ReplicationFactor(factor, target.len()).into());
+                }
+                target
+            }
+            None => &present.reassignment.as_ref().ok_or(ReassignmentError::NotInProgress)?.original,
+        };
+        if target == present.target() {
+            return Ok(None);
+        }
+        image.require_level(FeatureLevel::NODE_CHANGES, "Moving replicas")?;
+        Ok(Some(target.clone()))
+    }
+}
+
+/// Kafka names the lowest broker id that is wrong.
+fn check_target(image: &Image, target: &[NodeId]) -> Result<(), ControllerError> {
+    if target.is_empty() {
+        return Err(ReassignmentError::NoReplicas.into());
+    }
+    let mut sorted = target.to_vec();
+    sorted.sort_unstable();
+    let mut before = None;
+    for node in sorted {
+        if image.broker(node).is_none() {
+            return Err(ControllerError::UnknownReplica { node });
+        }
+        if before.replace(node) == Some(node) {
+            return Err(ControllerError::DuplicateReplica { node });
+        }
+    }
+    Ok(())
+}
+
+/// Handles AlterPartitionReassignments.
+pub(super) fn reassign(draft: &mut Draft<'_>, moves: &[PartitionMove], may_change_factor: bool) -> Response {
+    let mut placement = Placement::of(draft.image());
+    let begin = |asked: &PartitionMove| -> Result<(), Failure> {
+        let record = record_of_move(draft.image(), &mut placement, asked, may_change_factor)?;
+        Ok(draft.write(record.as_slice())?)
+    };
+    Response::Items(moves.iter().map(begin).collect())
+}
+
+/// The record that starts, changes or cancels a move; `None` if the partition has that target already.
+pub(super) fn record_of_move(
+    image: &Image,
+    placement: &mut Placement,
+    asked: &PartitionMove,
+    may_change_factor: bool,
+) -> Result<Option<Record>, ControllerError> {
+    let Some(target) = asked.check(image, may_change_factor)? else { return Ok(None) };
+    let id = (asked.topic, asked.partition);
+    let present = partition(image, id.0, id.1)?;
+    let added: Vec<NodeId> = target.iter().copied().filter(|node| !present.replicas.contains(node)).collect();
+    bounds::check_replicas(image, added.len())?;
+    check_capacity(image, None, &[added])?;
+    let next = present.moving_to(&target, |node| placement.place_replica(node, false));
+    Ok(Some(record_of_change(id, present, next, min_insync_replicas(image, id.0))))
+}
+
+/// The partition under a replica of its target, for a leader that is moved away and asks for the ISR `members` without
+/// itself. `None` if that is not the request, or if the move has to wait.
+pub(super) fn handed_over(
+    image: &Image,
+    topic: TopicId,
+    partition: &Partition,
+    members: &BTreeSet<NodeId>,
+) -> Option<Partition> {
+    let others = partition.isr.iter().filter(|node| Some(**node) != partition.leader);
+    let wait = partition.move_wait(min_insync_replicas(image, topic));
+    if wait != Some(MoveWait::Handover) || !others.eq(members) {
+        return None;
+    }
+    let can_lead = |node| {
+        partition.target().contains(&node) && members.contains(&node) && image.is_eligible(partition, node)
+    };
+    Some(partition.elect(can_lead)).filter(|next| next.leader.is_some())
+}
+
+/// Completes the moves that a lower `min.insync.replicas` has made ready, without any change of their partitions.
+pub(super) fn complete_ready(draft: &mut Draft<'_>) {
+    let image = draft.image().clone();
+    for (topic, index, partition) in image.reassignments() {
+        let min_isr = min_insync_replicas(&image, topic.id);
+        if partition.move_wait(min_isr).is_none() {
+            let same = Partition::clone(partition);
+            draft.write_splitting(&record_of_change((topic.id, index), partition, same, min_isr));
+        }
+    }
+}
+
+impl Image {
+    /// The `min.insync.replicas` by which the controller judges the partitions of a topic.
+    pub fn min_insync_replicas_of(&self, topic: TopicId) -> usize {
+        min_insync_replicas(self, topic)
+    }
+}

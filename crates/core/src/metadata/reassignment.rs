@@ -1,0 +1,159 @@
+//! Moves of a partition to other brokers (KIP-455): what a move does to the partition's state, and when it is complete.
+//!
+//! During a move the partition has the replicas of both lists. Replicas are removed in one step at the end, so no move and no
+//! cancellation ever removes one that is needed. Each removal begins a new leader epoch: a leader that skips images would
+//! otherwise count the acknowledgements of a deleted log for a replica that was added again.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use norn_protocol::types::{LeaderEpoch, NodeId};
+use uuid::Uuid;
+
+use super::{Image, Partition};
+
+/// A move in progress.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Reassignment {
+    /// The replicas before the move. A change of target keeps them, and a cancellation makes them the target.
+    pub original: Vec<NodeId>,
+    pub target: Vec<NodeId>,
+}
+
+/// What a move waits for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MoveWait {
+    Leader,
+    /// The broker of an added replica is fenced or shuts down, or the replica's data directory has failed.
+    Broker(NodeId),
+    /// An added replica is not in sync yet.
+    Copy(NodeId),
+    /// Too few replicas of the target are in sync for the others to go.
+    InSync {
+        present: usize,
+        needed: usize,
+    },
+    /// The leader is not in the target, and waits until the others have all that it has acknowledged.
+    Handover,
+}
+
+impl fmt::Display for MoveWait {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            MoveWait::Leader => f.write_str("the partition has no leader"),
+            MoveWait::Broker(node) => write!(f, "broker {node} is down, or its data directory has failed"),
+            MoveWait::Copy(node) => write!(f, "broker {node} copies the records"),
+            MoveWait::InSync { present, needed } => {
+                write!(f, "{present} replicas of the target are in sync, and {needed} must be")
+            }
+            MoveWait::Handover => f.write_str("the leader hands over"),
+        }
+    }
+}
+
+impl Partition {
+    /// The replicas that the partition will have once its move is complete, or has if it does not move.
+    pub fn target(&self) -> &[NodeId] {
+        self.reassignment.as_ref().map_or(&self.replicas, |moving| &moving.target)
+    }
+
+    /// The replicas that the partition had before its move, or has if it does not move.
+    pub fn original(&self) -> &[NodeId] {
+        self.reassignment.as_ref().map_or(&self.replicas, |moving| &moving.original)
+    }
+
+    /// The number of replicas that bounds `min.insync.replicas`. A move changes it only at its end: added replicas are empty
+    /// at first, and must not stop the writes.
+    pub fn replication_factor(&self) -> usize {
+        self.original().len()
+    }
+
+    /// Whether `node` has a replica only because of the move in progress.
+    pub fn is_new_replica(&self, node: NodeId) -> bool {
+        self.reassignment.is_some() && !self.original().contains(&node) && self.replicas.contains(&node)
+    }
+
+    /// The replicas that the move adds.
+    pub fn adding(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.target().iter().copied().filter(|node| !self.original().contains(node))
+    }
+
+    /// The replicas that the end of the move removes.
+    pub fn removing(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.replicas.iter().copied().filter(|node| !self.target().contains(node))
+    }
+
+    /// What the move waits for, as far as the partition's own state shows it; `None` if nothing.
+    pub(crate) fn move_wait(&self, min_insync_replicas: usize) -> Option<MoveWait> {
+        let target = &self.reassignment.as_ref()?.target;
+        if let Some(node) = self.adding().find(|node| !self.isr.contains(node)) {
+            return Some(self.leader.map_or(MoveWait::Leader, |_| MoveWait::Copy(node)));
+        }
+        self.removing().next()?;
+        let Some(leader) = self.leader else { return Some(MoveWait::Leader) };
+        // The move must not leave fewer copies than the partition has without it (KAFKA-15665). It does not wait for a dead
+        // replica that stays, if there are enough without that one (KAFKA-19975).
+        let in_sync = |nodes: &[NodeId]| nodes.iter().filter(|node| self.isr.contains(node)).count();
+        let needed = min_insync_replicas.max(in_sync(self.original())).clamp(1, target.len());
+        match in_sync(target) {
+            present if present < needed => Some(MoveWait::InSync { present, needed }),
+            _ => (!target.contains(&leader)).then_some(MoveWait::Handover),
+        }
+    }
+
+    /// The partition on its way to `target`. `place` chooses the data directory of each new replica. A replica that was added
+    /// for an earlier target goes at once, unless it may be the only one with all committed records.
+    pub(crate) fn moving_to(&self, target: &[NodeId], place: impl FnMut(NodeId) -> Uuid) -> Partition {
+        let original = self.original().to_vec();
+        let stays = |node: &NodeId| original.contains(node) || self.is_electable(*node);
+        let others = self.replicas.iter().copied().filter(|node| !target.contains(node)).filter(stays);
+        // The target comes first, so that each election prefers it.
+        let replicas = target.iter().copied().chain(others).collect();
+        let reassignment = Some(Box::new(Reassignment { original, target: target.to_vec() }));
+        Partition { reassignment, ..self.with_replicas(replicas, place) }
+    }
+
+    /// The partition after the end of its move, if that waits for nothing. Otherwise the same partition.
+    pub(crate) fn complete_move(self, min_insync_replicas: usize) -> Partition {
+        if self.reassignment.is_none() || self.move_wait(min_insync_replicas).is_some() {
+            return self;
+        }
+        Partition { reassignment: None, ..self.with_replicas(self.target().to_vec(), |_| Uuid::nil()) }
+    }
+
+    fn with_replicas(&self, replicas: Vec<NodeId>, mut place: impl FnMut(NodeId) -> Uuid) -> Partition {
+        let directory = |node: &NodeId| self.directory_on(*node).unwrap_or_else(|| place(*node));
+        let kept = |nodes: &BTreeSet<NodeId>| -> BTreeSet<NodeId> {
+            nodes.iter().copied().filter(|node| replicas.contains(node)).collect()
+        };
+        let (isr, elr) = (kept(&self.isr), kept(&self.elr));
+        Partition {
+            directories: replicas.iter().map(directory).collect(),
+            isr,
+            elr,
+            replicas,
+            ..self.clone()
+        }
+    }
+
+    /// `next` as the state after this one: in the next partition epoch, and in a new leader epoch if it lacks a replica.
+    pub(crate) fn succeeded_by(&self, mut next: Partition) -> Partition {
+        next.partition_epoch.0 = self.partition_epoch.0 + 1;
+        if self.replicas.iter().any(|node| !next.replicas.contains(node)) {
+            next.leader_epoch = next.leader_epoch.max(LeaderEpoch(self.leader_epoch.0 + 1));
+        }
+        next
+    }
+}
+
+impl Image {
+    /// What the move of this partition waits for; `None` if it does not move.
+    pub fn move_wait(&self, partition: &Partition, min_insync_replicas: usize) -> Option<MoveWait> {
+        let wait = partition.move_wait(min_insync_replicas)?;
+        let is_down = |node: &NodeId| !self.is_eligible(partition, *node);
+        match wait {
+            MoveWait::Copy(_) => Some(partition.adding().find(is_down).map_or(wait, MoveWait::Broker)),
+            _ => Some(wait),
+        }
+    }
+}
