@@ -30,8 +30,17 @@ struct Classes {
     large: Budget,
     /// Path and budget of each open log directory.
     data: Vec<(String, Budget)>,
+    /// The budgets for conversions, in the same order.
+    conversions: Vec<Conversions>,
     responses: Budget,
     decoding: Decoding,
+}
+
+/// The memory of one log directory for clients before Kafka 0.11, in addition to `queued.max.request.bytes`.
+#[derive(Debug)]
+struct Conversions {
+    produce: Budget,
+    fetch: Budget,
 }
 
 impl Budgets {
@@ -45,7 +54,12 @@ impl Budgets {
         let share = if request_bytes.is_none() { share.max(DATA_BYTES_MIN.min(total / 2)) } else { share };
         let data =
             |dir: String| (dir.clone(), Budget::new(format!("the memory for records of {dir}"), share));
+        let conversions = |dir: &String| Conversions {
+            produce: Budget::new(format!("the memory for converted batches of {dir}"), share / 2),
+            fetch: Budget::new(format!("the memory to convert batches of {dir} in"), share / 2),
+        };
         Budgets(Arc::new(Classes {
+            conversions: dirs.iter().map(conversions).collect(),
             requests: Budget::new("the memory for small requests", total / 8),
             large: Budget::new("the memory for large requests", total / 8 * 3),
             data: dirs.into_iter().map(data).collect(),
@@ -71,6 +85,17 @@ impl Budgets {
         self.0.data.get(dir).map(|(_, budget)| budget)
     }
 
+    /// Batches that were made of message sets, until they are written to the log directory `dir`. Their requests may hold all of
+    /// [`data`](Self::data), so waiting for that budget could deadlock.
+    pub fn produce_conversion(&self, dir: usize) -> Option<&Budget> {
+        self.0.conversions.get(dir).map(|conversions| &conversions.produce)
+    }
+
+    /// Batches that were read from the log directory `dir`, until they are converted into messages.
+    pub fn fetch_conversion(&self, dir: usize) -> Option<&Budget> {
+        self.0.conversions.get(dir).map(|conversions| &conversions.fetch)
+    }
+
     /// Responses until they are in the socket.
     pub fn responses(&self) -> &Budget {
         &self.0.responses
@@ -94,10 +119,13 @@ impl Budgets {
     }
 
     fn all(&self) -> impl Iterator<Item = (&'static str, &str, &Budget)> {
-        let Classes { requests, large, data, responses, decoding } = &*self.0;
+        let Classes { requests, large, data, conversions, responses, decoding } = &*self.0;
         let single = [("requests", requests), ("large_requests", large), ("responses", responses)];
         let single = single.into_iter().chain([("decoding", decoding.memory())]);
-        let data = data.iter().map(|(dir, budget)| ("data", dir.as_str(), budget));
+        let data = data.iter().zip(conversions).flat_map(|((dir, data), Conversions { produce, fetch })| {
+            let classes = [("data", data), ("produce_conversion", produce), ("fetch_conversion", fetch)];
+            classes.map(|(class, budget)| (class, dir.as_str(), budget))
+        });
         single.map(|(class, budget)| (class, "", budget)).chain(data)
     }
 }

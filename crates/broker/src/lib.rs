@@ -18,6 +18,7 @@ mod component;
 pub mod config;
 mod controller;
 mod controller_session;
+mod conversion_metrics;
 mod coordinator;
 mod data_dirs;
 mod effective_config;

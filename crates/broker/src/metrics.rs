@@ -16,7 +16,7 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use crate::api::api_name;
+use crate::{api::api_name, conversion_metrics::ConversionMetrics};
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct RequestLabel {
@@ -47,6 +47,7 @@ pub(crate) struct Metrics {
     active_controller: Gauge<i64, AtomicI64>,
     compacted_bytes: Gauge<i64, AtomicI64>,
     replication: ReplicationMetrics,
+    pub conversions: ConversionMetrics,
     requests: Family<RequestLabel, Counter>,
     request_seconds: Family<RequestLabel, Histogram>,
     by_api: Vec<(i16, Counter, Histogram)>,
@@ -88,6 +89,7 @@ impl Metrics {
             active_controller: Gauge::default(),
             compacted_bytes: Gauge::default(),
             replication: ReplicationMetrics::default(),
+            conversions: ConversionMetrics::default(),
             requests,
             request_seconds,
             by_api,
@@ -139,6 +141,7 @@ impl Metrics {
         );
         self.register_disks(r);
         self.replication.register(r);
+        self.conversions.register(r);
         let controller = "kafka_controller_kafkacontroller_activecontrollercount";
         r.register(controller, "1 on the broker that is the controller", self.active_controller.clone());
         let compacted = "Bytes in compacted topics, which only grow since Norn does not compact yet";

@@ -18,6 +18,8 @@ const BEGUN_HERE_MAX: usize = 16 << 10;
 const UNPACKED_HERE_MAX: u64 = 64 << 10;
 /// Uncompressed batches up to this length are decoded on the executor, in bytes: most records are only skipped.
 const PLAIN_HERE_MAX: usize = 1 << 20;
+/// Uncompressed records up to this length are converted on the executor, in bytes: each is copied and gets a CRC.
+const CONVERTED_HERE_MAX: usize = 64 << 10;
 
 /// Permits to decode batches. Cheap to clone; all clones share one bound.
 #[derive(Clone, Debug)]
@@ -64,6 +66,25 @@ impl Decoding {
 
     async fn permit(&self, memory: usize) -> Permit {
         self.memory.acquire(memory.max(BYTES_MIN)).await
+    }
+
+    /// Runs `work`, which converts `len` bytes of records between formats. `memory` is that of its decompressor, or 0 if it needs
+    /// none. The caller sets the deadline, as for [`run`](Self::run).
+    pub async fn convert<T: Send + 'static>(
+        &self,
+        len: usize,
+        memory: usize,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        if memory == 0 && len <= CONVERTED_HERE_MAX {
+            return work();
+        }
+        let permit = self.permit(memory).await;
+        task::blocking("convert records", move || {
+            let _permit = permit;
+            work()
+        })
+        .await
     }
 
     /// The memory budget that all decoders share.

@@ -1,4 +1,4 @@
-//! Encodes Fetch responses (versions 4 to 18) without the `kafka-protocol` crate, whose encoder would copy the
+//! Encodes Fetch responses (versions 0 to 18) without the `kafka-protocol` crate, whose encoder would copy the
 //! records. A response becomes a list of parts: bytes in memory, and ranges of files that the kernel sends directly
 //! to the socket. The tests compare the result with the crate's encoder.
 
@@ -10,6 +10,8 @@ use crate::types::{ErrorCode, LeaderEpoch, NodeId, Offset, PartitionIndex, Produ
 use crate::wire::put_uvarint;
 use crate::ApiKey;
 
+const THROTTLE_FROM: i16 = 1;
+const TRANSACTIONS_FROM: i16 = 4;
 const LOG_START_FROM: i16 = 5;
 const SESSIONS_FROM: i16 = 7;
 const PREFERRED_REPLICA_FROM: i16 = 11;
@@ -110,7 +112,7 @@ pub struct FetchedPartition<F> {
     pub aborted: Option<Vec<(ProducerId, Offset)>>,
     /// The preferred read replica, or [`NodeId::NONE`] (KIP-392, from version 11).
     pub preferred_read_replica: NodeId,
-    /// The record batches. Only the last one may be incomplete.
+    /// The record batches, or before version 4 messages. Only the last one may be incomplete.
     pub records: Vec<Part<F>>,
 }
 
@@ -181,7 +183,9 @@ impl<F> Writer<F> {
     }
 
     fn response(&mut self, response: FetchResponse<F>) -> Result<(), String> {
+        if self.version >= THROTTLE_FROM {
         self.buf.put_i32(response.throttle_time_ms);
+}
         if self.version >= SESSIONS_FROM {
             self.error(response.error);
             self.buf.put_i32(response.session_id);
@@ -219,6 +223,7 @@ impl<F> Writer<F> {
         self.buf.put_i32(partition.index.0);
         self.error(partition.error);
         self.buf.put_i64(partition.high_watermark.0);
+        if self.version >= TRANSACTIONS_FROM {
         self.buf.put_i64(partition.last_stable_offset.0);
         if self.version >= LOG_START_FROM {
             self.buf.put_i64(partition.log_start.0);
@@ -228,6 +233,7 @@ impl<F> Writer<F> {
             self.buf.put_i64(producer.0);
             self.buf.put_i64(first.0);
             self.no_tags();
+        }
         }
         if self.version >= PREFERRED_REPLICA_FROM {
             self.buf.put_i32(partition.preferred_read_replica.0);

@@ -11,6 +11,7 @@ pub mod compression;
 pub mod fetch;
 pub mod frame;
 pub mod layout;
+mod legacy;
 pub mod produce;
 pub mod request;
 pub mod response;

@@ -1,4 +1,4 @@
-//! Decodes Produce requests (versions 3 to 13) without the `kafka-protocol` crate. Record batches and names remain
+//! Decodes Produce requests (versions 0 to 13) without the `kafka-protocol` crate. Record batches and names remain
 //! slices of the frame, so that records are not copied between the socket's buffer and the log. The tests compare the
 //! result with the crate's decoder.
 
@@ -11,6 +11,7 @@ use crate::types::{PartitionIndex, TopicId};
 use crate::wire::{Reader, WireError};
 use crate::ApiKey;
 
+const TRANSACTIONS_FROM: i16 = 3;
 const FLEXIBLE_FROM: i16 = 9;
 const TOPIC_IDS_FROM: i16 = 13;
 
@@ -51,7 +52,7 @@ pub enum TopicRef {
 pub struct ProducePartition {
     /// Which partition.
     pub index: PartitionIndex,
-    /// The undecoded record batch, for [`crate::batch::produced_batch`].
+    /// The undecoded record batch, for [`crate::batch::produced_batch`]. Before version 3 it may be a message set.
     pub records: Option<Bytes>,
 }
 
@@ -105,8 +106,8 @@ pub fn first_partition(prefix: &[u8]) -> Option<(TopicRef, PartitionIndex)> {
     let flexible = head.version >= FLEXIBLE_FROM;
     let reader = Reader::new(&head.body);
     let mut decoder = Decoder { reader, version: head.version, flexible, elements: 0 };
+    decoder.transactional_id().ok()?;
     let reader = &mut decoder.reader;
-    reader.string(flexible).ok()?;
     reader.i16().ok()?;
     reader.i32().ok()?;
     reader.long_len(flexible).ok().flatten().filter(|topics| *topics > 0)?;
@@ -126,13 +127,20 @@ struct Decoder<'a> {
 impl Decoder<'_> {
     fn request(&mut self) -> Result<ProduceRequest, WireError> {
         let request = ProduceRequest {
-            transactional_id: self.reader.string(self.flexible)?,
+            transactional_id: self.transactional_id()?,
             acks: self.reader.i16()?,
             timeout_ms: self.reader.i32()?,
             topics: self.array(Self::topic)?,
         };
         self.tags()?;
         Ok(request)
+    }
+
+    fn transactional_id(&mut self) -> Result<Option<StrBytes>, WireError> {
+        match self.version {
+            TRANSACTIONS_FROM.. => self.reader.string(self.flexible),
+            _ => Ok(None),
+        }
     }
 
     fn topic(&mut self) -> Result<ProduceTopic, WireError> {

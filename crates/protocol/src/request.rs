@@ -6,10 +6,9 @@ use kafka_protocol::protocol::Request;
 use kafka_protocol::protocol::StrBytes;
 use thiserror::Error;
 
-use crate::layout;
 use crate::versions::{self, ApiVersionRange};
 use crate::wire::{Reader, WireError};
-use crate::ApiKey;
+use crate::{layout, legacy, ApiKey};
 
 /// A decoded request header with the encoded body.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -103,12 +102,17 @@ impl RequestHead {
         let api = self.api()?;
         let body = |reason: String| RequestError::Body { key: api.key, version: self.version, reason };
         layout::check(api.key, self.version, &self.body).map_err(|error| body(error.to_string()))?;
-        let decode = |mut from: Bytes| R::decode(&mut from, self.version);
-        let error = match decode(self.body.clone()) {
+        let version = legacy::codec_version(api.key, self.version);
+        let bytes = match version == self.version {
+            true => self.body.clone(),
+            false => legacy::request(api.key, self.version, &self.body).map_err(|error| body(error.to_string()))?,
+        };
+        let decode = |mut from: Bytes| R::decode(&mut from, version);
+        let error = match decode(bytes.clone()) {
             Ok(request) => return Ok(request),
             Err(error) => body(error.to_string()),
         };
-        let utf8 = layout::with_utf8(api.key, self.version, &self.body).ok_or(error)?;
+        let utf8 = layout::with_utf8(api.key, version, &bytes).ok_or(error)?;
         decode(utf8).map_err(|error| body(error.to_string()))
     }
 }
@@ -116,7 +120,7 @@ impl RequestHead {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use kafka_protocol::messages::{ApiVersionsRequest, MetadataRequest, ProduceRequest};
+    use kafka_protocol::messages::{ApiVersionsRequest, MetadataRequest};
 
     use super::*;
     use crate::client;
@@ -161,13 +165,6 @@ mod tests {
         let error = RequestError::Version { key: ApiKey::ApiVersions, version: 99 };
         assert_eq!(head.api(), Err(error.clone()));
         assert_eq!(head.decode_body::<ApiVersionsRequest>(), Err(error));
-    }
-
-    #[test]
-    fn produce_below_three_is_advertised_but_rejected() {
-        let old = with(&frame(3, None, &ProduceRequest::default()), |bytes| bytes[3] = 2);
-        let head = RequestHead::parse(old).unwrap();
-        assert_eq!(head.decode_produce(), Err(RequestError::Version { key: ApiKey::Produce, version: 2 }));
     }
 
     #[test]

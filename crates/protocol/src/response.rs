@@ -8,7 +8,7 @@ use kafka_protocol::protocol::Encodable;
 use thiserror::Error;
 
 use crate::types::ErrorCode;
-use crate::ApiKey;
+use crate::{legacy, ApiKey};
 
 const SIZE_LEN: usize = 4;
 
@@ -33,9 +33,15 @@ pub fn encode(
     body: &impl Encodable,
 ) -> Result<Bytes, EncodeError> {
     let failed = |reason: String| EncodeError { key, version, reason };
-    let body_len = body.compute_size(version).map_err(|error| failed(error.to_string()))?;
+    let codec_version = legacy::codec_version(key, version);
+    let body_len = body.compute_size(codec_version).map_err(|error| failed(error.to_string()))?;
     let mut buf = start(correlation, key, version, body_len);
-    body.encode(&mut buf, version).map_err(|error| failed(error.to_string()))?;
+    let body_at = buf.len();
+    body.encode(&mut buf, codec_version).map_err(|error| failed(error.to_string()))?;
+    if codec_version != version {
+        let old = legacy::response(key, version, &buf.split_off(body_at).freeze());
+        buf.extend_from_slice(&old.map_err(|error| failed(error.to_string()))?);
+    }
     let size = i32::try_from(buf.len() - SIZE_LEN).map_err(|_| failed("larger than a frame".to_owned()))?;
     buf[..SIZE_LEN].copy_from_slice(&size.to_be_bytes());
     Ok(buf.freeze())

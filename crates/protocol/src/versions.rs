@@ -1,5 +1,5 @@
-//! The APIs and versions that Norn implements: Kafka 4.3's ranges, limited to those of the `kafka-protocol` crate. A
-//! broker advertises only the APIs for which it has a handler.
+//! The APIs and versions that Norn implements: Kafka 4.3's ranges, limited to those of the `kafka-protocol` crate,
+//! and the versions with which clients before Kafka 0.11 produce and consume. A broker advertises only the APIs for which it has a handler.
 
 use kafka_protocol::messages::{self as m, ApiKey};
 use kafka_protocol::protocol::Request;
@@ -11,8 +11,8 @@ pub struct ApiVersionRange {
     pub key: ApiKey,
     /// The lowest supported version.
     pub min: i16,
-    /// The lowest version in ApiVersions responses; differs from `min` for Produce only.
-    pub advertised_min: i16,
+    /// The lowest version that the `kafka-protocol` crate encodes. The broker translates those below it.
+    pub codec_min: i16,
     /// The highest version.
     pub max: i16,
 }
@@ -46,23 +46,24 @@ const fn entry<R: Request>(key: ApiKey, kafka_min: i16, kafka_max: i16) -> ApiVe
     }
     assert!(min <= max, "an API without versions");
     assert!(R::KEY == key as i16, "an API with another's request");
-    ApiVersionRange { key, min, advertised_min: min, max }
+    ApiVersionRange { key, min, codec_min: min, max }
 }
 
-/// librdkafka compresses only if the broker advertises Produce 0 (KAFKA-18659). Therefore Kafka 4 advertises it, and
-/// rejects such requests.
-const fn advertised_from(mut range: ApiVersionRange, min: i16) -> ApiVersionRange {
-    range.advertised_min = min;
+/// Adds the versions from `min` on, which Kafka 4 has removed (KIP-896).
+const fn legacy_from(mut range: ApiVersionRange, min: i16) -> ApiVersionRange {
+    assert!(crate::legacy::codec_version(range.key, min) == range.codec_min, "a version without a translation");
+    range.min = min;
     range
 }
 
 /// All APIs that Norn implements, by key.
 pub const TABLE: &[ApiVersionRange] = &[
-    advertised_from(entry::<m::ProduceRequest>(ApiKey::Produce, 3, 13), 0),
-    entry::<m::FetchRequest>(ApiKey::Fetch, 4, 18),
-    entry::<m::ListOffsetsRequest>(ApiKey::ListOffsets, 1, 11),
+    legacy_from(entry::<m::ProduceRequest>(ApiKey::Produce, 3, 13), 0),
+    legacy_from(entry::<m::FetchRequest>(ApiKey::Fetch, 4, 18), 0),
+    legacy_from(entry::<m::ListOffsetsRequest>(ApiKey::ListOffsets, 1, 11), 0),
     entry::<m::MetadataRequest>(ApiKey::Metadata, 0, 13),
-    entry::<m::OffsetCommitRequest>(ApiKey::OffsetCommit, 2, 10),
+    // Version 0 of OffsetCommit and OffsetFetch means offsets in ZooKeeper.
+    legacy_from(entry::<m::OffsetCommitRequest>(ApiKey::OffsetCommit, 2, 10), 1),
     entry::<m::OffsetFetchRequest>(ApiKey::OffsetFetch, 1, 10),
     entry::<m::FindCoordinatorRequest>(ApiKey::FindCoordinator, 0, 6),
     entry::<m::JoinGroupRequest>(ApiKey::JoinGroup, 0, 9),
@@ -116,13 +117,14 @@ mod tests {
     }
 
     #[test]
-    fn produce_is_advertised_from_zero_and_supported_from_three() {
-        let produce = range(ApiKey::Produce).unwrap();
-        assert_eq!((produce.advertised_min, produce.min, produce.max), (0, 3, 13));
-        assert!(!produce.serves(2) && produce.serves(3) && produce.serves(13) && !produce.serves(14));
-        for other in TABLE.iter().filter(|entry| entry.key != ApiKey::Produce) {
-            assert_eq!(other.advertised_min, other.min, "{:?}", other.key);
+    fn exactly_the_versions_that_the_crate_lacks_are_translated() {
+        for api in TABLE {
+            for version in api.min..=api.max {
+                assert_eq!(crate::legacy::codec_version(api.key, version), version.max(api.codec_min), "{api:?}");
+            }
         }
+        let commit = range(ApiKey::OffsetCommit).unwrap();
+        assert!(!commit.serves(0) && commit.serves(1) && commit.serves(9) && !commit.serves(10));
     }
 
     #[test]

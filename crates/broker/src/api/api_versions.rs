@@ -45,7 +45,7 @@ fn supported() -> ApiVersionsResponse {
     let keys = advertised.filter_map(|key| versions::range(*key)).map(|range| {
         ApiVersion::default()
             .with_api_key(range.key as i16)
-            .with_min_version(range.advertised_min)
+            .with_min_version(range.min)
             .with_max_version(range.max)
     });
     ApiVersionsResponse::default().with_api_keys(keys.collect())

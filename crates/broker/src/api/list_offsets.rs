@@ -221,6 +221,8 @@ fn response(index: i32, found: Result<Found, ErrorCode>, version: i16) -> ListOf
                 ErrorCode::OffsetNotAvailable if version < OFFSET_NOT_AVAILABLE_SINCE => {
                     ErrorCode::LeaderNotAvailable
                 }
+                // The clients of version 0 do not know this error.
+                ErrorCode::KafkaStorageError if version == 0 => ErrorCode::NotLeaderOrFollower,
                 error => error,
             };
             response.with_error_code(error.code()).with_timestamp(-1).with_offset(-1).with_leader_epoch(-1)

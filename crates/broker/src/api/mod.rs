@@ -119,7 +119,7 @@ macro_rules! handlers {
 }
 
 handlers! {
-    Fetch => fetch(replicas, config),
+    Fetch => fetch(replicas, config, budgets),
     ListOffsets => list_offsets(replicas, budgets),
     Metadata => metadata(controller, topic_creator, config, cluster_id),
     OffsetCommit => offset_commit(coordinators, controller),

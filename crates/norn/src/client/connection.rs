@@ -57,7 +57,7 @@ impl Connection {
         let range = versions::range(api);
         let both = range.zip(self.supported.get(&R::KEY)).map(|(ours, (min, max))| {
             let version = ours.max.min(*max);
-            (version, version >= ours.min.max(*min))
+            (version, version >= ours.codec_min.max(*min))
         });
         match both {
             Some((version, true)) => Ok(version),

@@ -15,11 +15,11 @@ pub enum BatchError {
         /// Length of the batch, or of its header.
         need: usize,
     },
-    /// Not format v2. 0 and 1 are the formats that Kafka 4 no longer accepts (KIP-724).
+    /// Not format v2. Only Produce 0 to 2 may carry the formats 0 and 1.
     #[error("magic {0} is not supported")]
     BadMagic(i8),
-    /// The length field is smaller than a header, or negative.
-    #[error("the batch length {0} is smaller than a header")]
+    /// The length field is smaller than a header, or disagrees with the key and value of a message.
+    #[error("the batch length {0} does not match its content")]
     BadLength(i32),
     /// The CRC does not match the content.
     #[error("the CRC is {actual:#010x}, the header says {expected:#010x}")]

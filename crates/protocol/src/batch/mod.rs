@@ -1,8 +1,10 @@
 //! Record batches, format v2 (magic 2): parses headers without decoding records, splits concatenated batches, checks
-//! CRCs, and assigns offsets. The records remain the bytes that the producer sent.
+//! CRCs, and assigns offsets. The records remain the bytes that the producer sent. [`message_set`] converts from and
+//! to the formats before it.
 
 mod error;
 mod header;
+pub mod message_set;
 mod plain_reader;
 mod records;
 mod scan;

@@ -63,9 +63,14 @@ impl PlainReader {
     /// The records of `batch`, whose header is `header`; at most `limit` bytes of them.
     pub(super) fn new(header: &BatchHeader, batch: &Bytes, limit: u64) -> Result<PlainReader, RecordError> {
         let compressed = batch.slice(HEADER_LEN.min(batch.len())..);
-        let source = match header.compression()? {
+        Ok(PlainReader::of(header.compression()?, compressed, limit)?)
+    }
+
+    /// The content of `compressed`; at most `limit` bytes of it.
+    pub(super) fn of(codec: Compression, compressed: Bytes, limit: u64) -> Result<PlainReader, DecompressError> {
+        let source = match codec {
             Compression::None if compressed.len() as u64 > limit => {
-                return Err(DecompressError::TooLarge { limit }.into());
+                return Err(DecompressError::TooLarge { limit });
             }
             Compression::None => Source::Whole(compressed),
             codec => {
@@ -178,6 +183,29 @@ impl PlainReader {
                 return Err(WireError::Truncated.into());
             }
         }
+    }
+
+    /// Reads the next bytes as far as they are in one chunk: at least one, and at most `len_max`, which is not 0.
+    #[inline]
+    pub(super) fn some(&mut self, len_max: usize) -> Result<&[u8], PlainReaderError> {
+        if self.at_end()? {
+            return Err(WireError::Truncated.into());
+        }
+        let from = self.at;
+        self.at += len_max.min(self.chunk().len() - from);
+        Ok(&self.chunk()[from..self.at])
+    }
+
+    /// Reads a field of fixed length.
+    #[inline]
+    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], PlainReaderError> {
+        let (mut field, mut filled) = ([0; N], 0);
+        while filled < N {
+            let some = self.some(N - filled)?;
+            field[filled..filled + some.len()].copy_from_slice(some);
+            filled += some.len();
+        }
+        Ok(field)
     }
 
     /// Reads `len` bytes. Memory grows with the bytes that exist, since `len` may be wrong.

@@ -102,6 +102,19 @@ fn check_lz4_frame(compressed: &[u8]) -> io::Result<()> {
     }
 }
 
+/// A copy of an LZ4 frame with the right checksum in its header. Clients of message format v0 include the frame's
+/// magic in that checksum (KAFKA-3160), so Kafka ignores it in this format.
+pub(crate) fn with_lz4_header_checksum(compressed: &[u8]) -> Bytes {
+    let mut frame = compressed.to_vec();
+    // The descriptor has two bytes, and eight more if it contains the size of the content.
+    let has_size = frame.get(LZ4_MAGIC.len()).is_some_and(|flags| flags & 0x08 != 0);
+    let descriptor_len = if has_size { 10 } else { 2 };
+    if let Some([descriptor @ .., checksum]) = frame.get_mut(LZ4_MAGIC.len()..=LZ4_MAGIC.len() + descriptor_len) {
+        *checksum = (twox_hash::XxHash32::oneshot(0, descriptor) >> 8) as u8;
+    }
+    frame.into()
+}
+
 /// Rejects a frame without an end mark. It would stop Kafka's consumers, while liblz4 merely returns no more bytes.
 fn read_lz4(decoder: &mut Option<lz4::Decoder<Cursor<Bytes>>>, out: &mut [u8]) -> io::Result<usize> {
     let Some(reader) = decoder else { return Ok(0) };

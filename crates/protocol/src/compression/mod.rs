@@ -3,15 +3,17 @@
 //! of memory, as they would in the decoders of the `kafka-protocol` crate.
 
 mod decoder;
+mod encoder;
 mod snappy;
 
 use std::io;
 
-use bytes::BytesMut;
-use kafka_protocol::compression::{Compressor, Gzip, Lz4, Snappy, Zstd};
+use bytes::{Bytes, BytesMut};
 use thiserror::Error;
 
+pub(crate) use decoder::with_lz4_header_checksum;
 pub use decoder::Decompressor;
+pub(crate) use encoder::Encoder;
 
 /// A compression type. The discriminant is its code in a batch's attributes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -82,30 +84,14 @@ pub enum DecompressError {
 
 /// Compresses `plain`. Fails only if the codec's library does (out of memory).
 pub fn compress(compression: Compression, plain: &[u8]) -> io::Result<BytesMut> {
-    let mut out = BytesMut::new();
-    let fill = |buf: &mut BytesMut| {
-        buf.extend_from_slice(plain);
-        Ok(())
-    };
-    match compression {
-        Compression::None => {
-            out.extend_from_slice(plain);
-            Ok(())
-        }
-        Compression::Gzip => Gzip::compress(&mut out, fill),
-        Compression::Snappy => Snappy::compress(&mut out, fill),
-        Compression::Lz4 => Lz4::compress(&mut out, fill),
-        Compression::Zstd => Zstd::compress(&mut out, fill),
-    }
-    .map_err(|error| io::Error::other(format!("{error:#}")))?;
-    Ok(out)
+    let mut encoder = Encoder::new(compression, Vec::new())?;
+    encoder.write(plain)?;
+    Ok(Bytes::from(encoder.finish()?).into())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    use bytes::Bytes;
 
     /// Decompresses all of `compressed`.
     fn decompress(codec: Compression, compressed: &Bytes) -> Result<Vec<u8>, DecompressError> {

@@ -1,4 +1,4 @@
-//! Decompresses snappy in xerial's blocks (Kafka's clients) or as one raw block (some other clients).
+//! Snappy in xerial's blocks, as Kafka's clients write it. The reader also takes one raw block (some other clients).
 
 use std::io;
 
@@ -13,6 +13,56 @@ const RATIO_MAX: usize = 22;
 /// The largest decompressed block, in bytes. Each block is decompressed as a whole; snappy-java's blocks contain 32
 /// KiB.
 const BLOCK_MAX: usize = 128 << 20;
+
+/// The content of a block that this module writes, in bytes.
+const BLOCK_LEN: usize = 32 << 10;
+
+/// Compresses block by block.
+pub(crate) struct SnappyWriter {
+    encoder: snap::raw::Encoder,
+    out: Vec<u8>,
+    /// The content of the next block.
+    plain: Vec<u8>,
+}
+
+impl SnappyWriter {
+    /// Appends to `out`.
+    pub(super) fn new(mut out: Vec<u8>) -> SnappyWriter {
+        out.extend_from_slice(XERIAL);
+        SnappyWriter { encoder: snap::raw::Encoder::new(), out, plain: Vec::new() }
+    }
+
+    pub(super) fn write(&mut self, mut plain: &[u8]) -> io::Result<()> {
+        while !plain.is_empty() {
+            let (now, later) = plain.split_at(plain.len().min(BLOCK_LEN - self.plain.len()));
+            self.plain.extend_from_slice(now);
+            plain = later;
+            if self.plain.len() == BLOCK_LEN {
+                self.end_block()?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn written(&self) -> usize {
+        self.out.len()
+    }
+
+    pub(super) fn finish(mut self) -> io::Result<Vec<u8>> {
+        if !self.plain.is_empty() {
+            self.end_block()?;
+        }
+        Ok(self.out)
+    }
+
+    fn end_block(&mut self) -> io::Result<()> {
+        let block = self.encoder.compress_vec(&self.plain)?;
+        self.out.extend_from_slice(&(block.len() as u32).to_be_bytes());
+        self.out.extend_from_slice(&block);
+        self.plain.clear();
+        Ok(())
+    }
+}
 
 /// Decompresses block by block.
 pub(super) struct SnappyReader {

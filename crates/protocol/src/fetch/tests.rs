@@ -171,7 +171,7 @@ proptest! {
 #[test]
 fn the_tests_cover_all_versions() {
     let range = crate::versions::range(ApiKey::Fetch).unwrap();
-    assert_eq!((range.min, range.max), (4, 18));
+    assert_eq!((range.codec_min, range.max), (4, 18), "`tests/wire/old_clients.rs` has those before");
 }
 
 fn with_records(records: Vec<Part<&'static str>>) -> FetchResponse<&'static str> {

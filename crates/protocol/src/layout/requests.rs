@@ -83,7 +83,7 @@ static SASL_HANDSHAKE: &[Field] = &[
 ];
 
 static PRODUCE: &[Field] = &[
-    STR, // transactional_id
+    STR.from(3), // transactional_id
     I16, // acks
     I32, // timeout_ms
     structs(&[
@@ -100,8 +100,8 @@ static FETCH: &[Field] = &[
     I32.to(14),  // replica_id
     I32,         // max_wait_ms
     I32,         // min_bytes
-    I32,         // max_bytes
-    I8,          // isolation_level
+    I32.from(3), // max_bytes
+    I8.from(4), // isolation_level
     I32.from(7), // session_id
     I32.from(7), // session_epoch
     structs(&[
@@ -138,6 +138,7 @@ static LIST_OFFSETS: &[Field] = &[
             I32,         // partition_index
             I32.from(4), // current_leader_epoch
             I64,         // timestamp
+            I32.to(0), // max_num_offsets
         ]),
     ]),
     I32.from(10), // timeout_ms
@@ -158,13 +159,14 @@ static OFFSET_COMMIT: &[Field] = &[
     I32,         // generation_id_or_member_epoch
     STR,         // member_id
     STR.from(7), // group_instance_id
-    I64.to(4),   // retention_time_ms
+    I64.from(2).to(4),   // retention_time_ms
     structs(&[
         STR, // name
         structs(&[
             I32,         // partition_index
             I64,         // committed_offset
             I32.from(6), // committed_leader_epoch
+            I64.from(1).to(1), // commit_timestamp
             STR,         // committed_metadata
         ]),
     ]),

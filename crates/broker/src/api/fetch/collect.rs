@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// How long each partition's read may take, even if those before it took all the time.
-const READ_TIMEOUT_MIN: Duration = Duration::from_millis(500);
+pub(super) const READ_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
 /// The partitions of a response, by slot.
 pub(super) type Partitions = BTreeMap<u32, (PartitionKey, FetchedPartition<File>)>;
@@ -143,7 +143,8 @@ impl Collector {
         let Subscription { key, request, partition, .. } = subscription;
         let dir = partition.as_ref().ok().map(|partition| partition.dir());
         if dir.is_none_or(|dir| !self.hanging.contains(&dir)) {
-            let read = read_partition(replicas, partition, key, *request, bytes_left, self.bytes == 0);
+            let one_batch = self.bytes == 0 || (limits.batch_of_each && bytes_left > 0);
+            let read = read_partition(replicas, partition, key, *request, bytes_left, one_batch);
             let until = (limits.deadline + READS_TIMEOUT).max(clock::now() + READ_TIMEOUT_MIN);
             if let Ok(read) = clock::timeout_at(until, read).await {
                 return read;

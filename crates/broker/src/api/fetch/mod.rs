@@ -1,7 +1,8 @@
-//! Fetch (key 1), versions 4 and later: long polls with `min_bytes`, `max_bytes` and `max_wait_ms`, and fetch sessions
+//! Fetch (key 1): long polls with `min_bytes`, `max_bytes` and `max_wait_ms`, and fetch sessions
 //! (KIP-227). A long poll waits until a partition publishes a change; it never polls in a loop.
 
 mod collect;
+mod legacy;
 mod read;
 pub(super) mod sessions;
 mod subscription;
@@ -29,11 +30,13 @@ use tokio::sync::watch;
 
 use self::{
     collect::{reported_state, Collector},
+    legacy::Converter,
     sessions::{lock, FetchSession},
     subscription::{PartitionKey, PartitionRequest, Subscriptions},
 };
 use super::{new_leader::client_endpoint, Call, Client, Replicas, Responder, Yielder};
 use crate::{
+    budgets::Budgets,
     config::Config,
     partition::{PartitionTable, ReadySet},
     server::{Reply, Response},
@@ -42,6 +45,9 @@ use crate::{
 /// KIP-227: the epoch of a request that opens a session, and of one without a session.
 const INITIAL_EPOCH: i32 = 0;
 const FINAL_EPOCH: i32 = -1;
+
+/// Clients before this version do not know KAFKA_STORAGE_ERROR, and would not retry.
+const STORAGE_ERROR_SINCE: i16 = 6;
 
 /// From this version on, requests name topics by id.
 const TOPIC_IDS_SINCE: i16 = 13;
@@ -54,6 +60,7 @@ pub(super) async fn handle(
     request: FetchRequest,
     replicas: &Arc<Replicas>,
     config: &Config,
+    budgets: &Budgets,
 ) -> Reply {
     let responder = call.responder();
     let max_bytes = (request.max_bytes.max(0) as u64).min(config.network.fetch_max_bytes as u64);
@@ -61,13 +68,22 @@ pub(super) async fn handle(
         deadline: call.deadline(request.max_wait_ms),
         min_bytes: (request.min_bytes.max(0) as u64).min(max_bytes),
         max_bytes,
+        batch_of_each: false,
     };
+    let converter = Converter::of(call.version, budgets);
     let (replicas, client) = (replicas.clone(), call.client.clone());
     // The session is read here and not on arrival: a connection makes its responses one after another, so two requests of
     // one session never change it at the same time.
     Reply::Pending(Box::pin(async move {
         match active_session(&replicas, responder.version, &client, &request).await {
-            Ok(active) => long_poll(&replicas, responder, &client.listener, active, limits).await,
+            Ok(active) => {
+                let collector = match converter {
+                    None => long_poll(&replicas, &active, limits).await,
+                    // Boxed, so that the futures of all other requests stay small.
+                    Some(converter) => Box::pin(converter.fetch(&replicas, &active, limits)).await,
+                };
+                respond(&replicas, responder, &client.listener, &active, collector)
+            }
             Err(error) => encode(responder, FetchResponse { error: Some(error), ..FetchResponse::default() }),
         }
     }))
@@ -82,6 +98,8 @@ struct Limits {
     deadline: Instant,
     min_bytes: u64,
     max_bytes: u64,
+    /// Whether each partition yields a batch that exceeds its limit, not only the first one with records.
+    batch_of_each: bool,
 }
 
 /// The session that a request reads. A request without one gets a temporary session with its own partitions.
@@ -184,20 +202,14 @@ fn requested_partitions(request: &FetchRequest, by_id: bool) -> Vec<(PartitionKe
 }
 
 /// Reads until the response has enough data or the deadline passes.
-async fn long_poll(
-    replicas: &Replicas,
-    responder: Responder,
-    listener: &str,
-    active: ActiveSession,
-    limits: Limits,
-) -> Response {
+async fn long_poll(replicas: &Replicas, active: &ActiveSession, limits: Limits) -> Collector {
     let ready = lock(&active.session).subscriptions.ready();
     // The cloned receiver also reports tables published since the partitions were looked up.
     let mut wakeup = Wakeup { ready, table: replicas.tables.clone(), stopping: replicas.stopping.clone() };
     let mut collector = Collector::default();
     let mut yielder = Yielder::default();
     loop {
-        let enough = collector.collect(replicas, &active, limits).await;
+        let enough = collector.collect(replicas, active, limits).await;
         if enough || clock::now() >= limits.deadline {
             break;
         }
@@ -211,7 +223,7 @@ async fn long_poll(
             lock(&active.session).subscriptions.resolve(slot);
         }
     }
-    respond(replicas, responder, listener, &active, collector)
+    collector
 }
 
 /// The events that wake a waiting Fetch.
@@ -251,11 +263,14 @@ fn respond(
     let mut topics: Vec<FetchedTopic<File>> = vec![];
     let mut leaders = BTreeSet::new();
     let mut session = lock(&active.session);
-    for (slot, (key, read)) in collector.partitions {
+    for (slot, (key, mut read)) in collector.partitions {
         session.subscriptions.set_reported(slot, reported_state(&read));
         leaders.extend(read.current_leader.map(|(node, _)| node));
         if read.error.is_some() {
             replicas.metrics.fetch_failed();
+            if read.error == Some(ErrorCode::KafkaStorageError) && responder.version < STORAGE_ERROR_SINCE {
+                read.error = Some(ErrorCode::NotLeaderOrFollower);
+            }
         }
         let name = key.name.unwrap_or_else(|| Arc::from(""));
         match topics.last_mut().filter(|topic| topic.name == name && topic.id == key.id) {

@@ -1,11 +1,11 @@
-//! Produce (key 0), versions 3 to 13.
+//! Produce (key 0), versions 0 to 13.
 //!
 //! Batches are validated here, in the order of the connection's requests, and then enter the queues of their partitions.
 //! Only the acknowledgements are awaited later. The records remain slices of the request's frame.
 //!
-//! As in Kafka 4, Produce does not create topics, accepts no message format before v2, and closes the connection after an
-//! error with `acks=0`.
+//! As in Kafka 4, Produce does not create topics, and closes the connection after an error with `acks=0`.
 
+mod legacy;
 mod new_leaders;
 mod rejection;
 
@@ -22,7 +22,7 @@ use norn_env::{
     task,
 };
 use norn_protocol::{
-    batch::{produced_batch, Batch, BatchError, CLIENT_BUFFER_MAX},
+    batch::{message_set::is_message_set, produced_batch, Batch, BatchError, CLIENT_BUFFER_MAX},
     compression::Compression,
     produce::TopicRef,
     types::TopicId,
@@ -47,6 +47,9 @@ const GRACE: Duration = Duration::from_millis(250);
 /// Invalid records that one response lists. A few kilobytes of compressed records may contain millions of them.
 const RECORD_ERRORS_MAX: usize = 1000;
 
+/// Clients before this version do not know KAFKA_STORAGE_ERROR, and would not retry.
+const STORAGE_ERROR_SINCE: i16 = 4;
+
 pub(super) async fn handle(
     call: Call,
     replicas: &Arc<Replicas>,
@@ -63,7 +66,7 @@ pub(super) async fn handle(
         Ok(Acks::All) => call.deadline_of_replicas(request.timeout_ms),
         _ => call.deadline(request.timeout_ms).max(call.received + REQUEST_TIMEOUT),
     };
-    let appender = Appender { call: &call, budgets, config, deadline };
+    let appender = Appender { call: &call, budgets, config, metrics: &replicas.metrics, deadline };
     let mut table = replicas.table();
     let (mut yielder, mut record_errors_left) = (Yielder::default(), RECORD_ERRORS_MAX);
     let mut topics = Vec::with_capacity(request.topics.len());
@@ -127,9 +130,19 @@ fn reply(
         let response = await_appends(topics, deadline, &replicas.metrics).await;
         responder.respond(&match responder.version {
             new_leaders::SINCE.. => new_leaders::add(response, &replicas.controller, &client.listener),
+            ..STORAGE_ERROR_SINCE => without_storage_errors(response),
             _ => response,
         })
     }))
+}
+
+fn without_storage_errors(mut response: ProduceResponse) -> ProduceResponse {
+    for partition in response.responses.iter_mut().flat_map(|topic| &mut topic.partition_responses) {
+        if partition.error_code == ErrorCode::KafkaStorageError.code() {
+            partition.error_code = ErrorCode::NotLeaderOrFollower.code();
+        }
+    }
+    response
 }
 
 struct TopicAppends {
@@ -186,6 +199,7 @@ struct Appender<'a> {
     call: &'a Call,
     budgets: &'a Budgets,
     config: &'a Config,
+    metrics: &'a Metrics,
     deadline: Instant,
 }
 
@@ -200,7 +214,17 @@ impl Appender<'_> {
         record_errors_max: usize,
     ) -> Result<oneshot::Receiver<Result<Produced, ErrorCode>>, Rejection> {
         let Appender { call, budgets, deadline, .. } = *self;
-        let batch = produced_batch(records, call.version)?;
+        let (batch, converted_at) = match records {
+            Some(set) if is_message_set(&set, call.version) => {
+                // Boxed, so that the futures of all other requests stay small.
+                let converting = Box::pin(legacy::convert(set, partition, budgets));
+                let converted = clock::timeout_at(deadline + GRACE, converting).await;
+                let (batch, now) = converted.map_err(|_| ErrorCode::RequestTimedOut)??;
+                self.metrics.conversions.produced.inc_by(batch.header.record_count as u64);
+                (batch, Some(now))
+            }
+            records => (produced_batch(records, call.version)?, None),
+        };
         if partition.is_internal() {
             return Err(ErrorCode::InvalidTopicException.into());
         }
@@ -208,9 +232,11 @@ impl Appender<'_> {
         if batch.header.is_transactional() {
             return Err(ErrorCode::InvalidTxnState.into());
         }
-        let batch = self.validate(partition, batch, record_errors_max).await?;
+        let now = converted_at.unwrap_or_else(|| Millis(clock::wall_ms()));
+        let batch = self.validate(partition, batch, now, record_errors_max).await?;
         let bytes = match call.memory {
             FrameMemory::Buffer => batch.bytes,
+            FrameMemory::Call { .. } if converted_at.is_some() => batch.bytes,
             FrameMemory::Call { .. } => {
                 let charged = budgets.charge(partition.dir(), batch.bytes);
                 clock::timeout_at(deadline, charged).await.map_err(|_| ErrorCode::RequestTimedOut)?
@@ -229,14 +255,15 @@ impl Appender<'_> {
         &self,
         partition: &Partition,
         batch: Batch,
+        now: Millis,
         record_errors_max: usize,
     ) -> Result<Batch, Rejection> {
-        let (rules, now) = match partition.view() {
+        let rules = match partition.view() {
             // Only the task may reject a producer's first batch: it has to know of that, or it would accept the second one.
             view if view.is_abandoned && batch.header.base_sequence.0 != 0 => {
                 return Err(ErrorCode::NotLeaderOrFollower.into())
             }
-            view => (view.record_rules, Millis(clock::wall_ms())),
+            view => view.record_rules,
         };
         if batch.bytes.len() > rules.batch_bytes_max {
             return Err(ErrorCode::MessageTooLarge.into());

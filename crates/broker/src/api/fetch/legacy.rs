@@ -1,0 +1,309 @@
+//! Fetch 0 to 3, whose clients read only message formats v0 and v1. The long poll finds ranges of files as for any client. Only
+//! then are they read and converted, one partition after another.
+//!
+//! A converted response stays in memory until its client reads it. So it takes a part of the memory for responses at most,
+//! and is short while that memory is exhausted (KAFKA-6927).
+
+use std::{collections::BTreeSet, io, sync::Arc};
+
+use bytes::Bytes;
+use norn_env::{
+    budget::{Budget, Permit},
+    clock::{self, Duration},
+    disk::File,
+    rand,
+};
+use norn_log::ReadError;
+use norn_protocol::{
+    batch::{
+        message_set::{down_convert, down_convert_memory, DownConverted, Format, Stop},
+        BatchHeader, DECOMPRESSED_MAX, HEADER_LEN,
+    },
+    fetch::{FetchedPartition, Part},
+    types::Offset,
+    ErrorCode,
+};
+
+use super::{
+    collect::{Collector, Partitions, READ_TIMEOUT_MIN},
+    long_poll,
+    sessions::lock,
+    subscription::PartitionRequest,
+    ActiveSession, Limits, READS_TIMEOUT,
+};
+use crate::{
+    api::{Replicas, Yielder},
+    budgets::{charged, Budgets},
+    partition::Partition,
+};
+
+/// From this version on, a request limits the whole response, and gets a first message of any length (KIP-74).
+const TOTAL_LIMIT_SINCE: i16 = 3;
+/// So many responses of the greatest length fill the memory for responses.
+const RESPONSES_PER_BUDGET: u64 = 4;
+/// The length of a response while that memory is exhausted, in bytes. It does not wait for the clients of other responses.
+const SHORT_RESPONSE: usize = 64 << 10;
+/// A first message up to this length does not wait either, in bytes: twice the default of `max.message.bytes`.
+const MESSAGE_WITHOUT_WAIT: usize = 2 << 20;
+/// How long a longer one waits for memory. The response then lacks it, and the client asks again.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Makes the response to one request.
+pub(super) struct Converter {
+    format: Format,
+    has_total_limit: bool,
+    budgets: Budgets,
+    response: Collector,
+    /// The memory of the response, until the connection takes it over.
+    permits: Vec<Permit>,
+    /// Bytes of messages that the permits still cover.
+    space: usize,
+    /// The number of complete messages in the response.
+    count: u64,
+    /// Data directories with a read that took too long, by their index.
+    hanging: BTreeSet<usize>,
+}
+
+/// Stored batches, of which the first contains the fetch offset.
+struct Stored<'a> {
+    partition: &'a Partition,
+    request: PartitionRequest,
+    file: &'a File,
+    pos: u64,
+    len: usize,
+}
+
+/// What a client gets of stored batches.
+enum Outcome {
+    /// Empty if the response is full.
+    Messages(Bytes),
+    /// They contain no record for it. The next one is at this offset or later.
+    Skipped(Offset),
+}
+
+impl Converter {
+    /// `None` if clients of this version read batches.
+    pub fn of(version: i16, budgets: &Budgets) -> Option<Box<Converter>> {
+        let format = Format::of_fetch(version)?;
+        Some(Box::new(Converter {
+            format,
+            has_total_limit: version >= TOTAL_LIMIT_SINCE,
+            budgets: budgets.clone(),
+            response: Collector::default(),
+            permits: vec![],
+            space: 0,
+            count: 0,
+            hanging: BTreeSet::new(),
+        }))
+    }
+
+    /// Waits for records like any Fetch, and converts them. Old clients advance only by the messages that they get, so the
+    /// read continues behind batches without any.
+    pub async fn fetch(
+        mut self: Box<Self>,
+        replicas: &Replicas,
+        active: &ActiveSession,
+        limits: Limits,
+    ) -> Collector {
+        let max_bytes = limits.max_bytes.min(self.budgets.responses().limit() / RESPONSES_PER_BUDGET);
+        let min_bytes = limits.min_bytes.min(max_bytes);
+        let reads_until = limits.deadline + READS_TIMEOUT;
+        let mut limits = Limits { max_bytes, min_bytes, batch_of_each: true, ..limits };
+        // Clients without a limit of their own do not rotate their partitions, so the first ones would fill each response.
+        let count = lock(&active.session).subscriptions.len() as u64;
+        let first = if self.has_total_limit || count < 2 { 0 } else { 1 + rand::below(count) as u32 };
+        if let Some(last) = first.checked_sub(1) {
+            lock(&active.session).subscriptions.start_after(last);
+        }
+        loop {
+            let found = long_poll(replicas, active, limits).await.partitions;
+            let has_skipped = self.convert_all(replicas, active, found, first, limits).await;
+            if !has_skipped || clock::now() >= reads_until {
+                break;
+            }
+            if self.response.bytes > 0
+                || self.response.partitions.values().any(|(_, read)| read.error.is_some())
+            {
+                limits.deadline = limits.deadline.min(clock::now());
+            } else {
+                self.permits.clear();
+                self.space = 0;
+            }
+        }
+        replicas.metrics.conversions.fetched.inc_by(self.count);
+        self.response
+    }
+
+    /// Adds the partitions to the response, from the slot `first` on. Returns whether any is to be read again, further on.
+    async fn convert_all(
+        &mut self,
+        replicas: &Replicas,
+        active: &ActiveSession,
+        mut found: Partitions,
+        first: u32,
+        limits: Limits,
+    ) -> bool {
+        let (mut yielder, mut has_skipped) = (Yielder::default(), false);
+        let later = found.split_off(&first);
+        for (slot, (key, mut read)) in later.into_iter().chain(found) {
+            yielder.tick().await;
+            if self.response.partitions.get(&slot).is_some_and(|(_, done)| !done.records.is_empty()) {
+                continue;
+            }
+            let current = lock(&active.session).subscriptions.current(slot);
+            let subscribed = current.and_then(|it| Some((it.partition.ok()?, it.request)));
+            if let (Some(part), Some((partition, request))) = (read.records.pop(), subscribed) {
+                if let Some(next) =
+                    self.convert_partition(replicas, (partition, request), part, &mut read, limits).await
+                {
+                    let request = PartitionRequest { offset: next, ..request };
+                    lock(&active.session).subscriptions.set(key.clone(), request);
+                    has_skipped = true;
+                }
+            }
+            self.response.partitions.insert(slot, (key, read));
+        }
+        has_skipped
+    }
+
+    /// Puts the messages of the range `part` into `read`, or an error. Returns the next offset if the range has no message.
+    async fn convert_partition(
+        &mut self,
+        replicas: &Replicas,
+        (partition, request): (Arc<Partition>, PartitionRequest),
+        part: Part<File>,
+        read: &mut FetchedPartition<File>,
+        limits: Limits,
+    ) -> Option<Offset> {
+        let Part::File { file, pos, len } = part else { return None };
+        if self.permits.is_empty() {
+            self.reserve(limits.max_bytes as usize);
+        }
+        let stored = Stored { partition: &partition, request, file: &file, pos, len: len as usize };
+        let mut outcome = Err(ErrorCode::KafkaStorageError);
+        if !self.hanging.contains(&partition.dir()) {
+            let until = (limits.deadline + READS_TIMEOUT).max(clock::now() + READ_TIMEOUT_MIN);
+            match clock::timeout_at(until, self.messages(replicas, &stored)).await {
+                Ok(done) => outcome = done,
+                Err(_) => _ = self.hanging.insert(partition.dir()),
+            }
+        }
+        match outcome {
+            Ok(Outcome::Messages(messages)) => {
+                self.response.bytes += messages.len() as u64;
+                read.records.push(Part::Bytes(messages));
+            }
+            Ok(Outcome::Skipped(next)) => return Some(next),
+            Err(error) => read.error = Some(error),
+        }
+        None
+    }
+
+    /// Takes memory for `len` bytes of messages, or for a short response if so much is not free.
+    fn reserve(&mut self, len: usize) {
+        let responses = self.budgets.responses();
+        let permit =
+            responses.try_acquire(len).unwrap_or_else(|| responses.acquire_beyond(len.min(SHORT_RESPONSE)));
+        self.space = permit.amount() as usize;
+        self.permits.push(permit);
+    }
+
+    /// Converts as many records as the partition's limit and the response's space allow.
+    async fn messages(&mut self, replicas: &Replicas, stored: &Stored<'_>) -> Result<Outcome, ErrorCode> {
+        if self.space == 0 && self.count > 0 {
+            return Ok(Outcome::Messages(Bytes::new()));
+        }
+        let partition_max = stored.request.max_bytes as usize;
+        let mut converted = self.convert(stored, self.space.min(partition_max)).await?;
+        if let (0, &Stop::Full { offset, len }) = (converted.count, &converted.stop) {
+            if len > partition_max && !self.has_total_limit {
+                norn_env::sometimes!("a message is too large for an old consumer");
+                return Ok(Outcome::Messages(self.format.truncated(offset, len, partition_max)));
+            }
+            if len as u64 > DECOMPRESSED_MAX {
+                return Err(ErrorCode::MessageTooLarge);
+            }
+            if self.count == 0 {
+                // The first message of a response may exceed all limits, or the client would never get it.
+                if let Some(permit) = permit_for_message(self.budgets.responses(), len).await {
+                    self.permits.push(permit);
+                    converted = self.convert(stored, len).await?;
+                }
+            }
+        }
+        // Later partitions would only be read in vain.
+        let is_full = matches!(converted.stop, Stop::Full { .. }) && self.space < partition_max;
+        self.space = if is_full { 0 } else { self.space.saturating_sub(converted.messages.len()) };
+        self.count += converted.count;
+        // After messages, the next request meets the problem.
+        match (converted.count, converted.stop) {
+            (0, Stop::End) => Ok(Outcome::Skipped(converted.next)),
+            (0, Stop::Corrupt) => Err(corrupt(replicas, stored.partition, converted.next).await),
+            (0, Stop::Malformed(error)) => {
+                let reason = format!("the record at offset {} cannot be converted: {error}", converted.next);
+                stored.log_error(io::Error::new(io::ErrorKind::InvalidData, reason));
+                Err(ErrorCode::CorruptMessage)
+            }
+            _ => Ok(Outcome::Messages(converted.messages.into())),
+        }
+    }
+
+    /// Reads about `bytes_max` bytes, but at least one batch, and converts them into at most as many.
+    async fn convert(&self, stored: &Stored<'_>, bytes_max: usize) -> Result<DownConverted, ErrorCode> {
+        let budget =
+            self.budgets.fetch_conversion(stored.partition.dir()).ok_or(ErrorCode::KafkaStorageError)?;
+        let mut batches = stored.read(bytes_max.max(HEADER_LEN), budget).await?;
+        let first_len = BatchHeader::parse(&batches).map_or(0, |header| header.total_len());
+        if first_len > batches.len() && first_len <= stored.len {
+            // The permit is released first: two readers must not wait for each other's.
+            drop(batches);
+            batches = stored.read(first_len, budget).await?;
+        }
+        let (format, from) = (self.format, stored.request.offset);
+        let (len, decoder_memory) = (batches.len(), down_convert_memory(&batches));
+        let work = move || down_convert(&batches, format, from, bytes_max);
+        Ok(self.budgets.decoding().convert(len, decoder_memory, work).await)
+    }
+}
+
+impl Stored<'_> {
+    /// The first `len` bytes, which hold a permit of `budget`.
+    async fn read(&self, len: usize, budget: &Budget) -> Result<Bytes, ErrorCode> {
+        let len = len.min(self.len);
+        let permit = budget.acquire(len).await;
+        match self.file.read_at(self.pos, len).await {
+            Ok(bytes) => Ok(charged(bytes, permit)),
+            Err(error) => {
+                self.log_error(error);
+                Err(ErrorCode::KafkaStorageError)
+            }
+        }
+    }
+
+    fn log_error(&self, source: io::Error) {
+        self.partition.log_read_error(&ReadError::Io { path: self.file.path().to_owned(), source });
+    }
+}
+
+/// Memory for a message of `len` bytes. `None` if there is none in time.
+async fn permit_for_message(responses: &Budget, len: usize) -> Option<Permit> {
+    if len <= MESSAGE_WITHOUT_WAIT {
+        return Some(responses.acquire_beyond(len));
+    }
+    clock::timeout_at(clock::now() + MEMORY_TIMEOUT, responses.acquire(len)).await.ok()
+}
+
+/// Reports the batch with `offset`, whose bytes were not valid, for a repair. Returns the error for the client.
+async fn corrupt(replicas: &Replicas, partition: &Partition, offset: Offset) -> ErrorCode {
+    let view = partition.view();
+    match view.log.corrupt_range(offset).await {
+        Ok(Some(range)) if !view.log.is_truncated() => {
+            let code = view.corrupt_code(range.first);
+            replicas.metrics.corrupt_batch();
+            partition.log_read_error(&range.into());
+            code
+        }
+        // The batch has been repaired or truncated since, or the disk fails. The client asks again.
+        _ => ErrorCode::KafkaStorageError,
+    }
+}

@@ -1,0 +1,58 @@
+//! Converts the message set of a producer before Kafka 0.11 into a batch, which is then validated like any other.
+
+use bytes::Bytes;
+use norn_core::Millis;
+use norn_env::clock;
+use norn_protocol::{
+    batch::{
+        message_set::{up_convert, up_convert_memory, UpConvertError},
+        Batch,
+    },
+    ErrorCode,
+};
+
+use super::rejection::Rejection;
+use crate::{
+    budgets::{charged, Budgets},
+    partition::Partition,
+};
+
+/// A set may be this many times longer than `max.message.bytes`. An empty message has 34 bytes, and its record at least 7.
+const SHRINKS_AT_MOST: usize = 5;
+/// What a batch may have beyond twice the length of its set at the first attempt, in bytes: headers of batch and codec.
+const HEADERS_LEN: usize = 256;
+
+/// The batch, which holds the permit for its memory, and the time that its records of format v0 have got. Waits for memory, so
+/// the caller sets a deadline.
+pub(super) async fn convert(
+    set: Bytes,
+    partition: &Partition,
+    budgets: &Budgets,
+) -> Result<(Batch, Millis), Rejection> {
+    let bytes_max = partition.view().record_rules.batch_bytes_max;
+    if set.len() / SHRINKS_AT_MOST > bytes_max {
+        return Err(ErrorCode::MessageTooLarge.into());
+    }
+    let budget = budgets.produce_conversion(partition.dir()).ok_or(ErrorCode::KafkaStorageError)?;
+    let decoder_memory = up_convert_memory(&set);
+    // The length of a compressed batch is known only afterwards. Nearly always it is shorter than its set.
+    let mut reserved = bytes_max.min(2 * set.len() + HEADERS_LEN);
+    loop {
+        let permit = budget.acquire(reserved).await;
+        let (messages, now) = (set.clone(), clock::wall_ms());
+        let work = move || {
+            let batch = up_convert(&messages, now, reserved);
+            batch.map(|batch| Batch { bytes: charged(batch.bytes, permit), ..batch })
+        };
+        match budgets.decoding().convert(set.len(), decoder_memory, work).await {
+            Ok(batch) => return Ok((batch, Millis(now))),
+            Err(UpConvertError::TooLarge) if reserved < bytes_max => reserved = bytes_max,
+            Err(UpConvertError::TooLarge) => return Err(ErrorCode::MessageTooLarge.into()),
+            Err(UpConvertError::Invalid(error)) => return Err(error.into()),
+            Err(error @ UpConvertError::Compress(_)) => {
+                tracing::error!(topic = %partition.topic(), "a message set was not converted: {error}");
+                return Err(ErrorCode::UnknownServerError.into());
+            }
+        }
+    }
+}
