@@ -24,6 +24,8 @@ pub enum BrokerError {
     #[error(transparent)]
     Dir(#[from] DirError),
     #[error(transparent)]
+    Migration(#[from] crate::MigrationError),
+    #[error(transparent)]
     Quorum(#[from] QuorumError),
     #[error(
         "controller.quorum.voters (--cluster) names the nodes {stated}, but this node's cluster was founded with the voters \

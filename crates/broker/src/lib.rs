@@ -7,7 +7,7 @@
 //! | `partition`, `coordinator` | own the state of partitions and consumer groups |
 //! | `controller`, `membership` | connect this node to the cluster's metadata |
 //! | `health`, `handover` | report troubles of the cluster; move leaders without a loss |
-//! | `data_dirs` | knows the disks |
+//! | `data_dirs`, `migration` | know the disks; migrate those of the first release |
 //! | `startup`, `broker`, `shutdown` | start, supervise and close all of these in order |
 
 mod api;
@@ -29,6 +29,7 @@ mod levels;
 mod listeners;
 mod membership;
 mod metrics;
+mod migration;
 mod monitor;
 mod observation;
 mod partition;
@@ -48,6 +49,7 @@ pub use controller::{StoredBatch, StoredMetadata, StoredMetadataError};
 pub use error::BrokerError;
 pub use health::TROUBLES_TAG;
 pub use levels::EXEMPT_TAG;
+pub use migration::MigrationError;
 pub use monitor::Monitor;
 pub use observation::{GroupObservation, Observation, ReplicaObservation};
 pub use progress::StartStep;

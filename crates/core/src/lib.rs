@@ -5,6 +5,7 @@
 
 pub mod admin;
 pub mod controller;
+pub mod format1;
 pub mod group;
 pub mod health;
 pub mod metadata;

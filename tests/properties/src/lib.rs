@@ -4,11 +4,13 @@
 //! tests call it too, with random and with nearly valid bytes.
 
 mod config_file;
+mod format1;
 mod frame_decoder;
 mod log_recovery;
 mod record_batch;
 
 pub use config_file::config_file;
+pub use format1::format1;
 pub use frame_decoder::frame_decoder;
 pub use log_recovery::log_recovery;
 pub use record_batch::record_batch;

@@ -21,7 +21,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
         "norn-sim",
         &["norn-clients", "norn-broker", "norn-quorum", "norn-log", "norn-core", "norn-protocol", "norn-env"],
     ),
-    ("norn-properties", &["norn", "norn-broker", "norn-log", "norn-protocol"]),
+    ("norn-properties", &["norn", "norn-broker", "norn-core", "norn-log", "norn-protocol"]),
     ("norn-tidy", &[]),
 ];
 

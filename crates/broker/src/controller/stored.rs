@@ -2,7 +2,7 @@
 
 use norn_core::metadata::{Batch, Record, Restore, State};
 use norn_env::disk::Disk;
-use norn_log::dir::METADATA_DIR;
+use norn_log::dir::{check_migrated, DirError, METADATA_DIR};
 use norn_quorum::{Fatal, Members, QuorumError, StoredEntry, StoredLog};
 
 /// Why stored metadata cannot be read.
@@ -10,6 +10,8 @@ use norn_quorum::{Fatal, Members, QuorumError, StoredEntry, StoredLog};
 pub enum StoredMetadataError {
     #[error(transparent)]
     Log(#[from] QuorumError),
+    #[error(transparent)]
+    Dir(#[from] DirError),
     #[error("metadata entry {index} cannot be read: {reason}")]
     Entry { index: u64, reason: String },
     #[error("the log has the metadata after entries {first} to {last} only")]
@@ -37,6 +39,7 @@ pub struct StoredBatch {
 impl StoredMetadata {
     /// Reads the log in the first data directory of a node, and changes nothing there. `None` if there is no log.
     pub async fn read(disk: &Disk) -> Result<Option<StoredMetadata>, StoredMetadataError> {
+        check_migrated(disk).await?;
         let mut restore = Restore::default();
         let mut chunk = |chunk: &[u8]| restore.chunk(chunk).map_err(|error| Fatal(error.to_string()));
         let Some(log) = StoredLog::read(disk, METADATA_DIR, &mut chunk).await? else { return Ok(None) };

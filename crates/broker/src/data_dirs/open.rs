@@ -12,7 +12,11 @@ use norn_log::dir::{self, DirConfig, DirError, DirExit, FoundLogs, JournalConfig
 use tracing::{error, info, warn};
 use uuid::Uuid;
 
-use crate::{config::Config, error::BrokerError};
+use crate::{
+    config::Config,
+    error::BrokerError,
+    migration::{self, UsedDir},
+};
 
 /// How long data directories may take to close after a failed start.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,7 +42,12 @@ pub(crate) struct OpenDirs {
 /// # Errors
 /// Also if any of them is in use, or belongs to another node or cluster.
 pub(crate) async fn open_all(config: &Config, open: &mut OpenDirs) -> Result<(), BrokerError> {
-    check_all(config).await?;
+    let used = check_all(config).await?;
+    if used.iter().any(UsedDir::needs_migration) {
+        Box::pin(migration::migrate(config, &used)).await?;
+        // An interrupted migration may have hidden a metadata log from the first check.
+        check_all(config).await?;
+    }
     for path in &config.storage.log_dirs {
         let cluster_id = open.dirs.iter().find_map(|dir| dir.meta().cluster_id.clone());
         match open_dir(config, path, cluster_id).await {
@@ -73,18 +82,21 @@ pub(crate) async fn close_unused(dirs: &[LogDir]) {
 }
 
 /// Checks all directories before the first one is opened, since that removes its clean-shutdown marker. Ignores disk errors,
-/// which opening the directory will report.
+/// which opening the directory will report. Returns those that have been used before.
 ///
 /// # Errors
 /// If a directory belongs to another node or cluster, or if a directory other than the first one contains metadata.
-async fn check_all(config: &Config) -> Result<(), BrokerError> {
+async fn check_all(config: &Config) -> Result<Vec<UsedDir>, BrokerError> {
     let mut cluster_id = None;
-    let mut with_metadata = vec![];
+    let (mut used, mut with_metadata) = (vec![], vec![]);
     for (index, path) in config.storage.log_dirs.iter().enumerate() {
         let Ok(disk) = Disk::open(path) else { continue };
-        match dir::check(&disk, config.node_id, cluster_id.as_deref()).await {
-            Ok(meta) => cluster_id = cluster_id.or(meta.and_then(|meta| meta.cluster_id)),
-            Err(DirError::Disk { .. }) => {}
+        match dir::check_migratable(&disk, config.node_id, cluster_id.as_deref()).await {
+            Ok(Some(meta)) => {
+                cluster_id = cluster_id.or(meta.cluster_id.clone());
+                used.push(UsedDir { is_first: index == 0, disk: disk.clone(), meta });
+            }
+            Ok(None) | Err(DirError::Disk { .. }) => {}
             Err(error) => return Err(error.into()),
         }
         if disk.list(METADATA_DIR).await.is_ok_and(|files| !files.is_empty()) {
@@ -93,7 +105,7 @@ async fn check_all(config: &Config) -> Result<(), BrokerError> {
     }
     let expected = config.storage.log_dirs.first().map(|path| path.display().to_string()).unwrap_or_default();
     match with_metadata.as_slice() {
-        [] | [(0, _)] => Ok(()),
+        [] | [(0, _)] => Ok(used),
         [(_, found)] => Err(BrokerError::MetadataElsewhere { found: found.clone(), expected }),
         several => {
             let dirs: Vec<&str> = several.iter().map(|(_, dir)| dir.as_str()).collect();
@@ -117,7 +129,7 @@ async fn open_dir(
     if report.new {
         norn_env::sometimes!("data directory created");
         info!("{shown}: created a new data directory");
-    } else if report.clean {
+    } else if report.clean && !report.lost_unsynced {
         norn_env::sometimes!("start after a clean shutdown");
         info!("{shown}: the last shutdown was clean, no log is scanned");
     } else {

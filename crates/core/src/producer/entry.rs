@@ -10,7 +10,7 @@ use crate::Millis;
 
 /// The sequences and offsets of a batch in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct BatchSpan {
+pub(crate) struct BatchSpan {
     pub first_sequence: Sequence,
     pub last_sequence: Sequence,
     pub first_offset: Offset,
@@ -33,7 +33,7 @@ impl BatchSpan {
 
 /// A producer's state. Its `batches` are never empty, oldest first, and all of `epoch`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct ProducerEntry {
+pub(crate) struct ProducerEntry {
     pub epoch: ProducerEpoch,
     pub batches: VecDeque<BatchSpan>,
     /// The time when the broker appended its latest batch, by the broker's clock. Expiry by the records' own

@@ -11,6 +11,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use entry::{BatchSpan, ProducerEntry};
 pub use rejections::Rejections;
 pub use snapshot::SnapshotError;
 pub use table::{ProducerState, ProducerTable, Rollback, Verdict, BATCHES_KEPT};

@@ -55,9 +55,9 @@ pub struct ProducerState {
 /// size.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ProducerTable {
-    pub(super) producers: BTreeMap<ProducerId, ProducerEntry>,
+    pub(crate) producers: BTreeMap<ProducerId, ProducerEntry>,
     /// The offset after the last recorded batch, of any producer or none.
-    pub(super) end: Offset,
+    pub(crate) end: Offset,
 }
 
 impl ProducerTable {

@@ -30,6 +30,11 @@ pub enum DirError {
          or set another log.dirs"
     )]
     OlderFormat { dir: String, found: u32 },
+    /// The directory has format 1, or its migration is not complete.
+    #[error(
+        "the data directory {dir} has format version 1: start `norn serve` with it once, which migrates it"
+    )]
+    NotMigrated { dir: String },
     /// The directory belongs to another cluster.
     #[error("the data directory {dir} belongs to cluster {found}, not {expected}; set the log.dirs of this cluster")]
     OtherCluster { dir: String, found: String, expected: String },

@@ -7,6 +7,7 @@
 use super::error::DirError;
 use super::files::Files;
 use super::journal::ring_files;
+use super::migration::MIGRATED_VERSION;
 use crate::log_id::LogId;
 use norn_protocol::types::{format_uuid, parse_uuid};
 use std::fmt::Write as _;
@@ -15,8 +16,10 @@ use uuid::Uuid;
 pub(super) const META_FILE: &str = "meta.properties";
 /// Directory of the quorum's metadata log, in the first data directory.
 pub const METADATA_DIR: &str = "__cluster_metadata";
-/// Version of the data directory's layout that this build writes, and the only one that it reads.
+/// Version of the data directory's layout that this build writes, and the only one that it opens.
 pub const FORMAT_VERSION: u32 = 2;
+/// Follows the version while a directory is between two formats. Builds that cannot complete the migration find no number there.
+pub(super) const MIGRATING: &str = "-migrating";
 
 /// The content of `meta.properties`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,7 +55,7 @@ impl Meta {
         }
     }
 
-    fn to_properties(&self) -> String {
+    pub(super) fn to_properties(&self) -> String {
         let mut out = String::from("# Written by Norn. Do not change.\nversion=1\n");
         let Meta { node_id, directory_id, cluster_id, had_metadata_log, metadata_log_id, format_version } =
             self;
@@ -69,7 +72,7 @@ impl Meta {
 
     /// Parses the file's text. An error has the line number and what is wrong. Unknown keys, of a newer Kafka or
     /// Norn, are ignored: the format version says whether they matter.
-    fn parse(text: &str) -> Result<Meta, (usize, String)> {
+    pub(super) fn parse(text: &str) -> Result<Meta, (usize, String)> {
         let (mut cluster_id, mut had_metadata_log, mut metadata_log_id) = (None, false, None);
         let (mut node_id, mut directory_id, mut format_version) = (None, None, None);
         let mut last = 0;
@@ -93,7 +96,8 @@ impl Meta {
                     had_metadata_log = value.parse().map_err(|_| invalid("true or false"))?;
                 }
                 "norn.format.version" => {
-                    format_version = Some(value.parse().map_err(|_| invalid("a number"))?);
+                    let version = value.strip_suffix(MIGRATING).unwrap_or(value);
+                    format_version = Some(version.parse().map_err(|_| invalid("a number"))?);
                 }
                 _ => {}
             }
@@ -136,6 +140,16 @@ pub(super) async fn load(
     node_id: i32,
     cluster_id: Option<&str>,
 ) -> Result<Option<Meta>, DirError> {
+    load_from(files, FORMAT_VERSION, node_id, cluster_id).await
+}
+
+/// As [`load`], for any format from version `oldest` on.
+pub(super) async fn load_from(
+    files: &Files,
+    oldest: u32,
+    node_id: i32,
+    cluster_id: Option<&str>,
+) -> Result<Option<Meta>, DirError> {
     let dir = files.dir();
     let Some(bytes) = files.read(META_FILE).await? else {
         // The file is written before anything else, so that data without it is an error.
@@ -151,8 +165,9 @@ pub(super) async fn load(
         found if found > FORMAT_VERSION => {
             return Err(DirError::NewerFormat { dir, found, known: FORMAT_VERSION });
         }
-        found if found < FORMAT_VERSION => return Err(DirError::OlderFormat { dir, found }),
-        _ => {}
+        found if found >= oldest => {}
+        MIGRATED_VERSION => return Err(DirError::NotMigrated { dir }),
+        found => return Err(DirError::OlderFormat { dir, found }),
     }
     if meta.node_id != node_id {
         return Err(DirError::OtherNode { dir, found: meta.node_id, expected: node_id });

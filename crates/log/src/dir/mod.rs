@@ -17,6 +17,7 @@ mod log_state;
 mod logs;
 mod meta_properties;
 mod metadata_log;
+mod migration;
 #[cfg(test)]
 mod tests;
 
@@ -28,6 +29,10 @@ pub use listing::FoundLogs;
 pub use log_state::RecoveryPoint;
 pub use logs::MovedLog;
 pub use meta_properties::{Meta, FORMAT_VERSION, METADATA_DIR};
+pub use migration::{
+    check_migratable, check_migrated, ConvertSnapshot, OlderDir, OlderFrame, OlderLogs, RecoveryPoints,
+    MIGRATED_VERSION, STAGED_METADATA_DIR,
+};
 
 use self::clean_shutdown::CleanShutdown;
 use self::files::Files;
@@ -125,10 +130,7 @@ impl LogDir {
     pub async fn open(disk: Disk, config: DirConfig) -> Result<(LogDir, Handle<DirExit>), DirError> {
         let disk = disk.with_cache_note(LOCK);
         let files = Files { disk: disk.clone() };
-        let lock = disk.lock(LOCK).await.map_err(|error| match error.kind() {
-            std::io::ErrorKind::WouldBlock => DirError::InUse { dir: files.dir() },
-            _ => files.error("locking", LOCK)(error),
-        })?;
+        let lock = lock(&files).await?;
         let mut report = DirReport::default();
         let (meta, new) =
             meta_properties::load_or_create(&files, config.node_id, config.cluster_id.as_deref()).await?;
@@ -286,6 +288,13 @@ struct LastProcess {
     /// The journal file with the latest frame.
     newest_journal_file: Option<String>,
     is_journal_corrupt: bool,
+}
+
+async fn lock(files: &Files) -> Result<DirLock, DirError> {
+    files.disk.lock(LOCK).await.map_err(|error| match error.kind() {
+        std::io::ErrorKind::WouldBlock => DirError::InUse { dir: files.dir() },
+        _ => files.error("locking", LOCK)(error),
+    })
 }
 
 /// Whether the lock file contains the present boot.

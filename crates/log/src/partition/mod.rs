@@ -48,6 +48,7 @@ use dirty_ranges::DirtyRanges;
 pub use metadata::read_topic_id;
 pub(crate) use metadata::{has_only_first_files, is_unfinished, write as write_topic_id, METADATA_FILE};
 pub use open::{LastShutdown, OpenLog, Recovered};
+pub(crate) use producer_snapshots::SNAPSHOT_SUFFIX;
 pub use producer_snapshots::{Visit, Visitor};
 pub use repair::Replacement;
 pub use retention::Deleted;

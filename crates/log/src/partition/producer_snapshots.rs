@@ -13,7 +13,7 @@ use crate::segment::file_name;
 use crate::segment::index::floor_by_offset;
 use crate::segment::validation::Check;
 
-pub(super) const SNAPSHOT_SUFFIX: &str = ".snapshot";
+pub(crate) const SNAPSHOT_SUFFIX: &str = ".snapshot";
 /// The latest snapshot, and one more in case that is corrupt or lies above a truncation.
 const SNAPSHOTS_KEPT: usize = 2;
 /// A new snapshot is due after this many bytes, which bounds what a start has to scan.

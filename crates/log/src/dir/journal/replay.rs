@@ -154,7 +154,7 @@ impl JournalContent {
 }
 
 /// Performs the operations on a segment's file.
-async fn write_segment(
+pub(in crate::dir) async fn write_segment(
     files: &Files,
     (log, base): &SegmentKey,
     operations: &[FileOperation],

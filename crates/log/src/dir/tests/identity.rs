@@ -41,7 +41,9 @@ fn a_directory_of_another_process_cluster_node_or_format_is_rejected_with_advice
         assert!(matches!(rejected, DirError::OtherNode { found: 1, expected: 2, .. }));
         let files = Files { disk: Disk::open(root.path()).unwrap() };
         let ours = String::from_utf8(files.read("meta.properties").await.unwrap().unwrap().to_vec()).unwrap();
-        for (version, advice) in [(1, "start the build that wrote it"), (3, "start a newer Norn")] {
+        for (version, advice) in
+            [(0, "start the build that wrote it"), (1, "which migrates it"), (3, "start a newer Norn")]
+        {
             let other = ours.replace("format.version=2", &format!("format.version={version}"));
             files.replace("meta.properties", vec![other.into()]).await.unwrap();
             let refused = LogDir::open(Disk::open(root.path()).unwrap(), config()).await.err().unwrap();

@@ -1,0 +1,59 @@
+//! Stages the new metadata log. A quorum of this node alone writes it, so it is a log like any other: the records follow the empty
+//! founding snapshot, which a node that joins later writes by itself.
+
+use norn_core::metadata::{Batch, FeatureLevel, Record};
+use norn_env::clock::{self, Duration};
+use norn_log::dir::{OlderDir, STAGED_METADATA_DIR};
+use norn_quorum::{Quorum, QuorumConfig};
+
+use super::MigrationError;
+use crate::controller::MetadataMachine;
+
+/// Records in one entry, at most ...
+const ENTRY_RECORDS_MAX: usize = 10_000;
+/// ... and their bytes, unless a single record is longer: what one message to another node carries.
+const ENTRY_BYTES_MAX: usize = 1 << 20;
+/// How long the election, one entry or the end of the quorum may take. Each is a few syncs.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Writes a metadata log with these records, durably.
+pub(super) async fn stage(dir: &OlderDir, records: &[Record]) -> Result<(), MigrationError> {
+    let (disk, meta) = (dir.disk(), dir.meta());
+    let mut config = QuorumConfig::new(meta.node_id as u64, meta.quorum_id());
+    config.dir = STAGED_METADATA_DIR.to_owned();
+    config.is_only_voter = true;
+    let (machine, _published) = MetadataMachine::new(FeatureLevel::FIRST);
+    let started = norn_quorum::start(config, disk.clone(), machine).await;
+    let (quorum, task) = started.map_err(|error| MigrationError::stopped(disk, error))?;
+    let written = write(&quorum, records).await;
+    let closed = async {
+        quorum.close().await;
+        task.await
+    };
+    // The error that has ended the quorum tells more than that of a proposal.
+    match clock::timeout_at(clock::now() + STEP_TIMEOUT, closed).await {
+        Ok(Ok(Ok(()))) => written.map_err(|cause| MigrationError::stopped(disk, cause)),
+        Ok(Ok(Err(error))) => Err(MigrationError::stopped(disk, error)),
+        _ => Err(MigrationError::stopped(disk, "the new metadata log could not be closed")),
+    }
+}
+
+async fn write(quorum: &Quorum, mut records: &[Record]) -> Result<(), String> {
+    let mut status = quorum.status();
+    let elected = async { status.wait_for(|status| status.leader.is_some()).await.is_ok() };
+    if !matches!(clock::timeout_at(clock::now() + STEP_TIMEOUT, elected).await, Ok(true)) {
+        return Err("the new metadata log has no leader".to_owned());
+    }
+    let mut count = ENTRY_RECORDS_MAX;
+    while !records.is_empty() {
+        let (first, rest) = records.split_at(count.min(records.len()));
+        let entry = Batch { records: first.to_vec() }.encode();
+        if entry.len() > ENTRY_BYTES_MAX && first.len() > 1 {
+            count = first.len() / 2;
+            continue;
+        }
+        quorum.propose(entry, clock::now() + STEP_TIMEOUT).await.map_err(|error| error.to_string())?;
+        (records, count) = (rest, ENTRY_RECORDS_MAX.min(2 * count));
+    }
+    Ok(())
+}

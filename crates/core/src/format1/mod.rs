@@ -1,0 +1,29 @@
+//! Reads what Norn's first release stored, in data directories of format 1. Pure. Only the migration of such a directory uses it.
+//!
+//! Segments, indexes, checkpoint files, frames and the journal's group commits have the same bytes in both formats. These differ:
+//!
+//! - the metadata log, whose entries are commands that are decided when they are applied ([`read_metadata`]);
+//! - the journal's checkpoints and the clean-shutdown marker, which have only flushed offsets ([`checkpoint`], [`clean_shutdown`]);
+//! - producer snapshots, which have positional fields ([`producer_snapshot`]).
+//!
+//! The caller verifies the CRC of the frame or file around each of them, which makes their inner CRCs redundant.
+
+mod commands;
+mod flushed;
+mod metadata;
+mod producers;
+mod reader;
+mod snapshot;
+#[cfg(test)]
+mod tests;
+mod wal;
+
+pub use flushed::{checkpoint, clean_shutdown, is_checkpoint, Flushed};
+pub use metadata::{Metadata, Node};
+pub use producers::producer_snapshot;
+pub use wal::read_metadata;
+
+/// Why bytes are not what the first release wrote.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Corrupt(pub &'static str);
