@@ -53,6 +53,11 @@ impl EffectiveConfig {
         self.static_config.overridden(changes).producers.id_expiration
     }
 
+    /// Whether leaders send consumers to the followers in their racks.
+    pub fn is_rack_aware(&self) -> bool {
+        self.static_config.replication.is_rack_aware
+    }
+
     pub fn connection_limits(&self, image: &Image) -> ConnectionLimits {
         let broker = image.broker_configs(self.node).unwrap_or(&self.none);
         let dynamic = |name: &str| {

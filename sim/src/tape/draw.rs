@@ -44,6 +44,7 @@ impl Tape {
         let mut tape = Self { seed, focus: None, world, faults, clients, reseeds: vec![] };
         focus::draw(&stream("tape/focus"), &mut tape);
         tape.fit_journals();
+        super::racks::complete(&mut tape.world.brokers);
         limits::draw(&stream("tape/small-limits"), &mut tape);
         tape
     }
@@ -94,6 +95,7 @@ fn brokers(seed: u64) -> Vec<BrokerNode> {
             }
         }
     }
+    super::racks::draw_selector(&stream("tape/rack-aware"), &mut brokers);
     let limits = config::distant_limits(&stream("tape/distant-limits"));
     brokers.iter_mut().for_each(|broker| broker.config.extend(limits.clone()));
     brokers

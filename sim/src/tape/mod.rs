@@ -9,6 +9,7 @@ mod fork;
 mod idle;
 mod limits;
 mod quorum;
+mod racks;
 mod schedule;
 mod validation;
 

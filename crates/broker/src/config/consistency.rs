@@ -8,6 +8,9 @@ use super::source::Source;
 use super::table::settings;
 use super::values::Values;
 
+pub(super) const SELECTOR: &str = "replica.selector.class";
+pub(super) const RACK_AWARE_SELECTOR: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
+
 /// Checks the settings of topics, storage and groups.
 pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>, errors: &mut Vec<ConfigError>) {
     check_session_timeouts(values, errors);
@@ -19,6 +22,10 @@ pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>, errors: &mut V
     let policy = values.list("log.cleanup.policy");
     if policy.iter().any(|word| word == "compact") {
         note(values, warnings, "log.cleanup.policy", "Norn does not compact yet, so these topics only grow");
+    }
+    if values.value(SELECTOR).is_some_and(|class| !["", RACK_AWARE_SELECTOR].contains(&class)) {
+        let text = format!("Norn knows only {RACK_AWARE_SELECTOR}, so consumers read from the leaders");
+        note(values, warnings, SELECTOR, &text);
     }
     for setting in settings().filter(|setting| values.value(setting.name) != setting.default) {
         if let Some(reason) = setting.without_effect {

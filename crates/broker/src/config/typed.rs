@@ -70,6 +70,8 @@ pub struct Replication {
     pub lag_time_max: Duration,
     /// `leader.imbalance.check.interval.seconds`; `None` without `auto.leader.rebalance.enable`.
     pub leader_imbalance_check_interval: Option<Duration>,
+    /// Whether `replica.selector.class` is Kafka's rack-aware one.
+    pub is_rack_aware: bool,
 }
 
 /// Limits of connections and requests.
@@ -292,6 +294,7 @@ impl ValidValues<'_> {
         Replication {
             lag_time_max: self.millis("replica.lag.time.max.ms"),
             leader_imbalance_check_interval: self.0.flag("auto.leader.rebalance.enable").then_some(interval),
+            is_rack_aware: self.0.value(consistency::SELECTOR) == Some(consistency::RACK_AWARE_SELECTOR),
         }
     }
 

@@ -140,6 +140,11 @@ impl ControlMailbox {
         self.added.notify_one();
     }
 
+    /// A connection from the broker of another replica has opened or closed.
+    pub fn accepted_changed(&self) {
+        self.change_standing(|messages| messages.has_link_changed = true);
+    }
+
     /// Passes a message of another replica. Drops it if the task is far behind: replicas send again what is lost.
     pub fn receive_from(&self, node: NodeId, message: ReplicaMessage) {
         let mut messages = self.messages();

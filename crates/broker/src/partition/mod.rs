@@ -7,6 +7,7 @@
 mod actor;
 mod append;
 mod control_mailbox;
+mod follower_reads;
 mod handle;
 mod leadership;
 mod manager;

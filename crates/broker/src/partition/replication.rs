@@ -107,7 +107,8 @@ impl PartitionState {
         }
     }
 
-    fn send(&self, to: NodeId, mut message: ReplicaMessage) {
+    fn send(&mut self, to: NodeId, mut message: ReplicaMessage) {
+        self.note_sent(to, &message);
         if let Body::Append(append) = &mut message.body {
             // A follower's high watermark may lag by any amount, as it does after a restart.
             if norn_env::fail_point!("followers get no high watermark").is_some() {

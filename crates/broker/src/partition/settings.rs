@@ -41,6 +41,8 @@ pub(super) struct ReplicaLimits {
     pub lag: Duration,
     /// `log.dir.slow.factor`, by which a disk may be slower than those of the other replicas.
     pub slow_factor: u32,
+    /// Whether leaders send consumers to the followers in their racks (`replica.selector.class`).
+    pub is_rack_aware: bool,
 }
 
 pub(super) fn replica_settings(config: &TopicConfig, limits: ReplicaLimits) -> Settings {

@@ -9,7 +9,7 @@ use norn_log::LogId;
 use norn_protocol::types::{LeaderEpoch, NodeId};
 use tokio::sync::oneshot;
 
-use super::state::PartitionState;
+use super::{follower_reads::ReadState, state::PartitionState};
 use crate::health::Board;
 
 /// Handovers that wait for one partition at most. Further ones fail.
@@ -31,11 +31,13 @@ pub(super) struct StandingMessages {
     drains: Vec<Drain>,
     /// A new value of [`Standing::isolation`].
     pub isolation: Option<Option<Arc<BTreeSet<NodeId>>>>,
+    /// Whether a connection from the broker of another replica has opened or closed.
+    pub has_link_changed: bool,
 }
 
 impl StandingMessages {
     pub fn is_empty(&self) -> bool {
-        self.drains.is_empty() && self.isolation.is_none()
+        self.drains.is_empty() && self.isolation.is_none() && !self.has_link_changed
     }
 
     pub fn add_drain(&mut self, drain: Drain) {
@@ -59,16 +61,17 @@ pub(super) struct Standing {
     isolation: Option<Arc<BTreeSet<NodeId>>>,
     pub service: Service,
     stuck: StuckFollowers,
+    pub reads: ReadState,
 }
 
 impl Standing {
     pub fn new(log: LogId, board: Arc<Board>) -> Standing {
-        let stuck = StuckFollowers::default();
-        Standing { log, board, drains: vec![], isolation: None, service: Service::Full, stuck }
+        let (stuck, reads) = Default::default();
+        Standing { log, board, drains: vec![], isolation: None, service: Service::Full, stuck, reads }
     }
 
     pub fn deadline(&self) -> Option<Instant> {
-        self.stuck.next_deadline()
+        self.stuck.next_deadline().into_iter().chain(self.reads.deadline()).min()
     }
 
     /// Whether clients are sent to another broker.
@@ -87,6 +90,9 @@ impl PartitionState {
     pub(super) fn handle_standing(&mut self, messages: StandingMessages) {
         if let Some(isolation) = messages.isolation {
             self.standing.isolation = isolation;
+        }
+        if messages.has_link_changed {
+            self.standing.reads.leader_link = None;
         }
         for drain in messages.drains {
             self.step(Event::HandOver(drain.handover));
@@ -121,6 +127,7 @@ impl PartitionState {
         for drain in std::mem::take(&mut self.standing.drains) {
             self.continue_drain(drain);
         }
+        self.update_reads(self.standing.isolation.is_some());
     }
 
     fn continue_drain(&mut self, drain: Drain) {

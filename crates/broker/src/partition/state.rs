@@ -102,7 +102,7 @@ pub(super) struct PartitionState {
     actions: Vec<Action>,
     syncs: FuturesOrdered<SyncTicket>,
     stalls: StallDetector,
-    limits: ReplicaLimits,
+    pub(super) limits: ReplicaLimits,
     /// An assignment that starts a leader epoch, deferred until the write in progress ends.
     pub(super) deferred_assignment: Option<Arc<metadata::Partition>>,
     /// Connections to other replicas.
@@ -460,6 +460,7 @@ impl PartitionState {
             epoch_start: self.replica.epoch_start().unwrap_or(bounds.start),
             unavailable,
             is_abandoned,
+            reads: self.standing.reads.published.clone(),
             service: self.standing.service,
             log_start: bounds.start,
             last_stable: bounds.high_watermark,

@@ -160,6 +160,7 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
             stall: Duration::from_secs(10),
             lag: Duration::from_secs(30),
             slow_factor: 10,
+            is_rack_aware: false,
         },
     };
     let setup = ActorSetup {

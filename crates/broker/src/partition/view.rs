@@ -18,7 +18,7 @@ use norn_protocol::{
     ErrorCode,
 };
 
-use super::ready_set::ReadySet;
+use super::{follower_reads::FollowerReads, ready_set::ReadySet};
 
 /// A consistent snapshot of a partition.
 #[derive(Clone, Debug)]
@@ -31,6 +31,8 @@ pub(crate) struct View {
     pub unavailable: Option<ErrorCode>,
     /// Whether the disk hangs, and another replica leads or is about to. Producers must not wait in this partition's queue then.
     pub is_abandoned: bool,
+    /// A follower may serve consumers although it is `unavailable` to all else.
+    pub reads: FollowerReads,
     /// What the leader still does for clients, if this node has no controller.
     pub service: Service,
     pub log_start: Offset,
@@ -55,6 +57,7 @@ impl View {
             epoch_start: log.start(),
             unavailable: Some(ErrorCode::NotLeaderOrFollower),
             is_abandoned: false,
+            reads: FollowerReads::default(),
             service: Service::Full,
             log_start: log.start(),
             last_stable: log.start(),
@@ -68,8 +71,15 @@ impl View {
     }
 
     /// The fields whose changes wake readers. A new log end above the high watermark wakes nobody.
-    fn wake_key(&self) -> (LeaderEpoch, Option<ErrorCode>, Offset, Offset, Offset) {
-        (self.epoch, self.unavailable, self.log_start, self.last_stable, self.high_watermark)
+    fn wake_key(&self) -> impl PartialEq {
+        (
+            self.epoch,
+            self.unavailable,
+            self.reads.following,
+            self.log_start,
+            self.last_stable,
+            self.high_watermark,
+        )
     }
 
     /// The error for a reader of corrupt records that begin at `first`: KAFKA_STORAGE_ERROR, upon which it tries again, while another

@@ -131,7 +131,21 @@ impl Links {
     pub(super) fn accepted(&self, node: NodeId) -> mpsc::Receiver<ToReplica> {
         let (sender, queue) = mpsc::channel(QUEUE_LEN);
         self.links().entry(node).or_default().to_leaders = Some(sender);
+        self.accepted_changed(node);
         queue
+    }
+
+    /// Tells the partitions with a replica on the broker that a connection from it has opened or closed.
+    pub(super) fn accepted_changed(&self, node: NodeId) {
+        let links = self.links();
+        let partitions = links.get(&node).into_iter().flat_map(|link| &link.partitions);
+        partitions.filter_map(Weak::upgrade).for_each(|partition| partition.accepted_changed());
+    }
+
+    /// Whether the broker has an open connection, on which its leaders send.
+    pub fn is_accepted(&self, node: NodeId) -> bool {
+        let links = self.links();
+        links.get(&node).and_then(|link| link.to_leaders.as_ref()).is_some_and(|queue| !queue.is_closed())
     }
 }
 

@@ -73,10 +73,12 @@ impl Receiver {
         let messages = AtomicU32::new(0);
         let arrived = |_: Option<&Received>| _ = messages.fetch_add(1, Relaxed);
         let pass = |received, table: &PartitionTable| self.pass(node, received, table);
-        select! {
+        let ended = select! {
             ended = answer_all(node, queue, sink, &messages) => ended,
             ended = pass_all(source, partitions.clone(), arrived, pass) => ended,
-        }
+        };
+        links.accepted_changed(node);
+        ended
     }
 
     /// Waits until this broker leads those partitions of the topics that the metadata log gives it up to this index.

@@ -86,7 +86,10 @@ pub fn offset_lag(online: bool, high_watermark: Offset, end: Offset) -> i64 {
 pub fn fetch_answers_at_once(error: ErrorCode) -> bool {
     matches!(
         error,
-        ErrorCode::OffsetOutOfRange | ErrorCode::NotLeaderOrFollower | ErrorCode::FencedLeaderEpoch
+        ErrorCode::OffsetOutOfRange
+            | ErrorCode::OffsetNotAvailable
+            | ErrorCode::NotLeaderOrFollower
+            | ErrorCode::FencedLeaderEpoch
     )
 }
 

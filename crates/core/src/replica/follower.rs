@@ -131,6 +131,11 @@ impl Follower {
         }
     }
 
+    /// Whether the leader was told that the disk does not respond.
+    pub fn is_stalled(&self) -> bool {
+        self.exchange.as_ref().is_some_and(|exchange| exchange.is_stalled)
+    }
+
     /// The time at which the follower reports a stalled disk to the leader, unless the disk responds before.
     pub fn next_deadline(&self, shared: &Shared) -> Option<Instant> {
         self.exchange.as_ref().filter(|exchange| !exchange.is_stalled).and_then(|_| shared.stalls_at())

@@ -100,6 +100,13 @@ impl Progress {
         !matches!(&self.state, State::Replicating { unacknowledged, .. } if unacknowledged.is_empty())
     }
 
+    /// Whether the follower has acknowledged an Append on an open exchange, and its disk responds.
+    pub fn is_replicating(&self) -> bool {
+        matches!(self.state, State::Replicating { .. })
+            && self.flushed.is_some()
+            && self.caught_up_at.is_some()
+    }
+
     /// A connection to this incarnation is open.
     pub fn connected(
         &mut self,

@@ -24,12 +24,12 @@ use crate::metadata::{FlushMode, Partition, PartitionEpoch};
 /// Always: log start ≤ high watermark ≤ log end. The high watermark falls only with a truncation that says what is lost.
 #[derive(Clone, Debug)]
 pub struct Replica {
-    shared: Shared,
-    role: Role,
+    pub(super) shared: Shared,
+    pub(super) role: Role,
 }
 
 #[derive(Clone, Debug)]
-enum Role {
+pub(super) enum Role {
     Leader(Box<Leader>),
     /// Another node leads, or none, or this node leads as soon as the write in progress ends.
     Follower(Follower),
@@ -158,7 +158,7 @@ impl Replica {
         }
     }
 
-    fn leader(&self) -> Option<&Leader> {
+    pub(super) fn leader(&self) -> Option<&Leader> {
         match &self.role {
             Role::Leader(leader) => Some(leader),
             Role::Follower(_) | Role::Offline(_) => None,

@@ -20,6 +20,12 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut found = vec![];
     for event in log.events {
         let unexplained = match event {
+            // A follower's answer in place of OFFSET_OUT_OF_RANGE.
+            Event::Errored { what, error, .. }
+                if *error == ResponseError::OffsetNotAvailable.code() && what.starts_with("Fetch") =>
+            {
+                None
+            }
             Event::Errored { client, what, error, span } => {
                 let is_unexplained = is_error_unexplained(ctx, causes, *client, *error, *span);
                 is_unexplained.then(|| (*client, span.done, format!("got {} for {what}", name(*error))))

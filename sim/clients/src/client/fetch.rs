@@ -56,6 +56,8 @@ pub struct Fetched {
     /// -1 in versions without this field.
     pub log_start: i64,
     pub records: Bytes,
+    /// The replica to ask instead; -1 for none.
+    pub preferred: i32,
 }
 
 impl Fetcher {
@@ -172,6 +174,7 @@ impl Fetcher {
                 high_watermark: part.high_watermark,
                 log_start: part.log_start_offset,
                 records: part.records.unwrap_or_default(),
+                preferred: part.preferred_read_replica.0,
             }));
         }
         for part in fetched.iter().filter(|part| part.error != 0) {

@@ -7,6 +7,7 @@ use norn_env::clock;
 
 use super::actor::Actor;
 use super::plan::Role;
+use super::racks::ReadReplicas;
 use super::reading::{
     epoch_end, latest, list_offset, read_to, Reading, EARLIEST, LATEST, MAX_TIMESTAMP, TRANSFERRED_IN_TIME,
 };
@@ -21,6 +22,7 @@ pub async fn run(actor: &mut Actor) {
     let Role::Consumer { topics, sessions, .. } = actor.me.role.clone() else { return };
     let partitions = actor.partitions(&topics);
     let mut reading = Reading::new(sessions);
+    reading.replicas = ReadReplicas::of_client(actor.cluster.client());
     for tp in &partitions {
         reading.seek(actor, tp, 0);
     }

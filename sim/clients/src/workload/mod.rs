@@ -21,6 +21,7 @@ mod phase;
 mod plain;
 mod plan;
 mod plan_subset;
+pub mod racks;
 mod read_back;
 mod reading;
 mod requests;

@@ -13,11 +13,12 @@ use norn_env::clock;
 use norn_env::seeded::Stream;
 
 use super::errors::{passes, INVALID_PARTITIONS, TOPIC_ALREADY_EXISTS};
+use super::racks::RACKS;
 use super::requests::{self, TIMEOUT_MS};
 use crate::check::{Content, History};
 use crate::client::{
-    encode_batch, produce_request, topic_name, BatchSpec, CallError, ClientOptions, Cluster, ProduceAnswer,
-    VersionChoice,
+    encode_batch, produce_request, topic_name, BatchSpec, CallError, ClientOptions, Cluster, FetchFrom,
+    FetchLimits, Fetcher, ProduceAnswer, VersionChoice,
 };
 
 const TOPIC: &str = "node-down";
@@ -67,6 +68,24 @@ pub async fn administer(seed: u64, mut bootstrap: Vec<SocketAddr>, down: Down) -
         while produce(&mut cluster, partition).await != Ok(true) {
             cluster.forget(TOPIC);
             cluster.pause().await;
+        }
+    }
+    check_read_replicas(&mut cluster, absent).await
+}
+
+/// No consumer of any rack is sent to the broker that is down.
+async fn check_read_replicas(cluster: &mut Cluster, absent: i32) -> Result<(), String> {
+    let (connection, topic_id) = cluster.leader(TOPIC, 0).await;
+    let wanted =
+        BTreeMap::from([((TOPIC.to_owned(), 0), FetchFrom { topic_id, offset: 0, leader_epoch: -1 })]);
+    let limits = FetchLimits { max_wait_ms: 0, min_bytes: 0, max_bytes: 1, partition_max_bytes: 1 };
+    for rack in RACKS {
+        let request =
+            |version| Fetcher::new(version, false).request(&wanted, limits).with_rack_id(rack.into());
+        let Ok((response, _)) = cluster.call(&connection, 11, request).await else { continue };
+        let mut answers = response.responses.iter().flat_map(|topic| &topic.partitions);
+        if answers.any(|answer| answer.preferred_read_replica.0 == absent) {
+            return Err(format!("consumers in rack {rack} are sent to node {absent}"));
         }
     }
     Ok(())

@@ -14,6 +14,7 @@ use norn_env::clock::{self, Duration, Instant};
 
 use super::actor::Actor;
 use super::errors::{passes, CORRUPT_MESSAGE, OFFSET_OUT_OF_RANGE};
+use super::racks::ReadReplicas;
 use crate::check::{AskedTime, Event, Reader, Span, TopicPartition};
 use crate::client::topic_name;
 use crate::client::{decode_batches, CallError, Connection, FetchFrom, FetchLimits, Fetched, Fetcher};
@@ -61,6 +62,7 @@ pub struct Reading {
     /// After a position has become invalid, whether to always continue at the log start offset. Otherwise sometimes
     /// at the end.
     all: bool,
+    pub(super) replicas: ReadReplicas,
 }
 
 /// The result of a poll.
@@ -81,6 +83,7 @@ impl Reading {
             ends: BTreeMap::new(),
             sessions,
             all: false,
+            replicas: ReadReplicas::default(),
         }
     }
 
@@ -101,8 +104,9 @@ impl Reading {
         self.ends = ends;
     }
 
-    /// Resets the fetch session, since a new connection has none, and possibly another version.
+    /// Resets the fetch session, since a new connection has none, and possibly another version. Returns to the leaders.
     pub fn reconnected(&mut self) {
+        self.replicas.preferred.clear();
         self.fetchers.clear();
     }
 
@@ -126,8 +130,9 @@ impl Reading {
             };
             let topic_id = if partition.tp.id.is_nil() { topic.id } else { partition.tp.id };
             let leader_epoch = actor.cluster.leader_epoch(&key.0, key.1);
-            let of_leader: &mut BTreeMap<_, _> = leaders.entry(leader).or_default();
-            of_leader.insert(key.clone(), FetchFrom { topic_id, offset: partition.position, leader_epoch });
+            let asked = self.replicas.preferred.get(key).copied().unwrap_or(leader);
+            let of_broker: &mut BTreeMap<_, _> = leaders.entry(asked).or_default();
+            of_broker.insert(key.clone(), FetchFrom { topic_id, offset: partition.position, leader_epoch });
         }
         let Some((leader, mut want)) = self.next_leader(leaders) else {
             return Ok(Polled::default());
@@ -136,18 +141,17 @@ impl Reading {
         let held = actor.cluster.broker(leader).await?;
         let connection = &*held;
         let known = self.fetchers.remove(&leader).filter(|(of, _)| std::ptr::eq(&**of, connection));
-        let mut fetcher = match known {
+        let floor = actor.fetch_floor().max(self.replicas.version_floor());
+        let mut fetcher = match known.filter(|(_, known)| known.version() >= self.replicas.version_floor()) {
             Some((_, fetcher)) => fetcher,
-            None => {
-                let floor = actor.fetch_floor();
-                Fetcher::new(actor.cluster.version::<FetchRequest>(connection, floor)?, self.sessions)
-            }
+            None => Fetcher::new(actor.cluster.version::<FetchRequest>(connection, floor)?, self.sessions),
         };
         let by_id = fetcher.version() >= 13;
         if by_id && want.values().any(|from| from.topic_id.is_nil()) {
             return Ok(Polled { records: 0, stale: true });
         }
-        let pending = connection.send_at(fetcher.version(), &fetcher.request(&want, limits)).await?;
+        let request = self.replicas.with_rack(fetcher.request(&want, limits), fetcher.version());
+        let pending = connection.send_at(fetcher.version(), &request).await?;
         want.values_mut()
             .filter(|_| fetcher.version() < WITH_LEADER_EPOCH)
             .for_each(|from| from.leader_epoch = -1);
@@ -190,7 +194,11 @@ impl Reading {
     fn note_empty(&self, actor: &Actor, response: &FetchResponse, span: Span, asked: &Wanted) {
         let mut parts = response.responses.iter().flat_map(|topic| &topic.partitions);
         if response.error_code == 0
-            && parts.all(|part| part.error_code == 0 && part.records.as_ref().is_none_or(Bytes::is_empty))
+            && parts.all(|part| {
+                part.error_code == 0
+                    && part.preferred_read_replica.0 < 0
+                    && part.records.as_ref().is_none_or(Bytes::is_empty)
+            })
         {
             let positions =
                 asked.iter().map(|(key, from)| (self.partitions[key].tp.clone(), from.offset)).collect();
@@ -218,6 +226,7 @@ impl Reading {
         let (tp, position) = (partition.tp.clone(), partition.position);
         let reader = Reader { client: actor.cluster.client(), pass: partition.pass };
         match part.error {
+            0 if part.preferred >= 0 => _ = self.replicas.preferred.insert(key, part.preferred),
             0 => {
                 let start = (part.log_start >= 0).then_some(part.log_start);
                 if start.is_some() || actor.plan.replication_factor == 1 {

@@ -18,6 +18,7 @@ use norn_env::{
 use norn_protocol::{fetch::FetchedPartition, types::PartitionIndex, ErrorCode};
 
 use super::{
+    racks::send_back,
     read::{available_bytes, read, record_bytes},
     sessions::lock,
     subscription::{PartitionKey, PartitionRequest, ReportedState, Subscription},
@@ -53,7 +54,7 @@ pub(super) struct Collector {
 struct Round {
     /// Bytes that the client could read, including those for which this response has no space.
     available_bytes: u64,
-    /// An error must be reported at once.
+    /// An error or another replica must be reported at once.
     must_respond: bool,
     /// The client has not received one of the errors before.
     has_new_error: bool,
@@ -95,7 +96,16 @@ impl Collector {
         let error_before = self.remove(slot);
         let bytes_left = limits.max_bytes.saturating_sub(self.bytes);
         let request = subscription.request;
-        let (read, available) = self.read(replicas, limits, &subscription, bytes_left).await;
+        let redirect = active.rack.as_ref().and_then(|rack| rack.redirect(replicas, &subscription));
+        let is_redirect = redirect.is_some();
+        let (mut read, available) = match redirect {
+            Some(redirect) => (redirect, 0),
+            None => self.read(replicas, limits, &subscription, bytes_left).await,
+        };
+        if active.rack.is_some() {
+            send_back(&mut read, replicas, &subscription);
+        }
+        round.must_respond |= is_redirect;
         round.available_bytes = round.available_bytes.saturating_add(available);
         let read_bytes = record_bytes(&read);
         self.bytes += read_bytes;
@@ -127,7 +137,7 @@ impl Collector {
         }
         // A full response contains each partition, an incremental one only those that have changed.
         let changed = subscription.reported != Some(reported_state(&read));
-        if !active.incremental || changed || read_bytes > 0 || read.error.is_some() {
+        if !active.incremental || changed || is_redirect || read_bytes > 0 || read.error.is_some() {
             self.partitions.insert(slot, (subscription.key, read));
         }
     }

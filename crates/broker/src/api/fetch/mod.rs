@@ -3,6 +3,7 @@
 
 mod collect;
 mod legacy;
+mod racks;
 mod read;
 pub(super) mod sessions;
 mod subscription;
@@ -31,6 +32,7 @@ use tokio::sync::watch;
 use self::{
     collect::{reported_state, Collector},
     legacy::Converter,
+    racks::{reads_followers, Rack},
     sessions::{lock, FetchSession},
     subscription::{PartitionKey, PartitionRequest, Subscriptions},
 };
@@ -71,12 +73,14 @@ pub(super) async fn handle(
         batch_of_each: false,
     };
     let converter = Converter::of(call.version, budgets);
+    let rack = Rack::of(&request, &call.client.listener, config);
     let (replicas, client) = (replicas.clone(), call.client.clone());
     // The session is read here and not on arrival: a connection makes its responses one after another, so two requests of
     // one session never change it at the same time.
     Reply::Pending(Box::pin(async move {
         match active_session(&replicas, responder.version, &client, &request).await {
             Ok(active) => {
+                let active = ActiveSession { rack, ..active };
                 let collector = match converter {
                     None => long_poll(&replicas, &active, limits).await,
                     // Boxed, so that the futures of all other requests stay small.
@@ -109,6 +113,8 @@ struct ActiveSession {
     id: i32,
     /// Whether the response contains only changes.
     incremental: bool,
+    /// That of the consumer, if it may be sent to another replica.
+    rack: Option<Rack>,
 }
 
 async fn active_session(
@@ -120,14 +126,14 @@ async fn active_session(
     let by_id = version >= TOPIC_IDS_SINCE;
     // A request before version 7 has no epoch, and decodes with the final one.
     if !matches!(request.session_epoch, INITIAL_EPOCH | FINAL_EPOCH) {
-        return update_session(replicas, by_id, client, request).await;
+        return update_session(replicas, version, client, request).await;
     }
     let mut yielder = Yielder::default();
     if request.session_id != 0 {
         lock(&client.fetch_sessions).close(request.session_id);
     }
     let mut subscriptions = Subscriptions::new(replicas.table());
-    for (key, partition) in requested_partitions(request, by_id) {
+    for (key, partition) in requested_partitions(request, version) {
         yielder.tick().await;
         subscriptions.set(key, partition);
     }
@@ -140,17 +146,17 @@ async fn active_session(
         Arc::new(Mutex::new(FetchSession::for_one_request(subscriptions)))
     };
     let id = lock(&session).id;
-    Ok(ActiveSession { session, id, incremental: false })
+    Ok(ActiveSession { session, id, incremental: false, rack: None })
 }
 
 /// Applies an incremental request to its session.
 async fn update_session(
     replicas: &Replicas,
-    by_id: bool,
+    version: i16,
     client: &Client,
     request: &FetchRequest,
 ) -> Result<ActiveSession, ErrorCode> {
-    let id = request.session_id;
+    let (id, by_id) = (request.session_id, version >= TOPIC_IDS_SINCE);
     let session = lock(&client.fetch_sessions).get(id).ok_or(ErrorCode::FetchSessionIdNotFound)?;
     let changed_slots = {
         let mut locked = lock(&session);
@@ -173,7 +179,7 @@ async fn update_session(
             lock(&session).subscriptions.remove(&key);
         }
     }
-    for (key, partition) in requested_partitions(request, by_id) {
+    for (key, partition) in requested_partitions(request, version) {
         yielder.tick().await;
         lock(&session).subscriptions.set(key, partition);
     }
@@ -182,10 +188,11 @@ async fn update_session(
         lock(&client.fetch_sessions).close(id);
         return Err(ErrorCode::FetchSessionIdNotFound);
     }
-    Ok(ActiveSession { session, id, incremental: true })
+    Ok(ActiveSession { session, id, incremental: true, rack: None })
 }
 
-fn requested_partitions(request: &FetchRequest, by_id: bool) -> Vec<(PartitionKey, PartitionRequest)> {
+fn requested_partitions(request: &FetchRequest, version: i16) -> Vec<(PartitionKey, PartitionRequest)> {
+    let (by_id, reads_followers) = (version >= TOPIC_IDS_SINCE, reads_followers(version, request));
     let of_topic = |topic: &FetchTopic| {
         let (name, id) = ((!by_id).then(|| Arc::from(topic.topic.as_str())), TopicId(topic.topic_id));
         let of_partition = move |p: &FetchPartition| {
@@ -193,6 +200,7 @@ fn requested_partitions(request: &FetchRequest, by_id: bool) -> Vec<(PartitionKe
                 offset: Offset(p.fetch_offset),
                 max_bytes: p.partition_max_bytes.max(0) as u64,
                 leader_epoch: LeaderEpoch(p.current_leader_epoch),
+                reads_followers,
             };
             (PartitionKey { name: name.clone(), id, index: p.partition }, request)
         };

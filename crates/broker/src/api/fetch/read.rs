@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// A partition's response without records.
-fn without_records(index: i32, view: &View) -> FetchedPartition<File> {
+pub(super) fn without_records(index: i32, view: &View) -> FetchedPartition<File> {
     FetchedPartition {
         error: None,
         high_watermark: view.high_watermark,
@@ -38,7 +38,12 @@ pub(super) async fn read(
     at_least_one_batch: bool,
 ) -> FetchedPartition<File> {
     let index = PartitionIndex(key.index);
-    if let Some(error) = view.unavailable.or_else(|| check_epoch(view.epoch, request.leader_epoch).err()) {
+    let is_follower = request.reads_followers
+        && view.reads.following.is_some_and(|it| check_epoch(it.epoch, request.leader_epoch).is_ok());
+    // A client may reset its position upon OFFSET_OUT_OF_RANGE, which the leader alone may cause.
+    let out_of_range = if is_follower { ErrorCode::OffsetNotAvailable } else { ErrorCode::OffsetOutOfRange };
+    let refusal = view.unavailable.or_else(|| check_epoch(view.epoch, request.leader_epoch).err());
+    if let Some(error) = refusal.filter(|_| !is_follower) {
         let current_leader = new_leader(&replicas.controller, error, (key.name.as_deref(), key.id), index);
         return FetchedPartition { current_leader, ..FetchedPartition::failed(index, error) };
     }
@@ -46,10 +51,7 @@ pub(super) async fn read(
     let max = bytes_left.min(request.max_bytes);
     match bounds.fetch_at(request.offset) {
         FetchAt::OutOfRange => {
-            return FetchedPartition {
-                error: Some(ErrorCode::OffsetOutOfRange),
-                ..without_records(key.index, view)
-            };
+            return FetchedPartition { error: Some(out_of_range), ..without_records(key.index, view) };
         }
         FetchAt::Waits => return without_records(key.index, view),
         FetchAt::Readable if max == 0 && !at_least_one_batch => return without_records(key.index, view),
@@ -68,8 +70,8 @@ pub(super) async fn read(
             return FetchedPartition { records, ..without_records(key.index, view) };
         }
         Ok(None) => return without_records(key.index, view),
-        Err(ReadError::OutOfRange { .. }) => ErrorCode::OffsetOutOfRange,
-        // The broker has become a follower.
+        Err(ReadError::OutOfRange { .. }) => out_of_range,
+        // The partition has another leader.
         Err(ReadError::Truncated) => ErrorCode::NotLeaderOrFollower,
         Err(cause @ ReadError::Corrupt { first, .. }) => {
             replicas.metrics.corrupt_batch();

@@ -33,6 +33,8 @@ pub(crate) struct PartitionRequest {
     pub max_bytes: u64,
     /// The leader epoch that the client knows, or -1 (KIP-320).
     pub leader_epoch: LeaderEpoch,
+    /// Whether a follower may answer.
+    pub reads_followers: bool,
 }
 
 #[derive(Clone, Debug)]

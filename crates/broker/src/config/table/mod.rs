@@ -99,7 +99,14 @@ const SESSIONS: [ConfigDef; 2] = [
     ),
 ];
 
-const REPLICATION: [ConfigDef; 3] = [
+const REPLICATION: [ConfigDef; 4] = [
+    nullable(
+        "replica.selector.class",
+        String,
+        Allowed::Any,
+        "With org.apache.kafka.common.replica.RackAwareReplicaSelector, consumers read from an in-sync replica whose broker.rack \
+         is their client.rack.",
+    ),
     with_default(
         "replica.lag.time.max.ms",
         Long,

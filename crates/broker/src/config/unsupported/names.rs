@@ -155,7 +155,6 @@ const CLASSES: UnsupportedGroup = UnsupportedGroup {
         ),
         ("kafka.metrics.reporters", List, Some("")),
         ("metric.reporters", List, Some("org.apache.kafka.common.metrics.JmxReporter")),
-        ("replica.selector.class", String, None),
     ],
 };
 

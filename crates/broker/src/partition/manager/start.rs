@@ -129,6 +129,7 @@ impl PartitionManager {
                 stall: self.setup.storage.stall_timeout,
                 lag: self.setup.lag_time_max,
                 slow_factor: self.setup.storage.slow_factor,
+                is_rack_aware: self.setup.effective_config.is_rack_aware(),
             },
             links: self.setup.links.in_dir(dir),
         };

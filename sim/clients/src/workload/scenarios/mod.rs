@@ -4,6 +4,7 @@
 mod connections;
 mod expiry;
 mod fetches;
+mod followers;
 mod groups;
 mod records;
 mod session;
@@ -44,6 +45,7 @@ pub enum Scenario {
     ChangedSubscription,
     FetchShares,
     LargestBatch,
+    FollowerInRack,
 }
 
 impl Scenario {
@@ -68,6 +70,7 @@ impl Scenario {
             (Self::ChangedSubscription, SELDOM_DRAWN, true),
             (Self::FetchShares, DRAWN, true),
             (Self::LargestBatch, 1.0, shape.has_fast_network && !has("socket.request.max.bytes")),
+            (Self::FollowerInRack, 0.5, has(super::racks::SELECTOR.0)),
         ];
         let drawn =
             all.into_iter().filter(|(_, probability, is_possible)| *is_possible && rng.chance(*probability));
@@ -94,6 +97,7 @@ impl Scenario {
             Self::ChangedSubscription => groups::changed_subscription(session).await,
             Self::FetchShares => fetches::shares(session).await,
             Self::LargestBatch => fetches::largest_batch(session).await,
+            Self::FollowerInRack => followers::in_rack(session).await,
         };
         session.restore_defaults().await;
         match outcome.err()? {

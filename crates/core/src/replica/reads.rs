@@ -1,0 +1,53 @@
+//! Which followers serve consumers (KIP-392).
+//!
+//! A leader names only followers that meet their own condition too, once their image has arrived. Otherwise a consumer would be sent
+//! back and forth for ever.
+
+use norn_protocol::types::{LeaderEpoch, NodeId, Offset};
+
+use super::bounds::Bounds;
+use super::state::{Replica, Role};
+
+/// The leader of a follower that serves consumers, up to its own high watermark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Following {
+    pub leader: NodeId,
+    pub epoch: LeaderEpoch,
+}
+
+/// A follower to which its leader may send consumers. As a member of the ISR it has all committed records from its log start on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadReplica {
+    pub node: NodeId,
+    pub log_start: Offset,
+}
+
+impl ReadReplica {
+    /// Whether a consumer at `offset` may be sent there. Only the leader, whose `bounds` these are, decides what is out of range.
+    pub fn has(&self, offset: Offset, bounds: Bounds) -> bool {
+        (self.log_start.max(bounds.start)..=bounds.high_watermark).contains(&offset)
+    }
+}
+
+impl Replica {
+    /// The leader, if this replica is in the ISR, its log is a prefix of that leader's, and its disk responds.
+    pub fn following(&self) -> Option<Following> {
+        let (Role::Follower(follower), Some(partition)) = (&self.role, &self.shared.partition) else {
+            return None;
+        };
+        let serves = partition.isr.contains(&self.shared.node) && !follower.is_stalled();
+        let leader = follower.followed.filter(|_| serves)?.leader;
+        Some(Following { leader, epoch: partition.leader_epoch })
+    }
+
+    /// The members of the ISR that replicate from this one now. Empty unless it leads.
+    pub fn read_replicas(&self) -> impl Iterator<Item = ReadReplica> + '_ {
+        let followers =
+            self.leader().into_iter().flat_map(|leader| leader.successors(&self.shared).followers.values());
+        followers
+            .filter(|follower| {
+                follower.is_replicating() && self.shared.isr().any(|member| *member == follower.node)
+            })
+            .map(|follower| ReadReplica { node: follower.node, log_start: follower.log_start })
+    }
+}

@@ -1,0 +1,42 @@
+//! The racks of brokers, and consumers that read from the replica in their own (KIP-392).
+
+use std::collections::BTreeMap;
+
+use kafka_protocol::messages::FetchRequest;
+
+/// The racks that brokers may be in.
+pub const RACKS: [&str; 3] = ["left", "right", "middle"];
+/// The setting with which leaders send consumers to followers, and its value.
+pub const SELECTOR: (&str, &str) =
+    ("replica.selector.class", "org.apache.kafka.common.replica.RackAwareReplicaSelector");
+
+/// The first version of Fetch with a rack.
+const WITH_RACK: i16 = 11;
+
+/// A consumer's rack, and the replicas that it was sent to.
+#[derive(Default)]
+pub(super) struct ReadReplicas {
+    rack: Option<&'static str>,
+    /// By topic and partition.
+    pub preferred: BTreeMap<(String, i32), i32>,
+}
+
+impl ReadReplicas {
+    /// Most consumers are in a rack, whether or not the brokers care.
+    pub fn of_client(client: u32) -> Self {
+        Self { rack: RACKS.get(client as usize % (RACKS.len() + 1)).copied(), preferred: BTreeMap::new() }
+    }
+
+    /// The lowest version of Fetch that each broker serves which the consumer asks.
+    pub fn version_floor(&self) -> i16 {
+        match self.preferred.is_empty() {
+            true => 0,
+            false => WITH_RACK,
+        }
+    }
+
+    /// The request with the consumer's rack.
+    pub fn with_rack(&self, request: FetchRequest, version: i16) -> FetchRequest {
+        request.with_rack_id(self.rack.filter(|_| version >= WITH_RACK).unwrap_or_default().into())
+    }
+}

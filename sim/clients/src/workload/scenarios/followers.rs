@@ -1,0 +1,81 @@
+//! A consumer in the rack of a follower.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::{BrokerId, MetadataRequest};
+use kafka_protocol::protocol::StrBytes;
+use norn_env::clock;
+use uuid::Uuid;
+
+use super::records::{plain, produce};
+use super::session::{ensure, Session, Stop, KNOWN_WITHIN};
+use crate::client::{decode_batches, topic_name, FetchFrom, FetchLimits, Fetcher};
+use crate::workload::errors::OFFSET_NOT_AVAILABLE;
+
+/// The last version that names topics.
+const VERSION: i16 = 12;
+/// None of the fetches has a reason to wait for this long.
+const WAIT: Duration = Duration::from_secs(8);
+/// The leader and the ISR may change between two requests, but not each time.
+const ATTEMPTS: usize = 3;
+
+/// The leader names the follower at once. That one has the records, and leaves an offset beyond its log to the leader (KIP-392).
+pub async fn in_rack(session: &mut Session) -> Result<(), Stop> {
+    let offset = produce(session, None, plain()).await?;
+    for _ in 1..ATTEMPTS {
+        if read_from_follower(session, offset).await.is_ok() {
+            return Ok(());
+        }
+        clock::sleep(KNOWN_WITHIN).await;
+    }
+    read_from_follower(session, offset).await
+}
+
+async fn read_from_follower(session: &mut Session, offset: i64) -> Result<(), Stop> {
+    let topic = MetadataRequestTopic::default().with_name(Some(topic_name(&session.name)));
+    let metadata = session.call(VERSION, &MetadataRequest::default().with_topics(Some(vec![topic]))).await?;
+    let rack_of =
+        |node: BrokerId| metadata.brokers.iter().find(|broker| broker.node_id == node)?.rack.clone();
+    let mut partitions = metadata.topics.iter().flat_map(|topic| &topic.partitions);
+    let partition = partitions.find(|partition| partition.partition_index == 0).ok_or(Stop::LeaderMoved)?;
+    let (leader, mut racks) =
+        (partition.leader_id, partition.isr_nodes.iter().filter_map(|node| rack_of(*node)));
+    let Some(rack) = racks.find(|rack| Some(rack) != rack_of(leader).as_ref()) else { return Ok(()) };
+    let follower = fetch(session, leader, &rack, offset).await?.preferred_read_replica;
+    let is_right = partition.isr_nodes.contains(&follower) && rack_of(follower).as_ref() == Some(&rack);
+    ensure(is_right, format!("a consumer in rack {} is sent to node {}", rack.as_str(), follower.0))?;
+    let read = fetch(session, follower, &rack, offset).await?;
+    let records = decode_batches(&read.records.unwrap_or_default(), offset).records.len();
+    ensure(
+        records == 1,
+        format!("a follower serves {records} records of one, with error {}", read.error_code),
+    )?;
+    let error = fetch(session, follower, &rack, offset + 2).await?.error_code;
+    ensure(
+        error == OFFSET_NOT_AVAILABLE,
+        format!("a follower has error {error} for an offset beyond its log"),
+    )
+}
+
+async fn fetch(
+    session: &mut Session,
+    node: BrokerId,
+    rack: &StrBytes,
+    offset: i64,
+) -> Result<PartitionData, Stop> {
+    let from = FetchFrom { topic_id: Uuid::nil(), offset, leader_epoch: -1 };
+    let (max_wait_ms, max_bytes) = (WAIT.as_millis() as i32, 1 << 20);
+    let limits = FetchLimits { max_wait_ms, min_bytes: 1, max_bytes, partition_max_bytes: max_bytes };
+    let wanted = BTreeMap::from([((session.name.clone(), 0), from)]);
+    let request = Fetcher::new(VERSION, false).request(&wanted, limits).with_rack_id(rack.clone());
+    let connection = session.cluster.broker(node.0).await?;
+    let (response, span) =
+        connection.send_at(VERSION, &request).await?.answer(session.cluster.deadline()).await?;
+    let took = span.done - span.sent;
+    ensure(took < WAIT / 2, format!("node {} answers a consumer with a rack after {took:?}", node.0))?;
+    let answer = response.responses.into_iter().flat_map(|topic| topic.partitions).next();
+    answer.ok_or_else(|| Stop::Wrong("a fetch lacks its partition".to_owned()))
+}
