@@ -25,13 +25,16 @@ struct Sent {
 
 /// Produces until the end of the faults, and once more.
 pub async fn run(actor: &mut Actor) {
-    let Role::Plain { topics, .. } = actor.me.role.clone() else { return };
+    let Role::Plain { topics, acks, .. } = actor.me.role.clone() else { return };
     let partitions = actor.partitions(&topics);
+    // A request for a partition of another leader would refresh the metadata, and so end the writes to a leader that was replaced.
+    let stays_with_leader = acks == 1 && actor.plan.replication_factor > 1;
     while actor.goes_on().await {
         let tp = &partitions[actor.cluster.rng().below(partitions.len() as u64) as usize];
         let (connection, id) = actor.cluster.leader(&tp.topic, tp.partition).await;
-        let of_topic: Vec<TopicPartition> =
-            partitions.iter().filter(|other| other.topic == tp.topic).cloned().collect();
+        let is_written =
+            |other: &&TopicPartition| other.topic == tp.topic && (*other == tp || !stays_with_leader);
+        let of_topic: Vec<TopicPartition> = partitions.iter().filter(is_written).cloned().collect();
         let topic = tp.topic.to_string();
         if session(actor, &connection, &of_topic, id).await {
             continue;
