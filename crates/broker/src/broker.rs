@@ -6,6 +6,7 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use futures::{future::BoxFuture, FutureExt};
+use norn_core::metadata::Endpoint;
 use norn_env::{
     select,
     task::{Handle, Shutdown, Tasks},
@@ -54,6 +55,11 @@ impl Broker {
     /// The names and bound addresses of the listeners. For a configured port of 0 the address has the actual port.
     pub fn listeners(&self) -> &[(String, SocketAddr)] {
         &self.listeners
+    }
+
+    /// Where other nodes connect to this one; `None` if it is its whole cluster.
+    pub fn peer_endpoint(&self) -> Option<&Endpoint> {
+        self.membership.peers.as_ref().map(|peers| &peers.context.endpoint)
     }
 
     /// A source of metrics and health for the HTTP server, which outlives this value.

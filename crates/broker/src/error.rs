@@ -28,10 +28,10 @@ pub enum BrokerError {
     #[error(transparent)]
     Quorum(#[from] QuorumError),
     #[error(
-        "controller.quorum.voters (--cluster) names the nodes {stated}, but this node's cluster was founded with the voters \
-         {founded}, which cannot change: state those. For a new cluster, begin with empty log.dirs on all its nodes"
+        "this node belongs to a cluster with the voters {voters:?}, but its settings name no other node: set \
+         controller.quorum.bootstrap.servers or controller.quorum.voters (--cluster). For a new cluster, begin with empty log.dirs"
     )]
-    OtherVoters { stated: String, founded: String },
+    OtherVoters { voters: Vec<u64> },
     #[error("the shutdown signal cancelled the start")]
     StartCancelled,
     #[error("the broker could not register: {0}")]
@@ -57,4 +57,11 @@ pub enum BrokerError {
     TaskEnded(&'static str),
     #[error("the shutdown was not clean: {0}; the next start recovers the affected logs")]
     Unclean(String),
+}
+
+impl BrokerError {
+    /// Whether each start with the same settings and data ends in the same way, so that a supervisor should not try one.
+    pub fn needs_other_settings(&self) -> bool {
+        matches!(self, BrokerError::PeerProtocol { .. } | BrokerError::Quorum(QuorumError::MembershipEnded))
+    }
 }

@@ -47,7 +47,7 @@ mod startup;
 pub use broker::Broker;
 pub use controller::{StoredBatch, StoredMetadata, StoredMetadataError};
 pub use error::BrokerError;
-pub use health::TROUBLES_TAG;
+pub use health::{CONTROLLERS_TAG, TROUBLES_TAG};
 pub use levels::EXEMPT_TAG;
 pub use migration::MigrationError;
 pub use monitor::Monitor;

@@ -1,7 +1,10 @@
 //! Joins the cluster: starts the metadata quorum and the controller on this node, registers this incarnation of the broker,
 //! and keeps its session.
 
-use norn_core::{controller::Registration, metadata::Endpoint};
+use norn_core::{
+    controller::Registration,
+    metadata::{Endpoint, FeatureLevel},
+};
 use norn_env::{
     descriptors::{self, Share},
     net::Port,
@@ -46,7 +49,7 @@ pub(crate) struct Membership {
 /// If the data directories do not match the cluster's metadata, or if another process has registered with this node id. No
 /// log is open then, so a failed start keeps the clean-shutdown markers.
 pub(crate) async fn join(
-    config: &Config,
+    config: &mut Config,
     peer_port: Option<Port>,
     open: &mut OpenDirs,
     progress: &Progress,
@@ -63,7 +66,7 @@ pub(crate) async fn join(
 }
 
 async fn register(
-    config: &Config,
+    config: &mut Config,
     peer_port: Option<Port>,
     open: &mut OpenDirs,
     progress: &Progress,
@@ -73,7 +76,12 @@ async fn register(
     let logs = std::mem::take(&mut open.logs);
     let (started, logs) = recover(config, incarnation, peer_port, &mut open.dirs, logs, progress).await?;
     let StartedController { quorum, quorum_task, sender, controller_task, image, peers } = started;
-    let registration = registration(config, incarnation, &open.dirs);
+    if !config.is_broker() {
+        let allowed = image.borrow().require_level(FeatureLevel::NODE_CHANGES, "process.roles=controller");
+        allowed.map_err(|error| BrokerError::Register(error.to_string()))?;
+    }
+    let endpoint = peers.as_ref().map(|peers| peers.context.endpoint.clone());
+    let registration = registration(config, incarnation, &open.dirs, endpoint);
     let registering = async {
         let controller = Controller::register(quorum.clone(), sender, image, registration).await?;
         data_dirs::note_boot(&open.dirs).await;
@@ -104,17 +112,21 @@ async fn register(
     Ok((membership, logs))
 }
 
-fn registration(config: &Config, incarnation: Uuid, dirs: &[LogDir]) -> Registration {
+/// `endpoint` is the one port for everything between nodes.
+fn registration(
+    config: &Config,
+    incarnation: Uuid,
+    dirs: &[LogDir],
+    endpoint: Option<Endpoint>,
+) -> Registration {
     let descriptors = descriptors::left(Share::NewLogs);
-    // One port serves everything between nodes.
-    let endpoint = config.quorum.as_ref().map(|quorum| Endpoint::from(&quorum.listener.advertised));
     Registration {
         node: NodeId(config.node_id),
         incarnation,
         previous_epoch: None,
         directories: data_dirs::ids(dirs),
         endpoints: listeners::endpoints(&config.listeners),
-        replication: endpoint.clone(),
+        replication: endpoint.clone().filter(|_| config.is_broker()),
         rpc: endpoint,
         rack: config.rack.clone(),
         features: levels::supported(config),

@@ -6,6 +6,8 @@
 //! 4. Open the partitions.
 //! 5. Listen, and let the controller unfence this broker and elect it for its partitions.
 //! 6. Accept connections.
+//!
+//! A dedicated controller takes the same steps, without listeners and partitions.
 
 use std::sync::Arc;
 
@@ -91,16 +93,16 @@ async fn start_in_order(
     let peer_port =
         config.quorum.as_mut().map(|quorum| listeners::bind_port(&mut quorum.listener)).transpose()?;
     let mut dirs = open_dirs(&config, &progress).await?;
-    let (membership, logs) = membership::join(&config, peer_port, &mut dirs, &progress).await?;
+    let (membership, logs) = membership::join(&mut config, peer_port, &mut dirs, &progress).await?;
     let controller = membership.controller.clone();
 
     // After a shutdown signal the remaining steps end early. The caller then runs the broker, which closes its open logs.
     let links = Links::default();
     let partitions = start_partitions(&config, &dirs, &controller, links.clone(), logs, &progress).await;
-    let replication = membership
-        .peers
-        .as_ref()
-        .map(|peers| start_replication(&peers.context, &controller, (links, dirs.dirs.len()), &partitions));
+    let replication =
+        membership.peers.as_ref().filter(|_| config.is_broker()).map(|peers| {
+            start_replication(&peers.context, &controller, (links, dirs.dirs.len()), &partitions)
+        });
     let opened = wait_until_all_open(controller.images(), controller.node(), partitions.table.clone());
     progress.step_or_stop(StartStep::OpenPartitions, opened).await;
     let (coordinators, coordinator_table) =

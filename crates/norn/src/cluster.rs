@@ -7,8 +7,10 @@ use kafka_protocol::messages::describe_quorum_request::{PartitionData, TopicData
 use kafka_protocol::messages::describe_quorum_response::ReplicaState;
 use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
 use kafka_protocol::messages::{DescribeClusterResponse, DescribeQuorumRequest, MetadataRequest, TopicName};
+use norn_broker::CONTROLLERS_TAG;
+use norn_core::metadata::Endpoint;
 
-use crate::client::{str_bytes, Client, ClientError};
+use crate::client::{host_port, str_bytes, Client, ClientError};
 use crate::columns::{count, Columns};
 use crate::troubles;
 
@@ -58,6 +60,22 @@ impl Cluster {
         })
     }
 
+    /// The dedicated controllers: id, address for other nodes, and whether it is fenced.
+    fn controllers(&self) -> Vec<(i32, Endpoint, bool)> {
+        let field = self.brokers.unknown_tagged_fields.get(&CONTROLLERS_TAG);
+        field.and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
+    }
+
+    /// The node's part in the quorum.
+    fn role(&self, node: i32) -> &'static str {
+        let is_voter = self.voters.iter().any(|voter| voter.replica_id.0 == node);
+        match (self.follows_without_vote(node), is_voter) {
+            (true, _) => "observer",
+            (false, true) => "voter",
+            (false, false) => "",
+        }
+    }
+
     /// The partitions for which `is_affected` is true, as a problem.
     fn affected(
         &self,
@@ -95,7 +113,16 @@ impl Cluster {
             ));
         }
         let voters: BTreeSet<i32> = self.voters.iter().map(|voter| voter.replica_id.0).collect();
-        let is_registered = |node: i32| self.brokers.brokers.iter().any(|broker| broker.broker_id.0 == node);
+        let controllers = self.controllers();
+        for (node, ..) in controllers.iter().filter(|(_, _, is_fenced)| *is_fenced) {
+            problems.push(format!(
+                "controller {node} is fenced: it has ended, cannot reach the quorum, or is still starting"
+            ));
+        }
+        let is_registered = |node: i32| {
+            self.brokers.brokers.iter().any(|broker| broker.broker_id.0 == node)
+                || controllers.iter().any(|(controller, ..)| *controller == node)
+        };
         for node in voters.iter().filter(|node| !is_registered(**node)) {
             problems.push(format!("node {node} votes, and has not registered as a broker yet: wait for its start, or read its log"));
         }
@@ -132,24 +159,26 @@ pub async fn describe(client: &mut Client) -> Result<String, ClientError> {
         let number_of = |is_counted: &dyn Fn(&MetadataResponsePartition) -> bool| {
             cluster.partitions.values().filter(|partition| is_counted(partition)).count().to_string()
         };
-        let is_voter = cluster.voters.iter().any(|voter| voter.replica_id == id);
-        let role = match (cluster.follows_without_vote(id.0), is_voter) {
-            (true, _) => "observer",
-            (false, true) => "voter",
-            (false, false) => "",
-        };
         columns.row([
             id.0.to_string(),
             format!("{}:{}", &*broker.host, broker.port),
             broker.rack.as_deref().unwrap_or_default().to_owned(),
             if broker.is_fenced { "fenced" } else { "active" }.to_owned(),
-            role.to_owned(),
+            cluster.role(id.0).to_owned(),
             number_of(&|partition| partition.leader_id == id),
             number_of(&|partition| partition.replica_nodes.contains(&id)),
             number_of(&|partition| partition.isr_nodes.contains(&id)),
         ]);
     }
-    Ok(out + &columns.to_string())
+    out += &columns.to_string();
+    let mut columns = Columns::new(&["CONTROLLER", "ADDRESS", "STATE", "QUORUM"]);
+    let controllers = cluster.controllers();
+    for (node, at, is_fenced) in &controllers {
+        let state = if *is_fenced { "fenced" } else { "active" };
+        let address = host_port(&at.host, at.port.into());
+        columns.row([node.to_string(), address, state.to_owned(), cluster.role(*node).to_owned()]);
+    }
+    Ok(if controllers.is_empty() { out } else { format!("{out}\n{columns}") })
 }
 
 /// Says what is wrong with the cluster. An error if there is anything, so that scripts can wait for a healthy cluster.

@@ -100,6 +100,8 @@ pub const TABLE: &[ApiVersionRange] = &[
     entry::<m::DescribeProducersRequest>(ApiKey::DescribeProducers, 0, 0),
     entry::<m::ListConfigResourcesRequest>(ApiKey::ListConfigResources, 0, 1),
     entry::<m::DescribeTopicPartitionsRequest>(ApiKey::DescribeTopicPartitions, 0, 0),
+    entry::<m::AddRaftVoterRequest>(ApiKey::AddRaftVoter, 0, 1),
+    entry::<m::RemoveRaftVoterRequest>(ApiKey::RemoveRaftVoter, 0, 0),
 ];
 
 /// The versions of an API. `None` if Norn does not implement it.

@@ -16,11 +16,11 @@ use raft::eraftpb::{HardState, SnapshotMetadata};
 
 /// Returns the WAL, ready for appends, and the state that Raft starts with: index 0 if there is no log. The state machine
 /// has the state of the latest snapshot.
-pub(crate) async fn replay(
+pub(crate) async fn replay<S: StateMachine>(
     config: &QuorumConfig,
     disk: &Disk,
     synced_end: &SyncedEnd,
-    machine: &mut impl StateMachine,
+    machine: &mut Replicated<S>,
 ) -> Result<(Wal, Replayed), QuorumError> {
     let dir = &config.dir;
     let mut replay = Replay::default();
@@ -38,6 +38,10 @@ pub(crate) async fn replay(
         machine.restore_end().map_err(|reason| QuorumError::Restore { index, reason })?;
     }
     let replayed = replay.finish(found).map_err(replay_error(dir))?;
+    if config.is_only_voter && replayed.members(&machine.members).voters().count() > 1 {
+        // The cluster has grown since the settings were written, and its voters count on this log.
+        synced_end.check(&QuorumConfig { is_only_voter: false, ..config.clone() }, &report)?;
+    }
     if let Some((file, at, bytes)) = &report.torn_tail {
         tracing::warn!(
             file,

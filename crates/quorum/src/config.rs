@@ -5,6 +5,7 @@ use norn_log::{dir::METADATA_DIR, wal::WalConfig};
 use uuid::Uuid;
 
 use crate::founding::ProtocolVersions;
+use crate::members::Member;
 
 /// The settings of one node's part in the metadata quorum.
 #[derive(Debug, Clone)]
@@ -17,7 +18,7 @@ pub struct QuorumConfig {
     pub dir: String,
     /// According to the data directory, `dir` has contained a log. If that log is missing, so are its votes.
     pub had_log: bool,
-    /// No other node votes.
+    /// No other node votes, according to the settings.
     pub is_only_voter: bool,
     /// What this node states in its first Hello.
     pub protocol: ProtocolVersions,
@@ -79,6 +80,11 @@ impl QuorumConfig {
             write_stall_timeout: Duration::from_secs(10),
             wal: WalConfig { segment_bytes: 8 << 20 },
         }
+    }
+
+    /// This node's data directory.
+    pub(crate) fn member(&self) -> Member {
+        Member { node: self.node_id, directory: self.directory_id }
     }
 
     /// The settings of raft-rs. Each limit of bytes or messages has its constant above.

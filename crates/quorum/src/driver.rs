@@ -231,7 +231,7 @@ impl<S: StateMachine> Driver<S> {
     }
 
     fn peer(&mut self, incoming: Incoming) -> Result<(), QuorumError> {
-        self.step(match incoming {
+        let event = match incoming {
             Incoming::Message(RaftMessage(message)) => Event::Message(message),
             Incoming::Ended { raft_id } => Event::PeerEnded(raft_id),
             Incoming::Admit(member) => Event::Admit(member),
@@ -239,12 +239,23 @@ impl<S: StateMachine> Driver<S> {
                 Event::SnapshotUnreadable { index: message.get_snapshot().get_metadata().index }
             }
             Incoming::Removed => return Err(QuorumError::Removed),
-        })
+            Incoming::MembershipEnded => return Err(QuorumError::MembershipEnded),
+            Incoming::Addresses(addresses) => Event::Addresses(addresses),
+            Incoming::Change(change, reply) => {
+                let token = self.token();
+                self.proposals.insert(token, reply);
+                Event::Change { token, change }
+            }
+        };
+        self.step(event)
     }
 
     fn drive(&mut self) -> Result<(), QuorumError> {
         let mut actions = vec![];
         self.core.drive(&mut actions)?;
+        if self.core.has_left() {
+            return Err(QuorumError::MembershipEnded);
+        }
         // Published first, so that a caller with a response sees at least the status that belongs to it.
         self.publish();
         self.perform(actions);

@@ -1,5 +1,6 @@
 //! Errors of the quorum: at a start, while running (which ends it), and of single proposals and reads.
 
+use crate::members::Refusal;
 use norn_log::wal::{WalError, REMEDY};
 use std::io;
 
@@ -53,6 +54,12 @@ pub enum QuorumError {
          joins anew. If another process has its node.id, give that one its own"
     )]
     Removed,
+    /// An operator has ended this node's membership.
+    #[error(
+        "this node was removed from its cluster, and cannot return with its data. To add it again as a new node, empty all its \
+         log.dirs, and start it with controller.quorum.bootstrap.servers"
+    )]
+    MembershipEnded,
     /// The state machine rejected a committed command.
     #[error("the metadata command at index {index} halts this node: {reason}")]
     Halted { index: u64, reason: Fatal },
@@ -134,4 +141,7 @@ pub enum ProposeError {
     /// The command is larger than [`crate::QuorumConfig::proposal_bytes_max`], and was not proposed.
     #[error("a metadata change of {bytes} bytes is over the limit of {max}")]
     TooLarge { bytes: usize, max: usize },
+    /// A change of the members is impossible, or not safe now.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
 }

@@ -36,7 +36,7 @@ mod writer;
 pub use config::QuorumConfig;
 pub use error::{Fatal, ProposeError, QuorumError, ReadError};
 pub use handle::{Quorum, Status};
-pub use members::{Admission, Founders, Member, Members};
+pub use members::{Address, Admission, Change, Founders, Member, Members, Refusal};
 pub use observation::Observation;
 pub use opened::MetadataLog;
 pub use snapshot::{ReceivedSnapshot, SnapshotFiles};
@@ -57,6 +57,11 @@ pub trait StateMachine: Send + 'static {
     /// Publishes the new state. Called after the state was restored, and once after each group of commands, before
     /// their proposers get the results.
     fn publish(&mut self) {}
+
+    /// Whether all nodes know members with addresses, and an operator's [`Change`] of them. Once true, it stays so.
+    fn allows_member_changes(&self) -> bool {
+        true
+    }
 
     /// The current state in chunks of about `chunk_bytes`, from which [`StateMachine::restore_chunk`] makes an equal
     /// one. The call is cheap: another task produces and writes the chunks while commands are applied.

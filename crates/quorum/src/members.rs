@@ -4,6 +4,11 @@
 //! return under its former number. A Raft id therefore belongs to one pair of node id and directory id (Kafka: KIP-853), and
 //! is never given again.
 
+mod change;
+
+pub(crate) use change::Step;
+pub use change::{Change, Refusal};
+
 use crate::error::Fatal;
 use bytes::Bytes;
 use prost::Message as _;
@@ -16,6 +21,15 @@ pub type Founders = BTreeMap<u64, Uuid>;
 
 /// The layout of the encoding.
 const VERSION: u8 = 1;
+/// The ended memberships that are remembered. Each Hello carries them.
+const ENDED_MAX: usize = 1024;
+
+/// Where a member accepts the connections of other nodes.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Address {
+    pub host: String,
+    pub port: u16,
+}
 
 /// One data directory of one node that takes part in the quorum.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -33,6 +47,12 @@ pub struct Members {
     by_raft_id: BTreeMap<u64, Member>,
     /// Raft ids of those that vote. While a change of voters is under way, raft-rs's `ConfState` has the former ones too.
     voters: BTreeSet<u64>,
+    /// By Raft id. Empty until [`StateMachine::allows_member_changes`](crate::StateMachine::allows_member_changes), as are the rest.
+    addresses: BTreeMap<u64, Address>,
+    /// Node ids of the members that had another address before.
+    moved: BTreeSet<u64>,
+    /// The data directories whose membership an operator has ended, oldest first.
+    ended: Vec<Member>,
 }
 
 /// The members with a new learner, for the leader to replicate.
@@ -65,6 +85,7 @@ impl Members {
             last_raft_id: founders.len() as u64,
             by_raft_id: (1..).zip(founders.iter().map(member)).collect(),
             voters: (1..=founders.len() as u64).collect(),
+            ..Members::default()
         }
     }
 
@@ -115,10 +136,90 @@ impl Members {
         self.by_raft_id.iter().find(|(_, found)| **found == member).map(|(raft_id, _)| *raft_id)
     }
 
+    /// Node ids of the voters.
+    pub fn voting_nodes(&self) -> BTreeSet<u64> {
+        self.voters().filter_map(|raft_id| self.node_id(raft_id)).collect()
+    }
+
+    /// The Raft ids of a node, rising. It has two while a new data directory waits for the vote of its former one.
+    pub fn of_node(&self, node: u64) -> impl Iterator<Item = u64> + '_ {
+        self.by_raft_id.iter().filter(move |(_, member)| member.node == node).map(|(raft_id, _)| *raft_id)
+    }
+
+    /// The address that the member has stated last, as far as it is replicated.
+    pub fn address(&self, raft_id: u64) -> Option<&Address> {
+        self.addresses.get(&raft_id)
+    }
+
+    /// Whether the node id has had another address or owner, so that an old list of voters may be wrong about it.
+    pub fn has_moved(&self, node: u64) -> bool {
+        self.moved.contains(&node) || self.ended.iter().any(|ended| ended.node == node)
+    }
+
+    /// Whether an operator has ended the membership of this data directory. It never returns.
+    pub fn has_ended(&self, member: &Member) -> bool {
+        self.ended.contains(member)
+    }
+
+    /// Whether an operator has ended the node's membership, and no other data directory has taken its id since.
+    pub fn has_left(&self, node: u64) -> bool {
+        self.ended.iter().any(|ended| ended.node == node) && self.of_node(node).next().is_none()
+    }
+
+    /// The members with these addresses; `None` if they have them.
+    pub(crate) fn with_addresses(&self, stated: &BTreeMap<Member, Address>) -> Option<Members> {
+        let mut changed: Option<Members> = None;
+        for (raft_id, member) in &self.by_raft_id {
+            let Some(address) = stated.get(member).filter(|new| self.address(*raft_id) != Some(*new)) else {
+                continue;
+            };
+            let members = changed.get_or_insert_with(|| self.successor());
+            if self.of_node(member.node).filter_map(|id| self.address(id)).any(|old| old != address) {
+                members.moved.insert(member.node);
+            }
+            members.addresses.insert(*raft_id, address.clone());
+        }
+        changed
+    }
+
+    /// The members with these voters and learners alone; `None` if they have them.
+    pub(crate) fn with_voters(&self, voters: &[u64], learners: &[u64]) -> Option<Members> {
+        let mut members = self.successor();
+        members.retain(|raft_id| voters.contains(&raft_id) || learners.contains(&raft_id));
+        members.voters = voters.iter().copied().collect();
+        (members.voters != self.voters || members.by_raft_id != self.by_raft_id).then_some(members)
+    }
+
+    /// The members after the end of a learner's membership.
+    pub(crate) fn without(&self, learner: u64) -> Members {
+        let mut members = self.successor();
+        members.retain(|raft_id| raft_id != learner);
+        if let Some(member) = self.get(learner) {
+            members.moved.remove(&member.node);
+            members.ended.push(member.clone());
+        }
+        if members.ended.len() > ENDED_MAX {
+            members.ended.remove(0);
+        }
+        members
+    }
+
+    /// A copy for a change that adds no member. Nobody gets the Raft id that it uses up: the newest members are those with the
+    /// highest one.
+    fn successor(&self) -> Members {
+        Members { last_raft_id: self.last_raft_id + 1, ..self.clone() }
+    }
+
+    fn retain(&mut self, stays: impl Fn(u64) -> bool) {
+        self.by_raft_id.retain(|raft_id, _| stays(*raft_id));
+        self.addresses.retain(|raft_id, _| stays(*raft_id));
+    }
+
     /// The members with this directory as a new learner, under a new Raft id. It replaces an earlier learner of the same node.
-    /// An earlier voter of the node stays until [`Members::replacements`]. `None` if the directory is a member already.
+    /// An earlier voter of the node stays until [`Members::replacements`]. `None` if the directory is a member already, or
+    /// its membership has ended.
     pub fn admit(&self, node: u64, directory: Uuid) -> Option<Admission> {
-        if self.raft_id(node, directory).is_some() {
+        if self.raft_id(node, directory).is_some() || self.has_ended(&Member { node, directory }) {
             return None;
         }
         let mut members = self.clone();
@@ -126,7 +227,7 @@ impl Members {
             |(raft_id, member): (&u64, &Member)| member.node == node && !self.is_voter(*raft_id);
         let replaced = self.by_raft_id.iter().filter(|found| is_replaced(*found));
         let removed: Vec<u64> = replaced.map(|(raft_id, _)| *raft_id).collect();
-        members.by_raft_id.retain(|raft_id, _| !removed.contains(raft_id));
+        members.retain(|raft_id| !removed.contains(&raft_id));
         members.last_raft_id += 1;
         let added = members.last_raft_id;
         members.by_raft_id.insert(added, Member { node, directory });
@@ -136,33 +237,35 @@ impl Members {
     /// The voters whose nodes have another data directory now, each with the learner that could vote in its place. Kafka's
     /// `controller.quorum.auto.join.enable` (KIP-1186) replaces a voter in the same way.
     pub fn replacements(&self) -> impl Iterator<Item = Replacement> + '_ {
-        let of_node = |node: u64| self.by_raft_id.iter().filter(move |(_, member)| member.node == node);
         self.voters().filter_map(move |removed| {
             let node = self.node_id(removed)?;
-            let mut found = of_node(node);
-            let (added, _) = found.find(|(raft_id, _)| !self.is_voter(**raft_id))?;
-            Some(self.replace(node, removed, *added))
+            let added = self.of_node(node).find(|raft_id| !self.is_voter(*raft_id))?;
+            Some(self.replace(node, removed, added))
         })
     }
 
     fn replace(&self, node: u64, removed: u64, added: u64) -> Replacement {
-        let mut members = self.clone();
-        members.by_raft_id.remove(&removed);
+        let mut members = self.successor();
+        members.retain(|raft_id| raft_id != removed);
         members.voters.remove(&removed);
         members.voters.insert(added);
-        // No member gets this id: the newest members are those with the highest one.
-        members.last_raft_id += 1;
         Replacement { members, node, added, removed }
     }
 
     pub(crate) fn encode(&self) -> Bytes {
         let founder = |(node, directory): (&u64, &Uuid)| fields(0, *node, *directory);
-        let member = |(raft_id, member): (&u64, &Member)| fields(*raft_id, member.node, member.directory);
+        let member = |(raft_id, member): (&u64, &Member)| {
+            let (host, port) =
+                self.address(*raft_id).map(|it| (it.host.clone(), it.port)).unwrap_or_default();
+            MemberFields { host, port: port.into(), ..fields(*raft_id, member.node, member.directory) }
+        };
         let all = MembersFields {
             founders: self.founders.iter().map(founder).collect(),
             last_raft_id: self.last_raft_id,
             members: self.by_raft_id.iter().map(member).collect(),
             voters: self.voters.iter().copied().collect(),
+            moved: self.moved.iter().copied().collect(),
+            ended: self.ended.iter().map(|ended| fields(0, ended.node, ended.directory)).collect(),
         };
         [vec![VERSION], all.encode_to_vec()].concat().into()
     }
@@ -191,7 +294,16 @@ impl Members {
             Ok((node, directory))
         });
         let founders: Founders = founders.collect::<Result<_, Fatal>>()?;
+        let addresses = all.members.iter().filter(|fields| !fields.host.is_empty()).map(|fields| {
+            let port = u16::try_from(fields.port).map_err(|_| unreadable())?;
+            Ok((fields.raft_id, Address { host: fields.host.clone(), port }))
+        });
+        let addresses = addresses.collect::<Result<_, Fatal>>()?;
+        let ended = all.ended.into_iter().map(member).map(|ended| Ok(ended?.1));
         Ok(Members {
+            addresses,
+            moved: all.moved.into_iter().collect(),
+            ended: ended.collect::<Result<_, Fatal>>()?,
             // Earlier builds did not change the voters, and stated none here.
             voters: match all.voters.is_empty() {
                 true => (1..=founders.len() as u64).collect(),
@@ -205,7 +317,7 @@ impl Members {
 }
 
 fn fields(raft_id: u64, node: u64, directory: Uuid) -> MemberFields {
-    MemberFields { raft_id, node, directory: directory.as_bytes().to_vec() }
+    MemberFields { raft_id, node, directory: directory.as_bytes().to_vec(), ..MemberFields::default() }
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -218,6 +330,10 @@ struct MembersFields {
     members: Vec<MemberFields>,
     #[prost(uint64, repeated, tag = "4")]
     voters: Vec<u64>,
+    #[prost(uint64, repeated, tag = "5")]
+    moved: Vec<u64>,
+    #[prost(message, repeated, tag = "6")]
+    ended: Vec<MemberFields>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -228,6 +344,11 @@ struct MemberFields {
     node: u64,
     #[prost(bytes = "vec", tag = "3")]
     directory: Vec<u8>,
+    /// Empty for a member without an address.
+    #[prost(string, tag = "4")]
+    host: String,
+    #[prost(uint32, tag = "5")]
+    port: u32,
 }
 
 #[cfg(test)]

@@ -3,13 +3,14 @@
 //! A full queue drops the message, and Raft learns that the peer is unreachable; Raft resends. A snapshot is sent
 //! from its file, before its message. Its [`SnapshotSend`] reports its outcome exactly once, even if it is dropped.
 
-use crate::members::Member;
+use crate::error::ProposeError;
+use crate::members::{Address, Change, Member};
 use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 /// Snapshots in transit at most.
 pub(crate) const SNAPSHOT_SENDS_MAX: usize = 8;
@@ -78,6 +79,13 @@ pub enum Incoming {
     Removed,
     /// A data directory that is not a member asks to follow.
     Admit(Member),
+    /// Another member says that an operator has ended this node's membership.
+    MembershipEnded,
+    /// The addresses that this node and others have stated for themselves. A leader replicates them.
+    Addresses(BTreeMap<Member, Address>),
+    /// An operator asks for a change, which only the leader makes, one at a time. The reply is empty. It comes once no restart can
+    /// undo the change.
+    Change(Change, oneshot::Sender<Result<Bytes, ProposeError>>),
     /// This node's file of the snapshot that the message names is corrupt or missing, so that it cannot be sent.
     SnapshotUnreadable(RaftMessage),
 }

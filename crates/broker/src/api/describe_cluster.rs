@@ -11,7 +11,7 @@ use norn_core::{health::Subject, operations};
 use norn_protocol::ErrorCode;
 
 use super::{strings::str_bytes, Call};
-use crate::{controller::Controller, server::Reply, TROUBLES_TAG};
+use crate::{controller::Controller, server::Reply, CONTROLLERS_TAG, TROUBLES_TAG};
 
 /// Endpoint types. Only brokers can be described, as controllers have no listener for clients.
 const BROKERS: i8 = 1;
@@ -64,7 +64,7 @@ pub(super) async fn handle(
     )
 }
 
-/// The troubles of this node, if the request asks for them. The response itself says which brokers are fenced.
+/// The troubles of this node and the dedicated controllers, if the request asks for them. The response says who is fenced.
 fn troubles(request: &DescribeClusterRequest, controller: &Controller) -> BTreeMap<i32, Bytes> {
     if !request.unknown_tagged_fields.contains_key(&TROUBLES_TAG) {
         return BTreeMap::new();
@@ -72,5 +72,10 @@ fn troubles(request: &DescribeClusterRequest, controller: &Controller) -> BTreeM
     let report = controller.health().report();
     let own = report.troubles.iter().filter(|trouble| !matches!(trouble.subject, Subject::Fenced(_)));
     let lines: Vec<&str> = own.map(|trouble| trouble.text.as_str()).collect();
-    BTreeMap::from([(TROUBLES_TAG, lines.join("\n").into())])
+    let image = controller.image();
+    let controllers = image.registrations().filter(|node| !node.is_broker());
+    let controllers: Vec<_> =
+        controllers.filter_map(|it| Some((it.node.0, it.rpc.as_ref()?, it.fenced))).collect();
+    let controllers = serde_json::to_vec(&controllers).expect("numbers and strings have a form in JSON");
+    BTreeMap::from([(TROUBLES_TAG, lines.join("\n").into()), (CONTROLLERS_TAG, controllers.into())])
 }

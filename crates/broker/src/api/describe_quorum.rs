@@ -1,10 +1,13 @@
 //! DescribeQuorum (key 55, KIP-595): the published state of the metadata quorum. The offset of a record is the Raft index of
 //! its entry.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use kafka_protocol::messages::{
-    describe_quorum_response::{Node, PartitionData, ReplicaState, TopicData},
+    describe_quorum_response::{Listener, Node, PartitionData, ReplicaState, TopicData},
     BrokerId, DescribeQuorumRequest, DescribeQuorumResponse, TopicName,
 };
 use norn_env::clock;
@@ -13,7 +16,7 @@ use norn_quorum::Member;
 use uuid::Uuid;
 
 use super::{strings::str_bytes, Call};
-use crate::{controller::Controller, data_dirs::DataDirs, server::Reply};
+use crate::{config::Config, controller::Controller, data_dirs::DataDirs, server::Reply};
 
 /// Kafka's name for the metadata log, and its only partition.
 const METADATA_TOPIC: &str = "__cluster_metadata";
@@ -27,6 +30,7 @@ pub(super) async fn handle(
     request: DescribeQuorumRequest,
     controller: &Controller,
     data_dirs: &Arc<DataDirs>,
+    config: &Config,
 ) -> Reply {
     let requested = match request.topics.as_slice() {
         [topic] => match topic.partitions.as_slice() {
@@ -39,9 +43,12 @@ pub(super) async fn handle(
         return call.ready(&unknown_partitions(&request));
     }
     let (responder, controller, data_dirs) = (call.responder(), controller.clone(), data_dirs.clone());
+    let listener = config.quorum.as_ref().map(|quorum| quorum.listener.name.clone()).unwrap_or_default();
     Reply::Pending(Box::pin(async move {
         let ends = controller.metadata_log_ends().await;
-        let (partition, nodes) = metadata_partition(&controller, &data_dirs, &ends, responder.version);
+        let partition = metadata_partition(&controller, &data_dirs, &ends, responder.version);
+        let has_nodes = responder.version >= IDS_SINCE && partition.error_code == 0;
+        let nodes = if has_nodes { nodes(&controller, &listener) } else { vec![] };
         let topic = TopicData::default()
             .with_topic_name(TopicName(str_bytes(METADATA_TOPIC)))
             .with_partitions(vec![partition.with_partition_index(METADATA_PARTITION)]);
@@ -64,22 +71,21 @@ fn unknown_partitions(request: &DescribeQuorumRequest) -> DescribeQuorumResponse
     DescribeQuorumResponse::default().with_error_message(None).with_topics(topics.collect())
 }
 
-/// The metadata partition, and its voters if the version contains them. `ends`: the last index of other members' logs, by node and
+/// The metadata partition. `ends`: the last index of other members' logs, by node and
 /// data directory.
 fn metadata_partition(
     controller: &Controller,
     data_dirs: &DataDirs,
     ends: &BTreeMap<(u64, Uuid), u64>,
     version: i16,
-) -> (PartitionData, Vec<Node>) {
+) -> PartitionData {
     let (this_node, own_directory) = (controller.node().0, data_dirs.metadata_id());
     let quorum = controller.quorum();
     let Some(leader) = quorum.leader else {
         let error = ErrorCode::NotLeaderOrFollower.code();
-        return (PartitionData::default().with_error_code(error).with_error_message(None), vec![]);
+        return PartitionData::default().with_error_code(error).with_error_message(None);
     };
     let has_ids = version >= IDS_SINCE;
-    let id = |node: u64| BrokerId(i32::try_from(node).unwrap_or(-1));
     let now = clock::wall_ms();
     let replica = |member: &Member| {
         let directory = if has_ids { member.directory } else { Uuid::nil() };
@@ -100,17 +106,33 @@ fn metadata_partition(
         members.raft_ids().partition(|raft_id| members.is_voter(*raft_id));
     let replicas =
         |raft_ids: &[u64]| raft_ids.iter().filter_map(|id| members.get(*id)).map(replica).collect();
-    let partition = PartitionData::default()
+    PartitionData::default()
         .with_error_message(None)
         .with_leader_id(id(leader))
         .with_leader_epoch(i32::try_from(quorum.term).unwrap_or(i32::MAX))
         .with_high_watermark(end_offset(quorum.commit))
         .with_current_voters(replicas(&voters))
-        .with_observers(replicas(&observers));
-    // The nodes have no endpoints, as controllers have no listeners.
-    let nodes = voters.iter().filter(|_| has_ids).filter_map(|raft_id| members.node_id(*raft_id));
-    let nodes = nodes.map(|node| Node::default().with_node_id(id(node)));
-    (partition, nodes.collect())
+        .with_observers(replicas(&observers))
+}
+
+/// The nodes of voters and observers, with their ports for other nodes. `listener` is this node's name for that port.
+fn nodes(controller: &Controller, listener: &str) -> Vec<Node> {
+    let members = controller.members();
+    let nodes: BTreeSet<u64> = members.raft_ids().filter_map(|raft_id| members.node_id(raft_id)).collect();
+    let node = |node: u64| {
+        let listener = controller.peer_endpoint(node).map(|at| {
+            Listener::default()
+                .with_name(str_bytes(listener))
+                .with_host(str_bytes(&at.host))
+                .with_port(at.port)
+        });
+        Node::default().with_node_id(id(node)).with_listeners(listener.into_iter().collect())
+    };
+    nodes.into_iter().map(node).collect()
+}
+
+fn id(node: u64) -> BrokerId {
+    BrokerId(i32::try_from(node).unwrap_or(-1))
 }
 
 /// The offset after the entry at `index`.

@@ -8,6 +8,7 @@
 //! coordinators, or the controller. The returned [`Reply`] only waits for their responses. A handler never holds a lock
 //! across an await and never accesses the disk.
 
+mod add_raft_voter;
 mod alter_configs;
 mod alter_partition_reassignments;
 mod alter_resources;
@@ -55,12 +56,14 @@ mod offset_fetch;
 mod offset_for_leader_epoch;
 mod partition_lookup;
 mod produce;
+mod remove_raft_voter;
 mod replicas;
 mod sasl_handshake;
 mod strings;
 mod sync_group;
 mod topics;
 mod update_features;
+mod voter_key;
 mod yielder;
 
 use std::sync::Arc;
@@ -153,12 +156,14 @@ handlers! {
     OffsetDelete => offset_delete(coordinators, controller),
     DescribeClientQuotas => describe_client_quotas(),
     DescribeUserScramCredentials => describe_user_scram_credentials(),
-    DescribeQuorum => describe_quorum(controller, data_dirs),
+    DescribeQuorum => describe_quorum(controller, data_dirs, config),
     UpdateFeatures => update_features(controller, config),
     DescribeCluster => describe_cluster(controller, cluster_id),
     DescribeProducers => describe_producers(replicas),
     ListConfigResources => list_config_resources(controller),
     DescribeTopicPartitions => describe_topic_partitions(controller),
+    AddRaftVoter => add_raft_voter(controller, cluster_id),
+    RemoveRaftVoter => remove_raft_voter(controller, cluster_id),
 }
 
 /// Parses one request and calls its handler. Returns when the request is in the queues of its owners.

@@ -35,6 +35,8 @@ pub(crate) struct TopicCreator {
     tables: watch::Receiver<Arc<PartitionTable>>,
     /// The settings of the offsets topic.
     offsets: Offsets,
+    /// The partitions and replicas of topics that are created on demand.
+    auto_created: (i32, i16),
     started: Instant,
 }
 
@@ -44,7 +46,13 @@ impl TopicCreator {
         tables: watch::Receiver<Arc<PartitionTable>>,
         config: &Config,
     ) -> Self {
-        TopicCreator { controller, tables, offsets: config.offsets.clone(), started: clock::now() }
+        TopicCreator {
+            controller,
+            tables,
+            offsets: config.offsets.clone(),
+            auto_created: config.auto_created(),
+            started: clock::now(),
+        }
     }
 
     /// Creates topics with the cluster's defaults. Returns those that could not be created. A topic that another client has
@@ -55,7 +63,9 @@ impl TopicCreator {
         deadline: Instant,
     ) -> Vec<(String, ErrorCode)> {
         let (internal, names): (Vec<_>, Vec<_>) = names.into_iter().partition(|name| name == OFFSETS_TOPIC);
-        let topics = names.iter().map(|name| automatically_placed(name, -1, -1, vec![])).collect();
+        let (partitions, factor) = self.auto_created;
+        let topics =
+            names.iter().map(|name| automatically_placed(name, partitions, factor, vec![])).collect();
         let mut results: Vec<(String, Result<(), ErrorCode>)> =
             match self.create_topics(topics, CreateOptions::for_broker(deadline)).await {
                 Ok(created) => names

@@ -2,7 +2,7 @@
 
 use super::error::{ConfigError, Warning};
 use super::listener::{self, Listener, NamedEndpoint};
-use super::quorum;
+use super::quorum::{self, Quorum};
 use super::source::Source;
 use super::values::{Stated, Values};
 
@@ -37,12 +37,16 @@ pub(super) fn node_id(values: &Values) -> i32 {
     stated.or_else(|| values.value("node.id")?.parse().ok()).expect("node.id has a default")
 }
 
+pub(super) fn has_role(values: &Values, role: &str) -> bool {
+    values.list("process.roles").iter().any(|stated| stated == role)
+}
+
 /// The listeners to open, with their advertised endpoints.
 ///
-/// Without those for controllers, which only a node with stated voters opens.
+/// Without those for controllers, which only a node with a quorum opens. A dedicated controller has no others.
 pub(super) fn listeners(
     values: &Values,
-    has_stated_voters: bool,
+    has_quorum: bool,
     warnings: &mut Vec<Warning>,
 ) -> Result<Vec<Listener>, Vec<ConfigError>> {
     let parse = |name: &str| match values.value(name) {
@@ -55,11 +59,23 @@ pub(super) fn listeners(
     let advertised = parse("advertised.listeners")?;
     let controller_names: Vec<String> =
         values.list("controller.listener.names").iter().map(|name| name.to_ascii_uppercase()).collect();
+    if !has_role(values, "broker") {
+        let for_clients = stated.iter().find(|listener| !controller_names.contains(&listener.name));
+        return match for_clients.filter(|_| values.is_stated("listeners")) {
+            Some(NamedEndpoint { name, .. }) => {
+                let allowed = format!(
+                    "a list of names in controller.listener.names, since process.roles lacks broker: remove {name}, or add that role"
+                );
+                Err(vec![invalid(values, "listeners", allowed)])
+            }
+            None => Ok(Vec::new()),
+        };
+    }
     let mut errors = Vec::new();
     let mut open = Vec::new();
     for listener in &stated {
         if controller_names.contains(&listener.name) {
-            if !has_stated_voters {
+            if !has_quorum {
                 let text = format!("{} is not opened: this node is its whole cluster", listener.name);
                 warnings.push(note(values, "listeners", text));
             }
@@ -143,26 +159,33 @@ fn check_inter_broker(values: &Values, listeners: &[NamedEndpoint]) -> Option<Co
 }
 
 /// Checks that roles, ids and voters agree.
-pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>, errors: &mut Vec<ConfigError>) {
-    let roles = values.list("process.roles");
-    if !roles.iter().any(|role| role == "broker") {
-        errors.push(unsupported(
-            values,
-            "process.roles",
-            "a node without the role broker would serve no client",
-        ));
-    } else if !roles.iter().any(|role| role == "controller") {
+pub(super) fn check(
+    values: &Values,
+    quorum: Option<&Quorum>,
+    warnings: &mut Vec<Warning>,
+    errors: &mut Vec<ConfigError>,
+) {
+    let (is_broker, is_controller) = (has_role(values, "broker"), has_role(values, "controller"));
+    let names_others =
+        [quorum::VOTERS, quorum::BOOTSTRAP_SERVERS].iter().any(|name| !values.list(name).is_empty());
+    if !is_broker && !is_controller {
+        errors.push(invalid(values, "process.roles", "broker, controller, or both"));
+    } else if !is_broker && !names_others {
+        let reason = "no broker could reach this controller: set controller.quorum.bootstrap.servers to its own listener, or to \
+                      that of a node of its cluster";
+        errors.push(unsupported(values, "process.roles", reason));
+    } else if !is_controller && quorum.map_or(!names_others, |it| it.voters.contains_key(&node_id(values))) {
         warnings.push(note(values, "process.roles", "this node is also the controller"));
     }
-    errors.extend(check_ids(values));
-    let voters_stated = values.stated(quorum::VOTERS).is_some();
-    if values.list("controller.quorum.bootstrap.servers").len() > 1 && !voters_stated {
-        errors.push(unsupported(values, "controller.quorum.bootstrap.servers", ONLY_VOTERS));
+    if quorum.is_none() && errors.is_empty() && names_others {
+        warnings.push(note(
+            values,
+            quorum::BOOTSTRAP_SERVERS,
+            "this node is its whole cluster, without a port for other nodes",
+        ));
     }
+    errors.extend(check_ids(values));
 }
-
-const ONLY_VOTERS: &str =
-    "Norn finds the other nodes through controller.quorum.voters: set that to id@host:port of each voter";
 
 fn check_ids(values: &Values) -> Option<ConfigError> {
     let (old, new) = (values.stated("broker.id")?, values.stated("node.id")?);

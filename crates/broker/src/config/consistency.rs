@@ -2,8 +2,9 @@
 
 use norn_core::metadata::list;
 
+use super::cluster::has_role;
 use super::error::{ConfigError, Warning};
-use super::quorum::VOTERS;
+use super::quorum::{BOOTSTRAP_SERVERS, VOTERS};
 use super::source::Source;
 use super::table::settings;
 use super::values::Values;
@@ -16,7 +17,8 @@ pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>, errors: &mut V
     check_session_timeouts(values, errors);
     check_flush(values, warnings, errors);
     check_directories(values, errors);
-    if list(values.value(VOTERS).unwrap_or_default()).len() < 2 {
+    let is_combined = has_role(values, "broker") && has_role(values, "controller");
+    if values.list(VOTERS).len() < 2 && values.list(BOOTSTRAP_SERVERS).is_empty() && is_combined {
         note_one_replica(values, warnings);
     }
     let policy = values.list("log.cleanup.policy");

@@ -1,28 +1,57 @@
-//! The voters of the metadata quorum, and the listener to which other nodes connect.
+//! How a node finds the metadata quorum, and the listener to which other nodes connect.
 
 use std::collections::BTreeMap;
 
 use norn_core::metadata::list;
 
-use super::cluster::{invalid, node_id, unsupported};
+use super::cluster::{has_role, invalid, node_id, unsupported};
 use super::error::ConfigError;
 use super::listener::{self, Endpoint, Listener, NamedEndpoint};
 use super::values::Values;
 
 pub(super) const VOTERS: &str = "controller.quorum.voters";
+pub(super) const BOOTSTRAP_SERVERS: &str = "controller.quorum.bootstrap.servers";
 const CONTROLLER_LISTENERS: &str = "controller.listener.names";
-/// In a cluster, topics have one replica for each voter by default, but no more than these. All but one have to be in sync.
+/// The bootstrap server in the files that come with Kafka.
+const KAFKAS_BOOTSTRAP_SERVER: &str = "localhost:9093";
+/// In a cluster, topics have one replica for each founder by default, but no more than these. All but one have to be in sync.
 const REPLICAS_MAX: usize = 3;
 
 /// The other nodes of a cluster, and where they find this one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quorum {
-    /// `controller.quorum.voters`: where other nodes connect to each voter, by node id.
+    /// `controller.quorum.voters`: where other nodes connect to each voter, by node id. They found a new cluster together. An existing
+    /// one has its voters in its metadata log.
     pub voters: BTreeMap<i32, Endpoint>,
+    /// `controller.quorum.bootstrap.servers`: where any nodes of an existing cluster accept other nodes.
+    pub bootstrap_servers: Vec<Endpoint>,
     /// Where other nodes connect to this one.
     pub listener: Listener,
+    /// Whether the settings leave the port of that listener to the system.
+    pub takes_any_port: bool,
     /// The protocol that the settings ask of that listener, unless it is PLAINTEXT. Only a node that has run before starts with one.
     pub unsupported_protocol: Option<String>,
+}
+
+impl Quorum {
+    /// Makes this node the only stated voter, if the bootstrap servers are its own listener and nothing else.
+    pub(super) fn found_if_only_server(&mut self, node: i32) {
+        let Listener { bind, advertised, .. } = &self.listener;
+        let is_own = |server: &Endpoint| {
+            let is_at =
+                |own: &Endpoint| own.port == server.port && own.host.eq_ignore_ascii_case(&server.host);
+            let is_bound = match server.socket_addr() {
+                Some(address) if bind.is_all_interfaces() => {
+                    address.ip().is_loopback() && server.port == bind.port
+                }
+                address => address.is_some() && address == bind.socket_addr(),
+            };
+            is_at(advertised) || is_at(bind) || is_bound
+        };
+        if self.voters.is_empty() && self.bootstrap_servers.iter().all(is_own) {
+            self.voters.extend(self.bootstrap_servers.drain(..).take(1).map(|own| (node, own)));
+        }
+    }
 }
 
 /// The quorum of a cluster; `None` for a node that is alone. A single voter is not: brokers without a vote may join it.
@@ -37,12 +66,23 @@ pub(super) fn quorum(values: &Values) -> Result<Option<Quorum>, Box<ConfigError>
             return Err(Box::new(invalid(values, VOTERS, allowed)));
         }
     }
-    if voters.is_empty() {
+    let bootstrap_servers = bootstrap_servers(values)?;
+    if voters.is_empty() && bootstrap_servers.is_empty() {
         return Ok(None);
     }
     let node = node_id(values);
     let listener =
         controller_listener(values, &voters, node).or_else(|| Some(of_voter(values, voters.get(&node)?)));
+    let is_combined = has_role(values, "controller") && has_role(values, "broker");
+    // Kafka's file for one node, with other listeners on top.
+    let is_kafkas =
+        values.is_stated("process.roles") && values.list(BOOTSTRAP_SERVERS) == [KAFKAS_BOOTSTRAP_SERVER];
+    if listener.is_none() && voters.is_empty() && is_combined && is_kafkas {
+        return Ok(None);
+    }
+    // A node that is not among the stated voters, and does not say that it is only a broker, more likely has a wrong id.
+    let may_choose = voters.is_empty() || !has_role(values, "controller");
+    let listener = listener.or_else(|| may_choose.then(|| on_any_port(values)));
     let listener = listener.ok_or_else(|| {
         let reason = format!(
             "none of them is this node, whose node.id is {node}: correct node.id, or, for a broker that does not vote, add \
@@ -51,7 +91,21 @@ pub(super) fn quorum(values: &Values) -> Result<Option<Quorum>, Box<ConfigError>
         Box::new(unsupported(values, VOTERS, reason))
     })?;
     let unsupported_protocol = unsupported_protocol(values, &listener.name);
-    Ok(Some(Quorum { voters, listener, unsupported_protocol }))
+    let (takes_any_port, has_voters) =
+        (listener.bind.port == 0 && listener.advertised.port == 0, !voters.is_empty());
+    let mut quorum = Quorum { voters, bootstrap_servers, listener, takes_any_port, unsupported_protocol };
+    quorum.found_if_only_server(node);
+    // A single node can do without the port, rather than open it with less protection than the settings ask for.
+    let is_single = is_combined && !has_voters && quorum.bootstrap_servers.is_empty();
+    Ok(Some(quorum).filter(|quorum| !is_single || quorum.unsupported_protocol.is_none()))
+}
+
+fn bootstrap_servers(values: &Values) -> Result<Vec<Endpoint>, Box<ConfigError>> {
+    let servers = values.list(BOOTSTRAP_SERVERS);
+    // As in Kafka, the name of a listener may stand in front.
+    let parsed = servers.iter().map(|server| parse_address(server.rsplit("://").next().unwrap_or_default()));
+    let allowed = "a list of host:port, separated by commas, where nodes of the cluster accept other nodes";
+    parsed.collect::<Option<Vec<_>>>().ok_or_else(|| Box::new(invalid(values, BOOTSTRAP_SERVERS, allowed)))
 }
 
 /// Sets the defaults that depend on other settings of the quorum. Stated values remain.
@@ -61,7 +115,16 @@ pub(super) fn set_defaults(values: &mut Values) {
     {
         values.set_default("controller.quorum.fetch.timeout.ms", &election);
     }
-    let replicas = list(values.value(VOTERS).unwrap_or_default()).len().min(REPLICAS_MAX);
+    if !values.list(BOOTSTRAP_SERVERS).is_empty() || !has_role(values, "broker") {
+        values.set_default(CONTROLLER_LISTENERS, "CONTROLLER");
+    }
+    let founders = values.list(VOTERS).len();
+    set_replica_defaults(values, founders);
+}
+
+/// Sets the defaults for topics of a cluster with so many founders.
+pub(super) fn set_replica_defaults(values: &mut Values, founders: usize) {
+    let replicas = founders.min(REPLICAS_MAX);
     if replicas > 1 {
         values.set_default("default.replication.factor", &replicas.to_string());
         values.set_default("offsets.topic.replication.factor", &replicas.to_string());
@@ -115,9 +178,27 @@ fn of_voter(values: &Values, endpoint: &Endpoint) -> Listener {
         // A name, which other nodes resolve.
         bind.host.clear();
     }
-    let name =
-        values.list(CONTROLLER_LISTENERS).first().map_or("CONTROLLER", String::as_str).to_ascii_uppercase();
-    Listener { name, bind, advertised: named_or_this_machine(endpoint.clone()) }
+    Listener { name: listener_name(values), bind, advertised: named_or_this_machine(endpoint.clone()) }
+}
+
+/// Kafka's brokers have no listener for controllers. Such a node takes a free port on the host of its listener for other brokers.
+fn on_any_port(values: &Values) -> Listener {
+    let parse = |name: &str| values.value(name).and_then(listener::parse_list).unwrap_or_default();
+    let for_brokers = values.value("inter.broker.listener.name").unwrap_or_default();
+    let chosen = parse("listeners").into_iter().min_by_key(|it| !it.name.eq_ignore_ascii_case(for_brokers));
+    let advertised =
+        chosen.as_ref().and_then(|it| listener::advertised_endpoint(it, &parse("advertised.listeners")));
+    let any_port =
+        |at: Option<Endpoint>| Endpoint { host: at.map(|at| at.host).unwrap_or_default(), port: 0 };
+    Listener {
+        name: listener_name(values),
+        bind: any_port(chosen.map(|it| it.endpoint)),
+        advertised: any_port(advertised),
+    }
+}
+
+fn listener_name(values: &Values) -> String {
+    values.list(CONTROLLER_LISTENERS).first().map_or("CONTROLLER", String::as_str).to_ascii_uppercase()
 }
 
 /// The protocol of the listener for controllers, unless it is PLAINTEXT. As in Kafka, that is the default for such a listener.
@@ -130,11 +211,14 @@ fn unsupported_protocol(values: &Values, name: &str) -> Option<String> {
 
 fn parse_voter(voter: &str) -> Option<(i32, Endpoint)> {
     let (id, address) = voter.split_once('@')?;
+    Some((id.trim().parse().ok().filter(|id| *id >= 0)?, parse_address(address)?))
+}
+
+fn parse_address(address: &str) -> Option<Endpoint> {
     let (host, port) = address.rsplit_once(':')?;
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     let port = port.parse().ok().filter(|port| *port > 0)?;
-    let id = id.trim().parse().ok().filter(|id| *id >= 0)?;
-    (!host.is_empty()).then(|| (id, Endpoint { host: host.to_owned(), port }))
+    (!host.is_empty() && !host.contains('@')).then(|| Endpoint { host: host.to_owned(), port })
 }
 
 #[cfg(test)]

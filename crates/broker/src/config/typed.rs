@@ -13,6 +13,9 @@ use super::source::Layer;
 use super::values::Values;
 use super::{cluster, consistency};
 
+/// The default `http.port` of a dedicated controller. Kafka's files run one beside a broker, on the same machine.
+const CONTROLLER_HTTP_PORT: &str = "9645";
+
 /// The configuration of one broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
@@ -22,7 +25,7 @@ pub struct Config {
     pub rack: Option<String>,
     /// The highest feature level that this node supports.
     pub feature_level_max: FeatureLevel,
-    /// The listeners to open, at least one, without those for controllers.
+    /// The listeners for clients. Only a dedicated controller has none.
     pub listeners: Vec<Listener>,
     /// The other nodes; `None` if this one is its whole cluster.
     pub quorum: Option<Quorum>,
@@ -163,6 +166,9 @@ impl Config {
     pub fn from_layers(layers: Vec<Layer>) -> Result<(Config, Vec<Warning>), Vec<ConfigError>> {
         let (mut values, mut warnings, mut errors) = Values::from_layers(layers);
         quorum::set_defaults(&mut values);
+        if !cluster::has_role(&values, "broker") {
+            values.set_default("http.port", CONTROLLER_HTTP_PORT);
+        }
         let quorum = quorum::quorum(&values).unwrap_or_else(|error| {
             errors.push(*error);
             None
@@ -174,7 +180,7 @@ impl Config {
                 Vec::new()
             }
         };
-        cluster::check(&values, &mut warnings, &mut errors);
+        cluster::check(&values, quorum.as_ref(), &mut warnings, &mut errors);
         consistency::check(&values, &mut warnings, &mut errors);
         if errors.is_empty() {
             Ok((Config::build(values, listeners, quorum), warnings))
@@ -200,6 +206,42 @@ impl Config {
                 listener.advertised.host = name.to_owned();
             }
         }
+        if let Some(quorum) = &mut self.quorum {
+            quorum.found_if_only_server(self.node_id);
+        }
+    }
+
+    /// Whether this node serves clients and has replicas. Otherwise it is a dedicated controller.
+    pub fn is_broker(&self) -> bool {
+        !self.listeners.is_empty()
+    }
+
+    /// Gives topics the defaults of a cluster with so many founders, unless the settings state more voters. The metadata log names
+    /// the founders, so that nodes which join later have the same defaults.
+    pub(crate) fn set_founders(&mut self, founders: usize) {
+        if founders > self.values.list(quorum::VOTERS).len().max(1) {
+            quorum::set_replica_defaults(&mut self.values, founders);
+            let v = ValidValues(&self.values);
+            self.topics.default_replication_factor = v.short("default.replication.factor");
+            self.topics.min_insync_replicas = v.int("min.insync.replicas").unsigned_abs();
+            self.offsets.topic_replication_factor = v.short("offsets.topic.replication.factor");
+        }
+    }
+
+    /// Whether the default replication factor follows from the number of dedicated controllers, of which there may be more than brokers.
+    pub(crate) fn caps_default_replicas(&self) -> bool {
+        !self.is_broker() && !self.values.is_stated("default.replication.factor")
+    }
+
+    /// The partitions and replicas of a topic that this node creates on demand; -1 leaves them to the controller. As in Kafka, a node
+    /// that is only a broker has its own values, if it states some.
+    pub(crate) fn auto_created(&self) -> (i32, i16) {
+        let is_own =
+            |name: &str| !cluster::has_role(&self.values, "controller") && self.values.is_stated(name);
+        (
+            if is_own("num.partitions") { self.topics.num_partitions } else { -1 },
+            if is_own("default.replication.factor") { self.topics.default_replication_factor } else { -1 },
+        )
     }
 
     /// The listeners for clients, and the one for other nodes.

@@ -1,7 +1,7 @@
 //! Validates the names and values in the layers, and combines the layers by precedence. `cluster` and `consistency` compare
 //! different settings with each other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use norn_core::metadata::{list, ConfigDef, ConfigError as CoreError, ConfigMap, Synonym, TOPIC_CONFIGS};
 
@@ -24,6 +24,8 @@ pub struct Stated {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Values {
     stated: BTreeMap<&'static str, Stated>,
+    /// Those of `stated` that the program has chosen.
+    derived: BTreeSet<&'static str>,
 }
 
 impl Values {
@@ -59,8 +61,15 @@ impl Values {
     /// Sets a value that the program chooses, unless one is stated.
     pub(super) fn set_default(&mut self, name: &str, value: &str) {
         let setting = setting(name).expect("a setting of the table");
-        let stated = || Stated { value: value.to_owned(), source: Source::Default };
-        self.stated.entry(setting.name).or_insert_with(stated);
+        if !self.is_stated(name) {
+            self.stated.insert(setting.name, Stated { value: value.to_owned(), source: Source::Default });
+            self.derived.insert(setting.name);
+        }
+    }
+
+    /// Whether a layer has a value for `name`.
+    pub(super) fn is_stated(&self, name: &str) -> bool {
+        self.stated.contains_key(name) && !self.derived.contains(name)
     }
 
     /// These values with dynamic changes on top.
@@ -72,7 +81,7 @@ impl Values {
                 stated.insert(setting.name, Stated { value, source: Source::Dynamic });
             }
         }
-        Values { stated }
+        Values { stated, derived: self.derived.clone() }
     }
 
     /// The stated value of `name`, without defaults and synonyms.

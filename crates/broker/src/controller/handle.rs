@@ -27,7 +27,7 @@ use tracing::warn;
 use uuid::Uuid;
 
 use super::{
-    request::{RequestError, RequestSender, ATTEMPT_TIMEOUT, RETRY_PAUSE},
+    request::{Remote, RequestError, RequestSender, ATTEMPT_TIMEOUT, RETRY_PAUSE},
     unanswered::Unanswered,
 };
 use crate::{
@@ -150,6 +150,11 @@ impl Controller {
         self.inner.quorum.members().borrow().clone()
     }
 
+    /// The way to other nodes; `None` if this one is its whole cluster.
+    pub(super) fn remote(&self) -> Option<&Remote> {
+        self.inner.sender.remote.as_ref()
+    }
+
     /// Whether responses to clients list the broker: it is not fenced, or its process has just ended without a shutdown.
     /// Admin clients ask each broker that is listed.
     pub fn is_listed(&self, broker: &Broker) -> bool {
@@ -163,7 +168,7 @@ impl Controller {
         let members = self.members();
         let mut nodes: BTreeSet<u64> =
             members.raft_ids().filter_map(|raft_id| members.node_id(raft_id)).collect();
-        for stopped in self.image().brokers().filter(|broker| broker.fenced && broker.shutting_down) {
+        for stopped in self.image().registrations().filter(|broker| broker.fenced && broker.shutting_down) {
             nodes.remove(&(stopped.node.0 as u64));
         }
         remote.metadata_log_ends(nodes.into_iter(), clock::now() + LOG_ENDS_TIMEOUT).await
@@ -259,8 +264,6 @@ impl Controller {
     }
 
     /// The batches from `offset` on that the partition's replica on another broker has; see [`Remote::read_replica`].
-    ///
-    /// [`Remote::read_replica`]: super::request::Remote::read_replica
     pub async fn read_replica(
         &self,
         node: NodeId,

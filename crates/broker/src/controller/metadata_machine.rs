@@ -75,6 +75,10 @@ impl StateMachine for MetadataMachine {
         self.image.send_replace(Arc::new(self.state.image().clone()));
     }
 
+    fn allows_member_changes(&self) -> bool {
+        self.state.image().has_level(FeatureLevel::NODE_CHANGES)
+    }
+
     fn snapshot(&self, chunk_bytes: usize) -> Box<dyn Iterator<Item = Bytes> + Send> {
         Box::new(self.state.snapshot(chunk_bytes))
     }

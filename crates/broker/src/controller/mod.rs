@@ -7,6 +7,7 @@
 mod actor;
 mod forwarded;
 mod handle;
+mod members;
 mod metadata_machine;
 mod recovery;
 mod request;

@@ -56,11 +56,12 @@ pub(crate) struct StartedController {
 }
 
 /// Starts quorum and controller, and identifies the logs on disk with the recovered metadata. A new cluster gets its id.
+/// `config` gets the defaults of the cluster.
 ///
 /// # Errors
 /// Also if the data directories do not belong to this cluster.
 pub(crate) async fn recover(
-    config: &Config,
+    config: &mut Config,
     incarnation: Uuid,
     peer_port: Option<Port>,
     dirs: &mut [LogDir],
@@ -68,10 +69,11 @@ pub(crate) async fn recover(
     progress: &Progress,
 ) -> Result<(StartedController, LogsOnDisk), BrokerError> {
     let reports = mpsc::channel(REPORTS_MAX);
-    let start = QuorumStart { config, incarnation, logs: &logs, reports: &reports.0, progress };
+    let start = QuorumStart { config: &*config, incarnation, logs: &logs, reports: &reports.0, progress };
     let CurrentQuorum { quorum, quorum_task, peers, published } =
         start.run_or_repair(peer_port, dirs).await?;
     let PublishedMetadata { image, state } = published;
+    config.set_founders(quorum.members().borrow().founders().len());
     let context = peers.as_ref().map(|peers| peers.context.clone());
     let remote = context.clone().map(|peers| Remote {
         node: NodeId(config.node_id),
@@ -92,6 +94,8 @@ pub(crate) async fn recover(
     context.into_iter().for_each(|context| context.set_controller(sender.clone()));
     let founders = peers.as_ref().map(|peers| peers.context.levels.of_founders(&quorum));
     let level = OptionFuture::from(founders).await.unwrap_or(config.feature_level_max);
+    // Below that level, a dedicated controller could not even stay up for the upgrade.
+    let level = if config.is_broker() { level } else { level.max(FeatureLevel::NODE_CHANGES) };
     let cluster_id = form_cluster(&sender, &image, level.min(config.feature_level_max)).await?;
     levels::log_pending_upgrade(config, &image.borrow());
     let found = join_dirs(dirs, &cluster_id, logs, &image, NodeId(config.node_id));
@@ -222,7 +226,10 @@ async fn join_dirs(
 /// Begins the log of a node that is its whole cluster.
 async fn begin_alone(log: &mut MetadataLog<MetadataMachine>, node: i32) -> Result<(), BrokerError> {
     if let LogAtStart::Founded(members) = log.at_start() {
-        peers::check_voters(members.founders(), [node])?;
+        let voters = members.voting_nodes();
+        if voters.iter().any(|voter| *voter != node as u64) {
+            return Err(BrokerError::OtherVoters { voters: voters.into_iter().collect() });
+        }
     }
     Ok(log.begin_alone().await?)
 }
@@ -292,6 +299,7 @@ fn controller_config(config: &Config) -> ControllerConfig {
         node: NodeId(config.node_id),
         num_partitions: topics.num_partitions,
         default_replication_factor: topics.default_replication_factor,
+        caps_default_replicas: config.caps_default_replicas(),
         change_internal_topics: topics.change_internal,
         broker_session_timeout: config.sessions.timeout,
         static_configs: config.values().effective(),

@@ -20,3 +20,6 @@ pub(crate) use watcher::{start, Watched};
 /// A tagged field of DescribeCluster, far above those of Kafka, whose brokers ignore it. If the request has the field, the response has
 /// it too, with the troubles of the answering node as lines of UTF-8.
 pub const TROUBLES_TAG: i32 = 0x4E4F_524E;
+
+/// A further field of such a response: the dedicated controllers in JSON, each as `[id, {"host": …, "port": …}, is fenced]`.
+pub const CONTROLLERS_TAG: i32 = TROUBLES_TAG + 2;

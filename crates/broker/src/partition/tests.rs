@@ -63,6 +63,7 @@ async fn controller(dir: &LogDir, id: TopicId) -> Controller {
         node: NODE,
         num_partitions: 1,
         default_replication_factor: 1,
+        caps_default_replicas: false,
         change_internal_topics: false,
         // This test sends no heartbeats.
         broker_session_timeout: Duration::from_secs(86_400),

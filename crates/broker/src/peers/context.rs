@@ -1,7 +1,7 @@
 //! What the tasks of all connections between nodes share.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     io,
     sync::{atomic::AtomicU64, Arc, Mutex, PoisonError},
 };
@@ -9,14 +9,15 @@ use std::{
 use norn_core::metadata::{Endpoint, Image};
 use norn_env::{
     clock::{self, Duration, Instant},
-    task::wait,
+    task::{idle, wait},
 };
 use norn_protocol::types::NodeId;
-use norn_quorum::{founding::Hello, Incoming, Member, SnapshotFiles};
+use norn_quorum::{founding::Hello, Change, Incoming, Member, ProposeError, SnapshotFiles};
 use tokio::sync::{mpsc, oneshot, watch};
 use uuid::Uuid;
 
 use super::{
+    addresses::Addresses,
     connection::Purpose,
     greeting::{Answer, Greeting},
     levels::Levels,
@@ -53,11 +54,8 @@ pub(super) struct Greeted {
 pub(crate) struct PeerContext {
     /// Where other nodes connect to this one.
     pub endpoint: Endpoint,
-    /// Where the voters accept connections, by node id, and nodes that have greeted this process.
-    endpoints: Mutex<BTreeMap<u64, Endpoint>>,
-    /// The stated voters.
-    voters: BTreeSet<u64>,
-    /// Says it for other brokers.
+    /// Receivers wake only for a new address in a greeting.
+    addresses: watch::Sender<Addresses>,
     image: watch::Receiver<Arc<Image>>,
     /// What this node says of itself now.
     hello: Mutex<Hello>,
@@ -87,10 +85,9 @@ pub(super) struct Received {
 }
 
 impl PeerContext {
-    /// `endpoints`: those of the stated voters.
     pub(super) fn new(
         endpoint: Endpoint,
-        endpoints: BTreeMap<u64, Endpoint>,
+        mut addresses: Addresses,
         image: watch::Receiver<Arc<Image>>,
         hello: Hello,
         files: SnapshotFiles,
@@ -99,11 +96,12 @@ impl PeerContext {
     ) -> (PeerContext, Received) {
         let (greetings, greeted) = mpsc::channel(GREETINGS_MAX);
         let (incoming, received) = mpsc::channel(INCOMING_MAX);
+        hello.members().into_iter().for_each(|members| addresses.learn(members));
+        addresses.greeted(hello.member(), endpoint.clone());
         let context = PeerContext {
             levels: Levels::new(&hello.from, image.clone()),
             endpoint,
-            voters: endpoints.keys().copied().collect(),
-            endpoints: Mutex::new(endpoints),
+            addresses: watch::Sender::new(addresses),
             image,
             hello: Mutex::new(hello),
             greetings,
@@ -147,7 +145,7 @@ impl PeerContext {
         started(&self.replication, "the partitions' start").await
     }
 
-    // Both are locked only to copy or replace a value, never across an await.
+    // Locked only to read or replace the value, never across an await.
     pub(super) fn hello(&self) -> Hello {
         let mut hello = self.hello.lock().unwrap_or_else(PoisonError::into_inner).clone();
         hello.from.protocol = self.levels.protocol();
@@ -156,6 +154,12 @@ impl PeerContext {
 
     pub(super) fn set_hello(&self, hello: Hello) {
         *self.hello.lock().unwrap_or_else(PoisonError::into_inner) = hello;
+    }
+
+    /// Whether this node knows that an operator has ended the membership.
+    pub(super) fn has_ended(&self, raft_id: u64, member: &Member) -> bool {
+        let addresses = self.addresses.borrow();
+        addresses.members().has_removed(raft_id) && addresses.members().has_ended(member)
     }
 
     /// The id of this node, and that of its cluster once the metadata have one.
@@ -168,17 +172,61 @@ impl PeerContext {
         self.hello().from.directory
     }
 
-    /// The endpoint at which the node accepts connections of other nodes. A node that is not a voter states it in its greeting
-    /// and in its registration.
+    /// The endpoint at which the node accepts connections of other nodes.
     pub fn endpoint_of(&self, node: u64) -> Option<Endpoint> {
-        let known = self.endpoints.lock().unwrap_or_else(PoisonError::into_inner).get(&node).cloned();
-        known.or_else(|| self.image.borrow().broker(NodeId(node as i32))?.rpc.clone())
+        let known = self.addresses.borrow().of_node(node);
+        known.or_else(|| self.registered_endpoint(node))
     }
 
-    /// Remembers where a node accepts connections now. The endpoints of voters come from the settings.
-    pub(super) fn set_endpoint(&self, node: u64, endpoint: Endpoint) {
-        if !self.voters.contains(&node) {
-            self.endpoints.lock().unwrap_or_else(PoisonError::into_inner).insert(node, endpoint);
+    /// The same for one data directory of a node.
+    pub(super) fn endpoint_of_member(&self, member: &Member) -> Option<Endpoint> {
+        let known = self.addresses.borrow().of_member(member);
+        known.or_else(|| self.registered_endpoint(member.node))
+    }
+
+    fn registered_endpoint(&self, node: u64) -> Option<Endpoint> {
+        self.image.borrow().broker(NodeId(node as i32))?.rpc.clone()
+    }
+
+    /// Reads or changes what this process knows of other nodes' addresses.
+    pub(super) fn with_addresses(&self, change: impl FnOnce(&mut Addresses)) {
+        self.addresses.send_if_modified(|addresses| {
+            change(addresses);
+            false
+        });
+    }
+
+    /// Remembers where a node accepts connections now, by its own greeting.
+    pub(super) fn set_endpoint(&self, member: Member, endpoint: Endpoint) {
+        self.addresses.send_if_modified(|addresses| addresses.greeted(member, endpoint));
+    }
+
+    /// Passes the addresses in greetings to the quorum, for as long as that runs.
+    pub(super) async fn report_addresses(self: Arc<Self>) {
+        let mut addresses = self.addresses.subscribe();
+        loop {
+            let stated = addresses.borrow_and_update().to_store();
+            let passed = self.incoming.send(Incoming::Addresses(stated));
+            if wait(|| "the quorum to accept the nodes' addresses".into(), passed).await.is_err() {
+                return;
+            }
+            // The sender is part of `self`.
+            let _ = idle(|| "a new address of a node".into(), addresses.changed()).await;
+        }
+    }
+
+    /// Has this node's quorum make the change, which it does only while it leads.
+    pub async fn change_members(&self, change: Change, deadline: Instant) -> Result<(), ProposeError> {
+        let (reply, answer) = oneshot::channel();
+        let answered = async {
+            self.incoming.send(Incoming::Change(change, reply)).await.ok()?;
+            answer.await.ok()
+        };
+        match wait(|| "a change of the quorum's members".into(), clock::timeout_at(deadline, answered)).await
+        {
+            Ok(Some(outcome)) => outcome.map(drop),
+            Ok(None) => Err(ProposeError::Stopped),
+            Err(_) => Err(ProposeError::DeadlineExceeded),
         }
     }
 

@@ -1,15 +1,16 @@
-//! Joins the quorum: exchanges Hellos with the configured voters, and executes the decisions of [`Founding`].
+//! Joins the quorum: exchanges Hellos with the voters and the bootstrap servers, and executes the decisions of [`Founding`].
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
+use norn_core::metadata::Endpoint;
 use norn_env::{
     clock::{self, Duration, Instant},
     select, task,
 };
 use norn_quorum::{
     founding::{Action, Event, Founding, Hello},
-    Founders, Incoming, Member, Members,
+    Founders, Incoming, Member, Members, QuorumError,
 };
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
@@ -25,17 +26,29 @@ const ASK_PAUSE: Duration = Duration::from_millis(50);
 /// Pause between two log messages about what the start waits for, or about refused nodes.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The answer of a voter; `None` if there was none in time.
-type Asked = BoxFuture<'static, (u64, Option<Hello>)>;
+/// Whom a question is for.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Target {
+    Voter(u64),
+    /// By its place among the bootstrap servers. Any node may answer there.
+    Server(usize),
+}
+
+/// A question to an endpoint, with its answer; `None` if there was none in time.
+type Asked = BoxFuture<'static, (Target, Endpoint, Option<Hello>)>;
 
 /// Owns the decision; see the module.
 pub(crate) struct Joining {
     founding: Founding,
     context: Arc<PeerContext>,
     greetings: mpsc::Receiver<Greeted>,
+    /// `controller.quorum.bootstrap.servers`
+    servers: Vec<Endpoint>,
     asked: FuturesUnordered<Asked>,
-    /// The voters in `asked`. Each is asked one question at a time, so that its answers come in their order.
-    unanswered: BTreeSet<u64>,
+    /// The targets in `asked`. Each is asked one question at a time, so that its answers come in their order.
+    unanswered: BTreeSet<Target>,
+    /// Voters that had to be asked, and have no known address.
+    without_address: BTreeSet<u64>,
     /// When the next refusal may be logged. A refused node asks again after each [`ASK_PAUSE`].
     next_warning: Instant,
 }
@@ -46,29 +59,43 @@ pub(crate) enum Joined {
     Member { founders: Founders, raft_id: u64 },
     /// Its metadata log is missing, and with it its votes: the data directory needs a new id.
     LogMissing,
+    /// It does not, for this reason.
+    Refused(QuorumError),
 }
 
 impl Joining {
-    pub fn new(founding: Founding, context: Arc<PeerContext>, greetings: mpsc::Receiver<Greeted>) -> Joining {
-        let (asked, unanswered) = Default::default();
-        Joining { founding, context, greetings, asked, unanswered, next_warning: clock::now() }
+    pub fn new(
+        founding: Founding,
+        context: Arc<PeerContext>,
+        greetings: mpsc::Receiver<Greeted>,
+        servers: Vec<Endpoint>,
+    ) -> Joining {
+        let (asked, unanswered, without_address) = Default::default();
+        let next_warning = clock::now();
+        Joining { founding, context, greetings, servers, asked, unanswered, without_address, next_warning }
     }
 
     /// Waits until it is decided how this node takes part, without a time limit.
     pub async fn join(&mut self) -> Joined {
         let mut log_at = clock::now() + LOG_INTERVAL;
         loop {
+            let founding = &mut self.founding;
+            self.context.with_addresses(|known| {
+                founding.step(Event::Introduced(known.members().clone()), &mut vec![])
+            });
+            self.without_address.clear();
             if let Some(joined) = self.step(Event::Tick).await {
                 return joined;
+            }
+            for (place, server) in self.servers.clone().into_iter().enumerate() {
+                self.ask(Target::Server(place), server, self.founding.hello());
             }
             let next = clock::now() + ASK_PAUSE;
             loop {
                 let event = select! {
-                    Some((asked, hello)) = self.asked.next(), if !self.asked.is_empty() => {
-                        self.unanswered.remove(&asked);
-                        let Some(hello) = hello else { continue };
-                        self.context.levels.heard(&hello.from);
-                        Event::Answer { asked, hello }
+                    Some((target, endpoint, hello)) = self.asked.next(), if !self.asked.is_empty() => {
+                        let Some(answer) = self.answered(target, endpoint, hello) else { continue };
+                        answer
                     }
                     Some(greeted) = self.greetings.recv() => {
                         self.greeted(greeted).await;
@@ -87,9 +114,36 @@ impl Joining {
         }
     }
 
+    /// Notes what the outcome of a question says about addresses. Returns the answer, unless there is none of another process.
+    fn answered(&mut self, target: Target, endpoint: Endpoint, hello: Option<Hello>) -> Option<Event> {
+        self.unanswered.remove(&target);
+        let own = self.founding.hello();
+        let asked = match target {
+            Target::Voter(node) => node,
+            Target::Server(_) => {
+                hello
+                    .as_ref()
+                    .filter(|it| it.from.incarnation != own.from.incarnation && it.members().is_some())?
+                    .from
+                    .node
+            }
+        };
+        self.context.with_addresses(|known| known.note_answer(asked, endpoint, &own, hello.as_ref()));
+        let hello = hello?;
+        self.context.levels.heard(&hello.from);
+        Some(Event::Answer { asked, hello })
+    }
+
     fn log_obstacles(&self) {
         let obstacles = self.founding.obstacles();
-        let texts: Vec<String> = obstacles.iter().map(ToString::to_string).collect();
+        let mut texts: Vec<String> = obstacles.iter().map(ToString::to_string).collect();
+        if !self.without_address.is_empty() {
+            texts.push(format!(
+                "the addresses of the voters {:?} are unknown: list all voters in controller.quorum.bootstrap.servers, or raise the \
+                 cluster's feature level with `norn cluster upgrade`",
+                self.without_address
+            ));
+        }
         info!("this node is not in the metadata quorum yet: {}", texts.join("; "));
     }
 
@@ -99,7 +153,11 @@ impl Joining {
         self.context.set_hello(self.founding.hello());
         for action in actions {
             match action {
-                Action::Ask { to, hello } => self.ask(to, hello),
+                Action::Ask { to, hello } => match self.context.endpoint_of(to) {
+                    Some(endpoint) => self.ask(Target::Voter(to), endpoint, hello),
+                    None => _ = self.without_address.insert(to),
+                },
+                Action::MembershipEnded => return Some(Joined::Refused(QuorumError::MembershipEnded)),
                 Action::Start { founders, raft_id } => return Some(Joined::Member { founders, raft_id }),
                 Action::RenewDirectory | Action::LogMissing => return Some(Joined::LogMissing),
                 Action::Answer(_) | Action::Refuse(_) | Action::Admit(_) => {}
@@ -108,15 +166,15 @@ impl Joining {
         None
     }
 
-    fn ask(&mut self, to: u64, hello: Hello) {
-        let Some(endpoint) = self.context.endpoint_of(to) else { return };
+    fn ask(&mut self, to: Target, endpoint: Endpoint, hello: Hello) {
         if !self.unanswered.insert(to) {
             return;
         }
         let greeting = Greeting { hello, endpoint: self.context.endpoint.clone() };
         let asked = async move {
             let sent = greeting.send(&endpoint, Purpose::Raft, clock::now() + GREETING_TIMEOUT);
-            (to, sent.await.ok().map(|(answer, ..)| answer.hello))
+            let hello = sent.await.ok().map(|(answer, ..)| answer.hello);
+            (to, endpoint, hello)
         };
         self.asked.push(asked.boxed());
     }
@@ -124,7 +182,9 @@ impl Joining {
     /// Answers the greeting of another node.
     async fn greeted(&mut self, greeted: Greeted) {
         let Greeted { greeting: Greeting { hello, endpoint }, reply } = greeted;
-        let (node, directory, raft_id) = (hello.from.node, hello.from.directory, hello.raft_id);
+        let (member, raft_id, members) = (hello.member(), hello.raft_id, hello.members().cloned());
+        // The bootstrap servers may include this node.
+        let is_own = hello.from.incarnation == self.context.hello().from.incarnation;
         let mut actions = vec![];
         self.context.levels.heard(&hello.from);
         self.founding.set_protocol(self.context.levels.protocol());
@@ -134,7 +194,7 @@ impl Joining {
             match action {
                 Action::Answer(hello) => answer = Some(hello),
                 Action::Refuse(error) => {
-                    if clock::now() >= self.next_warning {
+                    if clock::now() >= self.next_warning && !is_own {
                         self.next_warning = clock::now() + LOG_INTERVAL;
                         warn!("refused the connection of another node: {error}");
                     }
@@ -149,9 +209,10 @@ impl Joining {
             }
         }
         if is_accepted {
-            self.context.set_endpoint(node, endpoint);
+            members.iter().for_each(|members| self.context.with_addresses(|known| known.learn(members)));
+            self.context.set_endpoint(member.clone(), endpoint);
             if let Some(raft_id) = raft_id {
-                self.context.set_greeted(raft_id, Member { node, directory });
+                self.context.set_greeted(raft_id, member);
             }
         }
         if let Some(hello) = answer {
@@ -165,6 +226,7 @@ impl Joining {
         self.asked.clear();
         loop {
             let known = members.borrow_and_update().clone();
+            self.context.with_addresses(|addresses| addresses.learn(&known));
             self.founding.step(Event::Members(known), &mut vec![]);
             self.context.set_hello(self.founding.hello());
             select! {

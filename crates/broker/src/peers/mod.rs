@@ -5,10 +5,12 @@
 //! the node that has opened it, and answers in the other.
 //!
 //! - `joining` decides with the other voters how this node comes into the quorum, and then answers their greetings.
+//! - `addresses` decides where a node is dialed.
 //! - Each member of the quorum has a `raft_sender` task with a queue of its own, so that a peer that is slow, silent or down
 //!   delays no other.
 
 mod acceptor;
+mod addresses;
 mod backoff;
 mod connection;
 mod context;
@@ -29,4 +31,4 @@ pub(crate) use connection::{open, FrameSink, FrameSource, Purpose};
 pub(crate) use context::{PeerContext, PeerReport, REPORTS_MAX};
 pub(crate) use renewal::renew_log;
 pub(crate) use repairs::MetadataRepairs;
-pub(crate) use start::{check_voters, join, JoinedPeers, PeerSetup, PeerTasks};
+pub(crate) use start::{join, JoinedPeers, PeerSetup, PeerTasks};

@@ -41,6 +41,7 @@ pub(super) async fn run(
     context: &PeerContext,
 ) -> io::Result<()> {
     let Some(greeting) = greeted(&mut source, &mut sink, context).await? else { return Ok(()) };
+    let (member, raft_id) = (greeting.hello.member(), greeting.hello.raft_id);
     let from = greeting.hello.from;
     let mut received = 0u64;
     let mut confirmed_at = clock::now();
@@ -57,6 +58,10 @@ pub(super) async fn run(
             return Err(io::Error::other(
                 "the cluster's feature level has risen above that of the node's build",
             ));
+        }
+        if raft_id.is_some_and(|raft_id| context.has_ended(raft_id, &member)) {
+            // The node learns of it from the answer to its next greeting.
+            return Err(io::Error::other("the node was removed from the cluster"));
         }
         confirmed_at = clock::now();
         received += frames.len() as u64;

@@ -3,14 +3,14 @@
 use std::{io, sync::Arc};
 
 use bytes::Bytes;
-use norn_core::health::Link;
+use norn_core::{health::Link, metadata::Endpoint};
 use norn_env::{
     clock::{self, Duration, Instant},
     select,
     task::{self, Handle},
 };
 use norn_protocol::types::NodeId;
-use norn_quorum::{Incoming, Member, Outgoing};
+use norn_quorum::{founding::HelloError, Incoming, Member, Outgoing};
 use tokio::sync::{mpsc, watch};
 use tracing::debug;
 use uuid::Uuid;
@@ -93,12 +93,32 @@ pub(super) async fn run(
 
 /// Connects to the member. Another data directory than the member's has another Raft id.
 async fn connect(member: &Member, context: &PeerContext) -> io::Result<(Uuid, FrameSource, FrameSink)> {
-    let endpoint = context.endpoint_of(member.node).ok_or(io::ErrorKind::NotFound)?;
-    let deadline = clock::now() + GREETING_TIMEOUT;
-    let (answer, source, sink) = context.greeting().send(&endpoint, Purpose::Raft, deadline).await?;
-    let own = context.hello().raft_id;
-    if own.is_some_and(|own| !answer.is_accepted && answer.hello.has_removed(own)) {
-        let _ = context.incoming.try_send(Incoming::Removed);
+    let endpoint = context.endpoint_of_member(member).ok_or(io::ErrorKind::NotFound)?;
+    let connected = greet(member, &endpoint, context).await;
+    context.with_addresses(|addresses| match connected.is_ok() {
+        true => addresses.reached(member.node, endpoint),
+        false => addresses.failed(member.node, &endpoint),
+    });
+    connected
+}
+
+async fn greet(
+    member: &Member,
+    endpoint: &Endpoint,
+    context: &PeerContext,
+) -> io::Result<(Uuid, FrameSource, FrameSink)> {
+    let (greeting, deadline) = (context.greeting(), clock::now() + GREETING_TIMEOUT);
+    let (answer, source, sink) = greeting.send(endpoint, Purpose::Raft, deadline).await?;
+    // The other node's reason, which counts only if it is of the same cluster.
+    let removal = match answer.hello.accept(&greeting.hello) {
+        Err(HelloError::Ended { .. }) => Some(Incoming::MembershipEnded),
+        Err(HelloError::RaftId { raft_id, .. }) if answer.hello.has_removed(raft_id) => {
+            Some(Incoming::Removed)
+        }
+        _ => None,
+    };
+    if let Some(removal) = removal.filter(|_| !answer.is_accepted) {
+        let _ = context.incoming.try_send(removal);
     }
     let from = answer.hello.from;
     if !answer.is_accepted || from.node != member.node || from.directory != member.directory {

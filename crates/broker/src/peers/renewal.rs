@@ -2,8 +2,6 @@
 //!
 //! The node's port for other nodes is closed meanwhile, since it has nothing to answer with.
 
-use std::collections::BTreeMap;
-
 use futures::future::join_all;
 use norn_core::metadata::Endpoint;
 use norn_env::{
@@ -17,7 +15,7 @@ use norn_quorum::{
 };
 use tracing::{error, warn};
 
-use super::{connection::Purpose, context::GREETING_TIMEOUT, greeting::Greeting};
+use super::{addresses::Addresses, connection::Purpose, context::GREETING_TIMEOUT, greeting::Greeting};
 use crate::{config, error::BrokerError};
 
 /// Pause between two rounds of questions to the voters.
@@ -37,11 +35,15 @@ pub(crate) async fn renew_log(
 ) -> Result<(), BrokerError> {
     let root = dir.disk().root().display().to_string();
     let mut log_at = clock::now();
+    let mut addresses = Addresses::new(settings);
     loop {
         // A new one for each round, so that only voters count that run at the same time.
         let stated = settings.voters.keys().map(|node| *node as u64).collect();
         let mut founding = Founding::new(own.clone(), stated, LogAtStart::Missing);
-        let decided = ask_voters(&mut founding, settings).await;
+        let decided = ask_voters(&mut founding, settings, &mut addresses).await;
+        if decided.contains(&Action::MembershipEnded) {
+            return Err(QuorumError::MembershipEnded.into());
+        }
         if decided.contains(&Action::LogMissing) {
             return Err(loss.into());
         }
@@ -71,24 +73,34 @@ pub(crate) async fn renew_log(
     Ok(())
 }
 
-/// Asks each other voter once. Returns the decisions.
-async fn ask_voters(founding: &mut Founding, settings: &config::Quorum) -> Vec<Action> {
-    let endpoints: BTreeMap<u64, Endpoint> =
-        settings.voters.iter().map(|(node, at)| (*node as u64, Endpoint::from(at))).collect();
+/// Asks each other voter and each bootstrap server once. Returns the decisions.
+async fn ask_voters(
+    founding: &mut Founding,
+    settings: &config::Quorum,
+    addresses: &mut Addresses,
+) -> Vec<Action> {
     let mut actions = vec![];
+    founding.step(Event::Introduced(addresses.members().clone()), &mut actions);
     founding.step(Event::Tick, &mut actions);
-    let questions = actions.iter().filter_map(|action| {
-        let Action::Ask { to, hello } = action else { return None };
-        let greeting =
-            Greeting { hello: hello.clone(), endpoint: Endpoint::from(&settings.listener.advertised) };
-        let (asked, endpoint) = (*to, endpoints.get(to)?);
-        Some(async move {
-            let sent = greeting.send(endpoint, Purpose::Raft, clock::now() + GREETING_TIMEOUT).await;
-            sent.ok().map(|(answer, ..)| Event::Answer { asked, hello: answer.hello })
-        })
+    let voters = actions.iter().filter_map(|action| match action {
+        Action::Ask { to, .. } => Some((Some(*to), addresses.of_node(*to)?)),
+        _ => None,
     });
-    let answers = join_all(questions.collect::<Vec<_>>());
-    let answers = task::wait(|| "the answers of the voters".into(), answers).await;
-    answers.into_iter().flatten().for_each(|answer| founding.step(answer, &mut actions));
+    let servers = settings.bootstrap_servers.iter().map(|server| (None, Endpoint::from(server)));
+    let targets: Vec<(Option<u64>, Endpoint)> = voters.chain(servers).collect();
+    let greeting =
+        Greeting { hello: founding.hello(), endpoint: Endpoint::from(&settings.listener.advertised) };
+    let deadline = clock::now() + GREETING_TIMEOUT;
+    let questions: Vec<_> =
+        targets.iter().map(|(_, to)| greeting.send(to, Purpose::Raft, deadline)).collect();
+    let answers = task::wait(|| "the answers of the voters".into(), join_all(questions)).await;
+    for ((voter, endpoint), sent) in targets.into_iter().zip(answers) {
+        let hello = sent.ok().map(|(answer, ..)| answer.hello);
+        let Some(asked) = voter.or(hello.as_ref().map(|hello| hello.from.node)) else { continue };
+        addresses.note_answer(asked, endpoint, &greeting.hello, hello.as_ref());
+        if let Some(hello) = hello {
+            founding.step(Event::Answer { asked, hello }, &mut actions);
+        }
+    }
     actions
 }

@@ -66,7 +66,7 @@ async fn try_send(
     (file, len): (File, u64),
     context: &PeerContext,
 ) -> io::Result<()> {
-    let endpoint = context.endpoint_of(member.node).ok_or(io::ErrorKind::NotFound)?;
+    let endpoint = context.endpoint_of_member(member).ok_or(io::ErrorKind::NotFound)?;
     let deadline = clock::now() + GREETING_TIMEOUT;
     let (answer, mut source, mut sink) =
         context.greeting().send(&endpoint, Purpose::Snapshot, deadline).await?;

@@ -1,7 +1,7 @@
 //! Starts the connections to other nodes in three steps: opens this node's port, joins or founds the quorum, and starts the
 //! quorum.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use norn_core::metadata::{Endpoint, Image};
 use norn_env::{
@@ -10,14 +10,15 @@ use norn_env::{
     task::{self, Handle},
 };
 use norn_quorum::{
-    founding::{Founding, LogAtStart},
-    Founders, Incoming, MetadataLog, PeerQueues, Peers, Quorum, QuorumExit, StateMachine,
+    founding::{Founding, Hello},
+    Incoming, MetadataLog, PeerQueues, Peers, Quorum, QuorumExit, StateMachine,
 };
 use tokio::sync::{mpsc, watch};
 use uuid::Uuid;
 
 use super::{
     acceptor::PeerAcceptor,
+    addresses::Addresses,
     context::{PeerContext, PeerReport, Received},
     joining::{Joined, Joining},
     members::follow_members,
@@ -51,6 +52,7 @@ pub(crate) struct PeerTasks {
     acceptor: Component<()>,
     _members: Handle<()>,
     _greetings: Handle<()>,
+    _addresses: Handle<()>,
 }
 
 impl PeerTasks {
@@ -66,17 +68,13 @@ pub(crate) async fn join<S: StateMachine>(
     log: &mut MetadataLog<S>,
 ) -> Result<JoinedPeers, BrokerError> {
     let PeerSetup { settings, request_timeout, port, incarnation, cluster_id, reports, image } = setup;
-    if let LogAtStart::Founded(members) = log.at_start() {
-        // With other voters it could wait for answers for ever.
-        check_voters(members.founders(), settings.voters.keys().copied())?;
-    }
     let voters = settings.voters.keys().map(|node| *node as u64).collect();
     let founding = Founding::new(log.identity(incarnation, cluster_id), voters, log.at_start());
-    let endpoints = settings.voters.iter().map(|(node, at)| (*node as u64, Endpoint::from(at))).collect();
-    let own = Endpoint::from(&settings.listener.advertised);
+    let (port, listener) =
+        former_port(settings, &founding.hello()).unwrap_or((port, settings.listener.clone()));
     let (context, received) = PeerContext::new(
-        own,
-        endpoints,
+        Endpoint::from(&listener.advertised),
+        Addresses::new(settings),
         image,
         founding.hello(),
         log.snapshot_files(),
@@ -85,33 +83,29 @@ pub(crate) async fn join<S: StateMachine>(
     );
     let context = Arc::new(context);
     let acceptor = PeerAcceptor::listen(port, context.clone());
-    let acceptor = acceptor.map_err(|source| listeners::cannot_listen(&settings.listener, source))?;
+    let acceptor = acceptor.map_err(|source| listeners::cannot_listen(&listener, source))?;
     let acceptor = Component::spawn("listener for other nodes", |shutdown| acceptor.run(shutdown));
     let Received { greetings, incoming } = received;
-    let mut joining = Joining::new(founding, context.clone(), greetings);
+    let servers = settings.bootstrap_servers.iter().map(Endpoint::from).collect();
+    let mut joining = Joining::new(founding, context.clone(), greetings, servers);
     match joining.join().await {
         Joined::Member { founders, raft_id } => {
-            check_voters(&founders, settings.voters.keys().copied())?;
             log.begin(&founders, raft_id).await?;
             Ok(JoinedPeers { context, joining, acceptor, incoming, raft_id })
         }
         Joined::LogMissing => Err(log.missing().into()),
+        Joined::Refused(error) => Err(error.into()),
     }
 }
 
-/// Compares the voters of the settings with those that the cluster was founded with. The voters never change, so a voter that
-/// is added to the settings would have no vote.
-pub(crate) fn check_voters(
-    founders: &Founders,
-    stated: impl IntoIterator<Item = i32>,
-) -> Result<(), BrokerError> {
-    let stated: BTreeSet<i32> = stated.into_iter().collect();
-    let founded: BTreeSet<i32> = founders.keys().map(|node| *node as i32).collect();
-    let list = |nodes: &BTreeSet<i32>| nodes.iter().map(i32::to_string).collect::<Vec<_>>().join(", ");
-    match stated == founded {
-        true => Ok(()),
-        false => Err(BrokerError::OtherVoters { stated: list(&stated), founded: list(&founded) }),
-    }
+/// The port that the members have for this node, if the settings allow any and that one is free. If all nodes took new ports at a
+/// restart, none would find another.
+fn former_port(settings: &config::Quorum, own: &Hello) -> Option<(Port, config::Listener)> {
+    let members = own.members().filter(|_| settings.takes_any_port)?;
+    let former = members.address(members.raft_id(own.from.node, own.from.directory)?)?.port;
+    let mut listener = settings.listener.clone();
+    (listener.bind.port, listener.advertised.port) = (former, former);
+    Some((listeners::bind_port(&mut listener).ok()?, listener))
 }
 
 impl JoinedPeers {
@@ -125,6 +119,7 @@ impl JoinedPeers {
         let (quorum, quorum_task) = log.start(Peers { outgoing: outgoing.clone(), incoming })?;
         let members = follow_members(raft_id, outgoing, context.clone(), quorum.members());
         let tasks = PeerTasks {
+            _addresses: task::spawn("addresses of other nodes", context.clone().report_addresses()),
             context,
             acceptor,
             _members: task::spawn("members of the quorum", members),

@@ -30,6 +30,7 @@ use tracing::debug;
 
 use super::{
     drain::{DrainRequest, DrainResponse, DRAIN_LEADERS},
+    members::{ChangeRequest, ChangeResponse, CHANGE_MEMBERS},
     runtime::{Clock, ConnectionTasks},
     watched::{self, PING_TIMEOUT},
     AwaitLeadersRequest, AwaitLeadersResponse, ForwardRequest, ForwardResponse, LogEndRequest,
@@ -111,6 +112,17 @@ impl Clients {
         deadline: Instant,
     ) -> Result<DrainResponse, Status> {
         self.query((node, endpoint), DRAIN_LEADERS, request, deadline).await
+    }
+
+    /// Asks the leader of the quorum for a change of the members. After an error it is unknown whether that was made.
+    pub async fn change_members(
+        &self,
+        node: NodeId,
+        endpoint: &Endpoint,
+        request: ChangeRequest,
+        deadline: Instant,
+    ) -> Result<ChangeResponse, Status> {
+        self.call((node, endpoint), CHANGE_MEMBERS, request, deadline).await
     }
 
     /// Asks a node where its metadata log ends.

@@ -9,17 +9,20 @@
 //! - `norn.Broker/ReadRecords` gives a replica the records that its own disk has corrupted.
 //! - `norn.Broker/DrainLeaders` prepares the election of preferred leaders (`drain`).
 //! - `norn.Quorum/LogEnd` says where the metadata log of a node ends, for DescribeQuorum.
+//! - `norn.Quorum/ChangeMembers` hands a change of the voters to the leader of the quorum (`members`).
 //!
 //! Each call names the node and the cluster that it is meant for, since a name may resolve to the address of another node.
 
 mod client;
 mod drain;
+mod members;
 mod runtime;
 mod server;
 mod watched;
 
 pub(crate) use client::Clients;
 pub(crate) use drain::{drain_leaders, DrainRequest};
+pub(crate) use members::{change_members, failure_of, ChangeRequest};
 pub(crate) use server::serve;
 
 use bytes::Bytes;

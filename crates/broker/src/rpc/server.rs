@@ -16,6 +16,7 @@ use uuid::Uuid;
 
 use super::{
     drain::{drain_leaders, DRAIN_LEADERS},
+    members::{change_members, CHANGE_MEMBERS},
     runtime::{Clock, ConnectionTasks},
     watched::{watch, PING_TIMEOUT},
     AwaitLeadersRequest, AwaitLeadersResponse, ForwardRequest, ForwardResponse, LogEndRequest,
@@ -70,6 +71,7 @@ async fn answer(request: http::Request<Body>, context: Arc<PeerContext>) -> http
         AWAIT_LEADERS => unary(request, move |asked| await_leaders(asked, context.clone(), deadline)).await,
         READ_RECORDS => unary(request, move |asked| read_records(asked, context.clone(), deadline)).await,
         DRAIN_LEADERS => unary(request, move |asked| drain_leaders(asked, context.clone(), deadline)).await,
+        CHANGE_MEMBERS => unary(request, move |asked| change_members(asked, context.clone(), deadline)).await,
         LOG_END => unary(request, move |LogEndRequest {}| log_end(context.clone(), deadline)).await,
         path => Status::unimplemented(format!("no method {path}")).into_http(),
     }

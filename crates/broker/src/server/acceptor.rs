@@ -43,7 +43,7 @@ pub(crate) async fn run_all(acceptors: Vec<Acceptor>, ctx: Arc<Context>) {
         _ = task::idle(|| "the shutdown signal".into(), shutdown.signaled()) => {
             while task::wait(|| "the end of a listener".into(), tasks.join_next()).await.is_some() {}
         }
-        _ = tasks.join_next() => {}
+        _ = tasks.join_next(), if !tasks.is_empty() => {}
     }
 }
 

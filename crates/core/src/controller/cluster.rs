@@ -53,7 +53,11 @@ pub(super) fn register(draft: &mut Draft<'_>, asked: Registration) -> Result<Res
     }
     let epoch = BrokerEpoch(image.last_broker_epoch().0 + 1);
     let min_insync_replicas = asked.min_insync_replicas;
-    if lowers_min_insync_replicas(image, asked.node, min_insync_replicas) {
+    let replicas = image.replicas_on(asked.node).all;
+    if !asked.is_broker() && replicas > 0 {
+        return Err(ControllerError::ControllerWithReplicas { node: asked.node, replicas });
+    }
+    if asked.is_broker() && lowers_min_insync_replicas(image, asked.node, min_insync_replicas) {
         clear_eligible(draft, ConfigResource::ClusterDefault);
     }
     if let Some(former) = former {

@@ -40,6 +40,8 @@ pub enum ControllerError {
     StaleRegistration { node: NodeId },
     #[error("broker {node} is running already: another process with this node.id answers")]
     DuplicateRegistration { node: NodeId },
+    #[error("node {node} has {replicas} replicas, so process.roles must contain broker: move them to other brokers first")]
+    ControllerWithReplicas { node: NodeId, replicas: usize },
     #[error("the cluster is at feature level {level}, which the build of broker {node} does not support: upgrade it")]
     UnsupportedFeatureLevel { node: NodeId, level: u16 },
     #[error(transparent)]
@@ -174,6 +176,7 @@ impl ControllerError {
             E::UnknownTopicId { .. } => ErrorCode::UnknownTopicId,
             E::UnknownBroker { .. } => ErrorCode::BrokerIdNotRegistered,
             E::StaleBrokerEpoch { .. } | E::StaleRegistration { .. } => ErrorCode::StaleBrokerEpoch,
+            E::ControllerWithReplicas { .. } => ErrorCode::InvalidRegistration,
             E::DuplicateRegistration { .. } => ErrorCode::DuplicateBrokerRegistration,
             E::UnsupportedFeatureLevel { .. } | E::Level(_) => ErrorCode::UnsupportedVersion,
             E::StaleLeaderEpoch { .. } => ErrorCode::FencedLeaderEpoch,

@@ -41,7 +41,7 @@ impl Upgrade {
     /// Whether each node supports the level, or is dead and exempt.
     pub fn check(&self, image: &Image) -> Result<(), UpgradeError> {
         let nodes: BTreeSet<NodeId> =
-            image.brokers().map(|broker| broker.node).chain(self.voters.clone()).collect();
+            image.registrations().map(|broker| broker.node).chain(self.voters.clone()).collect();
         if let Some(node) = self.exempt.difference(&nodes).next() {
             return Err(UpgradeError::ExemptIsUnknown { node: *node });
         }

@@ -299,6 +299,13 @@ pub struct Registration {
     pub lost_unsynced: Option<FlushMode>,
 }
 
+impl Registration {
+    /// See [`Broker::is_broker`](crate::metadata::Broker::is_broker).
+    pub fn is_broker(&self) -> bool {
+        !self.endpoints.is_empty() || self.rpc.is_none()
+    }
+}
+
 /// The answer to a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Response {

@@ -57,6 +57,8 @@ pub struct ControllerConfig {
     pub num_partitions: i32,
     /// `default.replication.factor`
     pub default_replication_factor: i16,
+    /// Whether that default is lowered to the number of brokers, since it follows from voters that are none.
+    pub caps_default_replicas: bool,
     /// `change.internal.topics.enable`
     pub change_internal_topics: bool,
     /// `broker.session.timeout.ms`

@@ -92,7 +92,7 @@ fn check_target(image: &Image, target: &[NodeId]) -> Result<(), ControllerError>
     sorted.sort_unstable();
     let mut before = None;
     for node in sorted {
-        if image.broker(node).is_none() {
+        if !image.is_broker(node) {
             return Err(ControllerError::UnknownReplica { node });
         }
         if before.replace(node) == Some(node) {

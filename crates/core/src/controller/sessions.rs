@@ -77,7 +77,7 @@ impl Sessions {
     pub fn new(image: &Image, timeout: Duration) -> Sessions {
         let silent_ticks_max = ticks(timeout);
         let mut sessions: BTreeMap<_, _> =
-            image.brokers().map(|broker| (broker.node, Session::new(broker.epoch))).collect();
+            image.registrations().map(|broker| (broker.node, Session::new(broker.epoch))).collect();
         sessions.values_mut().for_each(|session| session.suspicion = Some(Suspicion::default()));
         Sessions { silent_ticks_max, sessions }
     }

@@ -136,6 +136,10 @@ fn assignments(
         count => count,
     };
     let factor = match asked.replication_factor {
+        -1 if config.caps_default_replicas => {
+            let brokers = i16::try_from(image.brokers().count()).unwrap_or(i16::MAX);
+            config.default_replication_factor.min(brokers.max(1))
+        }
         -1 => config.default_replication_factor,
         factor => factor,
     };
@@ -270,7 +274,7 @@ fn check_replicas(
             if !seen.insert(node) {
                 return Err(ControllerError::DuplicateReplica { node: *node });
             }
-            if image.broker(*node).is_none() {
+            if !image.is_broker(*node) {
                 return Err(ControllerError::UnknownReplica { node: *node });
             }
         }

@@ -144,8 +144,12 @@ impl Facts<'_> {
             );
             add(Subject::Isolated, self.isolated.count, text);
         }
-        for broker in self.image.brokers().filter(|broker| broker.fenced && self.is_needed(broker.node)) {
+        for broker in self.image.registrations().filter(|broker| broker.fenced && self.is_needed(broker.node))
+        {
             let text = match broker.node {
+                node if !broker.is_broker() => {
+                    format!("controller {node} is fenced: it has ended, cannot reach the quorum, or is still starting")
+                }
                 node if node == self.node => {
                     format!("this broker, {node}, is fenced: it leads no partitions until the controller hears from it")
                 }

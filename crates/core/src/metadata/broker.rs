@@ -27,7 +27,7 @@ impl FeatureRange {
     }
 }
 
-/// A registered broker.
+/// A registered broker, or a dedicated controller.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Broker {
     pub node: NodeId,
@@ -57,6 +57,12 @@ pub struct Broker {
 }
 
 impl Broker {
+    /// Whether the node may have replicas. A dedicated controller registers too, for its session, its requests and its feature
+    /// levels. It has a port for other nodes, and none for clients.
+    pub fn is_broker(&self) -> bool {
+        !self.endpoints.is_empty() || self.rpc.is_none()
+    }
+
     /// Whether it may be elected or join an ISR.
     pub fn is_active(&self) -> bool {
         !self.fenced && !self.shutting_down

@@ -144,9 +144,20 @@ impl Image {
 
     /// All registered brokers, by node.
     pub fn brokers(&self) -> impl Iterator<Item = &Broker> {
+        self.registrations().filter(|node| node.is_broker())
+    }
+
+    /// The registered brokers and dedicated controllers, by node.
+    pub fn registrations(&self) -> impl Iterator<Item = &Broker> {
         self.brokers.values().map(|broker| &**broker)
     }
 
+    /// Whether the node is registered, and is no dedicated controller.
+    pub fn is_broker(&self, node: NodeId) -> bool {
+        self.broker(node).is_some_and(Broker::is_broker)
+    }
+
+    /// The node's registration, also that of a dedicated controller.
     pub fn broker(&self, node: NodeId) -> Option<&Broker> {
         self.brokers.get(&node).map(|broker| &**broker)
     }

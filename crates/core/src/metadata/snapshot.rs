@@ -94,7 +94,7 @@ fn records_of(state: State) -> impl Iterator<Item = Record> + Send {
         broker_epoch: image.last_broker_epoch,
         next: image.next_producer_id,
     };
-    let brokers: Vec<Record> = image.brokers().cloned().map(Record::RegisterBroker).collect();
+    let brokers: Vec<Record> = image.registrations().cloned().map(Record::RegisterBroker).collect();
     let topics: Vec<Arc<Topic>> = image.topics().cloned().collect();
     let of_brokers: Vec<(NodeId, Arc<ConfigMap>)> =
         image.broker_configs.iter().map(|(node, configs)| (*node, configs.clone())).collect();

@@ -86,7 +86,7 @@ fn cluster_records(image: &Image, recoveries: i64) -> Vec<Record> {
         Record::FeatureLevel { level: level.0 },
         Record::ProducerIds { node: NodeId::NONE, broker_epoch: BrokerEpoch(first_epoch), next },
     ];
-    for (number, broker) in (0..).zip(image.brokers()) {
+    for (number, broker) in (0..).zip(image.registrations()) {
         let epoch = BrokerEpoch(first_epoch.saturating_add(number));
         records.push(Record::RegisterBroker(Broker { epoch, fenced: true, ..broker.clone() }));
     }

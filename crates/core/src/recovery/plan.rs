@@ -81,7 +81,8 @@ impl Plan {
         let mut plan = Plan::joining(recovery, &survivors, Some(state.image()));
         plan.joiners.remove(&node);
         plan.strays.insert(node, strays(state.image(), survivors[&node]));
-        let known = state.image().brokers().map(|broker| broker.node).chain(copy.voters.keys().copied());
+        let known =
+            state.image().registrations().map(|broker| broker.node).chain(copy.voters.keys().copied());
         let lost = known.filter(|node| !survivors.contains_key(node)).collect();
         let (last_term, last_index) = (copy.last_term, copy.last_index);
         let former_level = copy.state.image().feature_level();

@@ -18,7 +18,6 @@ use std::time::Duration;
 pub use logging::LogFormat;
 use node::NodeError;
 use norn_broker::config::{Config, Layer, Warning};
-use norn_broker::BrokerError;
 use norn_env::descriptors::{self, Raised};
 use norn_env::task;
 
@@ -68,7 +67,7 @@ pub fn run(args: &ServeArgs) -> ExitCode {
         Err(error) => {
             tracing::error!("{error}");
             match error {
-                NodeError::Broker(BrokerError::PeerProtocol { .. }) => ExitCode::from(INVALID_CONFIG),
+                NodeError::Broker(error) if error.needs_other_settings() => ExitCode::from(INVALID_CONFIG),
                 _ => ExitCode::FAILURE,
             }
         }

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use super::host::{self, ResolveError};
 use super::http::{HttpError, HttpServer, Monitor, Obstacles, Stage};
 use super::signals::Signals;
+use crate::client::host_port;
 
 /// Why a node did not start or did not end cleanly.
 #[derive(Debug, thiserror::Error)]
@@ -89,7 +90,8 @@ impl Monitor for norn_broker::Monitor {
 
 /// The address for HTTP, on the host of the first listener: if clients can only connect locally, so can HTTP clients.
 fn http_address(config: &Config) -> Option<SocketAddr> {
-    let first = config.listeners.first().and_then(|listener| listener.bind.socket_addr());
+    let first = config.listeners.first().or(config.quorum.as_ref().map(|quorum| &quorum.listener));
+    let first = first.and_then(|listener| listener.bind.socket_addr());
     let host = first.map_or(IpAddr::V4(Ipv4Addr::LOCALHOST), |address| address.ip());
     config.http_port.map(|port| SocketAddr::new(host, port))
 }
@@ -99,6 +101,9 @@ fn print_addresses(broker: &Broker, http: Option<SocketAddr>) {
     let mut lines = String::new();
     for (_, address) in broker.listeners() {
         lines.push_str(&format!("kafka {address}\n"));
+    }
+    if let Some(endpoint) = broker.peer_endpoint().filter(|_| broker.listeners().is_empty()) {
+        lines.push_str(&format!("controller {}\n", host_port(&endpoint.host, endpoint.port.into())));
     }
     if let Some(address) = http {
         tracing::info!("metrics and health on http://{address}");

@@ -62,24 +62,27 @@ impl<S: StateMachine> Core<S> {
         }
     }
 
-    /// Leaves the joint configuration that [`Core::replace_voter`] has entered, on this leader or an earlier one. Until then
-    /// quorums still count the former voter, so the cluster may not survive the loss of another disk. The members therefore
-    /// list the new voter only from this change on.
-    pub(super) fn finish_replacement(&mut self) {
+    /// Leaves the joint configuration that this leader or an earlier one has entered. Until then quorums still count the former
+    /// voters, so the cluster may not survive the loss of another disk. The members therefore list the new voters only from this
+    /// change on.
+    pub(super) fn leave_joint(&mut self) {
         let raft = &self.node.raft;
-        if raft.state != StateRole::Leader || raft.has_pending_conf() {
+        if raft.state != StateRole::Leader || raft.has_pending_conf() || raft.lead_transferee.is_some() {
             return;
         }
-        let voters = raft.prs().conf().to_conf_state();
-        if !voters.voters_outgoing.is_empty() {
-            let has_begun = |replacement: &Replacement| voters.voters.contains(&replacement.added);
-            let begun = self.machine.members.replacements().find(has_begun);
-            let members = begun.map(|replacement| replacement.members);
+        let state = raft.prs().conf().to_conf_state();
+        if !state.voters.contains(&raft.id) {
+            // It was elected during the change that takes its vote.
+            return self.resign();
+        }
+        if !state.voters_outgoing.is_empty() {
+            let learners = [state.learners, state.learners_next].concat();
+            let members = self.machine.members.with_voters(&state.voters, &learners);
             self.propose_change(ConfChangeTransition::Auto, vec![], members.as_ref());
         }
     }
 
-    fn propose_change(
+    pub(super) fn propose_change(
         &mut self,
         transition: ConfChangeTransition,
         changes: Vec<ConfChangeSingle>,
@@ -94,10 +97,10 @@ impl<S: StateMachine> Core<S> {
     }
 }
 
-fn change(change_type: ConfChangeType, node_id: u64) -> ConfChangeSingle {
+pub(super) fn change(change_type: ConfChangeType, node_id: u64) -> ConfChangeSingle {
     ConfChangeSingle { change_type, node_id, ..ConfChangeSingle::default() }
 }
 
-fn remove(raft_id: u64) -> ConfChangeSingle {
+pub(super) fn remove(raft_id: u64) -> ConfChangeSingle {
     change(ConfChangeType::RemoveNode, raft_id)
 }

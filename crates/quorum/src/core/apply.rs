@@ -18,6 +18,7 @@ impl<S: StateMachine> Core<S> {
         if entries.is_empty() {
             return Ok(());
         }
+        let has_change = entries.iter().any(|entry| entry.get_entry_type() == EntryType::EntryConfChangeV2);
         let mut results = Vec::new();
         for entry in entries {
             assert_eq!(entry.index, self.applied.0 + 1, "an entry was applied twice or skipped");
@@ -38,6 +39,11 @@ impl<S: StateMachine> Core<S> {
         self.machine.publish();
         actions.extend(results.into_iter().map(|(token, result)| Action::Answer(token, Ok(result))));
         self.node.advance_apply_to(self.applied.0);
+        let is_leaderless = self.node.raft.leader_id == raft::INVALID_ID;
+        if has_change && is_leaderless && self.in_flight.is_empty() && self.alone() {
+            // raft-rs has ignored the campaign at the start, since changes were not applied yet.
+            self.node.campaign()?;
+        }
         Ok(())
     }
 
@@ -66,6 +72,12 @@ impl<S: StateMachine> Core<S> {
         // A change that begins a joint configuration brings no new members.
         if !change.context.is_empty() {
             self.machine.members = Members::decode(&change.context)?;
+        }
+        let raft = &mut self.node.raft;
+        if raft.state == StateRole::Leader && !raft.promotable() {
+            // raft-rs would let it lead without a vote, and may panic if it is no member.
+            let term = raft.term;
+            raft.become_follower(term, raft::INVALID_ID);
         }
         if self.node.raft.state == StateRole::Leader {
             // The commit index is written with the next entry. Without one, all nodes could start again with the former voters, and

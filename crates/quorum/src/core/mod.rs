@@ -9,6 +9,7 @@
 
 mod admission;
 mod apply;
+mod changes;
 mod election;
 mod pending;
 mod reads;
@@ -21,7 +22,7 @@ pub(crate) use election::SeededRandom;
 use crate::config::QuorumConfig;
 use crate::error::{ProposeError, QuorumError, ReadError};
 use crate::handle::Status;
-use crate::members::Member;
+use crate::members::{Address, Change, Member};
 use crate::replay::Replayed;
 use crate::replicated::Replicated;
 use crate::storage::Storage;
@@ -34,6 +35,7 @@ use raft::{RawNode, StateRole};
 use reads::Reads;
 use ready::InFlight;
 use snapshots::Snapshots;
+use std::collections::BTreeMap;
 
 /// Identifies the caller of a proposal or a read.
 pub(crate) type Token = u64;
@@ -49,6 +51,10 @@ pub(crate) enum Event {
     PeerEnded(u64),
     /// A data directory that is not a member asks to follow.
     Admit(Member),
+    /// The addresses that this node and others have stated for themselves.
+    Addresses(BTreeMap<Member, Address>),
+    /// An operator asks for a change of the members. It is answered like a proposal.
+    Change { token: Token, change: Change },
     /// A message to this peer was dropped.
     Unreachable(u64),
     /// Sending a snapshot has ended: the snapshot is durable at the peer, whose Raft has got it, or it failed.
@@ -120,6 +126,9 @@ pub(crate) struct Core<S> {
     ticks: u64,
     /// The tick until which a leader that resigns waits for its successor.
     resigns_until: u64,
+    change: Option<changes::PendingChange>,
+    /// See [`Event::Addresses`].
+    addresses: BTreeMap<Member, Address>,
 }
 
 impl<S: StateMachine> Core<S> {
@@ -149,6 +158,8 @@ impl<S: StateMachine> Core<S> {
             applied,
             ticks: 0,
             resigns_until: 0,
+            change: None,
+            addresses: BTreeMap::new(),
             config,
             node,
             machine,
@@ -171,6 +182,8 @@ impl<S: StateMachine> Core<S> {
             }
             Event::PeerEnded(peer) => self.peer_ended(peer),
             Event::Admit(member) => self.admit(&member),
+            Event::Addresses(addresses) => self.addresses = addresses,
+            Event::Change { token, change } => self.begin_change(token, change, actions),
             Event::Unreachable(peer) => self.node.report_unreachable(peer),
             Event::SnapshotReport { peer, send, delivered } => self.snapshot_report(peer, send, delivered),
             Event::Persisted { number } => self.persisted(number, actions),
@@ -285,7 +298,8 @@ impl<S: StateMachine> Core<S> {
             if self.node.raft.election_elapsed + 1 == self.node.raft.election_timeout() {
                 self.replace_voter();
             }
-            self.finish_replacement();
+            self.leave_joint();
+            self.store_addresses();
             self.node.tick();
         }
     }
@@ -296,8 +310,9 @@ impl<S: StateMachine> Core<S> {
         if raft.state != StateRole::Leader {
             return;
         }
-        let voters = raft.prs().conf().voters();
-        let others = raft.prs().iter().filter(|(id, _)| **id != raft.id && voters.contains(**id));
+        // During a change, only those that keep their vote.
+        let voters = raft.prs().conf().to_conf_state().voters;
+        let others = raft.prs().iter().filter(|(id, _)| **id != raft.id && voters.contains(*id));
         // The id makes the choice independent of the order of raft-rs's hash map.
         let successor = others.max_by_key(|(id, progress)| (progress.recent_active, progress.matched, **id));
         if let Some(id) = successor.map(|(id, _)| *id) {

@@ -103,6 +103,7 @@ impl<S: StateMachine> Core<S> {
         if self.node.raft.state != StateRole::Leader && self.pending.len() > 0 {
             self.pending.fail_all(self.leader(), actions);
         }
+        self.advance_change(actions);
         self.take_snapshot_if_due(actions);
         self.after_step();
         Ok(())

@@ -1,6 +1,6 @@
 //! The Hello with which two nodes identify themselves when they connect, and the reasons to reject one.
 
-use crate::members::{Founders, Members};
+use crate::members::{Founders, Member, Members};
 use std::collections::BTreeSet;
 use uuid::Uuid;
 
@@ -43,7 +43,7 @@ pub struct Hello {
 pub enum HelloLog {
     /// It has none.
     Unfounded {
-        /// Node ids of the voters that its settings state.
+        /// Node ids of the voters that its settings state; none if it has only bootstrap servers.
         stated: BTreeSet<u64>,
         /// The directories that it would found a log with, once it has heard of all of them.
         proposed: Option<Founders>,
@@ -80,11 +80,13 @@ pub enum HelloError {
          it follows under a new one"
     )]
     RaftId { node: u64, raft_id: u64 },
+    #[error("node {node} was removed from the cluster, and cannot return with its data: stop it, or empty its log.dirs")]
+    Ended { node: u64 },
 }
 
 impl Hello {
     /// Whether the node that says `self` accepts the one that says `other`.
-    pub(super) fn accept(&self, other: &Hello) -> Result<(), HelloError> {
+    pub fn accept(&self, other: &Hello) -> Result<(), HelloError> {
         let (ours, theirs) = (&self.from, &other.from);
         let node = theirs.node;
         if ours.protocol.min > theirs.protocol.max || theirs.protocol.min > ours.protocol.max {
@@ -101,15 +103,31 @@ impl Hello {
         }
         match (&self.log, &other.log) {
             (HelloLog::Unfounded { stated: ours, .. }, HelloLog::Unfounded { stated: theirs, .. })
-                if ours != theirs =>
+                if ours != theirs && !ours.is_empty() && !theirs.is_empty() =>
             {
                 Err(HelloError::OtherVoters { node, theirs: theirs.clone(), ours: ours.clone() })
             }
             (HelloLog::Founded(ours), HelloLog::Founded(theirs)) if ours.founders() != theirs.founders() => {
                 Err(HelloError::OtherFounding { node })
             }
+            (HelloLog::Founded(members), _) if members.has_ended(&other.member()) => {
+                Err(HelloError::Ended { node })
+            }
             (HelloLog::Founded(members), _) => other.check_raft_id(members),
             _ => Ok(()),
+        }
+    }
+
+    /// The data directory that says this.
+    pub fn member(&self) -> Member {
+        Member { node: self.from.node, directory: self.from.directory }
+    }
+
+    /// The members that the node knows, if it has a log.
+    pub fn members(&self) -> Option<&Members> {
+        match &self.log {
+            HelloLog::Founded(members) => Some(members),
+            HelloLog::Unfounded { .. } => None,
         }
     }
 

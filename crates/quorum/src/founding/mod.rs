@@ -11,10 +11,14 @@
 //!   with them once every other says the same. Without that second exchange one voter could found with a directory that
 //!   another voter has already seen replaced, and there would be two clusters.
 //!
+//! A node without stated voters never founds. It learns the members from a bootstrap server, and then asks their voters, as each
+//! node does beside the stated ones: all of those may have left.
+//!
 //! So two voters with empty disks never found a second cluster while the third is down. And a voter whose disk was replaced
 //! never votes under its former Raft id.
 
 mod encoding;
+mod ending;
 mod hello;
 #[cfg(test)]
 mod histories;
@@ -45,19 +49,21 @@ pub enum LogAtStart {
 pub enum Event {
     /// The node has started, or it is time to ask again.
     Tick,
-    /// The stated voter `asked` has answered a Hello. Answers of one voter come in the order in which it was asked: an
+    /// The node `asked` has answered a Hello. Answers of one voter come in the order in which it was asked: an
     /// earlier one is dropped once it is asked again.
     Answer { asked: u64, hello: Hello },
     /// A node has connected and says this.
     Hello(Hello),
     /// The members as the replicated log now has them.
     Members(Members),
+    /// The newest members in any other node's Hello. Their voters are asked too.
+    Introduced(Members),
 }
 
 /// What the owner is to do, in this order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Connect to the stated voter, say this, and hand over its answer.
+    /// Connect to the voter, say this, and hand over its answer.
     Ask { to: u64, hello: Hello },
     /// Answer the Hello on its connection.
     Answer(Hello),
@@ -69,6 +75,8 @@ pub enum Action {
     RenewDirectory,
     /// End the start: the log is missing, and the other voters are too few to replace it.
     LogMissing,
+    /// End the start: an operator has removed this node.
+    MembershipEnded,
     /// Take part. Without a log, first write the founding snapshot of these founders, then to `meta.properties` that there is
     /// a log, both durably.
     Start { founders: Founders, raft_id: u64 },
@@ -81,7 +89,9 @@ pub struct Founding {
     /// Node ids of the stated voters.
     stated: BTreeSet<u64>,
     log: LogAtStart,
-    /// The last answer of each stated voter, or why it does not count; empty once the node takes part.
+    /// Node ids of the voters of the last [`Event::Introduced`].
+    introduced: BTreeSet<u64>,
+    /// The last answer of each node, or why it does not count; empty once the node takes part.
     answers: BTreeMap<u64, Result<Hello, HelloError>>,
     /// Set once the node takes part.
     raft_id: Option<u64>,
@@ -89,7 +99,7 @@ pub struct Founding {
 
 impl Founding {
     pub fn new(own: Identity, stated: BTreeSet<u64>, log: LogAtStart) -> Founding {
-        Founding { own, stated, log, answers: BTreeMap::new(), raft_id: None }
+        Founding { own, stated, log, introduced: BTreeSet::new(), answers: BTreeMap::new(), raft_id: None }
     }
 
     /// From now on, only nodes with one of these versions are accepted.
@@ -103,6 +113,7 @@ impl Founding {
             Event::Answer { asked, hello } => self.answer(asked, hello, actions),
             Event::Hello(hello) => self.hello_of_peer(&hello, actions),
             Event::Members(members) => self.log = LogAtStart::Founded(members),
+            Event::Introduced(members) => self.introduced = members.voting_nodes(),
         }
     }
 
@@ -110,18 +121,41 @@ impl Founding {
         if self.raft_id.is_some() {
             return;
         }
+        if self.has_ended() {
+            return actions.push(Action::MembershipEnded);
+        }
         if let Some(decided) = self.renewal() {
             return actions.push(decided);
         }
         self.start_if_decided(actions);
         if self.raft_id.is_none() {
-            let others = self.stated.iter().filter(|node| **node != self.own.node);
-            actions.extend(others.map(|to| Action::Ask { to: *to, hello: self.hello() }));
+            let others = self.other_voters().into_iter();
+            actions.extend(others.map(|to| Action::Ask { to, hello: self.hello() }));
         }
+    }
+
+    /// The other nodes that vote according to the settings, this node's log, or other nodes.
+    fn other_voters(&self) -> BTreeSet<u64> {
+        let mut voters = &self.stated | &self.introduced;
+        if let LogAtStart::Founded(members) = &self.log {
+            voters.extend(members.voting_nodes());
+        }
+        voters.extend(self.newest_of_others().into_iter().flat_map(Members::voting_nodes));
+        voters.remove(&self.own.node);
+        voters
+    }
+
+    fn newest_of_others(&self) -> Option<&Members> {
+        self.members_of_others().into_iter().max_by_key(|members| members.last_raft_id())
     }
 
     fn answer(&mut self, asked: u64, hello: Hello, actions: &mut Vec<Action>) {
         if self.raft_id.is_some() {
+            return;
+        }
+        if hello.members().is_none() && !self.stated.contains(&asked) {
+            // It has no say in a founding.
+            self.answers.remove(&asked);
             return;
         }
         let accepted = match hello.from.node {
@@ -129,6 +163,9 @@ impl Founding {
             _ => self.hello().accept(&hello),
         };
         self.answers.insert(asked, accepted.map(|()| hello));
+        if self.has_ended() {
+            return actions.push(Action::MembershipEnded);
+        }
         actions.extend(self.renewal());
         self.start_if_decided(actions);
     }
@@ -139,7 +176,8 @@ impl Founding {
             return;
         }
         if let LogAtStart::Founded(members) = &self.log {
-            if members.raft_id(hello.from.node, hello.from.directory).is_none() {
+            let has_left = hello.from.cluster_id.is_some() && members.has_left(hello.from.node);
+            if members.raft_id(hello.from.node, hello.from.directory).is_none() && !has_left {
                 actions.push(Action::Admit(hello.from.clone()));
             }
         }
@@ -196,14 +234,10 @@ impl Founding {
         Some((newest.clone(), raft_id))
     }
 
-    /// The members according to each stated voter that has a log. Empty if these voters belong to two clusters: a node without
+    /// The members according to each node that has answered with a log. Empty if these nodes belong to two clusters: a node without
     /// a log cannot know which is its own.
     fn members_of_others(&self) -> Vec<&Members> {
-        let logs = self.answers.values().flatten().filter_map(|hello| match &hello.log {
-            HelloLog::Founded(members) => Some(members),
-            HelloLog::Unfounded { .. } => None,
-        });
-        let logs: Vec<&Members> = logs.collect();
+        let logs: Vec<&Members> = self.answers.values().flatten().filter_map(Hello::members).collect();
         match logs.windows(2).all(|pair| pair[0].founders() == pair[1].founders()) {
             true => logs,
             false => vec![],

@@ -3,6 +3,7 @@
 
 use super::hello::{HelloError, HelloLog};
 use super::{Founding, LogAtStart};
+use crate::members::Members;
 
 /// What a node without a place in the quorum waits for.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -35,8 +36,13 @@ pub enum Obstacle {
          node, and restore its __cluster_metadata from a copy"
     )]
     NoMajority { voters: Vec<u64> },
-    #[error("the stated voters have the metadata of two clusters: correct their addresses")]
+    #[error("the nodes that answer have the metadata of two clusters: correct their addresses")]
     TwoClusters,
+    #[error(
+        "no node of controller.quorum.bootstrap.servers has answered with the metadata of a cluster: check that they run, and that \
+         these are their ports for other nodes. A new cluster needs controller.quorum.voters, or one node that lists only itself"
+    )]
+    NoBootstrapServer,
 }
 
 impl Founding {
@@ -45,19 +51,24 @@ impl Founding {
         if self.raft_id.is_some() {
             return vec![];
         }
-        let others = self.stated.iter().filter(|node| **node != self.own.node);
-        let missing = others.filter_map(|node| match self.answers.get(node) {
+        let mut nodes = self.other_voters();
+        nodes.extend(self.answers.keys());
+        let missing = nodes.iter().filter_map(|node| match self.answers.get(node) {
             None => Some(Obstacle::NoAnswer { node: *node }),
             Some(Err(error)) => Some(Obstacle::Refused(error.clone())),
             Some(Ok(_)) => None,
         });
         let mut obstacles: Vec<Obstacle> = missing.collect();
+        if nodes.is_empty() && self.stated.is_empty() {
+            return vec![Obstacle::NoBootstrapServer];
+        }
+        let voters = self.newest_of_others().map_or_else(|| self.stated.clone(), Members::voting_nodes);
+        let voters = Vec::from_iter(voters);
         let answers = || self.answers.values().flatten();
         let is_founded = answers().any(|hello| matches!(hello.log, HelloLog::Founded(_)));
         if self.log == LogAtStart::Missing {
-            obstacles.push(Obstacle::NoMajority { voters: self.stated.iter().copied().collect() });
-        } else if let Some(members) = self.members_of_others().first() {
-            let voters = members.founders().keys().copied().collect();
+            obstacles.push(Obstacle::NoMajority { voters });
+        } else if self.newest_of_others().is_some() {
             obstacles.push(Obstacle::NotAdmitted { voters });
         } else if is_founded {
             obstacles.push(Obstacle::TwoClusters);

@@ -20,9 +20,8 @@ impl Founding {
     }
 
     /// Whether a majority of the newest voters has answered, each with the log that it votes with.
-    fn has_other_majority(&self) -> bool {
-        let newest = self.members_of_others().into_iter().max_by_key(|members| members.last_raft_id());
-        newest.is_some_and(|newest| {
+    pub(super) fn has_other_majority(&self) -> bool {
+        self.newest_of_others().is_some_and(|newest| {
             let with_log =
                 self.answers.values().flatten().filter(|hello| matches!(hello.log, HelloLog::Founded(_)));
             let raft_ids = with_log.filter_map(|hello| newest.raft_id(hello.from.node, hello.from.directory));

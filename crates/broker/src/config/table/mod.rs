@@ -55,21 +55,24 @@ const NODE: [ConfigDef; 7] = [
         List,
         "broker,controller",
         Allowed::EachOf(&["broker", "controller"]),
-        "Roles of this node. A Norn node always has both. The list must contain broker.",
+        "Roles of this node. Without broker it is a dedicated controller, which has no clients and no replicas. Roles do not decide who \
+         votes.",
     ),
     with_default(
         "controller.quorum.voters",
         List,
         "",
         Allowed::Any,
-        "Voters of the metadata quorum, as id@host:port, the same on all nodes. Empty: this node is its whole cluster.",
+        "The voters that found a new cluster, as id@host:port, the same on all of them. Later the metadata log says who votes. Without \
+         this setting and controller.quorum.bootstrap.servers, the node is its whole cluster.",
     ),
     with_default(
         "controller.quorum.bootstrap.servers",
         List,
         "",
         Allowed::Any,
-        "Not used: Norn finds the other nodes through controller.quorum.voters.",
+        "Nodes of an existing cluster, as host:port of their listeners for other nodes. This node joins it, without a vote. If the list \
+         has only its own listener, it founds a cluster alone.",
     ),
     with_default(
         "controller.listener.names",
@@ -77,7 +80,7 @@ const NODE: [ConfigDef; 7] = [
         "",
         Allowed::Any,
         "The listener to which other nodes connect, for everything between nodes. Without one, a voter listens at its address in \
-         controller.quorum.voters.",
+         controller.quorum.voters, and another node on a free port. With controller.quorum.bootstrap.servers the default is CONTROLLER.",
     ),
     nullable("broker.rack", String, Allowed::Any, "Rack of this node, for clients."),
 ];
@@ -164,8 +167,8 @@ const LISTENERS: [ConfigDef; 5] = [
         Int,
         "9644",
         HTTP_PORT,
-        "Port of /metrics, /healthz, /readyz, /stoppablez and /debug/waits, on the host of the first listener. 0 means any free port, -1 none. Not a \
-         setting of Kafka.",
+        "Port of /metrics, /healthz, /readyz, /stoppablez and /debug/waits, on the host of the first listener. 0 means any free port, -1 none. A \
+         dedicated controller's default is 9645. Not a setting of Kafka.",
     ),
 ];
 

@@ -54,6 +54,7 @@ fn settings() -> ControllerConfig {
         node: NodeId(1),
         num_partitions: 2,
         default_replication_factor: 1,
+        caps_default_replicas: false,
         change_internal_topics: false,
         broker_session_timeout: SESSION_TICK * TIMEOUT,
         static_configs: ConfigMap::new(),

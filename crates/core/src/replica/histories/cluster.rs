@@ -70,6 +70,7 @@ impl Cluster {
             node: NodeId(1),
             num_partitions: 1,
             default_replication_factor: 1,
+            caps_default_replicas: false,
             change_internal_topics: false,
             broker_session_timeout: Duration::from_secs(9),
             static_configs: ConfigMap::new(),

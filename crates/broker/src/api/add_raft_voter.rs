@@ -1,0 +1,55 @@
+//! AddRaftVoter (key 80, KIP-853): gives a learner of the metadata quorum a vote. The request's listeners are not used: the node has
+//! stated its address itself.
+
+use kafka_protocol::messages::{AddRaftVoterRequest, AddRaftVoterResponse};
+use norn_core::controller::Failure;
+use norn_env::clock::Instant;
+use norn_protocol::ErrorCode;
+use norn_quorum::Change;
+
+use super::{strings::str_bytes, voter_key::VoterKey, Call};
+use crate::{controller::Controller, server::Reply};
+
+pub(super) async fn handle(
+    call: Call,
+    request: AddRaftVoterRequest,
+    controller: &Controller,
+    cluster_id: &str,
+) -> Reply {
+    let key = VoterKey::new(
+        request.voter_id,
+        request.voter_directory_id,
+        request.cluster_id.as_deref(),
+        cluster_id,
+    );
+    let (responder, controller) = (call.responder(), controller.clone());
+    let deadline = call.deadline(request.timeout_ms);
+    Reply::Pending(Box::pin(async move {
+        let failure = add(&controller, key, deadline).await.err();
+        let response = AddRaftVoterResponse::default()
+            .with_error_code(super::error_code(failure.as_ref().map(|failure| failure.code)))
+            .with_error_message(failure.map(|failure| str_bytes(&failure.message)));
+        responder.respond(&response)
+    }))
+}
+
+async fn add(
+    controller: &Controller,
+    key: Result<VoterKey, Failure>,
+    deadline: Instant,
+) -> Result<(), Failure> {
+    let key = key?;
+    let (members, node) = (controller.members_to_change(deadline).await?, key.node);
+    if members.voting_nodes().contains(&node) {
+        return Err(Failure {
+            code: ErrorCode::DuplicateVoter,
+            message: format!("Node {node} votes already."),
+        });
+    }
+    let learner = members.of_node(node).max();
+    if learner.is_some_and(|learner| !key.names(learner, &members, &controller.image())) {
+        let message = format!("Node {node} follows the metadata log with another data directory than {key}.");
+        return Err(Failure { code: ErrorCode::InvalidVoterKey, message });
+    }
+    Ok(controller.change_members(Change::Promote(node), deadline).await?)
+}

@@ -1,0 +1,140 @@
+//! Decides at which address another node is dialed. Pure.
+//!
+//! 1. Its address in `controller.quorum.voters`, which may be a route for this node alone, unless the node has moved since.
+//! 2. The address in its last greeting, or at which it has last answered.
+//! 3. The address in the newest members. If that fails, the stated one in turn: all nodes may have moved at once.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use norn_core::metadata::Endpoint;
+use norn_quorum::{founding::Hello, Address, Member, Members};
+
+use crate::config;
+
+/// The longest name in the DNS.
+const HOST_LEN_MAX: usize = 255;
+
+/// What this process knows of the addresses of other nodes.
+#[derive(Debug, Default)]
+pub(super) struct Addresses {
+    stated: BTreeMap<u64, Endpoint>,
+    /// The newest in this node's log or in a Hello.
+    members: Members,
+    /// By data directory, so that a second process with a member's node id does not take its place.
+    greeted: BTreeMap<Member, Endpoint>,
+    reached: BTreeMap<u64, Endpoint>,
+    /// Nodes whose last failure was at another address than the stated one.
+    stated_is_next: BTreeSet<u64>,
+}
+
+impl Addresses {
+    pub fn new(settings: &config::Quorum) -> Addresses {
+        let stated = settings.voters.iter().map(|(node, at)| (*node as u64, Endpoint::from(at))).collect();
+        Addresses { stated, ..Addresses::default() }
+    }
+
+    pub fn members(&self) -> &Members {
+        &self.members
+    }
+
+    /// Keeps these members if they are newer. Those of another cluster reach only a node without a log, and replace the former.
+    pub fn learn(&mut self, members: &Members) {
+        if members.last_raft_id() > self.members.last_raft_id()
+            || members.founders() != self.members.founders()
+        {
+            self.members = members.clone();
+        }
+    }
+
+    /// Notes the address in a greeting. Returns whether it is new.
+    pub fn greeted(&mut self, member: Member, endpoint: Endpoint) -> bool {
+        let members = &self.members;
+        self.greeted.retain(|other, _| {
+            other.node != member.node
+                || *other == member
+                || members.raft_id(other.node, other.directory).is_some()
+        });
+        self.greeted.insert(member, endpoint.clone()) != Some(endpoint)
+    }
+
+    /// Notes the outcome of a question that this node, which says `own`, has sent to `node`.
+    pub fn note_answer(&mut self, node: u64, endpoint: Endpoint, own: &Hello, answer: Option<&Hello>) {
+        match answer.filter(|answer| answer.from.node == node && own.accept(answer).is_ok()) {
+            Some(answer) => {
+                answer.members().into_iter().for_each(|members| self.learn(members));
+                self.reached(node, endpoint);
+            }
+            None => self.failed(node, &endpoint),
+        }
+    }
+
+    pub fn reached(&mut self, node: u64, endpoint: Endpoint) {
+        self.reached.insert(node, endpoint);
+    }
+
+    pub fn failed(&mut self, node: u64, endpoint: &Endpoint) {
+        self.reached.retain(|other, reached| *other != node || *reached != *endpoint);
+        match self.stated.get(&node).is_some_and(|stated| stated != endpoint) {
+            true => self.stated_is_next.insert(node),
+            false => self.stated_is_next.remove(&node),
+        };
+    }
+
+    /// The address of the node's voter, or else of its newest data directory.
+    pub fn of_node(&self, node: u64) -> Option<Endpoint> {
+        let raft_id = self.members.of_node(node).max_by_key(|id| (self.members.is_voter(*id), *id));
+        let member = raft_id.and_then(|raft_id| self.members.get(raft_id));
+        match member.or_else(|| self.greeted.keys().find(|member| member.node == node)) {
+            Some(member) => self.of_member(member),
+            None => self.choose(node, None, None),
+        }
+    }
+
+    pub fn of_member(&self, member: &Member) -> Option<Endpoint> {
+        let raft_id = self.members.raft_id(member.node, member.directory);
+        let stored = raft_id.and_then(|raft_id| self.members.address(raft_id));
+        let stored = stored.map(|Address { host, port }| Endpoint { host: host.clone(), port: *port });
+        self.choose(member.node, self.greeted.get(member), stored)
+    }
+
+    fn choose(&self, node: u64, greeted: Option<&Endpoint>, stored: Option<Endpoint>) -> Option<Endpoint> {
+        let stated = self.stated.get(&node);
+        let certain =
+            stated.filter(|_| !self.members.has_moved(node)).or(greeted).or(self.reached.get(&node));
+        let stored = stored.filter(|_| !self.stated_is_next.contains(&node));
+        certain.cloned().or(stored).or_else(|| stated.cloned())
+    }
+
+    /// The addresses that nodes have stated for themselves, for the members to store.
+    pub fn to_store(&self) -> BTreeMap<Member, Address> {
+        let valid = self.greeted.iter().filter(|(_, at)| (1..=HOST_LEN_MAX).contains(&at.host.len()));
+        valid.map(|(member, at)| (member.clone(), Address { host: at.host.clone(), port: at.port })).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+
+    fn at(port: u16) -> Endpoint {
+        Endpoint { host: "h".to_owned(), port }
+    }
+
+    #[test]
+    fn neither_a_greeting_nor_a_second_process_changes_the_route_to_a_member() {
+        let member = |node, id| Member { node, directory: Uuid::from_u128(id) };
+        let mut addresses = Addresses { stated: [(1, at(10))].into(), ..Addresses::default() };
+        addresses.learn(&Members::founded_by(&[(1, Uuid::from_u128(1)), (2, Uuid::from_u128(2))].into()));
+        assert_eq!(addresses.of_node(2), None);
+        addresses.reached(2, at(20));
+        assert_eq!(addresses.of_node(2), Some(at(20)));
+        for (member, port) in [(member(1, 1), 11), (member(2, 2), 21), (member(2, 8), 28), (member(2, 9), 29)]
+        {
+            assert!(addresses.greeted(member, at(port)));
+        }
+        assert_eq!([1, 2].map(|node| addresses.of_node(node)), [Some(at(10)), Some(at(21))]);
+        assert_eq!(addresses.to_store().values().map(|it| it.port).collect::<Vec<_>>(), [11, 21, 29]);
+    }
+}

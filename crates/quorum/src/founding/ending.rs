@@ -1,0 +1,23 @@
+//! Decides whether a starting node was removed from its cluster. Its own log rarely says so: the leader stops sending to it.
+
+use super::{Founding, LogAtStart};
+use crate::members::Member;
+
+impl Founding {
+    /// Whether the node may not return with the data that it has.
+    pub(super) fn has_ended(&self) -> bool {
+        let own = Member { node: self.own.node, directory: self.own.directory };
+        let mut known = self.members_of_others();
+        if let LogAtStart::Founded(members) = &self.log {
+            known.push(members);
+        }
+        if known.iter().any(|members| members.has_ended(&own)) {
+            return true;
+        }
+        // An earlier disk of the node, or its data with another metadata log. One node alone may not know that the id is in use again.
+        let newest = known.into_iter().max_by_key(|members| members.last_raft_id());
+        self.own.cluster_id.is_some()
+            && newest.is_some_and(|newest| newest.has_left(own.node))
+            && self.has_other_majority()
+    }
+}
