@@ -13,6 +13,9 @@ SIM   := RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR=target/sim $(CARGO)
 BROKER := --locked --workspace --exclude norn-sim
 QUICK := target/debug/norn
 NSIM  := target/sim/release/norn-sim
+# The last release, whose highest feature level is 1.
+OLD_COMMIT := d347db8
+OLD   := target/old-$(OLD_COMMIT)
 JOBS  ?= $(shell nproc)
 SEEDS ?= 1..2001
 COVERED ?= 1..201
@@ -35,7 +38,7 @@ demo: build-sim ## put two deadlocks back; see the simulator find, replay, shrin
 	@sim/demo.sh $(DEADLOCKS)
 
 ##@ Build
-.PHONY: build build-quick build-sim build-drive
+.PHONY: build build-quick build-sim build-drive build-old
 build: ## build the fully optimised broker: target/release/norn
 	$(STAMP) $(CARGO) build --release --locked -p norn
 
@@ -48,8 +51,12 @@ build-sim: ## build the simulator: target/sim/release/norn-sim
 build-drive: ## build the simulator's clients for real brokers: target/debug/norn-drive
 	$(STAMP) $(CARGO) build $(BROKER) --bin norn-drive --test watchdog
 
+build-old: ## build the last release from git's history, for the tests of upgrades
+	test -d $(OLD)/source || { mkdir -p $(OLD) && git archive --prefix=part/ $(OLD_COMMIT) | tar -x -C $(OLD) && mv $(OLD)/part $(OLD)/source; }
+	cd $(OLD)/source && NORN_COMMIT=$(OLD_COMMIT) CARGO_TARGET_DIR=.. $(CARGO) build --locked -p norn --bin norn
+
 ##@ Test
-.PHONY: test test-all check fmt clippy lint-python unit unit-sim tools blackbox page-test sweep-short corpus deadlocks
+.PHONY: test test-all check fmt clippy lint-python unit unit-sim tools blackbox blackbox-full page-test sweep-short corpus deadlocks
 test: ## run the checks that every change must pass: lints, unit and black-box tests, fixed seeds
 	@tests/all.sh
 
@@ -57,7 +64,7 @@ test-all: ## run `make test`, then fresh seeds, all known bugs, coverage and lon
 	$(MAKE) test
 	$(MAKE) demo
 	$(MAKE) sweep-short
-	NORN_TEST_FULL=1 $(MAKE) blackbox
+	$(MAKE) blackbox-full
 	$(MAKE) chaos-real
 	$(MAKE) model-mutants
 	$(MAKE) sim-coverage
@@ -88,6 +95,9 @@ tools: ## install the test tools: Kafka clients, Python linters, a browser
 
 blackbox: build build-sim build-drive tools ## test the optimised broker with real clients
 	$(PYTEST) -n 3 --dist worksteal --ignore tests/page tests
+
+blackbox-full: build-old ## run the black-box tests at full size, and upgrade from the last release
+	NORN_TEST_FULL=1 NORN_TEST_OLD_BINARY=$(CURDIR)/$(OLD)/debug/norn $(MAKE) blackbox
 
 page-test: build-sim tools ## test the simulator's report page in a browser
 	$(PYTEST) tests/page

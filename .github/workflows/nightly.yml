@@ -84,8 +84,10 @@ jobs:
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
       - uses: ./.github/actions/toolchain
-      - run: NORN_TEST_FULL=1 make blackbox
+      - run: make blackbox-full
       - run: make chaos-real MINUTES=30
   summary:
     needs: sweep

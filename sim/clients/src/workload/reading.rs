@@ -217,10 +217,7 @@ impl Reading {
     ) -> Result<(), CallError> {
         let key = (part.topic.clone(), part.partition);
         let Some(partition) = self.partitions.get_mut(&key).filter(|_| asked.contains_key(&key)) else {
-            actor.unexpected(format!(
-                "a fetch brought {}-{}, which was not asked for",
-                part.topic, part.partition
-            ));
+            actor.unexpected(format!("a fetch brought {}-{}, which was not asked for", key.0, key.1));
             return Ok(());
         };
         let (tp, position) = (partition.tp.clone(), partition.position);

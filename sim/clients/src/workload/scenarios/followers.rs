@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::{BrokerId, MetadataRequest};
+use kafka_protocol::messages::{ApiVersionsRequest, BrokerId, MetadataRequest};
 use kafka_protocol::protocol::StrBytes;
 use norn_env::clock;
 use uuid::Uuid;
@@ -24,6 +24,14 @@ const ATTEMPTS: usize = 3;
 
 /// The leader names the follower at once. That one has the records, and leaves an offset beyond its log to the leader (KIP-392).
 pub async fn in_rack(session: &mut Session) -> Result<(), Stop> {
+    let versions = ApiVersionsRequest::default()
+        .with_client_software_name("scenario".into())
+        .with_client_software_version("1".into());
+    let features = session.call(3, &versions).await?.finalized_features;
+    if features.iter().any(|feature| feature.name.as_str() == "norn.version" && feature.max_version_level < 2) {
+        // The follower may run an older build.
+        return Ok(());
+    }
     let offset = produce(session, None, plain()).await?;
     for _ in 1..ATTEMPTS {
         if read_from_follower(session, offset).await.is_ok() {

@@ -1,0 +1,127 @@
+"""Rolling upgrades, rollbacks and the feature level.
+
+The old build is this one with a cap on its level. If NORN_TEST_OLD_BINARY names a release with level 1, each test also runs with that.
+"""
+
+import os
+import re
+
+import pytest
+from broker import NORN, Broker, get, norn, wait_until_healthy
+from cluster import wait_for
+from confluent_kafka import Consumer, TopicPartition
+from kafka import errors
+from kafka.admin import KafkaAdminClient
+from load import Load, Reader, commit, create_topics
+from voters import bootstrap, three_voters
+
+RELEASE = os.environ.get("NORN_TEST_OLD_BINARY")
+CAP = "internal.feature.level.max"
+
+pytestmark = pytest.mark.parametrize("old", ["capped", "release"] if RELEASE else ["capped"])
+
+
+def install(node, build):
+    """Chooses what the node's next start runs."""
+    node.binary = RELEASE if build == "release" else NORN
+    node.settings.pop(CAP, None)
+    if build == "capped":
+        node.settings[CAP] = "1"
+
+
+def level(node):
+    return int(re.search(r"^norn_feature_level (\d+)", get(f"127.0.0.1:{node.http}", "/metrics")[1], re.M).group(1))
+
+
+def upgrade(node, *flags):
+    done = norn("cluster", "upgrade", "-b", node.bootstrap, *flags)
+    return done.returncode, done.stdout + done.stderr
+
+
+def assert_fails(result, text):
+    assert result[0] == 1 and text in result[1], result
+
+
+def test_a_cluster_rolls_forward_and_back_under_load_and_then_raises_its_level(tmp_path, old):
+    with three_voters(tmp_path, lambda _, node: install(node, old)) as nodes:
+        servers = bootstrap(nodes)
+        create_topics(servers, "orders")
+        load = Load(servers, "orders", 30, pause=0.02, **{"enable.idempotence": True, "message.timeout.ms": 300_000})
+        group = Consumer({"bootstrap.servers": servers, "group.id": "billing", "log_level": 0})
+        commit(group, TopicPartition("orders", 0, 7))
+
+        def roll(some, build, end=Broker.stop):
+            for node in some:
+                assert not end(node), node.log()
+                install(node, build)
+                node.start(60)
+                wait_until_healthy(servers)
+                # Each mix of builds writes metadata that all have to read.
+                create_topics(servers, f"after-{sum(node.starts for node in nodes)}", partitions=1)
+                load.await_ack(60)
+
+        roll(nodes[:2], "new")
+        assert_fails(upgrade(nodes[0]), "Node 3 only supports versions 1-1")
+        roll(nodes[2:], "new")
+        assert upgrade(nodes[0], "--dry-run") == (0, "the feature level can be raised from 1 to 2\n")
+        assert [level(node) for node in nodes] == [1, 1, 1]
+        # After a kill the old build also replays the new one's journal.
+        roll(nodes[:1], old, Broker.kill)
+        if old == "release":
+            roll(nodes[1:], old)
+            roll(nodes[1:], "new", Broker.kill)
+        roll(nodes[:1], "new")
+        assert upgrade(nodes[1]) == (0, "raised the feature level from 1 to 2\n")
+        wait_for(lambda: [level(node) for node in nodes] == [2, 2, 2])
+        load.await_ack(60)
+        load.stop()
+        reader = Reader(servers, "orders")
+        reader.catch_up()
+        reader.assert_each_once_in_order()
+        assert load.failed == 0 and not reader.missing(load.acked)
+        assert group.committed([TopicPartition("orders", 0)], 30)[0].offset == 7
+        group.close()
+
+
+def test_an_old_founder_keeps_the_level_low_until_it_is_dead_and_exempt(tmp_path, old):
+    with three_voters(tmp_path, lambda node_id, node: install(node, old if node_id == 3 else "new")) as (first, second, last):
+        assert (level(first), level(second)) == (1, 1)
+        assert_fails(upgrade(first, "--exempt", "3"), "Node 3 cannot be exempted")
+        last.kill()
+        wait_for(lambda: "norn cluster upgrade --exempt 3" in upgrade(first)[1])
+        assert upgrade(first, "--exempt", "3")[0] == 0
+        wait_for(lambda: level(second) == 2)
+        last.launch()
+        first.wait_for_log("node 3 speaks versions 1 to 1 of the protocol between nodes")
+        assert not last.answers()
+        last.kill()
+        install(last, "new")
+        last.start(60)
+        wait_until_healthy(first.bootstrap)
+        assert level(last) == 2
+
+
+def test_a_single_node_keeps_the_level_of_its_data_until_it_is_raised(tmp_path, old):
+    node = Broker(tmp_path / "old")
+    for build in (old, "new", old):
+        install(node, build)
+        with node:
+            create_topics(node.bootstrap, f"start-{node.starts}")
+    install(node, "new")
+    with node:
+        node.wait_for_log("`norn cluster upgrade` raises it")
+        admin = KafkaAdminClient(bootstrap_servers=node.bootstrap)
+        assert admin.describe_features()["norn.version"]["finalized"] == (1, 1)
+        admin.update_features({"norn.version": 2})
+        assert admin.describe_features()["norn.version"]["finalized"] == (2, 2)
+        with pytest.raises(errors.InvalidUpdateVersionError, match="downgrade"):
+            admin.update_features({"norn.version": 1})
+        admin.close()
+        assert upgrade(node)[0] == 0
+        assert_fails(upgrade(node, "--to", "1"), "never falls")
+        assert_fails(upgrade(node, "--to", "99"), "only supports versions 1-")
+    install(node, old)
+    assert node.launch().wait(60) == 1
+    assert re.search("feature level 2|upgrade this node|start a newer Norn", node.log()), node.log()
+    with Broker(tmp_path / "new") as fresh:
+        assert level(fresh) == 2
