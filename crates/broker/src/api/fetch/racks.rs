@@ -59,7 +59,9 @@ impl Rack {
         let bounds = Bounds { start: view.log_start, high_watermark: view.high_watermark, end: view.log_end };
         let mut having = view.reads.replicas.iter().filter(|replica| replica.has(request.offset, bounds));
         // The followers of an older build serve nobody.
-        let serves = |node| image.broker(node).is_some_and(|broker| broker.features.max >= FeatureLevel::NODE_CHANGES.0);
+        let serves = |node| {
+            image.broker(node).is_some_and(|broker| broker.features.max >= FeatureLevel::NODE_CHANGES.0)
+        };
         let chosen = having.find(|replica| self.contains(&image, replica.node) && serves(replica.node))?;
         norn_env::sometimes!("consumer sent to a follower");
         Some(FetchedPartition { preferred_read_replica: chosen.node, ..without_records(key.index, &view) })

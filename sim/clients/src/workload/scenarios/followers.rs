@@ -28,7 +28,8 @@ pub async fn in_rack(session: &mut Session) -> Result<(), Stop> {
         .with_client_software_name("scenario".into())
         .with_client_software_version("1".into());
     let features = session.call(3, &versions).await?.finalized_features;
-    if features.iter().any(|feature| feature.name.as_str() == "norn.version" && feature.max_version_level < 2) {
+    if features.iter().any(|feature| feature.name.as_str() == "norn.version" && feature.max_version_level < 2)
+    {
         // The follower may run an older build.
         return Ok(());
     }
