@@ -6,6 +6,7 @@ use std::{
 };
 
 use norn_core::metadata::{unkept_sync_interval, ConfigLayers, ConfigMap, Image, Topic, TopicConfig};
+use norn_core::throttle::Rates;
 use norn_env::clock::Duration;
 use norn_protocol::types::{NodeId, TopicId};
 use tracing::{error, warn};
@@ -56,6 +57,11 @@ impl EffectiveConfig {
     /// Whether leaders send consumers to the followers in their racks.
     pub fn is_rack_aware(&self) -> bool {
         self.static_config.replication.is_rack_aware
+    }
+
+    /// The limits on what this broker copies to another one.
+    pub fn throttle_rates(&self, image: &Image, follower: NodeId) -> Rates {
+        Rates::between(image, &self.static_values, self.node, follower)
     }
 
     pub fn connection_limits(&self, image: &Image) -> ConnectionLimits {

@@ -226,6 +226,16 @@ impl Metrics {
         self.fetch_failed.inc();
     }
 
+    /// So many bytes were sent to a follower: for a reassignment, under a throttle, both or neither.
+    pub(crate) fn copied_out(&self, bytes: usize, is_move: bool, is_throttled: bool) {
+        if is_move {
+            self.replication.move_bytes_out.inc_by(bytes as u64);
+        }
+        if is_throttled {
+            self.replication.throttled_bytes_out.inc_by(bytes as u64);
+        }
+    }
+
     pub(crate) fn corrupt_batch(&self) {
         self.corrupt_batches.inc();
     }
@@ -280,6 +290,10 @@ struct ReplicationMetrics {
     under_replicated: Gauge<i64, AtomicI64>,
     under_min_isr: Gauge<i64, AtomicI64>,
     lag: Gauge<i64, AtomicI64>,
+    moving: Gauge<i64, AtomicI64>,
+    move_lag: Gauge<i64, AtomicI64>,
+    move_bytes_out: Counter,
+    throttled_bytes_out: Counter,
     isr_shrinks: Counter,
     isr_expands: Counter,
     elections: Counter,
@@ -313,6 +327,14 @@ impl ReplicationMetrics {
         );
         let lag = "Records of partitions led here that followers have not acknowledged";
         r.register("norn_replication_lag_records", lag, self.lag.clone());
+        let moving = "Partitions led here that are being reassigned";
+        r.register(format!("{replicas}reassigningpartitions"), moving, self.moving.clone());
+        let left = "Records of partitions led here that the replicas which reassignments add still lack";
+        r.register("norn_reassignment_lag_records", left, self.move_lag.clone());
+        let moved = "Bytes sent to the replicas that reassignments add, until those have caught up";
+        r.register(format!("{topics}reassignmentbytesout"), moved, self.move_bytes_out.clone());
+        let throttled = "Bytes sent to followers under a throttle";
+        r.register("norn_replication_throttled_bytes", throttled, self.throttled_bytes_out.clone());
     }
 
     /// Counts what has changed between two states of a partition. `None`: another broker leads it.
@@ -323,6 +345,8 @@ impl ReplicationMetrics {
         let difference =
             |of: fn(&Replication) -> i64| now.as_ref().map_or(0, of) - before.as_ref().map_or(0, of);
         self.lag.inc_by(difference(|it| it.lag));
+        self.moving.inc_by(difference(|it| it.move_lag.is_some().into()));
+        self.move_lag.inc_by(difference(|it| it.move_lag.unwrap_or(0)));
         self.under_replicated.inc_by(difference(|it| (it.in_sync < it.replicas).into()));
         self.under_min_isr.inc_by(difference(|it| (!it.has_min_isr).into()));
         match (before, now) {

@@ -201,7 +201,17 @@ fn start_replication(
     let cluster_id = controller.image().cluster_id().unwrap_or_default().to_owned();
     let identity = Identity { node: controller.node(), broker_epoch: controller.broker_epoch(), cluster_id };
     let (images, reachability) = (controller.images(), peers.liveness.reachability.clone());
-    let connections = Connections { identity, links, dirs, images, partitions: table, metrics, reachability };
+    let effective_config = partitions.effective_config.clone();
+    let connections = Connections {
+        identity,
+        links,
+        dirs,
+        images,
+        partitions: table,
+        effective_config,
+        metrics,
+        reachability,
+    };
     peers.set_replication(Receiver::new(connections.clone()));
     task::spawn("replication", run_senders(connections))
 }

@@ -14,6 +14,7 @@ pub mod producer;
 pub mod record_rules;
 pub mod recovery;
 pub mod replica;
+pub mod throttle;
 mod time;
 
 pub use time::Millis;

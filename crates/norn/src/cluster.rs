@@ -6,7 +6,10 @@ use std::fmt::Write;
 use kafka_protocol::messages::describe_quorum_request::{PartitionData, TopicData};
 use kafka_protocol::messages::describe_quorum_response::ReplicaState;
 use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
-use kafka_protocol::messages::{DescribeClusterResponse, DescribeQuorumRequest, MetadataRequest, TopicName};
+use kafka_protocol::messages::{
+    DescribeClusterResponse, DescribeQuorumRequest, ListPartitionReassignmentsRequest, MetadataRequest,
+    TopicName,
+};
 use norn_broker::CONTROLLERS_TAG;
 use norn_core::metadata::Endpoint;
 
@@ -29,6 +32,22 @@ struct Cluster {
     observers: Vec<ReplicaState>,
     /// All partitions by topic and index.
     partitions: BTreeMap<(String, i32), MetadataResponsePartition>,
+    adding: Adding,
+}
+
+/// The replicas that reassignments add: topic, partition and broker.
+type Adding = BTreeSet<(String, i32, i32)>;
+
+async fn read_adding(client: &mut Client) -> Result<Adding, ClientError> {
+    let listed = client.call(&ListPartitionReassignmentsRequest::default().with_topics(None)).await?;
+    let mut adding = Adding::new();
+    for topic in &listed.topics {
+        for partition in &topic.partitions {
+            let replica = |node: i32| (topic.name.0.to_string(), partition.partition_index, node);
+            adding.extend(partition.adding_replicas.iter().map(|node| replica(node.0)));
+        }
+    }
+    Ok(adding)
 }
 
 impl Cluster {
@@ -46,7 +65,12 @@ impl Cluster {
         let quorum = described.topics.into_iter().flat_map(|topic| topic.partitions).next();
         let quorum = quorum.filter(|quorum| quorum.error_code == 0 && quorum.leader_id.0 >= 0);
         let request = MetadataRequest::default().with_topics(None).with_allow_auto_topic_creation(false);
+        // Before and after, since a move may end or begin in between. Without a quorum each answer would take a second.
+        let mut adding = if quorum.is_some() { read_adding(client).await? } else { Adding::new() };
         let topics = client.metadata(&request).await?.topics;
+        if quorum.is_some() {
+            adding.append(&mut read_adding(client).await?);
+        }
         let partitions = topics.into_iter().flat_map(|topic| {
             let name = topic.name.map(|name| name.0.to_string()).unwrap_or_default();
             topic.partitions.into_iter().map(move |found| ((name.clone(), found.partition_index), found))
@@ -57,6 +81,7 @@ impl Cluster {
             voters: quorum.iter().flat_map(|quorum| quorum.current_voters.clone()).collect(),
             observers: quorum.into_iter().flat_map(|quorum| quorum.observers).collect(),
             partitions: partitions.collect(),
+            adding,
         })
     }
 
@@ -80,9 +105,9 @@ impl Cluster {
     fn affected(
         &self,
         what: &str,
-        is_affected: impl Fn(&MetadataResponsePartition) -> bool,
+        is_affected: impl Fn(&str, &MetadataResponsePartition) -> bool,
     ) -> Option<String> {
-        let affected = self.partitions.iter().filter(|(_, partition)| is_affected(partition));
+        let affected = self.partitions.iter().filter(|((topic, _), partition)| is_affected(topic, partition));
         let names: Vec<String> = affected.map(|((topic, index), _)| format!("{topic}-{index}")).collect();
         let more = names.len().saturating_sub(NAMED_MAX);
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
@@ -132,10 +157,18 @@ impl Cluster {
                  seconds. Until then the quorum has one voter less"
             ));
         }
-        problems.extend(self.affected("partitions without a leader", |partition| partition.leader_id.0 < 0));
-        problems.extend(self.affected("partitions with replicas that are not in sync", |partition| {
-            partition.leader_id.0 >= 0 && partition.isr_nodes.len() < partition.replica_nodes.len()
-        }));
+        problems
+            .extend(self.affected("partitions without a leader", |_, partition| partition.leader_id.0 < 0));
+        problems.extend(self.affected(
+            "partitions with replicas that are not in sync",
+            |topic, partition| {
+                let mut behind =
+                    partition.replica_nodes.iter().filter(|node| !partition.isr_nodes.contains(node));
+                let is_added =
+                    |node: i32| self.adding.contains(&(topic.to_owned(), partition.partition_index, node));
+                partition.leader_id.0 >= 0 && behind.any(|node| !is_added(node.0))
+            },
+        ));
         problems
     }
 }
@@ -217,6 +250,7 @@ mod tests {
                 voters: (1..=3).map(|id| ReplicaState::default().with_replica_id(id.into())).collect(),
                 observers: vec![],
                 partitions: BTreeMap::new(),
+                adding: Adding::new(),
             };
             cluster.problems()
         };

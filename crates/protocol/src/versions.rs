@@ -84,6 +84,7 @@ pub const TABLE: &[ApiVersionRange] = &[
     entry::<m::DeleteAclsRequest>(ApiKey::DeleteAcls, 1, 3),
     entry::<m::DescribeConfigsRequest>(ApiKey::DescribeConfigs, 1, 4),
     entry::<m::AlterConfigsRequest>(ApiKey::AlterConfigs, 0, 2),
+    entry::<m::AlterReplicaLogDirsRequest>(ApiKey::AlterReplicaLogDirs, 1, 2),
     entry::<m::DescribeLogDirsRequest>(ApiKey::DescribeLogDirs, 1, 5),
     entry::<m::CreatePartitionsRequest>(ApiKey::CreatePartitions, 0, 3),
     entry::<m::DeleteGroupsRequest>(ApiKey::DeleteGroups, 0, 2),

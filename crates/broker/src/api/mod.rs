@@ -11,6 +11,7 @@
 mod add_raft_voter;
 mod alter_configs;
 mod alter_partition_reassignments;
+mod alter_replica_log_dirs;
 mod alter_resources;
 mod api_versions;
 mod call;
@@ -146,6 +147,7 @@ handlers! {
     DeleteAcls => delete_acls(),
     DescribeConfigs => describe_configs(controller, config, effective_config),
     AlterConfigs => alter_configs(controller),
+    AlterReplicaLogDirs => alter_replica_log_dirs(replicas, data_dirs),
     DescribeLogDirs => describe_log_dirs(replicas, data_dirs),
     CreatePartitions => create_partitions(controller, topic_creator),
     DeleteGroups => delete_groups(coordinators),

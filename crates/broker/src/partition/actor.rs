@@ -6,16 +6,12 @@
 //! - It sends to the controller, and to no other partition.
 //! - One operation uses the log at a time. Control messages, syncs and deadlines are handled meanwhile, so a disk that hangs
 //!   delays only writes.
-//! - It ends when the broker shuts down, its topic is deleted, or the disk is full. Waiting requests then get
+//! - It ends when the broker shuts down, its topic is deleted, its replica is moved away, or the disk is full. Waiting requests then get
 //!   NOT_LEADER_OR_FOLLOWER.
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use norn_core::{
-    metadata::{self, FlushMode},
-    replica::Event,
-    Millis,
-};
+use norn_core::{metadata, replica::Event, Millis};
 use norn_env::{
     clock::{self, Duration},
     select, task,
@@ -64,7 +60,7 @@ pub(super) enum PartitionExit {
     /// Because of a shutdown, or because the partition's handle was dropped.
     Closed(Result<(), CloseError>),
     /// The log's files can be deleted.
-    TopicDeleted,
+    Deleted,
     /// The log can be opened again once the disk has space.
     DiskFull,
 }
@@ -190,7 +186,7 @@ impl Actor {
             }
         }
         self.execute_log_orders().await;
-        let waits_for_sync = self.state.config.flush_mode == FlushMode::Sync;
+        let waits_for_sync = self.state.replica.needs_syncs();
         if waits_for_sync && self.log.end() > self.sync_submitted && self.state.sync_count() < SYNCS_MAX {
             self.sync_submitted = self.log.end();
             self.state.begin_sync(self.log.sync());
@@ -307,7 +303,7 @@ impl Actor {
         let (_, deadline) = *self.state.stopping.get_or_insert((reason, clock::now() + STOP_TIMEOUT));
         self.state.publish_stop();
         match reason {
-            StopReason::TopicDeleted => PartitionExit::TopicDeleted,
+            StopReason::Deleted => PartitionExit::Deleted,
             StopReason::DiskFull => PartitionExit::DiskFull,
             StopReason::Shutdown => {
                 PartitionExit::Closed(match clock::timeout_at(deadline, self.close()).await {

@@ -76,6 +76,7 @@ impl Actor {
         tracing::debug!(log = %state.id, first, %end, records, bytes, "records appended");
         state.metrics.produced(records, bytes);
         state.free_space.appended(bytes);
+        state.credit_moves(bytes);
         state.log_changed(&self.log);
         state.step(Event::Appended { end });
     }

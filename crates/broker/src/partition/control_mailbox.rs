@@ -28,8 +28,8 @@ const RECEIVED_MAX: usize = 256;
 pub(super) enum StopReason {
     /// The broker shuts down: the task syncs the log, stores a producer snapshot and closes the log.
     Shutdown,
-    /// The topic was deleted: the task drops the log as it is.
-    TopicDeleted,
+    /// The topic was deleted, or the replica was moved away: the task drops the log as it is.
+    Deleted,
     /// A write failed because the disk was full: the manager opens the log again later. The task decides this itself.
     DiskFull,
 }

@@ -56,7 +56,7 @@ impl PartitionState {
         let (reads, links) = (&mut self.standing.reads, &self.links);
         let partition = (self.id.topic_id, self.id.partition);
         for (to, (_, message)) in reads.repeats.extract_if(.., |_, (at, _)| *at <= clock::now()) {
-            links.send(to, ToReplica { partition, message, records: None });
+            links.send(to, ToReplica { partition, message, records: None, pace: None });
         }
         let following = self.replica.following().filter(|Following { leader, .. }| {
             reads.leader_link.take_if(|(known, _)| *known != *leader);

@@ -27,6 +27,7 @@ mod state;
 mod table;
 #[cfg(test)]
 mod tests;
+mod throttling;
 mod view;
 
 pub(crate) use control_mailbox::ControlMailbox;

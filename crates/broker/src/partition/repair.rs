@@ -144,9 +144,10 @@ impl PartitionState {
     /// Adds the offsets of corrupt records that were skipped when the producers' states were read from the log.
     pub(super) fn hide_producers(&mut self, corrupt: BTreeSet<Offset>) {
         let Some(first) = corrupt.first().copied() else { return };
+        let has_others = self.other_replicas().next().is_some();
         let repairs = &mut self.repairs;
         repairs.hidden_from = Some(repairs.hidden_from.map_or(first, |hidden| hidden.min(first)));
-        repairs.blocks_producers = !self.watched.is_empty();
+        repairs.blocks_producers = has_others;
         self.add_corrupt(corrupt);
     }
 
@@ -166,15 +167,22 @@ impl PartitionState {
 
     /// The corrupt offsets that no other replica has; `None` if there is no other.
     pub(super) fn missing(&self) -> Option<Arc<BTreeSet<Offset>>> {
-        (!self.watched.is_empty()).then(|| self.repairs.missing.clone())
+        self.other_replicas().next().map(|_| self.repairs.missing.clone())
+    }
+
+    fn other_replicas(&self) -> impl Iterator<Item = NodeId> + '_ {
+        let replicas = self.replica.partition().into_iter().flat_map(|partition| &partition.replicas);
+        replicas.copied().filter(|node| *node != self.node)
     }
 
     /// Searches the other replicas for the next corrupt records, unless a search is in progress.
     pub(super) fn search_replicas(&mut self) {
-        let repairs = &mut self.repairs;
-        if !matches!(repairs.stage, Stage::Idle) || self.watched.is_empty() || self.is_offline {
+        // Searches go on after a move has removed the last other replica: producers may wait for their end.
+        if !matches!(self.repairs.stage, Stage::Idle) || self.watched.is_empty() || self.is_offline {
             return;
         }
+        let mut replicas: Vec<NodeId> = self.other_replicas().collect();
+        let repairs = &mut self.repairs;
         // Until a follower has its leader's start and end, some of what it lacks may be deleted or never committed.
         let leader =
             self.replica.followed().filter(|_| repairs.is_restoring()).map(|followed| followed.leader);
@@ -182,8 +190,7 @@ impl PartitionState {
             return;
         }
         if let Some(offset) = repairs.corrupt.pop_first() {
-            let mut replicas: Vec<NodeId> = self.watched.iter().copied().collect();
-            replicas.sort_by_key(|node| Some(*node) != repairs.source);
+            replicas.sort_by_key(|node| (Some(*node) != repairs.source, *node));
             let search = Search {
                 controller: self.controller.clone(),
                 partition: (self.id.topic_id, self.id.partition),

@@ -122,10 +122,11 @@ impl PartitionState {
             }),
             _ => None,
         };
+        let pace = records.as_ref().and_then(|_| self.pace_for(to));
         let partition = (self.id.topic_id, self.id.partition);
         trace!(log = %self.id, %to, ?message, "message for another replica");
         // What a full queue or a closed connection loses is sent again.
-        self.links.send(to, ToReplica { partition, message, records });
+        self.links.send(to, ToReplica { partition, message, records, pace });
     }
 
     fn alter_partition(&mut self, number: u64, request: Request) {

@@ -109,8 +109,10 @@ impl PartitionState {
 
     /// Must be called after each event, before the view is published.
     pub(super) fn update_standing(&mut self) {
+        self.update_paces();
         let Standing { log, board, stuck, isolation, .. } = &mut self.standing;
-        if stuck.update(self.replica.followers_behind(), clock::now()) {
+        let (paces, now) = (&self.paces, clock::now());
+        if stuck.update(self.replica.followers_behind().filter(|(node, _)| !paces.is_held(*node, now)), now) {
             norn_env::sometimes!("follower is stuck, or advances again");
             board.set_stuck(log, stuck.nodes().collect());
         }

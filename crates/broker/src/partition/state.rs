@@ -35,6 +35,7 @@ use super::{
     settings::{replica_settings, ReplicaLimits},
     stall::{Stall, StallDetector},
     standing::Standing,
+    throttling::Paces,
     view::{PublishedView, View},
 };
 use crate::{
@@ -107,8 +108,9 @@ pub(super) struct PartitionState {
     pub(super) deferred_assignment: Option<Arc<metadata::Partition>>,
     /// Connections to other replicas.
     pub(super) links: Links,
-    /// The other replicas whose connections are reported to this partition.
+    /// The brokers whose connections are reported to this partition: those of its other replicas, present and former.
     pub(super) watched: BTreeSet<NodeId>,
+    pub(super) paces: Paces,
     pub(super) altering: FuturesUnordered<Altering>,
     /// Whether the Append that was just received continues the log.
     pub(super) is_append_accepted: bool,
@@ -162,6 +164,7 @@ impl PartitionState {
             deferred_assignment: None,
             links: setup.links,
             watched: BTreeSet::new(),
+            paces: Paces::default(),
             altering: FuturesUnordered::new(),
             is_append_accepted: false,
             resigning: None,
@@ -228,9 +231,7 @@ impl PartitionState {
 
     fn tick(&mut self) {
         let now = clock::now();
-        for (node, delay) in self.links.delays(&self.watched) {
-            self.step(Event::LinkDelayed { node, delay });
-        }
+        self.report_delays(now);
         self.step(Event::Tick);
         self.acks.reject_writing(ErrorCode::RequestTimedOut, |request| request.deadline <= now);
         self.check_stall();
@@ -266,7 +267,7 @@ impl PartitionState {
         self.count.set_replication(self.replica.replication());
         if let Some(reason) = stop {
             self.stopping = Some((reason, clock::now() + STOP_TIMEOUT));
-            if reason == StopReason::TopicDeleted {
+            if reason == StopReason::Deleted {
                 norn_env::sometimes!("partition stops for its topic's deletion");
                 self.acks.clear();
             }

@@ -2,6 +2,7 @@
 //!
 //! A follower that returns may lack gigabytes of one partition, while others wait for its acknowledgements on the same connection.
 //! So a long Append is sent in parts, between the messages of other partitions, and no faster than the follower writes.
+//! An Append that is throttled is *paused* before each part.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -11,6 +12,7 @@ use std::{
     },
 };
 
+use norn_core::throttle::Limits;
 use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::types::{Offset, TopicId};
 use tokio::sync::Notify;
@@ -32,6 +34,8 @@ pub(super) struct Backlogs {
     backlogs: BTreeMap<PartitionId, Backlog>,
     /// The partitions that may send a part, in this order.
     round_robin: VecDeque<PartitionId>,
+    /// The partitions that could send a part but for their limits. Both the limits and their partitions are served in order.
+    paused: VecDeque<(Limits, VecDeque<PartitionId>)>,
     /// Parts that are not acknowledged.
     unacknowledged: usize,
     unacknowledged_max: usize,
@@ -48,14 +52,25 @@ struct Backlog {
     progress_at: Instant,
 }
 
+impl Backlog {
+    fn new() -> Backlog {
+        Backlog {
+            rest: None,
+            later: VecDeque::new(),
+            unacknowledged: VecDeque::new(),
+            progress_at: clock::now(),
+        }
+    }
+}
+
 impl Backlogs {
     /// Creates an empty set of backlogs. `dirs` data directories send to the same broker, and share the limit on unacknowledged
     /// parts.
     pub fn new(dirs: usize) -> Self {
-        let (backlogs, round_robin) = Default::default();
+        let (backlogs, round_robin, paused) = Default::default();
         let unacknowledged_max =
             (norn_env::limit!("unacknowledged parts", ALL_PARTS_MAX, 4..12) / dirs.max(1)).max(1);
-        Backlogs { backlogs, round_robin, unacknowledged: 0, unacknowledged_max }
+        Backlogs { backlogs, round_robin, paused, unacknowledged: 0, unacknowledged_max }
     }
 
     /// Returns a message that can be sent now. Keeps one that follows a long Append.
@@ -107,6 +122,50 @@ impl Backlogs {
         self.backlogs.get_mut(&partition)?.rest.take()
     }
 
+    /// Keeps an Append that could be sent now, until its limits allow that.
+    pub fn pause(&mut self, append: ToReplica, limits: Limits) {
+        let partition = append.partition;
+        self.backlogs.entry(partition).or_insert_with(Backlog::new).rest = Some(append);
+        self.enqueue(partition, limits);
+    }
+
+    fn enqueue(&mut self, partition: PartitionId, limits: Limits) {
+        match self.paused.iter_mut().find(|(known, _)| *known == limits) {
+            Some((_, partitions)) => partitions.push_back(partition),
+            None if limits.is_empty() => self.round_robin.push_back(partition),
+            None => self.paused.push_back((limits, VecDeque::from([partition]))),
+        }
+    }
+
+    pub fn has_paused(&self) -> bool {
+        !self.paused.is_empty()
+    }
+
+    /// The paused Append whose next part is sent now, with its limits. `allows` says whether those permit a part.
+    pub fn next_paused(&mut self, mut allows: impl FnMut(Limits) -> bool) -> Option<(ToReplica, Limits)> {
+        if self.is_full() {
+            return None;
+        }
+        let at = self.paused.iter().position(|(limits, _)| allows(*limits))?;
+        let (limits, mut partitions) = self.paused.remove(at)?;
+        let partition = partitions.pop_front()?;
+        if !partitions.is_empty() {
+            self.paused.push_back((limits, partitions));
+        }
+        Some((self.backlogs.get_mut(&partition)?.rest.take()?, limits))
+    }
+
+    /// Asks again for the limits of each paused Append. One without any goes on, and `None` ends its backlog.
+    pub fn review_paused(&mut self, mut limits_of: impl FnMut(&ToReplica) -> Option<Limits>) {
+        for partition in std::mem::take(&mut self.paused).into_iter().flat_map(|(_, partitions)| partitions) {
+            let append = self.backlogs.get(&partition).and_then(|backlog| backlog.rest.as_ref());
+            match append.and_then(&mut limits_of) {
+                Some(limits) => self.enqueue(partition, limits),
+                None => _ = self.remove(partition),
+            }
+        }
+    }
+
     /// A part of an Append was sent, up to `end`. `rest` is what is left of it. Returns the partition's next messages once there is
     /// nothing left.
     pub fn sent(
@@ -118,12 +177,7 @@ impl Backlogs {
         if rest.is_none() {
             return self.remove(partition);
         }
-        let backlog = self.backlogs.entry(partition).or_insert_with(|| Backlog {
-            rest: None,
-            later: VecDeque::new(),
-            unacknowledged: VecDeque::new(),
-            progress_at: clock::now(),
-        });
+        let backlog = self.backlogs.entry(partition).or_insert_with(Backlog::new);
         backlog.rest = rest;
         if backlog.unacknowledged.is_empty() {
             backlog.progress_at = clock::now();
@@ -153,6 +207,10 @@ impl Backlogs {
         let Some(backlog) = self.backlogs.remove(&partition) else { return VecDeque::new() };
         self.unacknowledged -= backlog.unacknowledged.len();
         self.round_robin.retain(|other| *other != partition);
+        self.paused.retain_mut(|(_, partitions)| {
+            partitions.retain(|other| *other != partition);
+            !partitions.is_empty()
+        });
         backlog.later
     }
 }
@@ -188,9 +246,13 @@ impl Acknowledgements {
 
 #[cfg(test)]
 mod tests {
-    use norn_core::replica::{Body, Message, OpenId};
+    use norn_core::{
+        metadata::Image,
+        replica::{Body, Message, OpenId},
+        throttle::{Rates, Throttle, MOVE_RATE},
+    };
     use norn_env::testing::run;
-    use norn_protocol::types::LeaderEpoch;
+    use norn_protocol::types::{LeaderEpoch, NodeId};
 
     use super::*;
 
@@ -198,7 +260,12 @@ mod tests {
 
     fn message(partition: i32, attempt: u32) -> ToReplica {
         let id = OpenId { leader_epoch: LeaderEpoch(1), attempt };
-        ToReplica { partition: P(partition), message: Message { id, body: Body::NotYet }, records: None }
+        ToReplica {
+            partition: P(partition),
+            message: Message { id, body: Body::NotYet },
+            records: None,
+            pace: None,
+        }
     }
 
     /// Sends parts until none may be sent. Returns the partitions in their order.
@@ -236,6 +303,28 @@ mod tests {
             let append = backlogs.next().unwrap();
             assert_eq!(backlogs.sent(append.partition, Offset(2), None).len(), 1);
             assert!(backlogs.is_empty() && backlogs.unacknowledged == 0);
+        });
+    }
+
+    #[test]
+    fn paused_appends_wait_for_their_limits_and_go_on_without_any() {
+        run(|| async {
+            let file = [(MOVE_RATE.to_owned(), "1".to_owned())].into();
+            let rates = Rates::between(&Image::default(), &file, NodeId(1), NodeId(2));
+            let limits = rates.limits(Throttle { is_move: true, ..Throttle::default() });
+            let mut backlogs = Backlogs::new(1);
+            (1..=4).for_each(|partition| backlogs.pause(message(partition, 1), limits));
+            assert!(backlogs.next().is_none() && backlogs.next_paused(|_| false).is_none());
+            assert!(backlogs.add(message(2, 1)).is_none(), "later messages wait too");
+            assert_eq!(backlogs.next_paused(|_| true).map(|(append, _)| append.partition), Some(P(1)));
+            backlogs.review_paused(|append| match append.partition.1 {
+                2 => Some(Limits::default()),
+                3 => None,
+                _ => Some(limits),
+            });
+            assert_eq!(backlogs.next().map(|append| append.partition), Some(P(2)));
+            assert!(backlogs.has_paused() && backlogs.add(message(3, 1)).is_some());
+            assert!(backlogs.add(message(4, 2)).is_some() && !backlogs.has_paused());
         });
     }
 

@@ -11,7 +11,10 @@ use norn_log::{FilePosition, LogView};
 use norn_protocol::types::{BrokerEpoch, NodeId, TopicId};
 use tokio::sync::mpsc;
 
-use super::transit::Transit;
+use super::{
+    throttle::{Buckets, Pace},
+    transit::Transit,
+};
 use crate::partition::ControlMailbox;
 
 /// Messages in the queue of one connection. Each partition has a few on their way.
@@ -24,6 +27,8 @@ pub(crate) struct ToReplica {
     pub message: Message,
     /// Where the connection finds the records of an Append.
     pub records: Option<Records>,
+    /// Set for the records of a follower outside the ISR, which may be throttled.
+    pub pace: Option<Arc<Pace>>,
 }
 
 /// A message of a leader, and when it was queued.
@@ -40,6 +45,7 @@ pub(crate) struct Records {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Links {
     shared: Arc<Mutex<BTreeMap<NodeId, Link>>>,
+    buckets: Buckets,
     /// The index of the data directory whose partitions use this clone.
     dir: usize,
 }
@@ -65,6 +71,11 @@ impl Links {
     /// The same links, for partitions in this data directory.
     pub fn in_dir(&self, dir: usize) -> Links {
         Links { dir, ..self.clone() }
+    }
+
+    /// What was sent under throttles.
+    pub fn buckets(&self) -> &Buckets {
+        &self.buckets
     }
 
     /// Notifies the partition of the current connection to this broker, and of each later one.

@@ -8,6 +8,7 @@
 //! - `sender` owns a connection to a follower's broker, `receiver` one from a leader's. `delivery` passes what arrives on either to
 //!   the partitions.
 //! - `records` reads what is sent, and verifies it. `backlogs` keeps what is too long for one message.
+//! - `throttle` holds back the records for followers outside the ISR, where a rate is set.
 //! - `transit` measures the delay of a slow link, by which leaders postpone their repetitions.
 
 mod backlogs;
@@ -17,11 +18,13 @@ mod messages;
 mod receiver;
 mod records;
 mod sender;
+mod throttle;
 mod transit;
 
 pub(crate) use links::{Links, Records, ToReplica};
 pub(crate) use receiver::Receiver;
 pub(crate) use sender::run_senders;
+pub(crate) use throttle::Pace;
 
 use std::sync::Arc;
 
@@ -33,7 +36,9 @@ use norn_protocol::{
 };
 use tokio::sync::watch;
 
-use crate::{health::Reachability, metrics::Metrics, partition::PartitionTable};
+use crate::{
+    effective_config::EffectiveConfig, health::Reachability, metrics::Metrics, partition::PartitionTable,
+};
 
 /// A leader's idle connection sends an empty frame after this time, and a follower's a receipt.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -66,6 +71,7 @@ pub(crate) struct Connections {
     pub dirs: usize,
     pub images: watch::Receiver<Arc<Image>>,
     pub partitions: watch::Receiver<Arc<PartitionTable>>,
+    pub effective_config: Arc<EffectiveConfig>,
     pub metrics: Arc<Metrics>,
     pub reachability: Reachability,
 }

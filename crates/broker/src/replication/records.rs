@@ -16,7 +16,16 @@ pub(super) async fn read_batches(
     records: &Records,
     prev: EpochEnd,
 ) -> Result<Option<(Bytes, EpochEnd)>, ReadError> {
-    let read = read(records, prev).await;
+    read_up_to(records, prev, RECORDS_MAX).await
+}
+
+/// As [`read_batches`], with at most `bytes_max` unless the first batch is longer.
+pub(super) async fn read_up_to(
+    records: &Records,
+    prev: EpochEnd,
+    bytes_max: u64,
+) -> Result<Option<(Bytes, EpochEnd)>, ReadError> {
+    let read = read(records, prev, bytes_max.min(RECORDS_MAX)).await;
     // A broker that has become a follower truncates its log, where messages of its leadership are still queued. The same places may
     // contain records of the new leader by now.
     match records.log.is_truncated() {
@@ -25,9 +34,9 @@ pub(super) async fn read_batches(
     }
 }
 
-async fn read(records: &Records, prev: EpochEnd) -> Result<Option<(Bytes, EpochEnd)>, ReadError> {
+async fn read(records: &Records, prev: EpochEnd, max: u64) -> Result<Option<(Bytes, EpochEnd)>, ReadError> {
     let Records { log, limit, .. } = records;
-    let max = if norn_env::buggify!("records are replicated in small parts") { 1 } else { RECORDS_MAX };
+    let max = if norn_env::buggify!("records are replicated in small parts") { 1 } else { max };
     let range = match log.locate(prev.end, max, *limit, true).await {
         Ok(Some(range)) => range,
         // Retention has deleted them in the meantime.

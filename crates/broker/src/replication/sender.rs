@@ -11,6 +11,7 @@ use futures::future::join_all;
 use norn_core::{
     health::Link,
     replica::{Append, Body, Message},
+    throttle::Limits,
 };
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -26,7 +27,8 @@ use super::{
     delivery::pass_all,
     links::{Queued, ToReplica},
     messages::{encode, Received},
-    records::{first_batch, read_batches},
+    records::{first_batch, read_up_to},
+    throttle::{Throttler, REVIEW_INTERVAL},
     transit::{as_receipt, Transit},
     Connections, Identity, IDLE_INTERVAL, LONG_BYTES,
 };
@@ -46,6 +48,9 @@ pub(crate) async fn run_senders(context: Connections) {
     let mut senders: BTreeMap<NodeId, Handle<()>> = BTreeMap::new();
     loop {
         let image = images.borrow_and_update().clone();
+        for (node, _) in senders.extract_if(.., |node, _| image.broker(*node).is_none()) {
+            context.links.disconnected(node);
+        }
         for broker in image.brokers().filter(|broker| broker.node != context.identity.node) {
             let node = broker.node;
             senders.entry(node).or_insert_with(|| {
@@ -182,13 +187,14 @@ async fn send_all(
     context: &Connections,
 ) {
     let mut backlogs = Backlogs::new(context.dirs);
-    let mut checked_at = clock::now();
+    let mut throttler = Throttler::new(node, context);
+    let (mut checked_at, mut has_released) = (clock::now(), false);
     let shown = norn_env::pending::PendingWork::of(format_args!("replication to node {node}"));
     loop {
         shown.show(|| [("long Appends", usize::from(!backlogs.is_empty()))]);
-        let mut next = match backlogs.can_send() {
+        let mut next = match backlogs.can_send() || has_released {
             true => queue.try_recv().ok(),
-            false => match next_message(node, &mut queue, acknowledgements, !backlogs.is_empty()).await {
+            false => match next_message(node, &mut queue, acknowledgements, &backlogs).await {
                 Some(Next::Message(first)) => Some(first),
                 Some(Next::Acknowledged | Next::Idle) => None,
                 None => return,
@@ -198,7 +204,7 @@ async fn send_all(
         let mut frames = Frames { frames: vec![], bytes: 0, queued_at };
         while let Some((outgoing, _)) = next.take() {
             if let Some(outgoing) = backlogs.add(outgoing) {
-                push(outgoing, &mut frames, &mut backlogs, context).await;
+                push((outgoing, None), &mut frames, &mut backlogs, &mut throttler).await;
             }
             if frames.bytes < BYTES_PER_WRITE {
                 next = queue.try_recv().ok();
@@ -210,7 +216,13 @@ async fn send_all(
             backlogs.end_abandoned(checked_at, transit.delay(checked_at));
         }
         if let Some(append) = backlogs.next() {
-            push(append, &mut frames, &mut backlogs, context).await;
+            push((append, None), &mut frames, &mut backlogs, &mut throttler).await;
+        }
+        let released = throttler.release(&mut backlogs);
+        has_released = released.is_some();
+        if let Some((append, limits)) = released {
+            norn_env::sometimes!("throttled records sent");
+            push((append, Some(limits)), &mut frames, &mut backlogs, &mut throttler).await;
         }
         let sent = async { frames.frames.is_empty() || writer.send(frames).await.is_ok() };
         if !task::wait(|| format!("the connection to node {node}"), sent).on_nodes(|| vec![node.0]).await {
@@ -224,7 +236,7 @@ enum Next {
     Message(Queued),
     /// A long Append may go on.
     Acknowledged,
-    /// Appends may have been abandoned.
+    /// Appends may have been abandoned, or their limits may allow them.
     Idle,
 }
 
@@ -233,24 +245,49 @@ async fn next_message(
     node: NodeId,
     queue: &mut mpsc::Receiver<Queued>,
     acknowledgements: &Acknowledgements,
-    has_backlogs: bool,
+    backlogs: &Backlogs,
 ) -> Option<Next> {
+    let has_backlogs = !backlogs.is_empty();
+    let pause = if backlogs.has_paused() { REVIEW_INTERVAL } else { IDLE_INTERVAL };
     let next = async {
         select! {
             message = queue.recv() => message.map(Next::Message),
             _ = acknowledgements.wait(), if has_backlogs => Some(Next::Acknowledged),
-            _ = clock::sleep(IDLE_INTERVAL), if has_backlogs => Some(Next::Idle),
+            _ = clock::sleep(pause), if has_backlogs => Some(Next::Idle),
         }
     };
     task::idle(|| format!("records for node {node}"), next).await
 }
 
-/// Adds a message with its first records, and whatever of its partition follows if that is all.
-async fn push(outgoing: ToReplica, frames: &mut Frames, backlogs: &mut Backlogs, context: &Connections) {
+/// Adds a message with its first records, and whatever of its partition follows if that is all. Pauses the records that are
+/// throttled, unless they were just `released` under their limits.
+async fn push(
+    (outgoing, mut released): (ToReplica, Option<Limits>),
+    frames: &mut Frames,
+    backlogs: &mut Backlogs,
+    throttler: &mut Throttler<'_>,
+) {
+    let context = throttler.context;
     let partition = outgoing.partition;
     let mut waiting = VecDeque::from([outgoing]);
     while let Some(outgoing) = waiting.pop_front() {
-        let Some((end, rest)) = push_part(outgoing, frames, backlogs.is_full(), context).await else {
+        let limits = match (released.take(), throttler.limits(&outgoing)) {
+            (_, None) => {
+                backlogs.remove(partition);
+                return;
+            }
+            (None, Some(limits)) if !limits.is_empty() => {
+                backlogs.pause(outgoing, limits);
+                return waiting.into_iter().for_each(|later| _ = backlogs.add(later));
+            }
+            (released, _) => released.unwrap_or_default(),
+        };
+        let (before, is_move) = (frames.bytes, outgoing.pace.as_ref().is_some_and(|pace| pace.is_move()));
+        let bytes_max = throttler.message_bytes(limits);
+        let pushed = push_part(outgoing, frames, (backlogs.is_full(), bytes_max), context).await;
+        throttler.sent(limits, frames.bytes - before);
+        context.metrics.copied_out(frames.bytes - before, is_move, !limits.is_empty());
+        let Some((end, rest)) = pushed else {
             // The follower finds that the next message does not continue its log, and says so.
             waiting.extend(backlogs.remove(partition));
             continue;
@@ -268,15 +305,15 @@ async fn push(outgoing: ToReplica, frames: &mut Frames, backlogs: &mut Backlogs,
 async fn push_part(
     outgoing: ToReplica,
     frames: &mut Frames,
-    is_full: bool,
+    (is_full, bytes_max): (bool, u64),
     context: &Connections,
 ) -> Option<(Offset, Option<ToReplica>)> {
-    let ToReplica { partition: id, message, records } = outgoing;
+    let ToReplica { partition: id, message, records, pace } = outgoing;
     let (Body::Append(append), Some(records)) = (&message.body, records) else {
         frames.push(encode(id, &message, &[]));
         return None;
     };
-    let (mut bytes, mut last) = match read_batches(&records, append.prev).await {
+    let (mut bytes, mut last) = match read_up_to(&records, append.prev, bytes_max).await {
         Ok(read) => read?,
         Err(cause) => {
             // The follower gets no record beyond it, and leaves the ISR in time.
@@ -295,7 +332,7 @@ async fn push_part(
     let has_more = last.end < append.end;
     let rest = has_more.then(|| {
         let body = Body::Append(Append { prev: last, ..append.clone() });
-        ToReplica { partition: id, message: Message { id: message.id, body }, records: Some(records) }
+        ToReplica { partition: id, message: Message { id: message.id, body }, records: Some(records), pace }
     });
     Some((last.end, rest))
 }

@@ -15,8 +15,9 @@ use super::replication::{clear_eligible, FLUSH_MODE, MIN_INSYNC_REPLICAS};
 use super::ControllerConfig;
 use crate::metadata::{
     bears_on_sync_intervals, check_sync_intervals, list, ConfigDef, ConfigLayers, ConfigMap, ConfigResource,
-    ConfigTable, ConfigType, Image, Record, TopicConfig, UpdateMode, TOPIC_CONFIGS,
+    ConfigTable, ConfigType, FeatureLevel, Image, Record, TopicConfig, UpdateMode, TOPIC_CONFIGS,
 };
+use crate::throttle::{FOLLOWER_RATE, LEADER_RATE, MOVE_RATE, UNLIMITED};
 use serde::{Deserialize, Serialize};
 
 /// The operation of one edit (Kafka's `AlterConfigOp.OpType`).
@@ -185,7 +186,7 @@ fn broker_changes(
     }
     let inherited =
         ConfigLayers { topic: &none, broker, cluster: image.cluster_configs(), file: &config.static_configs };
-    let changes = changes(table, present, &inherited, &edits)?;
+    let changes = without_early_rates(image, changes(table, present, &inherited, &edits)?)?;
     if changes.iter().any(|change| bears_on_sync_intervals(&change.name)) {
         let next = changed(present, &changes);
         match node {
@@ -206,6 +207,23 @@ fn broker_changes(
     }
     bounds::check_configs(image, present, &changes)?;
     Ok((resource, changes))
+}
+
+/// Rejects a throttle below the level at which every broker enforces it. The absence of a limit is accepted, and not stored.
+fn without_early_rates(
+    image: &Image,
+    mut changes: Vec<ConfigChange>,
+) -> Result<Vec<ConfigChange>, ControllerError> {
+    let Err(too_low) = image.require_level(FeatureLevel::NODE_CHANGES, "Throttling replication") else {
+        return Ok(changes);
+    };
+    let is_rate =
+        |change: &ConfigChange| [LEADER_RATE, FOLLOWER_RATE, MOVE_RATE].contains(&change.name.as_str());
+    changes.retain(|change| !is_rate(change) || change.value.as_deref() != Some(UNLIMITED));
+    match changes.iter().any(is_rate) {
+        true => Err(too_low.into()),
+        false => Ok(changes),
+    }
 }
 
 /// The edits that turn the settings `present` into exactly `wanted` (AlterConfigs).

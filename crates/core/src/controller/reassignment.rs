@@ -161,7 +161,7 @@ pub(super) fn complete_ready(draft: &mut Draft<'_>) {
 }
 
 impl Image {
-    /// The `min.insync.replicas` by which the controller judges the partitions of a topic.
+    /// The `min.insync.replicas` that the controller applies to the partitions of a topic.
     pub fn min_insync_replicas_of(&self, topic: TopicId) -> usize {
         min_insync_replicas(self, topic)
     }

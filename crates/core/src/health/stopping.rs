@@ -40,7 +40,8 @@ pub fn obstacles(
                 **other != node && peers.answered.contains(other) && image.is_eligible(partition, **other)
             };
             let (all, name) = (partition.replicas.len(), format_args!("{}-{}", topic.name, index.0));
-            match is_permanent(partition.isr.iter().filter(remains).count(), min_isr.clamp(1, all), all) {
+            let needed = min_isr.clamp(1, partition.replication_factor());
+            match is_permanent(partition.isr.iter().filter(remains).count(), needed, all) {
                 Some(true) => too_few.add(name),
                 Some(false) => behind.add(name),
                 None => {}

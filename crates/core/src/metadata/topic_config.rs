@@ -6,6 +6,7 @@ use super::config_def::{list, ConfigError, ConfigMap};
 use super::config_layers::ConfigLayers;
 use super::sync_intervals;
 use super::topic_config_table::TOPIC_CONFIGS;
+use crate::throttle::{ThrottledReplicas, FOLLOWER_REPLICAS, LEADER_REPLICAS};
 
 /// When an append counts as durable (Norn's own; `flush.mode`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -59,6 +60,10 @@ pub struct TopicConfig {
     pub segment_index_bytes: i32,
     pub segment_jitter_ms: i64,
     pub segment_ms: i64,
+    /// `follower.replication.throttled.replicas`
+    pub throttled_followers: ThrottledReplicas,
+    /// `leader.replication.throttled.replicas`
+    pub throttled_leaders: ThrottledReplicas,
     pub unclean_leader_election: bool,
     /// Whether new records are rejected; see [`TopicConfig::frozen`].
     pub is_frozen: bool,
@@ -99,6 +104,8 @@ impl TopicConfig {
             segment_index_bytes: get.int("segment.index.bytes")?,
             segment_jitter_ms: get.long("segment.jitter.ms")?,
             segment_ms: get.long("segment.ms")?,
+            throttled_followers: ThrottledReplicas::parse(&get.text(FOLLOWER_REPLICAS)?),
+            throttled_leaders: ThrottledReplicas::parse(&get.text(LEADER_REPLICAS)?),
             unclean_leader_election: get.flag("unclean.leader.election.enable")?,
             is_frozen: false,
         };

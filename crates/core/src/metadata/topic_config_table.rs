@@ -7,7 +7,6 @@ use super::config_def::{Allowed, ConfigDef, ConfigTable, ConfigType, Synonym, Up
 const RECOMPRESS: &str = "batches stay as their producer compressed them";
 const COMPACTION: &str = "there is no compaction yet, compacted topics only grow";
 const FLUSH: &str = "flush.mode says when data is synced";
-const THROTTLE: &str = "replication is not throttled yet";
 const TIERED: &str = "there is no tiered storage";
 
 const fn topic(
@@ -138,9 +137,8 @@ const DEFS: &[ConfigDef] = &[
         "",
         Any,
         &[],
-        "Replicas whose catching up is throttled, as partition:broker pairs, or `*`.",
-    )
-    .without_effect(THROTTLE),
+        "Replicas that follower.replication.throttled.rate limits while they are not in sync, as partition:broker pairs, or `*`.",
+    ),
     topic(
         "index.interval.bytes",
         Int,
@@ -163,9 +161,8 @@ const DEFS: &[ConfigDef] = &[
         "",
         Any,
         &[],
-        "Replicas whose reads for replication are throttled, as partition:broker pairs, or `*`.",
-    )
-    .without_effect(THROTTLE),
+        "Replicas that leader.replication.throttled.rate limits while they lead, as partition:broker pairs, or `*`.",
+    ),
     topic(
         "local.retention.bytes",
         Long,

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 use norn_protocol::ErrorCode;
 
+use super::departure::Departure;
 use super::epochs::{EpochEnd, EpochStart};
 use super::isr::IsrRequests;
 use super::log::Log;
@@ -39,6 +40,7 @@ pub(super) struct Leader {
     waits_for_joiners_until: Option<Instant>,
     /// Whether this leader has resigned because its disk hangs or is slow. It leads on until the image shows another leader.
     has_resigned: bool,
+    departure: Departure,
     /// The end of the records that this leader or an earlier one may have acknowledged for `acks=1`.
     acknowledged: Offset,
     /// Whether another replica has named a later leader epoch.
@@ -66,6 +68,7 @@ impl Leader {
             until_deleted: PendingAcks::default(),
             waits_for_joiners_until: None,
             has_resigned: false,
+            departure: Departure::NotDue,
             acknowledged: start,
             is_superseded: false,
         };
@@ -73,10 +76,11 @@ impl Leader {
         leader
     }
 
-    /// Records that followers have not acknowledged, added up over all followers.
-    pub fn lag(&self, log: &Log) -> i64 {
+    /// Records that followers have not acknowledged, added up over those that are `counted`.
+    pub fn lag(&self, log: &Log, counted: impl Fn(NodeId) -> bool) -> i64 {
         let missing = |flushed: Option<Offset>| log.end.0 - flushed.unwrap_or(log.start).0;
-        self.followers.values().map(|follower| missing(follower.flushed).max(0)).sum()
+        let followers = self.followers.values().filter(|follower| counted(follower.node));
+        followers.map(|follower| missing(follower.flushed).max(0)).sum()
     }
 
     pub fn followers_log_start(&self) -> Option<Offset> {
@@ -122,7 +126,8 @@ impl Leader {
 
     pub fn successors<'a>(&'a self, shared: &'a Shared) -> Successors<'a> {
         let Leader { ref followers, ref isr_requests, acknowledged, has_resigned, .. } = *self;
-        Successors { shared, followers, isr_requests, acknowledged, has_resigned }
+        let is_departing = self.departure == Departure::Draining;
+        Successors { shared, followers, isr_requests, acknowledged, has_resigned, is_departing }
     }
 
     pub fn epoch(&self) -> LeaderEpoch {
@@ -147,6 +152,7 @@ impl Leader {
     ) {
         self.lead.partition_epoch = partition.partition_epoch;
         self.isr_requests = IsrRequests::default();
+        self.departure = Departure::NotDue;
         // The same leader epoch: the controller found no successor, so the leader may resign again.
         self.has_resigned = false;
         self.followers.retain(|node, _| partition.replicas.contains(node));
@@ -264,7 +270,7 @@ impl Leader {
         let retries = self.followers.values().filter_map(Progress::retry_at);
         let retries = retries.chain(self.followers.values().filter_map(|follower| follower.slow_until));
         let isr = [self.isr_requests.next_deadline(), self.next_lag(shared), self.resigns_at(shared)];
-        let acks = acks.chain(shared.handovers.next_deadline());
+        let acks = acks.chain(shared.handovers.next_deadline()).chain(self.departure.next_deadline());
         acks.chain(retries).chain(isr.into_iter().flatten()).chain(self.waits_for_joiners_until).min()
     }
 
@@ -293,6 +299,7 @@ impl Leader {
             }
         }
         self.answer(shared, actions);
+        self.departure = self.departure.next(&self.successors(shared), now);
         self.replicate(shared, now, actions);
         if !self.has_resigned && self.is_spared(shared.node, shared, now) {
             self.resign(actions);
@@ -406,7 +413,7 @@ impl Leader {
         }
     }
 
-    /// Requests another ISR if members lag or other replicas have caught up.
+    /// Requests another ISR if members lag, other replicas have caught up, or this leader is drained for its departure.
     fn alter_isr(&mut self, shared: &mut Shared, now: Instant, actions: &mut Vec<Action>) {
         if !self.isr_requests.is_free(now) {
             return;
@@ -440,7 +447,12 @@ impl Leader {
             }
         }
         let is_changed = !added.is_empty() || isr.len() < partition.isr.len();
-        if is_changed || self.isr_requests.is_unknown() {
+        let departs =
+            !is_changed && self.departure == Departure::Draining && self.successors(shared).are_drained();
+        if departs {
+            isr.retain(|(node, _)| *node != shared.node);
+        }
+        if is_changed || departs || self.isr_requests.is_unknown() {
             shared.last_request += 1;
             let (request, Lead { epoch: leader_epoch, partition_epoch }) = (shared.last_request, self.lead);
             self.isr_requests.sent(request, added);

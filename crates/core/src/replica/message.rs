@@ -159,7 +159,8 @@ pub enum Action {
     ReportSlowDisk { time: Duration, others: Duration },
     /// Send a message to another replica, if a connection to it is open.
     Send { to: NodeId, message: Message },
-    /// Ask the controller for another ISR (AlterPartition). The broker epoch of a member is -1 if it is one already.
+    /// Ask the controller for another ISR (AlterPartition). The broker epoch of a member is -1 if it is one already. A leader
+    /// that is moved away leaves itself out, which hands the partition over.
     AlterPartition {
         request: u64,
         leader_epoch: LeaderEpoch,

@@ -5,6 +5,7 @@
 //! they use the [`Bounds`] that the task publishes, and [`check_epoch`].
 
 mod bounds;
+mod departure;
 mod disk_speed;
 mod epochs;
 mod follower;
@@ -20,6 +21,7 @@ mod pending;
 mod progress;
 mod reads;
 mod state;
+mod status;
 mod stuck;
 mod successors;
 #[cfg(test)]
@@ -31,6 +33,7 @@ pub use follower::Followed;
 pub use message::{Acks, Action, AlterOutcome, Event, OfflineReason, OpenedLog, Settings, Slot};
 pub use peer::{Append, Body, DiskReport, Message, OpenId};
 pub use reads::{Following, ReadReplica};
-pub use state::{Replica, ReplicaState, Replication};
+pub use state::Replica;
+pub use status::{ReplicaState, Replication};
 pub use stuck::{StuckFollowers, STUCK_AFTER};
 pub use successors::{Handover, Service};

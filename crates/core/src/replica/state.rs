@@ -9,15 +9,15 @@ use norn_protocol::ErrorCode;
 
 use super::bounds::Bounds;
 use super::disk_speed::DiskSpeed;
-use super::epochs::EpochEnd;
 use super::follower::{answer_open, Followed, Follower, PendingOpen};
 use super::leader::Leader;
 use super::log::Log;
 use super::message::{Acks, Action, Event, OpenedLog, Settings};
 use super::offline::Offline;
 use super::peer::{Body, Message};
+use super::status::{ReplicaState, Replication};
 use super::successors::{Handovers, Service};
-use crate::metadata::{FlushMode, Partition, PartitionEpoch};
+use crate::metadata::{FlushMode, Partition};
 
 /// One partition's replica on this node. Owned by the partition's task, beside the log.
 ///
@@ -58,10 +58,16 @@ pub(super) struct Shared {
 impl Shared {
     /// The flushed offset. Under `flush.mode=async` a record counts as flushed once it is written.
     pub fn flushed_offset(&self) -> Offset {
-        match self.settings.flush_mode {
-            FlushMode::Sync => self.log.flushed,
-            FlushMode::Async => self.log.end,
+        match self.needs_syncs() {
+            true => self.log.flushed,
+            false => self.log.end,
         }
+    }
+
+    /// A replica that a move adds is synced until it is in the ISR, in any mode: a copy that is durable is about to be deleted.
+    fn needs_syncs(&self) -> bool {
+        let is_added = |known: &Partition| known.is_new_replica(self.node) && !known.isr.contains(&self.node);
+        self.settings.flush_mode == FlushMode::Sync || self.partition.as_deref().is_some_and(is_added)
     }
 
     /// The committed ISR.
@@ -70,10 +76,10 @@ impl Shared {
     }
 
     /// Whether the committed ISR is large enough for `acks=all`, and thus for the high watermark to advance (KAFKA-15583). The
-    /// number of replicas bounds `min.insync.replicas`.
+    /// replication factor bounds `min.insync.replicas`.
     pub fn has_min_isr(&self) -> bool {
         self.partition.as_ref().is_some_and(|partition| {
-            partition.isr.len() >= self.settings.min_insync_replicas.min(partition.replicas.len())
+            partition.isr.len() >= self.settings.min_insync_replicas.min(partition.replication_factor())
         })
     }
 
@@ -88,36 +94,6 @@ impl Shared {
             actions.push(Action::AdvanceHighWatermark(to));
         }
     }
-}
-
-/// How a leader's partition is replicated, for metrics.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Replication {
-    /// The epoch in which this replica leads.
-    pub epoch: LeaderEpoch,
-    pub replicas: usize,
-    pub in_sync: usize,
-    /// Whether the ISR has `min.insync.replicas`.
-    pub has_min_isr: bool,
-    /// Records that followers have not acknowledged, added up over all followers.
-    pub lag: i64,
-    /// Whether the epoch began with an unclean election.
-    pub is_unclean: bool,
-}
-
-/// What a replica has and does at one moment, for checks across all replicas.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReplicaState {
-    /// Of the newest image that the replica has applied.
-    pub partition_epoch: Option<PartitionEpoch>,
-    pub leads_in: Option<LeaderEpoch>,
-    /// The log end, and the epoch of the last record.
-    pub last: EpochEnd,
-    pub flushed: Offset,
-    pub high_watermark: Offset,
-    pub flush_mode: FlushMode,
-    /// Whether the files may have records beyond `last`: a write is in progress, or has failed.
-    pub may_have_more: bool,
 }
 
 impl Replica {
@@ -165,6 +141,21 @@ impl Replica {
         }
     }
 
+    /// The partition in the newest image that the replica has applied.
+    pub fn partition(&self) -> Option<&Partition> {
+        self.shared.partition.as_deref()
+    }
+
+    /// Whether the task has to flush what it writes.
+    pub fn needs_syncs(&self) -> bool {
+        self.shared.needs_syncs()
+    }
+
+    /// Whether this replica leads, and nothing waits for that follower: its records may be throttled.
+    pub fn is_catching_up(&self, follower: NodeId, now: Instant) -> bool {
+        self.leader().is_some_and(|leader| leader.successors(&self.shared).is_far(follower, now))
+    }
+
     /// Where the epoch started, if this replica leads.
     pub fn epoch_start(&self) -> Option<Offset> {
         self.leader().map(|leader| leader.epoch_start)
@@ -178,12 +169,14 @@ impl Replica {
     /// How the partition is replicated, if this replica leads.
     pub fn replication(&self) -> Option<Replication> {
         let (leader, partition) = (self.leader()?, self.shared.partition.as_ref()?);
+        let lag = |is_new| leader.lag(&self.shared.log, |node| partition.is_new_replica(node) == is_new);
         Some(Replication {
             epoch: leader.epoch(),
-            replicas: partition.replicas.len(),
+            replicas: partition.replication_factor(),
             in_sync: partition.isr.len(),
             has_min_isr: self.shared.has_min_isr(),
-            lag: leader.lag(&self.shared.log),
+            lag: lag(false),
+            move_lag: partition.reassignment.as_ref().map(|_| lag(true)),
             is_unclean: partition.last_unclean_epoch == leader.epoch(),
         })
     }

@@ -76,6 +76,8 @@ pub(super) struct Successors<'a> {
     pub acknowledged: Offset,
     /// Whether the leader has asked for a successor because of its disk. That cannot wait for a drain.
     pub has_resigned: bool,
+    /// Whether the leader hands over because it is moved away.
+    pub is_departing: bool,
 }
 
 impl Successors<'_> {
@@ -83,6 +85,7 @@ impl Successors<'_> {
     pub fn acknowledgeable(&self) -> Offset {
         let handovers = &self.shared.handovers;
         let is_awaited = self.has_resigned
+            || self.is_departing
             || handovers.is_shutting_down
             || handovers.preferred_until.is_some() && self.has_preferred();
         let flushed = self.shared.flushed_offset();
@@ -95,6 +98,22 @@ impl Successors<'_> {
     /// Whether each possible successor has all acknowledged records.
     pub fn are_drained(&self) -> bool {
         self.common_end(false).is_none_or(|end| end >= self.acknowledged)
+    }
+
+    /// Whether a drain would be short: each other member of the ISR has all acknowledged records, or had all a moment ago.
+    pub fn are_close(&self, now: Instant) -> bool {
+        self.members()
+            .all(|node| self.end_on(node) >= self.acknowledged || self.was_just_caught_up(node, now))
+    }
+
+    /// Whether a follower cannot be elected, and is not about to join the ISR either.
+    pub fn is_far(&self, node: NodeId, now: Instant) -> bool {
+        let is_eligible = self.shared.partition.as_ref().is_some_and(|known| known.elr.contains(&node));
+        !is_eligible && self.members().all(|member| member != node) && !self.was_just_caught_up(node, now)
+    }
+
+    fn was_just_caught_up(&self, node: NodeId, now: Instant) -> bool {
+        self.followers.get(&node).and_then(Progress::joins_until).is_some_and(|until| now < until)
     }
 
     /// Whether the preferred replica is another one, and may be in the ISR.

@@ -8,6 +8,7 @@ pub(super) static TABLE: &[(ApiKey, &[Field])] = &[
     (ApiKey::DescribeAcls, ACL_FILTER),
     (ApiKey::CreateAcls, CREATE_ACLS),
     (ApiKey::DeleteAcls, DELETE_ACLS),
+    (ApiKey::AlterReplicaLogDirs, ALTER_REPLICA_LOG_DIRS),
     (ApiKey::DescribeLogDirs, TOPIC_PARTITIONS),
     (ApiKey::ElectLeaders, ELECT_LEADERS),
     (ApiKey::AlterPartitionReassignments, ALTER_PARTITION_REASSIGNMENTS),
@@ -43,6 +44,11 @@ static ACL_FILTER: &[Field] = &[
 static CREATE_ACLS: &[Field] = &[structs(ACL_FILTER)];
 
 static DELETE_ACLS: &[Field] = &[structs(ACL_FILTER)];
+
+static ALTER_REPLICA_LOG_DIRS: &[Field] = &[structs(&[
+    STR, // path
+    structs(NAMED_PARTITIONS), // topics
+])];
 
 static ELECT_LEADERS: &[Field] = &[
     I8.from(1),                // election_type

@@ -210,6 +210,7 @@ for_each_api! {
     CreateAcls => CreateAclsRequest,
     DeleteAcls => DeleteAclsRequest,
     DescribeConfigs => DescribeConfigsRequest,
+    AlterReplicaLogDirs => AlterReplicaLogDirsRequest,
     DescribeLogDirs => DescribeLogDirsRequest,
     CreatePartitions => CreatePartitionsRequest,
     DeleteGroups => DeleteGroupsRequest,

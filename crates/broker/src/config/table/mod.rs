@@ -3,6 +3,7 @@
 
 mod log;
 mod quorum;
+mod throttles;
 
 use norn_core::controller::INTERNAL_TOPICS_SETTING;
 use norn_core::metadata::ConfigType::{Boolean, Int, List, Long, Short, String};
@@ -425,11 +426,12 @@ const INTERNAL: [ConfigDef; 4] = [
     .hidden(),
 ];
 
-const AREAS: [&[ConfigDef]; 13] = [
+const AREAS: [&[ConfigDef]; 14] = [
     &NODE,
     &quorum::TIMEOUTS,
     &SESSIONS,
     &REPLICATION,
+    &throttles::RATES,
     &LISTENERS,
     &NETWORK,
     &TOPICS,

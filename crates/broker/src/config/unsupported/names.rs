@@ -344,9 +344,7 @@ const REPLICATION: UnsupportedGroup = UnsupportedGroup {
     names: &[
         ("controlled.shutdown.enable", Boolean, Some("true")),
         ("controller.socket.timeout.ms", Int, Some("30000")),
-        ("follower.replication.throttled.rate", Long, Some("9223372036854775807")),
         ("initial.broker.registration.timeout.ms", Int, Some("60000")),
-        ("leader.replication.throttled.rate", Long, Some("9223372036854775807")),
         ("num.replica.fetchers", Int, Some("1")),
         ("replica.alter.log.dirs.io.max.bytes.per.second", Long, Some("9223372036854775807")),
         ("replica.fetch.backoff.ms", Int, Some("1000")),

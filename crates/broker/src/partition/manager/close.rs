@@ -9,7 +9,7 @@ use norn_env::{
 };
 use norn_log::{dir::Health, LogId};
 
-use super::{Id, OpenOutcome, PartitionManager};
+use super::{assigned_to, Id, OpenOutcome, PartitionManager};
 use crate::partition::{
     actor::{CloseError, PartitionExit},
     control_mailbox::StopReason,
@@ -35,7 +35,8 @@ impl PartitionManager {
         // Renames the logs of topics that were just deleted: the next start could not distinguish them from strays.
         let image = self.setup.controller.image();
         self.reconcile_image(image.clone());
-        let is_deleted = |log: &LogId| image.topic(log.topic_id).is_none();
+        let node = self.setup.node;
+        let is_deleted = |log: &LogId| assigned_to(&image, (log.topic_id, log.partition), node).is_none();
         // No other log that is still being opened was written to.
         let opening = std::mem::take(&mut self.opening).into_iter();
         self.opening = opening.filter(|opening| is_deleted(&opening.log)).collect();
@@ -46,7 +47,7 @@ impl PartitionManager {
         for (id, open) in std::mem::take(&mut self.open) {
             if !open.is_deleted {
                 let is_deleted = is_deleted(&open.log);
-                let reason = if is_deleted { StopReason::TopicDeleted } else { StopReason::Shutdown };
+                let reason = if is_deleted { StopReason::Deleted } else { StopReason::Shutdown };
                 open.partition.control.stop(reason);
             }
             logs.insert(id, (open.log, open.dir));
@@ -92,7 +93,8 @@ impl PartitionManager {
     }
 
     fn task_closed(&mut self, log: LogId, dir: usize, exit: PartitionExit, report: &mut CloseReport) {
-        if self.image.topic(log.topic_id).is_none() {
+        let is_gone = assigned_to(&self.image, (log.topic_id, log.partition), self.setup.node).is_none();
+        if is_gone || matches!(exit, PartitionExit::Deleted) {
             self.begin_deletion(log, dir);
             return;
         }
@@ -103,7 +105,7 @@ impl PartitionManager {
             }
             // In an offline data directory no log can be closed, whether or not the partition has noticed it before.
             PartitionExit::Closed(Err(_)) | PartitionExit::DiskFull => report.offline.push(log.to_string()),
-            PartitionExit::Closed(Ok(())) | PartitionExit::TopicDeleted => {}
+            PartitionExit::Closed(Ok(())) | PartitionExit::Deleted => {}
         }
     }
 

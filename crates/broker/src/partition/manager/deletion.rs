@@ -1,5 +1,6 @@
-//! Deletes the logs of deleted topics. Each is first renamed to `<topic>-<partition>.<uuid>-delete`, so that a new topic may
-//! have its name at once. Then its files are removed, one log at a time per disk, so that logs in use wait less for the disk.
+//! Deletes the logs of deleted topics, and of replicas that have left. Each is first renamed to `<topic>-<partition>.<uuid>-delete`,
+//! so that a new log may have its name at once. Then its files are removed, one log at a time per disk, so that logs in use wait less
+//! for the disk.
 
 use futures::FutureExt;
 use norn_env::budget::Budget;

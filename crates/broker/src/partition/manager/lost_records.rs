@@ -19,7 +19,7 @@ pub(super) enum Origin {
     Found,
     /// The start did not find it. It may never have been created.
     Missing,
-    /// Its partition was created since the start.
+    /// Its partition was created since the start, or a move has added the replica.
     New,
 }
 

@@ -89,7 +89,8 @@ struct OpenPartition {
     assignment: Arc<metadata::Partition>,
     /// The settings that were last sent to the task.
     config: TopicConfig,
-    /// Whether the task was ordered to stop because its topic is deleted.
+    /// Whether the task was ordered to stop because its topic is deleted or its replica has left. It gets no further state of the
+    /// partition: if the replica is added again, a leader must not count on this log.
     is_deleted: bool,
 }
 
@@ -123,7 +124,7 @@ pub(crate) struct PartitionManager {
     reopening: BTreeMap<Id, OfflinePartition>,
     reopen_at: Option<Instant>,
 
-    /// Logs of deleted topics that are being renamed. A shutdown waits for them, since the next start could not distinguish
+    /// Deleted logs that are being renamed. A shutdown waits for them, since the next start could not distinguish
     /// them from strays.
     renaming: FuturesUnordered<BoxFuture<'static, RenamedLog>>,
     /// One for each data directory.
@@ -252,7 +253,11 @@ impl PartitionManager {
         let Some(open) = self.open.remove(&id) else { return };
         self.table.edit().remove(&open.log);
         match exit {
-            PartitionExit::TopicDeleted => self.begin_deletion(open.log, open.dir),
+            PartitionExit::Deleted => {
+                self.begin_deletion(open.log, open.dir);
+                // The replica may have been added again.
+                self.reconcile(id);
+            }
             PartitionExit::DiskFull | PartitionExit::Closed(_) => {
                 let disk_was_full = matches!(exit, PartitionExit::DiskFull);
                 if !disk_was_full {
@@ -274,6 +279,11 @@ impl PartitionManager {
         self.retention
             .send_replace(self.setup.effective_config.producer_id_expiration(&self.setup.controller.image()));
     }
+}
+
+/// The state of a partition in the image, if it has a replica on `node`.
+fn assigned_to(image: &Image, id: Id, node: NodeId) -> Option<&Arc<metadata::Partition>> {
+    assigned(image, id).filter(|partition| partition.replicas.contains(&node))
 }
 
 /// The state of a partition in the image.

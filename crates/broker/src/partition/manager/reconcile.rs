@@ -6,8 +6,9 @@ use norn_core::metadata::{Image, ImageDelta, Topic, TopicConfig};
 use norn_env::task;
 use norn_log::LogId;
 use norn_protocol::types::PartitionIndex;
+use tracing::info;
 
-use super::{assigned, Id, PartitionManager};
+use super::{assigned_to, Id, PartitionManager};
 use crate::partition::control_mailbox::StopReason;
 
 impl PartitionManager {
@@ -66,7 +67,30 @@ impl PartitionManager {
         }
     }
 
-    /// Stops a partition of a deleted topic. Its log is deleted after its task has ended.
+    /// Deletes the replica of a partition that has moved to other brokers, if it is still here. The first image has all partitions
+    /// in its delta, and is current, so this also deletes those that left while the broker was stopped.
+    fn stop_departed(&mut self, id: Id, topic: &Topic) {
+        let log = log_id(topic, PartitionIndex(id.1));
+        let is_on_disk = self.logs_on_disk.contains_key(&log);
+        let is_known =
+            self.offline.contains_key(&id) || self.to_open.contains(id) || self.names.is_reserved(&log);
+        if !is_on_disk && !is_known {
+            return;
+        }
+        if is_on_disk && self.open.get(&id).is_none_or(|open| !open.is_deleted) {
+            norn_env::sometimes!("replica that has left is deleted");
+            info!(%log, "the partition has moved to other brokers: deleting its replica here");
+        }
+        self.missing_logs.remove(&log);
+        self.table.edit().remove(&log);
+        self.stop_deleted(id);
+        // A log that is open or being opened has its name reserved, and is deleted after that.
+        if let Some(dir) = self.logs_on_disk.get(&log).copied().filter(|_| !self.names.is_reserved(&log)) {
+            self.begin_deletion(log, dir);
+        }
+    }
+
+    /// Stops a partition whose replica here is gone. Its log is deleted after its task has ended.
     fn stop_deleted(&mut self, id: Id) {
         let to_reopen = self.to_open.remove(id).then(|| self.reopening.remove(&id)).flatten();
         if let Some(offline) = self.offline.remove(&id).or(to_reopen) {
@@ -77,13 +101,15 @@ impl PartitionManager {
         }
         let Some(open) = self.open.get_mut(&id).filter(|open| !open.is_deleted) else { return };
         open.is_deleted = true;
-        open.partition.control.stop(StopReason::TopicDeleted);
+        open.partition.control.stop(StopReason::Deleted);
     }
 
     /// Sends changes to the partition's task, or schedules its log to be opened.
     fn reconcile_existing(&mut self, id: Id, topic: &Topic) {
-        let here = assigned(&self.image, id).filter(|assigned| assigned.replicas.contains(&self.setup.node));
-        let Some(assignment) = here.cloned() else { return };
+        let node = self.setup.node;
+        let Some(assignment) = assigned_to(&self.image, id, node).cloned() else {
+            return self.stop_departed(id, topic);
+        };
         self.reopen_lost(id);
         if self.offline.contains_key(&id) && !self.can_begin_anew(id) {
             return self.resign_offline(id);
@@ -94,6 +120,9 @@ impl PartitionManager {
             self.to_open.insert(id);
             return;
         };
+        if open.is_deleted {
+            return;
+        }
         // In this order: a smaller ISR may be too small for a new `min.insync.replicas`.
         if open.config != config {
             open.partition.control.configure(config.clone());
@@ -101,7 +130,13 @@ impl PartitionManager {
         }
         if open.assignment != assignment {
             open.partition.control.assign(assignment.clone());
+            let is_elsewhere = open.assignment.directory_on(node) != assignment.directory_on(node);
             open.assignment = assignment;
+            // The replica was removed and added again between two images, and keeps its log.
+            if is_elsewhere {
+                let (log, dir) = (open.log.clone(), open.dir);
+                self.report_directory(&log, dir);
+            }
         }
     }
 

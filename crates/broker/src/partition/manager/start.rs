@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tracing::error;
 
 use super::{
-    assigned,
+    assigned_to,
     log_opening::{LogOpening, OpenOutcome, OpenedLog},
     reconcile::log_id,
     Id, OpenPartition, PartitionManager,
@@ -85,9 +85,10 @@ impl PartitionManager {
         self.report_directory(&log, dir);
         self.missing_logs.remove(&log);
         let image = self.image.clone();
-        let (Some(topic), Some(assignment)) = (image.topic(log.topic_id), assigned(&image, id).cloned())
+        let (Some(topic), Some(assignment)) =
+            (image.topic(log.topic_id), assigned_to(&image, id, self.setup.node).cloned())
         else {
-            // The topic was deleted in the meantime.
+            // The topic was deleted in the meantime, or the replica has left.
             drop(opened);
             self.begin_deletion(log, dir);
             return;
@@ -172,8 +173,7 @@ impl PartitionManager {
             }
             open.published.unwatch(&self.started, slot);
             self.starting.remove(&slot);
-            // The topic may have been deleted in the meantime.
-            if self.image.topic(id.0).is_some() {
+            if !open.is_deleted {
                 self.table.edit().insert(open.partition.clone());
             }
         }

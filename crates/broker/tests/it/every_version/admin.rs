@@ -3,6 +3,7 @@
 use kafka_protocol::messages::{
     alter_configs_request::{AlterConfigsResource, AlterableConfig},
     alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic},
+    alter_replica_log_dirs_request::{AlterReplicaLogDir, AlterReplicaLogDirTopic},
     create_acls_request::AclCreation,
     delete_acls_request::DeleteAclsFilter,
     describe_client_quotas_request::ComponentData,
@@ -21,11 +22,13 @@ use norn_protocol::client::topic_name;
 use super::{str_bytes, versions_of, Run, MISSING, TOPIC};
 
 const UNKNOWN_TOPIC: i16 = 3;
+const REPLICA_NOT_AVAILABLE: i16 = 9;
 const INVALID_TOPIC: i16 = 17;
 const UNSUPPORTED_VERSION: i16 = 35;
 const INVALID_REPLICA_ASSIGNMENT: i16 = 39;
 const INVALID_REQUEST: i16 = 42;
 const SECURITY_DISABLED: i16 = 54;
+const LOG_DIR_NOT_FOUND: i16 = 57;
 const ELECTION_NOT_NEEDED: i16 = 84;
 const NO_REASSIGNMENT_IN_PROGRESS: i16 = 85;
 const RESOURCE_NOT_FOUND: i16 = 91;
@@ -36,6 +39,7 @@ pub async fn all(run: &mut Run) {
     cluster(run).await;
     alter_configs(run).await;
     log_dirs(run).await;
+    replica_log_dirs(run).await;
     acls(run).await;
     nothing_there(run).await;
     reassignments(run).await;
@@ -98,6 +102,22 @@ async fn log_dirs(run: &mut Run) {
         let all = run.ask(version, "all", all).await.unwrap();
         assert!(all.results[0].topics.len() > 1, "version {version}");
         assert_eq!(all.results[0].total_bytes > 0, version >= 4, "version {version}");
+    }
+}
+
+async fn replica_log_dirs(run: &mut Run) {
+    let described = run.ask(1, "own", DescribeLogDirsRequest::default()).await.unwrap();
+    for version in versions_of(ApiKey::AlterReplicaLogDirs) {
+        run.ask(version, "empty", AlterReplicaLogDirsRequest::default()).await;
+        let topic =
+            AlterReplicaLogDirTopic::default().with_name(topic_name(TOPIC)).with_partitions(vec![0, 99]);
+        let dirs = [described.results[0].log_dir.clone(), str_bytes("/elsewhere")]
+            .map(|path| AlterReplicaLogDir::default().with_path(path).with_topics(vec![topic.clone()]));
+        let request = AlterReplicaLogDirsRequest::default().with_dirs(dirs.into());
+        let altered = run.ask(version, "some", request).await.unwrap();
+        let partitions = altered.results.iter().flat_map(|topic| &topic.partitions);
+        let errors: Vec<i16> = partitions.map(|partition| partition.error_code).collect();
+        assert_eq!(errors, [0, REPLICA_NOT_AVAILABLE, LOG_DIR_NOT_FOUND, LOG_DIR_NOT_FOUND]);
     }
 }
 

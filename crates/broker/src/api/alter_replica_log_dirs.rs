@@ -1,0 +1,55 @@
+//! AlterReplicaLogDirs (key 34). Replicas do not move between the disks of a broker, so only the directory that a replica is in is
+//! accepted. Kafka's reassignment tool names those in the plan that it prints for a rollback.
+
+use std::{path::Path, sync::Arc};
+
+use kafka_protocol::messages::{
+    alter_replica_log_dirs_response::{AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult},
+    AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse,
+};
+use norn_protocol::{types::TopicId, ErrorCode};
+
+use super::{Call, Replicas, Yielder};
+use crate::{data_dirs::DataDirs, partition::PartitionTable, server::Reply};
+
+pub(super) async fn handle(
+    call: Call,
+    request: AlterReplicaLogDirsRequest,
+    replicas: &Replicas,
+    data_dirs: &Arc<DataDirs>,
+) -> Reply {
+    let (table, mut results, mut yielder) = (replicas.table(), vec![], Yielder::default());
+    for requested in request.dirs {
+        yielder.tick().await;
+        let dir = find_dir(data_dirs, requested.path.as_str());
+        for topic in requested.topics {
+            yielder.tick().await;
+            let mut partitions = vec![];
+            for index in topic.partitions {
+                yielder.tick().await;
+                let error = dir.and_then(|dir| check(&table, topic.name.as_str(), index, dir)).err();
+                let result = AlterReplicaLogDirPartitionResult::default().with_partition_index(index);
+                partitions.push(result.with_error_code(error.map_or(0, |error| error.code())));
+            }
+            let result = AlterReplicaLogDirTopicResult::default().with_topic_name(topic.name);
+            results.push(result.with_partitions(partitions));
+        }
+    }
+    call.ready(&AlterReplicaLogDirsResponse::default().with_results(results))
+}
+
+/// The index of the data directory among the open ones.
+fn find_dir(data_dirs: &DataDirs, path: &str) -> Result<usize, ErrorCode> {
+    let dir = data_dirs.iter().find(|dir| Path::new(dir.path()) == Path::new(path));
+    dir.ok_or(ErrorCode::LogDirNotFound)?.online().ok_or(ErrorCode::KafkaStorageError)
+}
+
+fn check(table: &PartitionTable, topic: &str, index: i32, dir: usize) -> Result<(), ErrorCode> {
+    match table.resolve(Some(topic), TopicId::NONE, index) {
+        Ok(partition) if partition.dir() == dir => Ok(()),
+        Ok(_) => Err(ErrorCode::PolicyViolation),
+        Err(ErrorCode::KafkaStorageError) => Err(ErrorCode::KafkaStorageError),
+        // The tool asks again, until a replica that a move adds is open.
+        Err(_) => Err(ErrorCode::ReplicaNotAvailable),
+    }
+}

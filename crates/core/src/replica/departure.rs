@@ -1,0 +1,51 @@
+//! The handover of a leader that a reassignment moves away.
+//!
+//! The controller never removes a living leader unasked, since its successor might lack records that were acknowledged with
+//! `acks=1`. Once the move waits for nothing else, the leader drains, and then asks for the ISR without itself.
+
+use std::time::{Duration, Instant};
+
+use super::successors::Successors;
+use crate::metadata::MoveWait;
+
+/// How long a leader waits for a moment at which its followers are close behind, so that a drain hardly delays its producers.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// How far the handover is, in the present partition epoch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum Departure {
+    #[default]
+    NotDue,
+    Due {
+        drains_by: Instant,
+    },
+    /// `acks=1` is answered only for records that all successors have. This lasts even if the settings change, since a request to
+    /// the controller may be on its way.
+    Draining,
+}
+
+impl Departure {
+    /// The stage that the leader's present state allows.
+    pub fn next(self, successors: &Successors<'_>, now: Instant) -> Departure {
+        let shared = successors.shared;
+        let min_isr = shared.settings.min_insync_replicas;
+        let wait = shared.partition.as_ref().and_then(|partition| partition.move_wait(min_isr));
+        let drains_by = match self {
+            Departure::Draining => return self,
+            _ if wait != Some(MoveWait::Handover) => return Departure::NotDue,
+            Departure::NotDue => now + PATIENCE,
+            Departure::Due { drains_by } => drains_by,
+        };
+        match drains_by <= now || successors.are_close(now) {
+            true => Departure::Draining,
+            false => Departure::Due { drains_by },
+        }
+    }
+
+    pub fn next_deadline(self) -> Option<Instant> {
+        match self {
+            Departure::Due { drains_by } => Some(drains_by),
+            Departure::NotDue | Departure::Draining => None,
+        }
+    }
+}

@@ -1,0 +1,281 @@
+//! Limits on the rate at which replicas outside the ISR get records: Kafka's replication quotas (KIP-73), and `reassignment.rate`.
+//!
+//! Leaders push, so they enforce all limits. That of a follower's broker is divided among the leaders that copy to it, which each
+//! of them reads from the image.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use norn_protocol::types::{NodeId, PartitionIndex};
+
+use crate::metadata::{list, ConfigMap, Image, Partition};
+
+pub const LEADER_RATE: &str = "leader.replication.throttled.rate";
+pub const FOLLOWER_RATE: &str = "follower.replication.throttled.rate";
+pub const MOVE_RATE: &str = "reassignment.rate";
+pub(crate) const LEADER_REPLICAS: &str = "leader.replication.throttled.replicas";
+pub(crate) const FOLLOWER_REPLICAS: &str = "follower.replication.throttled.replicas";
+
+/// The default of each rate.
+pub const UNLIMITED: &str = "9223372036854775807";
+
+/// A message carries the records of this time, and a bucket that is not used saves up as much.
+const BURST: Duration = Duration::from_millis(100);
+/// The most bytes that producers can add to what a bucket has saved.
+const CREDIT_MAX: u64 = 16 << 20;
+const NANOS_PER_S: u128 = 1_000_000_000;
+
+/// The value of one of a topic's two lists: `partition:broker` pairs, or `*`. Other entries name no replica.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ThrottledReplicas {
+    is_all: bool,
+    /// Shared, since each partition has a copy of its topic's settings.
+    listed: Option<Arc<BTreeSet<(PartitionIndex, NodeId)>>>,
+}
+
+impl ThrottledReplicas {
+    pub fn parse(value: &str) -> ThrottledReplicas {
+        let entries = list(value);
+        let pair = |entry: &&str| {
+            let (index, node) = entry.split_once(':')?;
+            Some((PartitionIndex(index.trim().parse().ok()?), NodeId(node.trim().parse().ok()?)))
+        };
+        let listed: BTreeSet<_> = entries.iter().filter_map(pair).collect();
+        let listed = (!listed.is_empty()).then(|| Arc::new(listed));
+        ThrottledReplicas { is_all: entries.contains(&"*"), listed }
+    }
+
+    pub fn contains(&self, index: PartitionIndex, node: NodeId) -> bool {
+        self.is_all || self.listed.as_ref().is_some_and(|listed| listed.contains(&(index, node)))
+    }
+}
+
+/// Why the records for a follower outside the ISR may be limited.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Throttle {
+    pub is_leader_listed: bool,
+    pub is_follower_listed: bool,
+    /// A reassignment adds the follower.
+    pub is_move: bool,
+}
+
+/// One rate that is enforced.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Limit {
+    Leader,
+    Follower,
+    /// `reassignment.rate` of the leader's broker.
+    MoveOut,
+    /// `reassignment.rate` of the follower's broker.
+    MoveIn,
+}
+
+impl Limit {
+    /// Whether the limit is for one follower's broker. The others are for all that the leader's broker sends.
+    pub fn is_of_follower(self) -> bool {
+        matches!(self, Limit::Follower | Limit::MoveIn)
+    }
+}
+
+/// The limits on some records: at most one of the leader's broker, and one of the follower's.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Limits([Option<Limit>; 2]);
+
+impl Limits {
+    pub fn iter(self) -> impl Iterator<Item = Limit> {
+        self.0.into_iter().flatten()
+    }
+
+    pub fn is_empty(self) -> bool {
+        self == Limits::default()
+    }
+}
+
+/// The rates from one broker to another, in bytes a second, by [`Limit`]. `None`: unlimited.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Rates([Option<u64>; 4]);
+
+impl Rates {
+    /// `file` has the settings of the leader's start. It stands in for the follower's too, which the leader cannot see.
+    pub fn between(image: &Image, file: &ConfigMap, leader: NodeId, follower: NodeId) -> Rates {
+        let rate = |(node, name): (NodeId, &str)| -> Option<u64> {
+            let layers = [image.broker_configs(node), Some(image.cluster_configs()), Some(file)];
+            let value = layers.into_iter().flatten().find_map(|layer| layer.get(name))?;
+            value.trim().parse().ok().filter(|rate| *rate < i64::MAX as u64)
+        };
+        let settings =
+            [(leader, LEADER_RATE), (follower, FOLLOWER_RATE), (leader, MOVE_RATE), (follower, MOVE_RATE)];
+        Rates(settings.map(rate))
+    }
+
+    /// The limits that hold. Kafka's settings replace `reassignment.rate`, also if they are higher.
+    pub fn limits(&self, throttle: Throttle) -> Limits {
+        let of = |limit: Limit, applies: bool| (applies && self.0[limit as usize].is_some()).then_some(limit);
+        let of_kafka =
+            [of(Limit::Leader, throttle.is_leader_listed), of(Limit::Follower, throttle.is_follower_listed)];
+        match of_kafka {
+            [None, None] => Limits([Limit::MoveOut, Limit::MoveIn].map(|limit| of(limit, throttle.is_move))),
+            _ => Limits(of_kafka),
+        }
+    }
+
+    /// The rate of one leader's broker.
+    pub fn of(&self, limit: Limit, sources: Sources) -> u64 {
+        let leaders = match limit {
+            Limit::Leader | Limit::MoveOut => 1,
+            Limit::Follower => sources.of_listed,
+            Limit::MoveIn => sources.of_moves,
+        };
+        self.0[limit as usize].map_or(u64::MAX, |rate| rate.div_ceil(leaders.max(1) as u64))
+    }
+
+    /// The most bytes in one message under these limits, unless a single batch is longer.
+    pub fn message_bytes(&self, limits: Limits, sources: Sources) -> u64 {
+        let burst = |limit| (u128::from(self.of(limit, sources)) * BURST.as_nanos() / NANOS_PER_S) as u64;
+        limits.iter().map(burst).min().unwrap_or(u64::MAX).max(1)
+    }
+}
+
+/// How many brokers copy records to one follower's broker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Sources {
+    /// For the replicas in `follower.replication.throttled.replicas`.
+    of_listed: usize,
+    of_moves: usize,
+}
+
+impl Sources {
+    /// Costs a pass over all topics, and over the partitions that move or whose topics have a list.
+    pub fn of(image: &Image, follower: NodeId) -> Sources {
+        let source = |partition: &Partition| {
+            let is_behind = partition.replicas.contains(&follower) && !partition.is_electable(follower);
+            partition.leader.filter(|_| is_behind)
+        };
+        let mut of_listed = BTreeSet::new();
+        for topic in image.topics() {
+            let Some(value) = topic.configs.get(FOLLOWER_REPLICAS) else { continue };
+            let throttled = ThrottledReplicas::parse(value);
+            let listed = topic.partitions().filter(|(index, _)| throttled.contains(*index, follower));
+            of_listed.extend(listed.filter_map(|(_, partition)| source(partition)));
+        }
+        let added = image.reassignments().filter(|(.., partition)| partition.is_new_replica(follower));
+        let of_moves: BTreeSet<NodeId> = added.filter_map(|(.., partition)| source(partition)).collect();
+        Sources { of_listed: of_listed.len(), of_moves: of_moves.len() }
+    }
+}
+
+/// A token bucket that is paid afterwards, since a batch cannot be split and its size is known only once it is read.
+///
+/// Each sender keeps the total that [`Bucket::spend`] has returned, and sends again once that much is paid. So senders are served
+/// in their order, and none starves.
+#[derive(Clone, Debug)]
+pub struct Bucket {
+    spent: u64,
+    /// In billionths of a byte, so that short steps at a low rate add up.
+    paid: u128,
+    paid_at: Instant,
+}
+
+impl Bucket {
+    pub fn new(now: Instant) -> Bucket {
+        Bucket { spent: 0, paid: 0, paid_at: now }
+    }
+
+    /// Counts bytes that were sent, and returns the total.
+    pub fn spend(&mut self, bytes: u64) -> u64 {
+        self.spent += bytes;
+        self.spent
+    }
+
+    /// Whether `total` is paid, if the rate has been `rate` since the last call.
+    pub fn has_paid(&mut self, total: u64, rate: u64, now: Instant) -> bool {
+        let elapsed = now.saturating_duration_since(self.paid_at);
+        self.paid_at = self.paid_at.max(now);
+        self.pay(u128::from(rate).saturating_mul(elapsed.as_nanos()), u128::from(rate) * BURST.as_nanos());
+        self.paid >= u128::from(total) * NANOS_PER_S
+    }
+
+    /// Allows so many bytes beyond the rate.
+    pub fn credit(&mut self, bytes: u64) {
+        self.pay(u128::from(bytes) * NANOS_PER_S, u128::from(CREDIT_MAX) * NANOS_PER_S);
+    }
+
+    fn pay(&mut self, amount: u128, saved_max: u128) {
+        let most = u128::from(self.spent) * NANOS_PER_S + saved_max;
+        self.paid = self.paid.saturating_add(amount).min(most).max(self.paid);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[allow(clippy::disallowed_methods, reason = "some instant to count from")]
+    fn start() -> Instant {
+        Instant::now()
+    }
+
+    #[test]
+    fn a_list_names_pairs_or_all() {
+        let has = |value, index, node| {
+            ThrottledReplicas::parse(value).contains(PartitionIndex(index), NodeId(node))
+        };
+        assert!(has("0:1, 7:2", 7, 2) && has("*", 3, 4) && has("x,1:,5:6", 5, 6));
+        assert!(!has("0:1,7:2", 0, 2) && !has("", 0, 0) && !has("1:2:3", 1, 2));
+    }
+
+    #[test]
+    fn kafkas_settings_replace_the_rate_of_moves_where_a_list_and_a_rate_are_set() {
+        let limits = |names: &[&str], is_listed| {
+            let file = names.iter().map(|name| ((*name).to_owned(), "5".to_owned())).collect();
+            let rates = Rates::between(&Image::default(), &file, NodeId(1), NodeId(2));
+            let throttle =
+                Throttle { is_leader_listed: is_listed, is_follower_listed: is_listed, is_move: true };
+            Vec::from_iter(rates.limits(throttle).iter())
+        };
+        assert!(limits(&[], true).is_empty() && limits(&[LEADER_RATE], false).is_empty());
+        assert_eq!(limits(&[FOLLOWER_RATE, MOVE_RATE], true), [Limit::Follower]);
+        assert_eq!(limits(&[LEADER_RATE, FOLLOWER_RATE], true), [Limit::Leader, Limit::Follower]);
+        assert_eq!(limits(&[LEADER_RATE, MOVE_RATE], false), [Limit::MoveOut, Limit::MoveIn]);
+    }
+
+    #[test]
+    fn an_idle_bucket_saves_little_and_a_credit_is_sent_at_once() {
+        let (mut bucket, later) = (Bucket::new(start()), start() + Duration::from_secs(60));
+        assert!(bucket.has_paid(100, 1_000, later) && !bucket.has_paid(101, 1_000, later));
+        bucket.credit(5_000);
+        assert!(bucket.has_paid(5_100, 1_000, later) && !bucket.has_paid(5_101, 1_000, later));
+    }
+
+    proptest! {
+        #[test]
+        fn senders_share_the_rate_and_none_starves(
+            rate in 1_000..100_000_000_u64,
+            tenths in prop::collection::vec(1..20_u64, 1..4),
+            steps_ms in prop::collection::vec(1..90_u64, 1..20),
+        ) {
+            let began = start();
+            let (mut bucket, mut now) = (Bucket::new(began), began);
+            // For each sender the size of its messages, its total, and how many it has sent.
+            let mut senders: Vec<_> = tenths.iter().map(|tenths| (rate * tenths / 10, 0, 0_u64)).collect();
+            for step in steps_ms.iter().cycle() {
+                now += Duration::from_millis(*step);
+                for (bytes, total, messages) in &mut senders {
+                    while bucket.has_paid(*total, rate, now) {
+                        *total = bucket.spend(*bytes);
+                        *messages += 1;
+                    }
+                }
+                if now >= began + Duration::from_secs(100) {
+                    break;
+                }
+            }
+            let sent = bucket.spend(0);
+            prop_assert!((99 * rate..108 * rate).contains(&sent), "{} s of the rate", sent / rate);
+            prop_assert!(senders.iter().all(|(.., messages)| *messages >= 10), "{:?}", senders);
+        }
+    }
+}
