@@ -9,7 +9,7 @@ use super::successors::Successors;
 use crate::metadata::MoveWait;
 
 /// How long a leader waits for a moment at which its followers are close behind, so that a drain hardly delays its producers.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How far the handover is, in the present partition epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -33,7 +33,7 @@ impl Departure {
         let drains_by = match self {
             Departure::Draining => return self,
             _ if wait != Some(MoveWait::Handover) => return Departure::NotDue,
-            Departure::NotDue => now + PATIENCE,
+            Departure::NotDue => now + CLOSE_TIMEOUT,
             Departure::Due { drains_by } => drains_by,
         };
         match drains_by <= now || successors.are_close(now) {
