@@ -184,8 +184,8 @@ impl<F> Writer<F> {
 
     fn response(&mut self, response: FetchResponse<F>) -> Result<(), String> {
         if self.version >= THROTTLE_FROM {
-        self.buf.put_i32(response.throttle_time_ms);
-}
+            self.buf.put_i32(response.throttle_time_ms);
+        }
         if self.version >= SESSIONS_FROM {
             self.error(response.error);
             self.buf.put_i32(response.session_id);
@@ -224,16 +224,16 @@ impl<F> Writer<F> {
         self.error(partition.error);
         self.buf.put_i64(partition.high_watermark.0);
         if self.version >= TRANSACTIONS_FROM {
-        self.buf.put_i64(partition.last_stable_offset.0);
-        if self.version >= LOG_START_FROM {
-            self.buf.put_i64(partition.log_start.0);
-        }
-        self.array_len(partition.aborted.as_ref().map(Vec::len))?;
-        for (producer, first) in partition.aborted.iter().flatten() {
-            self.buf.put_i64(producer.0);
-            self.buf.put_i64(first.0);
-            self.no_tags();
-        }
+            self.buf.put_i64(partition.last_stable_offset.0);
+            if self.version >= LOG_START_FROM {
+                self.buf.put_i64(partition.log_start.0);
+            }
+            self.array_len(partition.aborted.as_ref().map(Vec::len))?;
+            for (producer, first) in partition.aborted.iter().flatten() {
+                self.buf.put_i64(producer.0);
+                self.buf.put_i64(first.0);
+                self.no_tags();
+            }
         }
         if self.version >= PREFERRED_REPLICA_FROM {
             self.buf.put_i32(partition.preferred_read_replica.0);

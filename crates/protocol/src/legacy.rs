@@ -121,7 +121,10 @@ impl<'a> Rewrite<'a> {
     }
 
     /// Copies an array of topics, each with a name and an array of partitions, which `partition` translates.
-    fn partitions(&mut self, partition: impl Fn(&mut Self) -> Result<(), WireError>) -> Result<(), WireError> {
+    fn partitions(
+        &mut self,
+        partition: impl Fn(&mut Self) -> Result<(), WireError>,
+    ) -> Result<(), WireError> {
         for _ in 0..self.array()? {
             self.string()?;
             for _ in 0..self.array()? {

@@ -105,7 +105,9 @@ impl RequestHead {
         let version = legacy::codec_version(api.key, self.version);
         let bytes = match version == self.version {
             true => self.body.clone(),
-            false => legacy::request(api.key, self.version, &self.body).map_err(|error| body(error.to_string()))?,
+            false => {
+                legacy::request(api.key, self.version, &self.body).map_err(|error| body(error.to_string()))?
+            }
         };
         let decode = |mut from: Bytes| R::decode(&mut from, version);
         let error = match decode(bytes.clone()) {

@@ -51,7 +51,10 @@ const fn entry<R: Request>(key: ApiKey, kafka_min: i16, kafka_max: i16) -> ApiVe
 
 /// Adds the versions from `min` on, which Kafka 4 has removed (KIP-896).
 const fn legacy_from(mut range: ApiVersionRange, min: i16) -> ApiVersionRange {
-    assert!(crate::legacy::codec_version(range.key, min) == range.codec_min, "a version without a translation");
+    assert!(
+        crate::legacy::codec_version(range.key, min) == range.codec_min,
+        "a version without a translation"
+    );
     range.min = min;
     range
 }
@@ -123,7 +126,11 @@ mod tests {
     fn exactly_the_versions_that_the_crate_lacks_are_translated() {
         for api in TABLE {
             for version in api.min..=api.max {
-                assert_eq!(crate::legacy::codec_version(api.key, version), version.max(api.codec_min), "{api:?}");
+                assert_eq!(
+                    crate::legacy::codec_version(api.key, version),
+                    version.max(api.codec_min),
+                    "{api:?}"
+                );
             }
         }
         let commit = range(ApiKey::OffsetCommit).unwrap();

@@ -1,6 +1,7 @@
 //! Properties of frames and request headers from a socket.
 
 use bytes::{Buf, BufMut, Bytes};
+use norn_protocol::messages::{FetchRequest, ListOffsetsRequest, OffsetCommitRequest};
 use norn_protocol::{batch::produced_batch, frame::FrameReader, request::RequestHead, ApiKey};
 
 /// `socket.request.max.bytes` for the property: more than the input can contain, less than it can claim.
@@ -46,6 +47,13 @@ fn frames(mut stream: &[u8], most: usize) -> Vec<Bytes> {
 fn request(frame: Bytes) {
     let Ok(head) = RequestHead::parse(frame) else { return };
     let known = head.api().is_ok();
+    // The old versions of these APIs are translated before they are decoded.
+    match ApiKey::try_from(head.key) {
+        Ok(ApiKey::Fetch) => drop(head.decode_body::<FetchRequest>()),
+        Ok(ApiKey::ListOffsets) => drop(head.decode_body::<ListOffsetsRequest>()),
+        Ok(ApiKey::OffsetCommit) => drop(head.decode_body::<OffsetCommitRequest>()),
+        _ => {}
+    }
     if known && head.key == ApiKey::Produce as i16 {
         let Ok(request) = head.decode_produce() else { return };
         for partition in request.topics.into_iter().flat_map(|topic| topic.partitions) {

@@ -7,12 +7,14 @@ mod config_file;
 mod format1;
 mod frame_decoder;
 mod log_recovery;
+mod message_set;
 mod record_batch;
 
 pub use config_file::config_file;
 pub use format1::format1;
 pub use frame_decoder::frame_decoder;
 pub use log_recovery::log_recovery;
+pub use message_set::message_set;
 pub use record_batch::record_batch;
 
 #[cfg(test)]

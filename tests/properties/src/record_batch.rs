@@ -75,7 +75,7 @@ fn check_records(batch: &Batch) {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use norn_protocol::batch::{build_batch, BatchOptions, Record};
     use norn_protocol::compression::Compression;
     use proptest::prelude::*;
@@ -83,7 +83,7 @@ mod tests {
     use super::record_batch;
     use crate::nearly::nearly;
 
-    fn batches() -> impl Strategy<Value = Vec<u8>> {
+    pub fn batches() -> impl Strategy<Value = Vec<u8>> {
         let codecs =
             [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
         let values = prop::collection::vec(prop::collection::vec(any::<u8>(), 0..60), 1..8);
@@ -96,19 +96,19 @@ mod tests {
     }
 
     /// Corrects the CRC of the first batch, so that the code behind that check is reached.
-    fn with_crc(mut bytes: Vec<u8>) -> Vec<u8> {
+    pub fn with_crc(mut bytes: Vec<u8>) -> Vec<u8> {
         let len = bytes.get(8..12).map_or(0, |len| i32::from_be_bytes([len[0], len[1], len[2], len[3]]));
         let end = (12 + len.max(0) as usize).min(bytes.len());
         if end > 21 {
-            let crc = crc32c(&bytes[21..end]);
+            let crc = crc(0x82f6_3b78, &bytes[21..end]);
             bytes[17..21].copy_from_slice(&crc.to_be_bytes());
         }
         bytes
     }
 
-    /// Computes the CRC bit by bit, without the code under test.
-    fn crc32c(bytes: &[u8]) -> u32 {
-        let step = |crc: u32| if crc & 1 == 1 { (crc >> 1) ^ 0x82f6_3b78 } else { crc >> 1 };
+    /// Computes the CRC of this polynomial bit by bit, without the code under test.
+    pub fn crc(polynomial: u32, bytes: &[u8]) -> u32 {
+        let step = |crc: u32| if crc & 1 == 1 { (crc >> 1) ^ polynomial } else { crc >> 1 };
         !bytes.iter().fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), |crc, _| step(crc)))
     }
 

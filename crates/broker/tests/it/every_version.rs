@@ -5,6 +5,7 @@
 mod admin;
 mod groups;
 mod offsets;
+mod old_clients;
 
 use std::collections::BTreeSet;
 
@@ -59,10 +60,10 @@ impl Run {
     }
 }
 
-/// The supported versions of an API.
+/// The supported versions of an API, without those of [`old_clients`].
 fn versions_of(key: ApiKey) -> std::ops::RangeInclusive<i16> {
     let range = versions::range(key).unwrap();
-    range.min..=range.max
+    range.codec_min..=range.max
 }
 
 #[test]
@@ -84,6 +85,7 @@ fn every_version_of_every_api_gets_a_valid_response() {
         find_coordinator(&mut run).await;
         groups::all(&mut run).await;
         offsets::all(&mut run).await;
+        old_clients::all(&mut run).await;
         configs(&mut run).await;
         topics(&mut run).await;
         the_rest(&mut run).await;
@@ -93,10 +95,7 @@ fn every_version_of_every_api_gets_a_valid_response() {
         let missed: Vec<(i16, i16)> = advertised
             .api_keys
             .iter()
-            .flat_map(|api| {
-                let key = ApiKey::try_from(api.api_key).unwrap();
-                versions_of(key).map(move |version| (api.api_key, version))
-            })
+            .flat_map(|api| (api.min_version..=api.max_version).map(move |version| (api.api_key, version)))
             .filter(|tested| !run.answered.contains(tested))
             .collect();
         assert!(missed.is_empty(), "not tested: {missed:?}");

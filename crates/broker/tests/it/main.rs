@@ -10,6 +10,7 @@ mod every_version;
 mod fetch;
 mod log_dirs;
 mod offline;
+mod old_clients;
 mod records;
 mod requests;
 mod response_fields;

@@ -67,7 +67,11 @@ impl PlainReader {
     }
 
     /// The content of `compressed`; at most `limit` bytes of it.
-    pub(super) fn of(codec: Compression, compressed: Bytes, limit: u64) -> Result<PlainReader, DecompressError> {
+    pub(super) fn of(
+        codec: Compression,
+        compressed: Bytes,
+        limit: u64,
+    ) -> Result<PlainReader, DecompressError> {
         let source = match codec {
             Compression::None if compressed.len() as u64 > limit => {
                 return Err(DecompressError::TooLarge { limit });

@@ -109,7 +109,9 @@ pub(crate) fn with_lz4_header_checksum(compressed: &[u8]) -> Bytes {
     // The descriptor has two bytes, and eight more if it contains the size of the content.
     let has_size = frame.get(LZ4_MAGIC.len()).is_some_and(|flags| flags & 0x08 != 0);
     let descriptor_len = if has_size { 10 } else { 2 };
-    if let Some([descriptor @ .., checksum]) = frame.get_mut(LZ4_MAGIC.len()..=LZ4_MAGIC.len() + descriptor_len) {
+    if let Some([descriptor @ .., checksum]) =
+        frame.get_mut(LZ4_MAGIC.len()..=LZ4_MAGIC.len() + descriptor_len)
+    {
         *checksum = (twox_hash::XxHash32::oneshot(0, descriptor) >> 8) as u8;
     }
     frame.into()

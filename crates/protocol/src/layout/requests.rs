@@ -84,8 +84,8 @@ static SASL_HANDSHAKE: &[Field] = &[
 
 static PRODUCE: &[Field] = &[
     STR.from(3), // transactional_id
-    I16, // acks
-    I32, // timeout_ms
+    I16,         // acks
+    I32,         // timeout_ms
     structs(&[
         STR.to(12),    // name
         UUID.from(13), // topic_id
@@ -101,7 +101,7 @@ static FETCH: &[Field] = &[
     I32,         // max_wait_ms
     I32,         // min_bytes
     I32.from(3), // max_bytes
-    I8.from(4), // isolation_level
+    I8.from(4),  // isolation_level
     I32.from(7), // session_id
     I32.from(7), // session_epoch
     structs(&[
@@ -138,7 +138,7 @@ static LIST_OFFSETS: &[Field] = &[
             I32,         // partition_index
             I32.from(4), // current_leader_epoch
             I64,         // timestamp
-            I32.to(0), // max_num_offsets
+            I32.to(0),   // max_num_offsets
         ]),
     ]),
     I32.from(10), // timeout_ms
@@ -155,19 +155,19 @@ static METADATA: &[Field] = &[
 ];
 
 static OFFSET_COMMIT: &[Field] = &[
-    STR,         // group_id
-    I32,         // generation_id_or_member_epoch
-    STR,         // member_id
-    STR.from(7), // group_instance_id
-    I64.from(2).to(4),   // retention_time_ms
+    STR,               // group_id
+    I32,               // generation_id_or_member_epoch
+    STR,               // member_id
+    STR.from(7),       // group_instance_id
+    I64.from(2).to(4), // retention_time_ms
     structs(&[
         STR, // name
         structs(&[
-            I32,         // partition_index
-            I64,         // committed_offset
-            I32.from(6), // committed_leader_epoch
+            I32,               // partition_index
+            I64,               // committed_offset
+            I32.from(6),       // committed_leader_epoch
             I64.from(1).to(1), // commit_timestamp
-            STR,         // committed_metadata
+            STR,               // committed_metadata
         ]),
     ]),
 ];

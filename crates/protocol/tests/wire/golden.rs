@@ -16,7 +16,7 @@ const LIBRDKAFKA: &str =
     "0012000300000001000272640017636f6e666c75656e742d6b61666b612d707974686f6e16322e31362e312d72\
     646b61666b612d322e31362e3000";
 
-fn bytes(hex: &str) -> Bytes {
+pub fn bytes(hex: &str) -> Bytes {
     let digit = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
     (0..hex.len()).step_by(2).map(digit).collect()
 }
@@ -31,7 +31,7 @@ fn batches(golden: &str) -> Vec<(Compression, Bytes)> {
     batches
 }
 
-fn records() -> Vec<Record> {
+pub fn records() -> Vec<Record> {
     let header = |value: &'static str| Header { key: "trace".into(), value: Some(value.into()) };
     let text = Some(Bytes::from("the same text, again and again, ".repeat(4)));
     let record = |n: i64, key: Option<&'static str>, value: Option<Bytes>, headers: Vec<Header>| Record {

@@ -20,6 +20,10 @@ fn each_version(mut test: impl FnMut(ApiKey, i16)) {
 #[test]
 fn the_layouts_are_the_codecs() {
     each_version(|key, version| {
+        // `old_clients.rs` compares the versions that the crate lacks with a client.
+        if TABLE.iter().any(|api| api.key == key && version < api.codec_min) {
+            return;
+        }
         for seed in 0..40 {
             let body = codec::body(key, version, seed);
             assert_eq!(layout::check(key, version, &body), Ok(()), "{key:?} {version} seed {seed}");

@@ -5,4 +5,5 @@ mod codec;
 mod counting;
 mod golden;
 mod layout;
+mod old_clients;
 mod strings;

@@ -85,8 +85,8 @@ const REMOVED: &[(&str, &str)] = &[
     ("broker.id.generation.enable", "set node.id"),
     ("reserved.broker.max.id", "set node.id"),
     ("inter.broker.protocol.version", "versions are negotiated"),
-    ("log.message.format.version", "record batches have one format"),
-    ("log.message.downconversion.enable", "record batches have one format"),
+    ("log.message.format.version", "logs contain only format v2"),
+    ("log.message.downconversion.enable", "records are always converted for old clients"),
     (
         "log.message.timestamp.difference.max.ms",
         "use log.message.timestamp.before.max.ms and log.message.timestamp.after.max.ms",

@@ -1,5 +1,7 @@
 //! Starts a broker in this process, and connects clients to it.
 
+pub mod old_client;
+
 use std::{collections::VecDeque, net::SocketAddr, path::Path, time::Duration};
 
 use bytes::{Buf, Bytes, BytesMut};

@@ -10,7 +10,9 @@ use flate2::Crc;
 use super::{Format, LOG_APPEND_TIME, MAGIC_AT, PREFIX_LEN, SIZE_END};
 use crate::batch::header::check_crc;
 use crate::batch::plain_reader::{PlainReader, PlainReaderError};
-use crate::batch::{BatchError, BatchHeader, BatchIter, RecordError, TimestampType, CLIENT_BUFFER_MAX, HEADER_LEN};
+use crate::batch::{
+    BatchError, BatchHeader, BatchIter, RecordError, TimestampType, CLIENT_BUFFER_MAX, HEADER_LEN,
+};
 use crate::compression::Decompressor;
 use crate::types::Offset;
 use crate::wire::WireError;
@@ -66,7 +68,10 @@ impl Format {
 /// The most memory that a decompressor of [`down_convert`] takes, in bytes. 0 if no batch is compressed.
 pub fn down_convert_memory(batches: &Bytes) -> usize {
     let memory = |(header, batch): (BatchHeader, &[u8])| {
-        Decompressor::memory(header.compression().unwrap_or_default(), &batches.slice_ref(&batch[HEADER_LEN..]))
+        Decompressor::memory(
+            header.compression().unwrap_or_default(),
+            &batches.slice_ref(&batch[HEADER_LEN..]),
+        )
     };
     BatchIter::new(batches).map_while(Result::ok).map(memory).max().unwrap_or(0)
 }
@@ -137,7 +142,11 @@ impl SetWriter {
 
     /// Converts or skips the next record. Returns [`Stop::Full`] if its message does not fit. Then and after an error,
     /// a part of the message may have been written.
-    fn add_record(&mut self, header: &BatchHeader, plain: &mut PlainReader) -> Result<Option<Stop>, PlainReaderError> {
+    fn add_record(
+        &mut self,
+        header: &BatchHeader,
+        plain: &mut PlainReader,
+    ) -> Result<Option<Stop>, PlainReaderError> {
         let end = plain.length()? + plain.position();
         plain.byte()?; // attributes: none are defined
         let (timestamp_delta, offset_delta) = (plain.varlong()?, plain.varint()?);

@@ -38,12 +38,14 @@ pub enum UpConvertError {
 /// Whether the records of a Produce request of this version are a message set. Like Kafka, versions before 3 accept a
 /// batch too.
 pub fn is_message_set(records: &[u8], version: i16) -> bool {
-    version < BATCHES_ONLY_FROM && records.get(MAGIC_AT).is_some_and(|magic| Format::of_magic(*magic).is_some())
+    version < BATCHES_ONLY_FROM
+        && records.get(MAGIC_AT).is_some_and(|magic| Format::of_magic(*magic).is_some())
 }
 
 /// The most memory that a decompressor of [`up_convert`] takes, in bytes. 0 if the set has no wrapper.
 pub fn up_convert_memory(set: &Bytes) -> usize {
-    let wrappers = Outer::new(set).map_while(Result::ok).filter_map(|message| wrapped(&message).ok().flatten());
+    let wrappers =
+        Outer::new(set).map_while(Result::ok).filter_map(|message| wrapped(&message).ok().flatten());
     wrappers.map(|(codec, compressed)| Decompressor::memory(codec, &compressed)).max().unwrap_or(0)
 }
 
@@ -132,7 +134,9 @@ impl Prefix {
     }
 
     fn of(message: &[u8]) -> Result<Prefix, BatchError> {
-        Prefix::parse(message.first_chunk().ok_or(BatchError::Truncated { have: message.len(), need: PREFIX_LEN })?)
+        Prefix::parse(
+            message.first_chunk().ok_or(BatchError::Truncated { have: message.len(), need: PREFIX_LEN })?,
+        )
     }
 
     fn check_crc(&self, actual: &Crc) -> Result<(), BatchError> {
