@@ -27,7 +27,8 @@ impl Tape {
         };
         let shape =
             WorldShape { settings: world.brokers[0].config.clone(), has_fast_network: is_fast(&world.net) };
-        let clients = Plan::draw(&mut stream("tape/workload"), &shape);
+        let clients =
+            Plan::draw(&mut stream("tape/workload"), &shape).with_old_clients(&stream("tape/old-clients"));
         let clients = match replication_factor(world.brokers.len()) {
             1 => clients,
             replicas => clients.replicated(replicas as i16, &stream("tape/min-isr")),

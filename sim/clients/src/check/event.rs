@@ -60,7 +60,7 @@ impl fmt::Display for Content {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seen {
     pub offset: i64,
-    /// The leader epoch of its batch.
+    /// The leader epoch of its batch; -1 for an old client.
     pub epoch: i32,
     pub content: Content,
     /// Unix ms.
@@ -153,6 +153,8 @@ pub enum MemberStep {
 pub enum Event {
     /// A topic of the plan.
     Topic { topic: Arc<str>, facts: TopicFacts },
+    /// A client from before Kafka 0.11. It sees no leader epochs, and with message format v0 no timestamps.
+    OldClient { client: u32, has_timestamps: bool },
     /// The faults have stopped.
     Healed { at: Duration },
     /// A produce request was sent, with `count` records from `first` on. `idempotent`: the stream's sequences have no

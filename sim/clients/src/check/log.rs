@@ -11,6 +11,8 @@ pub use crate::workload::names::FINAL_READER;
 pub struct Log<'a> {
     pub events: &'a [Event],
     topics: BTreeMap<&'a str, TopicFacts>,
+    /// Whether each old client has timestamps.
+    old_clients: BTreeMap<u32, bool>,
     /// The largest offset of DeleteRecords requests, by partition.
     trimmed: BTreeMap<&'a TopicPartition, i64>,
     /// The results of the final read, by partition.
@@ -44,6 +46,7 @@ impl<'a> Log<'a> {
         let mut log = Self {
             events,
             topics: BTreeMap::new(),
+            old_clients: BTreeMap::new(),
             trimmed: BTreeMap::new(),
             read_back: BTreeMap::new(),
             deleted: vec![],
@@ -54,6 +57,9 @@ impl<'a> Log<'a> {
             match event {
                 Event::Topic { topic, facts } => {
                     log.topics.insert(topic, *facts);
+                }
+                Event::OldClient { client, has_timestamps } => {
+                    log.old_clients.insert(*client, *has_timestamps);
                 }
                 Event::Healed { at } => log.healed = Some(*at),
                 Event::ReadBackEnded => log.read_back_ended = true,
@@ -89,6 +95,16 @@ impl<'a> Log<'a> {
     /// Whether the topic belongs to the plan.
     pub fn knows(&self, topic: &str) -> bool {
         self.topics.contains_key(topic)
+    }
+
+    /// Whether the client's format of records has leader epochs.
+    pub fn has_epochs(&self, client: u32) -> bool {
+        !self.old_clients.contains_key(&client)
+    }
+
+    /// Whether the client's format of records has timestamps.
+    pub fn has_timestamps(&self, client: u32) -> bool {
+        self.old_clients.get(&client).copied().unwrap_or(true)
     }
 
     /// The offset below which DeleteRecords may have removed records.

@@ -1,6 +1,8 @@
 //! `record-facts`: a record has its producer's key, headers and timestamp. With
 //! `message.timestamp.type=LogAppendTime` it has the broker's timestamp, the same for each client. Values are not
 //! checked here, since they identify the records.
+//!
+//! A record of message format v0 gets some time from the broker, and a reader of that format sees none.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,13 +24,19 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         }
         let facts = log.facts(&tp.topic);
         let at = || format!("client {} at {:.3} s", reader.client, span.done.as_secs_f64());
-        let problem = records.iter().find_map(|seen| Some((seen, find_problem(seen, facts.append_time)?)));
+        let has_timestamps = log.has_timestamps(reader.client);
+        let problem = records.iter().find_map(|seen| {
+            let time = || time_problem(seen, facts.append_time, log.has_timestamps(seen.content.client));
+            let odd = seen.odd.as_deref().map(str::to_owned);
+            Some((seen, odd.or_else(|| time().filter(|_| has_timestamps))?))
+        });
         found.extend(problem.map(|(seen, problem)| {
             format!("{tp}: {} at offset {}, for {}: {problem}", seen.content, seen.offset, at())
         }));
-        if facts.append_time {
-            // After a loss of unsynced bytes, another epoch may reuse the offsets.
-            let may_lose = !facts.sync && ctx.lost_between(span.sent, Duration::MAX);
+        // After a loss of unsynced bytes, another epoch may reuse the offsets.
+        let may_lose = || !facts.sync && ctx.lost_between(span.sent, Duration::MAX);
+        if facts.append_time && has_timestamps && (log.has_epochs(reader.client) || !may_lose()) {
+            let may_lose = may_lose();
             let known = given.entry(tp).or_default();
             found.extend(records.iter().find_map(|seen| {
                 let (offset, time) = (seen.offset, seen.timestamp);
@@ -43,15 +51,15 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     found
 }
 
-/// The error in a single record, if any.
-fn find_problem(seen: &Seen, append_time: bool) -> Option<String> {
-    let Seen { timestamp, appended, created, odd, .. } = seen;
-    if let Some(odd) = odd {
-        return Some(odd.to_string());
-    }
+/// The error in the timestamp of a single record, if any. `was_sent`: its producer's format has timestamps.
+fn time_problem(seen: &Seen, append_time: bool, was_sent: bool) -> Option<String> {
+    let Seen { timestamp, appended, created, .. } = seen;
     let kind = |appended| if appended { "when it was appended" } else { "its producer's" };
     if *appended != append_time {
         return Some(format!("its time is called {}, not {}", kind(*appended), kind(append_time)));
+    }
+    if !was_sent {
+        return (*timestamp < 0).then(|| "it has no time".to_owned());
     }
     (!append_time && timestamp != created).then(|| format!("its time is {timestamp}, not {created}"))
 }
@@ -63,10 +71,10 @@ fn append_time_problem(
     given: &BTreeMap<&TopicPartition, Given>,
     event: &Event,
 ) -> Option<String> {
-    let Event::Acked { tp, base: Some(base), append_time, span, .. } = event else { return None };
+    let Event::Acked { tp, first, base: Some(base), append_time, span, .. } = event else { return None };
     let facts = log.facts(&tp.topic);
     let lost = !facts.sync && ctx.lost_between(span.sent, Duration::MAX);
-    if lost || !log.knows(&tp.topic) {
+    if lost || !log.knows(&tp.topic) || !log.has_timestamps(first.client) {
         return None;
     }
     let done = span.done.as_secs_f64();
@@ -138,6 +146,20 @@ mod tests {
         assert_eq!(read(|seen| seen.timestamp += 1), 1);
         assert_eq!(read(|seen| seen.appended = true), 1);
         assert_eq!(read(|seen| seen.odd = Some("the key is missing".into())), 1);
+    }
+
+    #[test]
+    fn an_old_client_is_excused_only_for_what_its_format_lacks() {
+        let read = |client, has_timestamps, change: fn(&mut Seen)| {
+            let mut seen = seen(5, 0);
+            change(&mut seen);
+            verdict(&[topic_with(false), Event::OldClient { client, has_timestamps }, read_of(seen)])
+        };
+        let (writer, reader) = (content(0).client, 2);
+        assert_eq!([false, true].map(|v1| read(writer, v1, |seen| seen.timestamp += 1)), [0, 1]);
+        assert_eq!([false, true].map(|v1| read(reader, v1, |seen| seen.timestamp = -1)), [0, 1]);
+        assert_eq!(read(writer, false, |seen| seen.timestamp = -1), 1);
+        assert_eq!(read(reader, false, |seen| seen.odd = Some("the key is missing".into())), 1);
     }
 
     #[test]

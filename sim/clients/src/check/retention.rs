@@ -22,8 +22,10 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 retention_ms.extend(value.parse::<i64>().map(|ms| (topic, ms)));
             }
             // The timestamps of a corrupt batch are unknown to the broker.
-            Event::Read { tp, records, .. }
-                if retention_ms.contains_key(&tp.topic) && !ctx.flips.iter().any(|flip| flip.covers(tp)) =>
+            Event::Read { reader, tp, records, .. }
+                if log.has_timestamps(reader.client)
+                    && retention_ms.contains_key(&tp.topic)
+                    && !ctx.flips.iter().any(|flip| flip.covers(tp)) =>
             {
                 kept.entry(tp).or_default().extend(records.iter().map(|seen| (seen.offset, seen.timestamp)));
             }

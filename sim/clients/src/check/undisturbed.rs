@@ -27,7 +27,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 None
             }
             Event::Errored { client, what, error, span } => {
-                let is_unexplained = is_error_unexplained(ctx, causes, *client, *error, *span);
+                let is_unexplained = meanings(what, *error)
+                    .all(|error| is_error_unexplained(ctx, causes, *client, error, *span));
                 is_unexplained.then(|| (*client, span.done, format!("got {} for {what}", name(*error))))
             }
             Event::Disconnected { client, broker, sent_unanswered, span } => {
@@ -66,6 +67,21 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
 
 fn name(error: i16) -> String {
     ResponseError::try_from_code(error).map_or_else(|| format!("error {error}"), |error| format!("{error:?}"))
+}
+
+/// What an error in the response to the request `what` may stand for. Versions without KAFKA_STORAGE_ERROR have
+/// NOT_LEADER_OR_FOLLOWER in its place.
+fn meanings(what: &str, error: i16) -> impl Iterator<Item = i16> {
+    let lacks_storage_error = matches!(
+        what.split_once(" v"),
+        Some(
+            ("Produce", "0" | "1" | "2" | "3")
+                | ("Fetch", "0" | "1" | "2" | "3" | "4" | "5")
+                | ("ListOffsets", "0")
+        )
+    );
+    let is_ambiguous = lacks_storage_error && error == ResponseError::NotLeaderOrFollower.code();
+    std::iter::once(error).chain(is_ambiguous.then(|| ResponseError::KafkaStorageError.code()))
 }
 
 fn is_error_unexplained(ctx: &CheckContext, causes: &Causes, client: u32, error: i16, span: Span) -> bool {

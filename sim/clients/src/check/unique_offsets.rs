@@ -49,6 +49,9 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         match event {
             Event::Read { reader, tp, records, span, .. } => {
                 let may_lose = !log.facts(&tp.topic).sync && ctx.lost_between(span.sent, Duration::MAX);
+                if may_lose && !log.has_epochs(reader.client) {
+                    continue;
+                }
                 let known = known.entry(tp).or_default();
                 let who = Observer::Reader(*reader, span.done);
                 found.extend(records.iter().find_map(|seen| {

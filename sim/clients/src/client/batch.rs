@@ -81,19 +81,26 @@ pub fn encode(records: &[Record], compression: Compression, producer: Option<Seq
     batch.put_i16(epoch);
     batch.put_i32(base);
     batch.put_i32(records.len() as i32);
+    compress(compression, &mut batch, |out| {
+        records.iter().for_each(|record| put_record(out, record, first_timestamp))
+    });
+    seal(batch)
+}
+
+/// Appends the bytes that `fill` writes, compressed.
+pub fn compress(compression: Compression, batch: &mut BytesMut, fill: impl FnOnce(&mut BytesMut)) {
     let write = |out: &mut BytesMut| {
-        records.iter().for_each(|record| put_record(out, record, first_timestamp));
+        fill(out);
         Ok(())
     };
     let written = match compression {
-        Compression::None => write(&mut batch),
-        Compression::Gzip => Gzip::compress(&mut batch, write),
-        Compression::Snappy => Snappy::compress(&mut batch, write),
-        Compression::Lz4 => Lz4::compress(&mut batch, write),
-        Compression::Zstd => Zstd::compress(&mut batch, write),
+        Compression::None => write(batch),
+        Compression::Gzip => Gzip::compress(batch, write),
+        Compression::Snappy => Snappy::compress(batch, write),
+        Compression::Lz4 => Lz4::compress(batch, write),
+        Compression::Zstd => Zstd::compress(batch, write),
     };
     written.expect("writing to memory does not fail");
-    seal(batch)
 }
 
 /// What a faulty client or network may do to an uncompressed batch.

@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 use super::connection::{Connection, Identity};
 use super::error::CallError;
-use super::ProduceAnswer;
+use super::{ProduceAnswer, Release};
 use crate::check::{History, Span};
 
 /// The pause between attempts doubles from minimum to maximum.
@@ -31,6 +31,8 @@ pub enum VersionChoice {
     Oldest,
     /// A random one for each request.
     Any,
+    /// Those of a client before Kafka 0.11 for records and commits, whatever the broker offers. Otherwise the oldest.
+    Old(Release),
 }
 
 /// A client's behaviour.
@@ -127,12 +129,21 @@ impl Cluster {
         self.backoff = BACKOFF_MIN;
     }
 
+    /// The release that the client was written for, if it is an old one.
+    pub fn release(&self) -> Option<Release> {
+        match self.choice {
+            VersionChoice::Old(release) => Some(release),
+            _ => None,
+        }
+    }
+
     /// Selects a version of an API for a connection.
     pub fn version<R: Request>(&self, connection: &Connection, floor: i16) -> Result<i16, CallError> {
         let (min, max) = connection.versions::<R>(floor).ok_or(CallError::Unsupported)?;
         Ok(match self.choice {
             VersionChoice::Newest => max,
             VersionChoice::Oldest => min,
+            VersionChoice::Old(release) => release.version(R::KEY).filter(|old| *old >= floor).unwrap_or(min),
             VersionChoice::Any => min + self.rng.below((max - min + 1) as u64) as i16,
         })
     }
@@ -177,7 +188,7 @@ impl Cluster {
         }
         let version = match self.choice {
             VersionChoice::Newest => 4,
-            VersionChoice::Oldest => 0,
+            VersionChoice::Oldest | VersionChoice::Old(_) => 0,
             VersionChoice::Any => [0, 1, 2, 3, 4, 99][self.rng.below(6) as usize],
         };
         // A broker may have moved to another port.

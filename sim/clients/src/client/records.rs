@@ -4,10 +4,13 @@
 use bytes::{Buf, BufMut, Bytes};
 use norn_env::clock;
 
-use super::batch::{self, Compression, Header, Record, Sequenced};
+use super::batch::{self, Batch, Compression, Header, Record, Sequenced};
+use super::{message_set, Release};
 use crate::check::{Content, Seen};
 
 const MARK: u32 = 0x4e4f_524e;
+/// The mark of records from old producers, which have no headers.
+const OLD_MARK: u32 = 0x4e4f_4c44;
 /// Length of magic, client, stream, counter, timestamp and checksum.
 const FIXED: usize = 4 + 4 + 4 + 8 + 8 + 4;
 
@@ -38,11 +41,17 @@ impl BatchSpec {
 
 /// Encodes the batch.
 pub fn encode_batch(spec: &BatchSpec) -> Bytes {
-    let records: Vec<Record> = (0..spec.count).map(|i| record(spec, u64::from(i))).collect();
+    let records: Vec<Record> = (0..spec.count).map(|i| record(spec, u64::from(i), MARK)).collect();
     batch::encode(&records, spec.compression, spec.producer)
 }
 
-fn record(spec: &BatchSpec, i: u64) -> Record {
+/// Encodes the batch as the message set of an old producer.
+pub fn encode_messages(spec: &BatchSpec, release: Release) -> Bytes {
+    let records: Vec<Record> = (0..spec.count).map(|i| record(spec, u64::from(i), OLD_MARK)).collect();
+    message_set::encode(&records, spec.compression, release.has_timestamps())
+}
+
+fn record(spec: &BatchSpec, i: u64, mark: u32) -> Record {
     let content = Content { counter: spec.first.counter + i, ..spec.first };
     let timestamp = match spec.scatter_ms {
         0 => spec.timestamp + i as i64,
@@ -51,7 +60,7 @@ fn record(spec: &BatchSpec, i: u64) -> Record {
     Record {
         timestamp,
         key: key(content),
-        value: Some(value(content, timestamp, spec.padding)),
+        value: Some(value(mark, content, timestamp, spec.padding)),
         headers: headers(content),
         offset: i as i64,
     }
@@ -79,8 +88,8 @@ fn headers(content: Content) -> Vec<Header> {
 }
 
 /// Describes an unexpected key or header.
-fn odd(record: &Record, content: Content) -> Option<Box<str>> {
-    let (key, headers) = (key(content), headers(content));
+fn odd(record: &Record, content: Content, has_headers: bool) -> Option<Box<str>> {
+    let (key, headers) = (key(content), if has_headers { headers(content) } else { vec![] });
     if record.key != key {
         return Some(format!("its key is {:?}, not {key:?}", record.key).into());
     }
@@ -92,9 +101,9 @@ fn noise(seed: u64) -> u64 {
     seed.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33
 }
 
-fn value(content: Content, timestamp: i64, padding: usize) -> Bytes {
+fn value(mark: u32, content: Content, timestamp: i64, padding: usize) -> Bytes {
     let mut value = Vec::with_capacity(FIXED + padding);
-    value.put_u32(MARK);
+    value.put_u32(mark);
     value.put_u32(content.client);
     value.put_u32(content.stream);
     value.put_u64(content.counter);
@@ -109,8 +118,8 @@ fn value(content: Content, timestamp: i64, padding: usize) -> Bytes {
     Bytes::from(value)
 }
 
-/// Decodes the record's identity and its producer's timestamp.
-fn content(value: Option<&Bytes>) -> Result<(Content, i64), String> {
+/// Decodes the record's identity, its producer's timestamp, and its mark.
+fn content(value: Option<&Bytes>) -> Result<(Content, i64, u32), String> {
     let value = value.ok_or("no value")?;
     let (body, sum) = value.split_last_chunk::<4>().ok_or("a value too short")?;
     if body.len() < FIXED - 4 || crc32c::crc32c(body) != u32::from_be_bytes(*sum) {
@@ -118,9 +127,9 @@ fn content(value: Option<&Bytes>) -> Result<(Content, i64), String> {
     }
     let mut body = body;
     match body.get_u32() {
-        MARK => {
+        mark @ (MARK | OLD_MARK) => {
             let content = Content { client: body.get_u32(), stream: body.get_u32(), counter: body.get_u64() };
-            Ok((content, body.get_i64()))
+            Ok((content, body.get_i64(), mark))
         }
         mark => Err(format!("a value marked {mark:x}")),
     }
@@ -137,9 +146,23 @@ pub struct Decoded {
 
 /// Decodes the complete batches, without records below `position`.
 pub fn decode_batches(bytes: &Bytes, position: i64) -> Decoded {
+    decode(bytes, position, true, batch::decode)
+}
+
+/// Decodes the complete messages. Like some old consumers, it trusts that none is below its position.
+pub fn decode_messages(bytes: &Bytes, release: Release) -> Decoded {
+    decode(bytes, i64::MIN, false, |bytes| message_set::decode(bytes, release.has_timestamps()))
+}
+
+fn decode(
+    bytes: &Bytes,
+    position: i64,
+    has_headers: bool,
+    next: impl Fn(&mut Bytes) -> Option<(i64, Result<Batch, String>)>,
+) -> Decoded {
     let mut decoded = Decoded::default();
     let mut bytes = bytes.clone();
-    while let Some((base, batch)) = batch::decode(&mut bytes) {
+    while let Some((base, batch)) = next(&mut bytes) {
         let batch = match batch {
             Ok(batch) => batch,
             Err(error) => {
@@ -153,14 +176,14 @@ pub fn decode_batches(bytes: &Bytes, position: i64) -> Decoded {
                 continue;
             }
             match content(record.value.as_ref()) {
-                Ok((content, created)) => decoded.records.push(Seen {
+                Ok((content, created, mark)) => decoded.records.push(Seen {
                     offset,
                     epoch: batch.leader_epoch,
                     content,
                     timestamp: record.timestamp,
                     appended: batch.has_append_time,
                     created,
-                    odd: odd(&record, content),
+                    odd: odd(&record, content, has_headers && mark == MARK),
                 }),
                 Err(error) => {
                     decoded.bad = Some((offset, error));
@@ -202,6 +225,24 @@ mod tests {
     }
 
     #[test]
+    fn messages_are_decoded_only_in_their_format_and_with_their_crc() {
+        for release in Release::ALL {
+            let set = encode_messages(&spec(Compression::None), release);
+            let decoded = decode_messages(&set.slice(..set.len() - 1), release);
+            let counters: Vec<_> = decoded.records.iter().map(|seen| seen.content.counter).collect();
+            assert_eq!((counters, decoded.bad), (vec![7, 8, 9], None));
+            for seen in decoded.records {
+                assert_eq!((seen.odd, seen.timestamp == seen.created), (None, release.has_timestamps()));
+            }
+            let other = if release.has_timestamps() { Release::Kafka090 } else { Release::Kafka0100 };
+            assert!(decode_messages(&set, other).bad.is_some());
+            let mut flipped = set.to_vec();
+            flipped[12] ^= 1;
+            assert!(decode_messages(&flipped.into(), release).bad.is_some());
+        }
+    }
+
+    #[test]
     fn a_truncated_batch_is_ignored_and_a_flipped_one_reported() {
         let batch = encode_batch(&spec(Compression::None));
         assert_eq!(decode_batches(&batch.slice(..batch.len() - 1), 0), Decoded::default());
@@ -215,13 +256,13 @@ mod tests {
         let spec = spec(Compression::None);
         for counter in 0..72 {
             let content = Content { counter, ..spec.first };
-            let whole = record(&BatchSpec { first: content, ..spec }, 0);
-            assert_eq!(odd(&whole, content), None);
+            let whole = record(&BatchSpec { first: content, ..spec }, 0, MARK);
+            assert_eq!(odd(&whole, content, true), None);
             let other = key(content).is_none().then(Bytes::new);
-            assert!(odd(&Record { key: other, ..whole.clone() }, content).is_some());
+            assert!(odd(&Record { key: other, ..whole.clone() }, content, true).is_some());
             let mut headers = whole.headers.clone();
             if headers.pop().is_some() {
-                assert!(odd(&Record { headers, ..whole }, content).is_some());
+                assert!(odd(&Record { headers, ..whole }, content, true).is_some());
             }
         }
     }
@@ -229,8 +270,8 @@ mod tests {
     #[test]
     fn a_foreign_value_is_reported() {
         assert!(content(Some(&Bytes::from_static(b"hello, world, this is not one of ours"))).is_err());
-        let whole = value(spec(Compression::None).first, 1_000, 9);
-        assert_eq!(content(Some(&whole)), Ok((spec(Compression::None).first, 1_000)));
+        let whole = value(MARK, spec(Compression::None).first, 1_000, 9);
+        assert_eq!(content(Some(&whole)), Ok((spec(Compression::None).first, 1_000, MARK)));
         assert!(content(Some(&whole.slice(1..))).is_err());
     }
 }

@@ -4,6 +4,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use kafka_protocol::messages::{RequestHeader, ResponseHeader, TopicName};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
 
+use super::legacy;
+
 /// The length of a frame's size, and of a correlation id.
 const INT_LEN: usize = 4;
 /// The largest response. A larger one ends the connection, like a real client's.
@@ -31,7 +33,12 @@ pub fn encode_request<R: Request>(
     let mut frame = BytesMut::with_capacity(FRAME_BYTES);
     frame.resize(INT_LEN, 0);
     header.encode(&mut frame, R::header_version(version)).map_err(|error| error.to_string())?;
-    request.encode(&mut frame, version).map_err(|error| error.to_string())?;
+    let body_at = frame.len();
+    request.encode(&mut frame, version.max(R::VERSIONS.min)).map_err(|error| error.to_string())?;
+    if version < R::VERSIONS.min {
+        let body = legacy::request(R::KEY, version, frame.split_off(body_at).freeze())?;
+        frame.extend_from_slice(&body);
+    }
     let size = (frame.len() - INT_LEN) as u32;
     frame[..INT_LEN].copy_from_slice(&size.to_be_bytes());
     Ok(frame.freeze())
@@ -58,7 +65,11 @@ pub fn next_frame(received: &mut BytesMut) -> Result<Option<(i32, Bytes)>, Strin
 pub fn decode_response<R: Request>(version: i16, mut frame: Bytes) -> Result<R::Response, String> {
     ResponseHeader::decode(&mut frame, R::Response::header_version(version))
         .map_err(|error| error.to_string())?;
-    let response = R::Response::decode(&mut frame, version).map_err(|error| error.to_string())?;
+    if version < R::VERSIONS.min {
+        frame = legacy::response(R::KEY, version, frame)?;
+    }
+    let response =
+        R::Response::decode(&mut frame, version.max(R::VERSIONS.min)).map_err(|error| error.to_string())?;
     match frame.len() {
         0 => Ok(response),
         left => Err(format!("{left} bytes follow the response")),

@@ -142,12 +142,12 @@ impl Actor {
         self.topics(indices).into_iter().flat_map(of_topic).collect()
     }
 
-    /// The lowest version of Fetch that supports the codecs of this world.
+    /// The lowest version of Fetch that supports the codecs of this world. Old clients get uncompressed messages.
     pub fn fetch_floor(&self) -> i16 {
-        if self.plan.zstd {
+        if self.plan.zstd && self.cluster.release().is_none() {
             10
         } else {
-            4
+            0
         }
     }
 }

@@ -58,7 +58,7 @@ pub async fn send_commit<'a>(
     offsets: &[(TopicPartition, i64)],
 ) -> Result<Commit<'a>, CallError> {
     // Static members need version 7.
-    let floor = if by.instance.is_some() { 7 } else { 2 };
+    let floor = if by.instance.is_some() { 7 } else { 1 };
     let version = actor.cluster.version::<OffsetCommitRequest>(connection, floor)?;
     let mut topics: BTreeMap<&str, Vec<OffsetCommitRequestPartition>> = BTreeMap::new();
     let mut numbers = BTreeMap::new();

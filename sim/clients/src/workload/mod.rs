@@ -92,7 +92,7 @@ impl Workload {
     }
 }
 
-/// Records what each topic promises about its records.
+/// Records what each topic promises about its records, and which clients are old.
 fn announce(plan: &Plan, history: &History) {
     for topic in &plan.topics {
         history.record(Event::Topic {
@@ -103,6 +103,14 @@ fn announce(plan: &Plan, history: &History) {
         for (name, value) in topic.configs.iter().filter(|(name, _)| !name.starts_with("internal.")) {
             let change = history.set_setting(&topic.name, name, Some(value.clone()));
             history.record(Event::SettingDone { change, acked: true, at: history.now() });
+        }
+    }
+    for client in &plan.clients {
+        if let VersionChoice::Old(release) = client.style.versions {
+            history.record(Event::OldClient {
+                client: client.number as u32,
+                has_timestamps: release.has_timestamps(),
+            });
         }
     }
     let facts = TopicFacts { sync: plan.offsets_sync, trim: Trim::Never, append_time: false };

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::Bytes;
 use kafka_protocol::messages::ProduceRequest;
 use norn_env::clock;
 use uuid::Uuid;
@@ -12,7 +13,9 @@ use super::errors::{passes, NOT_ENOUGH_REPLICAS};
 use super::idempotent::{compression, scatter_ms};
 use super::plan::Role;
 use crate::check::{Content, Event, TopicPartition};
-use crate::client::{encode_batch, produce_request, BatchSpec, Connection, Pending, ProduceAnswer};
+use crate::client::{
+    encode_batch, encode_messages, produce_request, BatchSpec, Connection, Pending, ProduceAnswer,
+};
 
 const TIMEOUT_MS: i32 = 3_000;
 
@@ -64,7 +67,7 @@ async fn session(
     let Role::Plain { window, acks, records_max, padding_max, .. } = actor.me.role.clone() else {
         return true;
     };
-    let floor = if actor.plan.zstd { 7 } else { 3 };
+    let floor = if has_zstd(actor) { 7 } else { 0 };
     let Ok(mut version) = actor.cluster.version::<ProduceRequest>(connection, floor) else {
         return false;
     };
@@ -84,15 +87,7 @@ async fn session(
         let count = rng.range(1..records_max + 1) as u32;
         lanes.insert(tp.partition, (stream, counter + u64::from(count)));
         let first = Content { client: actor.cluster.client(), stream, counter };
-        let bytes = encode_batch(&BatchSpec {
-            first,
-            count,
-            padding: rng.range(0..padding_max + 1) as usize,
-            compression: compression(&rng, actor.plan.zstd),
-            producer: None,
-            timestamp: clock::wall_ms(),
-            scatter_ms: scatter_ms(&rng),
-        });
+        let bytes = draw_records(actor, first, count, padding_max);
         let at = actor.history().now();
         actor.record(Event::Produced { tp: tp.clone(), first, count, idempotent: false, at });
         let request =
@@ -114,6 +109,28 @@ async fn session(
         well &= record_response(actor, in_flight.pop_front()).await;
     }
     well
+}
+
+fn has_zstd(actor: &Actor) -> bool {
+    actor.plan.zstd && actor.cluster.release().is_none()
+}
+
+/// A batch, or the message set of an old client.
+fn draw_records(actor: &Actor, first: Content, count: u32, padding_max: u64) -> Bytes {
+    let rng = actor.cluster.rng();
+    let spec = BatchSpec {
+        first,
+        count,
+        padding: rng.range(0..padding_max + 1) as usize,
+        compression: compression(rng, has_zstd(actor)),
+        producer: None,
+        timestamp: clock::wall_ms(),
+        scatter_ms: scatter_ms(rng),
+    };
+    match actor.cluster.release() {
+        Some(release) => encode_messages(&spec, release),
+        None => encode_batch(&spec),
+    }
 }
 
 /// Handles one response. Returns whether the request succeeded.

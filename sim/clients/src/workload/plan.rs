@@ -7,7 +7,7 @@ use norn_env::seeded::Stream;
 use serde::{Deserialize, Serialize};
 
 use crate::check::{TopicFacts, Trim};
-use crate::client::{ClientOptions, VersionChoice};
+use crate::client::{ClientOptions, Release, VersionChoice};
 use crate::workload::scenarios::Scenario;
 use crate::workload::WorldShape;
 
@@ -174,6 +174,19 @@ impl Plan {
                 Role::Idempotent { acks, .. } => *acks = -1,
                 Role::Plain { acks: acks @ -1, .. } if rng.chance(0.4) => *acks = 1,
                 _ => {}
+            }
+        }
+        self
+    }
+
+    /// The plan in which some clients are from before Kafka 0.11. Those have no idempotence, and do not administer.
+    pub fn with_old_clients(mut self, rng: &Stream) -> Self {
+        let share = *rng.pick(&[0.0, 0.3, 0.6]);
+        for client in &mut self.clients {
+            let is_new =
+                matches!(client.role, Role::Idempotent { .. } | Role::Admin { .. } | Role::Contender);
+            if !is_new && rng.chance(share) {
+                client.style.versions = VersionChoice::Old(*rng.pick(&Release::ALL));
             }
         }
         self
@@ -390,7 +403,8 @@ mod tests {
     fn a_plan_can_be_saved_and_loaded() {
         for seed in 0..100 {
             let shape = WorldShape::default();
-            let plan = Plan::draw(&mut Stream::detached(seed, "plan"), &shape);
+            let mut rng = Stream::detached(seed, "plan");
+            let plan = Plan::draw(&mut rng, &shape).with_old_clients(&rng);
             let text = serde_json::to_string(&plan).unwrap();
             assert_eq!(serde_json::from_str::<Plan>(&text).unwrap(), plan);
             assert!(plan.client_count() >= 3);

@@ -17,7 +17,9 @@ use super::errors::{passes, CORRUPT_MESSAGE, OFFSET_OUT_OF_RANGE};
 use super::racks::ReadReplicas;
 use crate::check::{AskedTime, Event, Reader, Span, TopicPartition};
 use crate::client::topic_name;
-use crate::client::{decode_batches, CallError, Connection, FetchFrom, FetchLimits, Fetched, Fetcher};
+use crate::client::{
+    decode_batches, decode_messages, CallError, Connection, Decoded, FetchFrom, FetchLimits, Fetched, Fetcher,
+};
 
 /// Special timestamps of ListOffsets for the ends of a partition.
 pub const LATEST: i64 = -1;
@@ -63,6 +65,8 @@ pub struct Reading {
     /// at the end.
     all: bool,
     pub(super) replicas: ReadReplicas,
+    /// The least limit for a partition. An old client raises it when it gets only a part of a message.
+    partition_bytes_min: i32,
 }
 
 /// The result of a poll.
@@ -84,6 +88,7 @@ impl Reading {
             sessions,
             all: false,
             replicas: ReadReplicas::default(),
+            partition_bytes_min: 0,
         }
     }
 
@@ -150,7 +155,9 @@ impl Reading {
         if by_id && want.values().any(|from| from.topic_id.is_nil()) {
             return Ok(Polled { records: 0, stale: true });
         }
-        let request = self.replicas.with_rack(fetcher.request(&want, limits), fetcher.version());
+        let partition_max_bytes = limits.partition_max_bytes.max(self.partition_bytes_min);
+        let request = fetcher.request(&want, FetchLimits { partition_max_bytes, ..limits });
+        let request = self.replicas.with_rack(request, fetcher.version());
         let pending = connection.send_at(fetcher.version(), &request).await?;
         want.values_mut()
             .filter(|_| fetcher.version() < WITH_LEADER_EPOCH)
@@ -229,7 +236,7 @@ impl Reading {
                 if start.is_some() || actor.plan.replication_factor == 1 {
                     actor.saw_bounds(&tp, start, part.high_watermark, span);
                 }
-                let decoded = decode_batches(&part.records, position);
+                let decoded = decode(actor, &part.records, position, &mut self.partition_bytes_min);
                 polled.records += decoded.records.len();
                 if let Some(last) = decoded.records.last() {
                     partition.position = last.offset + 1;
@@ -276,6 +283,16 @@ impl Reading {
         }
         self.seek(actor, tp, offset + 1);
     }
+}
+
+/// Decodes batches, or the messages for an old client. That doubles `partition_bytes_min` if it got only a part of a message.
+fn decode(actor: &Actor, bytes: &Bytes, position: i64, partition_bytes_min: &mut i32) -> Decoded {
+    let Some(release) = actor.cluster.release() else { return decode_batches(bytes, position) };
+    let decoded = decode_messages(bytes, release);
+    if decoded.records.is_empty() && !bytes.is_empty() {
+        *partition_bytes_min = (*partition_bytes_min).max(32).saturating_mul(2);
+    }
+    decoded
 }
 
 /// Records that a fetch found nothing, and did not wait for as long as it was to.
@@ -328,7 +345,8 @@ async fn ask_offset(
             .with_replica_id(kafka_protocol::messages::BrokerId(-1))
             .with_topics(vec![of_topic])
     };
-    let floor = if timestamp == MAX_TIMESTAMP { 7 } else { 1 };
+    // Version 0 returns no timestamps.
+    let floor = if timestamp == MAX_TIMESTAMP { 7 } else { i16::from(timestamp >= 0) };
     let (response, span) = actor.cluster.call(connection, floor, request).await?;
     let answers: Vec<_> = response.topics.iter().flat_map(|topic| &topic.partitions).collect();
     let [answer] = answers[..] else {
