@@ -183,7 +183,7 @@ def apis_page(broker: Broker) -> str:
 A broker advertises these {len(rows)} APIs of Kafka's protocol in its ApiVersions response.
 
 {table(["key", "API", "versions"], rows)}
-As in Kafka 4, Produce 0 to 2 are advertised but rejected: librdkafka compresses only if it sees version 0.
+Kafka 4 has removed Produce 0 to 2, Fetch 0 to 3, ListOffsets 0 and OffsetCommit 1. Norn serves them for [old clients](../operating/old-clients.md).
 
 The APIs for ACLs, quotas and SCRAM credentials only answer that these features are absent. So does SaslHandshake, which is not
 advertised. A request for any other API closes the connection.

@@ -46,7 +46,7 @@ static CREATE_ACLS: &[Field] = &[structs(ACL_FILTER)];
 static DELETE_ACLS: &[Field] = &[structs(ACL_FILTER)];
 
 static ALTER_REPLICA_LOG_DIRS: &[Field] = &[structs(&[
-    STR, // path
+    STR,                       // path
     structs(NAMED_PARTITIONS), // topics
 ])];
 
