@@ -30,7 +30,7 @@ def records_of(codec):
 
 
 def librdkafka(broker, fallback):
-    """Settings for librdkafka, which speaks as to the release `fallback`, or as usual."""
+    """Settings for librdkafka, which speaks as to the release `fallback`, or as usual. From 0.10 on it would ask for versions."""
     old = {"api.version.request": False, "broker.version.fallback": fallback} if fallback else {}
     return {"bootstrap.servers": broker.bootstrap, "log_level": 0, **old}
 
@@ -127,7 +127,7 @@ def librdkafka_round_trip(broker, fallback):
         assert [(message.key(), message.value()) for message in messages] == [record for codec in CODECS for record in records_of(codec)]
 
 
-@pytest.mark.parametrize(("round_trip", "versions"), [(python_round_trip, PYTHON_VERSIONS), (librdkafka_round_trip, ["0.9.0", "0.10.0"])])
+@pytest.mark.parametrize(("round_trip", "versions"), [(python_round_trip, PYTHON_VERSIONS), (librdkafka_round_trip, ["0.9.0"])])
 def test_old_and_new_clients_read_each_others_records_with_each_compression(shared, round_trip, versions):
     before = [conversions(shared, direction) for direction in ("produce", "fetch")]
     # Clients spend most of their time in pauses.

@@ -27,6 +27,7 @@ use crate::counting::peak_of;
 use crate::golden::{bytes, records};
 
 const KAFKA_PYTHON: &str = include_str!("golden/message-sets-kafka-python-3.0.12.txt");
+const LIBRDKAFKA: &str = include_str!("golden/message-sets-librdkafka-2.16.0.txt");
 const BODIES: &str = include_str!("golden/old-bodies-kafka-python-3.0.12.txt");
 const NOW: i64 = 1_800_000_000_000;
 
@@ -61,8 +62,10 @@ fn assert_converted(golden: &str, format: Format, codec: &str) {
 #[test]
 fn message_sets_of_real_clients_are_converted() {
     for codec in ["none", "gzip", "snappy", "lz4"] {
-        assert_converted(KAFKA_PYTHON, Format::V0, codec);
-        assert_converted(KAFKA_PYTHON, Format::V1, codec);
+        for golden in [KAFKA_PYTHON, LIBRDKAFKA] {
+            assert_converted(golden, Format::V0, codec);
+            assert_converted(golden, Format::V1, codec);
+        }
     }
 }
 

@@ -153,6 +153,8 @@ impl Converter {
             let current = lock(&active.session).subscriptions.current(slot);
             let subscribed = current.and_then(|it| Some((it.partition.ok()?, it.request)));
             if let (Some(part), Some((partition, request))) = (read.records.pop(), subscribed) {
+                // Short conversions run on the executor.
+                tokio::task::yield_now().await;
                 if let Some(next) =
                     self.convert_partition(replicas, (partition, request), part, &mut read, limits).await
                 {
