@@ -32,7 +32,7 @@ copy_tree() {
 
 # Prints the tests that look for the bug of a patch, the most likely one first.
 tests_for() {
-    local raft=histories::raft_is_safe founding=(founding::histories::no_order founding::histories::nor_does)
+    local raft='histories::raft_is_safe histories::members_change' founding=(founding::histories::no_order founding::histories::nor_does)
     if [[ $crate == core ]]; then
         echo replica::histories::committed_records
     elif grep -qE '^\+\+\+ .*/src/(founding/|members\.rs)' "$1"; then

@@ -7,7 +7,7 @@ import time
 from contextlib import suppress
 
 import pytest
-from broker import Broker, free_port, norn, wait_until_healthy
+from broker import free_port, norn, wait_until_healthy
 from clients import CLIENTS
 from cluster import Cluster, Node, wait_for
 from confluent_kafka import KafkaException, Producer
@@ -92,15 +92,6 @@ def test_metrics_tell_what_a_cluster_lacks(cluster):
     wait_for(lambda: total("norn_replication_lag_records") == 0)
     assert total("kafka_server_brokertopicmetrics_replicationbytesin_total") > 0
     assert total("kafka_server_raftmetrics_high_watermark") > 0
-
-
-def test_a_node_of_other_voters_than_its_cluster_was_founded_with_does_not_start(tmp_path):
-    broker = Broker(tmp_path / "alone").start()
-    assert broker.stop() == 0
-    voters = ",".join(f"{node}@127.0.0.1:{free_port()}" for node in (1, 2))
-    listens = f"listeners=PLAINTEXT://127.0.0.1:{free_port()}"
-    refused = norn("serve", "--cluster", voters, "--node-id", "1", "--set", f"log.dirs={tmp_path / 'alone' / 'data'}", "--set", listens)
-    assert refused.returncode != 0 and "founded with the voters 1" in refused.stderr, refused.stderr
 
 
 def test_partitions_serve_when_all_nodes_have_ended_and_one_never_returns(cluster):

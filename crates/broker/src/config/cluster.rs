@@ -6,6 +6,8 @@ use super::quorum::{self, Quorum};
 use super::source::Source;
 use super::values::{Stated, Values};
 
+const AT_LEAST_ONE: &str = "a list with at least one listener that is not for controllers";
+
 /// The value of `name`, or its default.
 fn value_with_source(values: &Values, name: &str) -> Stated {
     values.stated(name).cloned().unwrap_or_else(|| Stated {
@@ -60,16 +62,7 @@ pub(super) fn listeners(
     let controller_names: Vec<String> =
         values.list("controller.listener.names").iter().map(|name| name.to_ascii_uppercase()).collect();
     if !has_role(values, "broker") {
-        let for_clients = stated.iter().find(|listener| !controller_names.contains(&listener.name));
-        return match for_clients.filter(|_| values.is_stated("listeners")) {
-            Some(NamedEndpoint { name, .. }) => {
-                let allowed = format!(
-                    "a list of names in controller.listener.names, since process.roles lacks broker: remove {name}, or add that role"
-                );
-                Err(vec![invalid(values, "listeners", allowed)])
-            }
-            None => Ok(Vec::new()),
-        };
+        return check_none_for_clients(values, &stated, &controller_names).map(|()| Vec::new());
     }
     let mut errors = Vec::new();
     let mut open = Vec::new();
@@ -100,11 +93,7 @@ pub(super) fn listeners(
         }
     }
     if open.is_empty() && errors.is_empty() {
-        errors.push(invalid(
-            values,
-            "listeners",
-            "a list with at least one listener that is not for controllers",
-        ));
+        errors.push(invalid(values, "listeners", AT_LEAST_ONE));
     }
     errors.extend(check_inter_broker(values, &stated));
     if errors.is_empty() {
@@ -112,6 +101,21 @@ pub(super) fn listeners(
     } else {
         Err(errors)
     }
+}
+
+/// Checks the listeners of a dedicated controller.
+fn check_none_for_clients(
+    values: &Values,
+    listeners: &[NamedEndpoint],
+    controller_names: &[String],
+) -> Result<(), Vec<ConfigError>> {
+    let for_clients = listeners.iter().find(|listener| !controller_names.contains(&listener.name));
+    let Some(NamedEndpoint { name, .. }) = for_clients.filter(|_| values.is_stated("listeners")) else {
+        return Ok(());
+    };
+    let allowed =
+        format!("a list of names in controller.listener.names, since process.roles lacks broker: remove {name}, or add that role");
+    Err(vec![invalid(values, "listeners", allowed)])
 }
 
 /// An error if the protocol of a listener is unknown or unsupported.

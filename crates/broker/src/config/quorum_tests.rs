@@ -65,3 +65,66 @@ fn each_way_to_ask_for_encryption_between_nodes_is_noticed() {
     assert_eq!(protocol(",C://:9093", "C:PLAINTEXT,OTHER:SSL"), None);
     assert_eq!(protocol(",C://:9093", "SSL:SSL"), None);
 }
+
+/// The configuration of node 1 on the machine `box`, with a bootstrap server.
+fn with_servers(servers: &str, settings: &str) -> Result<Config, String> {
+    let settings = settings.split_whitespace().filter_map(|setting| setting.split_once('='));
+    let settings = settings.chain([("controller.quorum.bootstrap.servers", servers)]);
+    let layers = settings.map(|(name, value)| Layer::new(Source::Default, name, value));
+    let (mut config, _) = Config::from_layers(layers.collect()).map_err(|errors| errors[0].to_string())?;
+    config.set_host_name("box");
+    Ok(config)
+}
+
+#[test]
+fn a_node_founds_only_if_the_bootstrap_servers_are_its_own_listener() {
+    let cases = [
+        ("localhost:9093", ":9093", true),
+        ("CONTROLLER://127.0.0.1:9093", "localhost:9093", true),
+        ("BOX:9093", ":9093", true),
+        ("[::1]:9093", "[::1]:9093", true),
+        ("other:9093", ":9093", false),
+        ("localhost:9094", ":9093", false),
+        ("127.0.0.1:9093", "127.0.0.2:9093", false),
+        ("localhost:9093,other:9093", ":9093", false),
+    ];
+    for (servers, own, founds) in cases {
+        let listeners = format!("listeners=PLAINTEXT://h:1,CONTROLLER://{own}");
+        let quorum = with_servers(servers, &listeners).unwrap().quorum.unwrap();
+        let found = (quorum.voters.contains_key(&1), quorum.bootstrap_servers.is_empty());
+        assert_eq!(found, (founds, founds), "{servers} {own}");
+    }
+    for servers in ["host", "1@host:9093", "host:0"] {
+        assert!(with_servers(servers, "").unwrap_err().contains("a list of host:port"), "{servers}");
+    }
+}
+
+#[test]
+fn kafkas_files_give_a_controller_and_a_broker_that_share_no_port() {
+    let controller = "process.roles=controller listeners=CONTROLLER://:9093 advertised.listeners=CONTROLLER://localhost:9093";
+    let controller = with_servers("localhost:9093", controller).unwrap();
+    let broker =
+        with_servers("localhost:9093", "process.roles=broker listeners=PLAINTEXT://localhost:9092").unwrap();
+    assert!(!controller.is_broker() && broker.is_broker() && controller.http_port != broker.http_port);
+    assert!(controller.quorum.unwrap().voters.contains_key(&1));
+    let quorum = broker.quorum.unwrap();
+    assert!(quorum.voters.is_empty() && quorum.takes_any_port);
+    assert_eq!(quorum.listener.advertised.to_string(), "localhost:0");
+    // The file for a single node, with other listeners.
+    let single = with_servers("localhost:9093", "process.roles=broker,controller listeners=PLAINTEXT://:0");
+    assert_eq!(single.unwrap().quorum, None);
+    let error =
+        with_servers("other:9093", "process.roles=controller listeners=PLAINTEXT://:9092").unwrap_err();
+    assert!(error.contains("remove PLAINTEXT, or add that role"), "{error}");
+}
+
+#[test]
+fn a_newcomer_takes_the_defaults_of_its_cluster_below_its_own_values() {
+    let mut config = with_servers("other:9093", "default.replication.factor=2").unwrap();
+    config.set_founders(5);
+    let (topics, offsets) = (&config.topics, &config.offsets);
+    let found =
+        (topics.default_replication_factor, topics.min_insync_replicas, offsets.topic_replication_factor);
+    assert_eq!(found, (2, 2, 3));
+    assert_eq!(config.values().value("min.insync.replicas"), Some("2"));
+}

@@ -247,8 +247,8 @@ log.retention.check.interval.ms=300000
     assert_eq!(config.listeners[0].advertised.to_string(), "localhost:9092");
     assert_eq!(config.storage.log_dirs, [std::path::PathBuf::from("/tmp/kraft-combined-logs")]);
     let warnings = warnings(text);
-    assert!(warnings.iter().any(|text| text.contains("CONTROLLER is not opened")), "{warnings:?}");
-    assert_eq!(warnings.len(), 6, "{warnings:?}");
+    assert!(config.quorum.unwrap().voters.into_keys().eq([1]), "other nodes may join it");
+    assert_eq!(warnings.len(), 5, "{warnings:?}");
 }
 
 #[test]
@@ -343,7 +343,7 @@ fn the_ids_and_roles_of_a_node_agree() {
         "server.properties:2: broker.id = \"1\": contradicts node.id = 2 (server.properties:1): both are the id of this node",
     );
     let found = errors(file("process.roles=controller"));
-    assert!(found[0].contains("would serve no client"), "{found:?}");
+    assert!(found[0].contains("no broker could reach this controller"), "{found:?}");
 }
 
 #[test]

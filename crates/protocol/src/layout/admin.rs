@@ -1,6 +1,6 @@
 //! As [`super::requests`], for the APIs that only administration tools use.
 
-use super::requests::{of, structs, BOOL, I16, I32, I32S, I8, STR};
+use super::requests::{of, structs, BOOL, I16, I32, I32S, I8, STR, UUID};
 use super::{Field, Kind};
 use crate::ApiKey;
 
@@ -20,6 +20,8 @@ pub(super) static TABLE: &[(ApiKey, &[Field])] = &[
     (ApiKey::DescribeProducers, TOPIC_PARTITIONS),
     (ApiKey::ListConfigResources, LIST_CONFIG_RESOURCES),
     (ApiKey::DescribeTopicPartitions, DESCRIBE_TOPIC_PARTITIONS),
+    (ApiKey::AddRaftVoter, ADD_RAFT_VOTER),
+    (ApiKey::RemoveRaftVoter, REMOVE_RAFT_VOTER),
 ];
 
 /// The fields of requests that contain only partitions.
@@ -113,4 +115,22 @@ static DESCRIBE_TOPIC_PARTITIONS: &[Field] = &[
         STR, // cursor: topic_name
         I32, // partition_index
     ])),
+];
+
+static ADD_RAFT_VOTER: &[Field] = &[
+    STR,  // cluster_id
+    I32,  // timeout_ms
+    I32,  // voter_id
+    UUID, // voter_directory_id
+    structs(&[
+        STR, // listeners: name
+        STR, // host
+        I16, // port
+    ]),
+];
+
+static REMOVE_RAFT_VOTER: &[Field] = &[
+    STR,  // cluster_id
+    I32,  // voter_id
+    UUID, // voter_directory_id
 ];

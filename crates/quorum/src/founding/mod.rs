@@ -26,6 +26,8 @@ mod obstacle;
 mod renewal;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod tests_joining;
 
 pub use hello::{Hello, HelloError, HelloLog, Identity, ProtocolVersions};
 pub use obstacle::Obstacle;

@@ -3,7 +3,7 @@
 use super::*;
 use uuid::Uuid;
 
-fn identity(node: u64) -> Identity {
+pub(super) fn identity(node: u64) -> Identity {
     Identity {
         node,
         directory: Uuid::from_u128(u128::from(node)),
@@ -13,17 +13,17 @@ fn identity(node: u64) -> Identity {
     }
 }
 
-fn founding(own: Identity, stated: &[u64], log: LogAtStart) -> Founding {
+pub(super) fn founding(own: Identity, stated: &[u64], log: LogAtStart) -> Founding {
     Founding::new(own, stated.iter().copied().collect(), log)
 }
 
-fn step(founding: &mut Founding, event: Event) -> Vec<Action> {
+pub(super) fn step(founding: &mut Founding, event: Event) -> Vec<Action> {
     let mut actions = vec![];
     founding.step(event, &mut actions);
     actions
 }
 
-fn members(nodes: &[u64]) -> Members {
+pub(super) fn members(nodes: &[u64]) -> Members {
     Members::founded_by(&nodes.iter().map(|node| (*node, identity(*node).directory)).collect())
 }
 

@@ -80,7 +80,7 @@ impl World {
         self.read(leader, 1)
     }
 
-    fn start_all(&mut self) -> Result<(), String> {
+    pub(super) fn start_all(&mut self) -> Result<(), String> {
         for at in 0..self.nodes.len() {
             if self.nodes[at].core.is_none() {
                 self.start(at)?;
@@ -90,7 +90,7 @@ impl World {
     }
 
     /// What each node knows, for the report of a failure.
-    fn states(&self) -> String {
+    pub(super) fn states(&self) -> String {
         let state = |node: &Node| {
             let core = node.core.as_ref().map(|core| (core.status(), core.conf_state()));
             format!("\n{}: {core:?}", node.id)

@@ -2,6 +2,7 @@
 //! disks, replace them by empty ones, and crash and partition nodes, while clients propose and read. A history depends on its seed alone. Each
 //! one checks Raft's safety properties, linearizable reads, and liveness after the faults.
 
+mod changes;
 mod check;
 mod disk;
 mod healing;
@@ -26,27 +27,38 @@ fn seeds() -> std::ops::Range<u64> {
     first..first + number("NORN_HISTORIES").unwrap_or(HISTORIES)
 }
 
+/// Runs one history, and fails with its seed.
+fn run<T>(world: &mut World, seed: u64, history: fn(&mut World) -> Result<T, String>) -> T {
+    let failure = match std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| history(world))) {
+        Ok(Ok(outcome)) => return outcome,
+        Ok(Err(failure)) => failure,
+        Err(_) => "a node panicked".to_owned(),
+    };
+    let trace = world.trace.join("\n");
+    panic!("history of seed {seed}: {failure}\n{trace}\nagain: NORN_SEED={seed} NORN_HISTORIES=1");
+}
+
 #[test]
 fn raft_is_safe_and_recovers_from_faults_in_every_history() {
     let mut totals = world::Totals::default();
     for seed in seeds() {
         let mut world = World::new(seed);
-        let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| world.run()));
-        let failure = match ran {
-            Ok(Ok(())) => None,
-            Ok(Err(failure)) => Some(failure),
-            Err(_) => Some("a node panicked".to_owned()),
-        };
-        if let Some(failure) = failure {
-            let trace = world.trace.join("\n");
-            panic!("history of seed {seed}: {failure}\n{trace}\nagain: NORN_SEED={seed} NORN_HISTORIES=1");
-        }
+        run(&mut world, seed, World::run);
         totals.add(&world.totals);
     }
     // A run without these events would prove nothing. A single history may lack some.
     if seeds().end - seeds().start >= HISTORIES {
         assert!(totals.all_met(), "something never happened: {totals:?}");
     }
+}
+
+#[test]
+fn members_change_safely_among_the_faults_of_every_history() {
+    // Each takes longer than one above.
+    let count = (seeds().end - seeds().start).div_ceil(5) as usize;
+    let made: u64 =
+        seeds().take(count).map(|seed| run(&mut World::new(seed), seed, World::run_with_changes)).sum();
+    assert!(count < 200 || made > 500, "only {made} changes were made among the faults");
 }
 
 #[test]

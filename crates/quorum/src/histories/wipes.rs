@@ -9,7 +9,7 @@ use uuid::Uuid;
 impl World {
     /// Replaces a node's disk, if the others alone have all that was ever committed.
     pub(super) fn wipe(&mut self, at: usize) -> bool {
-        let is_redundant = self.nodes.len() >= 3 && self.is_redundant(at);
+        let is_redundant = self.nodes.len() >= 3 && self.changes.is_empty() && self.is_redundant(at);
         if is_redundant {
             self.replace_disk(at);
         }

@@ -1,5 +1,6 @@
 //! The nodes of a history, the messages in transit between them, and the random schedule.
 
+use super::changes::Changes;
 use super::check::Check;
 use super::disk::{Disk, File};
 use super::machine::Commands;
@@ -76,6 +77,7 @@ pub(super) struct World {
     pub(super) in_transit: Vec<Envelope>,
     pub(super) partitioned: BTreeSet<(u64, u64)>,
     pub(super) check: Check,
+    pub(super) changes: Changes,
     last_token: u64,
     /// By token of a read: the highest index that was acknowledged when it began.
     pub(super) reads: BTreeMap<u64, u64>,
@@ -112,6 +114,7 @@ impl World {
             in_transit: vec![],
             partitioned: BTreeSet::new(),
             check: Check::default(),
+            changes: Changes::default(),
             last_token: 0,
             reads: BTreeMap::new(),
             last_read: 0,
@@ -177,7 +180,7 @@ impl World {
         node.disk.crash(&mut self.random);
     }
 
-    fn chaos(&mut self) -> Result<(), String> {
+    pub(super) fn chaos(&mut self) -> Result<(), String> {
         let at = self.random.below(self.nodes.len() as u64) as usize;
         let choice = self.random.below(1000);
         self.digest = self.digest.wrapping_mul(31).wrapping_add(choice);
@@ -358,6 +361,9 @@ impl World {
                     }
                 }
                 Action::Restore(metadata) => self.restore(at, metadata.index)?,
+                Action::Answer(token, outcome) if self.changes.has(token) => {
+                    self.answered_change(at, token, outcome.map(drop))?;
+                }
                 Action::Answer(command, Ok(index)) => {
                     let index = u64::from_le_bytes(index.as_ref().try_into().map_err(|_| "no index")?);
                     self.totals.answered += 1;

@@ -45,6 +45,7 @@ pub async fn all(run: &mut Run) {
     reassignments(run).await;
     elections(run).await;
     quorum(run).await;
+    voters(run).await;
     producers(run).await;
     topic_partitions(run).await;
     config_resources(run).await;
@@ -250,6 +251,35 @@ async fn quorum(run: &mut Run) {
         assert_eq!(!voter.replica_directory_id.is_nil(), version >= 2, "version {version}");
         assert_eq!(voter.last_fetch_timestamp > 0, version >= 1, "version {version}");
         assert_eq!(response.nodes.len(), usize::from(version >= 2), "version {version}");
+    }
+}
+
+async fn voters(run: &mut Run) {
+    let (duplicate, not_found, not_registered, other_cluster) = (126, 127, 102, 104);
+    let directory = uuid::Uuid::from_u128(7);
+    for version in versions_of(ApiKey::AddRaftVoter) {
+        let of = |node| {
+            let request = AddRaftVoterRequest::default().with_cluster_id(None).with_timeout_ms(10_000);
+            request.with_voter_id(node).with_voter_directory_id(directory)
+        };
+        let foreign = of(2).with_cluster_id(Some(str_bytes("other")));
+        let cases = [
+            (of(1), duplicate),
+            (of(2), not_registered),
+            (of(-1), INVALID_REQUEST),
+            (foreign, other_cluster),
+        ];
+        for (request, code) in cases {
+            assert_eq!(run.ask(version, "refused", request).await.unwrap().error_code, code);
+        }
+    }
+    for version in versions_of(ApiKey::RemoveRaftVoter) {
+        let request = RemoveRaftVoterRequest::default().with_cluster_id(None).with_voter_id(1);
+        let cases =
+            [(request.clone(), INVALID_REQUEST), (request.with_voter_directory_id(directory), not_found)];
+        for (request, code) in cases {
+            assert_eq!(run.ask(version, "refused", request).await.unwrap().error_code, code);
+        }
     }
 }
 

@@ -1,0 +1,248 @@
+"""Nodes that join through a bootstrap server, vote and leave, and dedicated controllers."""
+
+import base64
+import os
+import socket
+import struct
+import subprocess
+import uuid
+from contextlib import ExitStack, contextmanager
+
+import pytest
+from broker import Broker, admin_of, get, norn, wait_until_healthy
+from cluster import free_port, wait_for
+from confluent_kafka.admin import ConfigResource, NewTopic
+from kafka.protocol.admin import DescribeQuorumRequest, DescribeQuorumResponse
+from load import PARTITIONS, Load, Reader
+from test_cluster_settings import ask
+
+ADD, REMOVE = 80, 81
+UNSUPPORTED_VERSION, POLICY_VIOLATION, INVALID_VOTER_KEY, DUPLICATE_VOTER, VOTER_NOT_FOUND = 35, 44, 125, 126, 127
+BOOTSTRAP_SERVERS = "controller.quorum.bootstrap.servers"
+
+
+def node(tmp_path, number, settings):
+    return Broker(tmp_path / str(number), **{"node.id": number, **settings})
+
+
+def founders(tmp_path, count, settings=()):
+    """Nodes with a static list of voters, and their addresses for other nodes."""
+    peers = [f"127.0.0.1:{free_port()}" for _ in range(count)]
+    voters = ",".join(f"{number}@{peer}" for number, peer in enumerate(peers, 1))
+    return [node(tmp_path, number, {"controller.quorum.voters": voters, **dict(settings)}) for number in range(1, count + 1)], peers
+
+
+@contextmanager
+def running(*nodes):
+    with ExitStack() as stack:
+        for each in nodes:
+            stack.push(each)
+        start(*nodes)
+        yield
+
+
+def http(of, path):
+    try:
+        return get(f"127.0.0.1:{of.http}", path)
+    except OSError:
+        return None, ""
+
+
+def start(*nodes):
+    def is_ready(each):
+        assert each.alive(), each.log()
+        return http(each, "/readyz")[0] == 200
+
+    for each in nodes:
+        each.launch()
+    wait_for(lambda: all(map(is_ready, nodes)))
+
+
+def number(of):
+    return int(of.settings["node.id"])
+
+
+def directory_id(of):
+    lines = (of.directory / "data/meta.properties").read_text().splitlines()
+    return dict(line.split("=", 1) for line in lines if "=" in line)["directory.id"]
+
+
+def change(through, key, of, directory=None):
+    """Sends AddRaftVoter or RemoveRaftVoter, which no Python client has. Returns the error code and the message."""
+    voter = struct.pack(">i", number(of)) + (directory or base64.urlsafe_b64decode(directory_id(of) + "=="))
+    body = b"\0" + (struct.pack(">i", 25_000) + voter + b"\1" if key == ADD else voter) + b"\0"
+    request = struct.pack(">hhihb", key, 0, 1, -1, 0) + body
+    with socket.create_connection(("127.0.0.1", through.port), 40) as connection, connection.makefile("rb") as responses:
+        connection.sendall(struct.pack(">i", len(request)) + request)
+        response = responses.read(int.from_bytes(responses.read(4), "big"))
+    return int.from_bytes(response[9:11], "big"), response[11:].decode(errors="replace")
+
+
+def quorum(through):
+    """The leader, the voters, the observers, and the address of each."""
+    topic = DescribeQuorumRequest.TopicData
+    found = []
+
+    def has_leader():
+        request = DescribeQuorumRequest(topics=[topic(topic_name="__cluster_metadata", partitions=[topic.PartitionData(partition_index=0)])])
+        found[:] = [ask(through.port, request, 2, DescribeQuorumResponse)]
+        return found[0].topics[0].partitions[0].error_code == 0
+
+    wait_for(has_leader)
+    log = found[0].topics[0].partitions[0]
+    addresses = {each.node_id: f"{at.host}:{at.port}" for each in found[0].nodes for at in each.listeners}
+    return log.leader_id, {each.replica_id for each in log.current_voters}, {each.replica_id for each in log.observers}, addresses
+
+
+def create(through, name, **options):
+    admin = admin_of(through.bootstrap)
+    admin.create_topics([NewTopic(name, PARTITIONS, **options)], operation_timeout=30, request_timeout=40)[name].result()
+    wait_for(lambda: name in admin.list_topics(timeout=30).topics)
+    return [set(partition.replicas) for partition in admin.list_topics(name, 30).topics[name].partitions.values()]
+
+
+def test_newcomers_take_all_votes_under_load_and_the_cluster_restarts_without_its_founders(tmp_path):
+    (one, two, three), peers = founders(tmp_path, 3)
+    four, five = (node(tmp_path, each, {BOOTSTRAP_SERVERS: peers[1]}) for each in (4, 5))
+    five_peer = f"127.0.0.1:{free_port()}"
+    five.settings["listeners"] += f",CONTROLLER://{five_peer}"
+    with running(one, two, three, four, five):
+        wait_for(lambda: quorum(four)[1:3] == ({1, 2, 3}, {4, 5}))
+        wait_for(lambda: [quorum(four)[3].get(each) for each in (1, 2, 3, 5)] == [*peers, five_peer])
+        admin = admin_of(four.bootstrap)
+        [described] = admin.describe_configs([ConfigResource("broker", "4")]).values()
+        assert [described.result(30)[name].value for name in ("min.insync.replicas", "default.replication.factor")] == ["2", "3"]
+
+        create(four, "orders", replica_assignment=[[4, 5]] * PARTITIONS)
+        load = Load(f"{four.bootstrap},{five.bootstrap}", "orders", pause=0.01, **{"enable.idempotence": True})
+        load.await_ack()
+        assert change(one, ADD, four, uuid.uuid4().bytes)[0] == INVALID_VOTER_KEY
+        assert change(one, REMOVE, four)[0] == VOTER_NOT_FOUND
+        assert [change(through, ADD, of)[0] for through, of in [(one, four), (five, five), (two, four)]] == [0, 0, DUPLICATE_VOTER]
+        # One of them leads, and is asked itself.
+        assert [change(each, REMOVE, each)[0] for each in (one, two, three)] == [0, 0, 0]
+        assert quorum(three)[1:3] == ({4, 5}, {1, 2, 3})
+        load.await_ack()
+        load.stop()
+
+        for each in (one, two, three, four, five):
+            each.kill()
+        # Their bootstrap server is gone, and node 4 has no stated port.
+        start(four, five)
+        # Its list of voters names nobody who votes.
+        start(three)
+        assert len(create(three, "later")) == PARTITIONS
+        reader = Reader(five.bootstrap, "orders")
+        reader.catch_up()
+        assert (load.failed, reader.missing(load.acked)) == (0, [])
+        reader.assert_each_once_in_order()
+
+
+def test_a_single_node_grows_and_its_removed_self_never_returns(tmp_path):
+    one, peer = node(tmp_path, 1, {}), f"127.0.0.1:{free_port()}"
+    with running(one):
+        code, reason = change(one, REMOVE, one)
+        assert code == POLICY_VIOLATION and "last voter" in reason, reason
+        assert one.stop() == 0
+    one.settings["controller.quorum.voters"] = f"1@{peer}"
+    two = node(tmp_path, 2, {BOOTSTRAP_SERVERS: peer})
+    with running(one, two):
+        assert change(one, ADD, two)[0] == 0
+        two_peer = quorum(two)[3][2]
+        removed = norn("node", "remove", "1", "-b", two.bootstrap, timeout=90)
+        assert removed.returncode == 0, removed.stderr
+        one.process.wait(60)
+        wait_for(lambda: quorum(two)[:3] == (2, {2}, set()))
+
+        assert one.launch().wait(60) == 2 and "was removed from its cluster" in one.log(), one.log()
+        del one.settings["controller.quorum.voters"]
+        assert one.launch().wait(60) != 0 and "settings name no other node" in one.log(), one.log()
+        one.settings |= {BOOTSTRAP_SERVERS: two_peer, "log.dirs": str(tmp_path / "empty")}
+        start(one)
+        assert quorum(two)[1:3] == ({2}, {1})
+
+
+def test_below_its_level_a_broker_joins_but_gets_no_vote_and_no_controller_starts(tmp_path):
+    (one,), (peer,) = founders(tmp_path, 1, {"internal.feature.level.max": 1})
+    two = node(tmp_path, 2, {BOOTSTRAP_SERVERS: peer})
+    three = node(tmp_path, 3, {BOOTSTRAP_SERVERS: peer, "process.roles": "controller", "listeners": "CONTROLLER://127.0.0.1:0"})
+    with running(one, two):
+        code, reason = change(two, ADD, two)
+        assert code == UNSUPPORTED_VERSION and "norn cluster upgrade" in reason, reason
+        assert three.launch().wait(60) == 1 and "norn cluster upgrade" in three.log(), three.log()
+
+
+def as_kafkas_files(tmp_path):
+    """The controller and the broker of the files that come with Kafka, at free ports."""
+    port = free_port()
+    common = {BOOTSTRAP_SERVERS: f"localhost:{port}", "controller.listener.names": "CONTROLLER", "offsets.topic.replication.factor": 1}
+    controller = node(tmp_path, 1, {**common, "process.roles": "controller", "listeners": f"CONTROLLER://127.0.0.1:{port}",
+                                    "advertised.listeners": f"CONTROLLER://localhost:{port}"})
+    return controller, node(tmp_path, 2, {**common, "process.roles": "broker", "inter.broker.listener.name": "PLAINTEXT"})
+
+
+def test_a_controller_that_lists_only_itself_founds_a_cluster_for_a_broker(tmp_path):
+    controller, broker = as_kafkas_files(tmp_path)
+    broker.settings["num.partitions"] = "2"
+    with running(broker, controller):
+        assert http(controller, "/healthz")[0] == 200
+        assert create(broker, "orders") == [{2}] * PARTITIONS
+        admin = admin_of(broker.bootstrap)
+        assert set(admin.list_topics(timeout=30).brokers) == {2}
+        with pytest.raises(Exception, match="no such broker"):
+            create(broker, "misplaced", replica_assignment=[[1]] * PARTITIONS)
+        wait_for(lambda: len(admin.list_topics("on-demand", 30).topics["on-demand"].partitions) == 2)
+        assert "kafka_controller_kafkacontroller_activebrokercount 1\n" in http(controller, "/metrics")[1]
+        status, reason = http(controller, "/stoppablez")
+        assert status == 503 and "majority" in reason, reason
+
+        assert broker.stop() == 0
+        broker.settings |= {"process.roles": "controller", "listeners": "CONTROLLER://127.0.0.1:0"}
+        assert broker.launch().wait(60) == 1 and "process.roles must contain broker" in broker.log(), broker.log()
+        assert controller.stop() == 0
+
+
+def test_brokers_outlast_one_of_three_dedicated_controllers(tmp_path):
+    controllers, peers = founders(tmp_path, 3, {"process.roles": "controller"})
+    for controller, peer in zip(controllers, peers):
+        controller.settings["listeners"] = f"CONTROLLER://{peer}"
+    voters = controllers[0].settings["controller.quorum.voters"]
+    four, five = (node(tmp_path, each, {"process.roles": "broker", "controller.quorum.voters": voters}) for each in (4, 5))
+    with running(*controllers, four, five):
+        wait_until_healthy(four.bootstrap)
+        assert create(four, "orders") == [{4, 5}] * PARTITIONS
+        wait_for(lambda: http(controllers[0], "/stoppablez")[0] == 200)
+        leader = controllers.pop(quorum(four)[0] - 1)
+        leader.kill()
+        load = Load(four.bootstrap, "orders", pause=0.01)
+        load.await_ack()
+        load.stop()
+        wait_for(lambda: f"controller {number(leader)} is fenced" in norn("cluster", "health", "-b", five.bootstrap).stderr)
+        code, reason = change(four, REMOVE, controllers[0])
+        assert code == POLICY_VIOLATION and f"[{number(leader)}] are down" in reason, reason
+        assert change(four, REMOVE, leader)[0] == 0
+        rows = [line.split() for line in norn("cluster", "describe", "-b", four.bootstrap).stdout.splitlines()]
+        assert [str(number(leader)), peers[number(leader) - 1], "fenced", "observer"] in rows, rows
+
+
+@pytest.mark.skipif("KAFKA_LIBS" not in os.environ, reason="needs KAFKA_LIBS, the folder with the jars of Kafka's tools")
+def test_kafkas_tool_adds_describes_and_removes_a_controller(tmp_path):
+    controller, broker = as_kafkas_files(tmp_path)
+    peer = f"127.0.0.1:{free_port()}"
+    added = node(tmp_path, 3, {**controller.settings, "node.id": 3, "listeners": f"CONTROLLER://{peer}"})
+    added.settings |= {"advertised.listeners": f"CONTROLLER://{peer}", "http.port": added.http, "log.dirs": added.directory / "data"}
+    properties = tmp_path / "added.properties"
+    properties.write_text("".join(f"{name}={value}\n" for name, value in added.settings.items()))
+
+    def tool(*args):
+        java = ["java", "-cp", f"{os.environ['KAFKA_LIBS']}/*", "org.apache.kafka.tools.MetadataQuorumCommand"]
+        ran = subprocess.run([*java, "--bootstrap-server", broker.bootstrap, *args], capture_output=True, text=True, timeout=120)
+        assert ran.returncode == 0, ran.stdout + ran.stderr
+        return ran.stdout
+
+    with running(controller, broker, added):
+        assert "Added controller 3" in tool("--command-config", properties, "add-controller")
+        assert "Removed" in tool("remove-controller", "--controller-id", "1", f"--controller-directory-id={directory_id(controller)}")
+        status = dict(line.split(":", 1) for line in tool("describe", "--status").splitlines() if ":" in line)
+        assert status["LeaderId"].strip() == "3" and f"CONTROLLER://{peer}" in status["CurrentVoters"], status
+        assert '"id": 1' in status["CurrentObservers"] and '"id": 2' in status["CurrentObservers"], status
