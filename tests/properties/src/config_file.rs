@@ -2,9 +2,14 @@
 
 use norn::settings::from_file;
 use norn_broker::config::Config;
+use norn_core::throttle::ThrottledReplicas;
+use norn_protocol::types::{NodeId, PartitionIndex};
 
 /// Any file is either a valid configuration or gives error messages of one line, each with the name of the file.
+/// Any text is a list of throttled replicas, and another entry at its end is listed.
 pub fn config_file(input: &[u8]) {
+    let listed = ThrottledReplicas::parse(&format!("{},3:4", String::from_utf8_lossy(input)));
+    assert!(listed.contains(PartitionIndex(3), NodeId(4)));
     for path in ["server.properties", "norn.toml", "norn.conf"] {
         let layers = match from_file(path, input) {
             Ok(layers) => layers,

@@ -83,7 +83,6 @@ impl PartitionManager {
 
     /// Requests that the controller elects a leader for a partition that was offline.
     pub(super) fn report_online(&mut self, (topic, partition): Id) {
-        norn_env::sometimes!("partition back after its disk was full");
         let controller = self.setup.controller.clone();
         self.background.push(async move { controller.replica_online(topic, partition).await }.boxed());
     }

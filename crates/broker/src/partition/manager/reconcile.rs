@@ -81,6 +81,12 @@ impl PartitionManager {
             norn_env::sometimes!("replica that has left is deleted");
             info!(%log, "the partition has moved to other brokers: deleting its replica here");
         }
+        let has_failed =
+            self.open.get(&id).is_some_and(|open| !open.is_deleted && open.partition.view().is_offline());
+        if has_failed || self.offline.contains_key(&id) {
+            // The controller would not elect a later replica of the partition here either.
+            self.report_online(id);
+        }
         self.missing_logs.remove(&log);
         self.table.edit().remove(&log);
         self.stop_deleted(id);

@@ -96,6 +96,7 @@ impl PartitionManager {
         let config = self.config_of(topic);
         self.start_task(log, dir, opened, assignment, config);
         if was_offline {
+            norn_env::sometimes!("partition back after its disk was full");
             self.report_online(id);
         }
     }

@@ -83,12 +83,13 @@ struct World {
 
 impl World {
     fn new() -> World {
-        let cluster = Cluster::of(3);
+        let mut cluster = Cluster::of(3);
+        cluster.ask(super::reassignment::form());
         let follower = State::restore(cluster.state.snapshot(64)).unwrap();
-        // Batches are numbered in each term from 0 on, and two for each broker are committed.
+        let committed = cluster.controller.lead.as_ref().unwrap().next_batch;
         World {
-            proposed: 6,
-            committed: 6,
+            proposed: committed,
+            committed,
             in_flight: VecDeque::new(),
             pending: BTreeMap::new(),
             names: Names::default(),

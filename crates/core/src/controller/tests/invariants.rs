@@ -38,6 +38,8 @@ fn check_totals(image: &Image) {
         imbalanced: partitions().filter(|p| p.leader.is_some_and(|leader| leader != p.replicas[0])).count(),
     };
     assert_eq!(image.partition_totals(), counted);
+    let moving = partitions().filter(|partition| partition.reassignment.is_some());
+    assert!(image.reassignments().map(|(.., partition)| partition).eq(moving));
     assert_eq!(image.topic_count(), image.topics().count());
 }
 
@@ -60,6 +62,9 @@ pub fn check_leaders(image: &Image) {
 fn check_partition(image: &Image, partition: &Partition) {
     let replicas: BTreeSet<_> = partition.replicas.iter().copied().collect();
     assert!(partition.isr.is_subset(&replicas), "the ISR is a subset of the replicas");
+    assert!(partition.elr.is_subset(&replicas) && replicas.len() == partition.replicas.len());
+    assert!(partition.replicas.starts_with(partition.target()), "elections prefer the target");
+    assert!(partition.original().iter().all(|node| replicas.contains(node)), "a cancellation needs no copy");
     assert!(!partition.isr.is_empty(), "the last member stays");
     assert_eq!(partition.directories.len(), partition.replicas.len());
     match partition.leader {
@@ -80,6 +85,9 @@ pub fn check_step(before: &Image, after: &Image) {
         for (index, partition) in topic.partitions() {
             if let Some(old) = before.topic(topic.id).and_then(|topic| topic.partition(index)) {
                 check_change((before, old), (after, partition));
+                let min_isr =
+                    before.min_insync_replicas_of(topic.id).min(after.min_insync_replicas_of(topic.id));
+                check_move(old, partition, min_isr);
             }
         }
     }
@@ -89,12 +97,39 @@ pub fn check_step(before: &Image, after: &Image) {
     }
 }
 
+/// Checks which replicas a step may remove.
+fn check_move(old: &Partition, new: &Partition, min_isr: usize) {
+    let removed = || old.replicas.iter().filter(|node| !new.replicas.contains(node));
+    if new.replicas != old.replicas {
+        assert!(new.partition_epoch > old.partition_epoch, "other replicas raise the partition epoch");
+    }
+    assert!(
+        removed().count() == 0 || new.leader_epoch > old.leader_epoch,
+        "a removal raises the leader epoch"
+    );
+    if new.reassignment.is_some() {
+        assert_eq!(new.original(), old.original());
+        assert!(
+            removed().all(|node| !old.is_electable(*node)),
+            "only the end of a move removes a complete replica"
+        );
+        return;
+    }
+    let is_known = |node: &NodeId| old.original().contains(node) || new.isr.contains(node);
+    assert!(new.replicas.iter().all(is_known), "an added replica is in sync at the end");
+    if removed().any(|node| old.original().contains(node)) {
+        assert!(
+            new.leader.is_some() && new.isr.len() >= min_isr.min(new.replicas.len()),
+            "{old:?} to {new:?}"
+        );
+    }
+}
+
 fn check_change((before, old): (&Image, &Partition), (after, partition): (&Image, &Partition)) {
     assert!(partition.leader_epoch >= old.leader_epoch, "epochs never fall");
     let moved = partition.directories != old.directories;
     if partition != old && !moved {
         assert!(partition.partition_epoch > old.partition_epoch, "a change raises the partition epoch");
-        assert_eq!(partition.replicas, old.replicas);
     }
     if partition.leader != old.leader {
         assert!(partition.leader_epoch > old.leader_epoch, "a new leader leads in a new epoch");

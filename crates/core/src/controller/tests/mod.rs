@@ -13,6 +13,7 @@ mod levels;
 mod model_of_names;
 mod placement;
 mod random_requests;
+mod reassignment;
 mod replication;
 mod responses;
 mod retries;

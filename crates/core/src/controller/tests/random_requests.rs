@@ -108,6 +108,8 @@ fn of_partitions() -> impl Strategy<Value = Request> {
             .prop_map(|(topic, node, epoch, leader_epoch)| resign(topic, node, epoch, leader_epoch)),
         1 => (0..4_u128, node(), 0..12_i64).prop_map(|(topic, node, epoch)| online(topic, node, epoch)),
         1 => (0..4_u128, node(), 0..12_i64).prop_map(|(topic, node, epoch)| lost(topic, node, epoch)),
+        2 => (0..4_u128, prop::option::weighted(0.8, Just(vec![1, 2, 3]).prop_shuffle()))
+            .prop_map(|(topic, target)| super::reassignment::reassign(topic, target.as_deref(), false)),
         1 => (0..4_u128, any::<bool>()).prop_map(|(topic, is_clean)| {
             let election = if is_clean { Election::Preferred } else { Election::Unclean };
             Request::ElectLeaders { election, partitions: vec![(id(topic), PartitionIndex(0))] }
@@ -147,6 +149,13 @@ pub fn aim(image: &Image, request: &mut Request) {
         | Request::BeginShutdown { node, broker_epoch, .. }
         | Request::SetDirectories { node, broker_epoch, .. }
         | Request::AllocateProducerIds { node, broker_epoch, .. } => *broker_epoch = epoch_of(node),
+        Request::Reassign { moves, .. } => {
+            for asked in moves {
+                let Some(found) = aimed(&asked.topic) else { continue };
+                asked.topic = found.id;
+                asked.target.iter_mut().for_each(|target| target.truncate(found.replication_factor()));
+            }
+        }
         Request::DeleteTopics { ids } => {
             ids.iter_mut().for_each(|id| *id = aimed(id).map_or(*id, |topic| topic.id));
         }

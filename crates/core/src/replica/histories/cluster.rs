@@ -11,7 +11,7 @@ use crate::controller::{
     Action, Asked, Controller, ControllerConfig, CreatableTopic, Election, Event, Registration, Request,
     Response, SessionEvent, Ticket,
 };
-use crate::metadata::{Batch, ConfigMap, ConfigTable, FeatureRange, Partition, State};
+use crate::metadata::{Batch, ConfigMap, ConfigTable, FeatureLevel, Partition, State};
 
 static NO_BROKER_CONFIGS: ConfigTable = ConfigTable { what: "broker", defs: &[] };
 const TOPIC: TopicId = TopicId(Uuid::from_u128(1));
@@ -43,6 +43,8 @@ pub(super) struct Cluster {
 impl Cluster {
     fn found(replicas: i32, min_isr: usize) -> Cluster {
         let mut cluster = Cluster::of(State::new(), min_isr);
+        cluster
+            .ask(Request::FormCluster { cluster_id: "c".to_owned(), feature_level: FeatureLevel::HIGHEST.0 });
         let nodes: Vec<NodeId> = (1..=replicas).map(NodeId).collect();
         for node in &nodes {
             let registration = cluster.registration(*node, 0, 0);
@@ -105,10 +107,10 @@ impl Cluster {
         }
         // While the ISR is too small nothing more is committed.
         self.eligible.extend(last.iter().flat_map(|last| &last.isr));
-        if partition.isr.len() >= self.min_isr.min(partition.replicas.len()) {
+        if partition.isr.len() >= self.min_isr.min(partition.replication_factor()) {
             self.eligible.clear();
         }
-        self.eligible.retain(|node| !partition.isr.contains(node));
+        self.eligible.retain(|node| !partition.isr.contains(node) && partition.replicas.contains(node));
         self.images.push(partition.clone());
     }
 
@@ -162,7 +164,7 @@ impl Cluster {
             replication: None,
             rpc: None,
             rack: None,
-            features: FeatureRange { min: 0, max: 1 },
+            features: FeatureLevel::HIGHEST.and_below(),
             logs_max: None,
             min_insync_replicas: 0,
             lost_unsynced: None,

@@ -63,7 +63,8 @@ impl World {
             let registration = self.cluster.registration(node.id, node.incarnation, node.disk_number);
             let lost_unsynced = has_lost_power.then_some(FlushMode::Async);
             node.broker_epoch = self.cluster.register(Registration { lost_unsynced, ..registration });
-            if is_wiped {
+            // A move may have placed the replica in the other directory, while this one had failed.
+            if is_wiped || self.has_moves {
                 self.cluster.assign_directory(node.id, node.disk_number);
             }
             self.cluster.unfence(node.id, node.broker_epoch);

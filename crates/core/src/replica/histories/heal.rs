@@ -65,7 +65,7 @@ impl World {
     /// One that never returns, where others are enough and one of them has every committed record (KIP-966).
     fn draw_absent(&mut self) -> Option<usize> {
         let others = self.nodes.len() - 1;
-        if others == 0 || others < self.min_isr() || !self.dice.one_in(3) {
+        if self.has_moves || others == 0 || others < self.min_isr() || !self.dice.one_in(3) {
             return None;
         }
         let absent = self.dice.index(self.nodes.len());
@@ -98,13 +98,17 @@ impl World {
     /// In what the replicas differ, or whose is not in sync.
     fn difference(&self, absent: Option<usize>) -> Option<String> {
         let partition = self.cluster.partition();
-        if partition.isr.len() + usize::from(absent.is_some()) < self.nodes.len() {
+        if partition.reassignment.is_some() {
+            return Some("the move has not ended".to_owned());
+        }
+        if partition.isr.len() + usize::from(absent.is_some()) < partition.replicas.len() {
             return Some("not all are in sync".to_owned());
         }
         let Some(leader) = partition.leader.map(|leader| (leader.0 - 1) as usize) else {
             return Some("nobody leads".to_owned());
         };
-        let differs = |at: &usize| !self.is_equal(*at, leader);
+        let differs =
+            |at: &usize| partition.replicas.contains(&self.nodes[*at].id) && !self.is_equal(*at, leader);
         let other = (0..self.nodes.len()).filter(|at| Some(*at) != absent).find(differs)?;
         let bounds = |at: usize| self.nodes[at].replica.as_ref().map(Replica::bounds);
         Some(format!(

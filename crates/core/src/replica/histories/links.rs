@@ -16,7 +16,7 @@ const MESSAGES_MAX: usize = 32;
 pub(super) struct Link {
     /// Its messages arrive long after those of others.
     is_slow: bool,
-    is_open: bool,
+    pub is_open: bool,
     to_follower: VecDeque<(Message, Vec<Record>)>,
     to_leader: VecDeque<Message>,
 }

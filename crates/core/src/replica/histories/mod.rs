@@ -1,6 +1,6 @@
 //! Whole partitions in memory: replicas with simulated logs, connections that lose messages and break, and the real
 //! controller. Random schedules of crashes, controlled shutdowns, power losses, replaced disks, failing and hanging writes,
-//! fences and late images. A history depends on its seed alone.
+//! fences and late images. Each third seed runs once more with reassignments. A history depends on its seed alone.
 //!
 //! Checked are: `committed-prefix`, `log-matching`, `one-leader-per-epoch`, `hw-monotonic`, `acked-durable`, `log-start`,
 //! `isr-subset`, and `liveness`: once the faults have ended all replicas are in sync and equal, and new records are
@@ -13,6 +13,7 @@ mod disk;
 mod faults;
 mod heal;
 mod links;
+mod moves;
 mod node;
 mod requests;
 mod world;
@@ -33,8 +34,10 @@ fn seeds() -> std::ops::Range<u64> {
 fn committed_records_survive_and_partitions_go_on_after_faults_in_every_history() {
     let mut totals = world::Totals::default();
     let cluster = cluster::Founded::new();
-    for seed in seeds() {
+    let with_moves = seeds().filter(|seed| seed % 3 == 0).map(|seed| (seed, true));
+    for (seed, has_moves) in seeds().map(|seed| (seed, false)).chain(with_moves) {
         let mut world = World::new(seed, &cluster);
+        world.has_moves = has_moves;
         let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| world.run()));
         let failure = match ran {
             Ok(Ok(())) => None,

@@ -45,6 +45,14 @@ impl World {
         }
     }
 
+    /// The node's replica has ended. Its requests stay on their way, and nobody waits for their answers.
+    pub fn forget_requests_of(&mut self, at: usize) {
+        self.requests
+            .iter_mut()
+            .filter(|pending| pending.from == at)
+            .for_each(|pending| pending.number = None);
+    }
+
     pub fn carry_out_all(&mut self) -> Result<(), String> {
         while !self.requests.is_empty() {
             self.carry_out(0, false)?;

@@ -58,7 +58,9 @@ totals!(
     deleted,
     wiped,
     late_registrations,
-    unsynced_losses
+    unsynced_losses,
+    moves,
+    deleted_replicas
 );
 
 /// One history; see the module.
@@ -74,6 +76,7 @@ pub(super) struct World {
     pub now_ms: u64,
     last_value: u64,
     pub is_healing: bool,
+    pub has_moves: bool,
     /// Messages lost of a hundred.
     pub loss: u64,
     /// By kind of step.
@@ -111,6 +114,7 @@ impl World {
             now_ms: 0,
             last_value: 0,
             is_healing: false,
+            has_moves: false,
             loss: [0, 0, 2, 10][dice.index(4)],
             seldom: std::array::from_fn(|kind| kind > 0 && dice.one_in(5)),
             frequent: FREQUENT[dice.index(FREQUENT.len())],
@@ -128,6 +132,7 @@ impl World {
     pub fn run(&mut self) -> Result<(), String> {
         (0..self.nodes.len()).try_for_each(|at| self.start_node(at))?;
         for _ in 0..CHAOS_STEPS {
+            self.maybe_move();
             self.chaos()?;
             self.cluster.check()?;
             self.check_candidates()?;
@@ -250,6 +255,9 @@ impl World {
         let next = if self.dice.one_in(3) { newest } else { next };
         self.nodes[at].next_image = next + 1;
         let partition = self.cluster.images[next].clone();
+        if !partition.replicas.contains(&self.nodes[at].id) {
+            return self.delete_replica(at);
+        }
         self.event(at, Event::Assigned(partition))
     }
 
@@ -364,7 +372,7 @@ impl World {
                 self.perform(at, action, &mut arrived, &mut events)?;
             }
             let node = &mut self.nodes[at];
-            let is_synced = self.settings.flush_mode == FlushMode::Sync && !node.has_failed;
+            let is_synced = node.replica.as_ref().is_some_and(Replica::needs_syncs) && !node.has_failed;
             if is_synced && node.disk.start_flush() {
                 events.push_back(Event::FlushStarted);
             }

@@ -3,6 +3,7 @@
 mod follower;
 mod handover;
 mod model;
+mod moves;
 mod reads;
 mod slow_disk;
 mod slow_link;

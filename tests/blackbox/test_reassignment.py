@@ -1,0 +1,201 @@
+"""Partitions move between brokers: under load, under throttles, and back after a cancellation."""
+
+import re
+import time
+
+import kafka
+import pytest
+from broker import FULL, Broker, admin_of, get, norn, wait_until_healthy
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
+from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
+from load import PARTITIONS, Reader, TimedLoad, commit
+from voters import bootstrap, three_voters
+
+OFFSETS = "__consumer_offsets"
+RECORD_BYTES = 10_000
+LEADER_RATE, FOLLOWER_RATE = "leader.replication.throttled.rate", "follower.replication.throttled.rate"
+
+
+def wait_until(condition, what):
+    deadline = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < deadline, what
+        time.sleep(0.02)
+
+
+def configure(admin, kind, name, settings):
+    """A value of None removes the setting."""
+    entries = [
+        ConfigEntry(key, None, incremental_operation=AlterConfigOpType.DELETE)
+        if value is None
+        else ConfigEntry(key, str(value), incremental_operation=AlterConfigOpType.SET)
+        for key, value in settings.items()
+    ]
+    (altered,) = admin.incremental_alter_configs([ConfigResource(kind, str(name), incremental_configs=entries)]).values()
+    altered.result(30)
+
+
+class Cluster:
+    def __init__(self, nodes):
+        self.nodes, self.servers = dict(enumerate(nodes, 1)), bootstrap(nodes)
+        self.admin = admin_of(self.servers)
+
+    def create(self, topic, replicas, megabytes=0, **config):
+        """Each partition gets so many megabytes."""
+        self.admin.create_topics([NewTopic(topic, len(replicas), replica_assignment=replicas, config=config)])[topic].result(30)
+        producer = Producer({"bootstrap.servers": self.servers, "batch.size": 50_000, "log_level": 0})
+        for n in range(len(replicas) * megabytes * 1_000_000 // RECORD_BYTES):
+            producer.produce(topic, b"x" * RECORD_BYTES, partition=n % len(replicas))
+        assert producer.flush(60) == 0
+
+    def ask(self, request):
+        """Only kafka-python has the requests for reassignments."""
+        client = kafka.KafkaAdminClient(bootstrap_servers=[node.bootstrap for node in self.nodes.values() if node.alive()])
+        try:
+            return request(client)
+        finally:
+            client.close()
+
+    def begin(self, topic, targets):
+        moves = {kafka.TopicPartition(topic, index): target for index, target in enumerate(targets)}
+        assert self.ask(lambda client: client.alter_partition_reassignments(moves)) == dict.fromkeys(moves)
+
+    def moving(self):
+        return self.ask(lambda client: client.list_partition_reassignments())
+
+    def wait_for_moves(self):
+        self.ask(lambda client: wait_until(lambda: not client.list_partition_reassignments(), "the moves did not end"))
+
+    def move(self, topic, targets):
+        """Returns the seconds until the moves were seen to be complete."""
+        began = time.monotonic()
+        self.begin(topic, targets)
+        self.wait_for_moves()
+        return time.monotonic() - began
+
+    def wait_for_logs(self, topic, replicas):
+        """Waits until exactly these replicas have files."""
+        expected = {(node, f"{topic}-{index}") for index, nodes in enumerate(replicas) for node in nodes}
+
+        def found():
+            return {(node_id, log.name) for node_id, node in self.nodes.items() for log in node.directory.glob(f"data/{topic}-*")}
+
+        wait_until(lambda: found() == expected, f"other logs than {expected}")
+
+    def metric(self, node, name):
+        _, text = get(f"127.0.0.1:{self.nodes[node].http}", "/metrics")
+        return float(re.search(rf"^{name} (\S+)$", text, re.MULTILINE).group(1))
+
+    def set_rates(self, settings):
+        for node in self.nodes:
+            configure(self.admin, "broker", node, settings)
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    def prepare(_, node):
+        node.settings["offsets.topic.num.partitions"] = "1"
+
+    with three_voters(tmp_path_factory.mktemp("cluster"), prepare) as nodes:
+        yield Cluster(nodes)
+
+
+def test_partitions_move_under_load_and_lose_nothing(cluster):
+    cluster.create("all", [[1, 2]] * PARTITIONS)
+    cluster.create("one", [[1]] * PARTITIONS, **{"flush.mode": "async"})
+    pause = 0.002
+    loads = [
+        TimedLoad(cluster.servers, "all", pause=pause, **{"enable.idempotence": True}),
+        TimedLoad(cluster.servers, "one", pause=pause, acks=1),
+    ]
+    # Another leader, another follower, and other replication factors.
+    for targets in ([[3, 2], [1, 3], [2]], [[1], [2, 3, 1], [3, 1]]):
+        for load in loads:
+            load.await_ack()
+            cluster.move(load.topic, targets)
+            cluster.wait_for_logs(load.topic, targets)
+    for load in loads:
+        load.await_ack()
+        load.stop()
+        reader = Reader(cluster.servers, load.topic)
+        reader.catch_up()
+        assert (load.failed, reader.missing(load.acked)) == (0, [])
+        if load.topic == "all":
+            reader.assert_each_once_in_order()
+        assert max(load.take_gaps().values()) < (0.5 if FULL else 10)
+
+
+def test_committed_offsets_move_with_their_coordinator(cluster):
+    cluster.create("read", [[1]])
+    consumer = Consumer({"bootstrap.servers": cluster.servers, "group.id": "moved", "log_level": 0})
+    commit(consumer, TopicPartition("read", 0, 7))
+    consumer.close()
+    for target in ([1], [2], [3, 1, 2]):
+        cluster.move(OFFSETS, [target])
+        cluster.wait_for_logs(OFFSETS, [target])
+    consumer = Consumer({"bootstrap.servers": cluster.servers, "group.id": "moved", "log_level": 0})
+    assert consumer.committed([TopicPartition("read", 0)], 30)[0].offset == 7
+    consumer.close()
+
+
+@pytest.mark.parametrize("rate", [LEADER_RATE, FOLLOWER_RATE, "reassignment.rate"])
+def test_a_rate_holds(cluster, rate):
+    """Two leaders copy to one follower, or one leader to two."""
+    seconds = 10 if FULL else 2
+    replicas, targets = ([[1], [1]], [[2], [3]]) if rate == LEADER_RATE else ([[1], [2]], [[3], [3]])
+    lists = {"leader.replication.throttled.replicas": "0:1,1:1", "follower.replication.throttled.replicas": "*"}
+    cluster.create(rate, replicas, megabytes=seconds, **lists)
+    cluster.set_rates({rate: 2_000_000})
+    try:
+        took = cluster.move(rate, targets)
+    finally:
+        cluster.set_rates({rate: None})
+    assert 0.85 * seconds < took < (1.15 if FULL else 20) * seconds
+
+
+def test_a_throttled_move_is_no_trouble_spares_replicas_in_sync_and_can_be_cancelled(cluster):
+    lists = {"leader.replication.throttled.replicas": "*", "follower.replication.throttled.replicas": "*"}
+    cluster.set_rates({LEADER_RATE: 10, FOLLOWER_RATE: 10})
+    # Its records are acknowledged only if the follower in sync gets them.
+    cluster.create("slow", [[1, 2]], megabytes=1, **lists)
+    cluster.begin("slow", [[3, 2]])
+    cluster.wait_for_logs("slow", [[1, 2, 3]])
+    listed = {"replicas": [3, 2, 1], "adding_replicas": [3], "removing_replicas": [1]}
+    assert cluster.moving() == {kafka.TopicPartition("slow", 0): listed}
+    wait_until(lambda: cluster.metric(1, "kafka_server_replicamanager_reassigningpartitions") == 1, "no move is counted")
+    if FULL:
+        # Longer than a follower may go without progress.
+        time.sleep(12)
+        assert norn("cluster", "health", "-b", cluster.servers).returncode == 0
+    wait_until_healthy(cluster.servers)
+    assert cluster.metric(1, "kafka_server_replicamanager_underreplicatedpartitions") == 0
+    cluster.begin("slow", [None])
+    assert cluster.moving() == {}
+    cluster.wait_for_logs("slow", [[1, 2]])
+    # Without the throttle, a move that has begun goes on at once.
+    cluster.begin("slow", [[3, 2]])
+    cluster.wait_for_logs("slow", [[1, 2, 3]])
+    cluster.set_rates({LEADER_RATE: None, FOLLOWER_RATE: None})
+    cluster.wait_for_moves()
+    cluster.wait_for_logs("slow", [[3, 2]])
+
+
+def test_a_replica_that_left_a_stopped_broker_is_deleted_at_its_start(cluster):
+    cluster.create("away", [[1, 3], [1, 3]], megabytes=1)
+    assert cluster.nodes[3].stop() == 0
+    cluster.move("away", [[1, 2], [1, 2]])
+    # The second partition returns to the broker, whose old log is of use.
+    cluster.begin("away", [[1, 2], [1, 3]])
+    cluster.nodes[3].start()
+    cluster.wait_for_moves()
+    cluster.wait_for_logs("away", [[1, 2], [1, 3]])
+    wait_until_healthy(cluster.servers)
+    assert "lost records" not in cluster.nodes[3].log()
+
+
+def test_below_their_level_throttles_name_the_command_that_raises_it(tmp_path):
+    with Broker(tmp_path, internal__feature__level__max=1) as broker:
+        admin = admin_of(broker.bootstrap)
+        configure(admin, "broker", 1, {LEADER_RATE: 2**63 - 1, FOLLOWER_RATE: None})
+        with pytest.raises(KafkaException, match="norn cluster upgrade"):
+            configure(admin, "broker", 1, {LEADER_RATE: 1000})
