@@ -2,6 +2,8 @@
 //! so that a new log may have its name at once. Then its files are removed, one log at a time per disk, so that logs in use wait less
 //! for the disk.
 
+use std::io::ErrorKind;
+
 use futures::FutureExt;
 use norn_env::budget::Budget;
 use norn_log::{dir::LogDir, LogError, LogId, RenameReason};
@@ -82,7 +84,9 @@ impl LogDeleter {
     /// Removes the files of a renamed log.
     async fn remove_files(&self, name: &str) {
         let _permit = self.removal.acquire(1).await;
-        if let Err(cause) = self.dir.remove_deleted(name).await {
+        // A start may find a log among the leftovers that it has just renamed itself.
+        let is_gone = |cause: &LogError| matches!(cause, LogError::Io { source, .. } if source.kind() == ErrorKind::NotFound);
+        if let Some(cause) = self.dir.remove_deleted(name).await.err().filter(|cause| !is_gone(cause)) {
             let root = self.dir.disk().root().display();
             warn!("{root}/{name}, the log of a deleted topic, could not be removed; the next start tries again: {cause}");
         }
