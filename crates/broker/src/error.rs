@@ -62,6 +62,10 @@ pub enum BrokerError {
 impl BrokerError {
     /// Whether each start with the same settings and data ends in the same way, so that a supervisor should not try one.
     pub fn needs_other_settings(&self) -> bool {
-        matches!(self, BrokerError::PeerProtocol { .. } | BrokerError::Quorum(QuorumError::MembershipEnded))
+        matches!(
+            self,
+            BrokerError::PeerProtocol { .. }
+                | BrokerError::Quorum(QuorumError::MembershipEnded | QuorumError::Outdated { .. })
+        )
     }
 }

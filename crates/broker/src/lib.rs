@@ -8,6 +8,7 @@
 //! | `controller`, `membership` | connect this node to the cluster's metadata |
 //! | `health`, `handover` | report troubles of the cluster; move leaders without a loss |
 //! | `data_dirs`, `migration` | know the disks; migrate those of the first release |
+//! | `lost_majority` | recovers a stopped node whose cluster has lost most of its voters |
 //! | `startup`, `broker`, `shutdown` | start, supervise and close all of these in order |
 
 mod api;
@@ -27,6 +28,7 @@ mod handover;
 mod health;
 mod levels;
 mod listeners;
+mod lost_majority;
 mod membership;
 mod metrics;
 mod migration;
@@ -49,6 +51,7 @@ pub use controller::{StoredBatch, StoredMetadata, StoredMetadataError};
 pub use error::BrokerError;
 pub use health::{CONTROLLERS_TAG, TROUBLES_TAG};
 pub use levels::EXEMPT_TAG;
+pub use lost_majority::{CarriedOut, RecoveryError, Survivor};
 pub use migration::MigrationError;
 pub use monitor::Monitor;
 pub use observation::{GroupObservation, Observation, ReplicaObservation};

@@ -13,6 +13,7 @@ use crate::client::{Client, ClientError};
 use crate::columns::Columns;
 use crate::debug::{self, WaitsError};
 use crate::metadata::{self, MetadataError};
+use crate::recover::{self, Recover};
 use crate::serve::{self, LogFormat};
 use crate::topic::NewTopic;
 use crate::upgrade::{upgrade, Upgrade};
@@ -52,7 +53,7 @@ Examples:
   NORN_LOG_DIRS=/var/lib/norn NORN_HTTP_PORT=0 norn serve --config norn.toml";
 
 const METADATA_HELP: &str = "\
-Both commands read the disk of the node, change nothing there, and print one JSON object per line.
+`log` and `image` read the disk of the node, change nothing there, and print one JSON object per line.
 
 Example: all changes of partition 0 of a topic
   norn metadata log /var/lib/norn | \
@@ -83,7 +84,7 @@ enum Command {
     /// Show the brokers of a cluster, and what is wrong with it
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// Show the metadata log of a node, running or not, and what results from it
+    /// Show the metadata log of a node, or recover it after most voters are lost
     #[command(subcommand, after_help = METADATA_HELP)]
     Metadata(MetadataCommand),
     /// Look inside a running node
@@ -231,6 +232,9 @@ enum MetadataCommand {
         #[arg(long, value_name = "INDEX")]
         at: Option<u64>,
     },
+    /// Make a stopped survivor the only voter, after a majority of the voters is lost for good
+    #[command(after_help = recover::HELP)]
+    Recover(Recover),
 }
 
 #[derive(Debug, Subcommand)]
@@ -258,7 +262,7 @@ pub fn main() -> ExitCode {
         Command::Topic(command) => run(run_topic(command)),
         Command::Group(command) => run(run_group(command)),
         Command::Cluster(command) => run(run_cluster(command)),
-        Command::Metadata(command) => run(run_metadata(command)),
+        Command::Metadata(command) => run_metadata(command),
         Command::Debug(DebugCommand::Waits { address, idle }) => run(debug::waits(&address, idle)),
         Command::Settings { filter, topic } => {
             print(&settings(filter.as_deref().unwrap_or_default(), topic));
@@ -323,10 +327,11 @@ async fn run_cluster(command: ClusterCommand) -> Result<String, ClientError> {
     }
 }
 
-async fn run_metadata(command: MetadataCommand) -> Result<String, MetadataError> {
+fn run_metadata(command: MetadataCommand) -> ExitCode {
     match command {
-        MetadataCommand::Log { dir } => metadata::log(&dir).await,
-        MetadataCommand::Image { dir, at } => metadata::image(&dir, at).await,
+        MetadataCommand::Log { dir } => run(metadata::log(&dir)),
+        MetadataCommand::Image { dir, at } => run(metadata::image(&dir, at)),
+        MetadataCommand::Recover(asked) => recover::run(&asked),
     }
 }
 
@@ -337,10 +342,10 @@ impl Bootstrap {
 }
 
 /// What is printed of a command that failed.
-struct Failed {
+pub(crate) struct Failed {
     /// What it did before; may be empty.
-    output: String,
-    error: String,
+    pub output: String,
+    pub error: String,
 }
 
 impl From<ClientError> for Failed {
@@ -366,7 +371,7 @@ impl From<WaitsError> for Failed {
 }
 
 /// Runs a command, and prints its output or error.
-fn run<E: Into<Failed>>(command: impl Future<Output = Result<String, E>>) -> ExitCode {
+pub(crate) fn run<E: Into<Failed>>(command: impl Future<Output = Result<String, E>>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result = match runtime {
         Ok(runtime) => runtime.block_on(command).map_err(E::into),
@@ -388,7 +393,7 @@ fn run<E: Into<Failed>>(command: impl Future<Output = Result<String, E>>) -> Exi
 }
 
 /// Prints to standard output. Errors are ignored, since a reader such as `head` may close it early.
-fn print(text: &str) {
+pub(crate) fn print(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
 }
 

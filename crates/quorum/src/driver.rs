@@ -240,6 +240,7 @@ impl<S: StateMachine> Driver<S> {
             }
             Incoming::Removed => return Err(QuorumError::Removed),
             Incoming::MembershipEnded => return Err(QuorumError::MembershipEnded),
+            Incoming::Outdated { recovery } => return Err(QuorumError::Outdated { recovery }),
             Incoming::Addresses(addresses) => Event::Addresses(addresses),
             Incoming::Change(change, reply) => {
                 let token = self.token();

@@ -60,6 +60,13 @@ pub enum QuorumError {
          log.dirs, and start it with controller.quorum.bootstrap.servers"
     )]
     MembershipEnded,
+    /// The log is from before the recovery with this number.
+    #[error(
+        "the cluster was recovered from a lost majority without this node, so its metadata log is outdated. To let it join as a \
+         learner, run `norn metadata recover` with its settings, and start it again: it may lose records that only it has. To add it \
+         as a new node, empty all its log.dirs"
+    )]
+    Outdated { recovery: u32 },
     /// The state machine rejected a committed command.
     #[error("the metadata command at index {index} halts this node: {reason}")]
     Halted { index: u64, reason: Fatal },

@@ -18,6 +18,7 @@ mod members;
 mod observation;
 mod opened;
 mod record;
+pub mod recovery;
 mod replay;
 mod replicated;
 mod snapshot;

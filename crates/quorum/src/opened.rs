@@ -11,7 +11,7 @@ use crate::replicated::Replicated;
 use crate::snapshot::SnapshotFiles;
 use crate::synced_end::SyncedEnd;
 use crate::transport::{self, Peers};
-use crate::{bootstrap, driver, writer, QuorumExit, StateMachine};
+use crate::{bootstrap, driver, recovery, writer, QuorumExit, StateMachine};
 use norn_env::disk::Disk;
 use norn_env::rand;
 use norn_env::task::{self, Handle};
@@ -51,6 +51,9 @@ impl<S: StateMachine> MetadataLog<S> {
         if config.had_log && replayed.snapshot.index == 0 {
             return Err(missing());
         }
+        if replayed.snapshot.index > 0 {
+            recovery::check_current(&disk, &machine.members).await?;
+        }
         synced_end.note(wal.next_sequence()).await;
         Ok(MetadataLog { config, disk, wal, synced_end, replayed, machine, raft_id: None })
     }
@@ -74,6 +77,12 @@ impl<S: StateMachine> MetadataLog<S> {
     /// The error for a directory whose log, and with it its votes, is gone.
     pub fn missing(&self) -> QuorumError {
         missing(&self.disk, &self.config)
+    }
+
+    /// Ends the start for a reason that another node has given, and remembers it if later starts must end too.
+    pub async fn refused(&mut self, error: QuorumError) -> QuorumError {
+        recovery::note_end(&self.disk, &error).await;
+        error
     }
 
     /// The snapshot files, for the transport.
@@ -147,8 +156,14 @@ impl<S: StateMachine> MetadataLog<S> {
             closing,
         };
         let proposal_bytes_max = config.proposal_bytes_max;
-        let driver = driver::Driver::new(core, config.dir, disk, config.tick, channels);
-        let task = task::spawn("quorum", driver.run());
+        let driver = driver::Driver::new(core, config.dir, disk.clone(), config.tick, channels);
+        let task = task::spawn("quorum", async move {
+            let exit = driver.run().await;
+            if let Err(error) = &exit {
+                recovery::note_end(&disk, error).await;
+            }
+            exit
+        });
         let (closing, has_rejected) = (Arc::new(trigger), Arc::default());
         let quorum = Quorum { proposals, has_rejected, reads, proposal_bytes_max, status, members, closing };
         Ok((quorum, task))

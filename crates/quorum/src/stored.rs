@@ -17,6 +17,8 @@ pub struct StoredLog {
     pub snapshot: u64,
     /// Entries up to this index are known to be committed. Later ones may be, too.
     pub committed: u64,
+    /// Term of the last entry, which may be in the snapshot.
+    pub last_term: u64,
     /// Those that take part after the last entry that is known to be committed.
     pub members: Members,
     /// The entries that are still in the log, by index. The first may be older than the snapshot.
@@ -63,6 +65,7 @@ impl StoredLog {
             members: replayed.members(&members.unwrap_or_default()),
             snapshot: replayed.snapshot.index,
             committed: replayed.hard_state.commit,
+            last_term: replayed.entries.last().map_or(replayed.snapshot.term, |entry| entry.term),
             entries: replayed.entries.into_iter().map(StoredEntry::from).collect(),
         }))
     }

@@ -81,6 +81,8 @@ pub enum Incoming {
     Admit(Member),
     /// Another member says that an operator has ended this node's membership.
     MembershipEnded,
+    /// Another node of the cluster has the log of a later recovery, with this number.
+    Outdated { recovery: u32 },
     /// The addresses that this node and others have stated for themselves. A leader replicates them.
     Addresses(BTreeMap<Member, Address>),
     /// An operator asks for a change, which only the leader makes, one at a time. The reply is empty. It comes once no restart can

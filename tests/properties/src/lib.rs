@@ -9,6 +9,7 @@ mod frame_decoder;
 mod log_recovery;
 mod message_set;
 mod record_batch;
+mod recovery_report;
 
 pub use config_file::config_file;
 pub use format1::format1;
@@ -16,6 +17,7 @@ pub use frame_decoder::frame_decoder;
 pub use log_recovery::log_recovery;
 pub use message_set::message_set;
 pub use record_batch::record_batch;
+pub use recovery_report::recovery_report;
 
 #[cfg(test)]
 mod nearly;

@@ -73,7 +73,7 @@ pub(crate) async fn recover(
     let CurrentQuorum { quorum, quorum_task, peers, published } =
         start.run_or_repair(peer_port, dirs).await?;
     let PublishedMetadata { image, state } = published;
-    config.set_founders(quorum.members().borrow().founders().len());
+    config.set_founders(quorum.members().borrow().first_founders());
     let context = peers.as_ref().map(|peers| peers.context.clone());
     let remote = context.clone().map(|peers| Remote {
         node: NodeId(config.node_id),

@@ -75,6 +75,11 @@ impl StoredMetadata {
         self.log.entries.last().map_or(self.log.snapshot, |entry| entry.index)
     }
 
+    /// Term of the last entry.
+    pub fn last_term(&self) -> u64 {
+        self.log.last_term
+    }
+
     /// The state after entry `at`.
     pub fn state(&self, at: u64) -> Result<State, StoredMetadataError> {
         let (first, last) = (self.log.snapshot, self.last());

@@ -148,6 +148,11 @@ impl Joining {
     }
 
     async fn step(&mut self, event: Event) -> Option<Joined> {
+        if let Event::Answer { hello, .. } = &event {
+            if let Some(recovery) = self.context.outdated_by(hello) {
+                return Some(Joined::Refused(QuorumError::Outdated { recovery }));
+            }
+        }
         let mut actions = vec![];
         self.founding.step(event, &mut actions);
         self.context.set_hello(self.founding.hello());

@@ -115,7 +115,7 @@ async fn greet(
         Err(HelloError::RaftId { raft_id, .. }) if answer.hello.has_removed(raft_id) => {
             Some(Incoming::Removed)
         }
-        _ => None,
+        _ => context.outdated_by(&answer.hello).map(|recovery| Incoming::Outdated { recovery }),
     };
     if let Some(removal) = removal.filter(|_| !answer.is_accepted) {
         let _ = context.incoming.try_send(removal);

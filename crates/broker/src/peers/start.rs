@@ -94,7 +94,7 @@ pub(crate) async fn join<S: StateMachine>(
             Ok(JoinedPeers { context, joining, acceptor, incoming, raft_id })
         }
         Joined::LogMissing => Err(log.missing().into()),
-        Joined::Refused(error) => Err(error.into()),
+        Joined::Refused(error) => Err(log.refused(error).await.into()),
     }
 }
 

@@ -23,7 +23,7 @@ pub struct Report {
     pub heard_of: u32,
     /// What could not be read, and why.
     pub problems: Vec<String>,
-    /// Ordered by topic id and partition.
+    /// Ordered by topic and partition.
     pub logs: Vec<FoundLog>,
     /// `None` if the node has no readable metadata log.
     pub metadata: Option<MetadataCopy>,

@@ -4,8 +4,9 @@ use std::io;
 
 /// What an operator can do about a metadata log that is corrupt or missing. A copy lacks the votes and entries since it was made,
 /// which other voters count on, so it is the last resort.
-pub const REMEDY: &str = "If this node is one of fewer than three voters, restore its metadata log from a copy. Any other node gets a \
-                          new one when it starts, once a majority of the voters runs without it";
+pub const REMEDY: &str = "If this node is one of fewer than three voters, restore its metadata log from a copy, or recover the \
+                          cluster from another node's with `norn metadata recover`. Any other node gets a new one when it starts, \
+                          once a majority of the voters runs without it";
 
 /// Why the WAL could not be opened or can no longer be used.
 #[derive(Debug, thiserror::Error)]

@@ -32,6 +32,11 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads the settings and runs a broker until a signal stops it.
 pub fn run(args: &ServeArgs) -> ExitCode {
+    with_settings(args, serve)
+}
+
+/// Reads a node's settings, and runs a command with them in a process that logs, and may open all segments.
+pub fn with_settings(args: &ServeArgs, command: impl FnOnce(Config) -> ExitCode) -> ExitCode {
     let (config, warnings) = match load(args) {
         Ok(loaded) => loaded,
         Err(errors) => {
@@ -50,6 +55,12 @@ pub fn run(args: &ServeArgs) -> ExitCode {
         tracing::warn!("{warning}");
     }
     raise_descriptor_limit();
+    let status = command(config);
+    logging::flush();
+    status
+}
+
+fn serve(config: Config) -> ExitCode {
     start_watchdog();
     let threads = task::threads();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build();
@@ -62,7 +73,7 @@ pub fn run(args: &ServeArgs) -> ExitCode {
         }
         Err(source) => Err(NodeError::Runtime(source)),
     };
-    let status = match ended {
+    match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{error}");
@@ -71,9 +82,7 @@ pub fn run(args: &ServeArgs) -> ExitCode {
                 _ => ExitCode::FAILURE,
             }
         }
-    };
-    logging::flush();
-    status
+    }
 }
 
 /// Logs the stack of a task that blocks its thread. `/debug/waits` may not be answered then.

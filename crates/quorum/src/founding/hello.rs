@@ -73,6 +73,16 @@ pub enum HelloError {
          and move the data directories of the other's nodes away"
     )]
     OtherFounding { node: u64 },
+    #[error(
+        "node {node} has metadata from before the cluster was recovered from a lost majority: stop it, and run `norn metadata \
+         recover` there, or empty its log.dirs"
+    )]
+    BeforeRecovery { node: u64 },
+    #[error(
+        "node {node} has taken part in a recovery from a lost majority, and this node has not: stop this node, and run `norn \
+         metadata recover` on it"
+    )]
+    AfterRecovery { node: u64 },
     #[error("node {node} states the voters {theirs:?}, and this node {ours:?}: state the same on all nodes")]
     OtherVoters { node: u64, theirs: BTreeSet<u64>, ours: BTreeSet<u64> },
     #[error(
@@ -101,6 +111,7 @@ impl Hello {
                 return Err(HelloError::OtherCluster { node, theirs, ours });
             }
         }
+        self.check_recovery(other)?;
         match (&self.log, &other.log) {
             (HelloLog::Unfounded { stated: ours, .. }, HelloLog::Unfounded { stated: theirs, .. })
                 if ours != theirs && !ours.is_empty() && !theirs.is_empty() =>

@@ -23,6 +23,7 @@ mod hello;
 #[cfg(test)]
 mod histories;
 mod obstacle;
+mod recovered;
 mod renewal;
 #[cfg(test)]
 mod tests;
@@ -239,7 +240,10 @@ impl Founding {
     /// The members according to each node that has answered with a log. Empty if these nodes belong to two clusters: a node without
     /// a log cannot know which is its own.
     fn members_of_others(&self) -> Vec<&Members> {
-        let logs: Vec<&Members> = self.answers.values().flatten().filter_map(Hello::members).collect();
+        let mut logs: Vec<&Members> = self.answers.values().flatten().filter_map(Hello::members).collect();
+        // A node from before a recovery may have answered, and ended since.
+        let latest = logs.iter().map(|members| members.recovery()).max();
+        logs.retain(|members| Some(members.recovery()) == latest);
         match logs.windows(2).all(|pair| pair[0].founders() == pair[1].founders()) {
             true => logs,
             false => vec![],

@@ -28,12 +28,12 @@ pub enum Obstacle {
     NotAdmitted { voters: Vec<u64> },
     #[error(
         "no other voter that has answered has the cluster's metadata: a majority of the voters {voters:?} must be up with the \
-         disks that they had"
+         disks that they had. If they are lost for good, stop all nodes, and run `norn metadata recover`"
     )]
     NoOtherLog { voters: Vec<u64> },
     #[error(
-        "a majority of the voters {voters:?} must be up with intact metadata logs: start them. If too few have one, stop this \
-         node, and restore its __cluster_metadata from a copy"
+        "a majority of the voters {voters:?} must be up with intact metadata logs: start them. If too few have one, stop all \
+         nodes, and run `norn metadata recover`"
     )]
     NoMajority { voters: Vec<u64> },
     #[error("the nodes that answer have the metadata of two clusters: correct their addresses")]

@@ -1,0 +1,51 @@
+//! Why a node's part of a recovery fails.
+
+use norn_core::recovery::PlanError;
+use norn_log::{dir::DirError, LogError};
+use norn_protocol::types::NodeId;
+use norn_quorum::QuorumError;
+
+use crate::{controller::StoredMetadataError, error::BrokerError};
+
+/// The messages are for operators. The recovery can be repeated after each of them.
+#[derive(Debug, thiserror::Error)]
+pub enum RecoveryError {
+    #[error("{dirs} has no data of a cluster: pass the settings with which the node is started, above all node.id and log.dirs")]
+    NoData { dirs: String },
+    #[error(
+        "this node runs, since {dir} is in use by another process. If a majority of the voters is lost for good, stop all nodes \
+         that are left, and repeat the command"
+    )]
+    Runs { dir: String },
+    #[error(
+        "node {node} of this cluster runs, so nothing was changed. If a majority of the voters is lost for good, stop all nodes that \
+         are left, and pass their reports with --survivor"
+    )]
+    NodeRuns { node: u64 },
+    #[error(
+        "the data directories of node {node} have changed since its report, so nothing was changed: make the reports of all \
+         survivors again"
+    )]
+    ReportOutdated { node: NodeId },
+    #[error(transparent)]
+    Plan(#[from] PlanError),
+    #[error(transparent)]
+    Open(BrokerError),
+    #[error(transparent)]
+    Metadata(StoredMetadataError),
+    #[error(transparent)]
+    Dir(#[from] DirError),
+    #[error("a stray log could not be renamed: {0}")]
+    Stray(#[from] LogError),
+    #[error("the new metadata log could not be written: {0}")]
+    NewLog(#[from] QuorumError),
+}
+
+impl From<BrokerError> for RecoveryError {
+    fn from(error: BrokerError) -> RecoveryError {
+        match error {
+            BrokerError::Dir(DirError::InUse { dir }) => RecoveryError::Runs { dir },
+            other => RecoveryError::Open(other),
+        }
+    }
+}

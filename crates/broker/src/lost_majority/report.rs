@@ -1,0 +1,131 @@
+//! Reads the data directories of a stopped node into its report.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use futures::future::join_all;
+use norn_core::{
+    metadata::Image,
+    recovery::{FoundLog, LogEnd, MetadataCopy, Report},
+};
+use norn_env::disk::Disk;
+use norn_log::{
+    dir::{self, DirError, LogDir, METADATA_DIR},
+    LogConfig, LogError, LogId, Visit,
+};
+use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex};
+use norn_quorum::{
+    recovery::{self, Lineage},
+    Members,
+};
+use tokio::sync::watch;
+
+use super::error::RecoveryError;
+use crate::{
+    config::Config,
+    controller::{StoredMetadata, StoredMetadataError},
+    data_dirs::{self, OpenDirs},
+};
+
+/// Logs that are open at once.
+const OPEN_LOGS_MAX: usize = 32;
+
+/// The report of a node, and what only that node needs.
+pub(super) struct Inventory {
+    pub report: Report,
+    /// Those of its metadata log.
+    pub members: Option<Members>,
+    pub dirs_of_logs: BTreeMap<LogId, usize>,
+}
+
+/// Opens the data directories, and reads them. The caller closes those in `open`, also after an error.
+pub(super) async fn take_inventory(config: &Config, open: &mut OpenDirs) -> Result<Inventory, RecoveryError> {
+    let (node, cluster_id) = (NodeId(config.node_id), cluster_id(config).await?);
+    data_dirs::open_all(config, open).await?;
+    let mut problems = Vec::from_iter(open.unavailable.iter().map(|(_, reason)| reason.clone()));
+    let (disk, log_id) = (open.dirs[0].disk().clone(), open.dirs[0].meta().quorum_id());
+    let (metadata, members) = match read_metadata(&disk).await {
+        Ok(found) => found.unzip(),
+        Err(StoredMetadataError::Log(error)) if error.is_loss() => {
+            problems.push(error.without_remedy());
+            (None, None)
+        }
+        Err(error) => return Err(RecoveryError::Metadata(error)),
+    };
+    let image = Arc::new(metadata.as_ref().map(|copy| copy.state.image().clone()).unwrap_or_default());
+    let ids = data_dirs::ids(&open.dirs);
+    if image.broker(node).is_some_and(|own| own.directories.iter().any(|id| !ids.contains(id))) {
+        problems.push("a data directory that it had is missing: check log.dirs and the mounts".to_owned());
+    }
+    let (found, images) = (std::mem::take(&mut open.logs), watch::channel(image.clone()).1);
+    let dirs_of_logs = data_dirs::find_logs(&mut open.dirs, found, &images, node).await?.identified;
+    let logs = read_logs(&open.dirs, &dirs_of_logs, &image, &mut problems).await;
+    let (prepared_for, heard_of) = (Lineage::recovery_of(log_id), recovery::heard_of(&disk).await);
+    let report = Report { node, cluster_id, log_id, prepared_for, heard_of, problems, logs, metadata };
+    Ok(Inventory { report, members, dirs_of_logs })
+}
+
+/// The cluster of the data directories. Opening them would format those that are empty.
+async fn cluster_id(config: &Config) -> Result<String, RecoveryError> {
+    let paths = &config.storage.log_dirs;
+    for path in paths {
+        let Ok(disk) = Disk::open(path) else { continue };
+        match dir::check(&disk, config.node_id, None).await.map(|meta| meta?.cluster_id) {
+            Ok(Some(cluster_id)) => return Ok(cluster_id),
+            Ok(None) | Err(DirError::Disk { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let dirs = Vec::from_iter(paths.iter().map(|path| path.display().to_string()));
+    Err(RecoveryError::NoData { dirs: dirs.join(",") })
+}
+
+/// `None` if there is no log, or only the founding snapshot with which a learner begins.
+async fn read_metadata(disk: &Disk) -> Result<Option<(MetadataCopy, Members)>, StoredMetadataError> {
+    recovery::finish_installation(disk, METADATA_DIR).await?;
+    let Some(stored) = StoredMetadata::read(disk).await? else { return Ok(None) };
+    let (state, members) = (stored.state(stored.last())?, stored.members().clone());
+    if state.image().cluster_id().is_none() {
+        return Ok(None);
+    }
+    let voters = members.voters().filter_map(|raft_id| members.get(raft_id));
+    let copy = MetadataCopy {
+        recovery: members.recovery(),
+        founders: members.founders().iter().map(|(node, id)| (NodeId(*node as i32), *id)).collect(),
+        voters: voters.map(|voter| (NodeId(voter.node as i32), voter.directory)).collect(),
+        last_term: stored.last_term(),
+        last_index: stored.last(),
+        state,
+    };
+    Ok(Some((copy, members)))
+}
+
+async fn read_logs(
+    dirs: &[LogDir],
+    dirs_of_logs: &BTreeMap<LogId, usize>,
+    image: &Image,
+    problems: &mut Vec<String>,
+) -> Vec<FoundLog> {
+    let (all, mut logs) = (Vec::from_iter(dirs_of_logs), vec![]);
+    for some in all.chunks(OPEN_LOGS_MAX) {
+        let reads = Vec::from_iter(some.iter().map(|(log, dir)| read_end(&dirs[**dir], log, image)));
+        let ends = join_all(reads).await;
+        for ((log, _), end) in some.iter().zip(ends) {
+            let end = end.map_err(|error| problems.push(format!("{log} cannot be opened: {error}"))).ok();
+            let (topic, partition) = (log.topic.clone(), PartitionIndex(log.partition));
+            logs.push(FoundLog { topic_id: log.topic_id, topic, partition, end });
+        }
+    }
+    logs
+}
+
+async fn read_end(dir: &LogDir, id: &LogId, image: &Image) -> Result<LogEnd, LogError> {
+    let partition = image.topic(id.topic_id).and_then(|topic| topic.partition(PartitionIndex(id.partition)));
+    let is_replicated = partition.is_none_or(|partition| partition.replicas.len() > 1);
+    let mut ignore = |_: Visit<'_>| {};
+    let (log, recovered) =
+        dir.open_replica(id.clone(), LogConfig::default(), is_replicated, &mut ignore).await?;
+    let last = log.epochs().iter().rfind(|epoch| epoch.start < log.end()).filter(|_| log.start() < log.end());
+    let epoch = last.map_or(LeaderEpoch::NONE, |last| last.epoch);
+    let offset = dir.close_log(log).await?;
+    Ok(LogEnd { epoch, offset, is_intact: recovered.corrupt.is_empty() })
+}

@@ -1,0 +1,31 @@
+//! What the answers of other nodes say about a recovery from a lost majority.
+
+use futures::future::join_all;
+use norn_core::metadata::Endpoint;
+use norn_env::{clock, task};
+use norn_quorum::founding::Hello;
+
+use super::{
+    connection::Purpose,
+    context::{PeerContext, GREETING_TIMEOUT},
+    greeting::Greeting,
+};
+
+impl PeerContext {
+    /// The number of the recovery that has outdated this node's metadata log, if the answer shows one.
+    pub(super) fn outdated_by(&self, answer: &Hello) -> Option<u32> {
+        answer.recovery().filter(|recovery| *recovery > 0)?;
+        let mut own = self.hello();
+        // The Hello of a node's first process has no cluster id.
+        own.from.cluster_id = own.from.cluster_id.or(self.node_and_cluster().1);
+        own.outdated_by(answer)
+    }
+}
+
+/// Greets each of `others` once, as a start of the node at `own` would. Returns the answers.
+pub(crate) async fn greet_once(hello: Hello, own: Endpoint, others: Vec<Endpoint>) -> Vec<Hello> {
+    let (greeting, deadline) = (Greeting { hello, endpoint: own }, clock::now() + GREETING_TIMEOUT);
+    let questions = Vec::from_iter(others.iter().map(|other| greeting.send(other, Purpose::Raft, deadline)));
+    let answers = task::wait(|| "the answers of other nodes".into(), join_all(questions)).await;
+    answers.into_iter().flatten().map(|(answer, ..)| answer.hello).collect()
+}

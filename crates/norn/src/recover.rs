@@ -1,0 +1,195 @@
+//! `norn metadata recover`: one stopped node's part in the recovery from a lost majority.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use norn_broker::config::Config;
+use norn_broker::{CarriedOut, RecoveryError, Survivor};
+use norn_core::recovery::{Outlook, Plan, Refounding, Report, ReportError};
+use norn_protocol::types::NodeId;
+
+use crate::cli::{self, Failed, ServeArgs};
+use crate::columns::Columns;
+use crate::serve;
+
+pub const HELP: &str = "\
+Only for a majority that never returns: what the lost nodes alone had is given up. Stop all nodes first.
+Pass the same settings as to `norn serve`. The command prints its plan, carries it out, and can be repeated.
+
+One survivor:
+  norn metadata recover --config server.properties
+
+Several, on each of them:
+  norn metadata recover --config server.properties --report > node-1.report
+and then, with the reports of all:
+  norn metadata recover --config server.properties --survivor node-1.report --survivor node-4.report
+
+On a former node that returns later, the command lets it join the recovered cluster.";
+
+/// What the operator asks for.
+#[derive(Debug, clap::Args)]
+pub struct Recover {
+    /// Print what this node has on its disks, for the other survivors
+    #[arg(long, conflicts_with_all = ["survivor", "dry_run", "force"])]
+    report: bool,
+    /// The report of a survivor; may be repeated
+    #[arg(long, value_name = "FILE", num_args = 1..)]
+    survivor: Vec<PathBuf>,
+    /// Print the plan, but do not carry it out
+    #[arg(long)]
+    dry_run: bool,
+    /// Begin a new quorum even if the survivors seem to be a majority, or have heard of a recovery whose nodes are lost too
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    node: ServeArgs,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum RecoverError {
+    #[error("could not read {}: {source}", path.display())]
+    Read { path: PathBuf, source: std::io::Error },
+    #[error("{}: {source}", path.display())]
+    Report { path: PathBuf, source: ReportError },
+    #[error(transparent)]
+    Recovery(#[from] RecoveryError),
+}
+
+impl From<RecoverError> for Failed {
+    fn from(error: RecoverError) -> Failed {
+        Failed { output: String::new(), error: error.to_string() }
+    }
+}
+
+/// Runs the command.
+pub fn run(asked: &Recover) -> ExitCode {
+    serve::with_settings(&asked.node, |config| cli::run(recover(asked, config)))
+}
+
+#[expect(clippy::disallowed_methods, reason = "Disk::open would create the directory")]
+async fn recover(asked: &Recover, config: Config) -> Result<String, RecoverError> {
+    let reports = asked.survivor.iter().map(|path| read_report(path)).collect::<Result<Vec<_>, _>>()?;
+    let dirs = &config.storage.log_dirs;
+    if !dirs.iter().any(|dir| dir.is_dir()) {
+        let dirs = Vec::from_iter(dirs.iter().map(|dir| dir.display().to_string())).join(",");
+        return Err(RecoveryError::NoData { dirs }.into());
+    }
+    let mut survivor = Survivor::open(&config).await?;
+    let outcome = match asked.report {
+        true => Ok(survivor.report().encode()),
+        false => plan_and_carry_out(asked, &mut survivor, reports).await,
+    };
+    survivor.close().await;
+    Ok(outcome?)
+}
+
+#[expect(clippy::disallowed_methods, reason = "a report is in no data directory")]
+fn read_report(path: &Path) -> Result<Report, RecoverError> {
+    let bytes = std::fs::read(path).map_err(|source| RecoverError::Read { path: path.to_owned(), source })?;
+    Report::decode(&bytes).map_err(|source| RecoverError::Report { path: path.to_owned(), source })
+}
+
+async fn plan_and_carry_out(
+    asked: &Recover,
+    survivor: &mut Survivor,
+    reports: Vec<Report>,
+) -> Result<String, RecoveryError> {
+    let node = survivor.report().node;
+    for report in reports.iter().filter(|report| report.node != node).chain([survivor.report()]) {
+        report
+            .problems
+            .iter()
+            .for_each(|problem| cli::print(&format!("warning: node {}: {problem}\n", report.node)));
+    }
+    let plan = survivor.plan(reports, asked.force).await?;
+    cli::print(&describe(&plan));
+    if asked.dry_run && !plan.is_done(survivor.report()) {
+        return Ok("This was a dry run: the plan is not carried out.\n".to_owned());
+    }
+    Ok(match survivor.carry_out(&plan).await? {
+        Some(done) => next_steps(&plan, node, &done),
+        None => format!("Node {node} has nothing to do. Start it.\n"),
+    })
+}
+
+fn describe(plan: &Plan) -> String {
+    let mut lines = match &plan.refounding {
+        Some(founding) => describe_refounding(founding),
+        None if plan.recovery == 0 => {
+            vec!["The survivors are a majority of the voters, and need no recovery.".to_owned()]
+        }
+        None => vec!["The cluster has been recovered.".to_owned()],
+    };
+    for node in &plan.joiners {
+        lines.push(format!("Node {node} gives up its metadata log, and joins as a learner."));
+    }
+    for (node, strays) in plan.strays.iter().filter(|(_, strays)| !strays.is_empty()) {
+        let names = Vec::from_iter(strays.iter().map(|log| format!("{}-{}", log.topic, log.partition)));
+        lines.push(format!(
+            "Node {node} renames logs that the metadata lack to *-stray: {}.",
+            names.join(", ")
+        ));
+    }
+    lines.join("\n") + "\n\n"
+}
+
+fn describe_refounding(founding: &Refounding) -> Vec<String> {
+    let Refounding { node, last_term, last_index, former_level, lost, partitions, state } = founding;
+    let mut lines = vec![
+        format!("Node {node} has the newest metadata, up to entry {last_index} of term {last_term}, and becomes the only voter."),
+        format!("Nodes that count as lost: {}.", if lost.is_empty() { "none".to_owned() } else { list(lost) }),
+    ];
+    let level = state.image().feature_level();
+    if level > *former_level {
+        lines.push(format!("The feature level rises from {former_level} to {level}."));
+    }
+    let mut columns = Columns::new(&["TOPIC", "PARTITION", "LEADER", "END-OFFSET", "STATE"]);
+    let mut in_sync = 0;
+    for partition in partitions {
+        let state = match partition.outlook {
+            Outlook::InSync => {
+                in_sync += 1;
+                continue;
+            }
+            Outlook::Behind => "was not in sync: acknowledged records may be lost",
+            Outlook::Offline => "no survivor: offline until a replica returns, or until an unclean election",
+        };
+        let end = partition.end.map(|end| end.offset.to_string()).unwrap_or_default();
+        let (topic, index) = (partition.topic.to_string(), partition.index.to_string());
+        columns.row([topic, index, list(&partition.in_sync), end, state.to_owned()]);
+    }
+    lines.push(format!("Partitions with a survivor that was in sync: {in_sync} of {}.", partitions.len()));
+    if in_sync < partitions.len() {
+        lines.push(format!("\n{columns}"));
+    }
+    lines
+}
+
+fn next_steps(plan: &Plan, node: NodeId, done: &CarriedOut) -> String {
+    let mut lines = vec![format!("Node {node} is recovered.")];
+    lines.extend(done.former_log.iter().map(|path| format!("Its former metadata log is kept in {path}.")));
+    if plan.refounding.as_ref().is_none_or(|founding| founding.node != node) {
+        lines.push(
+            "Start it. Its controller.quorum.voters or controller.quorum.bootstrap.servers must name a node of the recovered cluster."
+                .to_owned(),
+        );
+        return lines.join("\n") + "\n";
+    }
+    lines.push(match plan.joiners.is_empty() {
+        true => "Start it.".to_owned(),
+        false => {
+            format!("Run the same command on the other survivors ({}), and start all.", list(&plan.joiners))
+        }
+    });
+    lines.push("Then start new nodes, give them votes with `norn node add`, and drop the lost ones with `norn node remove`.".to_owned());
+    lines.push(
+        "Until a partition has min.insync.replicas in sync again, it commits no records and no offsets."
+            .to_owned(),
+    );
+    lines.join("\n") + "\n"
+}
+
+fn list(nodes: &BTreeSet<NodeId>) -> String {
+    Vec::from_iter(nodes.iter().map(NodeId::to_string)).join(",")
+}

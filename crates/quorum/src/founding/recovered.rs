@@ -1,0 +1,98 @@
+//! Keeps nodes from before a [recovery](crate::recovery) apart from those after it.
+
+use super::hello::{Hello, HelloError};
+use crate::members::Members;
+use crate::recovery::Lineage;
+
+impl Hello {
+    /// The number of the recovery that began the node's log; `None` if it has no log.
+    pub fn recovery(&self) -> Option<u32> {
+        self.members().map(Members::recovery)
+    }
+
+    /// The number of the latest recovery that the node has taken part in, with or without a log.
+    fn latest_recovery(&self) -> u32 {
+        Lineage::recovery_of(self.from.directory).max(self.recovery().unwrap_or(0))
+    }
+
+    pub(super) fn check_recovery(&self, other: &Hello) -> Result<(), HelloError> {
+        let node = other.from.node;
+        if other.recovery().is_some_and(|theirs| theirs < self.latest_recovery()) {
+            return Err(HelloError::BeforeRecovery { node });
+        }
+        match self.recovery().is_some_and(|ours| ours < other.latest_recovery()) {
+            true => Err(HelloError::AfterRecovery { node }),
+            false => Ok(()),
+        }
+    }
+
+    /// The number of the recovery that has outdated this node's log, if `other` is certain evidence of one: it has the newer log, and
+    /// both are known to be of one cluster.
+    pub fn outdated_by(&self, other: &Hello) -> Option<u32> {
+        let is_same_cluster = self.from.cluster_id.is_some() && self.from.cluster_id == other.from.cluster_id;
+        let (ours, theirs) = (self.recovery()?, other.recovery()?);
+        (is_same_cluster && ours < theirs).then_some(theirs)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Action, Event, Founding, Identity, LogAtStart, ProtocolVersions};
+    use super::*;
+    use uuid::Uuid;
+
+    /// The id of a node's log after this many recoveries.
+    fn id(node: u8, recovery: u32) -> Uuid {
+        match recovery {
+            0 => Uuid::from_u128(node.into()),
+            _ => Lineage { recovery, founders: 3 }.id([node; 16]),
+        }
+    }
+
+    fn node(node: u8, recovery: u32, members: Option<Members>) -> Founding {
+        let own = Identity {
+            node: node.into(),
+            directory: id(node, recovery),
+            incarnation: Uuid::nil(),
+            protocol: ProtocolVersions::OF_THIS_BUILD,
+            cluster_id: Some("c".to_owned()),
+        };
+        Founding::new(own, [1, 2, 3].into(), members.map_or(LogAtStart::None, LogAtStart::Founded))
+    }
+
+    fn former_voter() -> Hello {
+        let founders = [1, 2, 3].map(|node| (u64::from(node), id(node, 0)));
+        node(3, 0, Some(Members::founded_by(&founders.into()))).hello()
+    }
+
+    fn recovered() -> Members {
+        Members::founded_by(&[(1, id(1, 1))].into())
+    }
+
+    #[test]
+    fn only_a_newer_log_of_the_same_cluster_outdates_a_log() {
+        let (former, founder, joiner) = (former_voter(), node(1, 1, Some(recovered())), node(2, 1, None));
+        for after in [founder.hello(), joiner.hello()] {
+            assert_eq!(after.accept(&former), Err(HelloError::BeforeRecovery { node: 3 }));
+            assert_eq!(former.accept(&after), Err(HelloError::AfterRecovery { node: after.from.node }));
+            assert_eq!(after.outdated_by(&former), None);
+        }
+        assert_eq!(founder.hello().accept(&joiner.hello()), Ok(()));
+        assert_eq!([&founder, &joiner].map(|other| former.outdated_by(&other.hello())), [Some(1), None]);
+        for cluster_id in [None, Some("other".to_owned())] {
+            let mut foreign = founder.hello();
+            foreign.from.cluster_id = cluster_id;
+            assert_eq!(former.outdated_by(&foreign), None);
+        }
+    }
+
+    #[test]
+    fn an_empty_node_that_has_heard_a_former_voter_joins_the_recovered_quorum() {
+        let (mut empty, mut actions) = (node(2, 0, None), vec![]);
+        empty.own.directory = Uuid::from_u128(20);
+        empty.step(Event::Answer { asked: 3, hello: former_voter() }, &mut actions);
+        let admitted = recovered().admit(2, empty.own.directory).unwrap().members;
+        empty.step(Event::Answer { asked: 1, hello: node(1, 1, Some(admitted)).hello() }, &mut actions);
+        assert_eq!(actions, [Action::Start { founders: recovered().founders().clone(), raft_id: 2 }]);
+    }
+}

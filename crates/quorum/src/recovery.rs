@@ -1,0 +1,175 @@
+//! What the quorum does in a recovery from a lost majority.
+//!
+//! A recovery founds the quorum anew: one survivor begins a log with its state, as the only founder and under a new id. Nodes with
+//! different founders reject each other, so no former voter can vote there, whatever its build. The founder's id counts the cluster's
+//! recoveries, which tells both sides whose log is outdated. The ids of the other survivors carry the same number, so that they never
+//! join a former quorum.
+
+use crate::bootstrap::{has_files, replay_error, replay_record};
+use crate::config::QuorumConfig;
+use crate::error::QuorumError;
+use crate::members::Members;
+use crate::record::Record;
+use crate::replay::Replay;
+use crate::snapshot::{self, Snapshot};
+use bytes::Bytes;
+use norn_env::clock::{self, Duration};
+use norn_env::disk::Disk;
+use norn_env::{rand, task};
+use norn_log::wal::{self, Wal};
+use raft::eraftpb::{HardState, SnapshotMetadata};
+use uuid::Uuid;
+
+/// The file in the root of a data directory with the number of the latest recovery whose nodes this one has met.
+const HEARD_OF: &str = ".metadata-log-outdated";
+/// How long an outdated node delays its end for that file.
+const NOTE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The version of UUIDs with a layout of their user's choice (RFC 9562). Those of data directories have version 4.
+const CUSTOM_VERSION: u8 = 8;
+
+/// What the id of a log from a recovery says, beside its random part.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Lineage {
+    /// The number of the recovery, from 1.
+    pub recovery: u32,
+    /// How many founders the cluster's first log had.
+    pub founders: u8,
+}
+
+impl Lineage {
+    /// `None` for the id of a log that no recovery has begun.
+    pub fn of(id: Uuid) -> Option<Lineage> {
+        let [a, b, c, d, founders, _, version, ..] = id.into_bytes();
+        (version >> 4 == CUSTOM_VERSION)
+            .then_some(Lineage { recovery: u32::from_be_bytes([a, b, c, d]), founders })
+    }
+
+    /// The number of the recovery that has given out this id; 0 if none has.
+    pub fn recovery_of(id: Uuid) -> u32 {
+        Lineage::of(id).map_or(0, |lineage| lineage.recovery)
+    }
+
+    /// A new id for a log.
+    pub fn draw_id(self) -> Uuid {
+        self.id(rand::uuid_bytes())
+    }
+
+    pub(crate) fn id(self, mut random: [u8; 16]) -> Uuid {
+        random[..4].copy_from_slice(&self.recovery.to_be_bytes());
+        random[4] = self.founders;
+        random[6] = (random[6] & 0x0f) | (CUSTOM_VERSION << 4);
+        Uuid::from_bytes(random)
+    }
+}
+
+impl Members {
+    fn lineage(&self) -> Option<Lineage> {
+        self.founders().values().find_map(|id| Lineage::of(*id))
+    }
+
+    /// The number of the recovery that began the log; 0 for the cluster's first log.
+    pub fn recovery(&self) -> u32 {
+        self.lineage().map_or(0, |lineage| lineage.recovery)
+    }
+
+    /// How many voters the cluster began with. A recovery does not change that, since defaults of topics follow from it.
+    pub fn first_founders(&self) -> usize {
+        self.lineage().map_or(self.founders().len(), |lineage| lineage.founders.into())
+    }
+}
+
+/// Writes a log into the empty `config.dir`, durably, of which this node is the only member. It begins with a snapshot of these chunks
+/// of the state machine, which follows the entry `(term, index)`.
+pub async fn begin_log(
+    config: &QuorumConfig,
+    disk: &Disk,
+    (term, index): (u64, u64),
+    chunks: impl Iterator<Item = Bytes> + Send + 'static,
+) -> Result<(), QuorumError> {
+    let members = Members::founded_by(&[(config.node_id, config.directory_id)].into());
+    let mut metadata = SnapshotMetadata { index: index + 1, term: term + 1, ..SnapshotMetadata::default() };
+    metadata.mut_conf_state().voters = members.raft_ids().collect();
+    let hard_state = HardState { term: metadata.term, commit: metadata.index, ..HardState::default() };
+    let chunks = Box::new(std::iter::once(members.encode()).chain(chunks));
+    let (mut wal, _) = Wal::open(disk.clone(), &config.dir, config.wal, &mut |_| {}).await?;
+    let metadata = snapshot::store(disk.clone(), config.dir.clone(), Snapshot { metadata, chunks }).await?;
+    Ok(wal.append(&[Record::Local(metadata).encode(), Record::HardState(hard_state).encode()]).await?)
+}
+
+/// Gives a leader's snapshot its final name if a crash has prevented that, as a start does. The node must not run.
+pub async fn finish_installation(disk: &Disk, dir: &str) -> Result<(), QuorumError> {
+    if !has_files(disk, dir).await? {
+        return Ok(());
+    }
+    let (mut replay, mut replayed) = (Replay::default(), Ok(()));
+    wal::read(disk, dir, &mut |record| replay_record(&mut replay, &mut replayed, &record)).await?;
+    replayed.map_err(replay_error(dir))?;
+    match replay.installed() {
+        Some(installed) => snapshot::promote_received(disk, dir, installed).await,
+        None => Ok(()),
+    }
+}
+
+/// The number of the latest recovery whose nodes the owner of this data directory has met; 0 if there is none.
+pub async fn heard_of(disk: &Disk) -> u32 {
+    let text = disk.read_file(HEARD_OF).await.ok().flatten().unwrap_or_default();
+    String::from_utf8_lossy(&text).trim().parse().unwrap_or(0)
+}
+
+/// Fails if the node has heard that these members are from before a recovery.
+pub(crate) async fn check_current(disk: &Disk, members: &Members) -> Result<(), QuorumError> {
+    match heard_of(disk).await {
+        recovery if recovery > members.recovery() => Err(QuorumError::Outdated { recovery }),
+        _ => Ok(()),
+    }
+}
+
+/// Remembers that the log is outdated, if that is why the node ends. Otherwise enough former voters could form their quorum again
+/// while the recovered nodes are down.
+pub(crate) async fn note_end(disk: &Disk, error: &QuorumError) {
+    let QuorumError::Outdated { recovery } = error else { return };
+    let written = disk.replace_file(HEARD_OF, vec![format!("{recovery}\n").into()]);
+    let written = clock::timeout_at(clock::now() + NOTE_TIMEOUT, written);
+    if !matches!(task::wait(|| "the note of an outdated log".to_owned(), written).await, Ok(Ok(()))) {
+        tracing::warn!(
+            "{HEARD_OF} was not written: do not start this node while the recovered ones are down"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{soon, Log};
+    use norn_env::testing::run;
+
+    const LINEAGE: Lineage = Lineage { recovery: 2, founders: 3 };
+
+    #[test]
+    fn a_recovered_log_has_its_state_and_one_member_until_it_is_outdated_for_good() {
+        run(|| async {
+            let root = tempfile::tempdir().unwrap();
+            let disk = Disk::open(root.path()).unwrap();
+            assert_eq!(Lineage::of(Uuid::from_bytes(rand::uuid_bytes())), None);
+            let config = QuorumConfig { had_log: true, ..QuorumConfig::new(5, LINEAGE.draw_id()) };
+            begin_log(&config, &disk, (7, 40), [Bytes::from("kept")].into_iter()).await.unwrap();
+
+            let log = Log::default();
+            let (quorum, task) = crate::start(config.clone(), disk.clone(), log.clone()).await.unwrap();
+            quorum.read(soon()).await.unwrap();
+            let members = quorum.members().borrow().clone();
+            assert_eq!(log.commands(), [b"kept"]);
+            assert_eq!((members.raft_ids().count(), members.voting_nodes()), (1, [5].into()));
+            assert_eq!((members.recovery(), members.first_founders()), (2, 3));
+            task.abort();
+            assert!(task.await.is_err());
+
+            note_end(&disk, &QuorumError::Outdated { recovery: 2 }).await;
+            check_current(&disk, &members).await.unwrap();
+            note_end(&disk, &QuorumError::Outdated { recovery: 3 }).await;
+            let refused = crate::start(config, disk, Log::default()).await.err().unwrap();
+            assert!(matches!(refused, QuorumError::Outdated { recovery: 3 }), "{refused}");
+        });
+    }
+}
