@@ -59,14 +59,15 @@ pub(super) fn recovered(
     let (mut records, mut plans) = (cluster_records(image, recoveries), vec![]);
     for topic in image.topics_by_name() {
         for (index, partition) in topic.partitions() {
-            let ends = ends.get(&(topic.id, index)).map_or(&[][..], Vec::as_slice);
-            let (end, in_sync) = best(partition, ends);
+            let mut ends = ends.remove(&(topic.id, index)).unwrap_or_default();
+            ends.retain(|(node, _)| partition.replicas.contains(node));
+            let (end, in_sync) = best(&ends);
             let outlook = match end {
                 None => Outlook::Offline,
                 Some(_) if in_sync.iter().any(|node| partition.is_electable(*node)) => Outlook::InSync,
                 Some(_) => Outlook::Behind,
             };
-            let change = without_leader(partition, &in_sync, ends, recoveries);
+            let change = without_leader(partition, &in_sync, &ends, recoveries);
             records.push(Record::PartitionChange { topic: topic.id, index, change });
             plans.push(PartitionPlan { topic: topic.name.clone(), index, in_sync, end, outlook });
         }
@@ -94,17 +95,16 @@ fn cluster_records(image: &Image, recoveries: i64) -> Vec<Record> {
 }
 
 /// The best of the replicas' logs, and the nodes that have it.
-fn best(partition: &Partition, ends: &[(NodeId, LogEnd)]) -> (Option<LogEnd>, BTreeSet<NodeId>) {
-    let of_replicas = || ends.iter().filter(|(node, _)| partition.replicas.contains(node));
+fn best(ends: &[(NodeId, LogEnd)]) -> (Option<LogEnd>, BTreeSet<NodeId>) {
     let greatest = |is_empty: bool| {
-        of_replicas().map(|(_, end)| *end).filter(|end| (end.epoch == LeaderEpoch::NONE) == is_empty).max()
+        ends.iter().map(|(_, end)| *end).filter(|end| (end.epoch == LeaderEpoch::NONE) == is_empty).max()
     };
     let best = match (greatest(false), greatest(true)) {
         // An empty log has no epoch to compare, but all before its end was committed, and then deleted.
         (Some(filled), Some(empty)) if empty.offset > filled.offset => Some(empty),
         (filled, empty) => filled.or(empty),
     };
-    (best, of_replicas().filter(|(_, end)| Some(*end) == best).map(|(node, _)| *node).collect())
+    (best, ends.iter().filter(|(_, end)| Some(*end) == best).map(|(node, _)| *node).collect())
 }
 
 /// The partition in an unclean epoch, in which any replica may have to truncate committed records. The controller elects a leader

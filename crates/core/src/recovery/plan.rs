@@ -118,7 +118,8 @@ impl Plan {
                 kept.map(|log| (log.topic_id, log.partition, log.end.map(|end| (end.epoch, end.offset)))),
             )
         };
-        (reported.log_id, &reported.metadata) == (now.log_id, &now.metadata) && ends(reported) == ends(now)
+        let last = |report: &Report| report.metadata.as_ref().map(|copy| (copy.last_term, copy.last_index));
+        (reported.log_id, last(reported), ends(reported)) == (now.log_id, last(now), ends(now))
     }
 }
 

@@ -61,7 +61,7 @@ fn report(node: i32, metadata: Option<MetadataCopy>, logs: Vec<FoundLog>) -> Rep
 fn minority() -> impl Strategy<Value = Vec<Report>> {
     let position = prop::option::weighted(0.8, (1..4_u64, 2..6_u64));
     let logs =
-        prop::collection::btree_map(0..=PARTITIONS, prop::option::weighted(0.9, (0..4, 1..4_i64)), 0..6);
+        prop::collection::btree_map(0..=PARTITIONS, prop::option::weighted(0.9, (0..4_i32, 1..4_i64)), 0..6);
     let reports = prop::collection::btree_map(1..=NODES, (position, logs), 1..5).prop_map(|nodes| {
         Vec::from_iter(nodes.into_iter().map(|(node, (position, logs))| {
             let logs = logs.into_iter().map(|(index, end)| log(index, end)).collect();
@@ -145,7 +145,8 @@ proptest! {
         prop_assert!(image.brokers().all(|broker| broker.fenced && broker.epoch.0 > 1_000_000));
         prop_assert!(image.has_level(FeatureLevel::NODE_CHANGES));
         for (index, partition) in image.topic(TOPIC).unwrap().partitions() {
-            let logs = reports.iter().flat_map(|report| &report.logs).filter(|log| log.partition == index);
+            let replicas = reports.iter().filter(|report| partition.replicas.contains(&report.node));
+            let logs = replicas.flat_map(|report| &report.logs).filter(|log| log.partition == index);
             let written = logs.filter_map(|log| log.end).map(|end| end.epoch.0).max().unwrap_or(0);
             prop_assert!(partition.leader_epoch.0 >= written + 1_000_000);
             prop_assert!(partition.partition_epoch.0 >= 1_000_000);
