@@ -9,6 +9,7 @@ pub mod format1;
 pub mod group;
 pub mod health;
 pub mod metadata;
+pub mod nodes;
 pub mod operations;
 pub mod producer;
 pub mod record_rules;

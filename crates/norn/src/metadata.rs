@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 
 use norn_broker::{StoredMetadata, StoredMetadataError};
 use norn_core::controller::Response;
-use norn_core::metadata::{Broker, ConfigResource, Endpoint, Partition, PartitionChange, Record};
+use norn_core::metadata::{
+    Broker, ConfigResource, Endpoint, NodeChanges, Partition, PartitionChange, Record,
+};
 use norn_env::disk::Disk;
 use norn_protocol::types::{format_uuid, LeaderEpoch, NodeId};
 use serde::Serialize;
@@ -93,6 +95,8 @@ fn data(record: &Record) -> Value {
         Record::BrokerDirectories { node, epoch, directories } => {
             json!({ "brokerId": node, "brokerEpoch": epoch, "logDirs": ids(directories) })
         }
+        Record::UnregisterBroker { node } => json!({ "brokerId": node }),
+        Record::NodeChanges(changes) => node_changes(changes),
         Record::Topic { id, name } => json!({ "topicId": id.to_string(), "name": &**name }),
         Record::Partition { topic, index, partition }
         | Record::PartitionReplicas { topic, index, partition } => {
@@ -131,6 +135,13 @@ fn data(record: &Record) -> Value {
         }
         Record::SnapshotFooter { records } => json!({ "records": records }),
     }
+}
+
+fn node_changes(NodeChanges { departures, balance, balances, moves }: &NodeChanges) -> Value {
+    let moves = moves.iter().map(|((topic, index), target)| {
+        json!({ "topicId": topic.to_string(), "partitionId": index, "target": target })
+    });
+    json!({ "departures": departures, "balance": balance, "balances": balances, "moves": Vec::from_iter(moves) })
 }
 
 fn registration(broker: &Broker) -> Value {

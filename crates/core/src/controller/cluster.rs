@@ -8,6 +8,7 @@ use super::bounds;
 use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Failure, Registration, Response};
+use super::nodes::NodeError;
 use super::reassignment::complete_ready;
 use super::replication::{
     change, change_partitions, clear_eligible, elect_returned, flush_mode, lowers_min_insync_replicas,
@@ -47,6 +48,9 @@ pub(super) fn register(draft: &mut Draft<'_>, asked: Registration) -> Result<Res
         return Err(ControllerError::StaleRegistration { node: asked.node });
     }
     bounds::check_registration(&asked)?;
+    if image.is_stopping(asked.node) {
+        return Err(NodeError::Leaving { node: asked.node }.into());
+    }
     let level = image.feature_level().0;
     if !asked.features.supports(level) {
         return Err(ControllerError::UnsupportedFeatureLevel { node: asked.node, level });

@@ -9,6 +9,7 @@ use super::bounds::{CONFIG_VALUE_BYTES_MAX, IMAGE_BYTES_MAX};
 use super::internal::INTERNAL_TOPICS_SETTING;
 use super::levels::UpgradeError;
 use super::message::ITEMS_MAX;
+use super::nodes::NodeError;
 use super::reassignment::ReassignmentError;
 use super::topics::PARTITIONS_MAX;
 use crate::metadata::{ConfigError, LevelTooLow, PartitionEpoch};
@@ -135,6 +136,8 @@ pub enum ControllerError {
     #[error(transparent)]
     Reassignment(#[from] ReassignmentError),
     #[error(transparent)]
+    Node(#[from] NodeError),
+    #[error(transparent)]
     Config(#[from] ConfigError),
     /// What a change of the brokers' settings would do to a topic.
     #[error("Topic {topic}: {source}")]
@@ -184,6 +187,7 @@ impl ControllerError {
             E::IneligibleReplica { .. } => ErrorCode::IneligibleReplica,
             E::NoSuccessor | E::EligibleLeadersNotAvailable => ErrorCode::EligibleLeadersNotAvailable,
             E::Reassignment(error) => error.code(),
+            E::Node(error) => error.code(),
             E::ElectionNotNeeded => ErrorCode::ElectionNotNeeded,
             E::PreferredLeaderNotAvailable => ErrorCode::PreferredLeaderNotAvailable,
             E::ProducerIdsExhausted => ErrorCode::UnknownServerError,

@@ -13,6 +13,7 @@ use super::configs::ResourceEdits;
 use super::elections::Election;
 use super::error::ControllerError;
 use super::levels::Upgrade;
+use super::nodes::NodeRequest;
 use super::reassignment::PartitionMove;
 use super::topics::{CreatableTopic, PartitionsToCreate};
 use crate::metadata::{Endpoint, FeatureRange, FlushMode, PartitionEpoch, RequestId, State};
@@ -91,6 +92,7 @@ impl Request {
             Request::RegisterBroker(_)
             | Request::UnfenceBroker { .. }
             | Request::BeginShutdown { .. }
+            | Request::ChangeNodes(_)
             | Request::SetDirectories { .. } => return true,
             Request::CreateTopics { topics, .. } => {
                 topics.iter().map(|topic| topic.partitions.max(1) as usize).sum()
@@ -266,6 +268,8 @@ pub enum Request {
         moves: Vec<PartitionMove>,
         may_change_factor: bool,
     },
+    /// A step of a node's removal, or of a balance.
+    ChangeNodes(NodeRequest),
     /// Changes nothing. Its answer proves that all earlier requests are committed.
     Barrier,
 }

@@ -13,6 +13,7 @@ mod error;
 mod internal;
 mod levels;
 mod message;
+mod nodes;
 mod placement;
 mod producer_ids;
 mod reassignment;
@@ -36,6 +37,8 @@ pub use message::{
     Action, Asked, CreatedTopic, Event, Failure, LogCapacity, Registration, Request, RequestHeader, Response,
     SessionEvent, Ticket, ITEMS_MAX, PROBE_TIMEOUT,
 };
+pub(crate) use nodes::check_remaining_brokers;
+pub use nodes::{NodeError, NodeRequest};
 pub use reassignment::{PartitionMove, ReassignmentError};
 pub use sessions::SESSION_TICK;
 pub use topics::{CreatableTopic, PartitionsToCreate, PARTITIONS_MAX};
@@ -232,7 +235,8 @@ impl Lead {
             self.answer(Answer { ticket, response, confirm: true }, actions);
             return;
         }
-        if let Some(header) = header {
+        // A sender that has unregistered itself has no outcomes any more.
+        if let Some(header) = header.filter(|header| draft.image().broker(header.id.node).is_some()) {
             draft.write_last(&Record::RequestOutcome {
                 request: header.id,
                 lowest_unanswered: header.lowest_unanswered,
@@ -366,15 +370,11 @@ fn decide(
             replication::alter_partition(draft, topic, partition, leader_epoch, partition_epoch, &isr)
         }
         Request::ResignLeadership { topic, partition, node, broker_epoch, leader_epoch, is_offline } => {
-            let (replica, node) = ((topic, partition), (node, broker_epoch));
-            resign(draft, sessions, replica, node, leader_epoch, is_offline)
+            resign(draft, sessions, (topic, partition), (node, broker_epoch), leader_epoch, is_offline)
         }
         Request::ReplicaOnline { topic, partition, node, broker_epoch } => {
             let elected = replication::replica_online(draft, topic, partition, node, broker_epoch);
-            if elected.is_ok() {
-                sessions.replica_online(node, (topic, partition));
-            }
-            elected
+            elected.inspect(|_| sessions.replica_online(node, (topic, partition)))
         }
         Request::ReplicaLost { topic, partition, node, broker_epoch } => {
             replication::replica_lost(draft, topic, partition, (node, broker_epoch))
@@ -385,6 +385,7 @@ fn decide(
         Request::Reassign { moves, may_change_factor } => {
             Ok(reassignment::reassign(draft, &moves, may_change_factor))
         }
+        Request::ChangeNodes(request) => nodes::decide(draft, request),
         Request::Barrier => draft.write(&[Record::NoOp]).map(|()| Response::Done),
     };
     decided.unwrap_or_else(|error| Response::Failed(error.into()))

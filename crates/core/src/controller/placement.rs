@@ -2,7 +2,7 @@
 //! partitions of the topic, and among those to the one that leads the fewest of all. Followers go to other racks first. The first
 //! follower, who leads after a failure, is each other broker in turn. The others go to the brokers with the fewest replicas.
 //!
-//! A broker that is down gets followers only where the others do not suffice, and no preferred leader.
+//! A broker that is down gets followers only where the others do not suffice, and no preferred leader. One that is being removed gets nothing.
 //!
 //! Without randomness, unlike Kafka's `StripedReplicaPlacer`: equal images give equal assignments.
 
@@ -51,7 +51,8 @@ impl Placement {
             of_topic: ReplicaCount::default(),
             directories: broker.directories.iter().map(|id| (*id, image.replicas_in(*id))).collect(),
         };
-        let brokers = image.brokers().map(|broker| (broker.node, load(broker))).collect();
+        let staying = image.brokers().filter(|broker| !image.is_leaving(broker.node));
+        let brokers = staying.map(|broker| (broker.node, load(broker))).collect();
         Placement { brokers, placed: 0 }
     }
 

@@ -14,6 +14,7 @@ use super::bounds;
 use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Failure, Response};
+use super::nodes::NodeError;
 use super::placement::Placement;
 use super::replication::{min_insync_replicas, partition, record_of_change};
 use super::topics::check_capacity;
@@ -67,6 +68,11 @@ impl PartitionMove {
         let target = match &self.target {
             Some(target) => {
                 check_target(image, target)?;
+                if let Some(node) =
+                    target.iter().find(|it| image.is_leaving(**it) && !present.replicas.contains(it))
+                {
+                    return Err(NodeError::LeavingReplica { node: *node }.into());
+                }
                 let factor = present.target().len();
                 if !may_change_factor && target.len() != factor {
                     return Err(ReassignmentError::ReplicationFactor(factor, target.len()).into());

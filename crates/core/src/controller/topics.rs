@@ -10,6 +10,7 @@ use super::draft::Draft;
 use super::error::ControllerError;
 use super::internal::{protect_from_deletion, protect_from_expiry, protect_from_growth};
 use super::message::{CreatedTopic, Failure, LogCapacity, Response};
+use super::nodes::NodeError;
 use super::placement::Placement;
 use super::ControllerConfig;
 use crate::metadata::{
@@ -276,6 +277,9 @@ fn check_replicas(
             }
             if !image.is_broker(*node) {
                 return Err(ControllerError::UnknownReplica { node: *node });
+            }
+            if image.is_leaving(*node) {
+                return Err(NodeError::LeavingReplica { node: *node }.into());
             }
         }
         if !replicas.iter().any(|node| image.broker(*node).is_some_and(|broker| broker.is_active())) {

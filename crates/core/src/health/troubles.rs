@@ -174,7 +174,7 @@ impl Facts<'_> {
         troubles
     }
 
-    /// A broker stays registered when it has left for good. Nothing depends on it once it is fenced and has neither vote nor replicas.
+    /// A broker stays registered until it is removed. Nothing depends on it once it is fenced and has neither vote nor replicas.
     fn is_needed(&self, node: NodeId) -> bool {
         node == self.node
             || self.voters.contains(&node)

@@ -44,6 +44,11 @@ impl Image {
             Record::BrokerDirectories { node, epoch, directories } => {
                 self.change_registration(*node, *epoch, |broker| broker.directories.clone_from(directories))
             }
+            Record::UnregisterBroker { node } => self.unregister(*node),
+            Record::NodeChanges(changes) => {
+                self.node_changes = Arc::new(changes.clone());
+                Ok(())
+            }
             Record::Topic { id, name } => self.insert_new(Topic::new(name.clone(), *id, ConfigMap::new())),
             Record::Partition { topic, index, partition } => self.add_partition(*topic, *index, partition),
             Record::PartitionChange { topic, index, change } => self.change_partition(*topic, *index, change),

@@ -14,6 +14,7 @@ use uuid::Uuid;
 use super::broker::Broker;
 use super::config_def::ConfigMap;
 use super::level::FeatureLevel;
+use super::node_changes::NodeChanges;
 use super::partition::Partition;
 use super::size;
 
@@ -91,6 +92,7 @@ pub struct Image {
     pub(super) broker_configs: OrdMap<NodeId, Arc<ConfigMap>>,
     pub(super) cluster_configs: Arc<ConfigMap>,
     pub(super) next_producer_id: ProducerId,
+    pub(super) node_changes: Arc<NodeChanges>,
     /// The newest epoch of a registration, of whatever broker.
     pub(super) last_broker_epoch: BrokerEpoch,
     /// The size of the image that its bound limits; see [`size`].

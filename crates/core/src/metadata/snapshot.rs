@@ -11,6 +11,7 @@ use norn_protocol::types::NodeId;
 use super::apply::ApplyError;
 use super::config_def::ConfigMap;
 use super::image::Topic;
+use super::node_changes::NodeChanges;
 use super::record::{put_record, records, Batch, ConfigResource, Record, RecordError, RequestId};
 use super::request_window::RequestWindow;
 use super::state::State;
@@ -95,6 +96,9 @@ fn records_of(state: State) -> impl Iterator<Item = Record> + Send {
         next: image.next_producer_id,
     };
     let brokers: Vec<Record> = image.registrations().cloned().map(Record::RegisterBroker).collect();
+    // A cluster that has never changed its nodes may be at a level without this record.
+    let node_changes = Some(image.node_changes()).filter(|changes| **changes != NodeChanges::default());
+    let node_changes = node_changes.cloned().map(Record::NodeChanges);
     let topics: Vec<Arc<Topic>> = image.topics().cloned().collect();
     let of_brokers: Vec<(NodeId, Arc<ConfigMap>)> =
         image.broker_configs.iter().map(|(node, configs)| (*node, configs.clone())).collect();
@@ -106,6 +110,7 @@ fn records_of(state: State) -> impl Iterator<Item = Record> + Send {
         .chain(cluster)
         .chain([level, producer_ids])
         .chain(brokers)
+        .chain(node_changes)
         .chain(topics.into_iter().flat_map(records_of_topic))
         .chain(of_brokers)
         .chain(requests.into_iter().flat_map(|(node, window)| outcomes(node, window)))

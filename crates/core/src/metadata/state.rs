@@ -4,6 +4,7 @@ use imbl::OrdMap;
 use norn_protocol::types::{BrokerEpoch, NodeId};
 
 use super::apply::ApplyError;
+use super::broker::Broker;
 use super::image::Image;
 use super::record::{put_record, Batch, Record};
 use super::request_window::RequestWindow;
@@ -40,8 +41,8 @@ impl State {
     pub(crate) fn apply_record(&mut self, record: &Record) -> Result<(), ApplyError> {
         self.image.apply_record(record)?;
         match record {
-            Record::RegisterBroker(broker) => {
-                self.requests.remove(&broker.node);
+            Record::RegisterBroker(Broker { node, .. }) | Record::UnregisterBroker { node } => {
+                self.requests.remove(node);
                 Ok(())
             }
             Record::RequestOutcome { request, lowest_unanswered, response } => {

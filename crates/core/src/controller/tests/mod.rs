@@ -4,6 +4,7 @@ mod batches;
 mod bounds;
 mod cluster;
 mod configs;
+mod departures;
 mod elections;
 mod flushing;
 mod histories;

@@ -8,6 +8,7 @@ use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, Pro
 use super::super::broker::{Broker, FeatureRange};
 use super::super::partition::{PartitionChange, PartitionEpoch};
 use super::encoding::{put_fields, take_fields};
+use super::node_fields::{NodeChangesFields, UnregisterBrokerFields};
 use super::partition_fields::{PartitionFields, PartitionReplicasFields};
 use super::values::{
     ascending, bytes, endpoint, endpoint_fields, endpoints, epoch, listener_fields, number, topic, uuid,
@@ -59,6 +60,8 @@ kinds! {
     21, 1, "BrokerDirectoriesRecord" => BrokerDirectoriesFields for Record::BrokerDirectories { .. },
     22, 1, "ReplicaDirectoryRecord" => ReplicaDirectoryFields for Record::ReplicaDirectory { .. },
     23, 1, "PartitionReplicasRecord" => PartitionReplicasFields for Record::PartitionReplicas { .. },
+    40, 1, "NodeChangesRecord" => NodeChangesFields for Record::NodeChanges(_),
+    41, 1, "UnregisterBrokerRecord" => UnregisterBrokerFields for Record::UnregisterBroker { .. },
     100, 1, "SnapshotHeaderRecord" => SnapshotHeaderFields for Record::SnapshotHeader { .. },
     101, 1, "SnapshotFooterRecord" => SnapshotFooterFields for Record::SnapshotFooter { .. },
 }

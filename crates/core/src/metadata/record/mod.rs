@@ -6,6 +6,7 @@
 
 mod encoding;
 mod fields;
+mod node_fields;
 mod partition_fields;
 mod values;
 
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::broker::Broker;
+use super::node_changes::NodeChanges;
 use super::partition::{Partition, PartitionChange};
 
 pub(crate) use encoding::put_record;
@@ -37,6 +39,10 @@ pub enum Record {
     BrokerShutdown { node: NodeId, epoch: BrokerEpoch },
     /// These data directories of a registration work, and no others.
     BrokerDirectories { node: NodeId, epoch: BrokerEpoch, directories: Vec<Uuid> },
+    /// The registration of a broker without replicas has ended.
+    UnregisterBroker { node: NodeId },
+    /// These removals and this balance are under way, and no others.
+    NodeChanges(NodeChanges),
     /// A topic exists, without partitions yet.
     Topic { id: TopicId, name: TopicName },
     /// The topic's next partition exists.

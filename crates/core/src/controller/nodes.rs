@@ -1,0 +1,241 @@
+//! Records the stages of removals and balances, and begins their moves.
+//!
+//! The task that asks for a step ([`crate::nodes`]) may have seen an older image, or belong to a former controller. So each step is
+//! checked here, and one that is outdated changes nothing.
+
+use norn_protocol::types::NodeId;
+use norn_protocol::ErrorCode;
+use serde::{Deserialize, Serialize};
+
+use super::draft::Draft;
+use super::error::ControllerError;
+use super::message::{Failure, Response};
+use super::placement::Placement;
+use super::reassignment::{record_of_move, PartitionMove};
+use super::replication::partition;
+use crate::metadata::{Balance, Departure, FeatureLevel, Image, NodeChanges, Partition, Record};
+use crate::nodes::{PartitionId, PlannedMove};
+
+/// A step of a removal or a balance. Each may be repeated.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum NodeRequest {
+    /// The operator wants the node to leave.
+    Remove {
+        node: NodeId,
+    },
+    /// The same for a broker that must have no replicas, and therefore stops at once (UnregisterBroker).
+    RemoveEmpty {
+        node: NodeId,
+    },
+    CancelRemoval {
+        node: NodeId,
+    },
+    /// The leaving node has neither replicas nor a vote.
+    Stop {
+        node: NodeId,
+    },
+    /// The stopping node is fenced.
+    Unregister {
+        node: NodeId,
+    },
+    /// The unregistered node is no member of the quorum any more.
+    Complete {
+        node: NodeId,
+    },
+    Balance,
+    CancelBalance,
+    /// The balance of this number has nothing left to move.
+    EndBalance {
+        balances: u64,
+    },
+    /// Answered with a result for each move.
+    Move {
+        moves: Vec<PlannedMove>,
+    },
+    /// Cancels the planned moves of these partitions.
+    TakeBack {
+        partitions: Vec<PartitionId>,
+    },
+}
+
+/// Why a node cannot be changed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum NodeError {
+    #[error("node {node} is not in the cluster: `norn node list` shows those that are")]
+    Unknown { node: NodeId },
+    #[error("node {node} cannot become a voter, since it does not run or is still starting: see its log")]
+    NotRunning { node: NodeId },
+    #[error("node {node} is being removed from the cluster")]
+    Leaving { node: NodeId },
+    #[error(
+        "The manual partition assignment includes broker {node}, which is being removed from the cluster."
+    )]
+    LeavingReplica { node: NodeId },
+    #[error("node {node} has stopped for good, so its removal cannot be cancelled: it can join again with empty log.dirs")]
+    TooLate { node: NodeId },
+    #[error("node {node} cannot leave, since it is the last broker: start another one first")]
+    LastBroker { node: NodeId },
+    #[error(
+        "node {node} cannot leave, since topic {topic} has {factor} replicas and {brokers} broker(s) would remain: start another \
+         broker first, or lower the replication factor"
+    )]
+    TooFewBrokers { node: NodeId, topic: String, factor: usize, brokers: usize },
+    #[error("node {node} is not removed: {reasons}")]
+    Stranded { node: NodeId, reasons: String },
+    #[error("node {node} cannot leave, since no other voter would remain: make another node a voter with `norn node add`")]
+    LastVoter { node: NodeId },
+    #[error(
+        "node {node} cannot leave, since the voters {voters} would have no majority that runs: start or remove {down} first, or \
+         add a voter"
+    )]
+    NoMajority { node: NodeId, voters: String, down: String },
+    #[error("broker {node} still has {replicas} replica(s): `norn node remove {node}` moves them, and then unregisters it")]
+    HasReplicas { node: NodeId, replicas: usize },
+    #[error("node {node} is a voter: `norn node remove {node}` ends its vote, and then unregisters it")]
+    Votes { node: NodeId },
+}
+
+impl NodeError {
+    pub(super) fn code(&self) -> ErrorCode {
+        match self {
+            NodeError::Unknown { .. } | NodeError::NotRunning { .. } => ErrorCode::BrokerIdNotRegistered,
+            NodeError::LeavingReplica { .. } => ErrorCode::InvalidReplicaAssignment,
+            _ => ErrorCode::PolicyViolation,
+        }
+    }
+}
+
+impl From<NodeError> for Failure {
+    fn from(error: NodeError) -> Failure {
+        ControllerError::from(error).into()
+    }
+}
+
+/// Decides one step.
+pub(super) fn decide(draft: &mut Draft<'_>, request: NodeRequest) -> Result<Response, ControllerError> {
+    let image = draft.image().clone();
+    image.require_level(FeatureLevel::NODE_CHANGES, "Changing nodes")?;
+    let (mut changes, mut response) = (image.node_changes().clone(), Response::Done);
+    match request {
+        NodeRequest::Remove { node } => remove(&image, &mut changes, node)?,
+        NodeRequest::RemoveEmpty { node } => remove_empty(&image, &mut changes, node)?,
+        NodeRequest::CancelRemoval { node } => cancel_removal(draft, &mut changes, node)?,
+        NodeRequest::Stop { node } => {
+            if image.is_leaving(node) && image.replicas_on(node).all == 0 {
+                changes.departures.insert(node, Departure::Stopping);
+            }
+        }
+        NodeRequest::Unregister { node } => {
+            let is_fenced = image.broker(node).is_some_and(|broker| broker.fenced);
+            if image.is_stopping(node) && is_fenced && image.replicas_on(node).all == 0 {
+                draft.write(&[Record::UnregisterBroker { node }])?;
+            }
+        }
+        NodeRequest::Complete { node } => {
+            if image.is_stopping(node) && image.broker(node).is_none() {
+                changes.departures.insert(node, Departure::Removed);
+            }
+        }
+        NodeRequest::Balance => {
+            (changes.balance, changes.balances) = (Balance::Running, changes.balances + 1)
+        }
+        NodeRequest::CancelBalance => {
+            if changes.balance == Balance::Running {
+                changes.balance = Balance::Cancelled;
+                take_back(draft, |_, partition| !image.evacuates(partition));
+            }
+        }
+        NodeRequest::EndBalance { balances } => {
+            if (changes.balance, changes.balances) == (Balance::Running, balances) {
+                changes.balance = Balance::Idle;
+            }
+        }
+        NodeRequest::Move { moves } => response = begin_moves(draft, &mut changes, moves),
+        NodeRequest::TakeBack { partitions } => take_back(draft, |id, _| partitions.contains(&id)),
+    }
+    changes.moves.retain(|id, target| draft.image().moving_to(*id, target).is_some());
+    if changes != *image.node_changes() {
+        draft.write_last(&Record::NodeChanges(changes));
+    }
+    Ok(response)
+}
+
+fn remove(image: &Image, changes: &mut NodeChanges, node: NodeId) -> Result<(), NodeError> {
+    if !image.is_leaving(node) {
+        check_remaining_brokers(image, node)?;
+        changes.departures.insert(node, Departure::Draining);
+    }
+    Ok(())
+}
+
+fn remove_empty(image: &Image, changes: &mut NodeChanges, node: NodeId) -> Result<(), NodeError> {
+    if image.broker(node).is_none() && !image.is_leaving(node) {
+        return Err(NodeError::Unknown { node });
+    }
+    if let replicas @ 1.. = image.replicas_on(node).all {
+        return Err(NodeError::HasReplicas { node, replicas });
+    }
+    remove(image, changes, node)?;
+    changes.departures.insert(node, Departure::Stopping);
+    Ok(())
+}
+
+/// Checks that enough brokers are registered for each partition, without this node and all others that leave.
+pub(crate) fn check_remaining_brokers(image: &Image, node: NodeId) -> Result<(), NodeError> {
+    if !image.is_broker(node) {
+        return Ok(());
+    }
+    let brokers = image.brokers().filter(|it| it.node != node && !image.is_leaving(it.node)).count();
+    if brokers == 0 {
+        return Err(NodeError::LastBroker { node });
+    }
+    for topic in image.topics_by_name() {
+        let factors = topic.partitions().map(|(_, partition)| partition.target().len());
+        if let Some(factor) = factors.max().filter(|factor| *factor > brokers) {
+            return Err(NodeError::TooFewBrokers { node, topic: topic.name.to_string(), factor, brokers });
+        }
+    }
+    Ok(())
+}
+
+fn cancel_removal(draft: &mut Draft<'_>, changes: &mut NodeChanges, node: NodeId) -> Result<(), NodeError> {
+    if draft.image().is_stopping(node) {
+        return Err(NodeError::TooLate { node });
+    }
+    if draft.image().is_leaving(node) {
+        changes.departures.remove(&node);
+        take_back(draft, |_, partition| partition.removing().any(|removed| removed == node));
+    }
+    Ok(())
+}
+
+fn begin_moves(draft: &mut Draft<'_>, changes: &mut NodeChanges, moves: Vec<PlannedMove>) -> Response {
+    let mut placement = Placement::of(draft.image());
+    let begin = |PlannedMove { topic, index, from, to }| -> Result<(), Failure> {
+        let image = draft.image();
+        let Ok(present) = partition(image, topic, index) else { return Ok(()) };
+        let evacuates = from.iter().any(|node| image.is_leaving(*node) && !to.contains(node));
+        let balances = changes.balance == Balance::Running && present.reassignment.is_none();
+        if present.target() == from && (evacuates || balances) {
+            let asked = PartitionMove { topic, partition: index, target: Some(to.clone()) };
+            let record = record_of_move(image, &mut placement, &asked, false)?;
+            draft.write(record.as_slice())?;
+            changes.moves.insert((topic, index), to);
+        }
+        Ok(())
+    };
+    Response::Items(moves.into_iter().map(begin).collect())
+}
+
+/// Cancels the planned moves that are chosen. Moves of the operator go on.
+fn take_back(draft: &mut Draft<'_>, is_chosen: impl Fn(PartitionId, &Partition) -> bool) {
+    let image = draft.image().clone();
+    let mut placement = Placement::of(&image);
+    for ((topic, index), _) in image.planned_moves().filter(|(id, partition)| is_chosen(*id, partition)) {
+        let cancel = PartitionMove { topic, partition: index, target: None };
+        // A move that cannot be cancelled is safe to complete.
+        if let Ok(Some(record)) = record_of_move(draft.image(), &mut placement, &cancel, true) {
+            draft.write_splitting(&record);
+        }
+    }
+}

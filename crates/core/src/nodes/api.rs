@@ -1,0 +1,94 @@
+//! The messages of `norn node` and `norn cluster balance`, which travel as JSON under Norn's private API key.
+//!
+//! A broker rejects a command with a field that it does not know. A client ignores such fields of an answer.
+
+use norn_protocol::types::{NodeId, PartitionIndex};
+use serde::{Deserialize, Serialize};
+
+use crate::controller::Failure;
+use crate::metadata::{Balance, Departure};
+
+/// What the operator asks for. Each command may be repeated, and returns before the cluster has done the work.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(tag = "command", rename_all = "snake_case", deny_unknown_fields)]
+pub enum Command {
+    // With braces, since serde ignores the unknown fields of a variant without any.
+    List {},
+    /// Gives a vote to a node that has joined.
+    Add {
+        node: NodeId,
+    },
+    Remove {
+        node: NodeId,
+    },
+    CancelRemoval {
+        node: NodeId,
+    },
+    Balance {},
+    /// Answers with the moves that a balance would make.
+    PlanBalance {},
+    CancelBalance {},
+}
+
+/// The state of the cluster's nodes after a command, or the command's error.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Answer {
+    /// Kafka's code, or 0.
+    pub error_code: i16,
+    pub error: String,
+    pub warnings: Vec<String>,
+    pub cluster_id: String,
+    pub controller: Option<NodeId>,
+    pub balance: Balance,
+    /// Nodes that have left, and whose ids no other node has now.
+    pub removed: Vec<NodeId>,
+    pub nodes: Vec<NodeStatus>,
+    /// The moves under way, or those of a plan.
+    pub moves: Vec<MoveStatus>,
+    /// Why a removal or a move cannot go on now.
+    pub waits: Vec<String>,
+}
+
+impl From<Failure> for Answer {
+    fn from(failure: Failure) -> Answer {
+        Answer { error_code: failure.code.code(), error: failure.message, ..Answer::default() }
+    }
+}
+
+/// One node that is registered, or a member of the quorum.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NodeStatus {
+    pub id: NodeId,
+    /// Its address for clients, on the listener that was asked.
+    pub address: Option<String>,
+    pub rack: Option<String>,
+    pub state: NodeState,
+    pub departure: Option<Departure>,
+    pub voter: bool,
+    pub replicas: usize,
+    pub leaders: usize,
+    /// The size of its replicas; `None` if it is unknown.
+    pub bytes: Option<u64>,
+}
+
+/// Whether a node serves.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NodeState {
+    Active,
+    Fenced,
+    /// A member of the quorum that has not registered yet, or no longer is.
+    Unregistered,
+}
+
+/// A partition on its way to other replicas.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MoveStatus {
+    pub topic: String,
+    pub partition: PartitionIndex,
+    pub from: Vec<NodeId>,
+    pub to: Vec<NodeId>,
+    /// What the new replicas still have to copy; `None` if it is unknown.
+    pub bytes_left: Option<u64>,
+}

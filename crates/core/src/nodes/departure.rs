@@ -1,0 +1,87 @@
+//! Whether a node may leave, and the steps that end it once its replicas have moved.
+
+use std::collections::BTreeSet;
+
+use norn_protocol::types::NodeId;
+
+use super::{layout::Layout, listed, planner::plan, status::obstacles, usage::Usage, Roster};
+use crate::controller::{check_remaining_brokers, NodeError, NodeRequest};
+use crate::metadata::{Departure, Image};
+
+/// The next step of one node's removal. Each may be repeated.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Step {
+    /// Make the voter a learner.
+    Demote,
+    /// End its membership in the quorum, for good.
+    EndMembership,
+    Ask(NodeRequest),
+}
+
+/// The steps that are due, for each leaving node without replicas. Fenced nodes come first: without their votes the others have a
+/// majority sooner.
+pub fn next_steps(image: &Image, roster: &Roster) -> Vec<(NodeId, Step)> {
+    let step = |(node, departure): (NodeId, Departure)| {
+        let step = match (departure, image.broker(node)) {
+            _ if image.replicas_on(node).all > 0 => return None,
+            _ if roster.voters.contains(&node) => Step::Demote,
+            (Departure::Draining, _) => Step::Ask(NodeRequest::Stop { node }),
+            // It serves clients until its shutdown has it fenced, and needs its registration for that.
+            (_, Some(broker)) if !broker.fenced => return None,
+            (_, Some(_)) => Step::Ask(NodeRequest::Unregister { node }),
+            (_, None) if roster.members.contains(&node) => Step::EndMembership,
+            (_, None) => Step::Ask(NodeRequest::Complete { node }),
+        };
+        Some((node, step))
+    };
+    let mut steps: Vec<_> = image.node_changes().leaving().filter_map(step).collect();
+    steps.sort_by_key(|(node, _)| image.is_alive(*node));
+    steps
+}
+
+/// Checks that the nodes that stay can take over now. Returns warnings for the operator.
+pub fn check_removal(
+    image: &Image,
+    roster: &Roster,
+    usage: &Usage,
+    node: NodeId,
+) -> Result<Vec<String>, NodeError> {
+    if image.broker(node).is_none() && !roster.members.contains(&node) {
+        return Err(NodeError::Unknown { node });
+    }
+    check_remaining_brokers(image, node)?;
+    let staying = check_remaining_voters(image, roster, node)?;
+    let mut plan = plan(&Layout::of(image, usage).without(node), false);
+    plan.stranded.retain(|stranded| stranded.node == node);
+    if !plan.stranded.is_empty() {
+        return Err(NodeError::Stranded { node, reasons: obstacles(image, &plan).join("; ") });
+    }
+    let tolerated = |voters: usize| voters.saturating_sub(1) / 2;
+    let (before, after) = (tolerated(staying.len() + 1), tolerated(staying.len()));
+    let warning = (roster.voters.contains(&node) && after < before).then(|| {
+        format!(
+            "with the voters {} the metadata quorum survives the failure of {after} of them instead of {before}: `norn node add` \
+             makes another node a voter",
+            listed(staying)
+        )
+    });
+    Ok(Vec::from_iter(warning))
+}
+
+/// The voters that are left after this removal and all others. A majority of them must run, if the node's vote is to end.
+pub(super) fn check_remaining_voters(
+    image: &Image,
+    roster: &Roster,
+    node: NodeId,
+) -> Result<BTreeSet<NodeId>, NodeError> {
+    let stays = |voter: &NodeId| *voter != node && !image.is_leaving(*voter);
+    let staying: BTreeSet<NodeId> = roster.voters.iter().copied().filter(stays).collect();
+    let down: Vec<NodeId> = staying.iter().copied().filter(|voter| !image.is_alive(*voter)).collect();
+    if !roster.voters.contains(&node) || 2 * down.len() < staying.len() {
+        Ok(staying)
+    } else if staying.is_empty() {
+        Err(NodeError::LastVoter { node })
+    } else {
+        Err(NodeError::NoMajority { node, voters: listed(staying), down: listed(down) })
+    }
+}

@@ -1,0 +1,104 @@
+//! The planner's view of a cluster: where the replicas will be once the moves under way are complete.
+
+use std::collections::BTreeMap;
+
+use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
+
+use super::usage::{Space, Usage};
+use crate::metadata::{Broker, Image};
+
+/// What a plan may do with a broker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Role {
+    Available,
+    /// It keeps its replicas, and gets no others.
+    Down,
+    /// It loses all its replicas, whether it runs or not.
+    Leaving,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Host {
+    pub role: Role,
+    pub rack: Option<String>,
+    /// `None` sets no limit.
+    pub space: Option<Space>,
+    /// How many more logs its file descriptors allow; `None` if it has no such limit.
+    pub spare_logs: Option<usize>,
+}
+
+/// What a plan may do with a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Mobility {
+    Free,
+    /// It moves already, or has too few replicas in sync for a move to end. Only a leaving broker is reason enough.
+    Pinned,
+    Leaderless,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Placed {
+    pub topic: TopicId,
+    pub index: PartitionIndex,
+    pub replicas: Vec<NodeId>,
+    pub bytes: u64,
+    pub mobility: Mobility,
+}
+
+/// The brokers and partitions of a cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Layout {
+    pub(super) hosts: BTreeMap<NodeId, Host>,
+    pub(super) partitions: Vec<Placed>,
+}
+
+impl Layout {
+    /// Takes time in proportion to all partitions. One whose size nobody has reported counts as empty.
+    pub fn of(image: &Image, usage: &Usage) -> Layout {
+        let host = |broker: &Broker| Host {
+            role: match (image.is_leaving(broker.node), broker.is_active()) {
+                (true, _) => Role::Leaving,
+                (false, true) => Role::Available,
+                (false, false) => Role::Down,
+            },
+            rack: broker.rack.clone(),
+            space: usage.0.get(&broker.node).and_then(|report| report.space),
+            spare_logs: broker
+                .logs_max
+                .map(|max| (max as usize).saturating_sub(image.replicas_on(broker.node).all)),
+        };
+        let mut hosts: BTreeMap<_, _> = image.brokers().map(|broker| (broker.node, host(broker))).collect();
+        for (topic, index, partition) in image.reassignments() {
+            for node in partition.adding() {
+                if let Some(space) = hosts.get_mut(&node).and_then(|host| host.space.as_mut()) {
+                    let lacking = usage.lacking((topic.id, index), partition, node);
+                    space.free = space.free.saturating_sub(lacking.unwrap_or(0));
+                }
+            }
+        }
+        let mut partitions = vec![];
+        for topic in image.topics() {
+            let min_isr = image.min_insync_replicas_of(topic.id);
+            for (index, partition) in topic.partitions() {
+                let has_min_isr = partition.isr.len() >= min_isr.min(partition.replication_factor());
+                let mobility = match partition.leader {
+                    None => Mobility::Leaderless,
+                    Some(_) if has_min_isr && partition.reassignment.is_none() => Mobility::Free,
+                    Some(_) => Mobility::Pinned,
+                };
+                let bytes = usage.size((topic.id, index), partition).unwrap_or(0);
+                let replicas = partition.target().to_vec();
+                partitions.push(Placed { topic: topic.id, index, replicas, bytes, mobility });
+            }
+        }
+        Layout { hosts, partitions }
+    }
+
+    /// The layout if this node were leaving too.
+    pub(super) fn without(mut self, node: NodeId) -> Layout {
+        if let Some(host) = self.hosts.get_mut(&node) {
+            host.role = Role::Leaving;
+        }
+        self
+    }
+}

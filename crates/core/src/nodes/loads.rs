@@ -1,0 +1,153 @@
+//! What each broker carries while a plan is made, and what one step would change about that.
+
+use std::collections::BTreeMap;
+
+use norn_protocol::types::{NodeId, TopicId};
+
+use super::layout::{Host, Layout, Placed, Role};
+use crate::metadata::ReplicaCount;
+
+/// A disk counts as too full above this percentage.
+const FULL_PERCENT: u64 = 85;
+/// A balance fills a disk up to this percentage. The gap to [`FULL_PERCENT`] keeps a growing replica from moving straight back.
+const FILL_PERCENT: u64 = 80;
+/// Where all disks are fuller than that, a balance may fill one by so many percentage points more than the one that it relieves.
+const FILL_MARGIN_PERCENT: u64 = 5;
+
+/// What moving one replica changes, in order of importance. Less is better.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(super) struct Effect {
+    /// Pairs of the partition's replicas that share a rack.
+    pub rack_pairs: i64,
+    /// Bytes above [`FULL_PERCENT`], on both disks together.
+    pub excess_bytes: i128,
+    /// Half the change of the sum of the squared replica counts.
+    pub replicas: i64,
+}
+
+#[derive(Debug)]
+struct Load<'a> {
+    host: &'a Host,
+    count: ReplicaCount,
+    /// The bytes on its disks once the steps so far are done.
+    used: u64,
+    /// The bytes and logs that it can still take. Replicas that leave add nothing, since they may leave after others have come.
+    spare_bytes: u64,
+    spare_logs: usize,
+}
+
+impl Load<'_> {
+    fn excess(&self, used: u64) -> i128 {
+        self.host.space.map_or(0, |space| used.saturating_sub(space.total / 100 * FULL_PERCENT)).into()
+    }
+
+    fn percent(&self, used: u64) -> u64 {
+        self.host.space.map_or(0, |space| used / (space.total / 100).max(1))
+    }
+}
+
+/// The loads of all brokers.
+#[derive(Debug)]
+pub(super) struct Loads<'a> {
+    brokers: BTreeMap<NodeId, Load<'a>>,
+    of_topics: BTreeMap<(TopicId, NodeId), ReplicaCount>,
+}
+
+impl<'a> Loads<'a> {
+    pub fn of(layout: &'a Layout) -> Loads<'a> {
+        let load = |host: &'a Host| Load {
+            host,
+            count: ReplicaCount::default(),
+            used: host.space.map_or(0, |space| space.total.saturating_sub(space.free)),
+            spare_bytes: host.space.map_or(u64::MAX, |space| space.free),
+            spare_logs: host.spare_logs.unwrap_or(usize::MAX),
+        };
+        let brokers = layout.hosts.iter().map(|(node, host)| (*node, load(host))).collect();
+        let mut loads = Loads { brokers, of_topics: BTreeMap::new() };
+        layout.partitions.iter().for_each(|partition| loads.count(partition, 1));
+        loads
+    }
+
+    fn count(&mut self, partition: &Placed, by: isize) {
+        for (place, node) in partition.replicas.iter().enumerate() {
+            let of_topic = self.of_topics.entry((partition.topic, *node)).or_default();
+            for count in self.brokers.get_mut(node).map(|load| &mut load.count).into_iter().chain([of_topic])
+            {
+                count.all = count.all.saturating_add_signed(by);
+                count.preferred = count.preferred.saturating_add_signed(if place == 0 { by } else { 0 });
+            }
+        }
+    }
+
+    pub fn role(&self, node: NodeId) -> Role {
+        self.brokers.get(&node).map_or(Role::Down, |load| load.host.role)
+    }
+
+    /// The brokers that may get replicas.
+    pub fn available(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.brokers.iter().filter(|(_, load)| load.host.role == Role::Available).map(|(node, _)| *node)
+    }
+
+    pub fn on(&self, node: NodeId) -> ReplicaCount {
+        self.brokers.get(&node).map(|load| load.count).unwrap_or_default()
+    }
+
+    pub fn of_topic(&self, topic: TopicId, node: NodeId) -> ReplicaCount {
+        self.of_topics.get(&(topic, node)).copied().unwrap_or_default()
+    }
+
+    /// Whether the broker has the space and the file descriptors for a replica of the partition.
+    pub fn can_take(&self, node: NodeId, partition: &Placed) -> bool {
+        let has_capacity = |load: &Load<'_>| load.spare_logs > 0 && load.spare_bytes > partition.bytes;
+        self.brokers.get(&node).is_some_and(has_capacity)
+    }
+
+    /// Whether the disks of `to` stay empty enough for a move that nothing forces.
+    pub fn may_fill(&self, partition: &Placed, from: NodeId, to: NodeId) -> bool {
+        let (Some(from), Some(to)) = (self.brokers.get(&from), self.brokers.get(&to)) else { return false };
+        let limit = FILL_PERCENT.max(from.percent(from.used) + FILL_MARGIN_PERCENT);
+        to.percent(to.used.saturating_add(partition.bytes)) <= limit
+    }
+
+    /// The effect of moving the partition's replica from one registered broker to another.
+    pub fn effect(&self, partition: &Placed, from: NodeId, to: NodeId) -> Effect {
+        let (Some(source), Some(target)) = (self.brokers.get(&from), self.brokers.get(&to)) else {
+            return Effect::default();
+        };
+        let rack_mates = |load: &Load<'_>| {
+            let others = partition.replicas.iter().filter(|node| **node != from);
+            let staying = others.filter_map(|node| self.brokers.get(node)).map(|other| other.host);
+            let is_mate = |other: &&Host| other.role != Role::Leaving && other.rack == load.host.rack;
+            staying.filter(is_mate).filter(|other| other.rack.is_some()).count() as i64
+        };
+        let added = target.excess(target.used.saturating_add(partition.bytes)) - target.excess(target.used);
+        let freed = source.excess(source.used) - source.excess(source.used.saturating_sub(partition.bytes));
+        Effect {
+            rack_pairs: rack_mates(target) - rack_mates(source),
+            excess_bytes: added - freed,
+            replicas: target.count.all as i64 + 1 - source.count.all as i64,
+        }
+    }
+
+    /// Gives the replica at this place in the partition's list to another broker.
+    pub fn replace(&mut self, partition: &mut Placed, place: usize, to: NodeId) {
+        self.count(partition, -1);
+        let from = std::mem::replace(&mut partition.replicas[place], to);
+        self.count(partition, 1);
+        if let Some(load) = self.brokers.get_mut(&from) {
+            load.used = load.used.saturating_sub(partition.bytes);
+        }
+        if let Some(load) = self.brokers.get_mut(&to) {
+            load.used = load.used.saturating_add(partition.bytes);
+            load.spare_bytes = load.spare_bytes.saturating_sub(partition.bytes);
+            load.spare_logs = load.spare_logs.saturating_sub(1);
+        }
+    }
+
+    /// Makes the replica at this place the preferred leader.
+    pub fn prefer(&mut self, partition: &mut Placed, place: usize) {
+        self.count(partition, -1);
+        partition.replicas.swap(0, place);
+        self.count(partition, 1);
+    }
+}

@@ -1,0 +1,45 @@
+//! Removes nodes and balances replicas.
+//!
+//! The metadata say which nodes leave and whether a balance runs ([`NodeChanges`](crate::metadata::NodeChanges)). All else follows
+//! from the image, so a new controller continues the work: the `planner` decides where replicas go, the [`Mover`] when, and
+//! `departure` what ends a node that has none left. `status` describes all this for the operator.
+
+mod api;
+mod departure;
+mod layout;
+mod loads;
+mod mover;
+mod planner;
+mod status;
+#[cfg(test)]
+mod tests;
+mod usage;
+
+use std::collections::BTreeSet;
+
+use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
+
+pub use api::{Answer, Command, MoveStatus, NodeState, NodeStatus};
+pub use departure::{check_removal, next_steps, Step};
+pub use layout::Layout;
+pub use mover::{Mover, MOVES_PER_BROKER};
+pub use planner::{plan, Plan, PlannedMove};
+pub use status::{describe, describe_plan, obstacles};
+pub use usage::{Space, Usage, UsageReport};
+
+/// Names a partition.
+pub type PartitionId = (TopicId, PartitionIndex);
+
+/// The nodes of the metadata quorum, which the image does not contain.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Roster {
+    /// Voters and learners.
+    pub members: BTreeSet<NodeId>,
+    pub voters: BTreeSet<NodeId>,
+    pub controller: Option<NodeId>,
+}
+
+/// Node ids for a message: "1, 2, 3".
+pub fn listed(nodes: impl IntoIterator<Item = NodeId>) -> String {
+    nodes.into_iter().map(|node| node.to_string()).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,157 @@
+//! Decides when the moves of a plan begin, when a new plan is due, and when a balance is complete.
+//!
+//! A plan costs time in proportion to all partitions, so it is kept while the brokers stay the same. Nothing here has to survive a
+//! change of controller: the next one plans anew.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use norn_protocol::types::NodeId;
+
+use super::planner::{Plan, PlannedMove};
+use super::PartitionId;
+use crate::controller::NodeRequest;
+use crate::metadata::{Balance, Image, MoveWait};
+
+/// The moves for which one broker sends or copies records at a time.
+pub const MOVES_PER_BROKER: usize = 4;
+/// Bounds the moves under way, and with them the record that lists them. One decision considers as many of the plan.
+const MOVES_MAX: usize = 1_000;
+/// How long a move may wait for a broker before it is taken back. A restart should not discard what was copied.
+const BLOCKED_MAX: Duration = Duration::from_secs(15);
+/// After this time the sizes on which a plan rests count as outdated.
+const PLAN_AGE_MAX: Duration = Duration::from_secs(60);
+/// The least time between two plans on the same basis, after one that had moves and after one that had none.
+const REPLAN_PAUSE: Duration = Duration::from_millis(100);
+const IDLE_REPLAN_PAUSE: Duration = Duration::from_secs(1);
+
+/// What makes a plan void when it changes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Basis {
+    /// For each broker, whether it is active, and whether it leaves.
+    brokers: Vec<(NodeId, bool, bool)>,
+    /// The number of the balance that runs.
+    balance: Option<u64>,
+}
+
+impl Basis {
+    fn of(image: &Image) -> Basis {
+        let changes = image.node_changes();
+        Basis {
+            brokers: image.brokers().map(|it| (it.node, it.is_active(), image.is_leaving(it.node))).collect(),
+            balance: (changes.balance == Balance::Running).then_some(changes.balances),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Planned {
+    basis: Basis,
+    at: Instant,
+    /// The moves that have not begun.
+    queue: VecDeque<PlannedMove>,
+    was_empty: bool,
+    /// Whether no move of an earlier plan was under way, whose partition the planner would have left out.
+    was_quiet: bool,
+}
+
+/// The state of one controller's work on removals and balances.
+#[derive(Debug, Default)]
+pub struct Mover {
+    planned: Option<Planned>,
+    /// Since when each move waits for something other than its own progress.
+    blocked: BTreeMap<PartitionId, Instant>,
+}
+
+impl Mover {
+    /// Whether the caller should make a plan before it asks for the next request.
+    pub fn needs_plan(&self, image: &Image, now: Instant) -> bool {
+        let basis = Basis::of(image);
+        let has_replicas = |(node, _)| image.replicas_on(node).all > 0;
+        if basis.balance.is_none() && !image.node_changes().leaving().any(has_replicas) {
+            return false;
+        }
+        let Some(planned) = self.planned.as_ref().filter(|planned| planned.basis == basis) else {
+            return true;
+        };
+        let pause = if planned.was_empty { IDLE_REPLAN_PAUSE } else { REPLAN_PAUSE };
+        let is_spent = planned.queue.is_empty() && copying(image).is_empty();
+        now >= planned.at + if is_spent { pause } else { PLAN_AGE_MAX }
+    }
+
+    /// Takes the plan for this image.
+    pub fn set_plan(&mut self, plan: Plan, image: &Image, now: Instant) {
+        self.planned = Some(Planned {
+            basis: Basis::of(image),
+            at: now,
+            was_empty: plan.moves.is_empty(),
+            was_quiet: image.planned_moves().next().is_none(),
+            queue: plan.moves.into(),
+        });
+    }
+
+    /// What to ask of the controller now. The moves in it leave the plan: if the request fails, the next plan has them again.
+    pub fn next_request(&mut self, image: &Image, now: Instant) -> Option<NodeRequest> {
+        let partitions = self.overdue(image, now);
+        if !partitions.is_empty() {
+            self.planned = None;
+            return Some(NodeRequest::TakeBack { partitions });
+        }
+        let planned = self.planned.as_mut().filter(|planned| planned.basis == Basis::of(image))?;
+        if planned.was_empty && planned.was_quiet && image.planned_moves().next().is_none() {
+            return planned.basis.balance.map(|balances| NodeRequest::EndBalance { balances });
+        }
+        let moves = take_ready(&mut planned.queue, image);
+        (!moves.is_empty()).then_some(NodeRequest::Move { moves })
+    }
+
+    /// The moves that have been blocked for too long. One off a leaving broker counts only while another target could help.
+    fn overdue(&mut self, image: &Image, now: Instant) -> Vec<PartitionId> {
+        let blocked = image.planned_moves().filter(|((topic, _), partition)| {
+            match image.move_wait(partition, image.min_insync_replicas_of(*topic)) {
+                Some(MoveWait::Broker(_)) => true,
+                Some(MoveWait::Leader | MoveWait::InSync { .. }) => !image.evacuates(partition),
+                Some(MoveWait::Copy(_) | MoveWait::Handover) | None => false,
+            }
+        });
+        self.blocked = blocked.map(|(id, _)| (id, self.blocked.get(&id).copied().unwrap_or(now))).collect();
+        let is_overdue = |since: &Instant| now >= *since + BLOCKED_MAX;
+        let overdue = self.blocked.iter().filter(|(_, since)| is_overdue(since)).map(|(id, _)| *id).collect();
+        self.blocked.retain(|_, since| !is_overdue(since));
+        overdue
+    }
+}
+
+/// For how many of the planned moves each broker sends or copies records. A blocked move occupies nobody.
+fn copying(image: &Image) -> BTreeMap<NodeId, usize> {
+    let mut counts = BTreeMap::new();
+    for ((topic, _), partition) in image.planned_moves() {
+        let wait = image.move_wait(partition, image.min_insync_replicas_of(topic));
+        if matches!(wait, Some(MoveWait::Copy(_) | MoveWait::Handover)) {
+            partition.adding().chain(partition.leader).for_each(|node| *counts.entry(node).or_default() += 1);
+        }
+    }
+    counts
+}
+
+/// Takes the moves from the front of the queue whose brokers have capacity, and drops those that are void.
+fn take_ready(queue: &mut VecDeque<PlannedMove>, image: &Image) -> Vec<PlannedMove> {
+    let (mut counts, mut ready, mut waiting) = (copying(image), vec![], vec![]);
+    let considered = queue.len().min(MOVES_MAX.saturating_sub(image.planned_moves().count()));
+    for planned in queue.drain(..considered) {
+        let partition = image.topic(planned.topic).and_then(|topic| topic.partition(planned.index));
+        let Some(leader) = partition.filter(|it| it.target() == planned.from).and_then(|it| it.leader) else {
+            continue;
+        };
+        let sender = planned.added().next().map(|_| leader);
+        let busy: Vec<NodeId> = planned.added().chain(sender).collect();
+        if busy.iter().all(|node| counts.get(node).is_none_or(|count| *count < MOVES_PER_BROKER)) {
+            busy.into_iter().for_each(|node| *counts.entry(node).or_default() += 1);
+            ready.push(planned);
+        } else {
+            waiting.push(planned);
+        }
+    }
+    waiting.into_iter().rev().for_each(|planned| queue.push_front(planned));
+    ready
+}

@@ -1,0 +1,231 @@
+//! Plans the moves that empty leaving brokers, and those that balance the others.
+//!
+//! The planner weighs racks, then disk space, then replica counts, then counts of preferred leaders. A balance consists of steps that
+//! each improve this order, so it ends and never returns to an earlier placement. Equal layouts give equal plans.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
+use serde::{Deserialize, Serialize};
+
+use super::layout::{Layout, Mobility, Placed, Role};
+use super::loads::{Effect, Loads};
+use crate::metadata::ReplicaCount;
+
+/// Other replicas for one partition, or the same in another order.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PlannedMove {
+    pub topic: TopicId,
+    pub index: PartitionIndex,
+    /// The replicas for which the move was planned. It is void if the partition has others by now.
+    pub from: Vec<NodeId>,
+    pub to: Vec<NodeId>,
+}
+
+impl PlannedMove {
+    /// The brokers that have to copy the partition.
+    pub fn added(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.to.iter().copied().filter(|node| !self.from.contains(node))
+    }
+}
+
+/// Why a replica cannot leave its broker now.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Obstacle {
+    /// No replica could be copied.
+    NoLeader,
+    /// Each broker that runs and stays has a replica already.
+    NoBroker,
+    /// The others lack disk space or file descriptors.
+    NoSpace,
+}
+
+/// A replica that has to stay on a leaving broker for now.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Stranded {
+    pub topic: TopicId,
+    pub index: PartitionIndex,
+    pub node: NodeId,
+    pub obstacle: Obstacle,
+}
+
+/// At most one move for each partition. Those off leaving brokers come first.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Plan {
+    pub moves: Vec<PlannedMove>,
+    pub stranded: Vec<Stranded>,
+}
+
+/// Which of the steps that even out counts are taken. The stricter passes come first: without them a new broker would get all of
+/// one topic, and some brokers would give away what they need back later.
+#[derive(Clone, Copy, Debug)]
+enum Pass {
+    /// As `Shares`, and the step also evens out the partition's topic.
+    Topics,
+    /// From a broker above the mean to one below it.
+    Shares,
+    Any,
+}
+
+const PASSES: [Pass; 3] = [Pass::Topics, Pass::Shares, Pass::Any];
+
+/// The count that a pass evens out, and its mean among the available brokers as a fraction.
+struct Goal {
+    pass: Pass,
+    count: fn(ReplicaCount) -> usize,
+    sum: usize,
+    brokers: usize,
+}
+
+impl Goal {
+    fn new(pass: Pass, count: fn(ReplicaCount) -> usize, loads: &Loads<'_>) -> Goal {
+        let sum = loads.available().map(|node| count(loads.on(node))).sum();
+        Goal { pass, count, sum, brokers: loads.available().count() }
+    }
+
+    /// By how much `from` is ahead of `to` within the topic.
+    fn lead_in_topic(&self, loads: &Loads<'_>, topic: TopicId, from: NodeId, to: NodeId) -> i64 {
+        let count = |node| (self.count)(loads.of_topic(topic, node)) as i64;
+        count(from) - count(to)
+    }
+
+    fn admits(&self, loads: &Loads<'_>, topic: TopicId, from: NodeId, to: NodeId) -> bool {
+        let scaled = |node| (self.count)(loads.on(node)) * self.brokers;
+        let crosses_mean = scaled(from) > self.sum && scaled(to) < self.sum;
+        match self.pass {
+            Pass::Topics => crosses_mean && self.lead_in_topic(loads, topic, from, to) > 1,
+            Pass::Shares => crosses_mean,
+            Pass::Any => true,
+        }
+    }
+}
+
+/// Plans to empty the leaving brokers. With `balance`, also evens out the available ones.
+pub fn plan(layout: &Layout, balance: bool) -> Plan {
+    let before = largest_first(layout);
+    let mut after: Vec<Placed> = before.iter().map(|partition| (*partition).clone()).collect();
+    let mut loads = Loads::of(layout);
+    let stranded = after.iter_mut().flat_map(|partition| evacuate(&mut loads, partition)).collect();
+    if balance {
+        even_out(&mut loads, &mut after, |count| count.all, move_replica);
+        even_out(&mut loads, &mut after, |count| count.preferred, move_leader);
+    }
+    let changed = before.into_iter().zip(after).filter(|(before, after)| before.replicas != after.replicas);
+    let planned = |(before, after): (&Placed, Placed)| PlannedMove {
+        topic: before.topic,
+        index: before.index,
+        from: before.replicas.clone(),
+        to: after.replicas,
+    };
+    let mut moves: Vec<PlannedMove> = changed.map(planned).collect();
+    moves.sort_by_key(|planned| !planned.from.iter().any(|node| loads.role(*node) == Role::Leaving));
+    Plan { moves, stranded }
+}
+
+/// The large topics choose first, while there is space and while their replicas can still be spread evenly.
+fn largest_first(layout: &Layout) -> Vec<&Placed> {
+    let mut topics: BTreeMap<TopicId, u64> = BTreeMap::new();
+    for partition in &layout.partitions {
+        let bytes = topics.entry(partition.topic).or_default();
+        *bytes = bytes.saturating_add(partition.bytes);
+    }
+    let mut partitions: Vec<&Placed> = layout.partitions.iter().collect();
+    partitions.sort_by_cached_key(|it| (Reverse(topics[&it.topic]), it.topic, Reverse(it.bytes), it.index));
+    partitions
+}
+
+/// Replaces the partition's replicas on leaving brokers. Returns those that have to stay.
+fn evacuate(loads: &mut Loads<'_>, partition: &mut Placed) -> Vec<Stranded> {
+    let (topic, index, first) = (partition.topic, partition.index, partition.replicas.first().copied());
+    let mut stranded = vec![];
+    for place in 0..partition.replicas.len() {
+        let node = partition.replicas[place];
+        if loads.role(node) == Role::Leaving {
+            match successor(loads, partition, node) {
+                Ok(to) => loads.replace(partition, place, to),
+                Err(obstacle) => stranded.push(Stranded { topic, index, node, obstacle }),
+            }
+        }
+    }
+    // The leader changes anyway, so the choice costs nothing.
+    if partition.replicas.first().copied() != first {
+        let places =
+            partition.replicas.iter().enumerate().filter(|(_, it)| loads.role(**it) == Role::Available);
+        let without_this = |place: usize, count: ReplicaCount| count.preferred - usize::from(place == 0);
+        let best = places.min_by_key(|(place, node)| {
+            (without_this(*place, loads.of_topic(topic, **node)), without_this(*place, loads.on(**node)))
+        });
+        if let Some(place) = best.map(|(place, _)| place) {
+            loads.prefer(partition, place);
+        }
+    }
+    stranded
+}
+
+/// The best broker for the partition's replica on `from`.
+fn successor(loads: &Loads<'_>, partition: &Placed, from: NodeId) -> Result<NodeId, Obstacle> {
+    if partition.mobility == Mobility::Leaderless {
+        return Err(Obstacle::NoLeader);
+    }
+    let mut others = loads.available().filter(|node| !partition.replicas.contains(node)).peekable();
+    others.peek().ok_or(Obstacle::NoBroker)?;
+    let able = others.filter(|to| loads.can_take(*to, partition));
+    able.min_by_key(|to| (loads.effect(partition, from, *to), loads.of_topic(partition.topic, *to).all))
+        .ok_or(Obstacle::NoSpace)
+}
+
+/// Offers each partition to `step` in each pass, until it changes none.
+fn even_out(
+    loads: &mut Loads<'_>,
+    partitions: &mut [Placed],
+    count: fn(ReplicaCount) -> usize,
+    step: fn(&mut Loads<'_>, &Goal, &mut Placed) -> bool,
+) {
+    for pass in PASSES {
+        let goal = Goal::new(pass, count, loads);
+        let mut has_changed = true;
+        while std::mem::take(&mut has_changed) {
+            for partition in partitions.iter_mut().filter(|partition| partition.mobility == Mobility::Free) {
+                has_changed |= step(loads, &goal, partition);
+            }
+        }
+    }
+}
+
+/// Moves one replica of the partition between available brokers, if that improves racks, space or replica counts.
+fn move_replica(loads: &mut Loads<'_>, goal: &Goal, partition: &mut Placed) -> bool {
+    let mut steps = vec![];
+    for to in loads.available().filter(|to| !partition.replicas.contains(to)) {
+        for (place, from) in partition.replicas.iter().copied().enumerate() {
+            let effect = loads.effect(partition, from, to);
+            if effect >= Effect::default() || loads.role(from) != Role::Available {
+                continue;
+            }
+            let is_repair = (effect.rack_pairs, effect.excess_bytes) < (0, 0);
+            let fits = loads.can_take(to, partition) && loads.may_fill(partition, from, to);
+            if fits && (is_repair || goal.admits(loads, partition.topic, from, to)) {
+                // Among equal steps a follower moves, since that keeps the leader.
+                let lead = goal.lead_in_topic(loads, partition.topic, from, to);
+                steps.push((effect, Reverse(lead), Reverse(place), to));
+            }
+        }
+    }
+    let Some((_, _, Reverse(place), to)) = steps.into_iter().min() else { return false };
+    loads.replace(partition, place, to);
+    true
+}
+
+/// Prefers another replica of the partition as its leader, if that evens out the counts. No record is copied for it.
+fn move_leader(loads: &mut Loads<'_>, goal: &Goal, partition: &mut Placed) -> bool {
+    let is_available = |node: NodeId| loads.role(node) == Role::Available;
+    let Some(from) = partition.replicas.first().copied().filter(|node| is_available(*node)) else {
+        return false;
+    };
+    let improves = |to: NodeId| loads.on(from).preferred > loads.on(to).preferred + 1;
+    let others = partition.replicas.iter().copied().enumerate().filter(|(_, to)| is_available(*to));
+    let better = others.filter(|(_, to)| improves(*to) && goal.admits(loads, partition.topic, from, *to));
+    let Some((place, _)) = better.min_by_key(|(_, to)| loads.on(*to).preferred) else { return false };
+    loads.prefer(partition, place);
+    true
+}

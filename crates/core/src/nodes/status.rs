@@ -1,0 +1,141 @@
+//! Describes the nodes, the moves under way, and why any of them waits.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use norn_protocol::types::NodeId;
+
+use super::api::{Answer, MoveStatus, NodeState, NodeStatus};
+use super::departure::check_remaining_voters;
+use super::planner::{plan, Obstacle, Plan, PlannedMove};
+use super::{layout::Layout, usage::Usage, Roster};
+use crate::health::Partitions;
+use crate::metadata::{Endpoint, Image, MoveWait};
+
+/// The state of the cluster, with the addresses of one listener. Takes time in proportion to all partitions.
+pub fn describe(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -> Answer {
+    let nodes = nodes(image, roster, usage, listener);
+    let departures = image.node_changes().departures.keys().copied();
+    let removed = departures.filter(|node| nodes.iter().all(|known| known.id != *node)).collect();
+    let alone = usage.0.iter().filter(|(_, report)| report.founds_alone && roster.members.len() > 1);
+    let warnings = alone.map(|(node, _)| {
+        format!(
+            "the settings of node {node} name no other node, so it would found a new cluster on an empty disk: remove \
+             controller.quorum.voters there, and list other nodes in controller.quorum.bootstrap.servers"
+        )
+    });
+    let moves = image.reassignments().map(|(topic, index, partition)| MoveStatus {
+        topic: topic.name.to_string(),
+        partition: index,
+        from: partition.original().to_vec(),
+        to: partition.target().to_vec(),
+        bytes_left: partition.adding().map(|node| usage.lacking((topic.id, index), partition, node)).sum(),
+    });
+    Answer {
+        warnings: warnings.collect(),
+        cluster_id: image.cluster_id().unwrap_or_default().to_owned(),
+        controller: roster.controller,
+        balance: image.node_changes().balance,
+        removed,
+        nodes,
+        moves: moves.collect(),
+        waits: waits(image, roster, usage),
+        ..Answer::default()
+    }
+}
+
+/// As [`describe`], with the moves that a balance would make instead of those under way.
+pub fn describe_plan(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -> Answer {
+    let status = |planned: PlannedMove| {
+        let topic = image.topic(planned.topic)?;
+        let (id, partition) = ((planned.topic, planned.index), topic.partition(planned.index)?);
+        let bytes_left = planned.added().map(|node| usage.lacking(id, partition, node)).sum();
+        let PlannedMove { index, from, to, .. } = planned;
+        Some(MoveStatus { topic: topic.name.to_string(), partition: index, from, to, bytes_left })
+    };
+    let down = image.brokers().filter(|broker| !broker.is_active() && !image.is_leaving(broker.node));
+    let warnings = down
+        .map(|broker| format!("broker {} is down: it keeps its replicas, and gets no others", broker.node));
+    let moves = plan(&Layout::of(image, usage), true).moves.into_iter().filter_map(status).collect();
+    Answer { warnings: warnings.collect(), moves, ..describe(image, roster, usage, listener) }
+}
+
+fn nodes(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -> Vec<NodeStatus> {
+    let mut leaders: BTreeMap<NodeId, usize> = BTreeMap::new();
+    for leader in
+        image.topics().flat_map(|topic| topic.partitions()).filter_map(|(_, partition)| partition.leader)
+    {
+        *leaders.entry(leader).or_default() += 1;
+    }
+    let mut ids: BTreeSet<NodeId> = image.registrations().map(|broker| broker.node).collect();
+    ids.extend(roster.members.iter().copied().chain(image.node_changes().leaving().map(|(node, _)| node)));
+    let status = |id: NodeId| {
+        let broker = image.broker(id);
+        NodeStatus {
+            id,
+            address: broker.and_then(|broker| broker.endpoints.get(listener)).map(address),
+            rack: broker.and_then(|broker| broker.rack.clone()),
+            state: match broker {
+                Some(broker) if broker.fenced => NodeState::Fenced,
+                Some(_) => NodeState::Active,
+                None => NodeState::Unregistered,
+            },
+            departure: image.departure(id),
+            voter: roster.voters.contains(&id),
+            replicas: image.replicas_on(id).all,
+            leaders: leaders.get(&id).copied().unwrap_or(0),
+            bytes: usage.0.get(&id).map(|report| report.logs.values().sum()),
+        }
+    };
+    ids.into_iter().map(status).collect()
+}
+
+fn address(Endpoint { host, port }: &Endpoint) -> String {
+    match host.contains(':') {
+        true => format!("[{host}]:{port}"),
+        false => format!("{host}:{port}"),
+    }
+}
+
+/// What keeps moves and removals from going on.
+fn waits(image: &Image, roster: &Roster, usage: &Usage) -> Vec<String> {
+    let mut blocked: BTreeMap<String, Partitions> = BTreeMap::new();
+    for (topic, index, partition) in image.reassignments() {
+        match image.move_wait(partition, image.min_insync_replicas_of(topic.id)) {
+            Some(MoveWait::Copy(_) | MoveWait::Handover) | None => {}
+            Some(wait) => {
+                blocked.entry(wait.to_string()).or_default().add(format_args!("{}-{index}", topic.name))
+            }
+        }
+    }
+    let mut waits: Vec<String> = blocked.iter().map(|(wait, names)| format!("{names}: {wait}")).collect();
+    let leaving = || image.node_changes().leaving().map(|(node, _)| node);
+    if leaving().any(|node| image.replicas_on(node).all > 0) {
+        waits.extend(obstacles(image, &plan(&Layout::of(image, usage), false)));
+    }
+    waits.extend(
+        leaving().filter_map(|node| Some(check_remaining_voters(image, roster, node).err()?.to_string())),
+    );
+    waits
+}
+
+/// Why replicas have to stay on leaving brokers, with advice.
+pub fn obstacles(image: &Image, plan: &Plan) -> Vec<String> {
+    let mut grouped: BTreeMap<(NodeId, Obstacle), Partitions> = BTreeMap::new();
+    for stranded in &plan.stranded {
+        if let Some(topic) = image.topic(stranded.topic) {
+            let names = grouped.entry((stranded.node, stranded.obstacle)).or_default();
+            names.add(format_args!("{}-{}", topic.name, stranded.index));
+        }
+    }
+    let text = |((node, obstacle), names): ((NodeId, Obstacle), Partitions)| {
+        let reason = match obstacle {
+            Obstacle::NoLeader => {
+                "there is no leader to copy from: start a broker with a replica that was in sync, or delete the topic"
+            }
+            Obstacle::NoBroker => "each other broker that runs has a replica already: start another one",
+            Obstacle::NoSpace => "the other brokers lack disk space or file descriptors: free some, or add a broker",
+        };
+        format!("{names} cannot leave node {node}, since {reason}")
+    };
+    grouped.into_iter().map(text).collect()
+}

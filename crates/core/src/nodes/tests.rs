@@ -1,0 +1,238 @@
+//! What the planner does to layouts. Whole removals and balances are among the controller's tests.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
+use proptest::prelude::*;
+use uuid::Uuid;
+
+use super::layout::{Host, Mobility, Placed, Role};
+use super::planner::Obstacle;
+use super::{plan, Command, Layout, Plan, Space};
+
+const DISK: u64 = 10_000;
+
+fn host(role: Role) -> Host {
+    Host { role, rack: None, space: None, spare_logs: None }
+}
+
+/// Brokers from 1 on, and topics as (partitions, bytes of each) with three replicas on the first three.
+fn founded(roles: &[Role], topics: &[(i32, u64)]) -> Layout {
+    let hosts = (1..).map(NodeId).zip(roles.iter().copied().map(host)).collect();
+    let partitions = (1..).zip(topics).flat_map(|(topic, &(partitions, bytes))| {
+        (0..partitions).map(move |index| Placed {
+            topic: TopicId(Uuid::from_u128(topic)),
+            index: PartitionIndex(index),
+            replicas: (0..3).map(|place| NodeId((index + place) % 3 + 1)).collect(),
+            bytes,
+            mobility: Mobility::Free,
+        })
+    });
+    Layout { hosts, partitions: partitions.collect() }
+}
+
+/// The layout once the moves are complete. Panics if one would overfill a broker, whatever their order.
+fn after(layout: &Layout, plan: &Plan) -> Layout {
+    let (mut next, mut freed) = (layout.clone(), vec![]);
+    for planned in &plan.moves {
+        let partition =
+            next.partitions.iter_mut().find(|it| (it.topic, it.index) == (planned.topic, planned.index));
+        let partition = partition.unwrap();
+        assert_eq!(partition.replicas, planned.from);
+        assert_eq!(BTreeSet::from_iter(&planned.to).len(), planned.from.len(), "{planned:?}");
+        for node in planned.added() {
+            let host = next.hosts.get_mut(&node).unwrap();
+            assert_eq!(host.role, Role::Available, "{planned:?}");
+            host.space
+                .iter_mut()
+                .for_each(|space| space.free = space.free.checked_sub(partition.bytes).unwrap());
+            host.spare_logs.iter_mut().for_each(|spare| *spare = spare.checked_sub(1).unwrap());
+        }
+        freed.extend(
+            planned.from.iter().filter(|it| !planned.to.contains(it)).map(|it| (*it, partition.bytes)),
+        );
+        partition.replicas.clone_from(&planned.to);
+    }
+    for (node, bytes) in freed {
+        let host = next.hosts.get_mut(&node).unwrap();
+        host.space.iter_mut().for_each(|space| space.free += bytes);
+        host.spare_logs.iter_mut().for_each(|spare| *spare += 1);
+    }
+    next
+}
+
+/// For each broker, how many of the chosen partitions have it among their first `places` replicas.
+fn counts(layout: &Layout, places: usize, is_chosen: impl Fn(&Placed) -> bool) -> Vec<usize> {
+    let has = |node: &NodeId, partition: &Placed| partition.replicas.iter().take(places).any(|it| it == node);
+    let count = |node| layout.partitions.iter().filter(|it| is_chosen(it) && has(node, it)).count();
+    layout.hosts.keys().map(count).collect()
+}
+
+fn spread(counts: &[usize]) -> usize {
+    counts.iter().max().unwrap() - counts.iter().min().unwrap()
+}
+
+/// The order that a balance improves, computed from scratch: replicas on leaving brokers, pairs in a rack, bytes above 85 %, and
+/// the squared counts of replicas and of preferred leaders.
+fn cost(layout: &Layout) -> [usize; 5] {
+    let (mut leaving, mut pairs) = (0, 0);
+    for partition in &layout.partitions {
+        let mut racks: BTreeMap<&String, usize> = BTreeMap::new();
+        for host in partition.replicas.iter().map(|node| &layout.hosts[node]) {
+            match (host.role, &host.rack) {
+                (Role::Leaving, _) => leaving += 1,
+                (_, Some(rack)) => *racks.entry(rack).or_default() += 1,
+                (_, None) => {}
+            }
+        }
+        pairs += racks.values().map(|count| count * (count - 1) / 2).sum::<usize>();
+    }
+    let spaces = layout.hosts.values().filter_map(|host| host.space);
+    let excess: u64 = spaces.map(|space| (space.total - space.free).saturating_sub(DISK / 100 * 85)).sum();
+    let squares = |places| counts(layout, places, |_| true).iter().map(|count| count * count).sum();
+    [leaving, pairs, excess as usize, squares(usize::MAX), squares(1)]
+}
+
+/// Any brokers and partitions. The disks have what the replicas need, and some other files.
+fn layouts() -> impl Strategy<Value = Layout> {
+    let role = prop_oneof![5 => Just(Role::Available), 1 => Just(Role::Down), 1 => Just(Role::Leaving)];
+    let host =
+        (role, prop::option::of(0..3_u8), prop::option::of(0..DISK), prop::option::weighted(0.2, 0..6_usize));
+    prop::collection::vec(host, 1..8).prop_flat_map(|hosts| {
+        let nodes: Vec<NodeId> = (1..=hosts.len() as i32).map(NodeId).collect();
+        let replicas = prop::sample::subsequence(nodes, 1..=hosts.len().min(4)).prop_shuffle();
+        let mobility =
+            prop_oneof![8 => Just(Mobility::Free), 1 => Just(Mobility::Pinned), 1 => Just(Mobility::Leaderless)];
+        let partitions = prop::collection::vec((1..4_u128, replicas, 0..DISK / 40, mobility), 0..40);
+        partitions.prop_map(move |drawn| {
+            let placed = (0..).zip(drawn).map(|(index, (topic, replicas, bytes, mobility))| {
+                Placed { topic: TopicId(Uuid::from_u128(topic)), index: PartitionIndex(index), replicas, bytes, mobility }
+            });
+            let partitions: Vec<Placed> = placed.collect();
+            let hosts = (1..).map(NodeId).zip(&hosts).map(|(node, &(role, rack, others, spare_logs))| {
+                let own: u64 = partitions.iter().filter(|it| it.replicas.contains(&node)).map(|it| it.bytes).sum();
+                let space = others.map(|others| Space { total: DISK, free: (DISK - own).saturating_sub(others) });
+                (node, Host { role, rack: rack.map(|rack| rack.to_string()), space, spare_logs })
+            });
+            let hosts = hosts.collect();
+            Layout { hosts, partitions }
+        })
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(256))]
+    #[test]
+    fn each_plan_improves_the_order_so_that_balances_end_and_never_oscillate(mut layout in layouts()) {
+        for round in 0.. {
+            let planned = plan(&layout, true);
+            if planned.moves.is_empty() {
+                break;
+            }
+            let next = after(&layout, &planned);
+            prop_assert!(cost(&next) < cost(&layout), "{:?} after {:?}", cost(&next), cost(&layout));
+            prop_assert!(round < 50);
+            layout = next;
+        }
+    }
+
+    #[test]
+    fn without_limits_one_plan_is_enough(mut layout in layouts()) {
+        layout.hosts.values_mut().for_each(|host| (host.space, host.spare_logs) = (None, None));
+        prop_assert_eq!(plan(&after(&layout, &plan(&layout, true)), true).moves, vec![]);
+    }
+
+    #[test]
+    fn a_removal_moves_what_has_to_go_and_names_what_cannot(layout in layouts()) {
+        let planned = plan(&layout, false);
+        let is_leaving = |node: &NodeId| layout.hosts[node].role == Role::Leaving;
+        for it in &planned.moves {
+            prop_assert!(it.from.iter().all(|node| is_leaving(node) || it.to.contains(node)), "{:?}", it);
+            prop_assert!(it.added().next().is_some(), "{:?}", it);
+        }
+        prop_assert_eq!(cost(&after(&layout, &planned))[0], planned.stranded.len());
+    }
+
+    #[test]
+    fn a_balance_leaves_dead_brokers_and_moving_partitions_alone(mut layout in layouts()) {
+        layout.hosts.values_mut().filter(|host| host.role == Role::Leaving).for_each(|host| host.role = Role::Down);
+        for (old, new) in layout.partitions.iter().zip(after(&layout, &plan(&layout, true)).partitions) {
+            prop_assert!(old.mobility == Mobility::Free || *old == new);
+            let mut dead = old.replicas.iter().filter(|node| layout.hosts[*node].role == Role::Down);
+            prop_assert!(dead.all(|node| new.replicas.contains(node)));
+        }
+    }
+
+    #[test]
+    fn new_brokers_get_their_share_and_nothing_else_is_copied(
+        added in 1..5_usize,
+        topics in prop::collection::vec((1..60_i32, 0..9_u64), 1..5),
+    ) {
+        let layout = founded(&vec![Role::Available; 3 + added], &topics);
+        let planned = plan(&layout, true);
+        let next = after(&layout, &planned);
+        prop_assert!(spread(&counts(&next, 3, |_| true)) <= 1);
+        prop_assert!(spread(&counts(&next, 1, |_| true)) <= 2, "{:?}", counts(&next, 1, |_| true));
+        prop_assert!(planned.moves.iter().flat_map(|it| it.added()).all(|node| node > NodeId(3)));
+    }
+}
+
+#[test]
+fn a_new_broker_gets_its_share_of_the_large_topic_too() {
+    let layout = founded(&[Role::Available; 4], &[(50, 0), (12, 100)]);
+    let next = after(&layout, &plan(&layout, true));
+    assert_eq!(counts(&next, 3, |it| it.bytes > 0), [9; 4]);
+    assert_eq!(counts(&next, 1, |it| it.bytes > 0), [3; 4]);
+}
+
+#[test]
+fn racks_come_before_space_and_space_before_counts() {
+    let mut layout = founded(
+        &[Role::Leaving, Role::Available, Role::Available, Role::Available, Role::Available],
+        &[(6, 10)],
+    );
+    let replicas = |layout: &Layout| counts(&after(layout, &plan(layout, false)), 3, |_| true);
+    assert_eq!(replicas(&layout), [0, 6, 6, 3, 3]);
+    layout.hosts.get_mut(&NodeId(4)).unwrap().space = Some(Space { total: DISK, free: DISK / 10 });
+    assert_eq!(replicas(&layout), [0, 6, 6, 0, 6]);
+    for node in [2, 5] {
+        layout.hosts.get_mut(&NodeId(node)).unwrap().rack = Some("left".to_owned());
+    }
+    assert_eq!(replicas(&layout), [0, 6, 6, 6, 0]);
+}
+
+#[test]
+fn brokers_that_share_one_full_disk_are_balanced_too() {
+    let mut layout = founded(&[Role::Available; 4], &[(12, 10)]);
+    layout.hosts.values_mut().for_each(|host| host.space = Some(Space { total: DISK, free: DISK / 10 }));
+    assert_eq!(counts(&after(&layout, &plan(&layout, true)), 3, |_| true), [9; 4]);
+}
+
+#[test]
+fn each_obstacle_is_named() {
+    let obstacles =
+        |layout: &Layout| Vec::from_iter(plan(layout, false).stranded.iter().map(|it| it.obstacle));
+    let mut layout = founded(&[Role::Leaving, Role::Available, Role::Available, Role::Down], &[(1, 10)]);
+    assert_eq!(obstacles(&layout), [Obstacle::NoBroker]);
+    layout
+        .hosts
+        .insert(NodeId(4), Host { space: Some(Space { total: DISK, free: 9 }), ..host(Role::Available) });
+    assert_eq!(obstacles(&layout), [Obstacle::NoSpace]);
+    layout.partitions[0].mobility = Mobility::Leaderless;
+    assert_eq!(obstacles(&layout), [Obstacle::NoLeader]);
+}
+
+#[test]
+fn a_command_with_an_unknown_field_is_rejected() {
+    let parse = |text| serde_json::from_str::<Command>(text).ok();
+    assert_eq!(
+        parse(r#"{"command":"cancel_removal","node":4}"#),
+        Some(Command::CancelRemoval { node: NodeId(4) })
+    );
+    assert_eq!(parse(r#"{"command":"balance"}"#), Some(Command::Balance {}));
+    for text in
+        [r#"{"command":"balance","dry_run":true}"#, r#"{"command":"remove"}"#, r#"{"command":"other"}"#]
+    {
+        assert_eq!(parse(text), None, "{text}");
+    }
+}

@@ -1,0 +1,51 @@
+//! The sizes of logs and the free space of disks. They change all the time, so brokers report them outside the metadata log.
+
+use std::collections::BTreeMap;
+
+use norn_protocol::types::NodeId;
+
+use super::PartitionId;
+use crate::metadata::Partition;
+
+/// The disks of one broker together, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Space {
+    pub total: u64,
+    /// Without what `log.dir.min.free.bytes` keeps free.
+    pub free: u64,
+}
+
+/// What one node says of itself.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct UsageReport {
+    /// `None` if a disk did not answer.
+    pub space: Option<Space>,
+    /// The bytes of each open log.
+    pub logs: BTreeMap<PartitionId, u64>,
+    /// Whether its settings name no other node, so that it would found a new cluster on an empty disk.
+    pub founds_alone: bool,
+}
+
+/// The reports of the nodes that have answered.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Usage(pub BTreeMap<NodeId, UsageReport>);
+
+impl Usage {
+    fn log(&self, node: NodeId, id: PartitionId) -> Option<u64> {
+        self.0.get(&node)?.logs.get(&id).copied()
+    }
+
+    /// The size of the leader's log, or else of the largest that was reported.
+    pub(super) fn size(&self, id: PartitionId, partition: &Partition) -> Option<u64> {
+        let largest = || partition.replicas.iter().filter_map(|node| self.log(*node, id)).max();
+        partition.leader.and_then(|leader| self.log(leader, id)).or_else(largest)
+    }
+
+    /// The bytes that a replica on `node` still has to copy.
+    pub(super) fn lacking(&self, id: PartitionId, partition: &Partition, node: NodeId) -> Option<u64> {
+        match partition.isr.contains(&node) {
+            true => Some(0),
+            false => Some(self.size(id, partition)?.saturating_sub(self.log(node, id).unwrap_or(0))),
+        }
+    }
+}
