@@ -24,6 +24,7 @@ use crate::{
     membership::Membership,
     metrics::Metrics,
     monitor::Monitor,
+    nodes,
     partition::{CloseReport, PartitionTable},
 };
 
@@ -42,13 +43,14 @@ pub struct Broker {
     pub(crate) shutdown: Shutdown,
 }
 
-/// The tasks that watch the cluster's health and the balance of its leaders. They end when this is dropped.
+/// The tasks that watch the cluster's health, the balance of its leaders, and changes of its nodes. They end when this is dropped.
 pub(crate) struct Oversight {
     pub table: watch::Receiver<Arc<PartitionTable>>,
     pub questions: Questions,
     pub _health: Handle<()>,
     /// `None` if preferred leaders are elected on request only.
     pub _balancer: Option<Handle<()>>,
+    pub _node_changes: Handle<()>,
 }
 
 impl Broker {
@@ -81,7 +83,7 @@ impl Broker {
         }
     }
 
-    /// Runs until the shutdown signal, then closes everything. Returns early if a component has ended that the broker needs.
+    /// Runs until the shutdown signal or its removal, then closes everything. Returns early if a component has ended that the broker needs.
     ///
     /// The future is boxed to be compiled in this crate, not again in each crate that runs a broker.
     pub fn run(mut self) -> BoxFuture<'static, Result<(), BrokerError>> {
@@ -94,7 +96,7 @@ impl Broker {
         .boxed()
     }
 
-    /// Waits for the shutdown signal.
+    /// Waits for the shutdown signal, or the removal of this node.
     async fn supervise(&mut self) -> Result<(), BrokerError> {
         let mut offline = 0;
         let mut reports = Tasks::new();
@@ -102,6 +104,10 @@ impl Broker {
         loop {
             select! {
                 _ = self.shutdown.signaled() => return Ok(()),
+                () = nodes::dismissed(&self.membership.controller) => {
+                    info!("this node is removed from its cluster: it stops, and can join again only with empty log.dirs");
+                    return Ok(());
+                }
                 exit = &mut self.membership.quorum_task => return Err(quorum_ended(exit)),
                 _ = &mut self.membership.session => return Err(BrokerError::Superseded),
                 _ = &mut self.membership.controller_task => return Err(BrokerError::TaskEnded("the controller")),

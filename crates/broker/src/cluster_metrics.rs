@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use norn_core::metadata::{Image, PartitionTotals};
+use norn_core::metadata::{Balance, Image, PartitionTotals};
 use norn_protocol::types::NodeId;
 use norn_quorum::Status;
 use prometheus_client::{
@@ -59,6 +59,12 @@ impl Collector for ClusterMetrics {
                 "Partitions that another replica leads than the preferred one",
                 counts.imbalanced,
             ),
+            (
+                "norn_nodes_leaving".to_owned(),
+                "Nodes whose removal has begun and is not complete",
+                counts.leaving,
+            ),
+            ("norn_balance_running".to_owned(), "1 while a balance of the replicas runs", counts.balancing),
             (format!("{raft}_current_epoch"), "Term of the metadata quorum", quorum.term as i64),
             (format!("{raft}_current_leader"), "Node that leads the metadata quorum, or -1", leader),
             (
@@ -86,6 +92,8 @@ struct Counts {
     partitions: i64,
     leaderless: i64,
     imbalanced: i64,
+    leaving: i64,
+    balancing: i64,
 }
 
 impl Counts {
@@ -98,6 +106,8 @@ impl Counts {
             partitions: all as i64,
             leaderless: leaderless as i64,
             imbalanced: imbalanced as i64,
+            leaving: image.node_changes().leaving().count() as i64,
+            balancing: i64::from(image.node_changes().balance == Balance::Running),
         }
     }
 }

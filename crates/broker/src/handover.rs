@@ -202,21 +202,27 @@ fn leader_to_drain(
 pub(crate) async fn balance_leaders(controller: Controller, interval: Duration) {
     loop {
         task::idle(|| "the next check of preferred leaders".into(), clock::sleep(interval)).await;
-        let image = controller.image();
-        let is_controller = controller.quorum().leader == u64::try_from(controller.node().0).ok();
-        if !is_controller || image.partition_totals().imbalanced == 0 {
-            continue;
+        if controller.quorum().leader == u64::try_from(controller.node().0).ok() {
+            elect_all_preferred(&controller).await;
         }
-        let movable: Vec<Id> = task::compute(true, || {
-            let all = image.topics().flat_map(|topic| topic.partitions().map(|(index, _)| (topic.id, index)));
-            all.filter(|id| matches!(leader_to_drain(&image, *id), Ok(Some(_)))).collect()
-        });
-        drop(image);
-        for partitions in movable.chunks(MOVES_MAX) {
-            let deadline = clock::now() + DRAIN_TIMEOUT + CALL_MARGIN + ELECTION_TIMEOUT;
-            let results = elect_preferred(&controller, partitions, deadline).await;
-            let moved = results.iter().filter(|result| result.is_ok()).count();
-            info!("preferred replicas lead {moved} of {} partitions again", results.len());
-        }
+    }
+}
+
+/// Elects each preferred replica that is in sync and does not lead.
+pub(crate) async fn elect_all_preferred(controller: &Controller) {
+    let image = controller.image();
+    if image.partition_totals().imbalanced == 0 {
+        return;
+    }
+    let movable: Vec<Id> = task::compute(true, || {
+        let all = image.topics().flat_map(|topic| topic.partitions().map(|(index, _)| (topic.id, index)));
+        all.filter(|id| matches!(leader_to_drain(&image, *id), Ok(Some(_)))).collect()
+    });
+    drop(image);
+    for partitions in movable.chunks(MOVES_MAX) {
+        let deadline = clock::now() + DRAIN_TIMEOUT + CALL_MARGIN + ELECTION_TIMEOUT;
+        let results = elect_preferred(controller, partitions, deadline).await;
+        let moved = results.iter().filter(|result| result.is_ok()).count();
+        info!("preferred replicas lead {moved} of {} partitions again", results.len());
     }
 }

@@ -7,6 +7,7 @@
 //! | `partition`, `coordinator` | own the state of partitions and consumer groups |
 //! | `controller`, `membership` | connect this node to the cluster's metadata |
 //! | `health`, `handover` | report troubles of the cluster; move leaders without a loss |
+//! | `nodes` | removes nodes, and balances replicas |
 //! | `data_dirs`, `migration` | know the disks; migrate those of the first release |
 //! | `lost_majority` | recovers a stopped node whose cluster has lost most of its voters |
 //! | `startup`, `broker`, `shutdown` | start, supervise and close all of these in order |
@@ -33,6 +34,7 @@ mod membership;
 mod metrics;
 mod migration;
 mod monitor;
+mod nodes;
 mod observation;
 mod partition;
 mod peer_protocol;

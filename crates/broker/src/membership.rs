@@ -2,7 +2,7 @@
 //! and keeps its session.
 
 use norn_core::{
-    controller::Registration,
+    controller::{Failure, NodeError, Registration},
     metadata::{Endpoint, FeatureLevel},
 };
 use norn_env::{
@@ -13,7 +13,7 @@ use norn_env::{
 };
 use norn_log::dir::LogDir;
 use norn_protocol::types::NodeId;
-use norn_quorum::{Quorum, QuorumExit};
+use norn_quorum::{Quorum, QuorumError, QuorumExit};
 use tokio::sync::watch;
 use uuid::Uuid;
 
@@ -88,9 +88,13 @@ async fn register(
         data_dirs::report_moved(&controller, &logs.identified, &open.dirs).await?;
         Ok::<Controller, RequestError>(controller)
     };
+    let leaving = Failure::from(NodeError::Leaving { node: NodeId(config.node_id) });
     let controller = match progress.step(StartStep::Register, registering).await {
         Ok(controller) => controller,
         Err(RequestError::Stopped) => return Err(quorum_ended(quorum_task.await)),
+        Err(RequestError::Failed(failure)) if failure == leaving => {
+            return Err(QuorumError::MembershipEnded.into());
+        }
         Err(error) => return Err(BrokerError::Register(error.to_string())),
     };
     let node = controller.node();

@@ -16,7 +16,7 @@ use norn_env::{
     task::{self, Handle},
 };
 use norn_log::dir::{Health, LogDir};
-use norn_quorum::{Quorum, QuorumExit};
+use norn_quorum::{Quorum, QuorumError, QuorumExit};
 use tracing::{info, warn};
 
 use crate::{
@@ -154,7 +154,8 @@ async fn close_quorum(
         quorum_task.await
     };
     match task::wait(|| "the metadata quorum to close".into(), clock::timeout_at(deadline, closed)).await {
-        Ok(Ok(Ok(()))) => Ok(()),
+        // The membership of a removed node may end while it shuts down.
+        Ok(Ok(Ok(()) | Err(QuorumError::MembershipEnded))) => Ok(()),
         Ok(Ok(Err(error))) => Err(error.to_string()),
         Ok(Err(_)) => Err("the metadata quorum was stopped".into()),
         Err(_) => Err(format!("the metadata quorum did not close within {CLOSE_TIMEOUT:?}")),

@@ -38,6 +38,7 @@ use crate::{
     listeners,
     membership::{self, Membership},
     metrics::Metrics,
+    nodes::{self, Meter},
     partition::{
         wait_until_all_open, wait_until_led, CloseReport, ManagerSetup, PartitionManager, PartitionTable,
     },
@@ -127,7 +128,7 @@ async fn start_in_order(
         let node = ctx.controller.node();
         info!(%node, cluster = ctx.cluster_id, "broker started in {:?}", clock::now() - began);
     }
-    let oversight = start_oversight(&ctx.config, &membership, &partitions);
+    let oversight = start_oversight(&ctx, &membership, &partitions);
     let servers = Component::new("listeners", stop_serving, server::run_all(servers, ctx));
     let Partitions { manager: partitions, metrics, .. } = partitions;
     let broker = Broker {
@@ -216,8 +217,11 @@ fn start_replication(
     task::spawn("replication", run_senders(connections))
 }
 
-fn start_oversight(config: &Config, membership: &Membership, partitions: &Partitions) -> Oversight {
-    let (controller, peers) = (&membership.controller, membership.peers.as_ref());
+fn start_oversight(ctx: &Context, membership: &Membership, partitions: &Partitions) -> Oversight {
+    let (config, controller, peers) = (&ctx.config, &membership.controller, membership.peers.as_ref());
+    if let Some(peers) = peers {
+        peers.context.meter.get_or_init(|| Arc::downgrade(&ctx.meter));
+    }
     let watched = Watched {
         controller: controller.clone(),
         partitions: partitions.table.clone(),
@@ -234,6 +238,10 @@ fn start_oversight(config: &Config, membership: &Membership, partitions: &Partit
         questions,
         _health: health,
         _balancer: interval.map(balance),
+        _node_changes: task::spawn(
+            "changes of nodes",
+            nodes::supervise(controller.clone(), ctx.meter.clone()),
+        ),
     }
 }
 
@@ -266,12 +274,14 @@ fn context(
         metrics: partitions.metrics.clone(),
         stopping: stopping.clone(),
     };
+    let data_dirs = Arc::new(DataDirs::new(&config.storage.log_dirs, &dirs.dirs));
     Context {
         cluster_id: controller.image().cluster_id().unwrap_or_default().to_owned(),
         topic_creator: TopicCreator::new(controller.clone(), partitions.table.clone(), &config),
         replicas: Arc::new(replicas),
         coordinators: Arc::new(coordinators),
-        data_dirs: Arc::new(DataDirs::new(&config.storage.log_dirs, &dirs.dirs)),
+        meter: Arc::new(Meter::new(&config, partitions.table.clone(), data_dirs.clone())),
+        data_dirs,
         producer_ids: ProducerIds::start(controller.clone()),
         controller,
         metrics: partitions.metrics.clone(),

@@ -13,6 +13,7 @@ use crate::client::{Client, ClientError};
 use crate::columns::Columns;
 use crate::debug::{self, WaitsError};
 use crate::metadata::{self, MetadataError};
+use crate::node::{self, BalanceArgs, NodeCommand, NodeError};
 use crate::recover::{self, Recover};
 use crate::serve::{self, LogFormat};
 use crate::topic::NewTopic;
@@ -84,6 +85,9 @@ enum Command {
     /// Show the brokers of a cluster, and what is wrong with it
     #[command(subcommand)]
     Cluster(ClusterCommand),
+    /// List, add and remove the nodes of a cluster
+    #[command(subcommand)]
+    Node(NodeCommand),
     /// Show the metadata log of a node, or recover it after most voters are lost
     #[command(subcommand, after_help = METADATA_HELP)]
     Metadata(MetadataCommand),
@@ -122,10 +126,10 @@ pub struct ServeArgs {
 }
 
 #[derive(Debug, Args)]
-struct Bootstrap {
+pub(crate) struct Bootstrap {
     /// Addresses of brokers, as HOST:PORT, separated by commas
     #[arg(long, short, value_name = "ADDRESSES", default_value = BOOTSTRAP, env = "NORN_BOOTSTRAP_SERVER")]
-    bootstrap_server: String,
+    pub bootstrap_server: String,
 }
 
 #[derive(Debug, Subcommand)]
@@ -213,6 +217,8 @@ enum ClusterCommand {
         #[command(flatten)]
         at: Bootstrap,
     },
+    /// Move replicas and leaders until the brokers carry equal shares, such as after a node has joined
+    Balance(BalanceArgs),
 }
 
 #[derive(Debug, Subcommand)]
@@ -262,6 +268,7 @@ pub fn main() -> ExitCode {
         Command::Topic(command) => run(run_topic(command)),
         Command::Group(command) => run(run_group(command)),
         Command::Cluster(command) => run(run_cluster(command)),
+        Command::Node(command) => run(node::run(command)),
         Command::Metadata(command) => run_metadata(command),
         Command::Debug(DebugCommand::Waits { address, idle }) => run(debug::waits(&address, idle)),
         Command::Settings { filter, topic } => {
@@ -319,12 +326,13 @@ async fn run_group(command: GroupCommand) -> Result<String, ClientError> {
     }
 }
 
-async fn run_cluster(command: ClusterCommand) -> Result<String, ClientError> {
-    match command {
-        ClusterCommand::Describe { at } => cluster::describe(&mut at.connect().await?).await,
-        ClusterCommand::Health { at } => cluster::health(&mut at.connect().await?).await,
-        ClusterCommand::Upgrade { asked, at } => upgrade(&mut at.connect().await?, &asked).await,
-    }
+async fn run_cluster(command: ClusterCommand) -> Result<String, Failed> {
+    Ok(match command {
+        ClusterCommand::Describe { at } => cluster::describe(&mut at.connect().await?).await?,
+        ClusterCommand::Health { at } => cluster::health(&mut at.connect().await?).await?,
+        ClusterCommand::Upgrade { asked, at } => upgrade(&mut at.connect().await?, &asked).await?,
+        ClusterCommand::Balance(args) => node::balance(args).await?,
+    })
 }
 
 fn run_metadata(command: MetadataCommand) -> ExitCode {
@@ -360,6 +368,12 @@ impl From<ClientError> for Failed {
 
 impl From<MetadataError> for Failed {
     fn from(error: MetadataError) -> Self {
+        Failed { output: String::new(), error: error.to_string() }
+    }
+}
+
+impl From<NodeError> for Failed {
+    fn from(error: NodeError) -> Self {
         Failed { output: String::new(), error: error.to_string() }
     }
 }

@@ -12,6 +12,8 @@ pub mod group;
 #[cfg(not(madsim))]
 mod metadata;
 #[cfg(not(madsim))]
+mod node;
+#[cfg(not(madsim))]
 mod recover;
 #[cfg(not(madsim))]
 mod serve;

@@ -12,6 +12,7 @@ pub mod fetch;
 pub mod frame;
 pub mod layout;
 mod legacy;
+pub mod private;
 pub mod produce;
 pub mod request;
 pub mod response;

@@ -102,6 +102,7 @@ pub const TABLE: &[ApiVersionRange] = &[
     entry::<m::UpdateFeaturesRequest>(ApiKey::UpdateFeatures, 0, 2),
     entry::<m::DescribeClusterRequest>(ApiKey::DescribeCluster, 0, 2),
     entry::<m::DescribeProducersRequest>(ApiKey::DescribeProducers, 0, 0),
+    entry::<m::UnregisterBrokerRequest>(ApiKey::UnregisterBroker, 0, 0),
     entry::<m::ListConfigResourcesRequest>(ApiKey::ListConfigResources, 0, 1),
     entry::<m::DescribeTopicPartitionsRequest>(ApiKey::DescribeTopicPartitions, 0, 0),
     entry::<m::AddRaftVoterRequest>(ApiKey::AddRaftVoter, 0, 1),

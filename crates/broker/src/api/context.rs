@@ -13,6 +13,7 @@ use crate::{
     data_dirs::{DataDirs, DirStalls},
     effective_config::EffectiveConfig,
     metrics::Metrics,
+    nodes::Meter,
     producer_ids::ProducerIds,
 };
 
@@ -30,6 +31,7 @@ pub(crate) struct Context {
     pub replicas: Arc<Replicas>,
     pub coordinators: Arc<Coordinators>,
     pub data_dirs: Arc<DataDirs>,
+    pub meter: Arc<Meter>,
     pub producer_ids: ProducerIds,
     /// The memory for requests and responses.
     pub budgets: Budgets,

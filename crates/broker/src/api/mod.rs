@@ -56,6 +56,7 @@ mod offset_delete;
 mod offset_fetch;
 mod offset_for_leader_epoch;
 mod partition_lookup;
+mod private;
 mod produce;
 mod remove_raft_voter;
 mod replicas;
@@ -63,6 +64,7 @@ mod sasl_handshake;
 mod strings;
 mod sync_group;
 mod topics;
+mod unregister_broker;
 mod update_features;
 mod voter_key;
 mod yielder;
@@ -162,6 +164,7 @@ handlers! {
     UpdateFeatures => update_features(controller, config),
     DescribeCluster => describe_cluster(controller, cluster_id),
     DescribeProducers => describe_producers(replicas),
+    UnregisterBroker => unregister_broker(controller),
     ListConfigResources => list_config_resources(controller),
     DescribeTopicPartitions => describe_topic_partitions(controller),
     AddRaftVoter => add_raft_voter(controller, cluster_id),
@@ -175,6 +178,9 @@ pub(crate) async fn dispatch(
     client: &Arc<Client>,
     ctx: &Context,
 ) -> Reply {
+    if norn_protocol::private::is_request(&frame) {
+        return private::handle(&frame, client, ctx);
+    }
     let head = match RequestHead::parse(frame) {
         Ok(head) => head,
         Err(error) => return Reply::Close(error.to_string()),

@@ -8,9 +8,11 @@ use std::{
 use bytes::Bytes;
 use norn_core::{
     controller::{
-        Failure, LogCapacity, Registration, Request, RequestHeader, Response, Upgrade, OUTCOMES_MAX,
+        Failure, LogCapacity, NodeError, Registration, Request, RequestHeader, Response, Upgrade,
+        OUTCOMES_MAX,
     },
     metadata::{Broker, Image, RequestId},
+    nodes::UsageReport,
 };
 use norn_env::{
     budget::{Budget, Permit},
@@ -87,6 +89,10 @@ impl Controller {
                     wait(|| "the next attempt to read the metadata".into(), clock::sleep(RETRY_PAUSE)).await;
                     continue;
                 }
+            }
+            // Its registration may have ended already. A delayed one would then look like the first.
+            if image.borrow().is_stopping(node) {
+                return Err(RequestError::Failed(NodeError::Leaving { node }.into()));
             }
             registration.previous_epoch = image.borrow().broker(node).map(|broker| broker.epoch);
             let request = Request::RegisterBroker(registration.clone());
@@ -189,6 +195,11 @@ impl Controller {
         self.inner.broker_epoch
     }
 
+    /// Whether that registration is still the present one, as far as this node knows.
+    pub fn is_registered(&self) -> bool {
+        self.image().broker(self.inner.node).is_some_and(|broker| broker.epoch == self.inner.broker_epoch)
+    }
+
     /// Requests a change. Returns after the change is durable and visible in this node's image, or with an error by the
     /// deadline.
     pub async fn request(&self, request: Request, deadline: Instant) -> Result<Response, RequestError> {
@@ -278,6 +289,12 @@ impl Controller {
     pub async fn drain_leaders(&self, node: NodeId, leaders: &[Led], deadline: Instant) -> Vec<bool> {
         let Some(remote) = &self.inner.sender.remote else { return vec![] };
         remote.drain_leaders(node, leaders, deadline).await.unwrap_or_default()
+    }
+
+    /// The report of another node, if it answers by the deadline.
+    pub async fn usage_of(&self, node: NodeId, deadline: Instant) -> Option<UsageReport> {
+        let endpoint = self.image().broker(node)?.rpc.clone()?;
+        self.remote()?.clients.usage(node, &endpoint, deadline).await.ok()
     }
 
     /// Repeats a request until the controller has answered, without a deadline.

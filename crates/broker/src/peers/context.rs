@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     io,
-    sync::{atomic::AtomicU64, Arc, Mutex, PoisonError},
+    sync::{atomic::AtomicU64, Arc, Mutex, OnceLock, PoisonError, Weak},
 };
 
 use norn_core::metadata::{Endpoint, Image};
@@ -24,7 +24,7 @@ use super::{
     liveness::Liveness,
     repairs::MetadataRepairs,
 };
-use crate::{controller::RequestSender, replication::Receiver};
+use crate::{controller::RequestSender, nodes::Meter, replication::Receiver};
 
 /// Greetings that wait for an answer at most.
 const GREETINGS_MAX: usize = 64;
@@ -70,6 +70,8 @@ pub(crate) struct PeerContext {
     pub levels: Levels,
     pub liveness: Liveness,
     pub repairs: MetadataRepairs,
+    /// Set once the partitions are open. Weak, since the data directories must close with the broker.
+    pub meter: OnceLock<Weak<Meter>>,
     /// `controller.quorum.request.timeout.ms`.
     pub(super) request_timeout: Duration,
     /// The way to the controller's task, once that runs.
@@ -112,6 +114,7 @@ impl PeerContext {
             reports,
             liveness: Liveness::default(),
             repairs: MetadataRepairs::default(),
+            meter: OnceLock::new(),
             request_timeout,
             controller: watch::Sender::default(),
             replication: watch::Sender::default(),

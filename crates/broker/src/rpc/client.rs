@@ -16,7 +16,10 @@ use futures::{
 };
 use http::uri::PathAndQuery;
 use hyper::{body::Incoming, client::conn::http2};
-use norn_core::metadata::{Endpoint, Image};
+use norn_core::{
+    metadata::{Endpoint, Image},
+    nodes::UsageReport,
+};
 use norn_env::{
     clock::{self, Duration, Instant},
     net::{Io, Stream},
@@ -32,6 +35,7 @@ use super::{
     drain::{DrainRequest, DrainResponse, DRAIN_LEADERS},
     members::{ChangeRequest, ChangeResponse, CHANGE_MEMBERS},
     runtime::{Clock, ConnectionTasks},
+    usage::{UsageRequest, UsageResponse, USAGE},
     watched::{self, PING_TIMEOUT},
     AwaitLeadersRequest, AwaitLeadersResponse, ForwardRequest, ForwardResponse, LogEndRequest,
     LogEndResponse, ReadRecordsRequest, ReadRecordsResponse, AWAIT_LEADERS, FORWARD, LOG_END,
@@ -123,6 +127,16 @@ impl Clients {
         deadline: Instant,
     ) -> Result<ChangeResponse, Status> {
         self.call((node, endpoint), CHANGE_MEMBERS, request, deadline).await
+    }
+
+    /// Asks a node for the sizes of its logs and the space on its disks.
+    pub async fn usage(
+        &self,
+        node: NodeId,
+        endpoint: &Endpoint,
+        deadline: Instant,
+    ) -> Result<UsageReport, Status> {
+        self.query((node, endpoint), USAGE, UsageRequest {}, deadline).await.map(UsageResponse::into_report)
     }
 
     /// Asks a node where its metadata log ends.

@@ -8,6 +8,7 @@
 //!   for which a shutdown waits.
 //! - `norn.Broker/ReadRecords` gives a replica the records that its own disk has corrupted.
 //! - `norn.Broker/DrainLeaders` prepares the election of preferred leaders (`drain`).
+//! - `norn.Broker/Usage` reports the sizes of logs and the space on disks, for plans of moves (`usage`).
 //! - `norn.Quorum/LogEnd` says where the metadata log of a node ends, for DescribeQuorum.
 //! - `norn.Quorum/ChangeMembers` hands a change of the voters to the leader of the quorum (`members`).
 //!
@@ -18,6 +19,7 @@ mod drain;
 mod members;
 mod runtime;
 mod server;
+mod usage;
 mod watched;
 
 pub(crate) use client::Clients;

@@ -18,6 +18,7 @@ use super::{
     drain::{drain_leaders, DRAIN_LEADERS},
     members::{change_members, CHANGE_MEMBERS},
     runtime::{Clock, ConnectionTasks},
+    usage::{usage, UsageRequest, USAGE},
     watched::{watch, PING_TIMEOUT},
     AwaitLeadersRequest, AwaitLeadersResponse, ForwardRequest, ForwardResponse, LogEndRequest,
     LogEndResponse, ReadRecordsRequest, ReadRecordsResponse, AWAIT_LEADERS, FORWARD, LOG_END,
@@ -72,6 +73,7 @@ async fn answer(request: http::Request<Body>, context: Arc<PeerContext>) -> http
         READ_RECORDS => unary(request, move |asked| read_records(asked, context.clone(), deadline)).await,
         DRAIN_LEADERS => unary(request, move |asked| drain_leaders(asked, context.clone(), deadline)).await,
         CHANGE_MEMBERS => unary(request, move |asked| change_members(asked, context.clone(), deadline)).await,
+        USAGE => unary(request, move |UsageRequest {}| usage(context.clone())).await,
         LOG_END => unary(request, move |LogEndRequest {}| log_end(context.clone(), deadline)).await,
         path => Status::unimplemented(format!("no method {path}")).into_http(),
     }

@@ -10,7 +10,7 @@ use norn_env::clock::{self, Duration, Instant};
 use norn_env::net::{ReadHalf, Stream, WriteHalf};
 use norn_protocol::client::{decode_response, encode_request};
 use norn_protocol::frame::FrameReader;
-use norn_protocol::{versions, ApiKey, ErrorCode, StrBytes};
+use norn_protocol::{private, versions, ApiKey, ErrorCode, StrBytes};
 
 use super::error::ClientError;
 
@@ -70,6 +70,20 @@ impl Connection {
         let version = self.version_of::<R>()?;
         let frame = self.exchange(version, request).await?;
         self.decode::<R>(version, frame)
+    }
+
+    /// Sends a request of Norn's private API, and returns the body of its response. The caller limits the time.
+    pub async fn call_private(&mut self, body: &[u8]) -> Result<Bytes, ClientError> {
+        self.correlation = self.correlation.wrapping_add(1);
+        let frame = self.round_trip(private::encode_request(self.correlation, body)).await?;
+        match private::parse_response(&frame).unwrap_or((-1, Bytes::new())) {
+            (received, body) if received == self.correlation => Ok(body),
+            (received, _) => Err(ClientError::OutOfOrder {
+                address: self.address.clone(),
+                received,
+                expected: self.correlation,
+            }),
+        }
     }
 
     async fn negotiate(&mut self) -> Result<(), ClientError> {

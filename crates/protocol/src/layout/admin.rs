@@ -18,6 +18,7 @@ pub(super) static TABLE: &[(ApiKey, &[Field])] = &[
     (ApiKey::DescribeQuorum, DESCRIBE_QUORUM),
     (ApiKey::UpdateFeatures, UPDATE_FEATURES),
     (ApiKey::DescribeProducers, TOPIC_PARTITIONS),
+    (ApiKey::UnregisterBroker, UNREGISTER_BROKER),
     (ApiKey::ListConfigResources, LIST_CONFIG_RESOURCES),
     (ApiKey::DescribeTopicPartitions, DESCRIBE_TOPIC_PARTITIONS),
     (ApiKey::AddRaftVoter, ADD_RAFT_VOTER),
@@ -102,6 +103,10 @@ static UPDATE_FEATURES: &[Field] = &[
         I8.from(1), // upgrade_type
     ]),
     BOOL.from(1), // validate_only
+];
+
+static UNREGISTER_BROKER: &[Field] = &[
+    I32, // broker_id
 ];
 
 static LIST_CONFIG_RESOURCES: &[Field] = &[

@@ -226,6 +226,7 @@ for_each_api! {
     UpdateFeatures => UpdateFeaturesRequest,
     DescribeCluster => DescribeClusterRequest,
     DescribeProducers => DescribeProducersRequest,
+    UnregisterBroker => UnregisterBrokerRequest,
     ListConfigResources => ListConfigResourcesRequest,
     DescribeTopicPartitions => DescribeTopicPartitionsRequest,
     AddRaftVoter => AddRaftVoterRequest,

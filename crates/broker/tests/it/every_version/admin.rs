@@ -17,7 +17,7 @@ use kafka_protocol::messages::{
     update_features_request::FeatureUpdateKey,
     *,
 };
-use norn_protocol::client::topic_name;
+use norn_protocol::{client::topic_name, ErrorCode};
 
 use super::{str_bytes, versions_of, Run, MISSING, TOPIC};
 
@@ -278,6 +278,14 @@ async fn voters(run: &mut Run) {
         let cases =
             [(request.clone(), INVALID_REQUEST), (request.with_voter_directory_id(directory), not_found)];
         for (request, code) in cases {
+            assert_eq!(run.ask(version, "refused", request).await.unwrap().error_code, code);
+        }
+    }
+    for version in versions_of(ApiKey::UnregisterBroker) {
+        for (node, code) in
+            [(1, ErrorCode::PolicyViolation.code()), (2, not_registered), (-1, not_registered)]
+        {
+            let request = UnregisterBrokerRequest::default().with_broker_id(BrokerId(node));
             assert_eq!(run.ask(version, "refused", request).await.unwrap().error_code, code);
         }
     }

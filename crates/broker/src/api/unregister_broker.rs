@@ -1,0 +1,20 @@
+//! UnregisterBroker (key 64, KIP-631). Unlike Kafka, it rejects a broker with replicas or a vote, and also ends the broker's
+//! membership in the metadata quorum.
+
+use kafka_protocol::messages::{UnregisterBrokerRequest, UnregisterBrokerResponse};
+use norn_protocol::types::NodeId;
+
+use super::{strings::str_bytes, Call, REQUEST_TIMEOUT};
+use crate::{controller::Controller, nodes, server::Reply};
+
+pub(super) async fn handle(call: Call, request: UnregisterBrokerRequest, controller: &Controller) -> Reply {
+    let (responder, controller, deadline) =
+        (call.responder(), controller.clone(), call.received + REQUEST_TIMEOUT);
+    Reply::Pending(Box::pin(async move {
+        let failure = nodes::unregister(&controller, NodeId(request.broker_id.0), deadline).await.err();
+        let response = UnregisterBrokerResponse::default()
+            .with_error_code(failure.as_ref().map_or(0, |failure| failure.code.code()))
+            .with_error_message(failure.map(|failure| str_bytes(&failure.message)));
+        responder.respond(&response)
+    }))
+}

@@ -1,0 +1,124 @@
+//! Carries out the operator's commands, on whichever broker gets them.
+
+use norn_core::{
+    controller::{Failure, NodeError, NodeRequest, Request},
+    metadata::FeatureLevel,
+    nodes::{self, Answer, Command},
+};
+use norn_env::{
+    clock::{self, Instant},
+    task,
+};
+use norn_protocol::{types::NodeId, ErrorCode};
+use norn_quorum::Change;
+use tracing::info;
+
+use super::{roster, Meter};
+use crate::controller::{Controller, RequestError};
+
+/// Returns once the command is recorded, with the state of the cluster after it. The addresses are those of `listener`.
+pub(crate) async fn execute(
+    command: Command,
+    controller: &Controller,
+    meter: &Meter,
+    listener: &str,
+    deadline: Instant,
+) -> Result<Answer, Failure> {
+    let image = controller.current_image(deadline).await?;
+    if !matches!(command, Command::List {}) {
+        image.require_level(FeatureLevel::NODE_CHANGES, "Changing nodes")?;
+    }
+    let mut warnings = vec![];
+    match command {
+        Command::List {} | Command::PlanBalance {} => {}
+        Command::Add { node } => add(controller, node, deadline).await?,
+        Command::Remove { node } => warnings = remove(controller, meter, node, deadline).await?,
+        Command::CancelRemoval { node } => {
+            if image.broker(node).is_none()
+                && !image.is_leaving(node)
+                && !roster(controller).members.contains(&node)
+            {
+                return Err(NodeError::Unknown { node }.into());
+            }
+            record(controller, NodeRequest::CancelRemoval { node }, deadline).await?;
+        }
+        Command::Balance {} => record(controller, NodeRequest::Balance, deadline).await?,
+        Command::CancelBalance {} => record(controller, NodeRequest::CancelBalance, deadline).await?,
+    }
+    // Before the reports, for which a node that has just removed itself may not live.
+    let (image, roster) = (controller.image(), roster(controller));
+    let usage = meter.usage(controller).await;
+    let describe =
+        if matches!(command, Command::PlanBalance {}) { nodes::describe_plan } else { nodes::describe };
+    let mut answer = task::compute(true, || describe(&image, &roster, &usage, listener));
+    answer.warnings.extend(warnings);
+    Ok(answer)
+}
+
+async fn record(controller: &Controller, request: NodeRequest, deadline: Instant) -> Result<(), Failure> {
+    match controller.request(Request::ChangeNodes(request.clone()), deadline).await {
+        Ok(_) => {
+            info!("an operator has asked for {request:?}");
+            Ok(())
+        }
+        // The controller has rejected this broker, which is removed or replaced, and not the command.
+        Err(error) if !controller.is_registered() => {
+            Err(Failure { code: ErrorCode::NotController, message: error.to_string() })
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn add(controller: &Controller, node: NodeId, deadline: Instant) -> Result<(), Failure> {
+    let (image, roster) = (controller.image(), roster(controller));
+    if image.is_leaving(node) {
+        return Err(NodeError::Leaving { node }.into());
+    }
+    if roster.members.contains(&node) && !roster.voters.contains(&node) && !image.is_alive(node) {
+        return Err(NodeError::NotRunning { node }.into());
+    }
+    let id = u64::try_from(node.0).map_err(|_| NodeError::Unknown { node })?;
+    Ok(controller.change_members(Change::Promote(id), deadline).await?)
+}
+
+/// Marks the node, unless its removal has begun or ended before. Returns warnings.
+async fn remove(
+    controller: &Controller,
+    meter: &Meter,
+    node: NodeId,
+    deadline: Instant,
+) -> Result<Vec<String>, Failure> {
+    let usage = meter.usage(controller).await;
+    let (image, roster) = (controller.image(), roster(controller));
+    let is_present = image.broker(node).is_some() || roster.members.contains(&node);
+    if image.is_leaving(node) || !is_present && image.node_changes().departures.contains_key(&node) {
+        return Ok(vec![]);
+    }
+    let warnings = task::compute(true, || nodes::check_removal(&image, &roster, &usage, node))?;
+    record(controller, NodeRequest::Remove { node }, deadline).await?;
+    Ok(warnings)
+}
+
+/// Removes a broker that has neither replicas nor a vote, and waits until it is gone.
+pub(crate) async fn unregister(
+    controller: &Controller,
+    node: NodeId,
+    deadline: Instant,
+) -> Result<(), Failure> {
+    let image = controller.current_image(deadline).await?;
+    image.require_level(FeatureLevel::NODE_CHANGES, "Unregistering a broker")?;
+    if image.replicas_on(node).all == 0 && roster(controller).voters.contains(&node) {
+        return Err(NodeError::Votes { node }.into());
+    }
+    record(controller, NodeRequest::RemoveEmpty { node }, deadline).await?;
+    // This broker would have to close the connection first.
+    if node == controller.node() {
+        return Ok(());
+    }
+    let mut images = controller.images();
+    let gone = async { images.wait_for(|image| !image.is_leaving(node)).await.is_ok() };
+    match task::wait(|| format!("node {node} to leave"), clock::timeout_at(deadline, gone)).await {
+        Ok(true) => Ok(()),
+        Ok(false) | Err(_) => Err(RequestError::DeadlineExceeded.into()),
+    }
+}

@@ -1,0 +1,74 @@
+//! Measures the logs and disks of this node, and collects the measurements of all others.
+
+use std::sync::Arc;
+
+use futures::future::join_all;
+use norn_core::{
+    metadata::FeatureLevel,
+    nodes::{Space, Usage, UsageReport},
+};
+use norn_env::{
+    clock::{self, Duration},
+    task,
+};
+use norn_protocol::types::PartitionIndex;
+use tokio::sync::watch;
+
+use crate::{config::Config, controller::Controller, data_dirs::DataDirs, partition::PartitionTable};
+
+/// How long the disks may take to measure their space.
+const SPACE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long another node may take to report. Without its report, its space limits no plan.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The source of this node's [`UsageReport`].
+pub(crate) struct Meter {
+    tables: watch::Receiver<Arc<PartitionTable>>,
+    dirs: Arc<DataDirs>,
+    /// `log.dir.min.free.bytes`
+    min_free_bytes: u64,
+    founds_alone: bool,
+}
+
+impl Meter {
+    pub fn new(config: &Config, tables: watch::Receiver<Arc<PartitionTable>>, dirs: Arc<DataDirs>) -> Meter {
+        let founds_alone =
+            config.quorum.as_ref().is_some_and(|quorum| quorum.voters.keys().eq([&config.node_id]));
+        Meter { tables, dirs, min_free_bytes: config.storage.min_free_bytes, founds_alone }
+    }
+
+    pub async fn report(&self) -> UsageReport {
+        let space = self.space().await;
+        let table = self.tables.borrow().clone();
+        let logs = task::compute(true, || {
+            table
+                .iter()
+                .map(|it| ((it.topic_id(), PartitionIndex(it.index())), it.view().log.size()))
+                .collect()
+        });
+        UsageReport { space, logs, founds_alone: self.founds_alone }
+    }
+
+    async fn space(&self) -> Option<Space> {
+        let (mut sum, deadline) = (Space { total: 0, free: 0 }, clock::now() + SPACE_TIMEOUT);
+        for dir in self.dirs.iter().filter(|dir| dir.online().is_some()) {
+            let space = dir.space(deadline).await?;
+            sum.total = sum.total.saturating_add(space.total);
+            sum.free = sum.free.saturating_add(space.usable.saturating_sub(self.min_free_bytes));
+        }
+        Some(sum)
+    }
+
+    /// The reports of all nodes that are not fenced, and answer in time.
+    pub async fn usage(&self, controller: &Controller) -> Usage {
+        let (image, own, deadline) = (controller.image(), controller.node(), clock::now() + REPORT_TIMEOUT);
+        let may_ask = image.has_level(FeatureLevel::NODE_CHANGES);
+        let others = image.registrations().filter(|it| may_ask && !it.fenced && it.node != own);
+        let others: Vec<_> = others.map(|other| other.node).collect();
+        let reports = join_all(others.iter().map(|node| controller.usage_of(*node, deadline))).await;
+        let answered = others.into_iter().zip(reports).filter_map(|(node, report)| Some((node, report?)));
+        let mut usage = Usage(answered.collect());
+        usage.0.insert(own, self.report().await);
+        usage
+    }
+}

@@ -1,0 +1,38 @@
+//! Removes nodes and balances replicas, as `norn_core::nodes` decides.
+//!
+//! Any broker takes the operator's `commands`, and has them recorded in the metadata. The `supervisor` on the controller's node
+//! does what the metadata then ask for. Each node measures its disks for both (`meter`).
+
+mod commands;
+mod meter;
+mod supervisor;
+
+use norn_core::nodes::Roster;
+use norn_protocol::types::NodeId;
+
+pub(crate) use commands::{execute, unregister};
+pub(crate) use meter::Meter;
+pub(crate) use supervisor::supervise;
+
+use crate::controller::Controller;
+
+/// The members of the quorum, as this node has applied them.
+fn roster(controller: &Controller) -> Roster {
+    let (members, id) = (controller.members(), |node: u64| NodeId(node as i32));
+    Roster {
+        members: members.raft_ids().filter_map(|raft_id| members.node_id(raft_id)).map(id).collect(),
+        voters: members.voting_nodes().into_iter().map(id).collect(),
+        controller: controller.quorum().leader.map(id),
+    }
+}
+
+/// Ends when this node has to shut down, since its removal is almost complete. The image may have skipped that stage.
+pub(crate) async fn dismissed(controller: &Controller) {
+    let (mut images, node) = (controller.images(), controller.node());
+    let is_dismissed =
+        images.wait_for(|image| image.is_stopping(node) || image.broker(node).is_none()).await.is_ok();
+    if !is_dismissed {
+        // The quorum has ended, and reports why.
+        std::future::pending::<()>().await;
+    }
+}

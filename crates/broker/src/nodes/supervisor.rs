@@ -1,0 +1,174 @@
+//! The task that continues removals and balances. Every node runs it, and it works while its node leads the quorum.
+//!
+//! - It owns the [`Mover`], and drops it when the term or the work ends.
+//! - Nobody sends to it: it follows the image.
+//! - It sends to the controller and to the quorum, and asks the brokers for their usage.
+//! - It ends with the broker.
+
+use std::sync::Arc;
+
+use norn_core::{
+    controller::{Failure, NodeRequest, Request, Response},
+    metadata::{Balance, Image},
+    nodes::{self, Layout, Mover, Step},
+};
+use norn_env::{
+    clock::{self, Duration},
+    select, task,
+};
+use norn_protocol::types::NodeId;
+use norn_quorum::Change;
+use tokio::sync::watch;
+use tracing::{info, warn};
+
+use super::{roster, Meter};
+use crate::{controller::Controller, handover};
+
+/// The longest pause between two looks at the work, for what changes without a new image: time, space and members.
+const TICK: Duration = Duration::from_millis(200);
+/// How long one step may take. The quorum needs some seconds to tell that a change is unsafe.
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause after a step has failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+pub(crate) async fn supervise(controller: Controller, meter: Arc<Meter>) {
+    let (mut status, mut images) = (controller.quorum_status(), controller.images());
+    let own = Some(controller.node().0 as u64);
+    loop {
+        let elected =
+            async { status.wait_for(|status| status.leader == own).await.map(|status| status.term) };
+        let Ok(term) = task::idle(|| "this node to lead the quorum".into(), elected).await else { return };
+        // The end of the term comes first, so that no step of a former controller goes on after a pause of its process.
+        let deposed =
+            async { status.wait_for(|status| status.leader != own || status.term != term).await.is_ok() };
+        let is_running = select! {
+            is_running = task::idle(|| "the end of the controller's term".into(), deposed) => is_running,
+            is_running = work(&controller, &meter, &mut images) => is_running,
+        };
+        if !is_running {
+            return;
+        }
+    }
+}
+
+/// Waits for a removal or a balance, and works until there is none. Returns false if the quorum has ended.
+async fn work(controller: &Controller, meter: &Meter, images: &mut watch::Receiver<Arc<Image>>) -> bool {
+    let begun = async { images.wait_for(|image| image.node_changes().is_under_way()).await.is_ok() };
+    if !task::idle(|| "a removal or a balance".into(), begun).await {
+        return false;
+    }
+    let ended = async { images.wait_for(|image| !image.node_changes().is_under_way()).await.is_ok() };
+    // Side by side, since a refused change of the voters takes seconds.
+    select! {
+        is_running = task::idle(|| "the end of removals and balances".into(), ended) => is_running,
+        () = move_replicas(controller, meter) => true,
+        () = end_nodes(controller) => true,
+    }
+}
+
+async fn move_replicas(controller: &Controller, meter: &Meter) {
+    let (mut mover, mut images) = (Mover::default(), controller.images());
+    let (mut obstacles, mut failures) = (Warnings::default(), Warnings::default());
+    loop {
+        if mover.needs_plan(&controller.image(), clock::now()) {
+            let usage = meter.usage(controller).await;
+            let image = controller.image();
+            let balance = image.node_changes().balance == Balance::Running;
+            let plan = task::compute(true, || nodes::plan(&Layout::of(&image, &usage), balance));
+            obstacles.set(nodes::obstacles(&image, &plan));
+            mover.set_plan(plan, &image, clock::now());
+        }
+        let image = images.borrow_and_update().clone();
+        let Some(request) = mover.next_request(&image, clock::now()) else {
+            next_image(&mut images).await;
+            continue;
+        };
+        match &request {
+            NodeRequest::TakeBack { partitions } => {
+                warn!("{} moves are taken back, since they wait for brokers that are down", partitions.len());
+            }
+            NodeRequest::EndBalance { .. } => {
+                handover::elect_all_preferred(controller).await;
+                info!("the replicas are balanced");
+            }
+            _ => {}
+        }
+        let failure = ask(controller, request).await.err();
+        failures
+            .retry_after(Vec::from_iter(
+                failure.map(|failure| format!("replicas cannot move now: {failure}")),
+            ))
+            .await;
+    }
+}
+
+async fn end_nodes(controller: &Controller) {
+    let (mut failures, mut images) = (Warnings::default(), controller.images());
+    loop {
+        images.mark_unchanged();
+        let due = || nodes::next_steps(&controller.image(), &roster(controller));
+        let mut failed = vec![];
+        for step in due() {
+            // The steps before it may have taken long.
+            if due().contains(&step) {
+                let node = step.0;
+                let failure = take_step(controller, node, step.1).await.err();
+                failed.extend(failure.map(|failure| format!("the removal of node {node} waits: {failure}")));
+            }
+        }
+        failures.retry_after(failed).await;
+        next_image(&mut images).await;
+    }
+}
+
+async fn take_step(controller: &Controller, node: NodeId, step: Step) -> Result<(), Failure> {
+    let change = match step {
+        Step::Demote => Change::Demote(node.0 as u64),
+        Step::EndMembership => Change::End(node.0 as u64),
+        Step::Ask(request) => {
+            if matches!(request, NodeRequest::Complete { .. }) {
+                info!("node {node} has left the cluster");
+            }
+            return ask(controller, request).await;
+        }
+    };
+    Ok(controller.change_members(change, clock::now() + STEP_TIMEOUT).await?)
+}
+
+/// Fails also if one of the request's moves does.
+async fn ask(controller: &Controller, request: NodeRequest) -> Result<(), Failure> {
+    match controller.request(Request::ChangeNodes(request), clock::now() + STEP_TIMEOUT).await? {
+        Response::Items(results) => results.into_iter().collect(),
+        _ => Ok(()),
+    }
+}
+
+async fn next_image(images: &mut watch::Receiver<Arc<Image>>) {
+    let tick = clock::now() + TICK;
+    let next = async {
+        if let Ok(Err(_)) = clock::timeout_at(tick, images.changed()).await {
+            clock::sleep_until(tick).await;
+        }
+    };
+    task::idle(|| "progress of a removal or a balance".into(), next).await;
+}
+
+/// Logs each warning once, for as long as it holds.
+#[derive(Default)]
+struct Warnings(Vec<String>);
+
+impl Warnings {
+    fn set(&mut self, present: Vec<String>) {
+        present.iter().filter(|text| !self.0.contains(text)).for_each(|text| warn!("{text}"));
+        self.0 = present;
+    }
+
+    /// Also pauses, if anything has failed.
+    async fn retry_after(&mut self, failed: Vec<String>) {
+        self.set(failed);
+        if !self.0.is_empty() {
+            task::idle(|| "the next attempt of a removal or a balance".into(), clock::sleep(RETRY_PAUSE))
+                .await;
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! `norn node` and `norn cluster balance`. The cluster does the work; a command begins it, and reports until it is done.
+
+mod report;
+mod session;
+
+use clap::{Args, Subcommand};
+use norn_core::metadata::{Balance, Departure};
+use norn_core::nodes::{Answer, Command};
+use norn_env::clock::{self, Duration};
+use norn_protocol::{ErrorCode, NodeId};
+
+use crate::cli::Bootstrap;
+use crate::client::ClientError;
+use report::Progress;
+use session::Session;
+
+/// How long `add` waits for a node that was started a moment ago.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause between two questions grows from the first to the second, so that short work ends soon and long work costs little.
+const POLL_PAUSE_MIN: Duration = Duration::from_millis(50);
+const POLL_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum NodeCommand {
+    /// Show the nodes with their votes and replicas, and the moves under way
+    List {
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+    /// Make a node a voter, which has joined through controller.quorum.bootstrap.servers
+    #[command(after_help = "The node gets replicas of existing topics from `norn cluster balance`.")]
+    Add {
+        /// The node's node.id
+        #[arg(value_parser = clap::value_parser!(i32).range(0..))]
+        id: i32,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+    /// Move the replicas off a living or dead node, then end its vote and its registration
+    #[command(
+        after_help = "A node that still runs shuts down by itself at the end. If this command is interrupted, the \
+                            removal goes on: repeat the command to wait for it, or cancel it."
+    )]
+    Remove {
+        /// The node's node.id
+        #[arg(value_parser = clap::value_parser!(i32).range(0..))]
+        id: i32,
+        /// Keep the node, and take back the moves that are under way
+        #[arg(long)]
+        cancel: bool,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct BalanceArgs {
+    /// Show the moves, and make none
+    #[arg(long)]
+    dry_run: bool,
+    /// End a balance that is running, and take back the moves that are under way
+    #[arg(long, conflicts_with = "dry_run")]
+    cancel: bool,
+    #[command(flatten)]
+    at: Bootstrap,
+}
+
+/// Why a command failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NodeError {
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error(
+        "{address} does not know this command: is it a broker of Norn, and of a build that can change nodes?"
+    )]
+    Unknown { address: String },
+    #[error("{address} sent a malformed answer: {source}")]
+    Malformed { address: String, source: serde_json::Error },
+    #[error("{address} belongs to another cluster now")]
+    OtherCluster { address: String },
+    #[error("{message}")]
+    Refused { code: ErrorCode, message: String },
+    #[error("gave up after {seconds} s: {last}\nThe cluster goes on with what it has begun: repeat the command to see its end.")]
+    Unanswered { seconds: u64, last: Box<NodeError> },
+    #[error("{0} was cancelled")]
+    Cancelled(String),
+}
+
+pub(crate) async fn run(command: NodeCommand) -> Result<String, NodeError> {
+    match command {
+        NodeCommand::List { at } => {
+            let (_, answer) = Session::open(&at.bootstrap_server).await?;
+            report::warn(&answer);
+            Ok(report::nodes(&answer))
+        }
+        NodeCommand::Add { id, at } => add(&at.bootstrap_server, NodeId(id)).await,
+        NodeCommand::Remove { id, cancel: false, at } => remove(&at.bootstrap_server, NodeId(id)).await,
+        NodeCommand::Remove { id, cancel: true, at } => {
+            cancel_removal(&at.bootstrap_server, NodeId(id)).await
+        }
+    }
+}
+
+async fn add(bootstrap: &str, node: NodeId) -> Result<String, NodeError> {
+    let (mut session, _) = Session::open(bootstrap).await?;
+    let (mut progress, deadline) = (Progress::default(), clock::now() + JOIN_TIMEOUT);
+    loop {
+        match session.ask(Command::Add { node }, &mut progress).await {
+            Err(NodeError::Refused { code: ErrorCode::BrokerIdNotRegistered, .. })
+                if clock::now() < deadline =>
+            {
+                progress.show(format!("waiting for node {node} to join"));
+                clock::sleep(POLL_PAUSE_MIN).await;
+            }
+            Err(error) => return Err(error),
+            Ok(answer) => {
+                report::warn(&answer);
+                return Ok(format!("node {node} votes; {}\n", report::voters(&answer)));
+            }
+        }
+    }
+}
+
+async fn remove(bootstrap: &str, node: NodeId) -> Result<String, NodeError> {
+    let (mut session, _) = Session::open(bootstrap).await?;
+    let mut progress = Progress::default();
+    let mut answer = session.ask(Command::Remove { node }, &mut progress).await?;
+    report::warn(&answer);
+    let (mut pause, mut was_stopping) = (POLL_PAUSE_MIN, false);
+    while let Some(status) = answer.nodes.iter().find(|status| status.id == node) {
+        match status.departure {
+            Some(departure) => was_stopping = departure == Departure::Stopping,
+            // Another node has taken its id.
+            None if was_stopping => break,
+            None => return Err(NodeError::Cancelled(format!("the removal of node {node}"))),
+        }
+        progress.show(report::removal(status, &answer));
+        answer = poll(&mut session, &mut pause, &mut progress).await?;
+    }
+    Ok(format!("node {node} is removed; {}\n", report::voters(&answer)))
+}
+
+async fn cancel_removal(bootstrap: &str, node: NodeId) -> Result<String, NodeError> {
+    let (mut session, _) = Session::open(bootstrap).await?;
+    let answer = session.ask(Command::CancelRemoval { node }, &mut Progress::default()).await?;
+    Ok(format!(
+        "node {node} stays; {}\nReplicas that have left it return with `norn cluster balance`.\n",
+        report::voters(&answer)
+    ))
+}
+
+pub(crate) async fn balance(args: BalanceArgs) -> Result<String, NodeError> {
+    let (mut session, _) = Session::open(&args.at.bootstrap_server).await?;
+    let mut progress = Progress::default();
+    if args.cancel {
+        session.ask(Command::CancelBalance {}, &mut progress).await?;
+        return Ok("no balance is running now\n".to_owned());
+    }
+    let plan = session.ask(Command::PlanBalance {}, &mut progress).await?;
+    report::warn(&plan);
+    if args.dry_run {
+        return Ok(report::plan(&plan));
+    }
+    progress.show(report::plan_summary(&plan));
+    let mut answer = session.ask(Command::Balance {}, &mut progress).await?;
+    let mut pause = POLL_PAUSE_MIN;
+    while answer.balance == Balance::Running {
+        progress.show(report::balance(&answer));
+        answer = poll(&mut session, &mut pause, &mut progress).await?;
+    }
+    match answer.balance {
+        Balance::Cancelled => Err(NodeError::Cancelled("the balance".to_owned())),
+        _ => Ok(format!("{}the balance is done\n", report::nodes(&answer))),
+    }
+}
+
+async fn poll(
+    session: &mut Session,
+    pause: &mut Duration,
+    progress: &mut Progress,
+) -> Result<Answer, NodeError> {
+    clock::sleep(*pause).await;
+    *pause = POLL_PAUSE_MAX.min(*pause + *pause / 10);
+    session.ask(Command::List {}, progress).await
+}

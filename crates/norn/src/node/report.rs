@@ -1,0 +1,146 @@
+//! What the commands for nodes print.
+
+use std::io::Write;
+
+use norn_core::metadata::{Balance, Departure};
+use norn_core::nodes::{listed, Answer, MoveStatus, NodeState, NodeStatus};
+use norn_protocol::NodeId;
+
+use crate::columns::{count, Columns};
+
+/// Prints lines of progress to standard output.
+#[derive(Default)]
+pub(super) struct Progress {
+    last: String,
+}
+
+impl Progress {
+    /// Prints the text, unless it is the same as the last. A closed output does not end the work.
+    pub fn show(&mut self, text: String) {
+        if text != self.last {
+            let _ = writeln!(std::io::stdout(), "{text}");
+            self.last = text;
+        }
+    }
+}
+
+/// Prints the answer's warnings to standard error.
+pub(super) fn warn(answer: &Answer) {
+    for warning in &answer.warnings {
+        let _ = writeln!(std::io::stderr(), "warning: {}", plain(warning));
+    }
+}
+
+/// The table of the nodes, and what is under way.
+pub(super) fn nodes(answer: &Answer) -> String {
+    let mut columns =
+        Columns::new(&["NODE", "ADDRESS", "RACK", "STATE", "QUORUM", "LEADERS", "REPLICAS", "SIZE"]);
+    for node in &answer.nodes {
+        let state = match node.state {
+            NodeState::Active => "active",
+            NodeState::Fenced => "fenced",
+            NodeState::Unregistered => "unregistered",
+        };
+        columns.row([
+            node.id.to_string(),
+            plain(node.address.as_deref().unwrap_or_default()),
+            plain(node.rack.as_deref().unwrap_or_default()),
+            format!("{state}{}", if node.departure.is_some() { ",leaving" } else { "" }),
+            if node.voter { "voter" } else { "observer" }.to_owned(),
+            node.leaders.to_string(),
+            node.replicas.to_string(),
+            node.bytes.map(size).unwrap_or_default(),
+        ]);
+    }
+    let balance = if answer.balance == Balance::Running { "a balance is running\n" } else { "" };
+    let waits = answer.waits.iter().map(|reason| format!("waiting: {}\n", plain(reason)));
+    format!("{columns}{}{balance}{}", moves(&answer.moves, "LEFT"), String::from_iter(waits))
+}
+
+fn moves(moves: &[MoveStatus], bytes_heading: &str) -> String {
+    if moves.is_empty() {
+        return String::new();
+    }
+    let ids = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(",");
+    let mut columns = Columns::new(&["TOPIC", "PARTITION", "FROM", "TO", bytes_heading]);
+    for MoveStatus { topic, partition, from, to, bytes_left } in moves {
+        let bytes = bytes_left.map(size).unwrap_or_default();
+        columns.row([topic.clone(), partition.to_string(), ids(from), ids(to), bytes]);
+    }
+    columns.to_string()
+}
+
+pub(super) fn plan(plan: &Answer) -> String {
+    format!("{}{}\n", moves(&plan.moves, "COPIES"), plan_summary(plan))
+}
+
+pub(super) fn plan_summary(plan: &Answer) -> String {
+    match plan.moves.len() {
+        0 => "nothing to move".to_owned(),
+        moves => format!("{} to move, {} to copy", count(moves, "partition"), bytes_left(&plan.moves)),
+    }
+}
+
+pub(super) fn voters(answer: &Answer) -> String {
+    format!("voters: {}", listed(answer.nodes.iter().filter(|node| node.voter).map(|node| node.id)))
+}
+
+/// The progress of a node's removal.
+pub(super) fn removal(node: &NodeStatus, answer: &Answer) -> String {
+    let stage = match (node.departure, node.replicas) {
+        (Some(Departure::Draining), 0) if node.voter => "its vote ends".to_owned(),
+        (_, 0) => "it stops, and its registration ends".to_owned(),
+        (_, replicas) => {
+            let bytes = node.bytes.map(|bytes| format!(" of {}", size(bytes))).unwrap_or_default();
+            format!("{}{bytes} left; {}", count(replicas, "replica"), under_way(answer))
+        }
+    };
+    format!("node {}: {stage}{}", node.id, waits(answer))
+}
+
+/// The progress of a balance.
+pub(super) fn balance(answer: &Answer) -> String {
+    let counts: Vec<String> =
+        answer.nodes.iter().map(|node| format!("{}:{}", node.id, node.replicas)).collect();
+    format!("replicas by node {}; {}{}", counts.join(" "), under_way(answer), waits(answer))
+}
+
+fn under_way(answer: &Answer) -> String {
+    format!("{} under way, {} to copy", count(answer.moves.len(), "move"), bytes_left(&answer.moves))
+}
+
+fn waits(answer: &Answer) -> String {
+    answer.waits.iter().map(|reason| format!("\n  waiting: {}", plain(reason))).collect()
+}
+
+fn bytes_left(moves: &[MoveStatus]) -> String {
+    let known = size(moves.iter().filter_map(|status| status.bytes_left).sum());
+    match moves.iter().all(|status| status.bytes_left.is_some()) {
+        true => known,
+        false => format!("at least {known}"),
+    }
+}
+
+/// Bytes in a decimal unit, as one word.
+fn size(bytes: u64) -> String {
+    let units = [("TB", 1e12), ("GB", 1e9), ("MB", 1e6), ("kB", 1e3)];
+    match units.into_iter().find(|(_, unit)| bytes as f64 >= *unit) {
+        Some((name, unit)) => format!("{:.1}{name}", bytes as f64 / unit),
+        None => format!("{bytes}B"),
+    }
+}
+
+/// Text from the cluster, without characters that would steer a terminal.
+fn plain(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_size_is_one_word_in_the_largest_unit_that_it_reaches() {
+        assert_eq!([0, 999, 1_000, 2_460_000, 3 << 40].map(size), ["0B", "999B", "1.0kB", "2.5MB", "3.3TB"]);
+    }
+}

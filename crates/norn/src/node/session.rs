@@ -1,0 +1,128 @@
+//! Sends commands to whichever broker answers, so that a command outlives the controller, and the node that it removes.
+
+use std::collections::VecDeque;
+use std::io;
+
+use kafka_protocol::messages::UnregisterBrokerRequest;
+use norn_core::nodes::{Answer, Command, NodeState};
+use norn_env::clock::{self, Duration};
+use norn_protocol::ErrorCode;
+
+use super::{report::Progress, NodeError};
+use crate::client::{ClientError, Connection};
+
+/// How long a broker may take to answer. It gives up earlier by itself.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a command goes on while no broker answers it.
+const SILENCE_MAX: Duration = Duration::from_secs(120);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The way to one cluster.
+pub(super) struct Session {
+    /// The stated addresses, and those of the last answer. The first is in use.
+    addresses: VecDeque<String>,
+    connection: Option<Connection>,
+    /// Known from the first answer on. Another cluster may get the address of a node that has left.
+    cluster_id: Option<String>,
+}
+
+impl Session {
+    /// Lists the nodes through the first of the comma-separated addresses that answers.
+    pub async fn open(bootstrap: &str) -> Result<(Session, Answer), NodeError> {
+        let stated = bootstrap.split(',').map(str::trim).filter(|address| !address.is_empty());
+        let addresses = stated.map(str::to_owned).collect();
+        let mut session = Session { addresses, connection: None, cluster_id: None };
+        let mut failure = ClientError::Address { address: bootstrap.to_owned() }.into();
+        for _ in 0..session.addresses.len() {
+            failure = match session.attempt(Command::List {}).await {
+                Ok(answer) => return Ok((session, answer)),
+                Err(error) => error,
+            };
+            session.turn_to_next();
+        }
+        Err(failure)
+    }
+
+    /// Repeats the command, with one broker after the other, until the cluster has carried it out or refused it.
+    pub async fn ask(&mut self, command: Command, progress: &mut Progress) -> Result<Answer, NodeError> {
+        let deadline = clock::now() + SILENCE_MAX;
+        loop {
+            let error = match self.attempt(command).await {
+                Ok(answer) => return Ok(answer),
+                Err(error) => error,
+            };
+            if let NodeError::Refused { code, message } = &error {
+                if !matches!(code, ErrorCode::RequestTimedOut | ErrorCode::NotController) {
+                    return Err(error);
+                }
+                progress.show(format!("waiting: {message}"));
+            }
+            if clock::now() >= deadline {
+                return Err(NodeError::Unanswered { seconds: SILENCE_MAX.as_secs(), last: error.into() });
+            }
+            self.turn_to_next();
+            clock::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    fn turn_to_next(&mut self) {
+        self.connection = None;
+        self.addresses.rotate_left(1);
+    }
+
+    async fn attempt(&mut self, command: Command) -> Result<Answer, NodeError> {
+        let address = self.addresses[0].clone();
+        let answer =
+            match clock::timeout_at(clock::now() + ANSWER_TIMEOUT, self.exchange(&address, command)).await {
+                Ok(answer) => answer?,
+                Err(_) => {
+                    return Err(ClientError::Lost { address, source: io::ErrorKind::TimedOut.into() }.into())
+                }
+            };
+        if let Some(code) = ErrorCode::try_from_code(answer.error_code) {
+            return Err(NodeError::Refused { code, message: answer.error });
+        }
+        for node in answer.nodes.iter().filter(|node| node.state == NodeState::Active) {
+            let new = node.address.clone().filter(|address| !self.addresses.contains(address));
+            self.addresses.extend(new);
+        }
+        Ok(answer)
+    }
+
+    async fn exchange(&mut self, address: &str, command: Command) -> Result<Answer, NodeError> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.connect(address).await?,
+        };
+        let answer = call(&mut connection, address, command).await?;
+        self.connection = Some(connection);
+        if answer.error_code == 0 {
+            self.cluster_id.get_or_insert_with(|| answer.cluster_id.clone());
+        }
+        Ok(answer)
+    }
+
+    async fn connect(&self, address: &str) -> Result<Connection, NodeError> {
+        let mut connection = Connection::open(address).await?;
+        // The builds that have the private API are those that have this one.
+        if connection.version_of::<UnregisterBrokerRequest>().is_err() {
+            return Err(NodeError::Unknown { address: address.to_owned() });
+        }
+        if let Some(expected) = &self.cluster_id {
+            if connection.call(&crate::troubles::request()).await?.cluster_id.as_str() != expected {
+                return Err(NodeError::OtherCluster { address: address.to_owned() });
+            }
+        }
+        Ok(connection)
+    }
+}
+
+async fn call(connection: &mut Connection, address: &str, command: Command) -> Result<Answer, NodeError> {
+    let request = serde_json::to_vec(&command).expect("a command has a form in JSON");
+    let response = connection.call_private(&request).await.map_err(|error| match error {
+        ClientError::Closed { address } => NodeError::Unknown { address },
+        other => other.into(),
+    })?;
+    serde_json::from_slice(&response)
+        .map_err(|source| NodeError::Malformed { address: address.to_owned(), source })
+}
