@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use norn_core::{
-    metadata::{Image, PartitionEpoch},
+    metadata::{Image, PartitionEpoch, State},
     replica::ReplicaState,
 };
 use norn_log::LogId;
@@ -14,6 +14,8 @@ use norn_protocol::types::{BrokerEpoch, NodeId, Offset, TopicId};
 pub enum Observation {
     /// The node has applied committed metadata.
     Image(Arc<Image>),
+    /// The node writes a snapshot of this state.
+    Snapshot(Box<State>),
     /// The node begins to decide as the controller, on the metadata up to the entry `applied`.
     ControllerElected {
         term: u64,

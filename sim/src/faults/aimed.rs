@@ -5,9 +5,20 @@ use std::time::Duration;
 
 use norn_env::clock;
 use norn_env::sim::probes;
+use serde::{Deserialize, Serialize};
 
 use super::injector::FaultInjector;
-use super::{Fault, Strike};
+use super::Fault;
+
+/// What strikes a broker at a probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Strike {
+    Kill,
+    PowerLoss,
+    Pause,
+    DiskStall,
+}
 
 impl FaultInjector {
     /// The fault to apply now. For [`Fault::AtProbe`] it waits for the probe, and returns `None` if no broker reaches it in time.

@@ -132,9 +132,11 @@ impl FaultInjector {
         host.allow_start();
     }
 
-    /// A replica that is rebuilt needs the records of the others, and a file that is rebuilt needs those of its log.
+    /// A replica that is rebuilt or moved needs the records of the others, and a file that is rebuilt needs those of its log.
     fn needs_all_records(&self) -> bool {
-        self.fault_log().any(&["disk-replace", "disk-restore", "file-damage", "log-damage", "bad-start"])
+        let fault_log = self.fault_log();
+        fault_log.any(&["disk-replace", "disk-restore", "file-damage", "log-damage", "bad-start"])
+            || fault_log.any(&["reassign", "balance", "remove"])
     }
 
     fn note_corrupted(&self, broker: usize, file: &Candidate, offsets: RangeInclusive<i64>, position: u64) {

@@ -3,15 +3,36 @@
 use norn_clients::broker_name;
 use norn_env::sim::disk::{DiskOp, Failure, When};
 use norn_env::sim::DiskCtl;
+use serde::{Deserialize, Serialize};
 
 use super::files::protected_len;
 use super::injector::FaultInjector;
-use super::{Fault, Mistake};
+use super::Fault;
 use crate::report::Finding;
 use crate::world::{metadata_logs, BrokerHost};
 
 /// Repairs a mistake.
 type Repair = Box<dyn FnOnce() + Send>;
+
+/// What may be wrong at a start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Mistake {
+    /// Nothing in the last data directory can be opened.
+    MissingDir,
+    /// The last two data directories are mounted in each other's place.
+    SwappedDirs,
+    /// The disk of the last data directory is that of another node.
+    ForeignDir,
+    /// A bit has flipped in the newest snapshot of the metadata.
+    CorruptSnapshot,
+    /// A bit has flipped in the metadata WAL.
+    CorruptWal,
+    /// The snapshots of the metadata are gone.
+    LostSnapshot,
+    /// The files of the metadata WAL are gone.
+    LostWal,
+}
 
 impl Mistake {
     pub const ALL: [Self; 7] = [
@@ -51,7 +72,7 @@ impl FaultInjector {
             return;
         }
         // Such a node does not wait for the operator's repair: that is the fault `metadata-damage`.
-        if mistake.is_of_metadata() && host.spec.can_lose_metadata() {
+        if mistake.is_of_metadata() && (host.spec.can_lose_metadata() || !self.may_forget_votes(host)) {
             return;
         }
         self.announce(fault);
@@ -167,7 +188,8 @@ impl FaultInjector {
         self.wait_ms(down_ms).await;
         // What another replica has may be corrupt there.
         let has_new_id = matches!(fault, Fault::DiskReplace { .. });
-        if metadata_logs::is_redundant(&self.brokers, broker, has_new_id).await && !corrupted() {
+        let is_redundant = metadata_logs::is_redundant(&self.brokers, broker, has_new_id).await;
+        if is_redundant && !corrupted() && (fault.dir() != Some(0) || self.may_forget_votes(host)) {
             self.count(fault);
             lose_data();
         }

@@ -2,10 +2,23 @@
 
 use norn_env::sim::disk::{DiskOp, Failure, When};
 use norn_env::sim::{world, DiskCtl};
+use serde::{Deserialize, Serialize};
 
 use super::active::Target;
 use super::injector::FaultInjector;
-use super::{DiskVerb, Fault};
+use super::Fault;
+
+/// The disk operations that can fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DiskVerb {
+    Read,
+    Write,
+    Sync,
+    /// Most syncs are those of a journal, so those of segments need a fault of their own.
+    SegmentSync,
+    Meta,
+}
 
 impl FaultInjector {
     pub(super) async fn disk_slow(&self, fault: &Fault, broker: usize, factor: u32, for_ms: u64) {

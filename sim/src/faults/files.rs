@@ -5,12 +5,25 @@ use norn_env::clock;
 use norn_env::sim::disk::DiskFile;
 use norn_env::sim::DiskCtl;
 use norn_log::frames;
+use serde::{Deserialize, Serialize};
 
 use super::bit_flip::pick;
 use super::injector::FaultInjector;
-use super::{Fault, FileKind};
+use super::Fault;
 
 const HEAD_LEN: u64 = 64;
+
+/// The files beside a log's records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FileKind {
+    Index,
+    LeaderEpochs,
+    ProducerSnapshot,
+    PartitionMetadata,
+    CleanShutdownMarker,
+    Journal,
+}
 
 impl FileKind {
     pub const ALL: [Self; 6] = [

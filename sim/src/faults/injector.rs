@@ -11,9 +11,9 @@ use norn_env::{clock, sim};
 use super::active::{ActiveFaults, Target};
 use super::bit_flip::Corrupted;
 use super::links::Peers;
-use super::{slow_network, Fault};
+use super::{operator, slow_network, Fault};
 use crate::tape::Timed;
-use crate::world::{BrokerHost, Clients};
+use crate::world::{BrokerHost, Clients, Newest, Presence};
 
 /// A record of the applied faults.
 #[derive(Clone, Debug, Default)]
@@ -34,6 +34,10 @@ pub struct FaultLog {
     pub metadata_lags: Vec<(usize, RangeInclusive<Duration>)>,
     /// When the cluster had recovered from them.
     pub aftermath: crate::world::Aftermath,
+    /// The cluster as it is now, also in a copy of this record.
+    pub newest: Newest,
+    /// Whether the operator has changed the voters from or to fewer than three. None may lose its metadata log any more.
+    pub needs_all_voters: bool,
     /// When all faults ended.
     pub healed: Duration,
     /// Findings of the faults themselves, such as a broker that does not stop.
@@ -111,11 +115,11 @@ impl FaultInjector {
         Self { brokers, clients, end, fault_log, active: Arc::default() }
     }
 
-    /// Applies `faults`, whose times count from now. Returns when the last one has ended.
+    /// Applies `faults`, whose times count from now, without the changes. Returns when the last one has ended.
     pub async fn run(&self, faults: Vec<Timed>) {
         let start = clock::now();
         let mut running = Tasks::new();
-        for Timed { at_ms, fault } in faults {
+        for Timed { at_ms, fault } in faults.into_iter().filter(|it| !operator::is_change(it.fault.kind())) {
             clock::sleep_until(start + Duration::from_millis(at_ms)).await;
             let injector = self.clone();
             running.spawn(format!("fault {}", fault.kind()), async move { injector.inject(fault).await });
@@ -141,6 +145,12 @@ impl FaultInjector {
     /// The record so far.
     pub fn fault_log(&self) -> FaultLog {
         self.fault_log.lock().expect("no holder panics").clone()
+    }
+
+    /// Whether the host may lose its metadata log, as far as the changes of the cluster go. One that leaves would join anew.
+    pub(super) fn may_forget_votes(&self, host: &BrokerHost) -> bool {
+        host.presence() == Presence::Member
+            && !self.fault_log.lock().expect("no holder panics").needs_all_voters
     }
 
     /// Logs `fault` and records that it was applied.
@@ -199,6 +209,11 @@ impl FaultInjector {
     /// Applies a fault, and records when it was active.
     async fn inject(&self, fault: Fault) {
         let Some(fault) = self.aim(fault).await else { return };
+        // A host that is no member has nothing to lose, so its faults excuse nothing. It may join while a link is slow or cut.
+        let is_absent = fault.broker().is_some_and(|broker| !self.brokers[broker].is_member());
+        if is_absent && !fault.kind().starts_with("peer-") {
+            return;
+        }
         let began = sim::world().elapsed();
         let lasts = Duration::from_millis(fault.lasts_ms());
         let ends = began + lasts.min(self.end.saturating_duration_since(clock::now()));

@@ -1,10 +1,20 @@
 //! Faults of the network links between a broker and clients or another broker.
 
 use norn_env::sim::{node, NetCtl};
+use serde::{Deserialize, Serialize};
 
 use super::active::Target;
 use super::injector::FaultInjector;
-use super::{Direction, Fault};
+use super::Fault;
+
+/// The direction in which a link is interrupted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Direction {
+    Both,
+    ToBroker,
+    FromBroker,
+}
 
 /// The other ends of the affected links.
 #[derive(Clone, Copy)]

@@ -155,7 +155,9 @@ impl FaultInjector {
             None => image.brokers().all(|broker| broker.min_insync_replicas > 1),
         };
         let electable = partition.isr.len() + partition.elr.len();
-        !partition.is_electable(NodeId(broker as i32 + 1)) || is_sync && keeps_two && electable > 1
+        // A move may end with this replica alone, before the controller hears of the damage.
+        let has_other = electable > 1 && partition.target().len() > 1 && partition.original().len() > 1;
+        !partition.is_electable(NodeId(broker as i32 + 1)) || is_sync && keeps_two && has_other
     }
 }
 

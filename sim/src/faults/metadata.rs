@@ -65,7 +65,7 @@ impl FaultInjector {
         if harm == MetadataHarm::FlipLeaderSnapshot {
             return self.flip_leader_snapshot(fault, broker, choice, down_ms).await;
         }
-        if !host.spec.can_lose_metadata() {
+        if !host.spec.can_lose_metadata() || !self.may_forget_votes(host) {
             return;
         }
         self.announce(fault);
@@ -74,7 +74,10 @@ impl FaultInjector {
         let identity = meta_properties(host);
         let mut is_loss = false;
         // The end of all faults may have started the node meanwhile.
-        if metadata_logs::others_vote(&self.brokers, broker).await && !host.is_running() {
+        if metadata_logs::others_vote(&self.brokers, broker).await
+            && !host.is_running()
+            && self.may_forget_votes(host)
+        {
             DiskCtl::current().sync_all(host.key);
             is_loss = inflict(host, harm, choice);
             self.note_damaged_metadata(host);
@@ -125,7 +128,7 @@ impl FaultInjector {
         };
         let content = |file: &DiskFile| disks.read_raw(host.key, &file.path, 0, file.len as usize);
         let mut last: Option<(DiskFile, Bytes)> = None;
-        while clock::now() < until && serves(host) {
+        while clock::now() < until && serves(host) && self.may_forget_votes(host) {
             let is_new = |file: &DiskFile| last.as_ref().is_none_or(|(last, _)| last.path != file.path);
             if let Some(file) = snapshots(host).pop().filter(is_new).filter(flip) {
                 tracing::info!(target: "norn_sim::fault", "a bit of the leader's {} is flipped", file.path);

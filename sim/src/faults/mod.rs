@@ -1,7 +1,7 @@
 //! The faults of a world, as data ([`Fault`]) and as actions ([`injector`]).
 //!
 //! A schedule keeps the conditions that the broker relies on: all faults except flipped bits end with the chaos
-//! phase.
+//! phase. The changes that the [`operator`] makes stand among them.
 
 mod active;
 mod aimed;
@@ -16,6 +16,7 @@ pub mod injector;
 mod links;
 pub mod log_damage;
 mod metadata;
+pub mod operator;
 mod process;
 pub mod slow_network;
 #[cfg(test)]
@@ -27,6 +28,11 @@ use std::collections::BTreeMap;
 use norn_clients::broker_name;
 use serde::{Deserialize, Serialize};
 
+pub use self::aimed::Strike;
+pub use self::directories::Mistake;
+pub use self::disk::DiskVerb;
+pub use self::files::FileKind;
+pub use self::links::Direction;
 use self::log_damage::{Harm, Scope};
 pub use self::metadata::MetadataHarm;
 
@@ -144,74 +150,28 @@ pub enum Fault {
     AtUnsynced { choice: u64, within_ms: u64, after_us: u64, down_ms: u64 },
     /// A `fail_point!` of the broker strikes at this share of its passes, `count` times at most, each time for up to `delay_ms`.
     FailPoint { broker: usize, point: String, percent: u32, count: u64, delay_ms: u64, for_ms: u64 },
-}
-
-/// The files beside a log's records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum FileKind {
-    Index,
-    LeaderEpochs,
-    ProducerSnapshot,
-    PartitionMetadata,
-    CleanShutdownMarker,
-    Journal,
-}
-
-/// What may be wrong at a start.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Mistake {
-    /// Nothing in the last data directory can be opened.
-    MissingDir,
-    /// The last two data directories are mounted in each other's place.
-    SwappedDirs,
-    /// The disk of the last data directory is that of another node.
-    ForeignDir,
-    /// A bit has flipped in the newest snapshot of the metadata.
-    CorruptSnapshot,
-    /// A bit has flipped in the metadata WAL.
-    CorruptWal,
-    /// The snapshots of the metadata are gone.
-    LostSnapshot,
-    /// The files of the metadata WAL are gone.
-    LostWal,
-}
-
-/// What strikes a broker at a probe.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Strike {
-    Kill,
-    PowerLoss,
-    Pause,
-    DiskStall,
-}
-
-/// The disk operations that can fail.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum DiskVerb {
-    Read,
-    Write,
-    Sync,
-    /// Most syncs are those of a journal, so those of segments need a fault of their own.
-    SegmentSync,
-    Meta,
-}
-
-/// The direction in which a link is interrupted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Direction {
-    Both,
-    ToBroker,
-    FromBroker,
+    /// A spare host starts its first process.
+    Join { broker: usize },
+    /// The node gets a vote.
+    Promote { broker: usize },
+    /// The node loses its vote.
+    Demote { broker: usize },
+    /// The node leaves the cluster. One that `is_dead` is killed first, and returns only if the others cannot do without it. A time
+    /// other than 0 cancels the removal of a living one.
+    Remove { broker: usize, is_dead: bool, cancel_after_ms: u64 },
+    /// The feature level is raised, once all nodes run the new build.
+    Upgrade,
+    /// Some partitions of the topic move to so many brokers. `choice` selects both.
+    Reassign { topic: String, replicas: usize, choice: u64, cancel_after_ms: u64 },
+    /// The controller evens out the replicas.
+    Balance { cancel_after_ms: u64 },
+    /// A rate limits the replicas that moves add. Kafka's rates limit all that are not in sync.
+    Throttle { is_kafkas: bool, bytes_per_s: u64, for_ms: u64 },
 }
 
 impl Fault {
     /// The names of all kinds, for reports.
-    pub const KINDS: [&'static str; 41] = [
+    pub const KINDS: [&'static str; 49] = [
         "kill",
         "restart",
         "pause",
@@ -253,6 +213,14 @@ impl Fault {
         "peer-throttle",
         "slow-resolver",
         "dead-address",
+        "join",
+        "promote",
+        "demote",
+        "remove",
+        "upgrade",
+        "reassign",
+        "balance",
+        "throttle",
     ];
 
     /// Whether the fault ends at once, and so has no effect.
@@ -313,11 +281,19 @@ impl Fault {
             | Self::DiskRestore { broker, .. }
             | Self::AcceptError { broker, .. }
             | Self::FailPoint { broker, .. }
+            | Self::Join { broker }
+            | Self::Promote { broker }
+            | Self::Demote { broker }
+            | Self::Remove { broker, .. }
             | Self::ClockDrift { broker, .. } => Some(*broker),
             Self::ClientCrash { .. }
             | Self::ClientPause { .. }
             | Self::AtProbe { .. }
-            | Self::AtUnsynced { .. } => None,
+            | Self::AtUnsynced { .. }
+            | Self::Upgrade
+            | Self::Reassign { .. }
+            | Self::Balance { .. }
+            | Self::Throttle { .. } => None,
         }
     }
 
@@ -378,6 +354,8 @@ impl Fault {
             | Self::LinkCut { client, .. }
             | Self::LinkReset { client, .. } => Some(*client),
             Self::ClientPause { client, .. } => Some(Some(*client)),
+            Self::Remove { is_dead: true, .. } | Self::Throttle { is_kafkas: true, .. } => Some(None),
+            _ if operator::is_change(self.kind()) => None,
             _ => Some(None),
         }
     }
@@ -419,13 +397,21 @@ impl Fault {
             | Self::PeerLoss { for_ms, .. }
             | Self::AddressChange { for_ms, .. }
             | Self::PeerCut { for_ms, .. }
+            | Self::Throttle { for_ms, .. }
             | Self::LinkCut { for_ms, .. } => *for_ms,
             Self::Restart { .. }
             | Self::BitFlip { .. }
             | Self::LinkReset { .. }
             | Self::PeerReset { .. }
             | Self::ClockJump { .. }
-            | Self::ClockDrift { .. } => 0,
+            | Self::ClockDrift { .. }
+            | Self::Join { .. }
+            | Self::Promote { .. }
+            | Self::Demote { .. }
+            | Self::Remove { .. }
+            | Self::Upgrade
+            | Self::Reassign { .. }
+            | Self::Balance { .. } => 0,
         }
     }
 
@@ -473,6 +459,14 @@ impl Fault {
             Self::AtProbe { .. } => "at-probe",
             Self::AtUnsynced { .. } => "at-unsynced",
             Self::FailPoint { .. } => "fail-point",
+            Self::Join { .. } => "join",
+            Self::Promote { .. } => "promote",
+            Self::Demote { .. } => "demote",
+            Self::Remove { .. } => "remove",
+            Self::Upgrade => "upgrade",
+            Self::Reassign { .. } => "reassign",
+            Self::Balance { .. } => "balance",
+            Self::Throttle { .. } => "throttle",
         }
     }
 }

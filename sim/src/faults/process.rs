@@ -9,6 +9,7 @@ use norn_env::sim::{node, world, ClockCtl, NetCtl};
 
 use super::active::Target;
 use super::injector::{FaultInjector, FaultPeriod};
+use super::operator::{LEVEL_MAX, OLD_BUILD};
 use super::{clean_shutdown, Fault};
 use crate::report::Finding;
 use crate::run::waits;
@@ -53,6 +54,12 @@ impl FaultInjector {
         settings: &BTreeMap<String, String>,
         down_ms: u64,
     ) {
+        // There is no way back to the old build once the level may have risen.
+        let fault_log = self.fault_log();
+        let is_raised = fault_log.any(&["upgrade"]) || fault_log.newest.image().feature_level().0 > 1;
+        if is_raised && settings.get(LEVEL_MAX).is_some_and(|level| level == OLD_BUILD) {
+            return;
+        }
         self.note(fault);
         self.brokers[broker].change_settings(settings);
         self.graceful_stop(&Fault::GracefulStop { broker, down_ms }, broker, down_ms).await;
@@ -62,7 +69,7 @@ impl FaultInjector {
         let host = &self.brokers[broker];
         let mut usual = host.spec.config.clone();
         usual.retain(|name, _| name.ends_with("listeners"));
-        // The addresses of voters are in the settings of all nodes.
+        // The addresses of the founding voters are in the settings of other nodes.
         let peer_port = if host.spec.is_voter() { ":5001" } else { ":5002" };
         let mut moved = usual.clone();
         moved

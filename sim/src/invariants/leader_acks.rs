@@ -16,7 +16,7 @@ use norn_protocol::types::{LeaderEpoch, NodeId, Offset};
 
 use super::{ensure, Checked, Process};
 use crate::faults::injector::FaultLog;
-use crate::faults::{Direction, Fault};
+use crate::faults::{operator, Direction, Fault};
 
 /// How long a shutdown waits for followers.
 const DRAINS_FOR: Duration = Duration::from_secs(10);
@@ -165,6 +165,7 @@ fn may_lose_records(fault: &Fault, leader: NodeId) -> bool {
         Fault::GracefulStop { broker, .. } | Fault::Reconfigure { broker, .. } => {
             *broker as i32 + 1 != leader.0
         }
+        _ if operator::is_change(fault.kind()) => fault.affected_client().is_some(),
         _ => !["link-", "client-", "clock-"].iter().any(|family| fault.kind().starts_with(family)),
     }
 }

@@ -6,8 +6,11 @@
 
 mod groups;
 mod leader_acks;
+mod level;
+mod moves;
 mod partition;
 mod quorum;
+mod removals;
 mod restarts;
 #[cfg(test)]
 mod tests;
@@ -21,13 +24,15 @@ use norn_broker::{Observation, ReplicaObservation};
 use norn_clients::check::NOTED_LAG_MIN;
 use norn_core::metadata::{Image, ImageDelta};
 use norn_env::sim::{node, probes, world};
-use norn_protocol::types::{BrokerEpoch, NodeId, TopicId};
+use norn_protocol::types::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use tokio::sync::Notify;
 
 use self::groups::GroupCheck;
 use self::leader_acks::{LeaderAckCheck, Moment};
+use self::level::LevelCheck;
 use self::partition::PartitionCheck;
 use self::quorum::QuorumCheck;
+use self::removals::RemovalCheck;
 use self::restarts::{RestartCheck, DISK_FAULTS};
 use crate::faults::injector::FaultLog;
 use crate::report::{Finding, Terms};
@@ -68,6 +73,8 @@ struct Cluster {
     groups: BTreeMap<(NodeId, TopicId, i32), GroupCheck>,
     quorum: QuorumCheck,
     restarts: RestartCheck,
+    level: LevelCheck,
+    removals: RemovalCheck,
     /// The incarnations that have begun to listen for clients.
     listening: BTreeSet<BrokerEpoch>,
     /// The first finding of each check.
@@ -116,7 +123,7 @@ impl Cluster {
         let checked = match value.downcast_ref() {
             Some(observation) => {
                 if let Observation::Image(image) = observation {
-                    self.note_lag(process.node, image.applied(), fault_log);
+                    self.note_lag(host, image.applied(), fault_log);
                 }
                 if let Observation::Replica(log, ReplicaObservation::Opened) = observation {
                     // The checkpoint file of a log start is its only evidence.
@@ -142,7 +149,9 @@ impl Cluster {
                     host.was_suspended()
                         || is_delayed(&fault_log.lock().expect("no holder panics"), since, now)
                 };
-                self.quorum.observe(process, observation, now, is_delayed)
+                self.quorum
+                    .observe(process, observation, now, is_delayed)
+                    .and(self.of_quorum(process.node, observation))
             }
         };
         let Err(Finding { checker, detail }) = checked else { return };
@@ -155,20 +164,27 @@ impl Cluster {
     }
 
     /// Notes how long the node has lacked entries up to this index. Meanwhile it may have answered for a partition that another one led.
-    fn note_lag(&mut self, node: NodeId, index: u64, fault_log: &Mutex<FaultLog>) {
-        let (now, known) = (world().elapsed(), self.applied.entry(node).or_default());
+    fn note_lag(&mut self, host: &BrokerHost, index: u64, fault_log: &Mutex<FaultLog>) {
+        let (now, known) = (world().elapsed(), self.applied.entry(host.node()).or_default());
         if index <= *known {
             return;
         }
         self.first_applied.entry(index).or_insert(now);
         let since = self.first_applied.range(*known + 1..).map(|(_, at)| *at).next().unwrap_or(now);
+        let since = since.max(host.joined_at());
         *known = index;
-        if now - since >= NOTED_LAG_MIN {
-            fault_log
-                .lock()
-                .expect("no holder panics")
-                .metadata_lags
-                .push((node.0 as usize - 1, since..=now));
+        if now - since >= NOTED_LAG_MIN && host.is_broker() {
+            fault_log.lock().expect("no holder panics").metadata_lags.push((host.index, since..=now));
+        }
+    }
+
+    fn of_quorum(&mut self, node: NodeId, observation: &norn_quorum::Observation) -> Checked {
+        match observation {
+            norn_quorum::Observation::Proposed { command, .. } => self.level.proposed(command),
+            norn_quorum::Observation::Members(members) => {
+                self.level.members(members).and(self.removals.members(node, members))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -195,7 +211,11 @@ impl Cluster {
     ) -> Checked {
         match observation {
             Observation::Image(image) if image.applied() > self.image.applied() => self.follow(image.clone()),
+            Observation::Image(image) if image.applied() == self.image.applied() => {
+                RemovalCheck::compare(process.node, &self.image, image)
+            }
             Observation::Image(_) => Ok(()),
+            Observation::Snapshot(state) => LevelCheck::snapshot(state),
             Observation::ControllerElected { term, applied } => {
                 self.quorum.controller_elected(process.node, *term, *applied)
             }
@@ -226,7 +246,7 @@ impl Cluster {
 
     fn follow(&mut self, image: Arc<Image>) -> Checked {
         let delta = ImageDelta::between(&self.image, &image);
-        let mut checked = Ok(());
+        let mut checked = self.removals.follow(&self.image, &image);
         for broker in delta.brokers.iter().filter_map(|node| image.broker(*node)) {
             let is_ready = broker.fenced || self.listening.contains(&broker.epoch);
             let detail = || format!("node {} is unfenced before it listens for clients", broker.node);
@@ -238,6 +258,7 @@ impl Cluster {
                 acks.assign(changed.topic.partition(*index).cloned(), &image);
                 let partition = self.partitions.entry((changed.topic.id, index.0)).or_default();
                 let assigned = partition.assign(changed.topic.partition(*index).cloned(), &image);
+                let assigned = assigned.and(self.follow_move(&image, changed.topic.id, *index));
                 let name = format_args!("{}-{}", changed.topic.name, index.0);
                 checked = checked.and(assigned.map_err(|finding| of(name, finding)));
             }
@@ -248,6 +269,20 @@ impl Cluster {
         }
         self.image = image;
         checked
+    }
+
+    /// Compares a partition in the next image with its former state.
+    fn follow_move(&mut self, image: &Image, topic: TopicId, index: PartitionIndex) -> Checked {
+        let state_in = |image: &Image| image.topic(topic)?.partition(index).cloned();
+        let Some((former, next)) = state_in(&self.image).zip(state_in(image)) else { return Ok(()) };
+        for node in former.replicas.iter().filter(|node| !next.replicas.contains(node)) {
+            self.restarts.note_removal(*node, (topic, index.0), next.partition_epoch);
+        }
+        moves::check(
+            &former,
+            &next,
+            self.image.min_insync_replicas_of(topic).min(image.min_insync_replicas_of(topic)),
+        )
     }
 }
 

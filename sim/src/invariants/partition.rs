@@ -129,9 +129,14 @@ impl PartitionCheck {
         let former = std::mem::replace(&mut self.assignment, assignment.clone());
         let Some(next) = assignment else { return Ok(()) };
         self.may_lose |= next.last_unclean_epoch != LeaderEpoch::NONE;
+        // What a replica has flushed goes with it.
+        let moved_away = self.replicas.iter_mut().filter(|(node, _)| !next.replicas.contains(node));
+        moved_away.for_each(|(_, replica)| replica.state = None);
         let is_next_of_leader = |former: &Arc<Partition>| {
+            // The end of a move begins an epoch without an election.
+            let has_moved = former.leader == next.leader && former.replicas.len() > next.replicas.len();
             next.leader.is_some()
-                && former.leader_epoch == next.leader_epoch
+                && (former.leader_epoch == next.leader_epoch || has_moved)
                 && former.partition_epoch.0 + 1 == next.partition_epoch.0
         };
         let joined = former.filter(is_next_of_leader).map_or(Ok(()), |former| {

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use norn_core::metadata::PartitionEpoch;
 use norn_core::replica::ReplicaState;
 use norn_protocol::types::{NodeId, Offset, TopicId};
 
@@ -29,7 +30,11 @@ pub(super) const DISK_FAULTS: [&str; 14] = [
 ];
 
 #[derive(Default)]
-pub(super) struct RestartCheck(BTreeMap<(NodeId, TopicId, i32), Replica>);
+pub(super) struct RestartCheck {
+    replicas: BTreeMap<(NodeId, TopicId, i32), Replica>,
+    /// The newest state of each partition that a move has left without that replica.
+    removals: BTreeMap<(NodeId, TopicId, i32), PartitionEpoch>,
+}
 
 /// What a replica has shown last.
 struct Replica {
@@ -40,6 +45,11 @@ struct Replica {
 }
 
 impl RestartCheck {
+    /// The replica is moved away. If it is added again, it may begin with a new log.
+    pub fn note_removal(&mut self, node: NodeId, (topic, partition): (TopicId, i32), epoch: PartitionEpoch) {
+        self.removals.insert((node, topic, partition), epoch);
+    }
+
     /// `is_intact` tells whether an incarnation has shut down cleanly, and nothing has changed its files since.
     pub fn observe(
         &mut self,
@@ -49,7 +59,7 @@ impl RestartCheck {
         is_intact: impl FnOnce(u64) -> bool,
     ) -> Checked {
         let (id, has) = ((node, topic, partition), state.high_watermark);
-        let former = self.0.remove(&id);
+        let former = self.replicas.remove(&id);
         let kept = former.as_ref().filter(|former| former.incarnation == incarnation).map_or(
             Offset::ZERO,
             |former| {
@@ -62,11 +72,13 @@ impl RestartCheck {
                 }
             },
         );
-        self.0.insert(id, Replica { incarnation, state: *state, kept: kept.min(has).min(state.flushed) });
+        self.replicas
+            .insert(id, Replica { incarnation, state: *state, kept: kept.min(has).min(state.flushed) });
         let Some(former) = former.filter(|former| former.incarnation + 1 == incarnation) else {
             return Ok(());
         };
-        ensure(has >= former.kept || !is_intact(former.incarnation), "hw-monotonic", || {
+        let was_removed = self.removals.get(&id).copied() > former.state.partition_epoch;
+        ensure(has >= former.kept || was_removed || !is_intact(former.incarnation), "hw-monotonic", || {
             format!(
                 "node {node} has shut down with the high watermark {}, and has started with {has}",
                 former.kept

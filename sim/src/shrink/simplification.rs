@@ -5,16 +5,17 @@ use std::fmt;
 use norn_clients::workload::scenarios::Scenario;
 
 use crate::faults::Fault;
-use crate::tape::{replication_factor, Tape};
+use crate::tape::Tape;
 
 /// Settings that say who a broker is, or on which the plan or the end of a world relies.
-const NEEDED: [&str; 17] = [
+const NEEDED: [&str; 19] = [
     "advertised.listeners",
     "controller.listener.names",
     "controller.quorum.voters",
     "flush.mode",
     "group.min.session.timeout.ms",
     "http.port",
+    "internal.feature.level.max",
     "internal.journal.file.bytes",
     "internal.reserve.bytes",
     "listeners",
@@ -24,6 +25,7 @@ const NEEDED: [&str; 17] = [
     "log.segment.delete.delay.ms",
     "node.id",
     "offsets.topic.num.partitions",
+    "process.roles",
     "retention.bytes",
     "retention.ms",
 ];
@@ -54,7 +56,9 @@ impl Simplification {
     pub fn all(tape: &Tape) -> Vec<Self> {
         let (brokers, topics) = (&tape.world.brokers, &tape.clients.topics);
         // Topics keep their number of replicas.
-        let mut all = Vec::from_iter((replication_factor(brokers.len())..brokers.len()).map(Self::Brokers));
+        let controllers = brokers.iter().take_while(|host| !host.is_broker()).count();
+        let fewest = controllers + usize::from(tape.clients.replication_factor.unsigned_abs());
+        let mut all = Vec::from_iter((fewest..brokers.len()).map(Self::Brokers));
         all.extend([
             Self::NoIdlePartitions,
             Self::NoReseeds,
@@ -151,7 +155,7 @@ mod tests {
                 tape = step.apply(&tape).unwrap_or(tape);
             }
             assert_eq!(tape.contradictions(), [""; 0]);
-            assert!(tape.world.brokers.len() <= 3);
+            assert!(tape.world.brokers.iter().filter(|host| host.is_broker()).count() <= 3);
             assert!(Simplification::all(&tape).iter().all(|step| step.apply(&tape).is_none()));
         }
     }

@@ -279,6 +279,7 @@ fn costs(reports: &[Report]) -> BTreeMap<&'static str, Cost> {
     for report in reports {
         let tape = Tape::draw(report.seed);
         let kind = match tape.world.brokers.len() {
+            _ if tape.world.is_changing() => "changing clusters",
             _ if tape.clients.idle_partitions > 0 => "many partitions",
             1 => "1 broker",
             2 => "2 brokers",

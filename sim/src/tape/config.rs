@@ -98,14 +98,10 @@ pub fn draw_member(rng: &Stream, index: usize, voters: usize) -> BTreeMap<String
     // A voter needs no listener for controllers, and every second one has none.
     let has_listener = index >= voters || index.is_multiple_of(2);
     let voters: Vec<String> = (1..=voters).map(|id| format!("{id}@broker-{id}:5001")).collect();
-    let mut set = |name: &str, value: String| config.insert(name.to_owned(), value);
-    let (ip, id) = (broker_ip(index), index + 1);
-    // Nodes know each other by names, and clients know them by addresses.
     if has_listener {
-        set("listeners", format!("PLAINTEXT://{ip}:9092,CONTROLLER://{ip}:5001"));
-        set("advertised.listeners", format!("PLAINTEXT://{ip}:9092,CONTROLLER://broker-{id}:5001"));
-        set("controller.listener.names", "CONTROLLER".to_owned());
+        super::changes::set_listeners(&mut config, index, true);
     }
+    let mut set = |name: &str, value: String| config.insert(name.to_owned(), value);
     set("controller.quorum.voters", voters.join(","));
     if voters.len() == 1 {
         // The defaults count only voters, and the checkers expect two replicas on two brokers.

@@ -8,6 +8,7 @@ use norn_clients::workload::WorldShape;
 use norn_env::sim::net::NetConfig;
 use norn_env::sim::Stream;
 
+use super::changes::Shape;
 use super::{
     config, focus, limits, replication_factor, schedule, BrokerNode, DiskSpeed, Phases, Tape, World,
 };
@@ -18,8 +19,9 @@ impl Tape {
     pub fn draw(seed: u64) -> Self {
         let stream = |name: &str| Stream::detached(seed, name);
         let phases = phases(&stream("tape/phases"));
+        let changes = Shape::draw(&stream("tape/changing"), broker_count(seed));
         let world = World {
-            brokers: brokers(seed),
+            brokers: brokers(seed, changes),
             net: net(&stream("tape/net")),
             buggify: stream("tape/buggify").chance(0.7),
             small_limits: false,
@@ -29,7 +31,7 @@ impl Tape {
             WorldShape { settings: world.brokers[0].config.clone(), has_fast_network: is_fast(&world.net) };
         let clients =
             Plan::draw(&mut stream("tape/workload"), &shape).with_old_clients(&stream("tape/old-clients"));
-        let clients = match replication_factor(world.brokers.len()) {
+        let clients = match replication_factor(broker_count(seed)) {
             1 => clients,
             replicas => clients.replicated(replicas as i16, &stream("tape/min-isr")),
         };
@@ -44,6 +46,7 @@ impl Tape {
         schedule::roll(&stream("tape/rolls"), &world, &mut faults);
         let mut tape = Self { seed, focus: None, world, faults, clients, reseeds: vec![] };
         focus::draw(&stream("tape/focus"), &mut tape);
+        changes.add_changes(&stream("tape/changes"), &mut tape);
         tape.fit_journals();
         super::racks::complete(&mut tape.world.brokers);
         limits::draw(&stream("tape/small-limits"), &mut tape);
@@ -71,19 +74,20 @@ const SIZES: [usize; 20] = [1, 1, 1, 1, 1, 1, 1, 1, 1, 2, 3, 3, 3, 3, 3, 3, 4, 5
 /// The probability that the brokers of a larger cluster are in two racks.
 const RACKS: f64 = 0.5;
 
-/// The number of brokers in the world of a seed.
+/// The number of brokers with which the world of a seed begins.
 pub fn broker_count(seed: u64) -> usize {
     SIZES[Stream::detached(seed, "tape/size").below(SIZES.len() as u64) as usize]
 }
 
-fn brokers(seed: u64) -> Vec<BrokerNode> {
+fn brokers(seed: u64, changes: Shape) -> Vec<BrokerNode> {
     let stream = |name: &str| Stream::detached(seed, name);
     let count = broker_count(seed);
-    let mut brokers: Vec<BrokerNode> =
-        (0..count).map(|index| broker(&stream(&format!("tape/broker/{index}")), index)).collect();
+    let host = |index| broker(&stream(&format!("tape/broker/{index}")), index);
+    let mut brokers: Vec<BrokerNode> = (0..changes.controllers + count).map(host).collect();
     if count > 1 {
         let fewest_voters = if count < 3 { 1 } else { 3 };
         let voters = if stream("tape/voters").chance(0.5) { fewest_voters } else { count };
+        let voters = if changes.controllers > 0 { changes.controllers } else { voters };
         // The settings of a cluster are the same on all nodes, but for who they are.
         for (index, broker) in brokers.iter_mut().enumerate() {
             broker.config = config::draw_member(&stream("tape/broker/0"), index, voters);
@@ -96,6 +100,7 @@ fn brokers(seed: u64) -> Vec<BrokerNode> {
             }
         }
     }
+    changes.complete(&stream("tape/spares"), &mut brokers, host);
     super::racks::draw_selector(&stream("tape/rack-aware"), &mut brokers);
     let limits = config::distant_limits(&stream("tape/distant-limits"));
     brokers.iter_mut().for_each(|broker| broker.config.extend(limits.clone()));

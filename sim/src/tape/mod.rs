@@ -2,6 +2,7 @@
 //!
 //! Each part has its own random stream, so that a change of one part does not affect the others.
 
+mod changes;
 mod config;
 mod draw;
 pub mod focus;
@@ -18,6 +19,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
+pub use changes::BOOTSTRAP_SERVERS;
 pub use config::broker_ip;
 pub use draw::broker_count;
 pub use fork::{Aim, Fork, More};
@@ -38,7 +40,7 @@ pub struct Tape {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub focus: Option<String>,
     pub world: World,
-    /// The faults, in order.
+    /// The faults and the changes of the cluster, in order.
     pub faults: Vec<Timed>,
     pub clients: Plan,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -87,11 +89,28 @@ pub struct BrokerNode {
 }
 
 /// The number of replicas of each partition in a world with so many brokers.
-pub fn replication_factor(brokers: usize) -> usize {
+fn replication_factor(brokers: usize) -> usize {
     brokers.min(3)
 }
 
+impl World {
+    /// Whether the operator may change the cluster.
+    pub fn is_changing(&self) -> bool {
+        self.brokers.iter().any(BrokerNode::is_newcomer)
+    }
+}
+
 impl BrokerNode {
+    /// Whether the host is a spare at first, and runs only once it joins.
+    pub fn is_newcomer(&self) -> bool {
+        self.config.contains_key(BOOTSTRAP_SERVERS)
+    }
+
+    /// Whether the node serves clients, and is no dedicated controller.
+    pub fn is_broker(&self) -> bool {
+        self.config.get(changes::ROLES).is_none_or(|roles| roles.contains("broker"))
+    }
+
     /// The number of data directories.
     pub fn dir_count(&self) -> usize {
         self.config.get("log.dirs").map_or(0, |dirs| dirs.split(',').count())
@@ -104,14 +123,14 @@ impl BrokerNode {
         usize::from(is_needed)..self.dir_count()
     }
 
-    /// Whether the node votes, as long as it has the disk with its metadata log.
+    /// Whether the node is one of the voters that found the cluster.
     pub fn is_voter(&self) -> bool {
         self.config.get("node.id").is_some_and(|own| self.voters().contains(&own.as_str()))
     }
 
     /// Whether the other voters are enough to give this node a new metadata log.
     pub fn can_lose_metadata(&self) -> bool {
-        self.voters().len() >= if self.is_voter() { 3 } else { 1 }
+        self.is_newcomer() || self.voters().len() >= if self.is_voter() { 3 } else { 1 }
     }
 
     /// The ids of the voters, as the configuration names them.
@@ -222,7 +241,11 @@ impl Tape {
     #[cfg(test)]
     pub fn with_one_broker(mut self) -> Tape {
         self.world.brokers.truncate(1);
-        self.world.brokers[0].config.remove("controller.quorum.voters");
+        let config = &mut self.world.brokers[0].config;
+        config.remove("controller.quorum.voters");
+        if config.remove(changes::ROLES).is_some() {
+            changes::set_listeners(config, 0, true);
+        }
         self.clients.replication_factor = 1;
         self
     }

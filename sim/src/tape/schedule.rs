@@ -6,7 +6,9 @@ use norn_env::sim::Stream;
 
 use super::{config, BrokerNode, Timed, World};
 use crate::faults::fail_points::{self, FAIL_POINTS};
-use crate::faults::{log_damage, slow_network, Direction, DiskVerb, Fault, FileKind, Mistake, Strike};
+use crate::faults::{
+    log_damage, operator, slow_network, Direction, DiskVerb, Fault, FileKind, Mistake, Strike,
+};
 use crate::probes::KNOWN;
 
 /// One in this many seeds has no faults.
@@ -49,7 +51,7 @@ pub fn draw(rng: &Stream, world: &World, clients: usize) -> Vec<Timed> {
     let end = world.phases.chaos_ms - CALM_MS;
     let mut faults = vec![];
     while faults.is_empty() {
-        for kind in Fault::KINDS {
+        for kind in Fault::KINDS.into_iter().filter(|kind| !operator::is_change(kind)) {
             if !rng.chance(probability(kind)) || !world.permits(kind) {
                 continue;
             }
@@ -77,6 +79,7 @@ impl World {
             "metadata-damage" => self.brokers.iter().any(BrokerNode::can_lose_metadata),
             "disk-restore" => self.brokers.len() > 1 && self.brokers[0].dir_count() > 1,
             "segment-loss" | "log-damage" | "fail-point" | "address-change" => self.brokers.len() > 1,
+            kind if operator::is_change(kind) => self.is_changing(),
             kind if is_fail_point(kind) || slow_network::KINDS.contains(&kind) => self.brokers.len() > 1,
             kind => self.brokers.len() > 1 || !kind.starts_with("peer-"),
         }
@@ -443,6 +446,7 @@ fn other_fault(kind: &str, rng: &Stream, world: &World, broker: usize, for_ms: u
         "at-probe" => at_probe(probe(rng), 30_000, rng, node, for_ms.min(4_000)),
         "at-unsynced" => crate::faults::unsynced::draw(rng, node, for_ms),
         "fail-point" => other_fault(rng.pick(&FAIL_POINTS).name, rng, world, broker, for_ms),
+        kind if operator::is_change(kind) => super::changes::change(kind, rng, broker, for_ms),
         kind => fail_points::draw(kind, rng, broker, for_ms)
             .unwrap_or_else(|| peer_fault(kind, rng, (broker, another(broker, rng, world)), for_ms)),
     }

@@ -1,6 +1,9 @@
 //! A broker's host. It outlives the broker's processes, and restarts a process that has ended on its own, like a
 //! service manager.
 
+pub(super) mod presence;
+mod process;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
@@ -8,14 +11,14 @@ use std::time::Duration;
 
 use madsim::runtime::Handle;
 use madsim::task::NodeId;
-use norn_broker::config::{Config, Layer, Source};
-use norn_broker::{BrokerError, Monitor};
+use norn_broker::Monitor;
 use norn_clients::broker_name;
 use norn_env::clock;
 use norn_env::sim::{node, world, ClockCtl, DiskCtl, NetCtl};
 use norn_env::task::{self, ShutdownTrigger};
 use tokio::sync::watch;
 
+use self::presence::Presence;
 use crate::tape::{broker_ip, BrokerNode};
 
 /// The delay before a restart.
@@ -46,6 +49,9 @@ pub struct Exit {
 }
 
 struct State {
+    presence: Presence,
+    joined_at: Duration,
+    removed_at: Option<Duration>,
     /// The configuration of the next process, by Kafka's names.
     settings: BTreeMap<String, String>,
     /// The configurations of earlier processes, where they differ.
@@ -83,6 +89,8 @@ struct State {
 /// A host with its broker. Clones refer to the same host.
 #[derive(Clone)]
 pub struct BrokerHost {
+    /// Its position among the hosts of the world.
+    pub index: usize,
     pub id: NodeId,
     /// The node's number in `norn_env::sim`.
     pub key: u64,
@@ -97,15 +105,19 @@ pub struct BrokerHost {
 pub struct ConfigRejected(String);
 
 impl BrokerHost {
-    /// Creates the host and starts its broker.
+    /// Creates the host and starts its broker, unless that has yet to join.
     pub fn build(index: usize, spec: BrokerNode) -> Result<Self, ConfigRejected> {
-        config(&spec.config)?;
+        process::config(&spec.config)?;
         let spec = Arc::new(spec);
+        let is_spare = spec.is_newcomer();
         let state = State {
+            presence: if is_spare { Presence::Spare } else { Presence::Member },
+            joined_at: Duration::ZERO,
+            removed_at: None,
             settings: spec.config.clone(),
             former_settings: vec![],
-            process: Process::Running,
-            incarnation: 1,
+            process: if is_spare { Process::Dead } else { Process::Running },
+            incarnation: u64::from(!is_spare),
             trigger: None,
             monitor: None,
             told_to_stop: false,
@@ -127,7 +139,7 @@ impl BrokerHost {
         let process = {
             let (state, changed) = (state.clone(), changed.clone());
             move || {
-                let main = process(index, state.clone(), changed.clone());
+                let main = process::run(index, state.clone(), changed.clone());
                 task::supervised("process", main)
             }
         };
@@ -141,7 +153,7 @@ impl BrokerHost {
         let disks = DiskCtl::current();
         disks.set_latency(key, spec.disk.latency(1));
         disks.set_cold_reads(key, spec.disk.cold_reads);
-        Ok(Self { id: built.id(), key, spec, state, changed })
+        Ok(Self { index, id: built.id(), key, spec, state, changed })
     }
 
     fn with<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
@@ -186,10 +198,10 @@ impl BrokerHost {
         self.with(|state| state.was_suspended)
     }
 
-    /// Starts a process, unless one is running.
+    /// Starts a process, unless one is running or the host is to have none.
     pub fn start(&self) {
         let start = self.with(|state| {
-            let start = state.process != Process::Running;
+            let start = state.process != Process::Running && state.presence.has_process();
             if start {
                 state.process = Process::Running;
                 state.incarnation += 1;
@@ -405,9 +417,17 @@ impl BrokerHost {
         self.with(|state| state.restarts.clone())
     }
 
-    /// When the next process after `at` had started completely; `Duration::MAX` if none has.
+    /// When the next process after `at` had started completely, or else when the node was removed; `Duration::MAX` if neither was.
     pub fn served_since(&self, at: Duration) -> Duration {
-        self.with(|state| state.starts.iter().copied().find(|start| *start >= at)).unwrap_or(Duration::MAX)
+        self.with(|state| {
+            state
+                .starts
+                .iter()
+                .copied()
+                .find(|start| *start >= at)
+                .or(state.removed_at.map(|removed| removed.max(at)))
+        })
+        .unwrap_or(Duration::MAX)
     }
 
     /// Restarts each process that ends on its own. Never returns.
@@ -433,65 +453,4 @@ impl BrokerHost {
             }
         }
     }
-}
-
-/// Runs one process of the broker.
-async fn process(index: usize, state: Arc<Mutex<State>>, changed: Arc<watch::Sender<u64>>) {
-    let (trigger, shutdown) = task::shutdown();
-    let settings = {
-        let mut state = state.lock().expect("no holder panics");
-        if state.told_to_stop {
-            trigger.signal();
-        }
-        state.trigger = Some(trigger);
-        state.settings.clone()
-    };
-    let shared = state.clone();
-    let broker = task::spawn("broker", async move {
-        let config = config(&settings).map_err(|error| error.to_string())?;
-        match norn_broker::start(config, shutdown, watch::Sender::default()).await {
-            Ok(broker) => {
-                {
-                    let mut state = shared.lock().expect("no holder panics");
-                    (state.served, state.monitor) = (true, Some(broker.monitor()));
-                    state.starts.push(world().elapsed());
-                }
-                broker.run().await.map_err(|error| error.to_string())
-            }
-            Err(BrokerError::StartCancelled) => Ok(()),
-            Err(error) => Err(format!("start: {error}")),
-        }
-    });
-    let error = match task::idle(|| "the end of the broker".into(), broker).await {
-        Ok(Ok(())) => None,
-        Ok(Err(error)) => Some(error),
-        Err(stopped) => Some(stopped.to_string()),
-    };
-    let incarnation = {
-        let mut state = state.lock().expect("no holder panics");
-        state.process = Process::Exited;
-        state.restarts.push(world().elapsed());
-        // A broker that serves goes on when its disk is full. One that starts or stops may not find the space that it needs.
-        let found_no_space = state.met_full_disk && (!state.served || state.told_to_stop);
-        let explained = state.disk_failed || found_no_space || (state.told_to_stop && error.is_none());
-        let (incarnation, served) = (state.incarnation, state.served);
-        state.exits.push(Exit {
-            broker: index,
-            incarnation,
-            served,
-            at: world().elapsed(),
-            error,
-            explained,
-        });
-        incarnation
-    };
-    changed.send_replace(incarnation);
-}
-
-fn config(settings: &BTreeMap<String, String>) -> Result<Config, ConfigRejected> {
-    let layers = settings.iter().map(|(key, value)| Layer::new(Source::Default, key, value)).collect();
-    let (config, _) = Config::from_layers(layers).map_err(|errors| {
-        ConfigRejected(errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
-    })?;
-    Ok(config)
 }

@@ -8,24 +8,24 @@
 //! must return to its ISRs while clients produce. The other phases let it wait for the end of the load.
 
 use std::future::Future;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use madsim::runtime::Handle;
-use norn_clients::broker_name;
 use norn_clients::workload::failover::{self, LongestGap, Stage};
 use norn_clients::workload::node_down::{self, Down};
 use norn_env::sim::{DiskCtl, NetCtl, Stream};
 use norn_env::{clock, task};
 use tokio::sync::watch;
 
-use super::{metadata_logs, stability, BrokerHost};
+use super::{addresses, changes, members, metadata_logs, stability, BrokerHost};
 use crate::faults::injector::FaultLog;
 use crate::faults::Fault;
 use crate::report::Finding;
 use crate::run::{logs, waits};
 use crate::tape::Tape;
 
+/// The fewest voters that can do without one of them.
+const VOTERS_MIN: usize = 3;
 /// How long the producers run before the loss.
 const WHOLE_FOR: Duration = Duration::from_millis(500);
 /// How long the other brokers may need to notice that a process has ended, apart from their disks and network.
@@ -117,12 +117,12 @@ impl Loss {
 /// gets the wait-for report.
 pub async fn check(
     tape: &Tape,
-    brokers: &[BrokerHost],
-    bootstrap: Vec<SocketAddr>,
+    hosts: &[BrokerHost],
     fault_log: &FaultLog,
     waits: &mut Vec<String>,
 ) -> Vec<Finding> {
-    if brokers.len() < usize::from(failover::REPLICATION_FACTOR.unsigned_abs()) {
+    let (brokers, bootstrap) = (&members(hosts), addresses(&super::brokers(hosts)));
+    if !can_lose_one(tape, bootstrap.len(), fault_log) {
         return vec![];
     }
     let rng = Stream::detached(tape.seed, "failover");
@@ -136,7 +136,7 @@ pub async fn check(
     }
     let (stage, mut stages) = watch::channel(Stage::Prepare);
     let longest = LongestGap::default();
-    let producers = longest.clone().measure(tape.seed, bootstrap.clone(), stage.clone(), loss == Loss::Hung);
+    let producers = longest.clone().measure(tape.seed, bootstrap, stage.clone(), loss == Loss::Hung);
     let mut producers = task::spawn("failover", super::client_hosts::on_host("failover", 3, producers));
     let lost = &brokers[index];
     let mut lost_at = None;
@@ -150,22 +150,21 @@ pub async fn check(
         (gap_max, (&mut producers).await)
     };
     let ended = in_time(measured, waits).await;
-    let is_changed = changes_metadata(tape.seed, bootstrap.clone(), index).await;
+    let is_changed = changes_metadata(tape.seed, brokers, lost).await;
     release(lost, loss);
     // After an outage the only broker of a rack may still be fenced.
     if !had_outage && metadata_logs::is_in_one_rack(brokers, failover::TOPIC).await {
         return vec![Finding::new("failover", "all replicas of a new partition are in one of two racks")];
     }
-    let when = occasion(index, loss, lost_at);
+    let when = occasion(lost, loss, lost_at);
     let (gap, partition) = longest.so_far();
     let detail = match ended {
         Some(_) if !is_changed => format!("no topic was created within {CHANGED_WITHIN:?} {when}"),
         Some((gap_max, Ok(Some(true)))) if gap <= gap_max => {
             tracing::info!(target: "norn_sim::failover", "no acknowledgement for {gap:?} {when}");
-            let Err(wrong) = go_on(tape.seed, bootstrap, (index, lost), loss, waits).await else {
-                return vec![];
-            };
-            format!("{wrong}, {}", occasion(index, loss, lost_at))
+            let wrong = go_on(tape.seed, (hosts, fault_log), lost, loss, waits).await.err();
+            let detail = |wrong: &Finding| format!("{}, {}", wrong.detail, occasion(lost, loss, lost_at));
+            return Vec::from_iter(wrong.map(|wrong| Finding { detail: detail(&wrong), ..wrong }));
         }
         Some((gap_max, Ok(Some(true)))) => {
             format!("{partition}: no acknowledgement for {gap:?} {when}; the limit is {gap_max:?}")
@@ -173,6 +172,15 @@ pub async fn check(
         _ => format!("{partition}: clients do not go on within {LASTS_MAX:?} {when}"),
     };
     vec![Finding::new("failover", detail)]
+}
+
+/// Whether the cluster has enough brokers and voters. The defaults of one that began with two brokers promise less.
+fn can_lose_one(tape: &Tape, brokers: usize, fault_log: &FaultLog) -> bool {
+    let needed = failover::REPLICATION_FACTOR;
+    let has_replicas =
+        brokers >= usize::from(needed.unsigned_abs()) && tape.clients.replication_factor >= needed;
+    let founders = fault_log.newest.members().founders().len();
+    has_replicas && fault_log.newest.voters().len().min(founders) >= VOTERS_MIN
 }
 
 /// The result of `work`. If that takes longer than [`LASTS_MAX`], `waits` gets the wait-for report instead.
@@ -184,33 +192,45 @@ async fn in_time<T>(work: impl Future<Output = T>, waits: &mut Vec<String>) -> O
     ended
 }
 
-/// If the lost broker's process has ended: creates, grows and fills a topic, and then brings the broker back.
+/// If the lost node's process has ended: creates, grows, fills and moves topics, and then brings the node back.
 async fn go_on(
     seed: u64,
-    bootstrap: Vec<SocketAddr>,
-    (index, lost): (usize, &BrokerHost),
+    (hosts, fault_log): (&[BrokerHost], &FaultLog),
+    lost: &BrokerHost,
     loss: Loss,
     waits: &mut Vec<String>,
-) -> Result<(), String> {
+) -> Result<(), Finding> {
     if !matches!(loss, Loss::Killed | Loss::Stopped) {
         return Ok(());
     }
-    let work =
-        node_down::administer(seed, bootstrap.clone(), Down { index, was_stopped: loss == Loss::Stopped });
-    let done = in_time(super::client_hosts::on_host("node-down", 20, work), waits).await.flatten();
-    done.ok_or_else(|| format!("no topic is created, grown and filled within {LASTS_MAX:?}"))??;
-    let back = in_time(bring_back(seed, bootstrap, lost), waits).await;
-    back.ok_or_else(|| format!("a restarted broker is not in sync within {LASTS_MAX:?} under load"))
+    let (brokers, failed) = (super::brokers(hosts), |detail: String| Finding::new("failover", detail));
+    if lost.is_broker() {
+        let others =
+            brokers.iter().filter(|host| host.key != lost.key).map(|host| (host.node().0, host.address()));
+        let down = Down { node: lost.node().0, was_stopped: loss == Loss::Stopped };
+        let work = node_down::administer(seed, others.collect(), down);
+        let done = in_time(super::client_hosts::on_host("node-down", 20, work), waits).await.flatten();
+        let overdue = || Err(format!("no topic is created, grown and filled within {LASTS_MAX:?}"));
+        done.unwrap_or_else(overdue).map_err(failed)?;
+    }
+    if let Some(finding) = changes::check_without(seed, hosts, &fault_log.newest, lost).await {
+        return Err(finding);
+    }
+    let back = in_time(bring_back(seed, &brokers, lost), waits).await;
+    back.ok_or_else(|| failed(format!("a restarted broker is not in sync within {LASTS_MAX:?} under load")))
 }
 
-/// Starts a broker again, and waits until it serves and is in the ISRs of the producers' topic and of the one created without it.
-async fn bring_back(seed: u64, bootstrap: Vec<SocketAddr>, broker: &BrokerHost) {
+/// Starts a node again, and waits until it serves and is in the ISRs of the producers' topic and of the one created without it.
+async fn bring_back(seed: u64, brokers: &[BrokerHost], lost: &BrokerHost) {
     tracing::info!(target: logs::LOSSES, "the lost broker is started again");
-    broker.allow_start();
-    let broker = broker.clone();
-    let load = failover::load_until_in_sync(seed, bootstrap.clone(), move || broker.served());
+    lost.allow_start();
+    let host = lost.clone();
+    let load = failover::load_until_in_sync(seed, addresses(brokers), move || host.served());
     super::client_hosts::on_host("failover-load", 6, load).await;
-    super::client_hosts::on_host("node-back", 21, node_down::until_in_sync(seed, bootstrap)).await;
+    if lost.is_broker() {
+        super::client_hosts::on_host("node-back", 21, node_down::until_in_sync(seed, addresses(brokers)))
+            .await;
+    }
 }
 
 /// Lets a broker that is suspended or hung go on, so that it can be stopped.
@@ -223,8 +243,8 @@ fn release(broker: &BrokerHost, loss: Loss) {
 }
 
 /// The end of a finding. The page of the run opens with the two times in view.
-fn occasion(index: usize, loss: Loss, lost_at: Option<Duration>) -> String {
-    let (broker, now_s) = (broker_name(index), norn_env::sim::world().elapsed().as_secs_f64());
+fn occasion(lost: &BrokerHost, loss: Loss, lost_at: Option<Duration>) -> String {
+    let (broker, now_s) = (lost.name(), norn_env::sim::world().elapsed().as_secs_f64());
     match lost_at.map(|at| at.as_secs_f64()) {
         Some(at_s) => format!("when {broker} was {loss:?} at {at_s:.3} s (checked at {now_s:.3} s)"),
         None => format!("even before {broker} is {loss:?} (checked at {now_s:.3} s)"),
@@ -240,8 +260,8 @@ fn draw_lost(brokers: &[BrokerHost], loss: Loss, rng: &Stream) -> usize {
 }
 
 /// Whether the brokers other than the `lost` one change the metadata in time.
-async fn changes_metadata(seed: u64, mut bootstrap: Vec<SocketAddr>, lost: usize) -> bool {
-    bootstrap.remove(lost);
+async fn changes_metadata(seed: u64, nodes: &[BrokerHost], lost: &BrokerHost) -> bool {
+    let bootstrap = addresses(nodes.iter().filter(|host| host.is_broker() && host.key != lost.key));
     let changed =
         super::client_hosts::on_host("failover-admin", 5, failover::change_metadata(seed, bootstrap));
     clock::timeout_at(clock::now() + CHANGED_WITHIN, changed).await.is_ok()
@@ -249,8 +269,11 @@ async fn changes_metadata(seed: u64, mut bootstrap: Vec<SocketAddr>, lost: usize
 
 /// The voter whose metadata log is gone with its disk. The quorum may need all others.
 fn without_vote(brokers: &[BrokerHost], fault_log: &FaultLog) -> Option<usize> {
+    let voters = fault_log.newest.voters();
     fault_log.applied.iter().find_map(|fault| match fault {
-        Fault::DiskReplace { broker, dir: 0, .. } => Some(*broker).filter(|at| brokers[*at].spec.is_voter()),
+        Fault::DiskReplace { broker, dir: 0, .. } => {
+            brokers.iter().position(|host| host.index == *broker && voters.contains(&host.node()))
+        }
         _ => None,
     })
 }
@@ -279,7 +302,7 @@ async fn part(brokers: &[BrokerHost], index: usize, rng: &Stream, latency: Durat
 
 /// Returns when the broker is lost, and the others have power.
 async fn lose(brokers: &[BrokerHost], index: usize, loss: Loss) {
-    let (broker, name) = (&brokers[index], broker_name(index));
+    let (broker, name) = (&brokers[index], brokers[index].name());
     tracing::info!(target: logs::LOSSES, broker = %name, "{name} is {loss:?} by the check `failover`");
     broker.keep_stopped();
     match loss {

@@ -7,7 +7,7 @@ use norn_clients::workload::Plan;
 use norn_env::sim::{DiskCtl, NetCtl};
 use norn_env::wait_report;
 
-use super::BrokerHost;
+use super::{BrokerHost, Presence};
 
 /// The limit on connections per client, including those whose end the broker has not noticed yet.
 const CONNECTIONS_PER_CLIENT: u64 = 40;
@@ -36,7 +36,8 @@ pub fn record(plan: &Plan, brokers: &[BrokerHost], history: &History, former: &m
     let gauge = |name: &str, value, limit| {
         history.record(Event::Gauge { name: name.to_owned(), value, limit, at: history.now() })
     };
-    let (count, clients) = (brokers.len() as u64, plan.clients.len() as u64);
+    let count = brokers.iter().filter(|host| host.presence() != Presence::Spare).count();
+    let (count, clients) = (count as u64, plan.clients.len() as u64);
     gauge(
         "connections",
         NetCtl::current().connections() as u64,

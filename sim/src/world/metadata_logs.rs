@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use madsim::runtime::Handle;
 use norn_broker::{StoredBatch, StoredMetadata};
-use norn_clients::broker_name;
 use norn_core::metadata::{Image, Topic};
 use norn_env::clock;
 use norn_env::disk::Disk;
@@ -45,12 +44,11 @@ pub async fn differences(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Fi
     loop {
         let mut logs = vec![];
         let mut unread = None;
-        for (index, broker) in brokers.iter().enumerate() {
-            match read(index, broker).await {
+        for broker in brokers {
+            match read(broker).await {
                 Ok(log) => logs.push(log),
                 Err(reason) => {
-                    unread =
-                        Some(format!("the metadata log of {} cannot be read: {reason}", broker_name(index)))
+                    unread = Some(format!("the metadata log of {} cannot be read: {reason}", broker.name()))
                 }
             }
         }
@@ -69,6 +67,11 @@ pub async fn differences(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Fi
     }
 }
 
+/// The members of the cluster among all hosts, beside the one with this index.
+fn other_members(hosts: &[BrokerHost], index: usize) -> impl Iterator<Item = &BrokerHost> {
+    hosts.iter().filter(move |host| host.index != index && host.is_member())
+}
+
 /// Whether the others can do without what the broker has on its disks: their metadata logs list it in no ISR, so that no
 /// replica there may be the last one with all records, and all of them vote that should. False if one of them cannot be read: it may
 /// have the newest entries.
@@ -77,7 +80,7 @@ pub async fn differences(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Fi
 /// `flush.mode=async` not even then: if the others lose power first, the controller counts on this replica alone.
 pub async fn is_redundant(brokers: &[BrokerHost], broker: usize, learns_of_loss: bool) -> bool {
     let node = NodeId(broker as i32 + 1);
-    for (_, other) in brokers.iter().enumerate().filter(|(index, _)| *index != broker) {
+    for other in other_members(brokers, broker) {
         let is_sync_by_default = other.setting("flush.mode").is_none_or(|mode| mode == "sync");
         let lists_it_nowhere = move |stored: StoredMetadata| {
             if stored.members().replacements().any(|replacement| replacement.node != node.0 as u64) {
@@ -103,7 +106,7 @@ pub async fn is_redundant(brokers: &[BrokerHost], broker: usize, learns_of_loss:
 
 /// The newest metadata of each other broker. `None` unless all of them serve, and so have reported what their starts have found.
 pub async fn images_of_others(brokers: &[BrokerHost], broker: usize) -> Option<Vec<Image>> {
-    let others = || brokers.iter().enumerate().filter(|(index, _)| *index != broker).map(|(_, other)| other);
+    let others = || other_members(brokers, broker);
     let mut images = vec![];
     for other in others() {
         let newest = |stored: StoredMetadata| {
@@ -119,7 +122,7 @@ pub async fn images_of_others(brokers: &[BrokerHost], broker: usize) -> Option<V
 
 /// Whether the others can do without the broker's metadata log: all serve with logs that can be read, and vote if they should.
 pub async fn others_vote(brokers: &[BrokerHost], broker: usize) -> bool {
-    let others = || brokers.iter().enumerate().filter(|(index, _)| *index != broker).map(|(_, other)| other);
+    let others = || other_members(brokers, broker);
     let processes = || Vec::from_iter(others().map(|other| other.monitor().map(|_| other.incarnation())));
     let (before, node) = (processes(), broker as u64 + 1);
     for other in others() {
@@ -136,14 +139,15 @@ pub async fn others_vote(brokers: &[BrokerHost], broker: usize) -> bool {
 /// Whether all replicas of one of the topic's partitions are in one rack, though there are several.
 pub async fn is_in_one_rack(brokers: &[BrokerHost], topic: &'static str) -> bool {
     let rack_of = |broker: &BrokerHost| broker.spec.config.get("broker.rack").cloned();
-    let racks: Vec<Option<String>> = brokers.iter().map(rack_of).collect();
-    let has_several = racks.iter().any(|rack| rack.is_some() && *rack != racks[0]);
+    let racks =
+        BTreeMap::from_iter(brokers.iter().filter(|it| it.is_broker()).map(|it| (it.node(), rack_of(it))));
+    let has_several = racks.values().any(|rack| rack.is_some() && Some(rack) != racks.values().next());
     let Some(reader) = brokers.iter().find(|broker| has_several && broker.is_running()) else { return false };
     let inspected = read_stored(reader, move |stored| {
         let state = stored.state(stored.last()).map_err(|error| error.to_string())?;
         let topic = state.image().topic_by_name(topic).ok_or("there is no such topic")?.clone();
         let is_together = topic.partitions().any(|(_, partition)| {
-            let mut racks = partition.replicas.iter().filter_map(|node| racks.get(node.0 as usize - 1));
+            let mut racks = partition.replicas.iter().filter_map(|node| racks.get(node));
             racks.next().is_some_and(|first| racks.all(|rack| rack == first))
         });
         Ok(is_together)
@@ -152,14 +156,13 @@ pub async fn is_in_one_rack(brokers: &[BrokerHost], topic: &'static str) -> bool
 }
 
 /// The replicas that a broker's own metadata give it: the name of each log's directory, with the topic's id.
-pub async fn replicas_of(index: usize, broker: &BrokerHost) -> Result<BTreeMap<String, String>, String> {
+pub async fn replicas_of(broker: &BrokerHost) -> Result<BTreeMap<String, String>, String> {
+    let node = broker.node();
     read_stored(broker, move |stored| {
         let state = stored.state(stored.last()).map_err(|error| error.to_string())?;
         let mut replicas = BTreeMap::new();
         for topic in state.image().topics() {
-            let here = topic
-                .partitions()
-                .filter(|(_, partition)| partition.replicas.contains(&NodeId(index as i32 + 1)));
+            let here = topic.partitions().filter(|(_, partition)| partition.replicas.contains(&node));
             replicas.extend(
                 here.map(|(partition, _)| (format!("{}-{partition}", topic.name), topic.id.to_string())),
             );
@@ -169,14 +172,15 @@ pub async fn replicas_of(index: usize, broker: &BrokerHost) -> Result<BTreeMap<S
     .await
 }
 
-async fn read(index: usize, broker: &BrokerHost) -> Result<StoredLog, String> {
+async fn read(broker: &BrokerHost) -> Result<StoredLog, String> {
+    let name = broker.name();
     read_stored(broker, move |stored| {
         let last = stored.last();
         let state = stored.state(last).map_err(|error| error.to_string())?;
         let entries: Result<Vec<_>, _> = stored.batches().collect();
         let entries = entries.map_err(|error| error.to_string())?;
         Ok(StoredLog {
-            broker: broker_name(index),
+            broker: name,
             committed: stored.committed(),
             last,
             entries: entries.into_iter().map(|entry| (entry.index, entry)).collect(),
@@ -260,6 +264,7 @@ fn pairs(logs: &[StoredLog]) -> impl Iterator<Item = (&StoredLog, &StoredLog)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use norn_clients::broker_name;
     use norn_core::metadata::Record;
 
     fn log(broker: usize, committed: u64, terms: &[u64], digest: u32) -> StoredLog {

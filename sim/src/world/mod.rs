@@ -1,6 +1,7 @@
 //! Executes a tape: creates the world, runs its phases, and calls the checkers.
 
 mod broker;
+mod changes;
 mod client_hosts;
 mod clients;
 #[cfg(test)]
@@ -11,6 +12,7 @@ mod failover;
 mod gauges;
 mod idle;
 pub mod metadata_logs;
+mod newest;
 mod orphans;
 mod permits;
 mod recovery;
@@ -20,14 +22,16 @@ mod slow_disks;
 mod slow_network;
 mod stability;
 
-use std::net::SocketAddr;
+use std::future::Future;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+pub use broker::presence::{addresses, brokers, members, Presence};
 pub use broker::{BrokerHost, ConfigRejected, Exit};
 pub use clients::Clients;
 pub use disks::{stored_batches, topic_id};
 pub use ending::Ending;
+pub use newest::Newest;
 use norn_clients::broker_name;
 use norn_clients::check::{self, CheckContext, Event, FaultSpan, History, Stats};
 use norn_clients::workload::{Phase, Plan, Workload, WorldShape};
@@ -37,13 +41,13 @@ use norn_env::{clock, task};
 pub use recovery::Aftermath;
 use tokio::sync::watch;
 
-use crate::faults::clean_shutdown;
 use crate::faults::injector::{FaultInjector, FaultLog};
+use crate::faults::{clean_shutdown, operator};
 use crate::invariants::Invariants;
 use crate::report::{Finding, Terms};
 use crate::run::logs::PHASES;
 use crate::run::waits;
-use crate::tape::{broker_ip, Tape};
+use crate::tape::Tape;
 
 /// The time limit for the clean shutdown at the end.
 const STOP_MAX: Duration = Duration::from_secs(60);
@@ -94,6 +98,8 @@ pub async fn execute(
         brokers.push(BrokerHost::build(index, spec.clone())?);
     }
     let brokers = Arc::new(brokers);
+    let newest = fault_log.lock().expect("no holder panics").newest.clone();
+    sim::probes::add_observer(move |value| newest.observe(value));
     let invariants = Invariants::watch(brokers.clone(), fault_log.clone());
     let mut managers = task::Tasks::new();
     managers.spawn(
@@ -121,15 +127,13 @@ async fn run_phases(
     began: Duration,
     ending: Ending,
 ) -> Outcome {
-    let phases = &tape.world.phases;
-    let ms = Duration::from_millis;
-    let bootstrap = bootstrap(&brokers);
+    let (phases, ms) = (&tape.world.phases, Duration::from_millis);
     let (phase, phases_seen) = watch::channel(Phase::Start);
     let enter = |next: Phase| {
         tracing::info!(target: PHASES, "{next:?}");
         phase.send_replace(next);
     };
-    let plan = Arc::new(plan(tape));
+    let (plan, bootstrap) = (Arc::new(plan(tape)), addresses(brokers.iter()));
     let workload = Workload { plan, bootstrap, history: history.clone(), phase: phases_seen };
     let mut drive = task::spawn("workload", client_hosts::drive(workload.clone(), brokers.clone()));
 
@@ -140,6 +144,7 @@ async fn run_phases(
     let end = clock::now() + ms(phases.chaos_ms);
     let clients = Clients { count: tape.clients.client_count() };
     let injector = FaultInjector::new(brokers.clone(), clients, end, fault_log);
+    let changes = start_operator(tape, &injector);
     injector.run(tape.faults.clone()).await;
     clock::sleep_until(end).await;
     injector.heal();
@@ -153,6 +158,7 @@ async fn run_phases(
         let detail = format!("clients did not end within {} s after the faults", phases.heal_ms_max / 1000);
         findings.push(Finding::new("liveness", detail));
     }
+    findings.extend(changes.await);
     let goes_on = |findings: &[Finding]| {
         !ending.at_first_finding
             || findings.is_empty() && is_flawless(tape, &brokers, &history, &injector.fault_log(), began)
@@ -171,6 +177,20 @@ async fn run_phases(
 
     let so_far = Outcome { findings, waits, fault_log: injector.fault_log(), ..Outcome::default() };
     conclude(tape, &brokers, &history, began, so_far, ending).await
+}
+
+/// Starts the operator, if the tape has changes. The future ends with those that the cluster has not completed.
+fn start_operator(tape: &Tape, injector: &FaultInjector) -> impl Future<Output = Vec<Finding>> {
+    let operator = tape.faults.iter().any(|timed| operator::is_change(timed.fault.kind())).then(|| {
+        task::spawn(
+            "operator",
+            client_hosts::on_host("operator", 30, operator::run(injector.clone(), tape.clone())),
+        )
+    });
+    async move {
+        let Some(operator) = operator else { return vec![] };
+        operator.await.ok().flatten().unwrap_or_default()
+    }
 }
 
 /// Reads all records with a new client. If that does not end in time, `waits` gets the wait-for report, unless it has an earlier one.
@@ -241,47 +261,46 @@ fn plan(tape: &Tape) -> Plan {
     Plan { default_append_time, ..tape.clients.clone() }
 }
 
-/// The bootstrap addresses.
-fn bootstrap(brokers: &[BrokerHost]) -> Vec<SocketAddr> {
-    (0..brokers.len()).map(|index| SocketAddr::from((broker_ip(index), 9092))).collect()
-}
-
 /// Examines the healed brokers once the clients have ended: their disks, their answers to the scenarios, their remaining resources,
 /// their stability meanwhile, and a failover. Returns the wait-for report if that failover does not end.
 async fn inspect(
     tape: &Tape,
-    brokers: &[BrokerHost],
+    hosts: &[BrokerHost],
     workload: Workload,
     fault_log: &FaultLog,
     began: Duration,
     findings: &mut Vec<Finding>,
 ) -> Vec<String> {
+    let (nodes, brokers) = (&members(hosts), &brokers(hosts));
     findings.extend(replicas::differences(brokers, fault_log).await);
-    findings.extend(metadata_logs::differences(brokers, fault_log).await);
+    findings.extend(metadata_logs::differences(nodes, fault_log).await);
     let mut baseline = None;
     // Scenarios need healthy brokers.
     if findings.is_empty() {
-        baseline = stability::Baseline::take(brokers, latencies_max(tape)[1]);
+        baseline = stability::Baseline::take(nodes, latencies_max(tape)[1]);
         findings.extend(client_hosts::run_scenarios(workload.clone()).await);
+        findings.extend(changes::check_returns(hosts).await);
+    }
+    if baseline.is_some() {
+        findings.extend(changes::check_throttle(tape.seed, hosts, &fault_log.newest).await);
     }
     findings.extend(retention::check(&tape.clients.topics, brokers, fault_log).await);
     disks::record_logs(brokers, &workload.history, began).await;
-    findings.extend(orphans::check(brokers).await);
+    findings.extend(orphans::check(nodes).await);
     permits::record_budgets(brokers, &workload.history).await;
     if findings.is_empty() {
-        findings
-            .extend(idle::check(brokers, Clients { count: tape.clients.client_count() }, fault_log).await);
+        findings.extend(idle::check(nodes, Clients { count: tape.clients.client_count() }, fault_log).await);
     }
     if let Some(baseline) = baseline {
-        findings.extend(baseline.check(brokers).await);
+        findings.extend(baseline.check(nodes).await);
     }
     if findings.is_empty() {
-        findings.extend(slow_network::check(tape.seed, brokers, workload.bootstrap.clone()).await);
+        findings.extend(slow_network::check(tape.seed, brokers, addresses(brokers)).await);
     }
     let mut waits = vec![];
-    findings.extend(failover::check(tape, brokers, workload.bootstrap, fault_log, &mut waits).await);
+    findings.extend(failover::check(tape, hosts, fault_log, &mut waits).await);
     if findings.is_empty() {
-        findings.extend(slow_disks::check(tape, brokers, fault_log, &mut waits).await);
+        findings.extend(slow_disks::check(tape, nodes, fault_log, &mut waits).await);
     }
     waits
 }

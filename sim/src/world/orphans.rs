@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use norn_clients::broker_name;
 use norn_env::clock;
 use norn_env::sim::DiskCtl;
 use norn_log::LogId;
@@ -17,12 +16,12 @@ const OTHER_FILES_OF_A_LOG: [&str; 3] =
 /// Waits until the disks of all brokers match their metadata, and reports what does not.
 pub async fn check(brokers: &[BrokerHost]) -> Option<Finding> {
     let deadline = clock::now() + AGREED_WITHIN;
-    for (index, broker) in brokers.iter().enumerate() {
+    for broker in brokers {
         while let Err(detail) =
-            metadata_logs::replicas_of(index, broker).await.and_then(|replicas| compare(broker, replicas))
+            metadata_logs::replicas_of(broker).await.and_then(|replicas| compare(broker, replicas))
         {
             if clock::now() >= deadline {
-                return Some(Finding::new("disk-equal", format!("{}: {detail}", broker_name(index))));
+                return Some(Finding::new("disk-equal", format!("{}: {detail}", broker.name())));
             }
             clock::sleep(POLL_INTERVAL).await;
         }

@@ -15,14 +15,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Waits until all reservations are released, at most as long as a connection without a peer may stay open. Records
 /// the remaining ones.
 pub async fn record_budgets(brokers: &[BrokerHost], history: &History) {
-    for (index, broker) in brokers.iter().enumerate() {
+    for broker in brokers {
         let bound = clock::now() + idle_max(broker) + CONNECTION_END_MAX;
         let mut pause = POLL_INTERVAL;
         loop {
             let Some(monitor) = broker.monitor() else { break };
             let used = used_budgets(&monitor.metrics());
             if (!used.is_empty() && used.iter().all(|(_, bytes)| *bytes == 0)) || clock::now() >= bound {
-                history.record(Event::Permits { broker: index, used, at: history.now() });
+                history.record(Event::Permits { broker: broker.index, used, at: history.now() });
                 break;
             }
             clock::sleep(pause).await;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use norn_broker::Observation;
 use norn_clients::check::{Causes, FaultSpan};
-use norn_core::metadata::{Image, ImageDelta, Partition};
+use norn_core::metadata::{Departure, Image, ImageDelta, Partition};
 use norn_env::clock;
 use norn_env::sim::{node, probes, world, NetCtl};
 use norn_protocol::types::NodeId;
@@ -19,6 +19,7 @@ use norn_protocol::types::NodeId;
 use super::idle::Busy;
 use super::{stability, BrokerHost};
 use crate::faults::injector::FaultLog;
+use crate::faults::operator;
 use crate::tape::Tape;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -162,6 +163,16 @@ impl Watcher {
     }
 
     fn note_changes(&self, before: &Image, image: &Image) {
+        // A node that leaves closes its connections.
+        let stops = |node: &NodeId| image.departure(*node) == Some(Departure::Stopping);
+        if image
+            .node_changes()
+            .departures
+            .keys()
+            .any(|node| stops(node) && before.departure(*node) != image.departure(*node))
+        {
+            self.note_upset(true);
+        }
         for changed in ImageDelta::between(before, image).changed {
             let Some(former) = before.topic(changed.topic.id) else {
                 if self.topics.contains(&changed.topic.name.to_string()) {
@@ -179,11 +190,12 @@ impl Watcher {
         }
     }
 
-    /// A cluster that has had no fault needs a reason for a change. Otherwise the change excuses nothing.
+    /// A cluster that has had no fault and no operator needs a reason for a change. Otherwise the change excuses nothing.
     fn note_upset(&self, has_reason: bool) {
         let now = world().elapsed();
         self.log(|log| {
-            let has_reason = has_reason || self.is_slow || disturbances(log).next().is_some();
+            let is_operated = log.periods.iter().any(|period| operator::is_change(period.fault.kind()));
+            let has_reason = has_reason || self.is_slow || is_operated || disturbances(log).next().is_some();
             if has_reason && log.aftermath.upsets.last().is_none_or(|last| *last.end() < now) {
                 log.aftermath.upsets.push(now..=now);
             }
@@ -221,25 +233,30 @@ impl Watcher {
             attempt.busy.get_or_insert_with(|| Busy::now(|table| !OF_CONNECTIONS.contains(&&*table.owner)));
         busy.look_again();
         let images = self.images.lock().expect("no holder panics");
-        if !busy.is_empty() || images.applied.values().any(|applied| *applied != images.newest.applied()) {
+        let mut applied =
+            self.brokers.iter().filter(|it| it.is_member()).filter_map(|it| images.applied.get(&it.key));
+        if !busy.is_empty() || applied.any(|applied| *applied != images.newest.applied()) {
             return Some(attempt);
         }
         self.log(|log| log.aftermath.recoveries.push(attempt.began..=world().elapsed()));
         None
     }
 
-    /// Whether all brokers serve, one of them is the controller, and all replicas are in sync.
+    /// Whether all members serve, one of them is the controller, and all replicas are in sync but those that a move adds.
     fn is_whole(&self) -> bool {
-        let Some(monitors) = self.brokers.iter().map(BrokerHost::monitor).collect::<Option<Vec<_>>>() else {
+        let members = || self.brokers.iter().filter(|host| host.is_member());
+        let Some(monitors) = members().map(BrokerHost::monitor).collect::<Option<Vec<_>>>() else {
             return false;
         };
         let image = self.images.lock().expect("no holder panics").newest.clone();
         let is_whole = |partition: &Partition| {
-            partition.leader.is_some() && partition.isr.len() == partition.replicas.len()
+            partition.leader.is_some() && partition.original().iter().all(|node| partition.isr.contains(node))
         };
         monitors.iter().all(|monitor| monitor.health().is_ok())
             && monitors.iter().filter(|monitor| monitor.is_controller()).count() == 1
-            && (1..=self.brokers.len() as i32).all(|node| image.is_alive(NodeId(node)))
+            && members().all(|host| {
+                image.is_alive(host.node()) && image.departure(host.node()) != Some(Departure::Stopping)
+            })
             && image.topics().all(|topic| topic.partitions().all(|(_, partition)| is_whole(partition)))
     }
 }

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
-use norn_clients::broker_name;
 use norn_env::clock;
 use norn_env::sim::DiskCtl;
 use norn_log::LogId;
@@ -72,7 +71,7 @@ fn compare(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<String> {
                     }),
                 };
                 if let Some(how) = how {
-                    let [first, second] = [first, second].map(broker_name);
+                    let [first, second] = [first, second].map(|at| brokers[at].name());
                     different.push(format!("{} on {first} and {second}: {how}", key.0));
                 }
             }

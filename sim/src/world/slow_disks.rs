@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
-use norn_clients::broker_name;
+use norn_clients::workload::failover;
 use norn_clients::workload::slow_disks::go_on;
 use norn_env::clock;
 use norn_env::sim::disk::Latency;
 use norn_env::sim::{DiskCtl, Stream};
 
-use super::{bootstrap, client_hosts, metadata_logs, BrokerHost};
+use super::{addresses, client_hosts, metadata_logs, BrokerHost};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::run::{logs, waits};
@@ -34,7 +34,7 @@ pub async fn check(
     waits: &mut Vec<String>,
 ) -> Option<Finding> {
     let rng = Stream::detached(tape.seed, "slow-disks");
-    let voters = brokers.iter().filter(|broker| broker.spec.is_voter()).count();
+    let voters = fault_log.newest.voters().len();
     // The failover before may have left a broker without power, or without its vote.
     let is_whole = || brokers.iter().all(|broker| broker.monitor().is_some());
     if voters < 3
@@ -45,7 +45,8 @@ pub async fn check(
         return None;
     }
     let index = brokers.iter().position(|broker| broker.monitor().is_some_and(|it| it.is_controller()))?;
-    let (lost, name, sync) = (&brokers[index], broker_name(index), Duration::from_millis(rng.range(SYNC_MS)));
+    let (lost, name, sync) =
+        (&brokers[index], brokers[index].name(), Duration::from_millis(rng.range(SYNC_MS)));
     tracing::info!(target: logs::LOSSES, broker = %name, "{name} is Killed by the check `failover`, and all syncs take {sync:?}");
     for broker in brokers {
         let latency =
@@ -54,11 +55,11 @@ pub async fn check(
     }
     lost.keep_stopped();
     lost.kill();
-    let mut others = bootstrap(brokers);
-    others.remove(index);
+    let others = addresses(brokers.iter().filter(|host| host.is_broker() && host.key != lost.key));
     let limit =
         |broker: &BrokerHost| broker.stall_timeout().min(broker.duration("replica.lag.time.max.ms", 30_000));
-    let produces = brokers.iter().all(|broker| limit(broker) >= REPLICA_LIMIT_MIN);
+    let has_topic = fault_log.newest.image().topic_by_name(failover::TOPIC).is_some();
+    let produces = has_topic && brokers.iter().all(|broker| limit(broker) >= REPLICA_LIMIT_MIN);
     let client = client_hosts::on_host("slow-disks", 17, go_on(tape.seed, others, produces));
     let mut failure =
         clock::timeout_at(clock::now() + LASTS_MAX, client).await.err().map(|_| "clients do not go on");

@@ -8,7 +8,6 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::time::Duration;
 
-use norn_clients::broker_name;
 use norn_clients::workload::slow_network::{produce_batch, TOPIC};
 use norn_env::clock::{self, Instant};
 use norn_env::sim::{DiskCtl, NetCtl, Stream};
@@ -59,7 +58,7 @@ pub async fn check(seed: u64, brokers: &[BrokerHost], bootstrap: Vec<SocketAddr>
     NetCtl::current().unthrottle(leader, follower);
     slow_down_names(brokers, slowness, clock::now());
     clock::sleep(RECOVERS_FOR).await;
-    let [leader, follower] = replicas.map(broker_name);
+    let [leader, follower] = replicas.map(|index| brokers[index].name());
     let detail =
         format!("{follower} has not copied a batch of {leader} within {COPIED_WITHIN:?}, with {slowness:?}");
     copied.is_err().then(|| Finding::new("slow-network", detail))
@@ -83,7 +82,7 @@ async fn copy(
     };
     slow_down_names(brokers, slowness, until);
     NetCtl::current().reset_connections(leader.key, Some(follower.key));
-    let ids = replicas.map(|index| index as i32 + 1);
+    let ids = [leader, follower].map(|host| host.node().0);
     client_hosts::on_host(TOPIC, 8, produce_batch(seed, bootstrap, ids, bytes)).await;
     // A leader that resigns for its slow disk loses a batch that only it has.
     while has_batch(leader) && !has_batch(follower) {

@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use norn_broker::Monitor;
-use norn_clients::broker_name;
 use norn_env::clock;
 use norn_env::sim::NetCtl;
 
@@ -49,7 +48,7 @@ impl Baseline {
             let risen = values(monitor).iter().zip(before).position(|(now, before)| now > before)?;
             Some(Finding::new(
                 "stable",
-                format!("{}: {} in a healthy cluster", broker_name(broker), METRICS[risen].1),
+                format!("{}: {} in a healthy cluster", brokers[broker].name(), METRICS[risen].1),
             ))
         })
     }

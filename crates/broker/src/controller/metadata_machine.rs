@@ -80,6 +80,7 @@ impl StateMachine for MetadataMachine {
     }
 
     fn snapshot(&self, chunk_bytes: usize) -> Box<dyn Iterator<Item = Bytes> + Send> {
+        norn_env::observe!(crate::Observation::Snapshot(Box::new(self.state.clone())));
         Box::new(self.state.snapshot(chunk_bytes))
     }
 

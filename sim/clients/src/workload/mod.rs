@@ -32,6 +32,7 @@ mod short_lived;
 pub mod slow_disks;
 pub mod slow_network;
 mod slow_reader;
+pub mod tools;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -55,7 +56,7 @@ const OFFSETS_TOPIC: &str = "__consumer_offsets";
 #[derive(Clone)]
 pub struct Workload {
     pub plan: Arc<Plan>,
-    /// The addresses of all brokers, in order.
+    /// The addresses of all hosts, in order. Some may have no broker, or none yet.
     pub bootstrap: Vec<SocketAddr>,
     pub history: History,
     pub phase: watch::Receiver<Phase>,

@@ -32,17 +32,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The broker that is down.
 #[derive(Clone, Copy, Debug)]
 pub struct Down {
-    /// Its position among the addresses of all brokers.
-    pub index: usize,
+    pub node: i32,
     /// Whether it has shut down cleanly.
     pub was_stopped: bool,
 }
 
-/// Creates, grows and fills the topic. An error says what was wrong.
-pub async fn administer(seed: u64, mut bootstrap: Vec<SocketAddr>, down: Down) -> Result<(), String> {
-    let mut up: Vec<i32> = (1..=bootstrap.len() as i32).collect();
-    let (replicas, absent) = (up.len(), up.remove(down.index));
-    bootstrap.remove(down.index);
+/// Creates, grows and fills the topic through the `others`, given by id and address. An error says what was wrong.
+pub async fn administer(seed: u64, others: Vec<(i32, SocketAddr)>, down: Down) -> Result<(), String> {
+    let (up, bootstrap): (Vec<i32>, Vec<SocketAddr>) = others.into_iter().unzip();
+    let (replicas, absent) = (up.len() + 1, down.node);
     // One broker answers all requests, so each response shows the changes before it.
     let mut cluster = client(seed, "node-down", bootstrap[..1].to_vec());
     let on_first = |index| {

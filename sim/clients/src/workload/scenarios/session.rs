@@ -61,6 +61,8 @@ impl Session {
         let mut session = Self { name, cluster, bootstrap, broker: 0, changed: vec![] };
         let exists = |error| matches!(error, 0 | TOPIC_ALREADY_EXISTS);
         while !session.call(4, &request).await.is_ok_and(|response| exists(response.topics[0].error_code)) {
+            // Not each host has a broker.
+            session.broker = (session.broker + 1) % session.bootstrap.len();
             session.cluster.pause().await;
         }
         clock::sleep(KNOWN_WITHIN).await;

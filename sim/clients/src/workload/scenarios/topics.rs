@@ -83,20 +83,21 @@ async fn creations(session: &mut Session, name: &str) -> Result<(), Stop> {
         };
         topic(name, -1).with_assignments(partitions.iter().map(assignment).collect())
     };
+    let own = session.broker as i32 + 1;
     let without_value = CreatableTopicConfig::default().with_name("retention.ms".into()).with_value(None);
     for (error, topic) in [
         (Some(TopicAlreadyExists), topic(name, 3)),
-        (None, assigned("by.hand", &[(0, &[1])])),
+        (None, assigned("by.hand", &[(0, &[own])])),
         (Some(InvalidTopicException), topic("by_hand", 1)),
         (Some(InvalidRequest), topic("__cluster_metadata", 1)),
         (Some(PolicyViolation), topic("never", i32::MAX)),
         (Some(InvalidReplicationFactor), topic("never", 1).with_replication_factor(0)),
         (Some(InvalidConfig), topic("never", 1).with_configs(vec![without_value])),
-        (Some(InvalidRequest), assigned("never", &[(0, &[1])]).with_num_partitions(1)),
-        (Some(InvalidRequest), assigned("never", &[(0, &[1])]).with_replication_factor(1)),
-        (Some(InvalidReplicaAssignment), assigned("never", &[(1, &[1])])),
+        (Some(InvalidRequest), assigned("never", &[(0, &[own])]).with_num_partitions(1)),
+        (Some(InvalidRequest), assigned("never", &[(0, &[own])]).with_replication_factor(1)),
+        (Some(InvalidReplicaAssignment), assigned("never", &[(1, &[own])])),
         (Some(InvalidReplicaAssignment), assigned("never", &[(0, &[])])),
-        (Some(InvalidReplicaAssignment), assigned("never", &[(0, &[1]), (1, &[1, 2])])),
+        (Some(InvalidReplicaAssignment), assigned("never", &[(0, &[own]), (1, &[own, own + 1])])),
     ] {
         session.expect(error, (7, requests::create(topic)), |r| r.topics[0].error_code).await?;
     }
@@ -111,13 +112,14 @@ async fn extensions(session: &mut Session, name: &str) -> Result<(), Stop> {
             Some(vec![CreatePartitionsAssignment::default().with_broker_ids(vec![BrokerId(broker)])]);
         request
     };
+    let own = session.broker as i32 + 1;
     for (error, request) in [
         (Some(InvalidPartitions), requests::grow(name, 2)),
         (Some(InvalidPartitions), requests::grow(name, -1)),
         (None, requests::grow(name, 3).with_validate_only(true)),
-        (Some(InvalidReplicaAssignment), assigned(3, 1)),
+        (Some(InvalidReplicaAssignment), assigned(3, own)),
         (Some(InvalidReplicaAssignment), assigned(2, 99)),
-        (None, assigned(2, 1)),
+        (None, assigned(2, own)),
     ] {
         session.expect(error, (3, request), |r| r.results[0].error_code).await?;
     }

@@ -1,4 +1,4 @@
-//! Requests for what Norn does not have: security, quotas, other feature levels, and replicas that move.
+//! Requests for what Norn does not have: security, quotas and other feature levels; and reassignments that cannot be.
 
 use kafka_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
@@ -91,8 +91,6 @@ async fn quotas(session: &mut Session) -> Result<(), Stop> {
 async fn reassignments(session: &mut Session) -> Result<(), Stop> {
     let name = session.name.clone();
     let own = session.broker as i32 + 1;
-    // The session's broker is the only replica only if there is no other broker.
-    let alone = (session.cluster.broker(2).await.is_ok()).then_some(InvalidReplicaAssignment);
     for (error, topic, index, replicas) in [
         (Some(UnknownTopicOrPartition), "never", 0, None),
         (Some(UnknownTopicOrPartition), &name, 2, None),
@@ -100,7 +98,6 @@ async fn reassignments(session: &mut Session) -> Result<(), Stop> {
         (Some(InvalidReplicaAssignment), &name, 0, Some(vec![])),
         (Some(InvalidReplicaAssignment), &name, 0, Some(vec![99])),
         (Some(InvalidReplicaAssignment), &name, 0, Some(vec![own, own])),
-        (alone, &name, 0, Some(vec![own])),
     ] {
         let replicas = replicas.map(|replicas| replicas.into_iter().map(BrokerId).collect());
         let partition = ReassignablePartition::default().with_partition_index(index).with_replicas(replicas);

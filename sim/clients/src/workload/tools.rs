@@ -1,0 +1,197 @@
+//! The requests of the tools with which an operator changes a cluster: Kafka's for reassignments, features and voters, and `norn node`.
+//!
+//! Each is sent once, to a random broker. Its result is Kafka's error code, or `None` if the outcome is unknown.
+
+use std::net::SocketAddr;
+
+use kafka_protocol::messages::alter_partition_reassignments_request::{
+    ReassignablePartition, ReassignableTopic,
+};
+use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopicConfig};
+use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
+use kafka_protocol::messages::{
+    AddRaftVoterRequest, AlterPartitionReassignmentsRequest, BrokerId, RemoveRaftVoterRequest,
+    UnregisterBrokerRequest, UpdateFeaturesRequest,
+};
+use kafka_protocol::protocol::Request;
+use norn_env::seeded::Stream;
+use serde_json::{json, Value};
+use uuid::Uuid;
+
+use super::errors::{NOT_CONTROLLER, REQUEST_TIMED_OUT, TOPIC_ALREADY_EXISTS};
+use super::requests::{self, BROKER, TIMEOUT_MS};
+use crate::check::{Content, History};
+use crate::client::{
+    call_private, encode_batch, produce_request, topic_name, BatchSpec, ClientOptions, Cluster,
+    ProduceAnswer, VersionChoice,
+};
+
+/// The settings with which Kafka's rates apply to all replicas of a topic that are not in sync.
+pub const ALL_THROTTLED: [(&str, &str); 2] =
+    [("leader.replication.throttled.replicas", "*"), ("follower.replication.throttled.replicas", "*")];
+/// The rates that Kafka's reassignment tool sets.
+pub const KAFKA_RATES: [&str; 2] =
+    ["leader.replication.throttled.rate", "follower.replication.throttled.rate"];
+/// The rate of the replicas that moves add.
+pub const MOVE_RATE: &str = "reassignment.rate";
+
+/// Longer than the controller takes to refuse a change of the voters.
+const REQUEST_TIMEOUT_MS: u64 = 6_000;
+/// The type of an update of a feature that raises its level.
+const UPGRADE: i8 = 1;
+
+/// A partition and its target. `None` cancels its move.
+pub type Move = (i32, Option<Vec<i32>>);
+
+/// One operator's tools.
+pub struct Tools {
+    cluster: Cluster,
+    /// The brokers to choose from.
+    pub brokers: Vec<SocketAddr>,
+}
+
+impl Tools {
+    pub fn new(seed: u64, name: &str, brokers: Vec<SocketAddr>) -> Self {
+        let options =
+            ClientOptions { versions: VersionChoice::Newest, request_timeout_ms: REQUEST_TIMEOUT_MS };
+        // Its errors and timeouts are no part of the clients' history.
+        let cluster =
+            Cluster::new(0, name, brokers.clone(), &options, History::new(), Stream::detached(seed, name));
+        Self { cluster, brokers }
+    }
+
+    /// Starts, changes or cancels moves of a topic's partitions. The result is the first error.
+    pub async fn reassign(&mut self, topic: &str, moves: &[Move]) -> Option<i16> {
+        let partition = |(index, target): &Move| {
+            let replicas = target.as_ref().map(|target| target.iter().copied().map(BrokerId).collect());
+            ReassignablePartition::default().with_partition_index(*index).with_replicas(replicas)
+        };
+        let topic = ReassignableTopic::default()
+            .with_name(topic_name(topic))
+            .with_partitions(moves.iter().map(partition).collect());
+        let request = AlterPartitionReassignmentsRequest::default()
+            .with_topics(vec![topic])
+            .with_timeout_ms(TIMEOUT_MS);
+        let response = self.call(request).await?;
+        let of_partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+        let mut errors = of_partitions.map(|partition| partition.error_code).chain([response.error_code]);
+        certain(errors.find(|error| *error != 0).unwrap_or_default())
+    }
+
+    /// Sets these rates for all brokers, or removes them.
+    pub async fn throttle(&mut self, rates: &[&'static str], bytes_per_s: Option<u64>) -> Option<i16> {
+        let value = bytes_per_s.map(|rate| rate.to_string());
+        let operation = if value.is_some() { requests::SET } else { requests::DELETE };
+        let edits = Vec::from_iter(rates.iter().map(|rate| (operation, *rate, value.as_deref())));
+        let request = requests::alter((BROKER, ""), &edits);
+        certain(self.call(request).await?.responses.first()?.error_code)
+    }
+
+    pub async fn raise_level(&mut self, level: i16) -> Option<i16> {
+        let update = FeatureUpdateKey::default()
+            .with_feature("norn.version".into())
+            .with_max_version_level(level)
+            .with_upgrade_type(UPGRADE);
+        let request =
+            UpdateFeaturesRequest::default().with_feature_updates(vec![update]).with_timeout_ms(TIMEOUT_MS);
+        certain(self.call(request).await?.error_code)
+    }
+
+    pub async fn add_voter(&mut self, node: i32, directory: Uuid) -> Option<i16> {
+        let request = AddRaftVoterRequest::default()
+            .with_cluster_id(None)
+            .with_timeout_ms(TIMEOUT_MS)
+            .with_voter_id(node)
+            .with_voter_directory_id(directory);
+        certain(self.call(request).await?.error_code)
+    }
+
+    pub async fn remove_voter(&mut self, node: i32, directory: Uuid) -> Option<i16> {
+        let request = RemoveRaftVoterRequest::default()
+            .with_cluster_id(None)
+            .with_voter_id(node)
+            .with_voter_directory_id(directory);
+        certain(self.call(request).await?.error_code)
+    }
+
+    pub async fn unregister(&mut self, node: i32) -> Option<i16> {
+        certain(
+            self.call(UnregisterBrokerRequest::default().with_broker_id(BrokerId(node))).await?.error_code,
+        )
+    }
+
+    /// Sends a command of `norn node` or `norn cluster`, for a node or for none.
+    pub async fn command(&mut self, name: &str, node: Option<i32>) -> Option<i16> {
+        let command =
+            node.map_or_else(|| json!({ "command": name }), |node| json!({ "command": name, "node": node }));
+        certain(i16::try_from(self.ask(&command).await?["error_code"].as_i64()?).ok()?)
+    }
+
+    /// Why removals and moves cannot go on, in the cluster's words.
+    pub async fn waits(&mut self) -> String {
+        let answer = self.ask(&json!({ "command": "list" })).await;
+        answer.map_or_else(|| "no broker answers".to_owned(), |answer| answer["waits"].to_string())
+    }
+
+    /// Creates a topic with one partition on these brokers. Returns whether it exists.
+    pub async fn create(
+        &mut self,
+        name: &str,
+        replicas: &[i32],
+        configs: &[(&'static str, &'static str)],
+    ) -> bool {
+        let assignment = CreatableReplicaAssignment::default()
+            .with_broker_ids(replicas.iter().copied().map(BrokerId).collect());
+        let config = |&(name, value): &(&'static str, &'static str)| {
+            CreatableTopicConfig::default().with_name(name.into()).with_value(Some(value.into()))
+        };
+        let topic = requests::topic(name, -1)
+            .with_assignments(vec![assignment])
+            .with_configs(configs.iter().map(config).collect());
+        let response = self.call(requests::create(topic)).await;
+        response.is_some_and(|it| {
+            it.topics.iter().any(|topic| matches!(topic.error_code, 0 | TOPIC_ALREADY_EXISTS))
+        })
+    }
+
+    /// Returns when a batch of about so many bytes is acknowledged in that partition, with `acks=all`.
+    pub async fn produce(&mut self, topic: &str, bytes: usize) {
+        let record = BatchSpec::single(Content { client: self.cluster.client(), stream: 0, counter: 0 });
+        let batch = encode_batch(&BatchSpec { padding: bytes, ..record });
+        loop {
+            let (connection, id) = self.cluster.leader(topic, 0).await;
+            let request =
+                |version| produce_request(version, -1, TIMEOUT_MS, (topic, id), vec![(0, batch.clone())]);
+            let answered = self.cluster.call(&connection, 7, request).await;
+            if answered
+                .is_ok_and(|(response, _)| ProduceAnswer::all(&response).iter().any(|it| it.error == 0))
+            {
+                return;
+            }
+            self.cluster.forget(topic);
+            self.cluster.pause().await;
+        }
+    }
+
+    async fn ask(&mut self, command: &Value) -> Option<Value> {
+        let answer = call_private(self.choose()?, command, self.cluster.deadline()).await;
+        tracing::debug!(target: "norn_sim::operator", "{command}: {answer:?}");
+        answer.ok()
+    }
+
+    async fn call<R: Request + 'static>(&mut self, request: R) -> Option<R::Response> {
+        let broker = self.choose()?;
+        let connection = self.cluster.connect(broker).await.ok()?;
+        let answered = self.cluster.call(&connection, 0, |_| request).await;
+        self.cluster.hang_up();
+        Some(answered.ok()?.0)
+    }
+
+    fn choose(&self) -> Option<SocketAddr> {
+        (!self.brokers.is_empty()).then(|| *self.cluster.rng().pick(&self.brokers))
+    }
+}
+
+fn certain(error: i16) -> Option<i16> {
+    (!matches!(error, REQUEST_TIMED_OUT | NOT_CONTROLLER)).then_some(error)
+}

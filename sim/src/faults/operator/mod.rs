@@ -1,0 +1,175 @@
+//! The operator, who changes the cluster while faults strike: its nodes, voters and feature level, and the places of its replicas.
+//!
+//! A change is no fault. It explains new leaders and the errors that tell clients of them, but no delay and no loss. The operator
+//! repeats each until it has taken effect, also after the faults. Each change checks its own conditions, so that any others may be
+//! left out of a tape.
+
+mod nodes;
+mod replicas;
+
+use std::time::Duration;
+
+use norn_clients::workload::tools::Tools;
+use norn_env::clock::{self, Instant};
+use norn_env::sim::world;
+use norn_env::task::Tasks;
+
+use super::injector::{FaultInjector, FaultLog, FaultPeriod};
+use super::Fault;
+use crate::report::Finding;
+use crate::tape::{Tape, Timed};
+use crate::world::{addresses, BrokerHost, Newest};
+
+/// The kinds of changes. Those of one row wait for each other.
+pub const KINDS: [&[&str]; 3] =
+    [&["join", "promote", "demote", "remove", "upgrade"], &["reassign", "balance"], &["throttle"]];
+/// The setting with which a node acts as a build that knows only the first feature level, and its values for that build and this one.
+pub const LEVEL_MAX: &str = "internal.feature.level.max";
+pub const OLD_BUILD: &str = "1";
+pub const NEW_BUILD: &str = "2";
+
+/// The time limit for a change, from its start or from the end of the faults.
+const ENDS_WITHIN: Duration = Duration::from_secs(120);
+/// How long a request may be under way after the faults.
+const LATE_BY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Whether this kind of fault is a change.
+pub fn is_change(kind: &str) -> bool {
+    KINDS.iter().any(|kinds| kinds.contains(&kind))
+}
+
+/// Makes changes, one after the other.
+struct Operator {
+    injector: FaultInjector,
+    tools: Tools,
+    newest: Newest,
+    /// The number of brokers that the clients' topics need.
+    brokers_min: usize,
+    /// Whether the tape removes nodes, which a partition with more replicas could prevent.
+    removes_nodes: bool,
+    /// The place of the present change among the periods of the fault log.
+    period: Option<usize>,
+}
+
+/// Makes the changes of the tape, whose times count from now. Returns when the cluster has completed them, or with those that it has not.
+pub async fn run(injector: FaultInjector, tape: Tape) -> Vec<Finding> {
+    let (start, mut rows) = (clock::now(), Tasks::new());
+    for kinds in KINDS {
+        let changes =
+            Vec::from_iter(tape.faults.iter().filter(|it| kinds.contains(&it.fault.kind())).cloned());
+        rows.spawn(
+            format!("operator for {}", kinds[0]),
+            Operator::new(&injector, &tape, kinds[0]).run(start, changes),
+        );
+    }
+    clock::sleep_until(injector.end + LATE_BY).await;
+    let mut findings = vec![];
+    while let Some((_, finding)) = rows.join_next().await {
+        findings.extend(finding.ok().flatten());
+    }
+    let mut operator = Operator::new(&injector, &tape, "end");
+    if findings.is_empty() && clock::timeout_at(clock::now() + ENDS_WITHIN, operator.settle()).await.is_err()
+    {
+        findings.push(operator.overdue("a move or a balance").await);
+    }
+    findings
+}
+
+impl Operator {
+    fn new(injector: &FaultInjector, tape: &Tape, name: &str) -> Self {
+        Self {
+            injector: injector.clone(),
+            tools: Tools::new(tape.seed, &format!("operator-{name}"), vec![]),
+            newest: injector.fault_log().newest,
+            brokers_min: usize::from(tape.clients.replication_factor.unsigned_abs()),
+            removes_nodes: tape.faults.iter().any(|timed| timed.fault.kind() == "remove"),
+            period: None,
+        }
+    }
+
+    async fn run(mut self, start: Instant, changes: Vec<Timed>) -> Option<Finding> {
+        for Timed { at_ms, fault } in changes {
+            clock::sleep_until(start + Duration::from_millis(at_ms)).await;
+            let ended = clock::timeout_at(self.deadline(), self.make(&fault)).await;
+            self.end_period();
+            if ended.is_err() {
+                return Some(self.overdue(&fault.to_string()).await);
+            }
+        }
+        None
+    }
+
+    async fn make(&mut self, change: &Fault) {
+        let hosts = self.injector.brokers.clone();
+        match *change {
+            Fault::Join { broker } => self.join(change, &hosts[broker]).await,
+            Fault::Promote { broker } => self.set_vote(change, &hosts[broker], true).await,
+            Fault::Demote { broker } => self.set_vote(change, &hosts[broker], false).await,
+            Fault::Remove { broker, is_dead, cancel_after_ms } => {
+                self.remove(&hosts[broker], is_dead, cancel_after_ms).await;
+            }
+            Fault::Upgrade => self.upgrade(change).await,
+            // These are about the load, and end with it.
+            _ if !self.has_faults() => {}
+            Fault::Reassign { .. } => self.reassign(change).await,
+            Fault::Balance { cancel_after_ms } => self.balance(change, cancel_after_ms).await,
+            Fault::Throttle { is_kafkas, bytes_per_s, for_ms } => {
+                self.throttle(change, is_kafkas, bytes_per_s, for_ms).await;
+            }
+            _ => unreachable!("{change:?} is no change"),
+        }
+    }
+
+    fn has_faults(&self) -> bool {
+        clock::now() < self.injector.end
+    }
+
+    fn deadline(&self) -> Instant {
+        clock::now().max(self.injector.end) + ENDS_WITHIN
+    }
+
+    async fn overdue(&mut self, what: &str) -> Finding {
+        let (image, waits) = (self.newest.image(), self.tools().waits().await);
+        let moving = image.reassignments().next();
+        let moving =
+            moving.map(|(topic, index, partition)| format!("; {}-{index} is {partition:?}", topic.name));
+        let detail = format!(
+            "{what} does not end within {ENDS_WITHIN:?} after the faults; it waits for {waits}{}",
+            moving.unwrap_or_default()
+        );
+        Finding::new("changes-end", detail)
+    }
+
+    /// The tools, pointed at the brokers that serve.
+    fn tools(&mut self) -> &mut Tools {
+        let serves = |host: &&BrokerHost| host.is_broker() && host.monitor().is_some();
+        self.tools.brokers = addresses(self.injector.brokers.iter().filter(serves));
+        &mut self.tools
+    }
+
+    fn log<T>(&self, f: impl FnOnce(&mut FaultLog) -> T) -> T {
+        f(&mut self.injector.fault_log.lock().expect("no holder panics"))
+    }
+
+    /// Records the start of a change, or of its next stage.
+    fn begin(&mut self, change: &Fault) {
+        self.end_period();
+        self.injector.note(change);
+        let now = world().elapsed();
+        let span = now..=now + (self.deadline() - clock::now());
+        self.period = Some(self.log(|log| {
+            log.periods.push(FaultPeriod { fault: change.clone(), span });
+            log.periods.len() - 1
+        }));
+    }
+
+    fn end_period(&mut self) {
+        let Some(index) = self.period.take() else { return };
+        self.log(|log| log.periods[index].span = *log.periods[index].span.start()..=world().elapsed());
+    }
+}
+
+async fn pause() {
+    clock::sleep(POLL_INTERVAL).await;
+}

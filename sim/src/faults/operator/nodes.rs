@@ -1,0 +1,192 @@
+//! Joins, votes, removals and the feature level.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use norn_core::metadata::{Departure, FeatureLevel, Partition};
+use norn_env::clock;
+use norn_protocol::types::NodeId;
+
+use super::{pause, Operator, LEVEL_MAX, OLD_BUILD};
+use crate::faults::Fault;
+use crate::report::Finding;
+use crate::tape::BOOTSTRAP_SERVERS;
+use crate::world::{metadata_logs, BrokerHost, Presence};
+
+/// The fewest voters that can do without one of them.
+const TOLERANT_QUORUM: usize = 3;
+
+impl Operator {
+    fn may_change_nodes(&self) -> bool {
+        self.newest.image().has_level(FeatureLevel::NODE_CHANGES)
+    }
+
+    pub(super) async fn join(&mut self, change: &Fault, host: &BrokerHost) {
+        if host.presence() != Presence::Spare || !self.may_change_nodes() {
+            return;
+        }
+        self.begin(change);
+        host.set_presence(Presence::Member);
+        while !self.newest.image().is_alive(host.node()) {
+            pause().await;
+        }
+    }
+
+    /// Gives the node a vote, or takes it.
+    pub(super) async fn set_vote(&mut self, change: &Fault, host: &BrokerHost, votes: bool) {
+        let (node, voters) = (host.node(), self.newest.voters());
+        let others = voters.iter().filter(|voter| **voter != node).count();
+        if !host.is_member() || !self.may_change_nodes() || voters.contains(&node) == votes || others == 0 {
+            return;
+        }
+        self.prepare_quorum_of(others).await;
+        self.begin(change);
+        for is_kafkas in [host.index.is_multiple_of(2), false].into_iter().cycle() {
+            if self.newest.voters().contains(&node) == votes {
+                return;
+            }
+            let members = self.newest.members();
+            let own = members.of_node(node.0 as u64).find(|raft_id| members.is_voter(*raft_id) != votes);
+            let directory = own.and_then(|raft_id| members.get(raft_id)).map(|member| member.directory);
+            match (directory, votes, is_kafkas) {
+                (Some(directory), true, true) => self.tools().add_voter(node.0, directory).await,
+                (Some(directory), false, _) => self.tools().remove_voter(node.0, directory).await,
+                (_, true, _) => self.tools().command("add", Some(node.0)).await,
+                (None, false, _) => None,
+            };
+            pause().await;
+        }
+    }
+
+    /// Before a change from or to so many voters: if they need each other, ends the faults that take a metadata log.
+    async fn prepare_quorum_of(&self, voters: usize) {
+        if voters >= TOLERANT_QUORUM {
+            return;
+        }
+        self.log(|log| log.needs_all_voters = true);
+        let all_serve =
+            || self.injector.brokers.iter().all(|host| !host.is_member() || host.monitor().is_some());
+        while !all_serve() || self.newest.members().replacements().next().is_some() {
+            pause().await;
+        }
+    }
+
+    pub(super) async fn remove(&mut self, host: &BrokerHost, is_dead: bool, cancel_after_ms: u64) {
+        let (node, voters) = (host.node(), self.newest.voters());
+        let others = voters.iter().filter(|voter| **voter != node).count();
+        let brokers =
+            self.injector.brokers.iter().filter(|other| other.is_broker() && other.key != host.key).count();
+        if !host.is_member() || !self.may_change_nodes() || others == 0 || brokers < self.brokers_min {
+            return;
+        }
+        if voters.contains(&node) {
+            self.prepare_quorum_of(others).await;
+        }
+        // A node that has lost its metadata log would join anew after its removal.
+        while host.monitor().is_none() {
+            pause().await;
+        }
+        if self.has_corruption() {
+            return;
+        }
+        let removal = |is_dead| Fault::Remove { broker: host.index, is_dead, cancel_after_ms };
+        let is_dead =
+            is_dead && self.has_faults() && (!voters.contains(&node) || voters.len() >= TOLERANT_QUORUM);
+        self.begin(&removal(is_dead));
+        self.update_founders(host);
+        host.set_presence(if is_dead { Presence::Lost } else { Presence::Leaving });
+        let is_needed = is_dead && !metadata_logs::others_vote(&self.injector.brokers, host.index).await;
+        if !is_dead && cancel_after_ms > 0 && self.begin_and_cancel(node, cancel_after_ms).await {
+            return host.set_presence(Presence::Member);
+        }
+        while !self.newest.has_removed(node) {
+            if host.presence() == Presence::Lost && (is_needed || self.has_only_copy(node)) {
+                host.set_presence(Presence::Leaving);
+                self.begin(&removal(false));
+            }
+            self.urge_removal(host).await;
+            pause().await;
+        }
+        host.set_presence(Presence::Removed);
+    }
+
+    /// Whether a partition can have no other leader. The operator then repairs the dead node, which leaves alive.
+    fn has_only_copy(&self, node: NodeId) -> bool {
+        let is_only = |partition: &Arc<Partition>| {
+            partition.leader.is_none() && partition.isr.union(&partition.elr).all(|other| *other == node)
+        };
+        self.newest.image().topics().any(|topic| topic.partitions().any(|(_, partition)| is_only(partition)))
+    }
+
+    /// A founder that loses its metadata log needs a living member in its settings. Its list of voters serves as long as that has one.
+    fn update_founders(&self, leaving: &BrokerHost) {
+        let hosts = &self.injector.brokers;
+        let staying = || hosts.iter().filter(|host| host.is_member() && host.key != leaving.key);
+        let servers = hosts.iter().rev().find_map(|host| host.spec.config.get_key_value(BOOTSTRAP_SERVERS));
+        let Some((name, servers)) =
+            servers.filter(|_| staying().filter(|host| host.spec.is_voter()).count() < 2)
+        else {
+            return;
+        };
+        for founder in staying().filter(|host| !host.spec.is_newcomer()) {
+            founder.change_settings(&[(name.clone(), servers.clone())].into());
+        }
+    }
+
+    /// Sends the request that the removal lacks, if any.
+    async fn urge_removal(&mut self, host: &BrokerHost) {
+        let (node, image) = (host.node(), self.newest.image());
+        if image.is_leaving(node) || image.has_removed(node) {
+            return;
+        }
+        if image.replicas_on(node).all == 0 && !self.newest.voters().contains(&node) {
+            self.tools().unregister(node.0).await;
+        } else {
+            self.tools().command("remove", Some(node.0)).await;
+        }
+    }
+
+    /// Returns whether the removal is cancelled. One whose request may still be under way is not.
+    async fn begin_and_cancel(&mut self, node: NodeId, after_ms: u64) -> bool {
+        if self.tools().command("remove", Some(node.0)).await != Some(0) {
+            return false;
+        }
+        clock::sleep(Duration::from_millis(after_ms)).await;
+        loop {
+            let is_cancelled = self.tools().command("cancel_removal", Some(node.0)).await == Some(0);
+            match self.newest.image().node_changes().departures.get(&node).copied() {
+                Some(Departure::Stopping | Departure::Removed) => return false,
+                None if is_cancelled => return true,
+                _ => {}
+            }
+            pause().await;
+        }
+    }
+
+    pub(super) async fn upgrade(&mut self, change: &Fault) {
+        let (hosts, image) = (self.injector.brokers.clone(), self.newest.image());
+        if self.may_change_nodes() {
+            return;
+        }
+        // Only a registered node that has never run the new build is certain to prevent it.
+        let objects = |host: &&BrokerHost| {
+            host.largest_setting(LEVEL_MAX, 2) == 1 && image.broker(host.node()).is_some()
+        };
+        if let Some(old) = hosts.iter().find(objects) {
+            if self.tools().raise_level(2).await == Some(0) && objects(&old) {
+                let detail =
+                    format!("the feature level is raised, although {} does not support it", old.name());
+                self.log(|log| log.findings.push(Finding::new("feature-level", detail)));
+            }
+            return;
+        }
+        if hosts.iter().any(|host| host.setting(LEVEL_MAX).as_deref() == Some(OLD_BUILD)) {
+            return;
+        }
+        self.begin(change);
+        while !self.may_change_nodes() {
+            self.tools().raise_level(2).await;
+            pause().await;
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Reassignments, their throttles, and the balance.
+
+use norn_clients::workload::tools::{Move, KAFKA_RATES, MOVE_RATE};
+use norn_core::metadata::{FeatureLevel, Image, Partition};
+use norn_env::sim::Stream;
+
+use super::{pause, Operator};
+use crate::faults::Fault;
+use crate::world::{BrokerHost, Presence};
+
+/// How often a request is sent whose outcome is unknown.
+const ATTEMPTS: usize = 3;
+/// The share of a topic's partitions that a reassignment moves.
+const MOVED: f64 = 0.6;
+/// The probability that a target keeps each present replica.
+const KEPT: f64 = 0.6;
+const RATES: [&str; 3] = [KAFKA_RATES[0], KAFKA_RATES[1], MOVE_RATE];
+
+impl Operator {
+    /// A new replica needs all records, and the one that goes may have the only valid copy of some.
+    pub(super) fn has_corruption(&self) -> bool {
+        self.log(|log| !log.corrupted.is_empty())
+    }
+
+    pub(super) async fn reassign(&mut self, change: &Fault) {
+        let Fault::Reassign { ref topic, replicas, choice, cancel_after_ms } = *change else { return };
+        let moves = self.plan(topic, replicas, &Stream::detached(choice, "reassign"));
+        if moves.is_empty() || self.has_corruption() {
+            return;
+        }
+        self.begin(change);
+        self.send(topic, &moves).await;
+        if cancel_after_ms > 0 {
+            self.injector.wait_ms(cancel_after_ms).await;
+            self.send(topic, &Vec::from_iter(moves.iter().map(|(index, _)| (*index, None)))).await;
+        }
+    }
+
+    async fn send(&mut self, topic: &str, moves: &[Move]) {
+        for _ in 0..ATTEMPTS {
+            if self.tools().reassign(topic, moves).await.is_some() {
+                return;
+            }
+            pause().await;
+        }
+    }
+
+    /// Targets with about so many replicas for some partitions of the topic. Their brokers may be down.
+    fn plan(&self, name: &str, replicas: usize, rng: &Stream) -> Vec<Move> {
+        let image = self.newest.image();
+        let Some(topic) = image.topic_by_name(name) else { return vec![] };
+        let stays = |host: &&BrokerHost| host.presence() == Presence::Member && image.is_broker(host.node());
+        let brokers = Vec::from_iter(self.injector.brokers.iter().filter(stays).map(|host| host.node().0));
+        let replicas_max = if self.removes_nodes { self.brokers_min } else { brokers.len() };
+        let mut moves = vec![];
+        for (index, partition) in topic.partitions().filter(|_| rng.chance(MOVED)) {
+            // The controller may not know yet that a replica is damaged.
+            let is_damaged = self.log(|log| log.damaged_logs.contains(&(name.to_owned(), index.0)));
+            let count = replicas.min(replicas_max).max(if is_damaged { 2 } else { 1 });
+            moves.push((index.0, Some(target(partition, &brokers, count, rng))));
+        }
+        moves
+    }
+
+    pub(super) async fn balance(&mut self, change: &Fault, cancel_after_ms: u64) {
+        if self.has_corruption() {
+            return;
+        }
+        self.begin(change);
+        self.tools().command("plan_balance", None).await;
+        for _ in 0..ATTEMPTS {
+            if self.tools().command("balance", None).await.is_some() {
+                break;
+            }
+            pause().await;
+        }
+        if cancel_after_ms > 0 {
+            self.injector.wait_ms(cancel_after_ms).await;
+            self.tools().command("cancel_balance", None).await;
+        }
+    }
+
+    pub(super) async fn throttle(&mut self, change: &Fault, is_kafkas: bool, bytes_per_s: u64, for_ms: u64) {
+        let rates: &[&str] = if is_kafkas { &KAFKA_RATES } else { &[MOVE_RATE] };
+        // Below its level the request must change nothing, so it excuses nothing.
+        if self.newest.image().has_level(FeatureLevel::NODE_CHANGES) {
+            self.begin(change);
+        }
+        self.tools().throttle(rates, Some(bytes_per_s)).await;
+        self.injector.wait_ms(for_ms).await;
+        self.lift_throttles().await;
+    }
+
+    async fn lift_throttles(&mut self) {
+        let has_any = |image: &Image| RATES.iter().any(|rate| image.cluster_configs().contains_key(*rate));
+        while has_any(&self.newest.image()) {
+            self.tools().throttle(&RATES, None).await;
+            pause().await;
+        }
+    }
+
+    /// Waits until nothing moves any more.
+    pub(super) async fn settle(&mut self) {
+        let is_busy =
+            |image: &Image| image.reassignments().next().is_some() || image.node_changes().is_under_way();
+        loop {
+            self.lift_throttles().await;
+            if !is_busy(&self.newest.image()) {
+                return;
+            }
+            pause().await;
+        }
+    }
+}
+
+/// `count` of the brokers in a random order. Those that have a replica are likelier.
+fn target(partition: &Partition, brokers: &[i32], count: usize, rng: &Stream) -> Vec<i32> {
+    let is_kept = |node: i32| partition.replicas.iter().any(|replica| replica.0 == node) && rng.chance(KEPT);
+    let mut ranked = Vec::from_iter(brokers.iter().map(|node| (!is_kept(*node), rng.u64(), *node)));
+    ranked.sort_unstable();
+    ranked.truncate(count);
+    ranked.sort_unstable_by_key(|(_, rank, _)| *rank);
+    ranked.into_iter().map(|(.., node)| node).collect()
+}

@@ -1,0 +1,81 @@
+//! `move-complete`: a move ends only when the partition is as safe on its target as it was before (KAFKA-15665), and each removal of a
+//! replica begins a leader epoch.
+
+use norn_core::metadata::Partition;
+use norn_protocol::types::NodeId;
+
+use super::{ensure, Checked};
+
+const CHECKER: &str = "move-complete";
+
+/// Checks two states of a partition, between which there may have been others. `min_isr` is the lowest that has held meanwhile.
+pub(super) fn check(former: &Partition, next: &Partition, min_isr: usize) -> Checked {
+    let stray =
+        next.isr.iter().chain(&next.elr).chain(&next.leader).find(|node| !next.replicas.contains(node));
+    ensure(stray.is_none(), CHECKER, || format!("{stray:?} may be elected, and is no replica of {next:?}"))?;
+    let removed =
+        Vec::from_iter(former.replicas.iter().copied().filter(|node| !next.replicas.contains(node)));
+    ensure(removed.is_empty() || next.leader_epoch > former.leader_epoch, CHECKER, || {
+        format!("the replicas {removed:?} are removed within leader epoch {}", next.leader_epoch)
+    })?;
+    if next.partition_epoch.0 != former.partition_epoch.0 + 1 {
+        return Ok(());
+    }
+    let original = former.reassignment.as_ref().map_or(&former.replicas, |moving| &moving.original);
+    let has_counted = removed.iter().any(|node| original.contains(node) || former.is_electable(*node));
+    if next.reassignment.is_some() {
+        return ensure(!has_counted, CHECKER, || {
+            format!("{removed:?} go before the end of the move of {former:?}")
+        });
+    }
+    let lagging = next.replicas.iter().find(|node| !original.contains(node) && !next.isr.contains(node));
+    ensure(lagging.is_none(), CHECKER, || format!("a move ends as {next:?}, without {lagging:?} in sync"))?;
+    // The change that completes the move may also have taken originals from the ISR, unless it is a leader's request for a larger one.
+    let has_grown = former.leader == next.leader && !next.isr.is_subset(&former.isr);
+    let is_in_sync = |node: &&NodeId| has_grown && former.isr.contains(node);
+    let needed = min_isr.max(original.iter().filter(is_in_sync).count()).min(next.replicas.len());
+    ensure(!has_counted || next.leader.is_some() && next.isr.len() >= needed, CHECKER, || {
+        format!("a move removes {removed:?} and ends as {next:?}, although {needed} replicas must be in sync")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use norn_core::metadata::{PartitionEpoch, Reassignment};
+    use norn_protocol::types::LeaderEpoch;
+
+    use super::*;
+
+    fn nodes(ids: &[i32]) -> Vec<NodeId> {
+        ids.iter().copied().map(NodeId).collect()
+    }
+
+    fn partition(epoch: i32, replicas: &[i32], isr: &[i32]) -> Partition {
+        Partition {
+            replicas: nodes(replicas),
+            directories: vec![uuid::Uuid::nil(); replicas.len()],
+            isr: nodes(isr).into_iter().collect(),
+            leader: Some(NodeId(1)),
+            leader_epoch: LeaderEpoch(epoch),
+            partition_epoch: PartitionEpoch(epoch),
+            elr: BTreeSet::new(),
+            last_unclean_epoch: LeaderEpoch::NONE,
+            reassignment: None,
+        }
+    }
+
+    #[test]
+    fn a_move_ends_with_its_new_replicas_and_enough_others_in_sync() {
+        let moving = Some(Box::new(Reassignment { original: nodes(&[1, 2, 3]), target: nodes(&[1, 2, 4]) }));
+        let former = Partition { reassignment: moving, ..partition(0, &[1, 2, 4, 3], &[1, 3]) };
+        let holds = |next: Partition, min_isr| check(&former, &next, min_isr).is_ok();
+        assert!(holds(partition(1, &[1, 2, 4], &[1, 4]), 2));
+        assert!(!holds(partition(1, &[1, 2, 4], &[1, 4]), 3));
+        assert!(!holds(partition(1, &[1, 2, 4], &[1, 2]), 1));
+        assert!(!holds(Partition { leader_epoch: LeaderEpoch(0), ..partition(1, &[1, 2, 4], &[1, 4]) }, 2));
+        // A cancellation removes a replica that has never counted.
+        assert!(holds(partition(1, &[1, 2, 3], &[1, 3]), 3));
+    }
+}

@@ -1,0 +1,60 @@
+//! `removal-lasts`: a node that has left stays out, also after snapshots and restarts (KAFKA-19850). No world reuses its id.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use norn_core::metadata::Image;
+use norn_protocol::types::NodeId;
+use norn_quorum::{Member, Members};
+
+use super::{ensure, Checked};
+
+const CHECKER: &str = "removal-lasts";
+
+#[derive(Default)]
+pub(super) struct RemovalCheck {
+    /// The newest that any node has applied.
+    members: Members,
+    /// The data directories of the nodes that have left the quorum, with the last Raft id of the first members without them.
+    ended: BTreeMap<Member, u64>,
+    unregistered: BTreeSet<NodeId>,
+}
+
+impl RemovalCheck {
+    /// A node has applied these members.
+    pub fn members(&mut self, node: NodeId, members: &Members) -> Checked {
+        if members.last_raft_id() > self.members.last_raft_id() {
+            let former = std::mem::replace(&mut self.members, members.clone());
+            for member in former.raft_ids().filter_map(|raft_id| former.get(raft_id)) {
+                if members.has_ended(member) {
+                    self.ended.insert(member.clone(), members.last_raft_id());
+                }
+            }
+        }
+        self.ended.iter().filter(|(_, since)| **since <= members.last_raft_id()).try_for_each(
+            |(member, _)| {
+                let is_out =
+                    members.has_ended(member) && members.raft_id(member.node, member.directory).is_none();
+                ensure(is_out, CHECKER, || {
+                    format!("node {node} has forgotten that node {} has left the quorum", member.node)
+                })
+            },
+        )
+    }
+
+    /// `next` is the newest image after `former`.
+    pub fn follow(&mut self, former: &Image, next: &Image) -> Checked {
+        let back = self.unregistered.iter().copied().find(|node| next.broker(*node).is_some());
+        let gone = former.registrations().map(|node| node.node).filter(|node| next.broker(*node).is_none());
+        self.unregistered.extend(gone);
+        ensure(back.is_none(), CHECKER, || format!("{back:?} was removed, and is registered again"))
+    }
+
+    /// Compares what two nodes know at the same index. One may have restored it from a snapshot, whose checksum shows nothing that the
+    /// snapshot lacks.
+    pub fn compare(node: NodeId, first: &Image, own: &Image) -> Checked {
+        let (expected, found) = (first.node_changes(), own.node_changes());
+        ensure(expected == found, CHECKER, || {
+            format!("node {node} has {found:?}, and another one {expected:?}")
+        })
+    }
+}

@@ -1,0 +1,286 @@
+//! Generates clusters that change: their spare hosts, dedicated controllers and old builds, and what the operator does to them.
+
+use std::collections::BTreeMap;
+
+use norn_clients::workload::tools::ALL_THROTTLED;
+use norn_env::sim::Stream;
+
+use super::schedule::CALM_MS;
+use super::{broker_ip, BrokerNode, Tape, Timed, World};
+use crate::faults::operator::{LEVEL_MAX, NEW_BUILD, OLD_BUILD};
+use crate::faults::Fault;
+
+pub const BOOTSTRAP_SERVERS: &str = "controller.quorum.bootstrap.servers";
+pub(super) const ROLES: &str = "process.roles";
+
+/// The probability that a cluster changes, if it begins with so many brokers at most. Each further host makes a seed dearer.
+const CHANGING: f64 = 0.42;
+const FOUNDERS_MAX: usize = 5;
+/// Of those with three brokers at most, the shares that replace all founders, and that have dedicated controllers.
+const REPLACED: f64 = 0.3;
+const DEDICATED: f64 = 0.3;
+/// Of those without such controllers, the share that begins with the old build, and the share of these that raises its level.
+const OLD: f64 = 0.25;
+const RAISED: f64 = 0.8;
+/// The share of the changing clusters that has no faults, so that nothing excuses what a change costs the clients.
+const WITHOUT_FAULTS: f64 = 0.15;
+/// The probability that a removed node is dead, and that a change is cancelled.
+const DEAD: f64 = 0.35;
+const CANCELLED: f64 = 0.3;
+/// The mean times between two changes of nodes, two reassignments, and two throttles.
+const NODES_EVERY_MS: u64 = 4_000;
+const MOVES_EVERY_MS: u64 = 4_000;
+const THROTTLES_EVERY_MS: u64 = 12_000;
+
+/// The hosts of a cluster beside the brokers that it begins with, and their builds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Shape {
+    /// Dedicated controllers, which are the first hosts.
+    pub controllers: usize,
+    /// The last hosts, which may join. A cluster without any does not change.
+    spares: usize,
+    replaces_founders: bool,
+    is_old: bool,
+}
+
+impl Shape {
+    /// The shape of a world that begins with so many brokers.
+    pub fn draw(rng: &Stream, brokers: usize) -> Self {
+        if !(2..=FOUNDERS_MAX).contains(&brokers) || !rng.chance(CHANGING) {
+            return Self::default();
+        }
+        let replaces_founders = brokers <= 3 && rng.chance(REPLACED);
+        let is_dedicated = brokers == 3 && !replaces_founders && rng.chance(DEDICATED);
+        Self {
+            controllers: if is_dedicated { *rng.pick(&[1, 3, 3]) } else { 0 },
+            spares: if replaces_founders { brokers } else { rng.range(1..3) as usize },
+            replaces_founders,
+            is_old: !is_dedicated && rng.chance(OLD),
+        }
+    }
+
+    /// Gives the founders their roles and builds, and adds the spares. `host` draws the clock and disk of the one with an index.
+    pub fn complete(self, rng: &Stream, hosts: &mut Vec<BrokerNode>, host: impl Fn(usize) -> BrokerNode) {
+        for (index, founder) in hosts.iter_mut().enumerate().filter(|_| self.controllers > 0) {
+            set_role(
+                &mut founder.config,
+                index,
+                if index < self.controllers { "controller" } else { "broker" },
+            );
+        }
+        let (founders, all) = (hosts.len(), hosts.len() + self.spares);
+        for index in founders..all {
+            // Its rack is that of a founder.
+            let like = self.controllers + (index - founders) % (founders - self.controllers);
+            let mut config = of_newcomer(hosts[like].config.clone(), index, all);
+            if self.controllers > 0 && index > founders && rng.chance(0.7) {
+                set_role(&mut config, index, "controller");
+            }
+            hosts.push(BrokerNode { config, ..host(index) });
+        }
+        for founder in hosts[..founders].iter_mut().filter(|_| self.is_old) {
+            founder.config.insert(LEVEL_MAX.to_owned(), OLD_BUILD.to_owned());
+        }
+    }
+
+    /// Adds the changes to a tape that has its faults.
+    pub fn add_changes(self, rng: &Stream, tape: &mut Tape) {
+        if self.spares == 0 {
+            return;
+        }
+        if rng.chance(WITHOUT_FAULTS) {
+            (tape.faults, tape.focus) = (vec![], None);
+        }
+        // The first corrupt batch would end all moves.
+        tape.faults.retain(|timed| !matches!(timed.fault, Fault::BitFlip { .. } | Fault::SegmentLoss { .. }));
+        tape.clients.idle_partitions = 0;
+        for topic in tape.clients.topics.iter_mut().filter(|topic| !topic.auto) {
+            topic.configs.extend(ALL_THROTTLED.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        }
+        let end = tape.world.phases.chaos_ms - CALM_MS;
+        let mut changes = vec![];
+        let mut at_ms = if self.is_old { roll(rng, &tape.world, &mut changes) } else { 0 };
+        for fault in self.of_nodes(rng, &tape.world) {
+            at_ms += rng.below(2 * NODES_EVERY_MS);
+            changes.push(Timed { at_ms: at_ms.min(end - 1), fault });
+        }
+        changes.extend(of_replicas(rng, tape, end));
+        tape.faults.extend(changes);
+        tape.faults.sort_by_key(|timed| timed.at_ms);
+        add_last_spare(&mut tape.world.brokers);
+    }
+
+    /// The changes of nodes, in order. No node gets a vote after it has lost one, which a late request could take again.
+    fn of_nodes(self, rng: &Stream, world: &World) -> Vec<Fault> {
+        let (hosts, mut changes) = (&world.brokers, vec![]);
+        let founders = hosts.len() - self.spares;
+        let mut staying = Vec::from_iter(0..founders);
+        for broker in founders..hosts.len() {
+            changes.push(Fault::Join { broker });
+            let is_like = |other: &usize| hosts[*other].is_broker() == hosts[broker].is_broker();
+            let former = *rng.pick(&Vec::from_iter(staying.iter().copied().filter(is_like)));
+            let votes = if self.replaces_founders || self.controllers > 0 {
+                hosts[former].is_voter()
+            } else {
+                rng.chance(0.7)
+            };
+            changes.extend(votes.then_some(Fault::Promote { broker }));
+            changes.extend(rng.chance(0.4).then(|| balance(rng)));
+            if rng.chance(CANCELLED) {
+                changes.push(Fault::Remove {
+                    broker: former,
+                    is_dead: false,
+                    cancel_after_ms: rng.range(1..1_500),
+                });
+            }
+            // Only sometimes does the quorum shrink.
+            if !self.replaces_founders
+                && (!rng.chance(0.8) || hosts[former].is_voter() && !votes && rng.chance(0.6))
+            {
+                continue;
+            }
+            changes.extend(rng.chance(0.3).then_some(Fault::Demote { broker: former }));
+            if self.replaces_founders || rng.chance(0.85) {
+                changes.push(Fault::Remove { broker: former, is_dead: rng.chance(DEAD), cancel_after_ms: 0 });
+                staying.retain(|other| *other != former);
+            }
+        }
+        changes
+    }
+}
+
+/// Restarts the founders with the new build, in some clusters back and forth, and raises the level. Returns the time of that (ms).
+fn roll(rng: &Stream, world: &World, changes: &mut Vec<Timed>) -> u64 {
+    let founders = world.brokers.iter().filter(|host| !host.is_newcomer()).count();
+    let builds: &[&str] = if rng.chance(0.3) { &[NEW_BUILD, OLD_BUILD, NEW_BUILD] } else { &[NEW_BUILD] };
+    let mut at_ms = rng.range(2_000..12_000);
+    for (round, build) in builds.iter().enumerate() {
+        for broker in 0..founders {
+            if round == 0 && broker == founders - 1 {
+                changes.push(Timed { at_ms, fault: Fault::Upgrade });
+                at_ms += 500;
+            }
+            let settings = BTreeMap::from([(LEVEL_MAX.to_owned(), (*build).to_owned())]);
+            changes.push(Timed {
+                at_ms,
+                fault: Fault::Reconfigure { broker, settings, down_ms: rng.range(20..500) },
+            });
+            at_ms += rng.range(500..2_500);
+        }
+    }
+    changes.extend(rng.chance(RAISED).then_some(Timed { at_ms, fault: Fault::Upgrade }));
+    at_ms
+}
+
+/// Reassignments and throttles until `end` (ms), also at the first level, which must refuse them.
+fn of_replicas(rng: &Stream, tape: &Tape, end: u64) -> Vec<Timed> {
+    let mut topics = Vec::from_iter(tape.clients.topics.iter().map(|topic| topic.name.as_str()));
+    topics.push("__consumer_offsets");
+    let mut changes = vec![];
+    let mut at_ms = rng.below(1_000);
+    while at_ms < end {
+        let topic = *rng.pick(&topics);
+        changes.push(Timed { at_ms, fault: reassign(rng, topic) });
+        at_ms += rng.below(2 * MOVES_EVERY_MS);
+    }
+    let mut at_ms = if rng.chance(0.7) { rng.below(THROTTLES_EVERY_MS) } else { end };
+    while at_ms < end {
+        let for_ms = rng.range(1_000..THROTTLES_EVERY_MS);
+        changes.push(Timed { at_ms, fault: throttle(rng, for_ms) });
+        at_ms += for_ms + rng.below(2 * THROTTLES_EVERY_MS);
+    }
+    changes
+}
+
+/// A change of this kind, which concerns `broker` and lasts `for_ms`, as far as its kind has a node and a duration.
+pub(super) fn change(kind: &str, rng: &Stream, broker: usize, for_ms: u64) -> Fault {
+    match kind {
+        "join" => Fault::Join { broker },
+        "promote" => Fault::Promote { broker },
+        "demote" => Fault::Demote { broker },
+        "remove" => {
+            Fault::Remove { broker, is_dead: rng.chance(DEAD), cancel_after_ms: cancel_after_ms(rng) }
+        }
+        "reassign" => reassign(rng, rng.pick::<&str>(&["t0", "__consumer_offsets"])),
+        "balance" => balance(rng),
+        "throttle" => throttle(rng, for_ms),
+        _ => Fault::Upgrade,
+    }
+}
+
+fn reassign(rng: &Stream, topic: &str) -> Fault {
+    let (replicas, choice) = (*rng.pick(&[1, 2, 2, 3, 3, 3, 3, 4]), rng.u64());
+    Fault::Reassign { topic: topic.to_owned(), replicas, choice, cancel_after_ms: cancel_after_ms(rng) }
+}
+
+fn balance(rng: &Stream) -> Fault {
+    Fault::Balance { cancel_after_ms: cancel_after_ms(rng) }
+}
+
+fn throttle(rng: &Stream, for_ms: u64) -> Fault {
+    Fault::Throttle { is_kafkas: rng.chance(0.35), bytes_per_s: 1 << rng.range(10..19), for_ms }
+}
+
+/// Most moves take milliseconds, unless they are throttled.
+fn cancel_after_ms(rng: &Stream) -> u64 {
+    match rng.chance(CANCELLED) {
+        true => rng.range(1..*rng.pick(&[20, 200, 3_000])),
+        false => 0,
+    }
+}
+
+/// Adds a host that no fault strikes, and that only the final checks start.
+fn add_last_spare(hosts: &mut Vec<BrokerNode>) {
+    let Some(like) = hosts.iter().find(|host| host.is_newcomer() && host.is_broker()).cloned() else {
+        return;
+    };
+    let index = hosts.len();
+    hosts.push(BrokerNode { config: of_newcomer(like.config.clone(), index, index), ..like });
+}
+
+/// The settings of a broker as those of a new one, which finds its cluster on any of the first `hosts`.
+fn of_newcomer(mut config: BTreeMap<String, String>, index: usize, hosts: usize) -> BTreeMap<String, String> {
+    let others = (0..hosts).filter(|other| *other != index).map(|other| format!("broker-{}:5001", other + 1));
+    config.remove("controller.quorum.voters");
+    config.insert(BOOTSTRAP_SERVERS.to_owned(), Vec::from_iter(others).join(","));
+    config.insert("node.id".to_owned(), (index + 1).to_string());
+    set_listeners(&mut config, index, true);
+    config
+}
+
+fn set_role(config: &mut BTreeMap<String, String>, index: usize, role: &str) {
+    config.insert(ROLES.to_owned(), role.to_owned());
+    set_listeners(config, index, role == "broker");
+}
+
+/// Nodes know each other by names, and clients know them by addresses.
+pub(super) fn set_listeners(config: &mut BTreeMap<String, String>, index: usize, is_broker: bool) {
+    let (ip, id) = (broker_ip(index), index + 1);
+    let for_clients = if is_broker { format!("PLAINTEXT://{ip}:9092,") } else { String::new() };
+    config.insert("listeners".to_owned(), format!("{for_clients}CONTROLLER://{ip}:5001"));
+    config.insert("advertised.listeners".to_owned(), format!("{for_clients}CONTROLLER://broker-{id}:5001"));
+    config.insert("controller.listener.names".to_owned(), "CONTROLLER".to_owned());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_third_of_the_clusters_change_and_some_of_them_in_each_way() {
+        let clusters = Vec::from_iter((0..600).map(Tape::draw).filter(|tape| tape.world.brokers.len() > 1));
+        let count = |has: &dyn Fn(&Tape) -> bool| clusters.iter().filter(|tape| has(tape)).count();
+        let changing = count(&|tape| tape.world.is_changing());
+        assert!((clusters.len() / 4..clusters.len() / 2).contains(&changing), "{changing}");
+        let replaces_founders = |tape: &Tape| {
+            let mut founders = tape.world.brokers.iter().enumerate().filter(|(_, host)| !host.is_newcomer());
+            founders.all(|(index, _)| {
+                let is_removal = |it: &Timed| it.fault.kind() == "remove" && it.fault.broker() == Some(index);
+                tape.faults.iter().any(is_removal)
+            })
+        };
+        assert!(count(&replaces_founders) > 5);
+        assert!(count(&|tape| !tape.world.brokers[0].is_broker()) > 5);
+        assert!(count(&|tape| tape.faults.iter().any(|timed| timed.fault == Fault::Upgrade)) > 5);
+    }
+}

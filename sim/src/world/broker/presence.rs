@@ -1,0 +1,98 @@
+//! Which node a host is, and whether it belongs to the cluster. A world has all its hosts from the start.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use norn_clients::broker_name;
+use norn_env::sim::world;
+use norn_protocol::types::NodeId;
+
+use super::BrokerHost;
+use crate::tape::broker_ip;
+
+/// A host's part in the cluster, as the operator sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Presence {
+    /// It has never run.
+    Spare,
+    Member,
+    /// Its removal has begun.
+    Leaving,
+    /// It is dead, and its removal has begun.
+    Lost,
+    Removed,
+    /// It was removed, and is started with its data all the same.
+    Returning,
+}
+
+impl Presence {
+    pub(super) fn has_process(self) -> bool {
+        matches!(self, Self::Member | Self::Leaving | Self::Returning)
+    }
+}
+
+impl BrokerHost {
+    pub fn node(&self) -> NodeId {
+        NodeId(self.index as i32 + 1)
+    }
+
+    pub fn name(&self) -> String {
+        broker_name(self.index)
+    }
+
+    /// Where clients connect, if it is a broker.
+    pub fn address(&self) -> SocketAddr {
+        SocketAddr::from((broker_ip(self.index), 9092))
+    }
+
+    pub fn presence(&self) -> Presence {
+        self.with(|state| state.presence)
+    }
+
+    /// Whether the cluster counts on this node, alive or not.
+    pub fn is_member(&self) -> bool {
+        matches!(self.presence(), Presence::Member | Presence::Leaving | Presence::Lost)
+    }
+
+    /// Whether it is a member that serves clients, and no dedicated controller.
+    pub fn is_broker(&self) -> bool {
+        self.is_member() && self.spec.is_broker()
+    }
+
+    /// When its first process began.
+    pub fn joined_at(&self) -> Duration {
+        self.with(|state| state.joined_at)
+    }
+
+    /// Changes the host's part, and kills or starts its process to match. A fault may delay the start.
+    pub fn set_presence(&self, presence: Presence) {
+        let (former, is_free) = self.with(|state| {
+            match (state.presence, presence) {
+                (Presence::Spare, _) => state.joined_at = world().elapsed(),
+                (_, Presence::Removed) => _ = state.removed_at.get_or_insert(world().elapsed()),
+                _ => {}
+            }
+            (std::mem::replace(&mut state.presence, presence), state.stop_requests == 0)
+        });
+        if !presence.has_process() {
+            self.kill();
+        } else if !former.has_process() && is_free {
+            self.start();
+        }
+    }
+}
+
+/// The hosts that belong to the cluster.
+pub fn members(hosts: &[BrokerHost]) -> Vec<BrokerHost> {
+    hosts.iter().filter(|host| host.is_member()).cloned().collect()
+}
+
+/// Those of them that serve clients.
+pub fn brokers(hosts: &[BrokerHost]) -> Vec<BrokerHost> {
+    hosts.iter().filter(|host| host.is_broker()).cloned().collect()
+}
+
+/// The addresses for clients of these hosts.
+pub fn addresses<'a>(hosts: impl IntoIterator<Item = &'a BrokerHost>) -> Vec<SocketAddr> {
+    hosts.into_iter().map(BrokerHost::address).collect()
+}

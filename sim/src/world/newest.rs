@@ -1,0 +1,46 @@
+//! The newest metadata and members of the quorum that any node has applied, for faults and checks that must know the cluster as it is.
+
+use std::any::Any;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use norn_broker::Observation;
+use norn_core::metadata::Image;
+use norn_protocol::types::NodeId;
+use norn_quorum::Members;
+
+/// Clones share the state, and stay current.
+#[derive(Clone, Debug, Default)]
+pub struct Newest(Arc<Mutex<(Arc<Image>, Arc<Members>)>>);
+
+impl Newest {
+    pub(super) fn observe(&self, value: &dyn Any) {
+        let newest = || self.0.lock().expect("no holder panics");
+        if let Some(Observation::Image(image)) = value.downcast_ref() {
+            if image.applied() > self.image().applied() {
+                newest().0 = image.clone();
+            }
+        } else if let Some(norn_quorum::Observation::Members(members)) = value.downcast_ref() {
+            if members.last_raft_id() > self.members().last_raft_id() {
+                newest().1 = Arc::new(members.clone());
+            }
+        }
+    }
+
+    pub fn image(&self) -> Arc<Image> {
+        self.0.lock().expect("no holder panics").0.clone()
+    }
+
+    pub fn members(&self) -> Arc<Members> {
+        self.0.lock().expect("no holder panics").1.clone()
+    }
+
+    pub fn voters(&self) -> BTreeSet<NodeId> {
+        self.members().voting_nodes().into_iter().map(|node| NodeId(node as i32)).collect()
+    }
+
+    /// Whether both the node's registration and its membership have ended.
+    pub fn has_removed(&self, node: NodeId) -> bool {
+        self.image().has_removed(node) && self.members().of_node(node.0 as u64).next().is_none()
+    }
+}
