@@ -58,10 +58,20 @@ pub enum ReplicaObservation {
 pub enum GroupObservation {
     /// A new coordinator begins.
     Started,
+    Ended,
     /// The coordinator has ordered an append while it handled a request.
-    Appends { request: u64, append: u64 },
+    Appends {
+        request: u64,
+        append: u64,
+    },
     /// The partition has answered that the records of an append begin at this offset.
-    Appended { append: u64, first: Offset },
+    Appended {
+        append: u64,
+        first: Offset,
+    },
     /// The coordinator answers a request. `has_changed` says that it acknowledges a commit or a deletion.
-    Answers { request: u64, has_changed: bool },
+    Answers {
+        request: u64,
+        has_changed: bool,
+    },
 }

@@ -1,12 +1,19 @@
 //! `acked-electable`, for groups: a coordinator acknowledges a commit, a deletion of offsets or that of a group only after its records are
 //! committed. `committed-prefix` checks that each electable replica has those.
+//!
+//! `one-coordinator`: a coordinator ends when its replica has moved away (KAFKA-13198). Otherwise it would keep members that never hear
+//! of the generations of its successor.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use norn_broker::GroupObservation;
-use norn_protocol::types::{NodeId, Offset};
+use norn_protocol::types::Offset;
 
-use super::{ensure, Checked};
+use super::{ensure, Checked, Process};
+
+/// How long a coordinator may outlast its replica when no fault delays it.
+const ENDS_WITHIN: Duration = Duration::from_secs(10);
 
 /// What the present coordinator of one partition has done on one node.
 #[derive(Default)]
@@ -15,13 +22,26 @@ pub(super) struct GroupCheck {
     requests: BTreeMap<u64, Vec<u64>>,
     /// Where the records of these appends begin, once the partition has answered.
     appends: BTreeMap<u64, Option<Offset>>,
+    /// The process in which it runs.
+    incarnation: Option<u64>,
+    /// Since when the metadata of that process give it no replica.
+    left_at: Option<Duration>,
 }
 
 impl GroupCheck {
     /// `committed` is the highest high watermark of the partition.
-    pub fn observe(&mut self, node: NodeId, observation: &GroupObservation, committed: Offset) -> Checked {
+    pub fn observe(
+        &mut self,
+        process: Process,
+        observation: &GroupObservation,
+        committed: Offset,
+    ) -> Checked {
+        let node = process.node;
         match *observation {
-            GroupObservation::Started => *self = Self::default(),
+            GroupObservation::Started => {
+                *self = Self { incarnation: Some(process.incarnation), ..Self::default() }
+            }
+            GroupObservation::Ended => self.incarnation = None,
             GroupObservation::Appends { request, append } => {
                 self.requests.entry(request).or_default().push(append);
                 self.appends.insert(append, None);
@@ -46,10 +66,26 @@ impl GroupCheck {
         }
         Ok(())
     }
+
+    /// The process has applied metadata after all faults.
+    pub fn follow(&mut self, process: Process, has_replica: bool, now: Duration) -> Checked {
+        if has_replica || self.incarnation != Some(process.incarnation) {
+            return Ok(());
+        }
+        let outlasted = now - *self.left_at.get_or_insert(now);
+        ensure(outlasted <= ENDS_WITHIN, "one-coordinator", || {
+            format!(
+                "the coordinator on node {} runs {outlasted:.1?} after its replica has left",
+                process.node
+            )
+        })
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use norn_protocol::types::NodeId;
+
     use super::*;
 
     #[test]
@@ -59,7 +95,9 @@ mod tests {
             let appended = first.map(|first| GroupObservation::Appended { append: 3, first: Offset(first) });
             let steps = [GroupObservation::Appends { request: 7, append: 3 }].into_iter().chain(appended);
             let mut steps = steps.chain([GroupObservation::Answers { request: 7, has_changed }]);
-            steps.all(|step| check.observe(NodeId(1), &step, Offset(5)).is_ok())
+            steps.all(|step| {
+                check.observe(Process { node: NodeId(1), incarnation: 1 }, &step, Offset(5)).is_ok()
+            })
         };
         assert_eq!([Some(4), Some(5), None].map(|first| holds(first, true)), [true, false, false]);
         assert!(holds(None, false));

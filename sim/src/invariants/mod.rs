@@ -140,7 +140,8 @@ impl Cluster {
                         && !periods.iter().any(|period| DISK_FAULTS.contains(&period.fault.kind()))
                 };
                 let acks = self.of_leader(host, process, observation, fault_log);
-                self.of_broker(process, observation, is_intact).and(acks)
+                let coordinators = self.of_coordinators(process, observation, fault_log);
+                self.of_broker(process, observation, is_intact).and(acks).and(coordinators)
             }
             None => {
                 let observation = value.downcast_ref().expect("only brokers and their quorums show values");
@@ -188,6 +189,25 @@ impl Cluster {
         }
     }
 
+    fn of_coordinators(
+        &mut self,
+        process: Process,
+        observation: &Observation,
+        fault_log: &Mutex<FaultLog>,
+    ) -> Checked {
+        let Observation::Image(image) = observation else { return Ok(()) };
+        if fault_log.lock().expect("no holder panics").healed.is_zero() {
+            return Ok(());
+        }
+        let mut own = self.groups.iter_mut().filter(|((node, ..), _)| *node == process.node);
+        own.try_for_each(|((node, topic, index), group)| {
+            let partition = image.topic(*topic).and_then(|topic| topic.partition(PartitionIndex(*index)));
+            let has_replica = partition.is_none_or(|partition| partition.replicas.contains(node));
+            let checked = group.follow(process, has_replica, world().elapsed());
+            checked.map_err(|finding| of(format_args!("__consumer_offsets-{index}"), finding))
+        })
+    }
+
     fn of_leader(
         &mut self,
         host: &BrokerHost,
@@ -226,7 +246,7 @@ impl Cluster {
             Observation::Group(topic, index, observation) => {
                 let committed = self.partitions.entry((*topic, *index)).or_default().committed();
                 let group = self.groups.entry((process.node, *topic, *index)).or_default();
-                let checked = group.observe(process.node, observation, committed);
+                let checked = group.observe(process, observation, committed);
                 checked.map_err(|finding| of(format_args!("__consumer_offsets-{index}"), finding))
             }
             Observation::Replica(log, observation) => {

@@ -31,7 +31,8 @@ pub(super) fn check(former: &Partition, next: &Partition, min_isr: usize) -> Che
     let lagging = next.replicas.iter().find(|node| !original.contains(node) && !next.isr.contains(node));
     ensure(lagging.is_none(), CHECKER, || format!("a move ends as {next:?}, without {lagging:?} in sync"))?;
     // The change that completes the move may also have taken originals from the ISR, unless it is a leader's request for a larger one.
-    let has_grown = former.leader == next.leader && !next.isr.is_subset(&former.isr);
+    let has_shrunk = former.isr.iter().any(|node| next.replicas.contains(node) && !next.isr.contains(node));
+    let has_grown = former.leader == next.leader && !next.isr.is_subset(&former.isr) && !has_shrunk;
     let is_in_sync = |node: &&NodeId| has_grown && former.isr.contains(node);
     let needed = min_isr.max(original.iter().filter(is_in_sync).count()).min(next.replicas.len());
     ensure(!has_counted || next.leader.is_some() && next.isr.len() >= needed, CHECKER, || {

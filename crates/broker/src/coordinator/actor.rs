@@ -137,6 +137,7 @@ pub(crate) async fn run(setup: Setup) -> CoordinatorEnd {
             _ = moved.changed() => { moved.take(); }
         }
     };
+    actor.observe(GroupObservation::Ended);
     actor.end(&end).await;
     end
 }
