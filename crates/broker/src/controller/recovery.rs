@@ -18,6 +18,7 @@ use norn_log::dir::{FoundLogs, LogDir};
 use norn_protocol::types::{format_uuid, NodeId};
 use norn_quorum::{
     founding::{Identity, LogAtStart},
+    recovery::Lineage,
     MetadataLog, Peers, Quorum, QuorumConfig, QuorumExit, ReadError,
 };
 use tokio::sync::{mpsc, watch};
@@ -194,6 +195,8 @@ fn quorum_config(config: &Config, dirs: &[LogDir], logs: &[FoundLogs]) -> Quorum
     let snapshot_entries = config.storage.metadata_snapshot_entries;
     let is_only_voter =
         config.quorum.as_ref().is_none_or(|quorum| quorum.voters.keys().eq([&config.node_id]));
+    // After a recovery, even the only stated voter may have to get its log from another node.
+    let may_join = config.quorum.is_some() && Lineage::of(dirs[0].meta().quorum_id()).is_some();
     let timeouts = &config.quorum_timeouts;
     QuorumConfig {
         snapshot_entries,
@@ -202,7 +205,7 @@ fn quorum_config(config: &Config, dirs: &[LogDir], logs: &[FoundLogs]) -> Quorum
         fetch_timeout: timeouts.fetch,
         election_timeout: timeouts.election,
         election_backoff_max: timeouts.election_backoff_max,
-        had_log: had_metadata(dirs, logs, is_only_voter),
+        had_log: had_metadata(dirs, logs, is_only_voter && !may_join),
         is_only_voter,
         protocol: levels::protocol(config),
         ..QuorumConfig::new(config.node_id as u64, dirs[0].meta().quorum_id())

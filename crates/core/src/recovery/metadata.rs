@@ -10,8 +10,8 @@ use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, Pro
 
 use super::report::{LogEnd, MetadataCopy, Report};
 use crate::metadata::{
-    ApplyError, Batch, Broker, FeatureLevel, Image, NodeChanges, Partition, PartitionChange, PartitionEpoch,
-    Record, State,
+    ApplyError, Batch, Broker, Departure, FeatureLevel, Image, NodeChanges, Partition, PartitionChange,
+    PartitionEpoch, Record, State,
 };
 
 /// How far epochs advance in one recovery: beyond what lost entries can have used. Leader epochs allow some 2,000 recoveries.
@@ -58,6 +58,10 @@ pub(super) fn recovered(
         }
     }
     let (mut records, mut plans) = (cluster_records(image, recoveries), vec![]);
+    // The cluster needs each survivor now, and one that is about to leave could not start.
+    let mut changes = image.node_changes().clone();
+    changes.departures.retain(|node, stage| *stage == Departure::Removed || !survivors.contains_key(node));
+    records.push(Record::NodeChanges(changes));
     for topic in image.topics_by_name() {
         for (index, partition) in topic.partitions() {
             let mut ends = ends.remove(&(topic.id, index)).unwrap_or_default();

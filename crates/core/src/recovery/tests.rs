@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use uuid::Uuid;
 
 use super::*;
-use crate::metadata::{Batch, Broker, FeatureLevel, Partition, Record, State};
+use crate::metadata::{Batch, Broker, Departure, FeatureLevel, NodeChanges, Partition, Record, State};
 
 const NODES: i32 = 7;
 /// Nodes up to this one vote.
@@ -233,4 +233,14 @@ fn reports_that_do_not_belong_together_are_rejected() {
     assert!(matches!(error(report(2, Some(apart), vec![])), PlanError::RecoveredApart { .. }));
     assert_eq!(error(report(2, Some(copy(1, 1)), vec![])), PlanError::Position { node: NodeId(2) });
     assert_eq!(Plan::new(&[report(2, None, vec![])], true), Err(PlanError::NoMetadata));
+}
+
+#[test]
+fn the_removals_of_survivors_are_cancelled_and_those_of_lost_nodes_go_on() {
+    let departures = [(NodeId(1), Departure::Stopping), (NodeId(2), Departure::Draining)].into();
+    let records = vec![Record::NodeChanges(NodeChanges { departures, ..NodeChanges::default() })];
+    let mut leaving = copy(1, 3);
+    leaving.state.apply(3, &Batch { records }).unwrap();
+    let state = Plan::new(&[report(1, Some(leaving), vec![])], false).unwrap().refounding.unwrap().state;
+    assert_eq!([1, 2].map(|node| state.image().is_leaving(NodeId(node))), [false, true]);
 }
