@@ -55,6 +55,14 @@ impl Disk {
         Disk { wal, files, ..Disk::default() }
     }
 
+    /// The actions with those for the writer in front. A message that is lost drives its sender again in the middle of the list, and
+    /// the writes that follow from that must not overtake these.
+    pub fn writes_first(mut actions: Vec<Action>) -> Vec<Action> {
+        actions
+            .sort_by_key(|action| !matches!(action, Action::Persist { .. } | Action::RecordSnapshot { .. }));
+        actions
+    }
+
     /// Queues the steps of an action.
     pub fn perform(&mut self, action: Action) {
         match action {

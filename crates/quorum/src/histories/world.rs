@@ -343,7 +343,7 @@ impl World {
     }
 
     fn perform(&mut self, at: usize, actions: Vec<Action>) -> Result<(), String> {
-        for action in actions {
+        for action in Disk::writes_first(actions) {
             match action {
                 Action::Send(message) => {
                     self.check.message(&message)?;
