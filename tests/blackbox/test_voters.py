@@ -2,6 +2,7 @@
 
 import base64
 import os
+import shutil
 import socket
 import struct
 import subprocess
@@ -136,6 +137,36 @@ def test_newcomers_take_all_votes_under_load_and_the_cluster_restarts_without_it
         reader.catch_up()
         assert (load.failed, reader.missing(load.acked)) == (0, [])
         reader.assert_each_once_in_order()
+
+
+def test_voters_return_at_other_addresses_and_without_their_logs(tmp_path):
+    nodes, peers = founders(tmp_path, 3)
+    one, two, three = nodes
+    with running(*nodes):
+        # The lists of the others keep its former address.
+        assert three.stop() == 0
+        moved = f"127.0.0.1:{free_port()}"
+        del three.settings["controller.quorum.voters"]
+        three.settings |= {BOOTSTRAP_SERVERS: peers[0], "listeners": f"PLAINTEXT://{three.bootstrap},CONTROLLER://{moved}"}
+        start(three)
+        assert quorum(three)[3][3] == moved
+        wait_until_healthy(one.bootstrap)
+
+        three.kill()
+        shutil.rmtree(three.directory / "data/__cluster_metadata")
+        start(three)
+        wait_for(lambda: quorum(one)[1:3] == ({1, 2, 3}, set()))
+        # Its id in the quorum is no longer that of its directory.
+        assert [change(one, key, three)[0] for key in (REMOVE, ADD)] == [0, 0]
+
+        # Now the stored addresses are all wrong, and the stated ones are right.
+        peers = [f"127.0.0.1:{free_port()}" for _ in nodes]
+        for each in nodes:
+            each.kill()
+            each.settings["listeners"] = f"PLAINTEXT://{each.bootstrap}"
+            each.settings["controller.quorum.voters"] = ",".join(f"{place}@{peer}" for place, peer in enumerate(peers, 1))
+        start(two, three)
+        assert len(create(two, "orders")) == PARTITIONS
 
 
 def test_a_single_node_grows_and_its_removed_self_never_returns(tmp_path):
