@@ -190,10 +190,16 @@ impl Members {
         (members.voters != self.voters || members.by_raft_id != self.by_raft_id).then_some(members)
     }
 
-    /// The members after the end of a learner's membership.
-    pub(crate) fn without(&self, learner: u64) -> Members {
+    /// The members without a learner, which may be admitted again.
+    pub(crate) fn without_directory(&self, learner: u64) -> Members {
         let mut members = self.successor();
         members.retain(|raft_id| raft_id != learner);
+        members
+    }
+
+    /// The members after the end of a learner's membership.
+    pub(crate) fn without(&self, learner: u64) -> Members {
+        let mut members = self.without_directory(learner);
         if let Some(member) = self.get(learner) {
             members.moved.remove(&member.node);
             members.ended.push(member.clone());

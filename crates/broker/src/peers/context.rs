@@ -159,10 +159,9 @@ impl PeerContext {
         *self.hello.lock().unwrap_or_else(PoisonError::into_inner) = hello;
     }
 
-    /// Whether this node knows that an operator has ended the membership.
-    pub(super) fn has_ended(&self, raft_id: u64, member: &Member) -> bool {
-        let addresses = self.addresses.borrow();
-        addresses.members().has_removed(raft_id) && addresses.members().has_ended(member)
+    /// Whether this node knows that the Raft id was taken away.
+    pub(super) fn has_removed(&self, raft_id: u64) -> bool {
+        self.addresses.borrow().members().has_removed(raft_id)
     }
 
     /// The id of this node, and that of its cluster once the metadata have one.

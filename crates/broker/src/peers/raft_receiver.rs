@@ -41,7 +41,7 @@ pub(super) async fn run(
     context: &PeerContext,
 ) -> io::Result<()> {
     let Some(greeting) = greeted(&mut source, &mut sink, context).await? else { return Ok(()) };
-    let (member, raft_id) = (greeting.hello.member(), greeting.hello.raft_id);
+    let raft_id = greeting.hello.raft_id;
     let from = greeting.hello.from;
     let mut received = 0u64;
     let mut confirmed_at = clock::now();
@@ -59,9 +59,9 @@ pub(super) async fn run(
                 "the cluster's feature level has risen above that of the node's build",
             ));
         }
-        if raft_id.is_some_and(|raft_id| context.has_ended(raft_id, &member)) {
+        if raft_id.is_some_and(|raft_id| context.has_removed(raft_id)) {
             // The node learns of it from the answer to its next greeting.
-            return Err(io::Error::other("the node was removed from the cluster"));
+            return Err(io::Error::other("the node's data directory is no member any more"));
         }
         confirmed_at = clock::now();
         received += frames.len() as u64;

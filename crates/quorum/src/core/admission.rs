@@ -23,15 +23,44 @@ impl<S: StateMachine> Core<S> {
             return;
         };
         // Another process may have the same node id by mistake. The learner of one that was replaced is silent soon.
-        let is_active =
-            |raft_id: &u64| raft.prs().get(*raft_id).is_some_and(|progress| progress.recent_active);
-        if removed.iter().any(is_active) {
+        if !removed.iter().all(|raft_id| self.is_silent(*raft_id)) {
             return;
         }
         norn_env::sometimes!("learner proposed");
         let mut changes: Vec<_> = removed.into_iter().map(remove).collect();
         changes.push(change(ConfChangeType::AddLearnerNode, added));
         self.propose_change(ConfChangeTransition::Auto, changes, Some(&members));
+    }
+
+    /// Whether this leader has not heard the member for a whole election timeout, nor since. raft-rs's own record says nothing just
+    /// after its reset.
+    fn is_silent(&self, raft_id: u64) -> bool {
+        let (raft, (term, silent)) = (&self.node.raft, &self.silent);
+        *term == raft.term
+            && silent.contains(&raft_id)
+            && raft.prs().get(raft_id).is_some_and(|it| !it.recent_active)
+    }
+
+    /// Notes who was silent, and removes a silent learner whose node follows with another data directory: a former disk, or a
+    /// process that had the node's id by mistake. Called once per election timeout, as [`Core::replace_voter`].
+    pub(super) fn note_silence(&mut self) {
+        let raft = &self.node.raft;
+        if raft.state != StateRole::Leader {
+            return;
+        }
+        let silent = raft.prs().iter().filter(|(id, progress)| **id != raft.id && !progress.recent_active);
+        self.silent = (raft.term, silent.map(|(id, _)| *id).collect());
+        let (members, silent) = (&self.machine.members, &self.silent.1);
+        let follows = |id: u64| !silent.contains(&id) && raft.prs().get(id).is_some_and(|it| it.matched > 0);
+        let is_stale = |id: &u64| {
+            !members.is_voter(*id)
+                && members.node_id(*id).is_some_and(|node| members.of_node(node).any(follows))
+        };
+        let Some(stale) = silent.iter().copied().find(is_stale) else { return };
+        if self.can_change() && self.machine.user.allows_member_changes() {
+            let members = members.without_directory(stale);
+            self.propose_change(ConfChangeTransition::Auto, vec![remove(stale)], Some(&members));
+        }
     }
 
     /// Begins a joint change that gives a learner the vote of its node's former data directory. The learner must have caught

@@ -112,7 +112,7 @@ impl<S: StateMachine> Core<S> {
                 return Err(Refusal::Behind { node: members.node_id(learner).unwrap_or_default() });
             }
             Step::Promote(learner) => future.push(learner),
-            Step::Demote(leaving) | Step::RemoveVoter(leaving) | Step::RemoveLearner(leaving) => {
+            Step::Demote(leaving) | Step::RemoveLearner(leaving) => {
                 future.retain(|voter| *voter != leaving);
             }
         }
@@ -129,12 +129,11 @@ impl<S: StateMachine> Core<S> {
     fn take_step(&mut self, step: Step) {
         let joint = match step {
             // The successor makes the change: raft-rs lets a leader go on without a vote.
-            Step::Demote(voter) | Step::RemoveVoter(voter) if voter == self.node.raft.id => {
+            Step::Demote(voter) if voter == self.node.raft.id => {
                 return self.resign();
             }
             Step::Promote(learner) => single(ConfChangeType::AddNode, learner),
             Step::Demote(voter) => single(ConfChangeType::AddLearnerNode, voter),
-            Step::RemoveVoter(voter) => remove(voter),
             Step::RemoveLearner(learner) => {
                 let members = self.machine.members.without(learner);
                 return self.propose_change(

@@ -35,7 +35,7 @@ use raft::{RawNode, StateRole};
 use reads::Reads;
 use ready::InFlight;
 use snapshots::Snapshots;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Identifies the caller of a proposal or a read.
 pub(crate) type Token = u64;
@@ -127,6 +127,8 @@ pub(crate) struct Core<S> {
     /// The tick until which a leader that resigns waits for its successor.
     resigns_until: u64,
     change: Option<changes::PendingChange>,
+    /// A term in which this node has led, and the members that it did not hear during its last whole election timeout.
+    silent: (u64, BTreeSet<u64>),
     /// See [`Event::Addresses`].
     addresses: BTreeMap<Member, Address>,
 }
@@ -159,6 +161,7 @@ impl<S: StateMachine> Core<S> {
             ticks: 0,
             resigns_until: 0,
             change: None,
+            silent: (0, BTreeSet::new()),
             addresses: BTreeMap::new(),
             config,
             node,
@@ -297,6 +300,7 @@ impl<S: StateMachine> Core<S> {
         } else if self.accepts_messages() && self.elections.tick(&mut self.node.raft) {
             if self.node.raft.election_elapsed + 1 == self.node.raft.election_timeout() {
                 self.replace_voter();
+                self.note_silence();
             }
             self.leave_joint();
             self.store_addresses();

@@ -218,3 +218,21 @@ fn a_leader_hands_over_before_it_loses_its_vote() {
         assert_eq!(world.make(Change::Demote(leader as u64)), Ok(()));
     }
 }
+
+#[test]
+fn a_second_process_with_a_members_node_id_takes_no_place_and_leaves_none() {
+    for mut world in (1..12).map(World::new).filter(|world| world.size() == 3) {
+        let leader = world.first_leader().unwrap();
+        let [learner, voter] = [1, 2].map(|place| (leader as u64 + place) % 3);
+        assert_eq!(world.attempt(leader, Change::Demote(learner)), Some(Ok(())));
+        let second = |node| Event::Admit(Member { node, directory: uuid::Uuid::max() });
+        world.event(leader, second(voter)).unwrap();
+        for _ in 0..60 {
+            world.event(leader, Event::Tick).unwrap();
+            world.event(leader, second(learner)).unwrap();
+            world.round().unwrap();
+        }
+        let members = world.members_at(leader).unwrap();
+        assert!(members.has_removed(4) && members.raft_ids().eq(1..=3), "{members:?}");
+    }
+}

@@ -43,8 +43,6 @@ pub enum Refusal {
 pub(crate) enum Step {
     Promote(u64),
     Demote(u64),
-    /// A voter whose node follows with another data directory by now.
-    RemoveVoter(u64),
     RemoveLearner(u64),
 }
 
@@ -67,8 +65,7 @@ impl Members {
             (Change::Promote(_), None, Some(learner)) => Some(Step::Promote(learner)),
             (Change::Promote(_), None, None) => return Err(Refusal::NotAMember { node }),
             (_, Some(_), _) if self.voters.len() == 1 => return Err(Refusal::LastVoter { node }),
-            (_, Some(voter), None) => Some(Step::Demote(voter)),
-            (_, Some(voter), Some(_)) => Some(Step::RemoveVoter(voter)),
+            (_, Some(voter), _) => Some(Step::Demote(voter)),
             (Change::Demote(_), None, _) => None,
             (Change::End(_), None, learner) => learner.map(Step::RemoveLearner),
         })
@@ -98,8 +95,6 @@ mod tests {
         assert_eq!(steps(2), [Ok(None), Ok(Some(Step::Demote(2))), Ok(Some(Step::Demote(2)))]);
         assert_eq!(steps(3), [Ok(Some(Step::Promote(3))), Ok(None), Ok(Some(Step::RemoveLearner(3)))]);
         assert_eq!(steps(4), [Err(Refusal::NotAMember { node: 4 }), Ok(None), Ok(None)]);
-        let replaced = members().admit(2, Uuid::max()).unwrap().members;
-        assert_eq!(replaced.next_step(Change::Demote(2)), Ok(Some(Step::RemoveVoter(2))));
         let alone = members().with_voters(&[1], &[2, 3]).unwrap();
         assert_eq!(alone.next_step(Change::End(1)), Err(Refusal::LastVoter { node: 1 }));
     }
