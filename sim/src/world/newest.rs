@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use norn_broker::Observation;
-use norn_core::metadata::Image;
+use norn_core::metadata::{Departure, Image};
 use norn_protocol::types::NodeId;
 use norn_quorum::Members;
 
@@ -41,6 +41,7 @@ impl Newest {
 
     /// Whether both the node's registration and its membership have ended.
     pub fn has_removed(&self, node: NodeId) -> bool {
-        self.image().has_removed(node) && self.members().of_node(node.0 as u64).next().is_none()
+        let is_removed = self.image().node_changes().departures.get(&node) == Some(&Departure::Removed);
+        is_removed && self.members().of_node(node.0 as u64).next().is_none()
     }
 }

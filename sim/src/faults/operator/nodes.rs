@@ -136,7 +136,7 @@ impl Operator {
     /// Sends the request that the removal lacks, if any.
     async fn urge_removal(&mut self, host: &BrokerHost) {
         let (node, image) = (host.node(), self.newest.image());
-        if image.is_leaving(node) || image.has_removed(node) {
+        if image.is_leaving(node) || self.newest.has_removed(node) {
             return;
         }
         if image.replicas_on(node).all == 0 && !self.newest.voters().contains(&node) {
