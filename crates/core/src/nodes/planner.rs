@@ -34,7 +34,7 @@ impl PlannedMove {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Obstacle {
     /// No replica could be copied.
-    NoLeader,
+    Leaderless,
     /// Each broker that runs and stays has a replica already.
     NoBroker,
     /// The others lack disk space or file descriptors.
@@ -166,7 +166,7 @@ fn evacuate(loads: &mut Loads<'_>, partition: &mut Placed) -> Vec<Stranded> {
 /// The best broker for the partition's replica on `from`.
 fn successor(loads: &Loads<'_>, partition: &Placed, from: NodeId) -> Result<NodeId, Obstacle> {
     if partition.mobility == Mobility::Leaderless {
-        return Err(Obstacle::NoLeader);
+        return Err(Obstacle::Leaderless);
     }
     let mut others = loads.available().filter(|node| !partition.replicas.contains(node)).peekable();
     others.peek().ok_or(Obstacle::NoBroker)?;

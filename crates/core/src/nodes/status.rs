@@ -129,7 +129,7 @@ pub fn obstacles(image: &Image, plan: &Plan) -> Vec<String> {
     }
     let text = |((node, obstacle), names): ((NodeId, Obstacle), Partitions)| {
         let reason = match obstacle {
-            Obstacle::NoLeader => {
+            Obstacle::Leaderless => {
                 "there is no leader to copy from: start a broker with a replica that was in sync, or delete the topic"
             }
             Obstacle::NoBroker => "each other broker that runs has a replica already: start another one",

@@ -219,7 +219,7 @@ fn each_obstacle_is_named() {
         .insert(NodeId(4), Host { space: Some(Space { total: DISK, free: 9 }), ..host(Role::Available) });
     assert_eq!(obstacles(&layout), [Obstacle::NoSpace]);
     layout.partitions[0].mobility = Mobility::Leaderless;
-    assert_eq!(obstacles(&layout), [Obstacle::NoLeader]);
+    assert_eq!(obstacles(&layout), [Obstacle::Leaderless]);
 }
 
 #[test]
