@@ -17,7 +17,7 @@ use crate::node::{self, BalanceArgs, NodeCommand, NodeError};
 use crate::recover::{self, Recover};
 use crate::serve::{self, LogFormat};
 use crate::topic::NewTopic;
-use crate::upgrade::{upgrade, Upgrade};
+use crate::upgrade::{upgrade, UpgradeArgs};
 use crate::{cluster, group, topic};
 
 const EXAMPLES: &str = "\
@@ -213,7 +213,7 @@ enum ClusterCommand {
     /// Raise the feature level once all nodes run the new build; no node can return to an older one then
     Upgrade {
         #[command(flatten)]
-        asked: Upgrade,
+        asked: UpgradeArgs,
         #[command(flatten)]
         at: Bootstrap,
     },

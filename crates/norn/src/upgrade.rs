@@ -12,7 +12,7 @@ const TIMEOUT_MS: i32 = 20_000;
 
 /// What the operator asks for.
 #[derive(Debug, clap::Args)]
-pub struct Upgrade {
+pub struct UpgradeArgs {
     /// The level to reach [default: the highest that the broker supports]
     #[arg(long, value_name = "LEVEL", value_parser = clap::value_parser!(i16).range(1..))]
     pub to: Option<i16>,
@@ -25,7 +25,7 @@ pub struct Upgrade {
 }
 
 /// Raises the level. Succeeds if the cluster has it already, so that the command can be repeated.
-pub async fn upgrade(client: &mut Client, asked: &Upgrade) -> Result<String, ClientError> {
+pub async fn upgrade(client: &mut Client, asked: &UpgradeArgs) -> Result<String, ClientError> {
     let (current, highest) = levels(client).await?;
     let level = asked.to.unwrap_or(highest);
     let update =
