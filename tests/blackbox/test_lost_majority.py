@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import signal
 import subprocess
 import time
 
@@ -137,7 +138,7 @@ def test_one_survivor_goes_on_and_former_voters_return_only_as_learners(new_node
     one.refuses("of this cluster runs")
     produce(producer_of(two), "orders", range(900, 905))
     two.kill()
-    three.kill()
+    three.process.send_signal(signal.SIGSTOP)
 
     before = one.metadata_files()
     plan = one.recovered("--dry-run")
@@ -154,8 +155,8 @@ def test_one_survivor_goes_on_and_former_voters_return_only_as_learners(new_node
     assert (partition(one, "orders").leader, partition(one, "audit").leader) == (1, -1)
 
     # Together they are a majority of their log. Once told, they stay away also while the survivor is down.
-    for node in (two, three):
-        node.launch()
+    two.launch()
+    three.process.send_signal(signal.SIGCONT)
     for node in (two, three):
         node.ends_as_outdated()
     assert one.stop(60) == 0

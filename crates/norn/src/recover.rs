@@ -14,8 +14,9 @@ use crate::columns::Columns;
 use crate::serve;
 
 pub const HELP: &str = "\
-Only for a majority that never returns: what the lost nodes alone had is given up. Stop all nodes first.
-Pass the same settings as to `norn serve`. The command prints its plan, carries it out, and can be repeated.
+Only for a majority that never returns: what the lost nodes alone had is given up.
+Stop all nodes first, and pass the same settings as to `norn serve`.
+The command prints its plan, carries it out, and can be repeated.
 
 One survivor:
   norn metadata recover --config server.properties
@@ -161,7 +162,7 @@ fn describe_refounding(founding: &Refounding) -> Vec<String> {
     }
     lines.push(format!("Partitions with a survivor that was in sync: {in_sync} of {}.", partitions.len()));
     if in_sync < partitions.len() {
-        lines.push(format!("\n{columns}"));
+        lines.push(format!("\n{}", columns.to_string().trim_end()));
     }
     lines
 }

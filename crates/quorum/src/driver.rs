@@ -152,7 +152,13 @@ impl<S: StateMachine> Driver<S> {
                     self.step(Event::Tick)?;
                     tick = self.next_tick();
                 }
-                other => self.wakeup(other).await?,
+                other => {
+                    if let Err(error) = self.wakeup(other).await {
+                        // Before the channels close, at which other tasks would end the process.
+                        crate::recovery::note_end(&self.disk, &error).await;
+                        return Err(error);
+                    }
+                }
             }
         }
     }

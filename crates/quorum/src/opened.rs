@@ -156,14 +156,8 @@ impl<S: StateMachine> MetadataLog<S> {
             closing,
         };
         let proposal_bytes_max = config.proposal_bytes_max;
-        let driver = driver::Driver::new(core, config.dir, disk.clone(), config.tick, channels);
-        let task = task::spawn("quorum", async move {
-            let exit = driver.run().await;
-            if let Err(error) = &exit {
-                recovery::note_end(&disk, error).await;
-            }
-            exit
-        });
+        let driver = driver::Driver::new(core, config.dir, disk, config.tick, channels);
+        let task = task::spawn("quorum", driver.run());
         let (closing, has_rejected) = (Arc::new(trigger), Arc::default());
         let quorum = Quorum { proposals, has_rejected, reads, proposal_bytes_max, status, members, closing };
         Ok((quorum, task))
