@@ -4,9 +4,11 @@
 // NORN_TEST_DEAD_FIRST They have 127.0.0.2 as their first address.
 // NORN_TEST_EARLY_END  preadv2 returns 0, as Linux 5.9 may before the end of a file.
 // NORN_TEST_CLOSES     The name of each thread that closes a removed segment is added to this file.
+// NORN_TEST_FULL_FOR   Writes to files whose paths end with this text find the disk full.
 
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <errno.h>
 #include <netdb.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -29,6 +31,21 @@ int getaddrinfo(const char *name, const char *service, const struct addrinfo *hi
 
 ssize_t preadv2(int fd, const struct iovec *slices, int count, off_t at, int flags) {
     return getenv("NORN_TEST_EARLY_END") ? 0 : NEXT(preadv2)(fd, slices, count, at, flags);
+}
+
+static int is_full_for(int fd) {
+    const char *suffix = getenv("NORN_TEST_FULL_FOR");
+    if (!suffix) return 0;
+    char link[64], path[4096] = "";
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    ssize_t start = readlink(link, path, sizeof path - 1) - (ssize_t)strlen(suffix);
+    if (start < 0 || strcmp(path + start, suffix)) return 0;
+    errno = ENOSPC;
+    return 1;
+}
+
+ssize_t pwritev(int fd, const struct iovec *slices, int count, off_t at) {
+    return is_full_for(fd) ? -1 : NEXT(pwritev)(fd, slices, count, at);
 }
 
 int close(int fd) {
