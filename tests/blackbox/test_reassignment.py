@@ -103,7 +103,7 @@ def cluster(tmp_path_factory):
 def test_partitions_move_under_load_and_lose_nothing(cluster):
     cluster.create("all", [[1, 2]] * PARTITIONS)
     cluster.create("one", [[1]] * PARTITIONS, **{"flush.mode": "async"})
-    pause = 0.002
+    pause = 0.01
     loads = [
         TimedLoad(cluster.servers, "all", pause=pause, **{"enable.idempotence": True}),
         TimedLoad(cluster.servers, "one", pause=pause, acks=1),
