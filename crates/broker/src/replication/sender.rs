@@ -232,7 +232,10 @@ async fn send_all(
 }
 
 /// What a data directory without anything to send waits for.
-#[allow(clippy::large_enum_variant, reason = "it is returned and never stored, and a box would cost each message")]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "it is returned and never stored, and a box would cost each message"
+)]
 enum Next {
     Message(Queued),
     /// A long Append may go on.

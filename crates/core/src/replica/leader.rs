@@ -158,12 +158,13 @@ impl Leader {
         self.followers.retain(|node, _| partition.replicas.contains(node));
         self.followers.values_mut().for_each(|follower| follower.follow_image(self.lead, now, actions));
         for node in partition.replicas.iter().copied().filter(|node| *node != shared.node) {
-            self.followers.entry(node).or_insert_with(|| {
+            let follower = self.followers.entry(node).or_insert_with(|| {
                 let broker_epoch = shared.connections.get(&node).copied();
                 let mut follower = Progress::new(node, broker_epoch, shared.log.end, now);
                 follower.follow_image(self.lead, now, actions);
                 follower
             });
+            follower.set_awaited(partition.is_new_replica(node) && !partition.isr.contains(&node));
         }
     }
 

@@ -17,6 +17,10 @@ pub(super) const RETRY: Duration = Duration::from_secs(1);
 const OFFLINE_RETRY: Duration = Duration::from_secs(5);
 /// How long after it was last caught up a replica holds up the high watermark to join the ISR.
 const JOIN_TIME: Duration = Duration::from_millis(200);
+/// A replica behind a slow link or disk is never that close under a steady load, and its move would not end. So it gets twice this
+/// time once it has caught up [`SLOW_ROUNDS`] times within this time. One that is still getting closer needs fewer rounds.
+const SLOW_ROUND_MAX: Duration = Duration::from_secs(1);
+const SLOW_ROUNDS: u32 = 20;
 /// Unacknowledged Appends per follower. Further records wait, and one Append carries them together.
 const APPENDS_MAX: usize = 8;
 
@@ -55,6 +59,8 @@ pub(super) struct Progress {
     has_caught_up: bool,
     /// A later instant, and the leader's log end then: when the follower reaches it, it was caught up at that instant.
     target: (Instant, Offset),
+    /// While a move waits for the follower to join the ISR: how often it has reached a `target` within [`SLOW_ROUND_MAX`].
+    rounds: Option<u32>,
 }
 
 #[derive(Clone, Debug)]
@@ -92,7 +98,13 @@ impl Progress {
             caught_up_at: Some(now),
             has_caught_up: false,
             target: (now, log_end),
+            rounds: None,
         }
+    }
+
+    /// Whether a move waits for this follower to join the ISR.
+    pub fn set_awaited(&mut self, is_awaited: bool) {
+        self.rounds = is_awaited.then(|| self.rounds.unwrap_or(0));
     }
 
     /// Whether the exchange is not open yet, or waits for an acknowledgement.
@@ -298,6 +310,8 @@ impl Progress {
         } else if self.flushed >= Some(self.target.1) {
             self.caught_up_at = self.caught_up_at.max(Some(self.target.0));
             self.has_caught_up = true;
+            let is_short = now < self.target.0 + SLOW_ROUND_MAX;
+            self.rounds = self.rounds.map(|rounds| rounds.saturating_add(is_short.into()));
             self.target = (now, log_end);
         }
     }
@@ -305,7 +319,8 @@ impl Progress {
     /// How long the high watermark waits for this replica if it is not in the ISR; `None` if it is not about to join.
     pub fn joins_until(&self) -> Option<Instant> {
         let is_near = self.has_caught_up && self.broker_epoch.is_some() && !self.is_offline;
-        self.caught_up_at.filter(|_| is_near).map(|at| at + JOIN_TIME)
+        let time = if self.rounds >= Some(SLOW_ROUNDS) { 2 * SLOW_ROUND_MAX } else { JOIN_TIME };
+        self.caught_up_at.filter(|_| is_near).map(|at| at + time)
     }
 
     /// When the follower begins to count as lagging, unless it catches up before. `None` if it is connected and caught up.

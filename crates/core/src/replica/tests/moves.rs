@@ -68,6 +68,23 @@ fn a_single_replica_takes_records_while_it_is_copied() {
 }
 
 #[test]
+fn an_added_replica_behind_a_slow_link_joins_under_a_steady_load() {
+    let mut node = Node::leading(sync(), &[1], &[1]);
+    node.append(10);
+    node.flush(10);
+    node.step(moving(1, &[1], &[1], &[2]));
+    // Each acknowledgement is for the records of 400 ms ago.
+    let joined_in = (1..30_i64).find(|round| {
+        node.now = node.at(400 * *round as u64);
+        node.append(10 * (round + 1));
+        node.flush(10 * (round + 1));
+        node.acked(2, 5, 10 * round);
+        !node.joiners.is_empty()
+    });
+    assert!(joined_in.is_some_and(|round| round > 20), "{joined_in:?}");
+}
+
+#[test]
 fn only_a_follower_that_nothing_waits_for_may_be_throttled() {
     let mut node = Node::leading(sync(), &[1, 2], &[1, 2, 3]);
     node.append(10);
