@@ -11,7 +11,7 @@ from contextlib import contextmanager
 import pytest
 from broker import FULL, NORN, admin_of, norn, wait_until_healthy
 from cluster import wait_for
-from confluent_kafka import Consumer, Producer
+from confluent_kafka import Consumer, KafkaError, Producer
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
 from load import PARTITIONS, QUICK, Reader, TimedLoad
 from test_voters import BOOTSTRAP_SERVERS, create, founders, node, number, running, start
@@ -97,11 +97,16 @@ class Group:
     def __init__(self, bootstrap, topic):
         self.records, self.errors, self.shares, self.stopping = [], [], {}, threading.Event()
         self.config = {"bootstrap.servers": bootstrap, "group.id": "billing", "auto.offset.reset": "earliest",
-                       "auto.commit.interval.ms": 100, "heartbeat.interval.ms": 200, **QUICK}
+                       "auto.commit.interval.ms": 100, "heartbeat.interval.ms": 200, "on_commit": self.committed, **QUICK}
         self.threads = [threading.Thread(target=self.consume, args=(n, topic), daemon=True) for n in range(2)]
         for thread in self.threads:
             thread.start()
         wait_for(lambda: sorted(self.shares.values()) == [1, 2])
+
+    def committed(self, error, _):
+        """Other errors of a commit belong to the first rebalance, or to the broker that is killed."""
+        if error and error.code() == KafkaError.COORDINATOR_LOAD_IN_PROGRESS:
+            self.errors.append(error)
 
     def consume(self, member, topic):
         consumer = Consumer(self.config)

@@ -31,6 +31,7 @@ pub(super) async fn handle(
     controller: &Controller,
 ) -> Reply {
     let (responder, deadline) = (call.responder(), call.received + group::COORDINATOR_TIMEOUT);
+    coordinators.await_loaded(request.group_id.0.as_str()).await;
     let image = controller.image();
     let chunks = chunks(&request, &image).await;
     let commit = CommitRequest {

@@ -42,6 +42,8 @@ pub(crate) struct Setup {
     pub config: GroupConfig,
     pub controller: Controller,
     pub queue: mpsc::Receiver<Message>,
+    /// Set once the partition is read.
+    pub loaded: watch::Sender<bool>,
     /// Changes whenever topics are deleted. The coordinator then compares its topics with the image, so it misses none.
     pub deletions: watch::Receiver<u64>,
 }
@@ -101,7 +103,7 @@ pub(crate) async fn run(setup: Setup) -> CoordinatorEnd {
                 Ok(state) => {
                     norn_env::sometimes!("group coordinator loaded");
                     info!(partition = partition.index(), %epoch, "group coordinator loaded");
-                    actor.state = Some(state);
+                    actor.serve(state);
                 }
                 Err(error) => break CoordinatorEnd::Unreadable(error),
             },
@@ -159,6 +161,11 @@ impl Actor {
         };
         actor.observe(GroupObservation::Started);
         actor
+    }
+
+    fn serve(&mut self, state: Coordinator) {
+        self.state = Some(state);
+        self.setup.loaded.send_replace(true);
     }
 
     /// Shows something to the simulator's checks.

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use norn_core::group::{self, Coordinator, Event, Response, Slot};
 use norn_env::{
-    clock::{self, Instant},
+    clock::{self, Duration, Instant},
     task::{self, Shutdown},
 };
 use norn_protocol::ErrorCode;
@@ -17,6 +17,10 @@ use crate::{
 
 /// The internal topic that holds offsets and group metadata.
 pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
+
+/// How long a commit waits for a coordinator that starts, and how often it looks.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
+const LOAD_PAUSE: Duration = Duration::from_millis(20);
 
 /// Creates an event for the slot of its response, which the coordinator's task assigns.
 pub(super) type MakeEvent = Box<dyn FnOnce(Slot) -> Event + Send>;
@@ -33,6 +37,8 @@ pub(super) enum Message {
 #[derive(Clone, Debug)]
 pub(crate) struct CoordinatorHandle {
     pub(super) queue: mpsc::Sender<Message>,
+    /// Whether the coordinator has read its partition, and serves.
+    pub(super) is_loaded: watch::Receiver<bool>,
 }
 
 /// The coordinators on this broker, by partition of the offsets topic.
@@ -71,6 +77,19 @@ impl Coordinators {
         }
         let led_here = topic.partition(index).map(|p| p.leader) == Some(Some(self.controller.node()));
         Err(if led_here { ErrorCode::CoordinatorLoadInProgress } else { ErrorCode::NotCoordinator })
+    }
+
+    /// Waits a moment if the group's coordinator is about to serve on this broker, as after each move of its partition. librdkafka
+    /// passes COORDINATOR_LOAD_IN_PROGRESS of a commit on to the application.
+    pub async fn await_loaded(&self, group_id: &str) {
+        let is_starting = || match self.of(group_id) {
+            Ok(running) => !*running.is_loaded.borrow() || running.queue.is_closed(),
+            Err(error) => error == ErrorCode::CoordinatorLoadInProgress,
+        };
+        let deadline = clock::now() + LOAD_TIMEOUT;
+        while is_starting() && clock::now() < deadline && !self.stopping.is_signaled() {
+            task::wait(|| "the group's coordinator to load".into(), clock::sleep(LOAD_PAUSE)).await;
+        }
     }
 
     /// Whether a coordinator will start on this broker, which leads its partition.

@@ -139,6 +139,7 @@ impl CoordinatorManager {
                 continue;
             }
             let (tx, queue) = mpsc::channel(norn_env::limit!("a coordinator's queue", QUEUE_LEN, 1..4));
+            let (loaded, is_loaded) = watch::channel(false);
             self.started += 1;
             let setup = Setup {
                 partition: partition.clone(),
@@ -147,11 +148,12 @@ impl CoordinatorManager {
                 config: self.config.clone(),
                 controller: self.controller.clone(),
                 queue,
+                loaded,
                 deletions: self.deletions.subscribe(),
             };
             let running = run(setup);
             self.tasks.spawn(format!("group coordinator {index}"), async move { (index, running.await) });
-            self.running.insert(index, CoordinatorHandle { queue: tx });
+            self.running.insert(index, CoordinatorHandle { queue: tx, is_loaded });
             changed = true;
         }
         if changed {
