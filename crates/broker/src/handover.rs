@@ -14,7 +14,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
-    task,
+    select, task,
 };
 use norn_protocol::{
     types::{LeaderEpoch, NodeId, PartitionIndex, TopicId},
@@ -156,17 +156,39 @@ async fn reject_undrained(
     partitions: &[Id],
     deadline: Instant,
 ) -> BTreeMap<Id, Failure> {
-    let image = controller.image();
+    let deadline = deadline.min(clock::now() + DRAIN_TIMEOUT + CALL_MARGIN);
+    let mut images = controller.images();
+    loop {
+        let image = images.borrow_and_update().clone();
+        // A move may replace a leader meanwhile, or make it the preferred one. It would never confirm.
+        let is_void = |newer: &Image, id: Id| {
+            leader_to_drain(&image, id).is_ok_and(|asked| leader_to_drain(newer, id).ok() != Some(asked))
+        };
+        let is_outdated =
+            async { images.wait_for(|newer| partitions.iter().any(|id| is_void(newer, *id))).await.is_ok() };
+        select! {
+            rejected = drain_leaders(controller, &image, partitions, deadline) => return rejected,
+            true = is_outdated => {}
+        }
+    }
+}
+
+/// Drains the leaders of this image. Returns why the other partitions are not ready.
+async fn drain_leaders(
+    controller: &Controller,
+    image: &Image,
+    partitions: &[Id],
+    deadline: Instant,
+) -> BTreeMap<Id, Failure> {
     let mut rejected = BTreeMap::new();
     let mut by_leader: BTreeMap<NodeId, Vec<Led>> = BTreeMap::new();
     for id in BTreeSet::from_iter(partitions.iter().copied()) {
-        match leader_to_drain(&image, id) {
+        match leader_to_drain(image, id) {
             Ok(Some((leader, epoch))) => by_leader.entry(leader).or_default().push((id, epoch)),
             Ok(None) => {}
             Err(error) => _ = rejected.insert(id, error.into()),
         }
     }
-    let deadline = deadline.min(clock::now() + DRAIN_TIMEOUT + CALL_MARGIN);
     let calls = by_leader.iter().map(|(node, leaders)| controller.drain_leaders(*node, leaders, deadline));
     for ((node, leaders), drained) in by_leader.iter().zip(join_all(calls).await) {
         let message = format!(
