@@ -8,11 +8,13 @@
 //! must return to its ISRs while clients produce. The other phases let it wait for the end of the load.
 
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use madsim::runtime::Handle;
 use norn_clients::workload::failover::{self, LongestGap, Stage};
 use norn_clients::workload::node_down::{self, Down};
+use norn_core::metadata::Topic;
 use norn_env::sim::{DiskCtl, NetCtl, Stream};
 use norn_env::{clock, task};
 use tokio::sync::watch;
@@ -128,6 +130,8 @@ pub async fn check(
     let rng = Stream::detached(tape.seed, "failover");
     let loss = LOSSES[rng.below(LOSSES.len() as u64) as usize];
     let index = without_vote(brokers, fault_log).unwrap_or(draw_lost(brokers, loss, &rng));
+    let loss =
+        if loss == Loss::Wiped && has_only_replica(&brokers[index], fault_log) { Loss::Killed } else { loss };
     let (had_outage, latency) = (rng.chance(OUTAGE), super::latencies_max(tape)[1]);
     if had_outage {
         if let Some(fenced_early) = part(brokers, index, &rng, latency).await {
@@ -181,6 +185,13 @@ fn can_lose_one(tape: &Tape, brokers: usize, fault_log: &FaultLog) -> bool {
         brokers >= usize::from(needed.unsigned_abs()) && tape.clients.replication_factor >= needed;
     let founders = fault_log.newest.members().founders().len();
     has_replicas && fault_log.newest.voters().len().min(founders) >= VOTERS_MIN
+}
+
+/// Whether a move has left a partition on this broker alone, whose disk must then not be wiped.
+fn has_only_replica(host: &BrokerHost, fault_log: &FaultLog) -> bool {
+    let is_alone =
+        |topic: &Arc<Topic>| topic.partitions().any(|(_, partition)| partition.replicas == [host.node()]);
+    fault_log.newest.image().topics().any(is_alone)
 }
 
 /// The result of `work`. If that takes longer than [`LASTS_MAX`], `waits` gets the wait-for report instead.
