@@ -13,7 +13,9 @@ def bootstrap(nodes):
 def three_voters(directory, prepare):
     """A healthy cluster. `prepare` gets the id and the broker of each node before its first start."""
     voters = ",".join(f"{node_id}@127.0.0.1:{free_port()}" for node_id in (1, 2, 3))
-    nodes = [Broker(directory / str(node_id), node__id=node_id, controller__quorum__voters=voters) for node_id in (1, 2, 3)]
+    # Each partition adds to the time of a restart.
+    settings = {"controller.quorum.voters": voters, "offsets.topic.num.partitions": 2}
+    nodes = [Broker(directory / str(node_id), node__id=node_id, **settings) for node_id in (1, 2, 3)]
     with contextlib.ExitStack() as running:
         for node_id, node in enumerate(nodes, 1):
             prepare(node_id, node)
