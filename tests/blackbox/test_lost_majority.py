@@ -130,6 +130,7 @@ def test_one_survivor_goes_on_and_former_voters_return_only_as_learners(new_node
     wait_until_healthy(one.bootstrap)
     create(one, "orders", [1, 2, 3])
     create(one, "audit", [2])
+    create(one, "moved", [3])
     producer = producer_of(*nodes)
     produce(producer, "orders", range(20))
     produce(producer, "audit", range(5))
@@ -137,6 +138,10 @@ def test_one_survivor_goes_on_and_former_voters_return_only_as_learners(new_node
     assert one.stop(60) == 0
     one.refuses("of this cluster runs")
     produce(producer_of(two), "orders", range(900, 905))
+    admin, moved = KafkaAdminClient(bootstrap_servers=two.bootstrap), TopicPartition("moved", 0)
+    assert admin.alter_partition_reassignments({moved: [2]}) == {moved: None}
+    admin.close()
+    until(lambda: partition(two, "moved").replicas == [2])
     two.kill()
     three.process.send_signal(signal.SIGSTOP)
 
@@ -166,6 +171,9 @@ def test_one_survivor_goes_on_and_former_voters_return_only_as_learners(new_node
     assert "Node 2 gives up its metadata log" in two.recovered()
     shutil.rmtree(three.data)
     start(*nodes)
+    # The survivor never learned of this move, and node 2 has the only copy.
+    until(lambda: [path.name.split(".")[0] for path in two.data.glob("*-stray")] == ["moved-0"])
+    command(one, "topic", "delete", "moved")
     for node in (two, three):
         command(one, "node", "add", str(node.id))
     wait_until_healthy(one.bootstrap)

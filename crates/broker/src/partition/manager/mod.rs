@@ -179,6 +179,12 @@ impl PartitionManager {
 
     /// Quarantines strays and `unidentified` logs. Continues the removals that the previous process did not finish.
     pub async fn clean_up(&mut self, image: &Arc<Image>, unidentified: Vec<(LogId, usize)>) {
+        if self.setup.controller.members().recovery() > 0 {
+            for (log, dir) in strays::unassigned(image, self.setup.node, &self.logs_on_disk) {
+                self.logs_on_disk.remove(&log);
+                strays::quarantine_unassigned(&self.setup.dirs[dir], &log).await;
+            }
+        }
         // A topic that is deleted after this image is no stray: the next delta has its deletion.
         self.reconcile_image(image.clone());
         for (log, dir) in strays::strays(image, &self.logs_on_disk).into_iter().chain(unidentified) {

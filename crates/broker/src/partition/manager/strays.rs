@@ -7,10 +7,38 @@ use norn_log::{dir::LogDir, LogId, RenameReason};
 use norn_protocol::types::{NodeId, TopicId};
 use tracing::warn;
 
+use super::assigned_to;
+
 /// The logs of unknown topics, each with its data directory.
 pub(super) fn strays(image: &Image, on_disk: &BTreeMap<LogId, usize>) -> Vec<(LogId, usize)> {
     let is_unknown = |log: &LogId| image.topic(log.topic_id).is_none();
     on_disk.iter().filter(|(log, _)| is_unknown(log)).map(|(log, dir)| (log.clone(), *dir)).collect()
+}
+
+/// The logs of known topics that the image does not assign to this node, each with its data directory.
+pub(super) fn unassigned(
+    image: &Image,
+    node: NodeId,
+    on_disk: &BTreeMap<LogId, usize>,
+) -> Vec<(LogId, usize)> {
+    let is_unassigned = |log: &LogId| {
+        image.topic(log.topic_id).is_some()
+            && assigned_to(image, (log.topic_id, log.partition), node).is_none()
+    };
+    on_disk.iter().filter(|(log, _)| is_unassigned(log)).map(|(log, dir)| (log.clone(), *dir)).collect()
+}
+
+/// Keeps such a log as a stray. A recovery from a lost majority may have forgotten the move that brought the only copy here.
+pub(super) async fn quarantine_unassigned(dir: &LogDir, log: &LogId) {
+    let root = dir.disk().root().display();
+    match dir.rename_log(log, RenameReason::Stray).await {
+        Ok(Some(name)) => warn!(
+            "{root}/{name} is a stray: the log of {log}, which the metadata do not assign to this node. They were recovered from a \
+             lost majority, and may lack a move. The broker does not use it; remove it if its records are no longer needed"
+        ),
+        Ok(None) => {}
+        Err(cause) => warn!("{root}/{log} is a stray, which is not assigned to this node. It could not be renamed: {cause}"),
+    }
 }
 
 /// Identifies logs without a readable `partition.metadata` by their names. If the log of a partition of this node is missing,
