@@ -10,8 +10,8 @@ use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, Pro
 
 use super::report::{LogEnd, MetadataCopy, Report};
 use crate::metadata::{
-    ApplyError, Batch, Broker, Departure, FeatureLevel, Image, NodeChanges, Partition, PartitionChange,
-    PartitionEpoch, Record, State,
+    ApplyError, Batch, Broker, Departure, FeatureLevel, Image, Partition, PartitionChange, PartitionEpoch,
+    Record, State,
 };
 
 /// How far epochs advance in one recovery: beyond what lost entries can have used. Leader epochs allow some 2,000 recoveries.
@@ -95,10 +95,6 @@ fn cluster_records(image: &Image, recoveries: i64) -> Vec<Record> {
     for (number, broker) in (0..).zip(image.registrations()) {
         let epoch = BrokerEpoch(first_epoch.saturating_add(number));
         records.push(Record::RegisterBroker(Broker { epoch, fenced: true, ..broker.clone() }));
-    }
-    // Removals and balances were meant for other nodes than are left, and a survivor that was about to stop has to register.
-    if image.node_changes().is_under_way() {
-        records.push(Record::NodeChanges(NodeChanges::default()));
     }
     records
 }
