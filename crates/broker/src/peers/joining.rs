@@ -49,6 +49,8 @@ pub(crate) struct Joining {
     unanswered: BTreeSet<Target>,
     /// Voters that had to be asked, and have no known address.
     without_address: BTreeSet<u64>,
+    /// A bootstrap server at which this node has answered itself.
+    own_server: Option<Endpoint>,
     /// When the next refusal may be logged. A refused node asks again after each [`ASK_PAUSE`].
     next_warning: Instant,
 }
@@ -70,9 +72,19 @@ impl Joining {
         greetings: mpsc::Receiver<Greeted>,
         servers: Vec<Endpoint>,
     ) -> Joining {
-        let (asked, unanswered, without_address) = Default::default();
+        let (asked, unanswered, without_address, own_server) = Default::default();
         let next_warning = clock::now();
-        Joining { founding, context, greetings, servers, asked, unanswered, without_address, next_warning }
+        Joining {
+            founding,
+            context,
+            greetings,
+            servers,
+            asked,
+            unanswered,
+            without_address,
+            own_server,
+            next_warning,
+        }
     }
 
     /// Waits until it is decided how this node takes part, without a time limit.
@@ -120,13 +132,12 @@ impl Joining {
         let own = self.founding.hello();
         let asked = match target {
             Target::Voter(node) => node,
-            Target::Server(_) => {
-                hello
-                    .as_ref()
-                    .filter(|it| it.from.incarnation != own.from.incarnation && it.members().is_some())?
-                    .from
-                    .node
+            Target::Server(_) if hello.as_ref()?.from.incarnation == own.from.incarnation => {
+                // It founds no cluster: the name may also lead to other nodes, as that of a load balancer does.
+                self.own_server = Some(endpoint);
+                return None;
             }
+            Target::Server(_) => hello.as_ref().filter(|it| it.members().is_some())?.from.node,
         };
         self.context.with_addresses(|known| known.note_answer(asked, endpoint, &own, hello.as_ref()));
         let hello = hello?;
@@ -142,6 +153,12 @@ impl Joining {
                 "the addresses of the voters {:?} are unknown: list all voters in controller.quorum.bootstrap.servers, or raise the \
                  cluster's feature level with `norn cluster upgrade`",
                 self.without_address
+            ));
+        }
+        if let Some(Endpoint { host, port }) = &self.own_server {
+            texts.push(format!(
+                "the bootstrap server {host}:{port} is this node. If it is to begin a new cluster, add CONTROLLER://{host}:{port} \
+                 to advertised.listeners"
             ));
         }
         info!("this node is not in the metadata quorum yet: {}", texts.join("; "));
