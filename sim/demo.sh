@@ -29,7 +29,7 @@ left() { # PART
 }
 
 show() {
-  local seed hash place tape=$out/$bug.json page=$out/$bug.html
+  local seed hash place unfinished tape=$out/$bug.json page=$out/$bug.html
   printf '\n%s: %s\n' "$bug" "$(sed -n 's/^symptom: //p' "sim/mutants/$bug.patch")"
 
   with_bug sweep $buggy sweep --seeds 1..301 --fail-fast --twice-one-in 0 --stall-limit $STALL_S
@@ -42,8 +42,9 @@ show() {
   say replay "Seed $seed hangs again, with the same hash $hash."
 
   with_bug shrink timeout --foreground --signal INT $SHRINK_S $buggy shrink --seed "$seed" --stall-limit $STALL_S --out "$tape"
+  (($? != 124)) || unfinished=", after the limit of $SHRINK_S s"
   [[ -s $tape && $(left faults) ]] || fail 'shrink wrote no tape'
-  say shrink "It still hangs with $(left faults) and $(left clients): $tape"
+  say shrink "It still hangs with $(left faults) and $(left clients)${unfinished:-}: $tape"
 
   with_bug report $buggy report --tape "$tape" --stall-limit $((STALL_S * 4)) --out "$page"
   [[ $(field verdict) == hang && -s $page ]] || fail 'the shrunk tape did not hang'
