@@ -304,20 +304,25 @@ fn each_node_names_the_leaders_of_partitions_and_of_the_quorum() {
         let nodes = start_three(root.path(), &voters()).await;
         create_replicated(&nodes[0], "t", 1).await;
         produce(&nodes, "t", 0, "one").await;
-        let metadata = nodes[0].connect().await.metadata("t").await;
-        let leader = metadata.topics[0].partitions[0].leader_id;
+        let leader = nodes[0].connect().await.metadata("t").await.topics[0].partitions[0].leader_id;
+        // A follower would serve the Fetch itself.
+        nodes[0].connect().await.create_topic("single", 1, &[]).await;
+        produce(&nodes, "single", 0, "one").await;
+        let metadata = nodes[0].connect().await.metadata("single").await;
+        let only_replica = metadata.topics[0].partitions[0].leader_id;
         let part = FetchPartition::default().with_partition_max_bytes(1_000);
         let topic =
             FetchTopic::default().with_topic_id(metadata.topics[0].topic_id).with_partitions(vec![part]);
         let fetch = FetchRequest::default().with_max_bytes(1_000).with_topics(vec![topic]);
         for (node, id) in nodes.iter().zip(1..) {
+            wait_for_isr(node, "single", 1).await;
             let fetched = node.connect().await.ask(16, &fetch).await;
             let partition = &fetched.responses[0].partitions[0];
-            if leader.0 == id {
+            if only_replica.0 == id {
                 assert_eq!((partition.error_code, fetched.node_endpoints.len()), (0, 0));
             } else {
-                assert_eq!((partition.error_code, partition.current_leader.leader_id), (6, leader));
-                assert_eq!(fetched.node_endpoints[0].node_id, leader);
+                assert_eq!((partition.error_code, partition.current_leader.leader_id), (6, only_replica));
+                assert_eq!(fetched.node_endpoints[0].node_id, only_replica);
             }
             let produced = node.connect().await.produce("t", 0, batch(&["two"])).await;
             let partition = &produced.responses[0].partition_responses[0];
