@@ -65,7 +65,7 @@ class Broker:
             "group.initial.rebalance.delay.ms": "0",
             **{k.replace("__", "."): str(v) for k, v in settings.items()},
         }
-        self.binary = NORN
+        self.binary = None
         self.process = None
         self.starts = 0
 
@@ -77,7 +77,7 @@ class Broker:
         """Starts the process without waiting until it responds."""
         self.starts += 1
         self.log_path = self.directory / f"broker-{self.starts}.log"
-        args = [str(self.binary), "serve"]
+        args = [str(self.binary or NORN), "serve"]
         for key, value in self.settings.items():
             args += ["--set", f"{key}={value}"]
         with open(self.log_path, "wb") as log:
