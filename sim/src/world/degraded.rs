@@ -19,7 +19,7 @@ use norn_env::sim::net::NetConfig;
 use norn_env::sim::{simulate, world, DiskCtl, NetCtl, Options, Stream};
 use norn_protocol::batch::{build_batch, BatchOptions, Record};
 
-use super::{bootstrap, client_hosts, gauges, BrokerHost};
+use super::{addresses, client_hosts, gauges, BrokerHost};
 use crate::tape::{broker_ip, Tape};
 
 /// The defaults of `replica.lag.time.max.ms` and `log.dir.stall.timeout.ms`.
@@ -98,7 +98,7 @@ async fn await_turn(turn: u64) {
 impl World {
     fn client(&self) -> Cluster {
         let options = ClientOptions { versions: VersionChoice::Newest, request_timeout_ms: 5_000 };
-        let controller = vec![bootstrap(&self.brokers)[self.controller]];
+        let controller = addresses([&self.brokers[self.controller]]);
         Cluster::new(0, "client", controller, &options, History::new(), Stream::detached(1, "client"))
     }
 
