@@ -269,7 +269,8 @@ mod tests {
     #[test]
     fn the_clock_jumps_of_a_fork_do_not_add_up() {
         for seed in 1..20 {
-            let (own, mut jumped_ms) = (Tape::draw(seed).faults, [0; 7]);
+            let (own, mut jumped_ms) =
+                (Tape::draw(seed).faults, vec![0; Tape::draw(seed).world.brokers.len()]);
             for timed in forked(seed, "0/1/clock-jump").faults.iter().filter(|timed| !own.contains(timed)) {
                 let Fault::ClockJump { broker, by_ms } = timed.fault else { panic!("{timed:?}") };
                 jumped_ms[broker] += by_ms;
