@@ -41,6 +41,14 @@ impl Known<'_> {
         self.between(start, end)
     }
 
+    /// Those of them that a leader of the epoch `current` had. During faults it may have a successor that it does not know of, and
+    /// then lacks the records of later epochs.
+    fn of_leader(&self, ctx: &CheckContext, span: Span, start: i64, current: i32) -> &[&Seen] {
+        let here = self.by(span.sent, start);
+        let newest = if ctx.known_by(span.sent).is_some() { i32::MAX } else { current };
+        &here[..here.partition_point(|seen| seen.epoch <= newest)]
+    }
+
     fn at(&self, offset: i64) -> Option<&Seen> {
         let index = self.records.binary_search_by_key(&offset, |seen| seen.offset).ok()?;
         Some(self.records[index])
@@ -68,16 +76,16 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 };
                 let judged = found.is_some() || *asked != AskedTime::Largest || finds_largest(ctx, *span);
                 let start = known.start(start_of(&starts, tp), found.map(|(offset, _)| offset), *span);
-                let problem = || time_problem(known, *asked, *found, *span, start);
+                // The answer does not name the leader's epoch, which is at least that of the record.
+                let current = found.and_then(|(offset, _)| known.at(offset)).map_or(-1, |seen| seen.epoch);
+                let here = known.of_leader(ctx, *span, start, current);
+                let problem = || time_problem(known, here, *asked, *found, start);
                 (tp, span, what, judged.then(problem).flatten())
             }
             Event::EpochEnd { tp, current, asked, found, span } => {
                 let Some(known) = known.get(tp) else { continue };
                 let start = known.start(start_of(&starts, tp), found.map(|(_, end)| end), *span);
-                let here = known.by(span.sent, start);
-                // A leader may have a successor that it does not know of, and then lacks the records of later epochs.
-                let newest = if ctx.known_by(span.sent).is_some() { i32::MAX } else { *current };
-                let here = &here[..here.partition_point(|seen| seen.epoch <= newest)];
+                let here = known.of_leader(ctx, *span, start, *current);
                 (tp, span, format!("the end of epoch {asked}"), epoch_problem(here, *asked, *found))
             }
             Event::DeleteRecordsAsked { tp, before } => {
@@ -145,15 +153,14 @@ fn known<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<&'a TopicPartition, 
     known
 }
 
-/// The error in a search by timestamp, if any.
+/// The error in a search by timestamp, if any. `here` are the records that the broker had.
 fn time_problem(
     known: &Known<'_>,
+    here: &[&Seen],
     asked: AskedTime,
     found: Option<(i64, i64)>,
-    span: Span,
     start: i64,
 ) -> Option<String> {
-    let here = known.by(span.sent, start);
     let Some((offset, timestamp)) = found else {
         let missed = match asked {
             AskedTime::Since(time) => here.iter().find(|seen| seen.timestamp >= time)?,
@@ -319,6 +326,11 @@ mod tests {
         };
         assert_eq!((unknown(1, 3, 20), unknown(-1, 1, 20)), (0, 0));
         assert_eq!((unknown(1, 1, 20), unknown(3, 3, 20), unknown(1, 3, 80)), (1, 1, 1));
+        let largest = |found, sent| {
+            let (asked, span) = (AskedTime::Largest, span(sent, sent + 1));
+            verdict_in(world(), Event::TimeFound { tp: tp(), asked, found: Some(found), span }, &cluster)
+        };
+        assert_eq!((largest((5, 100), 20), largest((6, 90), 20), largest((5, 100), 80)), (0, 1, 1));
     }
 
     #[test]
