@@ -215,6 +215,7 @@ mod tests {
             high_watermark: Offset(0),
             flush_mode: FlushMode::Sync,
             may_have_more: false,
+            is_repairing: false,
         })
     }
 

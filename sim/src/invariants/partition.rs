@@ -193,7 +193,7 @@ impl PartitionCheck {
         }
         let written = self.epochs.get(&last.epoch).map(|epoch| epoch.start.0..epoch.end.0);
         let is_written = written.as_ref().is_some_and(|written| written.contains(&(last.end.0 - 1)));
-        ensure(is_written || last.epoch == LeaderEpoch::NONE, "log-matching", || {
+        ensure(is_written || last.epoch == LeaderEpoch::NONE || state.is_repairing, "log-matching", || {
             format!(
                 "the log of node {node} ends at {} in epoch {}, whose leader wrote {written:?}",
                 last.end, last.epoch

@@ -27,6 +27,7 @@ fn follower(end: i64, high_watermark: i64) -> ReplicaState {
         high_watermark: Offset(high_watermark),
         flush_mode: FlushMode::Sync,
         may_have_more: false,
+        is_repairing: false,
     }
 }
 

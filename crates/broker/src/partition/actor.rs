@@ -101,10 +101,10 @@ impl Actor {
         let ActorSetup { log, dir, queue, retention, assignment, corrupt, hidden, is_incomplete, state } =
             setup;
         let mut state = PartitionState::new(state, &log);
-        state.assign(assignment);
         if is_incomplete {
             state.begin_restoring();
         }
+        state.assign(assignment);
         state.add_corrupt(corrupt);
         state.hide_producers(hidden);
         // Opening the log has made all recovered records durable.

@@ -256,7 +256,10 @@ fn truncate(
     let high_watermark = log.high_watermark;
     // Without syncs, each leader makes an empty log begin anew, whether or not it has lost records.
     let is_precaution = log.start == log.end && shared.settings.flush_mode == FlushMode::Async;
-    let lost = if is_precaution { 0 } else { (high_watermark.0 - end.0).max(0) };
+    // An older copy of its files may lack the epochs of the missing records too, which then seem to differ from the leader's.
+    let is_spare = shared.partition.as_ref().is_some_and(|known| !known.is_electable(shared.node));
+    let is_copied_again = shared.is_repairing && is_spare;
+    let lost = if is_precaution || is_copied_again { 0 } else { (high_watermark.0 - end.0).max(0) };
     let is_explained = shared.settings.flush_mode == FlushMode::Async
         || shared.partition.as_ref().is_some_and(|known| known.last_unclean_epoch > log.last().epoch);
     if lost > 0 && !is_explained {

@@ -131,6 +131,7 @@ impl Replica {
             high_watermark: log.high_watermark,
             flush_mode: settings.flush_mode,
             may_have_more: self.is_writing() || matches!(self.role, Role::Offline(_)),
+            is_repairing: self.shared.is_repairing,
         }
     }
 

@@ -36,4 +36,6 @@ pub struct ReplicaState {
     pub flush_mode: FlushMode,
     /// Whether the files may have records beyond `last`: a write is in progress, or has failed.
     pub may_have_more: bool,
+    /// Whether the log has lost records. The epoch in `last` may then be too old.
+    pub is_repairing: bool,
 }

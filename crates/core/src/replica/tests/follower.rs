@@ -49,6 +49,21 @@ fn a_log_whose_committed_records_the_leader_lacks_goes_offline() {
 }
 
 #[test]
+fn a_log_that_has_lost_records_is_truncated_below_its_high_watermark_unless_it_may_lead() {
+    let actions = |isr: &[i32]| {
+        let epochs = vec![EpochStart { epoch: LeaderEpoch(1), start: Offset(0) }];
+        let log = OpenedLog { start: Offset(0), end: Offset(10), high_watermark: Offset(10), epochs };
+        let mut node = Node::new(sync(), 0);
+        node.replica = Replica::new(ME, sync(), log);
+        node.step(Event::Repairing(true));
+        node.step(partition(Some(2), 4, 9, isr, &[1, 2]));
+        diverges_at(&mut node, OpenId { leader_epoch: LeaderEpoch(4), attempt: 1 }, 8)
+    };
+    assert_eq!(actions(&[2]), [Action::Truncate { end: Offset(8), high_watermark: Offset(8), lost: 0 }]);
+    assert!(matches!(actions(&[1, 2])[..], [Action::TakeOffline(_)]));
+}
+
+#[test]
 fn an_unclean_election_since_or_async_explains_lost_records() {
     let truncate = Action::Truncate { end: Offset(6), high_watermark: Offset(6), lost: 2 };
     assert_eq!(diverged(FlushMode::Sync, 8, 3), std::slice::from_ref(&truncate));
