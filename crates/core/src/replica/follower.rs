@@ -114,11 +114,10 @@ impl Follower {
 
     /// Removes the records from `from` on, and has the leader send them again. Nobody may count on this log for them.
     fn copy_again(&mut self, from: Offset, shared: &mut Shared, now: Instant, actions: &mut Vec<Action>) {
-        let is_electable = shared.partition.as_ref().is_none_or(|known| known.is_electable(shared.node));
-        let log = &mut shared.log;
-        if is_electable || !shared.is_repairing || from >= log.end {
+        if !may_copy_again(shared) || from >= shared.log.end {
             return;
         }
+        let log = &mut shared.log;
         if from > log.start {
             log.truncate(from, now);
             actions.push(Action::Truncate { end: from, high_watermark: log.high_watermark, lost: 0 });
@@ -219,6 +218,11 @@ impl Exchange {
     }
 }
 
+/// Whether the log may drop committed records to copy them again: it is being repaired, and nobody counts on it.
+fn may_copy_again(shared: &Shared) -> bool {
+    shared.is_repairing && shared.partition.as_ref().is_some_and(|known| !known.is_electable(shared.node))
+}
+
 /// The offset up to which the leader may count on this log. One that is being repaired counts for nothing, which keeps it out of the ISR.
 fn acknowledged_offset(shared: &Shared) -> Offset {
     match shared.is_repairing && shared.isr().all(|member| *member != shared.node) {
@@ -245,6 +249,8 @@ fn truncate(
     now: Instant,
     actions: &mut Vec<Action>,
 ) -> Result<(), OfflineReason> {
+    // An older copy of its files may lack the epochs of the missing records too, which then seem to differ from the leader's.
+    let is_copied_again = may_copy_again(shared);
     let log = &mut shared.log;
     let own = log.epochs.end_of(common.epoch, log.end);
     let (is_anew, end) = match own {
@@ -256,9 +262,6 @@ fn truncate(
     let high_watermark = log.high_watermark;
     // Without syncs, each leader makes an empty log begin anew, whether or not it has lost records.
     let is_precaution = log.start == log.end && shared.settings.flush_mode == FlushMode::Async;
-    // An older copy of its files may lack the epochs of the missing records too, which then seem to differ from the leader's.
-    let is_spare = shared.partition.as_ref().is_some_and(|known| !known.is_electable(shared.node));
-    let is_copied_again = shared.is_repairing && is_spare;
     let lost = if is_precaution || is_copied_again { 0 } else { (high_watermark.0 - end.0).max(0) };
     let is_explained = shared.settings.flush_mode == FlushMode::Async
         || shared.partition.as_ref().is_some_and(|known| known.last_unclean_epoch > log.last().epoch);

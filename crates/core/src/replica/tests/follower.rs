@@ -50,15 +50,8 @@ fn a_log_whose_committed_records_the_leader_lacks_goes_offline() {
 
 #[test]
 fn a_log_that_has_lost_records_is_truncated_below_its_high_watermark_unless_it_may_lead() {
-    let actions = |isr: &[i32]| {
-        let epochs = vec![EpochStart { epoch: LeaderEpoch(1), start: Offset(0) }];
-        let log = OpenedLog { start: Offset(0), end: Offset(10), high_watermark: Offset(10), epochs };
-        let mut node = Node::new(sync(), 0);
-        node.replica = Replica::new(ME, sync(), log);
-        node.step(Event::Repairing(true));
-        node.step(partition(Some(2), 4, 9, isr, &[1, 2]));
-        diverges_at(&mut node, OpenId { leader_epoch: LeaderEpoch(4), attempt: 1 }, 8)
-    };
+    let id = OpenId { leader_epoch: LeaderEpoch(4), attempt: 1 };
+    let actions = |isr: &[i32]| diverges_at(&mut incomplete(isr), id, 8);
     assert_eq!(actions(&[2]), [Action::Truncate { end: Offset(8), high_watermark: Offset(8), lost: 0 }]);
     assert!(matches!(actions(&[1, 2])[..], [Action::TakeOffline(_)]));
 }
@@ -182,14 +175,20 @@ fn an_empty_log_begins_anew_if_a_loss_of_power_may_have_reused_its_offsets() {
     assert!(!empty_log_begins_anew_with(settings(FlushMode::Async, 1), &[1, 2], -1, false));
 }
 
-/// A follower with the records 0 to 9, which it repairs. Returns what it sends for the first Append of leader 2.
-fn repairing(isr: &[i32]) -> (Node, Vec<Body>) {
+/// A follower of leader 2 with the records 0 to 9, which it repairs.
+fn incomplete(isr: &[i32]) -> Node {
     let epochs = vec![EpochStart { epoch: LeaderEpoch(1), start: Offset(0) }];
     let log = OpenedLog { start: Offset(0), end: Offset(10), high_watermark: Offset(10), epochs };
     let mut node = Node::new(sync(), 0);
     node.replica = Replica::new(ME, sync(), log);
     node.step(Event::Repairing(true));
     node.step(partition(Some(2), 4, 9, isr, &[1, 2]));
+    node
+}
+
+/// Such a follower, and what it sends for the leader's first Append.
+fn repairing(isr: &[i32]) -> (Node, Vec<Body>) {
+    let mut node = incomplete(isr);
     let append = crate::replica::Append {
         prev: EpochEnd { epoch: LeaderEpoch(1), end: Offset(10) },
         end: Offset(10),
