@@ -14,7 +14,7 @@ use crate::columns::Columns;
 use crate::serve;
 
 pub const HELP: &str = "\
-Only for a majority that never returns: what the lost nodes alone had is given up.
+Only for a majority that never returns: what the lost nodes alone had is gone.
 Stop all nodes first, and pass the same settings as to `norn serve`.
 The command prints its plan, carries it out, and can be repeated.
 
