@@ -4,6 +4,18 @@ import os
 
 import pytest
 
+# Tests with one of these marks are selected only with its variable.
+OPTIONAL = {"full": os.environ.get("NORN_TEST_FULL") == "1", "kafka_tools": "KAFKA_LIBS" in os.environ}
+
+
+def pytest_collection_modifyitems(config, items):
+    for item in items:
+        if item.get_closest_marker("skip") or item.get_closest_marker("skipif"):
+            raise pytest.UsageError(f"{item.nodeid} would fail in CI when skipped. Give it one of the marks {', '.join(OPTIONAL)}.")
+    left_out = [item for item in items if any(item.get_closest_marker(mark) and not wanted for mark, wanted in OPTIONAL.items())]
+    config.hook.pytest_deselected(items=left_out)
+    items[:] = [item for item in items if item not in left_out]
+
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item, call):

@@ -186,7 +186,7 @@ def test_two_nodes_join_two_leave_and_the_last_founder_is_killed_under_load(five
         three.kill()
 
 
-@pytest.mark.skipif(not FULL, reason="a long form")
+@pytest.mark.full
 def test_the_same_with_the_controller_killed_in_the_middle_of_a_move(five):
     one, two, three, *later = five
     fill(one, "ballast")

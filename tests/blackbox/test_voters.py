@@ -256,7 +256,7 @@ def test_brokers_outlast_one_of_three_dedicated_controllers(tmp_path):
         assert [str(number(leader)), peers[number(leader) - 1], "fenced", "observer"] in rows, rows
 
 
-@pytest.mark.skipif("KAFKA_LIBS" not in os.environ, reason="needs KAFKA_LIBS, the folder with the jars of Kafka's tools")
+@pytest.mark.kafka_tools
 def test_kafkas_tool_adds_describes_and_removes_a_controller(tmp_path):
     controller, broker = as_kafkas_files(tmp_path)
     peer = f"127.0.0.1:{free_port()}"
