@@ -1,0 +1,75 @@
+#!/usr/bin/env python3
+"""How fast Norn and a warm Apache Kafka move replicas without a throttle, in one run. See BENCHMARKS.md."""
+
+import argparse
+import contextlib
+import os
+import signal
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+import contenders
+import kafka
+from beside_kafka import MB, STALLED_S, cell
+from broker import ROOT
+from confluent_kafka import Producer
+from confluent_kafka.admin import NewTopic
+from contenders import Contender
+
+TOPIC = "moved"
+PARTITIONS = 6
+RECORD = 10_000
+# The nodes that get the topic in turn. The first move is a warm-up.
+TARGETS = (2, 3, 1, 2)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--kafka", type=Path, required=True, metavar="LIBS", help="the directory with Apache Kafka's jars")
+    parser.add_argument("--mb", type=int, default=2000, help="the size of the topic")
+    parser.add_argument("--data", type=Path, default=ROOT / "target/bench", help="where the brokers keep their data")
+    options = parser.parse_args()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    options.data.mkdir(parents=True, exist_ok=True)
+    print("| | move, s | peak memory of a node, MB |\n| --- | --- | --- |")
+    for name in ("kafka", "async", "sync"):
+        with tempfile.TemporaryDirectory(dir=options.data) as folder:
+            directory = Path(folder) / name
+            with contenders.kafka(options.kafka, 3, directory) if name == "kafka" else contenders.norn(name, 3, directory) as cluster:
+                fill(cluster, options.mb)
+                seconds = [move(cluster, target) for target in TARGETS]
+                print(f"| {cluster.name} | {cell(seconds[1:])} | {cluster.peak_mb():.0f} |", flush=True)
+
+
+def fill(cluster: Contender, mb: int) -> None:
+    topic = NewTopic(TOPIC, PARTITIONS, replica_assignment=[[1]] * PARTITIONS, config={"min.insync.replicas": "1"})
+    cluster.admin.create_topics([topic])[TOPIC].result(STALLED_S)
+    producer, value = Producer({"bootstrap.servers": cluster.bootstrap}), os.urandom(RECORD)
+    errors: list[object] = []
+    for number in range(mb * MB // RECORD):
+        producer.produce(TOPIC, value, partition=number % PARTITIONS, on_delivery=lambda error, _: error and errors.append(error))
+        if number % 5000 == 4999:
+            producer.flush(STALLED_S)
+    if producer.flush(STALLED_S) or errors:
+        raise SystemExit(f"{cluster.name}: records were not acknowledged: {errors[:1]}")
+
+
+def move(cluster: Contender, target: int) -> float:
+    """The seconds until `target` has the only replica of each partition."""
+    os.sync()
+    with contextlib.closing(kafka.KafkaAdminClient(bootstrap_servers=cluster.bootstrap.split(","))) as admin:
+        began = time.monotonic()
+        errors = admin.alter_partition_reassignments({kafka.TopicPartition(TOPIC, number): [target] for number in range(PARTITIONS)})
+        if any(errors.values()):
+            raise SystemExit(f"{cluster.name}: the move was refused: {errors}")
+        while any(it.replicas != [target] for it in cluster.admin.list_topics(TOPIC, STALLED_S).topics[TOPIC].partitions.values()):
+            if time.monotonic() > began + STALLED_S:
+                raise SystemExit(f"{cluster.name}: the move takes more than {STALLED_S} s")
+            time.sleep(0.05)
+        return time.monotonic() - began
+
+
+if __name__ == "__main__":
+    main()
