@@ -18,8 +18,10 @@ impl FeatureLevel {
     pub const FIRST: FeatureLevel = FeatureLevel(1);
     /// Nodes join and leave, replicas move, and a node may be a controller only.
     pub const NODE_CHANGES: FeatureLevel = FeatureLevel(2);
+    /// Logs are compacted, and producers write in transactions.
+    pub const EXACTLY_ONCE: FeatureLevel = FeatureLevel(3);
     /// The highest level that this build knows.
-    pub const HIGHEST: FeatureLevel = FeatureLevel::NODE_CHANGES;
+    pub const HIGHEST: FeatureLevel = FeatureLevel::EXACTLY_ONCE;
 
     /// The levels that a node supports whose highest is this one.
     pub fn and_below(self) -> FeatureRange {
