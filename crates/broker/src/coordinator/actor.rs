@@ -1,6 +1,6 @@
 //! The task of one coordinator.
 //!
-//! Owns a `group::Coordinator`, the pending replies to its requests, and its appends in flight. Handlers send it requests
+//! Owns a [`Machine`], the pending replies to its requests, and its appends and calls in flight. Handlers send it requests
 //! through a bounded queue. It appends to its partition like any producer, fenced by the leader epoch in which it was loaded
 //! and by its incarnation within that epoch.
 //!
@@ -10,13 +10,11 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
-use norn_core::{
-    group::{Action, AppendToken, Coordinator, Event, GroupConfig, Record, Response, Slot},
-    Millis,
-};
+use norn_core::group::{AppendToken, Slot};
 use norn_env::{clock, pending::PendingWork, select, task};
 use norn_protocol::{
-    types::{LeaderEpoch, Offset},
+    batch::Batch,
+    types::{LeaderEpoch, Offset, PartitionIndex},
     ErrorCode,
 };
 use tokio::sync::{mpsc, oneshot, watch};
@@ -24,24 +22,25 @@ use tracing::{debug, info, warn};
 
 use super::{
     deadline_order::DeadlineOrder,
-    handle::{Message, OFFSETS_TOPIC},
+    handle::Message,
     load,
+    machine::{Effect, Machine, Milestone, Seat},
 };
 use crate::controller::Controller;
 use crate::partition::{Acks, CoordinatorIncarnation, Origin, Partition, Produce, Produced, ReadySet};
-use crate::{GroupObservation, Observation};
+use crate::GroupObservation;
 
 /// How long the commit of an append may take. Then its outcome is unknown.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Everything that one coordinator needs to start.
-pub(crate) struct Setup {
+pub(crate) struct Setup<M: Machine> {
     pub partition: Arc<Partition>,
     pub epoch: LeaderEpoch,
     pub incarnation: CoordinatorIncarnation,
-    pub config: GroupConfig,
+    pub context: M::Context,
     pub controller: Controller,
-    pub queue: mpsc::Receiver<Message>,
+    pub queue: mpsc::Receiver<Message<M>>,
     /// Set once the partition is read.
     pub loaded: watch::Sender<bool>,
     /// Changes whenever topics are deleted. The coordinator then compares its topics with the image, so it misses none.
@@ -70,61 +69,55 @@ enum AppendFailure {
     Unknown(ErrorCode),
 }
 
-struct Actor {
-    setup: Setup,
+struct Actor<M: Machine> {
+    setup: Setup<M>,
+    seat: Seat,
     /// `None` until it is loaded.
-    state: Option<Coordinator>,
-    pending: BTreeMap<Slot, oneshot::Sender<Response>>,
+    state: Option<M>,
+    pending: BTreeMap<Slot, oneshot::Sender<M::Response>>,
     next_slot: u64,
-    actions: Vec<Action>,
+    actions: Vec<M::Action>,
     appends: FuturesUnordered<BoxFuture<'static, AppendOutcome>>,
+    calls: FuturesUnordered<BoxFuture<'static, M::Event>>,
     deadline_order: DeadlineOrder,
     shown: PendingWork,
 }
 
 /// Runs one coordinator to its end.
-pub(crate) async fn run(setup: Setup) -> CoordinatorEnd {
+pub(crate) async fn run<M: Machine>(setup: Setup<M>) -> CoordinatorEnd {
     let (partition, epoch) = (setup.partition.clone(), setup.epoch);
     let moved = Arc::new(ReadySet::default());
     partition.watch(&moved, 0);
-    let mut loading = load::load(partition.clone(), epoch, setup.incarnation, setup.config.clone()).boxed();
     let mut actor = Actor::new(setup);
+    let loader = M::loader(&actor.setup.context, &actor.seat);
+    let mut loading = load::load::<M>(partition.clone(), epoch, actor.setup.incarnation, loader).boxed();
     let end = loop {
         actor.show_pending();
         let view = partition.view();
         if view.epoch != epoch || view.unavailable.is_some() {
             break CoordinatorEnd::EpochOver(epoch);
         }
-        let deadline = actor.state.as_ref().and_then(|state| state.next_deadline());
+        let deadline = actor.state.as_ref().and_then(M::deadline);
         let is_due = deadline.is_some_and(|at| at <= clock::now());
         let deadline_is_next = actor.deadline_order.deadline_is_next(is_due, actor.setup.queue.len());
         select! {
             loaded = &mut loading, if actor.state.is_none() => match loaded {
-                Ok(state) => {
-                    norn_env::sometimes!("group coordinator loaded");
-                    info!(partition = partition.index(), %epoch, "group coordinator loaded");
-                    actor.serve(state);
-                }
+                Ok(state) => actor.serve(state),
                 Err(error) => break CoordinatorEnd::Unreadable(error),
             },
             Some(outcome) = actor.appends.next(), if !actor.appends.is_empty() => match outcome {
-                (token, Ok(first)) => {
-                    actor.observe(GroupObservation::Appended { append: token.0, first });
-                    norn_env::sometimes!("group records committed, before their response");
-                    actor.step(Event::Appended { token, result: Ok(()) }).await;
-                }
-                (token, Err(AppendFailure::Rejected(error))) => {
-                    actor.step(Event::Appended { token, result: Err(error) }).await;
-                }
+                (token, Ok(first)) => actor.committed(token, first).await,
+                (token, Err(AppendFailure::Rejected(error))) => actor.step(M::appended(token, Err(error))).await,
                 (_, Err(AppendFailure::Unknown(error))) => break CoordinatorEnd::AppendUnknown(error),
             },
+            Some(event) = actor.calls.next(), if !actor.calls.is_empty() => actor.step(event).await,
             changed = actor.setup.deletions.changed() => match changed {
-                Ok(()) => actor.step(Event::TopicsDeleted).await,
+                Ok(()) => actor.topics_deleted().await,
                 Err(_) => break CoordinatorEnd::Shutdown,
             },
             _ = std::future::ready(()), if deadline_is_next => {
                 actor.deadline_order.deadline_handled();
-                actor.step(Event::DeadlineReached).await;
+                actor.step(M::deadline_reached()).await;
                 // One step handles a bounded number of deadlines. More may be due already.
                 tokio::task::yield_now().await;
             }
@@ -139,39 +132,34 @@ pub(crate) async fn run(setup: Setup) -> CoordinatorEnd {
             _ = moved.changed() => { moved.take(); }
         }
     };
-    actor.observe(GroupObservation::Ended);
     actor.end(&end).await;
     end
 }
 
-impl Actor {
-    fn new(setup: Setup) -> Actor {
-        let actor = Actor {
-            shown: PendingWork::of(format_args!(
-                "the coordinator of {OFFSETS_TOPIC}-{}",
-                setup.partition.index()
-            )),
+impl<M: Machine> Actor<M> {
+    fn new(setup: Setup<M>) -> Self {
+        let (topic_id, index) = (setup.partition.topic_id(), setup.partition.index());
+        let seat = Seat { topic_id, index: PartitionIndex(index), epoch: setup.epoch };
+        M::observe(&seat, GroupObservation::Started);
+        Actor {
+            shown: PendingWork::of(format_args!("the coordinator of {}-{index}", M::TOPIC)),
             setup,
+            seat,
             state: None,
             pending: BTreeMap::new(),
             next_slot: 0,
             actions: vec![],
             appends: FuturesUnordered::new(),
+            calls: FuturesUnordered::new(),
             deadline_order: DeadlineOrder::default(),
-        };
-        actor.observe(GroupObservation::Started);
-        actor
+        }
     }
 
-    fn serve(&mut self, state: Coordinator) {
+    fn serve(&mut self, state: M) {
+        M::probe(Milestone::Loaded);
+        info!(partition = self.seat.index.0, epoch = %self.seat.epoch, "{} coordinator loaded", M::KIND);
         self.state = Some(state);
         self.setup.loaded.send_replace(true);
-    }
-
-    /// Shows something to the simulator's checks.
-    fn observe(&self, observation: GroupObservation) {
-        let partition = &self.setup.partition;
-        norn_env::observe!(Observation::Group(partition.topic_id(), partition.index(), observation));
     }
 
     fn show_pending(&self) {
@@ -180,12 +168,13 @@ impl Actor {
                 ("loads", usize::from(self.state.is_none())),
                 ("unanswered requests", self.pending.len()),
                 ("appends", self.appends.len()),
-                ("uncommitted changes", self.state.as_ref().map_or(0, Coordinator::uncommitted)),
+                ("calls", self.calls.len()),
+                ("uncommitted changes", self.state.as_ref().map_or(0, M::pending_changes)),
             ]
         });
     }
 
-    async fn receive(&mut self, message: Message) {
+    async fn receive(&mut self, message: Message<M>) {
         match message {
             Message::Query(query) => query(self.state.as_ref().ok_or(ErrorCode::CoordinatorLoadInProgress)),
             Message::Event { event, reply } => {
@@ -193,8 +182,8 @@ impl Actor {
                 self.next_slot += 1;
                 let event = event(slot);
                 if self.state.is_none() {
-                    norn_env::sometimes!("group request while the coordinator loads");
-                    if let Some((_, response)) = event.rejected(ErrorCode::CoordinatorLoadInProgress) {
+                    M::probe(Milestone::RequestWhileLoading);
+                    if let Some(response) = M::while_loading(event) {
                         // The receiver may be gone.
                         let _ = reply.send(response);
                     }
@@ -202,59 +191,65 @@ impl Actor {
                 }
                 self.pending.insert(slot, reply);
                 self.decide(event);
-                for action in &self.actions {
-                    if let Action::Append { token, .. } = action {
-                        self.observe(GroupObservation::Appends { request: slot.0, append: token.0 });
-                    }
+                for token in self.actions.iter().filter_map(M::observed_append) {
+                    M::observe(&self.seat, GroupObservation::Appends { request: slot.0, append: token.0 });
                 }
                 self.perform().await;
             }
         }
     }
 
-    async fn step(&mut self, event: Event) {
+    async fn committed(&mut self, token: AppendToken, first: Offset) {
+        M::observe(&self.seat, GroupObservation::Appended { append: token.0, first });
+        M::probe(Milestone::Committed);
+        self.step(M::appended(token, Ok(first))).await;
+    }
+
+    async fn topics_deleted(&mut self) {
+        let Some(event) = M::topics_deleted() else { return };
+        self.step(event).await;
+    }
+
+    async fn step(&mut self, event: M::Event) {
         self.decide(event);
         self.perform().await;
     }
 
-    fn decide(&mut self, event: Event) {
+    fn decide(&mut self, event: M::Event) {
         if let Some(state) = &mut self.state {
-            let partition = self.setup.partition.index();
-            debug!(partition, event = event.name(), group = event.group(), "group coordinator handles event");
-            let image = self.setup.controller.image();
-            state.step(event, clock::now(), Millis(clock::wall_ms()), &*image, &mut self.actions);
+            state.handle(event, &self.seat, &self.setup.controller.image(), &mut self.actions);
         }
     }
 
     async fn perform(&mut self) {
+        let partition = self.seat.index.0;
         let mut actions = std::mem::take(&mut self.actions);
         for action in actions.drain(..) {
-            match action {
-                Action::Reply { slot, response } => {
-                    debug!(partition = self.setup.partition.index(), slot = slot.0, "group request answered");
-                    probe(&response);
-                    self.observe(GroupObservation::Answers {
-                        request: slot.0,
-                        has_changed: has_changed(&response),
-                    });
-                    if let Some(reply) = self.pending.remove(&slot) {
-                        // The receiver may be gone: its connection was closed, or its deadline has passed.
-                        let _ = reply.send(response);
-                    }
+            match M::effect(action, &self.setup.context, &self.seat) {
+                Effect::Reply { slot, response } => {
+                    debug!(partition, slot = slot.0, "{} request answered", M::KIND);
+                    self.reply(slot, response);
                 }
-                Action::Append { token, records } => {
-                    let partition = self.setup.partition.index();
-                    norn_env::sometimes!("group records appended");
-                    debug!(partition, append = token.0, records = records.len(), "appending group records");
-                    self.append(token, &records).await;
+                Effect::Append { token, records, batch } => {
+                    M::probe(Milestone::Appended);
+                    debug!(partition, append = token.0, records, "appending {} records", M::KIND);
+                    self.append(token, batch).await;
                 }
+                Effect::Call(call) => self.calls.push(call),
             }
         }
         self.actions = actions;
     }
 
+    fn reply(&mut self, slot: Slot, response: M::Response) {
+        if let Some(reply) = self.pending.remove(&slot) {
+            // The receiver may be gone: its connection was closed, or its deadline has passed.
+            let _ = reply.send(response);
+        }
+    }
+
     /// Puts a batch into the partition's queue, in the order of the actions. Does not wait for its commit.
-    async fn append(&mut self, token: AppendToken, records: &[Record]) {
+    async fn append(&mut self, token: AppendToken, batch: Result<Batch, ErrorCode>) {
         let timeout = if norn_env::buggify!("a coordinator gives up on an append early", 0.02) {
             Duration::from_millis(5)
         } else {
@@ -262,7 +257,7 @@ impl Actor {
         };
         let deadline = clock::now() + timeout;
         let (reply, produced) = oneshot::channel();
-        let enqueued = match load::batch_of(records, clock::wall_ms()) {
+        let enqueued = match batch {
             Ok(batch) => {
                 let Setup { epoch, incarnation, .. } = self.setup;
                 let origin = Origin::Coordinator { epoch, incarnation };
@@ -281,6 +276,7 @@ impl Actor {
     /// since another replica may be readable. Without another eligible replica, this broker remains the leader.
     async fn end(mut self, end: &CoordinatorEnd) {
         self.unload();
+        M::observe(&self.seat, GroupObservation::Ended);
         // Dropping the queued requests closes their reply channels, so their handlers report at once that there is no
         // coordinator.
         while self.setup.queue.try_recv().is_ok() {}
@@ -289,7 +285,8 @@ impl Actor {
             warn!(
                 partition = partition.index(),
                 %epoch,
-                "group coordinator stopped, its groups wait for a new one: {end}"
+                "{0} coordinator stopped, its {0}s wait for a new one: {end}",
+                M::KIND
             );
         }
         if let CoordinatorEnd::Unreadable(ErrorCode::KafkaStorageError) = end {
@@ -299,44 +296,15 @@ impl Actor {
 
     fn unload(&mut self) {
         self.setup.queue.close();
+        self.calls.clear();
         if let Some(state) = self.state.take() {
-            state.unload(&mut self.actions);
+            state.end(&mut self.actions);
         }
-        for action in self.actions.drain(..) {
-            if let Action::Reply { slot, response } = action {
-                if let Some(reply) = self.pending.remove(&slot) {
-                    // The receiver may be gone.
-                    let _ = reply.send(response);
-                }
+        for action in std::mem::take(&mut self.actions) {
+            if let Effect::Reply { slot, response } = M::effect(action, &self.setup.context, &self.seat) {
+                self.reply(slot, response);
             }
         }
-    }
-}
-
-/// Tells the simulator of the situations of a group that a response shows.
-fn probe(response: &Response) {
-    match response {
-        Response::Join(joined) if joined.members.len() > 1 => {
-            norn_env::sometimes!("leader of a group asked to assign")
-        }
-        Response::Heartbeat(Err(ErrorCode::RebalanceInProgress)) => {
-            norn_env::sometimes!("member told of a rebalance")
-        }
-        Response::Heartbeat(Err(ErrorCode::UnknownMemberId)) => {
-            norn_env::sometimes!("heartbeat of an unknown member")
-        }
-        _ => {}
-    }
-}
-
-/// Whether the response acknowledges a commit or a deletion.
-fn has_changed(response: &Response) -> bool {
-    match response {
-        Response::CommitOffsets(offsets) | Response::DeleteOffsets(Ok(offsets)) => {
-            offsets.topics.iter().flat_map(|(_, outcomes)| outcomes).any(|outcome| outcome.error.is_none())
-        }
-        Response::DeleteGroup(deleted) => deleted.is_ok(),
-        _ => false,
     }
 }
 

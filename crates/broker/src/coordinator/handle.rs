@@ -2,58 +2,65 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use norn_core::group::{self, Coordinator, Event, Response, Slot};
+use norn_core::group::{self, Slot};
 use norn_env::{
     clock::{self, Duration, Instant},
     task::{self, Shutdown},
 };
-use norn_protocol::ErrorCode;
+use norn_protocol::{
+    types::{LeaderEpoch, PartitionIndex},
+    ErrorCode,
+};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::machine::Machine;
 use crate::{
     controller::Controller,
     queue::{self, SendError},
 };
-
-/// The internal topic that holds offsets and group metadata.
-pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 /// How long a commit waits for a coordinator that starts, and how often it looks.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
 const LOAD_PAUSE: Duration = Duration::from_millis(20);
 
 /// Creates an event for the slot of its response, which the coordinator's task assigns.
-pub(super) type MakeEvent = Box<dyn FnOnce(Slot) -> Event + Send>;
+pub(super) type MakeEvent<E> = Box<dyn FnOnce(Slot) -> E + Send>;
 /// Reads the coordinator's state, or receives the error if it is not loaded.
-pub(super) type Query = Box<dyn FnOnce(Result<&Coordinator, ErrorCode>) + Send>;
+pub(super) type Query<M> = Box<dyn FnOnce(Result<&M, ErrorCode>) + Send>;
 
 /// A message to a coordinator's task.
-pub(super) enum Message {
-    Event { event: MakeEvent, reply: oneshot::Sender<Response> },
-    Query(Query),
+pub(super) enum Message<M: Machine> {
+    Event { event: MakeEvent<M::Event>, reply: oneshot::Sender<M::Response> },
+    Query(Query<M>),
 }
 
 /// Sends messages to one coordinator's task. While its bounded queue is full, senders wait until their deadline.
-#[derive(Clone, Debug)]
-pub(crate) struct CoordinatorHandle {
-    pub(super) queue: mpsc::Sender<Message>,
+pub(crate) struct CoordinatorHandle<M: Machine = group::Coordinator> {
+    pub(super) queue: mpsc::Sender<Message<M>>,
     /// Whether the coordinator has read its partition, and serves.
     pub(super) is_loaded: watch::Receiver<bool>,
+    pub(super) epoch: LeaderEpoch,
 }
 
-/// The coordinators on this broker, by partition of the offsets topic.
-pub(crate) type CoordinatorTable = BTreeMap<i32, CoordinatorHandle>;
+impl<M: Machine> Clone for CoordinatorHandle<M> {
+    fn clone(&self) -> Self {
+        CoordinatorHandle { queue: self.queue.clone(), is_loaded: self.is_loaded.clone(), epoch: self.epoch }
+    }
+}
 
-/// Finds the coordinator of a group.
-pub(crate) struct Coordinators {
-    table: watch::Receiver<Arc<CoordinatorTable>>,
+/// The coordinators of one kind on this broker, by partition of their topic.
+pub(crate) type CoordinatorTable<M> = BTreeMap<i32, CoordinatorHandle<M>>;
+
+/// Finds the coordinator of a group, or of a transactional id.
+pub(crate) struct Coordinators<M: Machine = group::Coordinator> {
+    table: watch::Receiver<Arc<CoordinatorTable<M>>>,
     controller: Controller,
     stopping: Shutdown,
 }
 
-impl Coordinators {
+impl<M: Machine> Coordinators<M> {
     pub fn new(
-        table: watch::Receiver<Arc<CoordinatorTable>>,
+        table: watch::Receiver<Arc<CoordinatorTable<M>>>,
         controller: Controller,
         stopping: Shutdown,
     ) -> Self {
@@ -65,37 +72,43 @@ impl Coordinators {
         self.stopping.clone()
     }
 
-    /// The coordinator of a group. The error is NOT_COORDINATOR if it runs on another broker, COORDINATOR_LOAD_IN_PROGRESS
-    /// if it will start on this one, and COORDINATOR_NOT_AVAILABLE if the offsets topic does not exist.
-    pub fn of(&self, group_id: &str) -> Result<CoordinatorHandle, ErrorCode> {
-        // An isolated broker must not seem to load its groups: their heartbeats would succeed for ever.
-        let image = self.controller.image_for_clients();
-        let topic = image.topic_by_name(OFFSETS_TOPIC).ok_or(ErrorCode::CoordinatorNotAvailable)?;
-        let index = group::partition_for(group_id, topic.partition_count());
+    /// The coordinator of a key. The error is NOT_COORDINATOR if it runs on another broker, COORDINATOR_LOAD_IN_PROGRESS
+    /// if it will start on this one, and COORDINATOR_NOT_AVAILABLE if the topic does not exist.
+    pub fn of(&self, key: &str) -> Result<CoordinatorHandle<M>, ErrorCode> {
+        let image = self.controller.image();
+        let topic = image.topic_by_name(M::TOPIC).ok_or(ErrorCode::CoordinatorNotAvailable)?;
+        self.at(group::partition_for(key, topic.partition_count()))
+    }
+
+    /// The coordinator of a partition of the topic, with the errors of [`Self::of`].
+    pub fn at(&self, index: PartitionIndex) -> Result<CoordinatorHandle<M>, ErrorCode> {
         if let Some(running) = self.table.borrow().get(&index.0) {
             return Ok(running.clone());
         }
+        // An isolated broker must not seem to load its groups: their heartbeats would succeed for ever.
+        let image = self.controller.image_for_clients();
+        let topic = image.topic_by_name(M::TOPIC).ok_or(ErrorCode::CoordinatorNotAvailable)?;
         let led_here = topic.partition(index).map(|p| p.leader) == Some(Some(self.controller.node()));
         Err(if led_here { ErrorCode::CoordinatorLoadInProgress } else { ErrorCode::NotCoordinator })
     }
 
-    /// Waits a moment if the group's coordinator is about to serve on this broker, as after each move of its partition. librdkafka
+    /// Waits a moment if the key's coordinator is about to serve on this broker, as after each move of its partition. librdkafka
     /// passes COORDINATOR_LOAD_IN_PROGRESS of a commit on to the application.
-    pub async fn await_loaded(&self, group_id: &str) {
-        let is_starting = || match self.of(group_id) {
+    pub async fn await_loaded(&self, key: &str) {
+        let is_starting = || match self.of(key) {
             Ok(running) => !*running.is_loaded.borrow() || running.queue.is_closed(),
             Err(error) => error == ErrorCode::CoordinatorLoadInProgress,
         };
         let deadline = clock::now() + LOAD_TIMEOUT;
         while is_starting() && clock::now() < deadline && !self.stopping.is_signaled() {
-            task::wait(|| "the group's coordinator to load".into(), clock::sleep(LOAD_PAUSE)).await;
+            task::wait(|| format!("the {}'s coordinator to load", M::KIND), clock::sleep(LOAD_PAUSE)).await;
         }
     }
 
     /// Whether a coordinator will start on this broker, which leads its partition.
     pub fn is_any_missing(&self) -> bool {
         let image = self.controller.image();
-        let Some(topic) = image.topic_by_name(OFFSETS_TOPIC) else { return false };
+        let Some(topic) = image.topic_by_name(M::TOPIC) else { return false };
         let running = self.table.borrow();
         let node = Some(self.controller.node());
         // One that has ended stays in the table for a moment.
@@ -105,18 +118,23 @@ impl Coordinators {
     }
 
     /// All coordinators on this broker, in the order of their partitions.
-    pub fn all(&self) -> Vec<CoordinatorHandle> {
+    pub fn all(&self) -> Vec<CoordinatorHandle<M>> {
         self.table.borrow().values().cloned().collect()
     }
 }
 
-impl CoordinatorHandle {
+impl<M: Machine> CoordinatorHandle<M> {
+    /// The leader epoch in which the coordinator serves its partition.
+    pub fn epoch(&self) -> LeaderEpoch {
+        self.epoch
+    }
+
     /// Sends an event. The receiver gets the response.
     pub async fn submit(
         &self,
         deadline: Instant,
-        event: impl FnOnce(Slot) -> Event + Send + 'static,
-    ) -> Result<oneshot::Receiver<Response>, ErrorCode> {
+        event: impl FnOnce(Slot) -> M::Event + Send + 'static,
+    ) -> Result<oneshot::Receiver<M::Response>, ErrorCode> {
         let (reply, response) = oneshot::channel();
         self.send(Message::Event { event: Box::new(event), reply }, deadline).await?;
         Ok(response)
@@ -126,10 +144,10 @@ impl CoordinatorHandle {
     pub async fn query<T: Send + 'static>(
         &self,
         deadline: Instant,
-        read: impl FnOnce(&Coordinator) -> T + Send + 'static,
+        read: impl FnOnce(&M) -> T + Send + 'static,
     ) -> Result<oneshot::Receiver<Result<T, ErrorCode>>, ErrorCode> {
         let (reply, response) = oneshot::channel();
-        let query = move |state: Result<&Coordinator, ErrorCode>| {
+        let query = move |state: Result<&M, ErrorCode>| {
             // The receiver may be gone, and nobody else needs the response.
             let _ = reply.send(state.map(read));
         };
@@ -137,7 +155,7 @@ impl CoordinatorHandle {
         Ok(response)
     }
 
-    async fn send(&self, message: Message, deadline: Instant) -> Result<(), ErrorCode> {
+    async fn send(&self, message: Message<M>, deadline: Instant) -> Result<(), ErrorCode> {
         let name = || "space in the coordinator's queue".into();
         queue::send(&self.queue, message, deadline, name).await.map_err(|error| match error {
             SendError::Closed => ErrorCode::NotCoordinator,

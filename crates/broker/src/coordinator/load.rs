@@ -1,24 +1,21 @@
-//! Loads a coordinator's state from its partition, and encodes the batches for it.
+//! Loads a coordinator's state from its partition.
 
 use std::{io, sync::Arc};
 
 use bytes::Bytes;
-use norn_core::{
-    group::{Coordinator, GroupConfig, Loader, Record},
-    Millis,
-};
 use norn_env::{
     clock::{self, Duration},
     task,
 };
 use norn_log::ReadError;
 use norn_protocol::{
-    batch::{self, build_batch, verify_crc, Batch, BatchIter, BatchOptions, Records, DECOMPRESSED_MAX},
+    batch::{self, verify_crc, BatchIter, Records, DECOMPRESSED_MAX},
     types::{LeaderEpoch, Offset},
     ErrorCode,
 };
 use tracing::{error, warn};
 
+use super::machine::Machine;
 use crate::partition::{CoordinatorIncarnation, Partition, ReadySet, View};
 
 /// Bytes of one read.
@@ -33,12 +30,12 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Announces the coordinator to its partition, and reads the log up to the log end in the response. The partition accepts no
 /// append of an earlier coordinator after it. Reading starts when the high watermark has reached that log end, since records
 /// above the high watermark may still be lost.
-pub(super) async fn load(
+pub(super) async fn load<M: Machine>(
     partition: Arc<Partition>,
     epoch: LeaderEpoch,
     incarnation: CoordinatorIncarnation,
-    config: GroupConfig,
-) -> Result<Coordinator, ErrorCode> {
+    mut loader: M::Loader,
+) -> Result<M, ErrorCode> {
     let moved = Arc::new(ReadySet::default());
     partition.watch(&moved, 0);
     let end = announce(&partition, epoch, incarnation).await?;
@@ -48,13 +45,12 @@ pub(super) async fn load(
         task::wait(name, moved.changed()).await;
         moved.take();
     }
-    let mut loader = Loader::new(config);
     let mut offset = partition.view().log_start;
     while offset < end {
         let view = view_in_epoch(&partition, epoch)?;
-        offset = read_some(&partition, &view, offset, end, &mut loader).await?;
+        offset = read_some::<M>(&partition, &view, offset, end, &mut loader).await?;
     }
-    Ok(loader.finish_loading(clock::now(), Millis(clock::wall_ms())))
+    Ok(M::finish_loading(loader))
 }
 
 async fn announce(
@@ -84,45 +80,47 @@ fn view_in_epoch(partition: &Partition, epoch: LeaderEpoch) -> Result<Arc<View>,
 
 /// Reads and applies some records. Returns the next offset. Corrupt batches that no replica has are skipped: the groups and
 /// offsets in them are lost, all others remain available.
-async fn read_some(
+async fn read_some<M: Machine>(
     partition: &Partition,
     view: &View,
     offset: Offset,
     end: Offset,
-    loader: &mut Loader,
+    loader: &mut M::Loader,
 ) -> Result<Offset, ErrorCode> {
     let range = match view.log.locate(offset, READ_BYTES, view.high_watermark_at, true).await {
         Ok(Some(range)) => range,
         Ok(None) => return Ok(end),
         Err(ReadError::OutOfRange { start, .. }) if offset < start => return Ok(start),
-        Err(ReadError::Corrupt { .. }) => return pass_corrupt(partition, view, offset).await,
+        Err(ReadError::Corrupt { .. }) => return pass_corrupt::<M>(partition, view, offset).await,
         Err(ReadError::Truncated) => return Err(ErrorCode::NotLeaderOrFollower),
-        Err(cause) => return Err(storage_error(&cause)),
+        Err(cause) => return Err(storage_error::<M>(&cause)),
     };
     let read = range.file.read_at(range.pos, range.len as usize).await;
     if view.log.is_truncated() {
         return Err(ErrorCode::NotLeaderOrFollower);
     }
-    let bytes = read.map_err(|cause: io::Error| storage_error(&cause))?;
+    let bytes = read.map_err(|cause: io::Error| storage_error::<M>(&cause))?;
     let mut next = offset;
     for batch in BatchIter::new(&bytes) {
         let (header, batch) = match batch {
             Ok(found) => found,
             // The range may end within a batch. The next read starts with that batch.
             Err(batch::BatchError::Truncated { .. }) if next > offset => break,
-            Err(_) => return pass_corrupt(partition, view, next).await,
+            Err(_) => return pass_corrupt::<M>(partition, view, next).await,
         };
         // The log trusts what this process has written or verified before.
         let is_expected = (header.base_offset..header.next_offset()).contains(&next);
         if !is_expected || verify_crc(batch).is_err() {
-            return pass_corrupt(partition, view, next).await;
+            return pass_corrupt::<M>(partition, view, next).await;
         }
         let records = Records::of(Bytes::copy_from_slice(batch), DECOMPRESSED_MAX);
-        for record in records.map_err(|cause| storage_error(&cause))? {
-            let record = record.map_err(|cause| storage_error(&cause))?;
-            let Some(key) = record.key.as_ref().filter(|_| record.offset >= offset) else { continue };
-            if let Err(cause) = loader.apply_record(key, record.value.as_deref()) {
-                warn!(offset = %record.offset, "skipped a record of group metadata that cannot be decoded: {cause}");
+        for record in records.map_err(|cause| storage_error::<M>(&cause))? {
+            let record = record.map_err(|cause| storage_error::<M>(&cause))?;
+            if record.offset < offset {
+                continue;
+            }
+            if let Err(cause) = M::apply(loader, &header, &record) {
+                warn!(offset = %record.offset, "skipped a record of {} metadata that cannot be decoded: {cause}", M::KIND);
             }
         }
         next = header.next_offset();
@@ -132,8 +130,12 @@ async fn read_some(
 
 /// Handles corrupt records at `offset`: waits a little while another replica may have them, else skips them. Returns the next
 /// offset.
-async fn pass_corrupt(partition: &Partition, view: &View, offset: Offset) -> Result<Offset, ErrorCode> {
-    let found = view.log.corrupt_range(offset).await.map_err(|cause| storage_error(&cause))?;
+async fn pass_corrupt<M: Machine>(
+    partition: &Partition,
+    view: &View,
+    offset: Offset,
+) -> Result<Offset, ErrorCode> {
+    let found = view.log.corrupt_range(offset).await.map_err(|cause| storage_error::<M>(&cause))?;
     // Otherwise they were replaced in the meantime.
     if let Some(range) = found {
         let (first, next) = (range.first, range.next);
@@ -149,21 +151,7 @@ async fn pass_corrupt(partition: &Partition, view: &View, offset: Offset) -> Res
     Ok(offset)
 }
 
-fn storage_error(cause: &dyn std::fmt::Display) -> ErrorCode {
-    error!("could not read group metadata, the groups of this partition have no coordinator: {cause}");
+fn storage_error<M: Machine>(cause: &dyn std::fmt::Display) -> ErrorCode {
+    error!("could not read {0} metadata, the {0}s of this partition have no coordinator: {cause}", M::KIND);
     ErrorCode::KafkaStorageError
-}
-
-/// Encodes the records as one batch.
-pub(super) fn batch_of(records: &[Record], now_ms: i64) -> Result<Batch, ErrorCode> {
-    let records: Vec<batch::Record> = records
-        .iter()
-        .map(|record| {
-            let (key, value) = record.encode();
-            batch::Record { timestamp: now_ms, key: Some(key), value, ..batch::Record::default() }
-        })
-        .collect();
-    let bytes = build_batch(&records, BatchOptions::default()).map_err(|_| ErrorCode::RecordListTooLarge)?;
-    let mut batches = Batch::split_all(bytes).map_err(|error| error.error_code())?;
-    batches.pop().ok_or(ErrorCode::InvalidRecord)
 }

@@ -1,14 +1,11 @@
-//! Runs a coordinator for each partition of the offsets topic that this broker leads.
+//! Runs a coordinator for each partition of an internal topic that this broker leads.
 
 use std::{
     collections::BTreeMap,
     sync::{Arc, Weak},
 };
 
-use norn_core::{
-    group::GroupConfig,
-    metadata::{Image, ImageDelta},
-};
+use norn_core::metadata::{Image, ImageDelta};
 use norn_env::{
     clock::{self, Duration, Instant},
     select,
@@ -20,7 +17,8 @@ use tracing::error;
 
 use super::{
     actor::{run, CoordinatorEnd, Setup},
-    handle::{CoordinatorHandle, CoordinatorTable, OFFSETS_TOPIC},
+    handle::{CoordinatorHandle, CoordinatorTable},
+    machine::Machine,
 };
 use crate::{
     controller::Controller,
@@ -36,12 +34,12 @@ const RESTART_PAUSE: Duration = Duration::from_millis(100);
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Owns the coordinators' tasks, which end when it is dropped.
-pub(crate) struct CoordinatorManager {
+pub(crate) struct CoordinatorManager<M: Machine> {
     partitions: watch::Receiver<Arc<PartitionTable>>,
     controller: Controller,
-    config: GroupConfig,
-    table: watch::Sender<Arc<CoordinatorTable>>,
-    running: BTreeMap<i32, CoordinatorHandle>,
+    context: M::Context,
+    table: watch::Sender<Arc<CoordinatorTable<M>>>,
+    running: BTreeMap<i32, CoordinatorHandle<M>>,
     /// When the coordinator of a partition may be restarted.
     not_before: BTreeMap<i32, Instant>,
     tasks: Tasks<(i32, CoordinatorEnd)>,
@@ -56,17 +54,17 @@ pub(crate) struct CoordinatorManager {
     watched: BTreeMap<(TopicId, i32), Weak<Partition>>,
 }
 
-impl CoordinatorManager {
+impl<M: Machine> CoordinatorManager<M> {
     pub fn new(
         partitions: watch::Receiver<Arc<PartitionTable>>,
         controller: Controller,
-        config: GroupConfig,
-    ) -> (Self, watch::Receiver<Arc<CoordinatorTable>>) {
+        context: M::Context,
+    ) -> (Self, watch::Receiver<Arc<CoordinatorTable<M>>>) {
         let (table, published) = watch::channel(Arc::default());
         let manager = CoordinatorManager {
             partitions,
             controller,
-            config,
+            context,
             table,
             running: BTreeMap::new(),
             not_before: BTreeMap::new(),
@@ -82,7 +80,8 @@ impl CoordinatorManager {
 
     pub async fn run(mut self, mut shutdown: Shutdown) {
         let mut images = self.controller.images();
-        let shown = norn_env::pending::PendingWork::of("the manager of coordinators");
+        let shown =
+            norn_env::pending::PendingWork::of(format_args!("the manager of {} coordinators", M::KIND));
         loop {
             let image = images.borrow_and_update().clone();
             self.report_deleted_topics(image);
@@ -93,7 +92,7 @@ impl CoordinatorManager {
                 _ = shutdown.signaled() => return,
                 Some((name, ended)) = self.tasks.join_next(), if !self.tasks.is_empty() => match ended {
                     Ok((index, end)) => self.ended(index, &end),
-                    Err(_) => error!("{name} was aborted, its groups have no coordinator until the next start"),
+                    Err(_) => error!("{name} was aborted, its {}s have no coordinator until the next start", M::KIND),
                 },
                 _ = clock::sleep_until(retry.unwrap_or_else(clock::now)), if retry.is_some() => {
                     let now = clock::now();
@@ -116,17 +115,17 @@ impl CoordinatorManager {
         }
     }
 
-    /// Whether an open partition of the offsets topic has no coordinator. A change of that partition may allow one.
+    /// Whether an open partition of the topic has no coordinator. A change of that partition may allow one.
     fn lacks_coordinator(&self) -> bool {
         let table = self.partitions.borrow();
-        let missing = table.of_topic_named(OFFSETS_TOPIC).any(|p| !self.running.contains_key(&p.index()));
+        let missing = table.of_topic_named(M::TOPIC).any(|p| !self.running.contains_key(&p.index()));
         missing
     }
 
     fn start_missing(&mut self) {
         let table = self.partitions.borrow_and_update().clone();
         let mut changed = false;
-        for partition in table.of_topic_named(OFFSETS_TOPIC) {
+        for partition in table.of_topic_named(M::TOPIC) {
             let index = partition.index();
             // A log that was offline is opened again under a new handle.
             let watched = self.watched.insert((partition.topic_id(), index), Arc::downgrade(partition));
@@ -141,19 +140,20 @@ impl CoordinatorManager {
             let (tx, queue) = mpsc::channel(norn_env::limit!("a coordinator's queue", QUEUE_LEN, 1..4));
             let (loaded, is_loaded) = watch::channel(false);
             self.started += 1;
-            let setup = Setup {
+            let setup = Setup::<M> {
                 partition: partition.clone(),
                 epoch: view.epoch,
                 incarnation: CoordinatorIncarnation(self.started),
-                config: self.config.clone(),
+                context: self.context.clone(),
                 controller: self.controller.clone(),
                 queue,
                 loaded,
                 deletions: self.deletions.subscribe(),
             };
             let running = run(setup);
-            self.tasks.spawn(format!("group coordinator {index}"), async move { (index, running.await) });
-            self.running.insert(index, CoordinatorHandle { queue: tx, is_loaded });
+            self.tasks
+                .spawn(format!("{} coordinator {index}", M::KIND), async move { (index, running.await) });
+            self.running.insert(index, CoordinatorHandle { queue: tx, is_loaded, epoch: view.epoch });
             changed = true;
         }
         if changed {

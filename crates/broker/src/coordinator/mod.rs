@@ -1,11 +1,14 @@
-//! Group coordinators: one task for each partition of `__consumer_offsets` that this broker leads. `norn_core::group`
-//! decides; the task loads its state from the partition, appends its records, and sends its responses.
+//! Coordinators: one task for each partition of an internal topic that this broker leads. A pure core decides (`machine`);
+//! the task loads its state from the partition, appends its records, and sends its responses.
 
 mod actor;
 mod deadline_order;
+mod groups;
 mod handle;
 mod load;
+mod machine;
 mod manager;
 
-pub(crate) use handle::{await_response, CoordinatorHandle, Coordinators, OFFSETS_TOPIC};
+pub(crate) use groups::OFFSETS_TOPIC;
+pub(crate) use handle::{await_response, CoordinatorHandle, Coordinators};
 pub(crate) use manager::CoordinatorManager;

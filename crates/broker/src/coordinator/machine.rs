@@ -1,0 +1,109 @@
+//! What a coordinator's task needs of the pure core that it runs.
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use norn_core::{
+    group::{AppendToken, Slot},
+    metadata::Image,
+};
+use norn_env::clock::{self, Instant};
+use norn_protocol::{
+    batch::{build_batch, Batch, BatchHeader, BatchOptions, Record},
+    types::{LeaderEpoch, Offset, PartitionIndex, TopicId},
+    ErrorCode,
+};
+
+use crate::GroupObservation;
+
+/// The state of one partition of an internal topic, as a pure state machine.
+pub(crate) trait Machine: Sized + Send + 'static {
+    /// The topic whose partitions store the state.
+    const TOPIC: &'static str;
+    /// What is coordinated, for logs: "group" or "transaction".
+    const KIND: &'static str;
+
+    /// What all coordinators of this kind share, such as their settings.
+    type Context: Clone + Send + Sync + 'static;
+    type Loader: Send;
+    type Event: Send + 'static;
+    type Action: Send;
+    type Response: Send + 'static;
+
+    fn loader(context: &Self::Context, seat: &Seat) -> Self::Loader;
+    /// Applies the next record of the log. The error says why it cannot be decoded.
+    fn apply(loader: &mut Self::Loader, header: &BatchHeader, record: &Record) -> Result<(), String>;
+    fn finish_loading(loader: Self::Loader) -> Self;
+
+    fn handle(&mut self, event: Self::Event, seat: &Seat, image: &Image, actions: &mut Vec<Self::Action>);
+    /// The time of the next [`Machine::deadline_reached`].
+    fn deadline(&self) -> Option<Instant>;
+    /// The number of changes that wait for their commit.
+    fn pending_changes(&self) -> usize;
+    /// Answers all pending requests.
+    fn end(self, actions: &mut Vec<Self::Action>);
+    /// The response to a request that arrives during the load.
+    fn while_loading(event: Self::Event) -> Option<Self::Response>;
+
+    /// The event for the outcome of an append: the offset of its first record, or why it is not in the log.
+    fn appended(token: AppendToken, result: Result<Offset, ErrorCode>) -> Self::Event;
+    fn deadline_reached() -> Self::Event;
+    /// `None` if the state does not depend on the existing topics.
+    fn topics_deleted() -> Option<Self::Event>;
+
+    fn effect(action: Self::Action, context: &Self::Context, seat: &Seat) -> Effect<Self>;
+
+    /// Tells the simulator of a step. Each kind of coordinator has its own probes.
+    fn probe(milestone: Milestone);
+    /// Shows something to the simulator's checks.
+    fn observe(_seat: &Seat, _observation: GroupObservation) {}
+    /// The append that the action orders, if the simulator's checks follow it.
+    fn observed_append(_action: &Self::Action) -> Option<AppendToken> {
+        None
+    }
+}
+
+/// The partition that a coordinator serves, and the leader epoch in which it does.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Seat {
+    pub topic_id: TopicId,
+    pub index: PartitionIndex,
+    pub epoch: LeaderEpoch,
+}
+
+/// What the task does for an action of its core.
+pub(crate) enum Effect<M: Machine> {
+    Reply {
+        slot: Slot,
+        response: M::Response,
+    },
+    /// Appends the batch, which has this many records. An error counts as a rejected append.
+    Append {
+        token: AppendToken,
+        records: usize,
+        batch: Result<Batch, ErrorCode>,
+    },
+    /// Runs beside the requests, until it yields an event or the coordinator ends.
+    Call(BoxFuture<'static, M::Event>),
+}
+
+/// The steps of the task at which the simulator may inject a fault.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Milestone {
+    Loaded,
+    RequestWhileLoading,
+    Appended,
+    Committed,
+}
+
+/// Encodes keys and values as one batch.
+pub(crate) fn batch_of(
+    records: impl Iterator<Item = (Bytes, Option<Bytes>)>,
+    options: BatchOptions,
+) -> Result<Batch, ErrorCode> {
+    let timestamp = clock::wall_ms();
+    let record = |(key, value)| Record { timestamp, key: Some(key), value, ..Record::default() };
+    let records: Vec<Record> = records.map(record).collect();
+    let bytes = build_batch(&records, options).map_err(|_| ErrorCode::RecordListTooLarge)?;
+    let mut batches = Batch::split_all(bytes).map_err(|error| error.error_code())?;
+    batches.pop().ok_or(ErrorCode::InvalidRecord)
+}
