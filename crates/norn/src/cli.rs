@@ -18,7 +18,7 @@ use crate::recover::{self, Recover};
 use crate::serve::{self, LogFormat};
 use crate::topic::NewTopic;
 use crate::upgrade::{upgrade, UpgradeArgs};
-use crate::{cluster, group, topic};
+use crate::{cluster, group, topic, transaction};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -82,6 +82,9 @@ enum Command {
     /// List and describe consumer groups
     #[command(subcommand)]
     Group(GroupCommand),
+    /// List and describe transactions
+    #[command(subcommand)]
+    Transaction(TransactionCommand),
     /// Show the brokers of a cluster, and what is wrong with it
     #[command(subcommand)]
     Cluster(ClusterCommand),
@@ -199,6 +202,25 @@ enum GroupCommand {
 }
 
 #[derive(Debug, Subcommand)]
+enum TransactionCommand {
+    /// List transactional ids with their states
+    List {
+        /// Only those with an open transaction
+        #[arg(long)]
+        open: bool,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+    /// Show producer, timeout, and the age and partitions of an open transaction
+    Describe {
+        #[arg(required = true)]
+        transactional_ids: Vec<String>,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+}
+
+#[derive(Debug, Subcommand)]
 enum ClusterCommand {
     /// Show brokers, controller, and how many partitions each broker leads and replicates
     Describe {
@@ -267,6 +289,7 @@ pub fn main() -> ExitCode {
         Command::Serve(args) => serve::run(&args),
         Command::Topic(command) => run(run_topic(command)),
         Command::Group(command) => run(run_group(command)),
+        Command::Transaction(command) => run(run_transaction(command)),
         Command::Cluster(command) => run(run_cluster(command)),
         Command::Node(command) => run(node::run(command)),
         Command::Metadata(command) => run_metadata(command),
@@ -323,6 +346,15 @@ async fn run_group(command: GroupCommand) -> Result<String, ClientError> {
     match command {
         GroupCommand::List { at } => group::list(&mut at.connect().await?).await,
         GroupCommand::Describe { names, at } => group::describe(&mut at.connect().await?, &names).await,
+    }
+}
+
+async fn run_transaction(command: TransactionCommand) -> Result<String, ClientError> {
+    match command {
+        TransactionCommand::List { open, at } => transaction::list(&mut at.connect().await?, open).await,
+        TransactionCommand::Describe { transactional_ids, at } => {
+            transaction::describe(&mut at.connect().await?, &transactional_ids).await
+        }
     }
 }
 

@@ -19,6 +19,7 @@ mod recover;
 mod serve;
 pub mod settings;
 pub mod topic;
+pub mod transaction;
 mod troubles;
 #[cfg(not(madsim))]
 mod upgrade;

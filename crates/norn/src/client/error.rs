@@ -104,7 +104,7 @@ fn advice(error: &io::Error) -> &'static str {
 fn explanation(code: ErrorCode, message: &Option<String>) -> String {
     let default = match code {
         ErrorCode::UnknownTopicOrPartition => "it does not exist",
-        ErrorCode::GroupIdNotFound => "it does not exist",
+        ErrorCode::GroupIdNotFound | ErrorCode::TransactionalIdNotFound => "it does not exist",
         ErrorCode::CoordinatorLoadInProgress => "its coordinator is still loading it",
         ErrorCode::CoordinatorNotAvailable => "its coordinator is not available yet",
         _ => "the broker rejected the request",

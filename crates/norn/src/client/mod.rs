@@ -18,6 +18,10 @@ pub use error::ClientError;
 const READY_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// The kinds of coordinators in FindCoordinator.
+const KEY_TYPE_GROUP: i8 = 0;
+const KEY_TYPE_TRANSACTION: i8 = 1;
+
 /// The connections to a cluster, which are opened on demand.
 pub struct Client {
     first: Connection,
@@ -77,15 +81,24 @@ impl Client {
 
     /// Finds the group's coordinator, and returns its node id.
     pub async fn coordinator(&mut self, group: &str) -> Result<i32, ClientError> {
-        let key = str_bytes(group);
+        self.find_coordinator(KEY_TYPE_GROUP, "group", group).await
+    }
+
+    /// Finds the coordinator of a transactional id, and returns its node id.
+    pub async fn transaction_coordinator(&mut self, id: &str) -> Result<i32, ClientError> {
+        self.find_coordinator(KEY_TYPE_TRANSACTION, "transactional id", id).await
+    }
+
+    async fn find_coordinator(&mut self, key_type: i8, noun: &str, name: &str) -> Result<i32, ClientError> {
+        let key = str_bytes(name);
         let batched = self.first.version_of::<FindCoordinatorRequest>()? >= 4;
         let request = if batched {
             FindCoordinatorRequest::default().with_coordinator_keys(vec![key])
         } else {
             FindCoordinatorRequest::default().with_key(key)
         };
-        let what = || format!("could not find the coordinator of group {group}");
-        let response = self.first.call(&request).await?;
+        let what = || format!("could not find the coordinator of {noun} {name}");
+        let response = self.first.call(&request.with_key_type(key_type)).await?;
         let (BrokerId(id), host, port) = match response.coordinators.first() {
             Some(found) => {
                 ClientError::check(what, found.error_code, found.error_message.as_deref())?;
