@@ -1,0 +1,211 @@
+"""Transactions of real clients on a single node without settings, and the commands that show them."""
+
+import contextlib
+import os
+import re
+import subprocess
+import time
+
+import kafka
+import pytest
+from broker import Broker, admin_of, norn
+from confluent_kafka import OFFSET_BEGINNING, OFFSET_INVALID, Consumer, KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka.admin import NewTopic
+
+TIMEOUT_S = 60
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with Broker(tmp_path_factory.mktemp("node")) as running:
+        yield running
+        assert "panicked" not in running.log(), running.log()
+
+
+def create(node, topic, partitions=1):
+    admin = admin_of(node.bootstrap)
+    admin.create_topics([NewTopic(topic, partitions)])[topic].result(TIMEOUT_S)
+
+
+def producer_of(node, transactional_id, timeout_ms=600_000):
+    settings = {"transactional.id": transactional_id, "transaction.timeout.ms": timeout_ms, "log_level": 0}
+    producer = Producer({"bootstrap.servers": node.bootstrap, **settings})
+    producer.init_transactions(TIMEOUT_S)
+    # Otherwise librdkafka asks for the leaders of a new topic only after a second.
+    producer.list_topics(transactional_id, TIMEOUT_S)
+    return producer
+
+
+def begin(producer, topic, value, partitions=(0,)):
+    """Begins a transaction, and writes a record to each partition."""
+    producer.begin_transaction()
+    for partition in partitions:
+        producer.produce(topic, value, partition=partition)
+    assert producer.flush(TIMEOUT_S) == 0
+
+
+def consumer_of(node, group, isolation="read_committed"):
+    settings = {"group.id": group, "isolation.level": isolation, "enable.auto.commit": False, "enable.partition.eof": True}
+    return contextlib.closing(Consumer({"bootstrap.servers": node.bootstrap, "fetch.wait.max.ms": 10, "log_level": 0, **settings}))
+
+
+def read(node, topic, partition=0, isolation="read_committed"):
+    """The values up to the end that this isolation level has now."""
+    values = []
+    with consumer_of(node, "reader", isolation) as consumer:
+        consumer.assign([TopicPartition(topic, partition, OFFSET_BEGINNING)])
+        while (record := consumer.poll(TIMEOUT_S)).error() is None:
+            values.append(record.value().decode())
+        assert record.error().code() == KafkaError._PARTITION_EOF, record.error()
+    return values
+
+
+def becomes(observe, expected):
+    """Markers are written after the end of a transaction is acknowledged."""
+    deadline = time.monotonic() + TIMEOUT_S
+    while (observed := observe()) != expected:
+        assert time.monotonic() < deadline, observed
+        time.sleep(0.05)
+
+
+def command(node, *args):
+    done = norn("transaction", *args, "-b", node.bootstrap)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def states(node, *flags):
+    return {row.split()[0]: row.split()[1] for row in command(node, "list", *flags).splitlines()[1:]}
+
+
+def test_read_committed_gets_committed_records_and_stops_at_an_open_transaction(node):
+    create(node, "ends", 2)
+    producer = producer_of(node, "ends")
+    for value, end in [("a", producer.commit_transaction), ("b", producer.abort_transaction), ("c", producer.commit_transaction)]:
+        begin(producer, "ends", value, (0, 1))
+        end(TIMEOUT_S)
+    begin(producer, "ends", "d", (0, 1))
+    for partition in (0, 1):
+        assert read(node, "ends", partition) == ["a", "c"]
+        assert read(node, "ends", partition, "read_uncommitted") == ["a", "b", "c", "d"]
+    producer.commit_transaction(TIMEOUT_S)
+    becomes(lambda: [read(node, "ends", partition) for partition in (0, 1)], [["a", "c", "d"]] * 2)
+
+
+def test_a_new_producer_aborts_the_transaction_of_the_old_one_and_fences_it(node):
+    create(node, "fenced")
+    old = producer_of(node, "fenced")
+    begin(old, "fenced", "old")
+    new = producer_of(node, "fenced")
+    with pytest.raises(KafkaException) as raised:
+        old.commit_transaction(TIMEOUT_S)
+    assert raised.value.args[0].code() == KafkaError._FENCED
+    begin(new, "fenced", "new")
+    new.commit_transaction(TIMEOUT_S)
+    becomes(lambda: read(node, "fenced"), ["new"])
+
+
+def test_a_transaction_that_times_out_is_aborted_and_blocks_no_reader(node):
+    create(node, "late")
+    late, other = producer_of(node, "late", timeout_ms=1000), Producer({"bootstrap.servers": node.bootstrap})
+    # On a slow machine the record itself may time out in the client. Then there is no transaction to abort.
+    while not read(node, "late", isolation="read_uncommitted"):
+        late = producer_of(node, "late", timeout_ms=1000)
+        with contextlib.suppress(KafkaException):
+            begin(late, "late", "never")
+    other.produce("late", "plain")
+    assert other.flush(TIMEOUT_S) == 0
+    becomes(lambda: read(node, "late"), ["plain"])
+    becomes(lambda: states(node)["late"], "CompleteAbort")
+    with pytest.raises(KafkaException):
+        late.commit_transaction(TIMEOUT_S)
+    assert read(node, "late") == ["plain"]
+
+
+def test_offsets_count_once_their_transaction_commits_also_across_a_kill(broker):
+    def send(offset):
+        producer.begin_transaction()
+        with consumer_of(broker, "group") as consumer:
+            producer.send_offsets_to_transaction([TopicPartition("source", 0, offset)], consumer.consumer_group_metadata(), TIMEOUT_S)
+
+    def committed(isolation="read_committed", timeout=TIMEOUT_S):
+        with consumer_of(broker, "group", isolation) as consumer:
+            return consumer.committed([TopicPartition("source", 0)], timeout)[0].offset
+
+    create(broker, "source")
+    producer = producer_of(broker, "source")
+    send(5)
+    assert committed("read_uncommitted") == OFFSET_INVALID
+    producer.commit_transaction(TIMEOUT_S)
+    assert committed() == 5
+    send(7)
+    producer.abort_transaction(TIMEOUT_S)
+    assert committed() == 5
+    send(9)
+    broker.kill()
+    broker.start()
+    becomes(lambda: states(broker), {"source": "Ongoing"})
+    assert committed("read_uncommitted") == 5
+    # librdkafka asks again while the answer is UNSTABLE_OFFSET_COMMIT.
+    with pytest.raises(KafkaException):
+        committed(timeout=1)
+    producer.commit_transaction(TIMEOUT_S)
+    assert committed() == 9
+
+
+def test_kafka_python_commits_and_aborts_records_with_offsets(node):
+    create(node, "python")
+    with contextlib.closing(kafka.KafkaProducer(bootstrap_servers=node.bootstrap, transactional_id="python")) as producer:
+        producer.init_transactions()
+        for number, end in enumerate([producer.commit_transaction, producer.abort_transaction], 1):
+            producer.begin_transaction()
+            producer.send("python", str(number).encode()).get(TIMEOUT_S)
+            producer.send_offsets_to_transaction({kafka.TopicPartition("python", 0): kafka.OffsetAndMetadata(number, "", -1)}, "python")
+            end()
+    with consumer_of(node, "python") as consumer:
+        assert consumer.committed([TopicPartition("python", 0)], TIMEOUT_S)[0].offset == 1
+    assert read(node, "python") == ["1"]
+
+
+def test_the_commands_show_open_and_ended_transactions(node):
+    create(node, "shown", 3)
+    producer = producer_of(node, "shown")
+    assert states(node)["shown"] == "Empty" and "shown" not in states(node, "--open")
+    begin(producer, "shown", "value", (0, 2))
+    assert states(node, "--open")["shown"] == "Ongoing"
+    head, *table = command(node, "describe", "shown").splitlines()
+    assert re.fullmatch(r"transactional id shown: Ongoing, producer \d+, epoch 0, coordinator \d+, timeout 600000 ms, open for \d+ ms", head)
+    assert [row.split() for row in table] == [["TOPIC", "PARTITIONS"], ["shown", "0,2"]]
+    producer.commit_transaction(TIMEOUT_S)
+    becomes(lambda: states(node)["shown"], "CompleteCommit")
+    partly = norn("transaction", "describe", "unknown", "shown", "-b", node.bootstrap)
+    assert partly.returncode == 1 and "shown: CompleteCommit" in partly.stdout
+    assert "transactional id unknown: it does not exist" in partly.stderr
+
+
+@pytest.mark.kafka_tools
+def test_kafkas_tool_lists_describes_and_aborts(node):
+    def tool(*args):
+        java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{os.environ['KAFKA_LIBS']}/*", "org.apache.kafka.tools.TransactionsCommand"]
+        ran = subprocess.run([*java, "--bootstrap-server", node.bootstrap, *args], capture_output=True, text=True, timeout=120)
+        assert ran.returncode == 0, ran.stdout + ran.stderr
+        heading, *rows = [line.split() for line in ran.stdout.splitlines() if "\t" in line] or [[]]
+        return [dict(zip(heading, row)) for row in rows]
+
+    create(node, "tool")
+    producer, other = producer_of(node, "tool"), Producer({"bootstrap.servers": node.bootstrap})
+    begin(producer, "tool", "aborted")
+    other.produce("tool", "plain")
+    assert other.flush(TIMEOUT_S) == 0
+    [listed] = [row for row in tool("list") if row["TransactionalId"] == "tool"]
+    assert listed["TransactionState"] == "Ongoing"
+    [described] = tool("describe", "--transactional-id", "tool")
+    assert (described["ProducerId"], described["TopicPartitions"]) == (listed["ProducerId"], "tool-0")
+    partition = ["--topic", "tool", "--partition", "0"]
+    [writer] = tool("describe-producers", *partition)
+    assert (writer["ProducerId"], writer["CurrentTransactionStartOffset"]) == (listed["ProducerId"], "0")
+    # Its coordinator knows the transaction, so it does not hang, however old it is.
+    assert tool("find-hanging", "--max-transaction-timeout", "0", *partition) == []
+    assert read(node, "tool") == []
+    tool("abort", *partition, "--start-offset", "0")
+    assert read(node, "tool") == ["plain"]
