@@ -1,14 +1,18 @@
 """The clusters that `beside_kafka.py` compares: Norn's and Apache Kafka's, started from the same settings."""
 
+import argparse
 import contextlib
+import signal
 import socket
 import subprocess
+import sys
+import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from broker import BINARY, Broker
+from broker import BINARY, ROOT, Broker
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient
 
@@ -35,21 +39,48 @@ class Contender:
 
 
 @contextlib.contextmanager
-def norn(flush_mode: str, nodes: int, directory: Path) -> Iterator[Contender]:
-    bootstrap, files = write_settings(nodes, directory, {"flush.mode": flush_mode, "http.port": "-1"})
-    with running(f"Norn, {flush_mode}", bootstrap, {file: [str(BINARY), "serve", "--config", str(file)] for file in files}) as cluster:
+def norn(
+    flush_mode: str, nodes: int, directory: Path, settings: dict[str, str] | None = None, binary: Path = BINARY
+) -> Iterator[Contender]:
+    bootstrap, files = write_settings(nodes, directory, {"flush.mode": flush_mode, "http.port": "-1", **(settings or {})})
+    with running(f"Norn, {flush_mode}", bootstrap, {file: [str(binary), "serve", "--config", str(file)] for file in files}) as cluster:
         yield cluster
 
 
 @contextlib.contextmanager
-def kafka(libs: Path, nodes: int, directory: Path) -> Iterator[Contender]:
-    bootstrap, files = write_settings(nodes, directory, {})
+def kafka(libs: Path, nodes: int, directory: Path, settings: dict[str, str] | None = None) -> Iterator[Contender]:
+    bootstrap, files = write_settings(nodes, directory, settings or {})
     java = [*JAVA, "-cp", str(libs / "*")]
     for file in files:
         formatter = [*java, "kafka.tools.StorageTool", "format", "-t", "bm9ybmJlbmNobm9ybmJlbg", "-c", str(file)]
         subprocess.run(formatter, check=True, stdout=subprocess.DEVNULL)
     with running("Kafka", bootstrap, {file: [*java, "kafka.Kafka", str(file)] for file in files}) as cluster:
         yield cluster
+
+
+def parser(description: str) -> argparse.ArgumentParser:
+    """The options of `in_turn`."""
+    options = argparse.ArgumentParser(description=description)
+    options.add_argument("--kafka", type=Path, required=True, metavar="LIBS", help="the directory with Apache Kafka's jars")
+    options.add_argument("--norn", type=Path, default=BINARY, metavar="PROGRAM")
+    options.add_argument("--only", choices=["kafka", "norn"], help="leave the other out")
+    options.add_argument("--data", type=Path, default=ROOT / "target/bench", help="where the brokers keep their data")
+    return options
+
+
+def in_turn(options: argparse.Namespace, nodes: int, settings: dict[str, str], measure: Callable[[Contender], list[str]]) -> None:
+    """Prints a row of figures for Kafka, then for Norn with `flush.mode=sync`. Each has the machine to itself."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    options.data.mkdir(parents=True, exist_ok=True)
+    for name in [options.only] if options.only else ["kafka", "norn"]:
+        with tempfile.TemporaryDirectory(dir=options.data) as folder:
+            directory = Path(folder) / name
+            if name == "kafka":
+                starting = kafka(options.kafka, nodes, directory, settings)
+            else:
+                starting = norn("sync", nodes, directory, settings, options.norn)
+            with starting as cluster:
+                print(f"| {cluster.name} | {' | '.join(measure(cluster))} |", flush=True)
 
 
 def write_settings(nodes: int, directory: Path, own: dict[str, str]) -> tuple[str, list[Path]]:
