@@ -16,7 +16,7 @@ pub fn producer_snapshot(bytes: &[u8]) -> Result<Bytes, Corrupt> {
     let end = Offset(reader.i64()?);
     let producers = reader.list(producer)?.into_iter().collect();
     reader.end()?;
-    let encoded = ProducerTable { producers, end }.encode();
+    let encoded = ProducerTable { producers, end, ..ProducerTable::new() }.encode();
     ProducerTable::decode(&encoded).map_err(|_| Corrupt("its producers contradict each other"))?;
     Ok(encoded)
 }
@@ -28,6 +28,7 @@ fn producer(reader: &mut Reader<'_>) -> Result<(ProducerId, ProducerEntry), Corr
         batches: reader.list(batch)?.into(),
         appended_at: Millis(reader.i64()?),
         may_have_gap: reader.bool()?,
+        last_marker: None,
     };
     Ok((id, entry))
 }

@@ -1,9 +1,9 @@
-//! One producer: its epoch, and its last batches of that epoch.
+//! One producer: its epoch, its last batches of that epoch, and its last marker.
 
 use std::collections::VecDeque;
 
-use norn_protocol::batch::BatchHeader;
-use norn_protocol::types::{Offset, ProducerEpoch, Sequence};
+use norn_protocol::batch::{BatchHeader, EndMarker};
+use norn_protocol::types::{LeaderEpoch, Offset, ProducerEpoch, Sequence};
 
 use super::table::BATCHES_KEPT;
 use crate::Millis;
@@ -31,7 +31,15 @@ impl BatchSpan {
     }
 }
 
-/// A producer's state. Its `batches` are never empty, oldest first, and all of `epoch`.
+/// The marker that ended a producer's last transaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct LastMarker {
+    pub offset: Offset,
+    pub coordinator_epoch: LeaderEpoch,
+    pub timestamp: Millis,
+}
+
+/// A producer's state. Its `batches` are oldest first, and all of `epoch`. Without a batch, it has a marker.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ProducerEntry {
     pub epoch: ProducerEpoch,
@@ -42,6 +50,7 @@ pub(crate) struct ProducerEntry {
     /// Corrupt batches follow the latest known one, and some may be this producer's. Until it sends again, a gap in
     /// its sequence is accepted.
     pub may_have_gap: bool,
+    pub last_marker: Option<LastMarker>,
 }
 
 impl ProducerEntry {
@@ -51,7 +60,31 @@ impl ProducerEntry {
             batches: VecDeque::from([BatchSpan::of(batch)]),
             appended_at: now,
             may_have_gap: false,
+            last_marker: None,
         }
+    }
+
+    /// A producer of which the log has only a marker. Its batches may have expired, so its next sequence is unknown.
+    pub fn without_batches(epoch: ProducerEpoch, now: Millis) -> ProducerEntry {
+        ProducerEntry {
+            epoch,
+            batches: VecDeque::new(),
+            appended_at: now,
+            may_have_gap: true,
+            last_marker: None,
+        }
+    }
+
+    /// Records a marker that was appended to the log. Sequences continue after it, unless it raises the epoch.
+    pub fn record_marker(&mut self, batch: &BatchHeader, marker: &EndMarker, now: Millis) {
+        if marker.producer_epoch > self.epoch {
+            (self.epoch, self.may_have_gap) = (marker.producer_epoch, false);
+            self.batches.clear();
+        }
+        let (offset, timestamp) = (batch.base_offset, Millis(batch.max_timestamp));
+        self.last_marker =
+            Some(LastMarker { offset, coordinator_epoch: marker.coordinator_epoch, timestamp });
+        self.appended_at = self.appended_at.max(now);
     }
 
     /// Records a batch that was appended to the log.
@@ -71,7 +104,7 @@ impl ProducerEntry {
     /// Records a batch that may lie before others.
     pub fn restore(&mut self, batch: &BatchHeader, now: Millis) {
         let span = BatchSpan::of(batch);
-        if span.first_offset > self.newest().last_offset {
+        if span.first_offset > self.last_offset() {
             let may_have_gap = self.may_have_gap;
             self.record(batch, now);
             self.may_have_gap = may_have_gap;
@@ -86,8 +119,20 @@ impl ProducerEntry {
         }
     }
 
-    pub fn newest(&self) -> &BatchSpan {
-        self.batches.back().expect("a recorded producer has a batch")
+    /// The last offset of its latest batch or marker.
+    pub fn last_offset(&self) -> Offset {
+        let batch = self.batches.back().map(|newest| newest.last_offset);
+        batch.max(self.last_marker.map(|marker| marker.offset)).unwrap_or(Offset::NONE)
+    }
+
+    /// The sequence with which it continues in its epoch.
+    pub fn next_sequence(&self) -> Sequence {
+        self.batches.back().map_or(Sequence(0), |newest| newest.last_sequence.plus(1))
+    }
+
+    /// Whether it may continue with any sequence, like an unknown producer.
+    pub fn has_no_sequence(&self) -> bool {
+        self.batches.is_empty() && self.may_have_gap
     }
 
     /// The recorded batch with exactly the same sequences, if there is one.

@@ -1,17 +1,29 @@
-//! Idempotence: decides whether a producer's batch is new, a duplicate or out of order.
+//! Idempotence and transactions in one partition: decides whether a producer's batch is new, a duplicate or out of order, and
+//! which records are stable or aborted.
 //!
 //! As Kafka's `ProducerStateManager`, the table of a partition has the epoch and the last five batches of each
 //! producer id. The table follows the log: it records the batches in offset order, and is truncated with them. So a
-//! duplicate always names records that exist.
+//! duplicate always names records that exist. The same holds for the [`Transactions`] in the table.
 
+mod aborted;
 mod entry;
+mod markers;
 mod rejections;
 mod snapshot;
 mod table;
 #[cfg(test)]
 mod tests;
+mod transaction_fields;
+#[cfg(test)]
+mod transaction_tests;
+mod transactions;
+mod verification;
 
+pub use aborted::{Aborted, AbortedTransaction};
 pub(crate) use entry::{BatchSpan, ProducerEntry};
+pub use markers::{Cause, Ending, MarkerVerdict, Markers};
 pub use rejections::Rejections;
 pub use snapshot::SnapshotError;
 pub use table::{ProducerState, ProducerTable, Rollback, Verdict, BATCHES_KEPT};
+pub use transactions::{OpenTransaction, Transactions, Unread};
+pub use verification::{Unverified, Verified};

@@ -24,7 +24,7 @@ impl Rejections {
     /// Notes that a batch was rejected.
     pub fn add(&mut self, table: &ProducerTable, batch: &BatchHeader, error: ErrorCode) {
         let is_sequenced = batch.producer_id.is_some() && batch.base_sequence >= Sequence(0);
-        if is_sequenced && error.is_retriable() && !table.producers.contains_key(&batch.producer_id) {
+        if is_sequenced && error.is_retriable() && !table.knows_sequence(batch.producer_id) {
             if self.0.len() >= PRODUCERS_MAX {
                 self.0.pop_first();
             }
@@ -37,6 +37,6 @@ impl Rejections {
     pub fn overtaken_by(&mut self, table: &ProducerTable, batch: &BatchHeader) -> Option<ErrorCode> {
         let (epoch, next, error) = self.0.remove(&batch.producer_id)?;
         let follows = (epoch, next) == (batch.producer_epoch, batch.base_sequence);
-        (follows && !table.producers.contains_key(&batch.producer_id)).then_some(error)
+        (follows && !table.knows_sequence(batch.producer_id)).then_some(error)
     }
 }

@@ -4,11 +4,13 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use norn_protocol::types::{Offset, ProducerEpoch, ProducerId, Sequence};
+use norn_protocol::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use prost::Message;
 
-use super::entry::{BatchSpan, ProducerEntry};
+use super::entry::{BatchSpan, LastMarker, ProducerEntry};
 use super::table::{ProducerTable, BATCHES_KEPT};
+use super::transaction_fields::TransactionFields;
+use super::transactions::Transactions;
 use crate::Millis;
 
 /// Versions 1 and 2 had positional fields.
@@ -35,6 +37,10 @@ struct TableFields {
     end: i64,
     #[prost(message, repeated, tag = "2")]
     producers: Vec<ProducerFields>,
+    #[prost(message, optional, tag = "3")]
+    transactions: Option<TransactionFields>,
+    #[prost(int64, optional, tag = "4")]
+    expired_marker: Option<i64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -49,6 +55,18 @@ struct ProducerFields {
     appended_at: i64,
     #[prost(bool, tag = "5")]
     may_have_gap: bool,
+    #[prost(message, optional, tag = "6")]
+    last_marker: Option<MarkerFields>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct MarkerFields {
+    #[prost(int64, tag = "1")]
+    offset: i64,
+    #[prost(int32, tag = "2")]
+    coordinator_epoch: i32,
+    #[prost(int64, tag = "3")]
+    timestamp: i64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -97,23 +115,36 @@ impl ProducerFields {
             batches: entry.batches.iter().map(BatchFields::from).collect(),
             appended_at: entry.appended_at.0,
             may_have_gap: entry.may_have_gap,
+            last_marker: entry.last_marker.map(|marker| MarkerFields {
+                offset: marker.offset.0,
+                coordinator_epoch: marker.coordinator_epoch.0,
+                timestamp: marker.timestamp.0,
+            }),
         }
     }
 
     /// The producer's entry in a table that ends at `end`.
     fn into_entry(self, end: Offset) -> Result<(ProducerId, ProducerEntry), SnapshotError> {
         let batches: VecDeque<BatchSpan> = self.batches.into_iter().map(BatchSpan::from).collect();
-        let newest = batches.back().ok_or(SnapshotError::Inconsistent("a producer has no batch"))?;
+        let last_marker = self.last_marker.map(|fields| LastMarker {
+            offset: Offset(fields.offset),
+            coordinator_epoch: LeaderEpoch(fields.coordinator_epoch),
+            timestamp: Millis(fields.timestamp),
+        });
+        if batches.is_empty() && last_marker.is_none() {
+            return Err(SnapshotError::Inconsistent("a producer has no batch"));
+        }
         if batches.len() > BATCHES_KEPT {
             return Err(SnapshotError::Inconsistent("a producer has too many batches"));
-        }
-        if newest.last_offset >= end {
-            return Err(SnapshotError::Inconsistent("a batch lies beyond the snapshot's end"));
         }
         let epoch = i16::try_from(self.epoch).map(ProducerEpoch);
         let epoch = epoch.map_err(|_| SnapshotError::Inconsistent("a producer epoch is out of bounds"))?;
         let (appended_at, may_have_gap) = (Millis(self.appended_at), self.may_have_gap);
-        Ok((ProducerId(self.id), ProducerEntry { epoch, batches, appended_at, may_have_gap }))
+        let entry = ProducerEntry { epoch, batches, appended_at, may_have_gap, last_marker };
+        if entry.last_offset() >= end {
+            return Err(SnapshotError::Inconsistent("a batch lies beyond the snapshot's end"));
+        }
+        Ok((ProducerId(self.id), entry))
     }
 }
 
@@ -121,7 +152,12 @@ impl ProducerTable {
     /// Encodes the table. Equal tables have equal bytes.
     pub fn encode(&self) -> Bytes {
         let producers = self.producers.iter().map(ProducerFields::of).collect();
-        seal(VERSION, &TableFields { end: self.end.0, producers }.encode_to_vec())
+        let transactions = TransactionFields::of(&self.transactions);
+        let expired_marker = self.expired_marker.map(|offset| offset.0);
+        seal(
+            VERSION,
+            &TableFields { end: self.end.0, producers, transactions, expired_marker }.encode_to_vec(),
+        )
     }
 
     /// Decodes what [`ProducerTable::encode`] wrote.
@@ -134,7 +170,13 @@ impl ProducerTable {
         }
         let end = Offset(fields.end);
         let producers = fields.producers.into_iter().map(|producer| producer.into_entry(end));
-        Ok(ProducerTable { producers: producers.collect::<Result<BTreeMap<_, _>, _>>()?, end })
+        let producers = producers.collect::<Result<BTreeMap<_, _>, _>>()?;
+        let transactions =
+            fields.transactions.map_or(Some(Transactions::default()), |it| it.into_transactions(end));
+        let transactions = transactions
+            .filter(|transactions| transactions.open.keys().all(|id| producers.contains_key(id)))
+            .ok_or(SnapshotError::Inconsistent("its transactions contradict its end or its producers"))?;
+        Ok(ProducerTable { producers, end, transactions, expired_marker: fields.expired_marker.map(Offset) })
     }
 }
 
@@ -178,8 +220,18 @@ mod tests {
             timestamp: Millis(50),
         };
         let (epoch, appended_at) = (ProducerEpoch(2), Millis(60));
-        let entry = ProducerEntry { epoch, batches: [span].into(), appended_at, may_have_gap: true };
-        let table = ProducerTable { producers: [(ProducerId(7), entry)].into(), end: Offset(9) };
+        let entry = ProducerEntry {
+            epoch,
+            batches: [span].into(),
+            appended_at,
+            may_have_gap: true,
+            last_marker: None,
+        };
+        let table = ProducerTable {
+            producers: [(ProducerId(7), entry)].into(),
+            end: Offset(9),
+            ..ProducerTable::new()
+        };
         assert_eq!(table.encode(), seal(3, &FIELDS));
         assert_eq!(ProducerTable::decode(&seal(3, &FIELDS)), Ok(table));
     }
@@ -193,7 +245,7 @@ mod tests {
 
     #[test]
     fn an_unknown_field_is_rejected() {
-        let later = seal(VERSION, &[&FIELDS[..], &[24, 1]].concat());
+        let later = seal(VERSION, &[&FIELDS[..], &[120, 1]].concat());
         assert_eq!(ProducerTable::decode(&later), Err(SnapshotError::UnknownFields));
     }
 

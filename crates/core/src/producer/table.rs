@@ -1,13 +1,15 @@
 //! The producers of one partition, and the check of their batches.
 
 use std::collections::btree_map::{BTreeMap, Entry};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use norn_protocol::batch::BatchHeader;
-use norn_protocol::types::{Offset, ProducerEpoch, ProducerId, Sequence};
+use norn_protocol::batch::{BatchHeader, EndMarker};
+use norn_protocol::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use norn_protocol::ErrorCode;
 
 use super::entry::ProducerEntry;
+use super::transactions::{OpenTransaction, Transactions};
 use crate::Millis;
 
 /// The number of batches that are recorded per producer. Clients have at most as many in flight
@@ -43,21 +45,27 @@ pub enum Rollback {
 pub struct ProducerState {
     pub id: ProducerId,
     pub epoch: ProducerEpoch,
-    /// The sequence number of its last record.
+    /// The sequence number of its last record; `NONE` if it has none in this epoch.
     pub last_sequence: Sequence,
-    /// The largest timestamp of its last batch.
+    /// The largest timestamp of its last batch or marker.
     pub last_timestamp: Millis,
+    /// The coordinator's epoch in its last marker; `NONE` without one.
+    pub coordinator_epoch: LeaderEpoch,
+    pub open: Option<OpenTransaction>,
 }
 
 /// The producers of one partition, with what is needed to check their sequences.
 ///
-/// It has an entry for each producer id that was active within `producer.id.expiration.ms`. Nothing else limits its
-/// size.
+/// It has an entry for each producer id that was active within `producer.id.expiration.ms`, or has an open
+/// transaction. Nothing else limits its size.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ProducerTable {
     pub(crate) producers: BTreeMap<ProducerId, ProducerEntry>,
     /// The offset after the last recorded batch, of any producer or none.
     pub(crate) end: Offset,
+    pub(crate) transactions: Transactions,
+    /// The offset of the latest marker among those of expired producers.
+    pub(crate) expired_marker: Option<Offset>,
 }
 
 impl ProducerTable {
@@ -78,6 +86,34 @@ impl ProducerTable {
 
     pub fn is_empty(&self) -> bool {
         self.producers.is_empty()
+    }
+
+    pub fn transactions(&self) -> &Transactions {
+        &self.transactions
+    }
+
+    /// The recorded producers, in rising order.
+    pub fn ids(&self) -> impl Iterator<Item = ProducerId> + '_ {
+        self.producers.keys().copied()
+    }
+
+    /// The base offsets of the batches and markers from which a new replica learns the producers' states.
+    pub fn kept_batches(&self) -> BTreeSet<Offset> {
+        let kept = self.producers.values().flat_map(|entry| {
+            let batches = entry.batches.iter().map(|span| span.first_offset);
+            batches.chain(entry.last_marker.map(|marker| marker.offset))
+        });
+        kept.collect()
+    }
+
+    /// Whether the table can tell that a batch of this producer is out of order.
+    pub(super) fn knows_sequence(&self, producer_id: ProducerId) -> bool {
+        self.producers.get(&producer_id).is_some_and(|entry| !entry.has_no_sequence())
+    }
+
+    /// Whether the batch has an older epoch than its producer. That is the only check of a coordinator's batch.
+    pub fn is_fenced(&self, batch: &BatchHeader) -> bool {
+        self.producers.get(&batch.producer_id).is_some_and(|entry| batch.producer_epoch < entry.epoch)
     }
 
     /// Checks a client's batch (Kafka's `ProducerAppendInfo`). `log_end` is the log end offset.
@@ -110,8 +146,14 @@ impl ProducerTable {
                     timestamp: original.timestamp,
                 };
             }
-            entry.newest().last_sequence.plus(1)
+            entry.next_sequence()
         };
+        if !batch.is_transactional() && self.transactions.open_of(batch.producer_id).is_some() {
+            return Verdict::Rejected(ErrorCode::InvalidTxnState);
+        }
+        if entry.has_no_sequence() {
+            return Verdict::New;
+        }
         if batch.base_sequence == expected || entry.may_have_gap && batch.base_sequence.is_after(expected) {
             Verdict::New
         } else {
@@ -127,6 +169,43 @@ impl ProducerTable {
     pub fn record(&mut self, batch: &BatchHeader, now: Millis) {
         assert!(batch.base_offset >= self.end, "offsets rise");
         self.add(batch, now, ProducerEntry::record);
+        if batch.is_transactional() && !batch.is_control() && batch.producer_id.is_some() {
+            self.producers.entry(batch.producer_id).or_insert_with(|| ProducerEntry::new(batch, now));
+            self.transactions.add(batch, now);
+        }
+    }
+
+    /// Records an appended marker with its batch. One below the end is skipped, as by [`ProducerTable::visit`].
+    pub fn record_marker(&mut self, batch: &BatchHeader, marker: &EndMarker, now: Millis) {
+        if batch.base_offset < self.end {
+            return;
+        }
+        self.end = batch.next_offset();
+        let unknown = || ProducerEntry::without_batches(marker.producer_epoch, now);
+        self.producers.entry(marker.producer_id).or_insert_with(unknown).record_marker(batch, marker, now);
+        self.transactions.end(marker, batch.base_offset);
+    }
+
+    /// The high watermark has advanced.
+    pub fn commit(&mut self, high_watermark: Offset) {
+        self.transactions.commit(high_watermark);
+    }
+
+    /// The aborted records below `offset` are deleted or cleaned. Consumers must not be told of their transactions any more: without
+    /// the marker, they would skip the producer's later records too.
+    pub fn forget_aborted(&mut self, offset: Offset) {
+        self.transactions.forget_below(offset);
+    }
+
+    /// The markers that follow the table's end may have been deleted or cleaned, and then so are the records before them.
+    pub fn forget_open(&mut self) {
+        self.transactions.forget_open();
+    }
+
+    /// A replay skips the corrupt batches from `at` on.
+    pub fn skip_corrupt(&mut self, at: Offset) {
+        self.accept_gaps();
+        self.transactions.skip_corrupt(at);
     }
 
     /// Adds a batch to its producer's state, by `add_to` if the producer is known.
@@ -165,13 +244,14 @@ impl ProducerTable {
     }
 
     /// Records a batch that was corrupt when the log was recovered, and is valid again. Later ones may have been recorded.
+    /// Not for batches after which [`Transactions::needs_replay`].
     pub fn restore(&mut self, batch: &BatchHeader, now: Millis) {
         self.add(batch, now, ProducerEntry::restore);
     }
 
     /// All corrupt batches are restored, so that no gap in a sequence is accepted any more.
     pub fn all_restored(&mut self) {
-        self.producers.values_mut().for_each(|entry| entry.may_have_gap = false);
+        self.producers.values_mut().for_each(|entry| entry.may_have_gap &= entry.batches.is_empty());
     }
 
     /// Truncates the table with the log: a batch at or above `offset` must not count as a duplicate's original any
@@ -179,8 +259,8 @@ impl ProducerTable {
     pub fn truncate_to(&mut self, offset: Offset) -> Rollback {
         self.end = self.end.min(offset);
         let before = self.producers.len();
-        self.producers.retain(|_, entry| entry.newest().last_offset < offset);
-        if self.producers.len() == before {
+        self.producers.retain(|_, entry| entry.last_offset() < offset);
+        if self.transactions.truncate_to(offset) && self.producers.len() == before {
             Rollback::Complete
         } else {
             Rollback::Rebuild
@@ -191,21 +271,32 @@ impl ProducerTable {
     pub fn states(&self, after: Option<ProducerId>, most: usize) -> Vec<ProducerState> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let states = self.producers.range((from, Bound::Unbounded)).map(|(id, entry)| {
-            let newest = entry.newest();
+            let (newest, marker) = (entry.batches.back(), entry.last_marker);
+            let of_batch = newest.map(|newest| (newest.last_offset, newest.timestamp));
+            let latest = of_batch.max(marker.map(|marker| (marker.offset, marker.timestamp)));
             ProducerState {
                 id: *id,
                 epoch: entry.epoch,
-                last_sequence: newest.last_sequence,
-                last_timestamp: newest.timestamp,
+                last_sequence: newest.map_or(Sequence::NONE, |newest| newest.last_sequence),
+                last_timestamp: latest.map_or(Millis(-1), |(_, timestamp)| timestamp),
+                coordinator_epoch: marker.map_or(LeaderEpoch::NONE, |marker| marker.coordinator_epoch),
+                open: self.transactions.open_of(*id),
             }
         });
         states.take(most).collect()
     }
 
-    /// Removes producers that have appended nothing for `ttl_ms`. Returns their number.
+    /// Removes producers that have appended nothing for `ttl_ms`, unless they have an open transaction. Returns their number.
     pub fn expire(&mut self, now: Millis, ttl_ms: i64) -> usize {
         let before = self.producers.len();
-        self.producers.retain(|_, entry| now.since(entry.appended_at) < ttl_ms);
+        self.producers.retain(|id, entry| {
+            let is_active = now.since(entry.appended_at) < ttl_ms;
+            let stays = is_active || self.transactions.open_of(*id).is_some();
+            if !stays {
+                self.expired_marker = self.expired_marker.max(entry.last_marker.map(|marker| marker.offset));
+            }
+            stays
+        });
         before - self.producers.len()
     }
 }

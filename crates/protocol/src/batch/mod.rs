@@ -2,6 +2,7 @@
 //! CRCs, and assigns offsets. The records remain the bytes that the producer sent. [`message_set`] converts from and
 //! to the formats before it.
 
+mod control;
 mod error;
 mod header;
 pub mod message_set;
@@ -12,6 +13,7 @@ mod validate;
 
 use bytes::Bytes;
 
+pub use control::EndMarker;
 pub use error::BatchError;
 pub use header::{BatchHeader, TimestampType, HEADER_LEN};
 pub use records::{

@@ -1,0 +1,118 @@
+//! Decides whether a leader appends a marker.
+//!
+//! A coordinator repeats a marker until it has an answer, so a delayed copy may arrive during the producer's next transaction.
+//! The producer's epoch does not tell the two apart before version 2 of the protocol. So each copy names the partition's leader
+//! epoch and the coordinator's record of the decision, and the leader remembers the latest that it has appended.
+
+use std::collections::BTreeMap;
+
+use norn_protocol::batch::EndMarker;
+use norn_protocol::types::{LeaderEpoch, Offset, ProducerId};
+use norn_protocol::ErrorCode;
+
+use super::table::ProducerTable;
+use crate::{txn, Millis};
+
+/// How long a marker is remembered: far longer than any call between nodes lasts.
+const REMEMBERED_MS: i64 = 3_600_000;
+
+/// A request to end a transaction in a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Ending {
+    pub marker: EndMarker,
+    pub cause: Cause,
+}
+
+/// Who has decided to end a transaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Cause {
+    /// Its coordinator, by the record at `prepare_offset` of its log. `leader_epoch` is that of the marker's partition.
+    Prepared { prepare_offset: Offset, leader_epoch: LeaderEpoch },
+    /// An operator, with WriteTxnMarkers.
+    Operator,
+    /// The leader, since no coordinator had the transaction when its latest batch was the one at `last`.
+    Hanging { last: Offset },
+}
+
+impl Ending {
+    /// The request of a coordinator to the partition's leader in this epoch.
+    pub fn prepared(marker: txn::Marker, leader_epoch: LeaderEpoch) -> Ending {
+        let txn::Marker { producer_id, producer_epoch, is_commit, coordinator_epoch, prepare_offset } =
+            marker;
+        Ending {
+            marker: EndMarker { producer_id, producer_epoch, is_commit, coordinator_epoch },
+            cause: Cause::Prepared { prepare_offset, leader_epoch },
+        }
+    }
+}
+
+/// What a leader does with an [`Ending`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MarkerVerdict {
+    /// It appends this marker.
+    New(EndMarker),
+    /// It has appended the marker, or a later one, at this offset. The answer waits until that is committed.
+    Repeated(Offset),
+    Rejected(ErrorCode),
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Appended {
+    coordinator_epoch: LeaderEpoch,
+    prepare_offset: Offset,
+    offset: Offset,
+    at: Millis,
+}
+
+/// The latest marker of each producer that coordinators have sent to this leader, in one leader epoch.
+#[derive(Debug, Default)]
+pub struct Markers(BTreeMap<ProducerId, Appended>);
+
+impl Markers {
+    /// Checks a request to the leader of `epoch`, whose log has the producers of `table`.
+    pub fn check(&self, table: &ProducerTable, ending: &Ending, epoch: LeaderEpoch) -> MarkerVerdict {
+        let Ending { marker, cause } = *ending;
+        let appended = self.0.get(&marker.producer_id);
+        let entry = table.producers.get(&marker.producer_id);
+        let logged = entry.and_then(|entry| entry.last_marker).map(|last| last.coordinator_epoch);
+        let coordinator = logged.max(appended.map(|appended| appended.coordinator_epoch));
+        let repeated = appended.filter(|appended| {
+            appended.coordinator_epoch == marker.coordinator_epoch
+                && matches!(cause, Cause::Prepared { prepare_offset, .. } if prepare_offset <= appended.prepare_offset)
+        });
+        let latest_batch = table.transactions().open_of(marker.producer_id).map(|open| open.last);
+        let error = match (cause, repeated) {
+            (Cause::Prepared { leader_epoch, .. }, _) if leader_epoch != epoch => {
+                ErrorCode::FencedLeaderEpoch
+            }
+            (_, Some(repeated)) => return MarkerVerdict::Repeated(repeated.offset),
+            (Cause::Hanging { last }, _) if latest_batch != Some(last) => ErrorCode::InvalidTxnState,
+            _ if entry.is_some_and(|entry| marker.producer_epoch < entry.epoch) => {
+                ErrorCode::InvalidProducerEpoch
+            }
+            (Cause::Prepared { .. } | Cause::Operator, _) if Some(marker.coordinator_epoch) < coordinator => {
+                ErrorCode::TransactionCoordinatorFenced
+            }
+            (Cause::Prepared { .. }, _) => return MarkerVerdict::New(marker),
+            // An epoch that no coordinator has reached would fence the producer's coordinator for good.
+            (Cause::Operator | Cause::Hanging { .. }, _) => {
+                let coordinator_epoch = coordinator.unwrap_or(LeaderEpoch(0));
+                return MarkerVerdict::New(EndMarker { coordinator_epoch, ..marker });
+            }
+        };
+        MarkerVerdict::Rejected(error)
+    }
+
+    /// Notes that the marker of this request is appended at `offset`.
+    pub fn record(&mut self, ending: &Ending, offset: Offset, now: Millis) {
+        if let Cause::Prepared { prepare_offset, .. } = ending.cause {
+            let EndMarker { producer_id, coordinator_epoch, .. } = ending.marker;
+            self.0.insert(producer_id, Appended { coordinator_epoch, prepare_offset, offset, at: now });
+        }
+    }
+
+    /// Forgets markers of which no copy can be on its way.
+    pub fn expire(&mut self, now: Millis) {
+        self.0.retain(|_, appended| now.since(appended.at) < REMEMBERED_MS);
+    }
+}

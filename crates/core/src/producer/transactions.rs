@@ -1,0 +1,182 @@
+//! The transactions in one partition's log: which are open, which are aborted, and the last stable offset that follows.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use norn_protocol::batch::{BatchHeader, EndMarker};
+use norn_protocol::types::{Offset, ProducerId};
+
+use super::aborted::{Aborted, AbortedTransaction};
+use crate::Millis;
+
+/// The ended transactions that are told apart while their markers are not committed. A replay knows no high watermark,
+/// and would otherwise keep all of the log.
+const ENDED_MAX: usize = 4096;
+
+/// A transaction without a marker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct OpenTransaction {
+    /// The offset of its first record.
+    pub first: Offset,
+    /// The base offset of its latest batch.
+    pub last: Offset,
+    /// When this broker appended or replayed its first batch.
+    pub began: Millis,
+}
+
+/// A transaction whose marker may lie above the high watermark. A new leader may lack the marker, so the transaction still
+/// holds the last stable offset.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Ended {
+    pub first: Offset,
+    pub marker: Offset,
+}
+
+/// Corrupt batches that a replay has skipped. They may contain markers, so the outcome of the records in `from..at` is unknown.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Unread {
+    /// The first offset of the transactions that were open at the corrupt batches; `at` if none was.
+    pub from: Offset,
+    /// The first corrupt offset.
+    pub at: Offset,
+}
+
+/// See the module. The producer table owns it, and passes the log's batches on.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Transactions {
+    pub(super) open: BTreeMap<ProducerId, OpenTransaction>,
+    /// The producers of the open transactions, by first offset.
+    by_first: BTreeMap<Offset, ProducerId>,
+    /// Both offsets rise: a transaction that lies within a later one cannot hold the last stable offset.
+    pub(super) ended: VecDeque<Ended>,
+    pub(super) aborted: Aborted,
+    pub(super) unread: Vec<Unread>,
+    /// The base offsets of the first and the latest transactional batch, markers included.
+    pub(super) seen: Option<(Offset, Offset)>,
+}
+
+impl Transactions {
+    /// Whether the log has ever had a transactional batch.
+    pub fn is_used(&self) -> bool {
+        self.seen.is_some()
+    }
+
+    pub fn open_of(&self, producer_id: ProducerId) -> Option<OpenTransaction> {
+        self.open.get(&producer_id).copied()
+    }
+
+    /// The open transaction that began first.
+    pub fn oldest_open(&self) -> Option<OpenTransaction> {
+        self.by_first.values().next().and_then(|producer_id| self.open_of(*producer_id))
+    }
+
+    pub fn aborted(&self) -> &Aborted {
+        &self.aborted
+    }
+
+    /// The corrupt ranges that hide the outcome of records before them.
+    pub fn in_doubt(&self) -> impl Iterator<Item = Unread> + '_ {
+        self.unread.iter().copied().filter(|unread| unread.from < unread.at)
+    }
+
+    /// The last stable offset: each transaction that begins below it has a marker below `high_watermark`.
+    pub fn last_stable(&self, high_watermark: Offset) -> Offset {
+        let uncommitted = self.ended.partition_point(|ended| ended.marker < high_watermark);
+        let ended = self.ended.get(uncommitted).map(|ended| ended.first);
+        self.by_first.keys().next().copied().into_iter().chain(ended).fold(high_watermark, Offset::min)
+    }
+
+    /// The bound of the last stable offset while the corrupt batches from `corrupt` on await their repair.
+    pub fn stable_before_repair(&self, corrupt: Offset) -> Offset {
+        let unread = self.unread.iter().filter(|unread| unread.at >= corrupt);
+        unread.map(|unread| unread.from).fold(corrupt, Offset::min)
+    }
+
+    /// Whether the table has to be rebuilt from the log once these batches have replaced corrupt ones. `is_hidden`: the caller
+    /// knows that the table may lack them.
+    pub fn needs_replay(&self, repaired: &[BatchHeader], is_hidden: bool) -> bool {
+        let (Some(first), Some(last)) = (repaired.first(), repaired.last()) else { return false };
+        let offsets = first.base_offset..last.next_offset();
+        let was_skipped = is_hidden || self.unread.iter().any(|unread| offsets.contains(&unread.at));
+        let is_unknown = |batch: &BatchHeader| {
+            batch.is_transactional() && self.seen.is_none_or(|(first, _)| batch.base_offset < first)
+        };
+        was_skipped && self.is_used() || repaired.iter().any(is_unknown)
+    }
+
+    /// The markers below `high_watermark` are committed.
+    pub(super) fn commit(&mut self, high_watermark: Offset) {
+        while self.ended.front().is_some_and(|ended| ended.marker < high_watermark) {
+            self.ended.pop_front();
+        }
+    }
+
+    /// The log has no aborted records below `offset` any more.
+    pub(super) fn forget_below(&mut self, offset: Offset) {
+        self.aborted.forget_below(offset);
+        self.unread.retain(|unread| unread.at >= offset);
+    }
+
+    /// Records a transactional batch with records.
+    pub(super) fn add(&mut self, batch: &BatchHeader, now: Millis) {
+        let offset = batch.base_offset;
+        self.see(offset);
+        match self.open.get_mut(&batch.producer_id) {
+            Some(open) => open.last = offset,
+            None => {
+                self.begin(batch.producer_id, OpenTransaction { first: offset, last: offset, began: now })
+            }
+        }
+    }
+
+    pub(super) fn begin(&mut self, producer_id: ProducerId, open: OpenTransaction) {
+        self.open.insert(producer_id, open);
+        self.by_first.insert(open.first, producer_id);
+    }
+
+    /// Records the marker at `offset`. It may follow no batch of its producer.
+    pub(super) fn end(&mut self, marker: &EndMarker, offset: Offset) {
+        self.see(offset);
+        let Some(OpenTransaction { first, .. }) = self.open.remove(&marker.producer_id) else { return };
+        self.by_first.remove(&first);
+        if !marker.is_commit {
+            let last_stable = self.by_first.keys().next().copied().unwrap_or(offset.plus(1));
+            let producer_id = marker.producer_id;
+            self.aborted.add(AbortedTransaction { producer_id, first, marker: offset, last_stable });
+        }
+        while self.ended.back().is_some_and(|earlier| earlier.first > first) {
+            self.ended.pop_back();
+        }
+        self.ended.push_back(Ended { first, marker: offset });
+        if self.ended.len() > ENDED_MAX {
+            // The two oldest become one, which holds the last stable offset for longer.
+            self.ended[1].first = self.ended[0].first;
+            self.ended.pop_front();
+        }
+    }
+
+    /// Corrupt batches begin at `at`. The next marker of an open transaction's producer may belong to a later transaction.
+    pub(super) fn skip_corrupt(&mut self, at: Offset) {
+        let from = self.by_first.keys().next().map_or(at, |first| at.min(*first));
+        self.forget_open();
+        if self.unread.last().is_none_or(|last| last.at < at) {
+            self.unread.push(Unread { from, at });
+        }
+    }
+
+    /// A later batch of an open transaction opens it again.
+    pub(super) fn forget_open(&mut self) {
+        self.open.clear();
+        self.by_first.clear();
+    }
+
+    /// Follows a truncation of the log. Returns false if that has removed batches on which the state depends.
+    pub(super) fn truncate_to(&mut self, offset: Offset) -> bool {
+        let before = self.unread.len();
+        self.unread.retain(|unread| unread.at < offset);
+        self.seen.is_none_or(|(_, latest)| latest < offset && self.unread.len() == before)
+    }
+
+    fn see(&mut self, offset: Offset) {
+        self.seen = Some((self.seen.map_or(offset, |(first, _)| first), offset));
+    }
+}

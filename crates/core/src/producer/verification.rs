@@ -1,0 +1,94 @@
+//! Decides whether a batch may open a transaction in a partition (KIP-890).
+//!
+//! A batch that arrives after its transaction's marker would open one that nobody ends. So the leader first asks the
+//! coordinator, and the producer's batches wait meanwhile.
+
+use std::collections::BTreeMap;
+
+use norn_protocol::batch::BatchHeader;
+use norn_protocol::types::{LeaderEpoch, Offset, ProducerId};
+
+use super::table::ProducerTable;
+
+/// The batches of one producer that wait. Clients have five in flight.
+const WAITING_OF_PRODUCER_MAX: usize = 64;
+/// The batches that wait in one partition.
+const WAITING_MAX: usize = 4096;
+
+/// The coordinator's answer that a producer's transaction is ongoing, and includes the partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Verified {
+    /// The markers from this offset on may have been appended after the coordinator was asked.
+    pub since: Offset,
+    pub coordinator_epoch: LeaderEpoch,
+    /// The transaction's marker will raise the producer's epoch (version 2 of the protocol), and so fence its batches. Other
+    /// markers belong to the transaction before it.
+    pub bumps_epoch: bool,
+}
+
+impl ProducerTable {
+    /// Whether a new transactional batch may be appended: it continues an open transaction, or `verified` still holds.
+    pub fn admits(&self, batch: &BatchHeader, verified: Option<Verified>) -> bool {
+        let entry = self.producers.get(&batch.producer_id);
+        let is_same_epoch = entry.is_some_and(|entry| entry.epoch == batch.producer_epoch);
+        if is_same_epoch && self.transactions().open_of(batch.producer_id).is_some() {
+            return true;
+        }
+        let Some(Verified { since, coordinator_epoch, bumps_epoch }) = verified else { return false };
+        match entry.and_then(|entry| entry.last_marker) {
+            Some(last) => last.coordinator_epoch <= coordinator_epoch && (bumps_epoch || last.offset < since),
+            None => self.expired_marker.is_none_or(|offset| offset < since),
+        }
+    }
+}
+
+/// The batches that wait for a verification, of each producer in their order.
+#[derive(Debug)]
+pub struct Unverified<T> {
+    batches: BTreeMap<ProducerId, Vec<T>>,
+    len: usize,
+}
+
+impl<T> Default for Unverified<T> {
+    fn default() -> Self {
+        Unverified { batches: BTreeMap::new(), len: 0 }
+    }
+}
+
+impl<T> Unverified<T> {
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Whether batches of this producer wait, which its next one must not overtake.
+    pub fn has(&self, producer_id: ProducerId) -> bool {
+        self.batches.contains_key(&producer_id)
+    }
+
+    /// Adds a batch, or returns it if the queue is full.
+    pub fn push(&mut self, producer_id: ProducerId, batch: T) -> Result<(), T> {
+        let own = self.batches.get(&producer_id).map_or(0, Vec::len);
+        if own >= WAITING_OF_PRODUCER_MAX || self.len >= WAITING_MAX {
+            return Err(batch);
+        }
+        self.batches.entry(producer_id).or_default().push(batch);
+        self.len += 1;
+        Ok(())
+    }
+
+    /// Removes the batches of a producer.
+    pub fn take(&mut self, producer_id: ProducerId) -> Vec<T> {
+        let batches = self.batches.remove(&producer_id).unwrap_or_default();
+        self.len -= batches.len();
+        batches
+    }
+
+    /// Removes all batches.
+    pub fn take_all(&mut self) -> Vec<T> {
+        std::mem::take(self).batches.into_values().flatten().collect()
+    }
+}
