@@ -42,7 +42,7 @@ class Broker:
             "group.min.session.timeout.ms": 1000, "group.initial.rebalance.delay.ms": 0,
             # Short enough for a fault of some seconds to change leaders and ISRs.
             "broker.session.timeout.ms": 3000, "broker.heartbeat.interval.ms": 500, "replica.lag.time.max.ms": 3000,
-            "log.retention.check.interval.ms": 5000,
+            "log.retention.check.interval.ms": 5000, "log.cleaner.backoff.ms": 1000,
         }
         self.config = directory / "server.properties"
         self.config.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))

@@ -134,6 +134,10 @@ async fn drive(args: &Args) -> io::Result<HistoryFile> {
 fn plan(args: &Args) -> Plan {
     let mut rng = Stream::detached(args.seed, "tape/workload");
     let mut plan = Plan::draw(&mut rng, &WorldShape::default());
+    // In Kafka, a replica that was away can keep a deleted key.
+    if !args.kafka {
+        plan.add_compacted_topic(&Stream::detached(args.seed, "tape/compaction"));
+    }
     for topic in &mut plan.topics {
         topic.configs.remove("flush.mode");
         topic.sync = true;

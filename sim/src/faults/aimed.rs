@@ -8,7 +8,7 @@ use norn_env::sim::probes;
 use serde::{Deserialize, Serialize};
 
 use super::injector::FaultInjector;
-use super::Fault;
+use super::{DiskVerb, Fault};
 
 /// What strikes a broker at a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +18,10 @@ pub enum Strike {
     PowerLoss,
     Pause,
     DiskStall,
+    DiskFull,
+    /// The next sync fails, or the next change of a directory.
+    SyncError,
+    MetaError,
 }
 
 impl FaultInjector {
@@ -35,11 +39,15 @@ impl FaultInjector {
         let broker = self.brokers.iter().position(|host| host.key == node)?;
         clock::sleep(after).await;
         self.note(&fault);
+        let error = |op| Fault::DiskError { broker, op, count: 1, for_ms, stays_ms: 0 };
         Some(match strike {
             Strike::Kill => Fault::Kill { broker, down_ms: for_ms },
             Strike::PowerLoss => Fault::PowerLoss { broker, down_ms: for_ms },
             Strike::Pause => Fault::Pause { broker, for_ms },
             Strike::DiskStall => Fault::DiskStall { broker, dir: None, for_ms },
+            Strike::DiskFull => Fault::DiskFull { broker, room_bytes: 0, for_ms },
+            Strike::SyncError => error(DiskVerb::Sync),
+            Strike::MetaError => error(DiskVerb::Meta),
         })
     }
 }

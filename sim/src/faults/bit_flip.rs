@@ -9,6 +9,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use norn_clients::check::Flip;
+use norn_clients::workload::COMPACTED_TOPIC;
 use norn_env::sim::disk::DiskFile;
 use norn_env::sim::{world, DiskCtl};
 use norn_log::dir::{data_directory_of, recorded_recovery_points, RecoveryPoint};
@@ -17,7 +18,7 @@ use norn_protocol::batch::{BatchHeader, HEADER_LEN};
 
 use super::injector::FaultInjector;
 use super::Fault;
-use crate::world::{stored_batches, topic_id};
+use crate::world::{stored_batches, topic_id, SegmentName};
 
 /// Position of the CRC within a batch. It covers everything after it.
 const CRC_AT: usize = 17;
@@ -113,9 +114,9 @@ impl FaultInjector {
         host.keep_stopped();
         host.kill();
         disks.sync_all(host.key);
-        let topic = if of_offsets { "__consumer_offsets" } else { "t0" };
+        let topics = if of_offsets { &["__consumer_offsets"][..] } else { &["t0", COMPACTED_TOPIC] };
         let mut candidates = candidates(host.key);
-        candidates.retain(|file| file.topic == topic && file.is_all_durable);
+        candidates.retain(|file| topics.contains(&file.topic.as_str()) && file.is_all_durable);
         if let Some(file) = pick(&candidates, file) {
             let lost: Vec<BatchHeader> =
                 file.batches(host.key).into_iter().map(|(_, header)| header).collect();
@@ -156,7 +157,8 @@ impl FaultInjector {
         self.fault_log.lock().expect("no holder panics").corrupted.push(corrupted);
     }
 
-    /// Whether another broker has each of these batches of `file`, durably and valid.
+    /// Whether another broker has each of these batches of `file`, durably and valid. Each replica cleans in its own way, so for a cleaned
+    /// segment one without any corruption must reach as far.
     fn are_valid_elsewhere(&self, broker: usize, file: &Candidate, wanted: &[BatchHeader]) -> bool {
         let fault_log = self.fault_log();
         let mut missing: BTreeSet<_> = wanted.iter().map(|header| (header.base_offset, header.crc)).collect();
@@ -164,14 +166,21 @@ impl FaultInjector {
             let is_corrupt = |offset| {
                 fault_log.corrupted_at(&file.topic, file.partition, offset).any(|it| it.broker == other)
             };
-            for segment in candidates(host.key) {
-                if segment.topic == file.topic && segment.partition == file.partition {
-                    let valid =
-                        segment.batches(host.key).into_iter().filter(|(_, it)| !is_corrupt(it.base_offset.0));
-                    valid.for_each(|(_, header)| _ = missing.remove(&(header.base_offset, header.crc)));
-                }
-            }
-            if missing.is_empty() {
+            let mut segments = candidates(host.key);
+            segments.retain(|segment| segment.topic == file.topic && segment.partition == file.partition);
+            let batches = Vec::from_iter(segments.iter().flat_map(|segment| segment.batches(host.key)));
+            let valid = batches.iter().filter(|(_, it)| !is_corrupt(it.base_offset.0));
+            valid.for_each(|(_, header)| _ = missing.remove(&(header.base_offset, header.crc)));
+            let is_intact = !fault_log
+                .corrupted
+                .iter()
+                .any(|it| it.broker == other && it.topic == file.topic && it.partition == file.partition);
+            let reaches = |name: SegmentName| {
+                let has_end = |end| batches.last().is_some_and(|(_, last)| last.next_offset().0 >= end);
+                batches.first().is_some_and(|(_, first)| first.base_offset.0 <= name.base)
+                    && name.cleaned_end.is_some_and(has_end)
+            };
+            if missing.is_empty() || is_intact && SegmentName::parse(&file.path).is_some_and(reaches) {
                 return true;
             }
         }
@@ -206,10 +215,10 @@ fn recovery_points(key: u64, files: &[DiskFile]) -> BTreeMap<String, RecoveryPoi
 }
 
 fn candidate(file: &DiskFile, recovery_points: &BTreeMap<String, RecoveryPoint>) -> Option<Candidate> {
-    let (dir, name) = file.path.rsplit_once('/')?;
-    let base: i64 = name.strip_suffix(".log")?.parse().ok()?;
+    let ((dir, _), name) = file.path.rsplit_once('/').zip(SegmentName::parse(&file.path))?;
     let point = recovery_points.get(dir)?;
-    let durable_len = match base.cmp(&point.segment.0) {
+    let durable_len = match name.base.cmp(&point.segment.0) {
+        _ if name.cleaned_end.is_some() => file.durable_len,
         std::cmp::Ordering::Less => file.durable_len,
         std::cmp::Ordering::Equal => file.durable_len.min(point.position),
         std::cmp::Ordering::Greater => 0,

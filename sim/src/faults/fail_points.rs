@@ -21,11 +21,14 @@ pub struct FailPoint {
 
 /// A leader sends a high watermark once on each connection. So this fault ends with new connections.
 const NO_HIGH_WATERMARK: &str = "followers get no high watermark";
+/// The log goes on meanwhile: it is truncated, repaired or deleted, or loses its oldest segments.
+pub const LATE_SWAP: &str = "cleaner pauses before a swap";
 const SOME: &[u32] = &[20, 50, 90];
 
 /// A large sweep must reach each.
-pub const FAIL_POINTS: [FailPoint; 9] = [
+pub const FAIL_POINTS: [FailPoint; 10] = [
     FailPoint { name: "AlterPartition is lost", percents: SOME, count: 100, delay_ms: 200 },
+    FailPoint { name: LATE_SWAP, percents: SOME, count: 100, delay_ms: 2_000 },
     FailPoint { name: "controller is slow", percents: SOME, count: 4, delay_ms: 4_000 },
     FailPoint { name: "coordinator has a short timeout", percents: SOME, count: 100, delay_ms: 400 },
     FailPoint { name: NO_HIGH_WATERMARK, percents: &[100], count: 10_000, delay_ms: 0 },

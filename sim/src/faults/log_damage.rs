@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use norn_clients::workload::COMPACTED_TOPIC;
 use norn_core::metadata::{Image, Partition, Topic};
 use norn_env::clock;
 use norn_env::sim::{DiskCtl, Stream};
@@ -53,7 +54,7 @@ impl Scope {
 
     /// Whether it includes a file of the same log as `drawn`.
     fn includes(self, drawn: &str, path: &str) -> bool {
-        let offset_of = |path: &str| path.rsplit_once('/')?.1.split_once('.')?.0.parse::<u64>().ok();
+        let offset_of = |path: &str| path.rsplit_once('/')?.1.split_once(['.', '-'])?.0.parse::<u64>().ok();
         match (self, offset_of(drawn).zip(offset_of(path))) {
             (Self::Directory, _) => true,
             (Self::File, _) | (_, None) => path == drawn,
@@ -114,8 +115,9 @@ impl FaultInjector {
             let logs =
                 logs.into_iter().filter(|dir| images.iter().all(|image| self.is_spare(broker, dir, image)));
             let logs: BTreeSet<String> = logs.map(str::to_owned).collect();
-            // A loss is easiest to see in the topic that keeps all its records.
-            let is_kept = |path: &String| path.contains("/t0-");
+            // A loss is easiest to see in the topics that keep all records, or the last of each key.
+            let is_kept =
+                |path: &String| path.contains("/t0-") || path.contains(&format!("/{COMPACTED_TOPIC}-"));
             let is_aimed = choice >> 8 & 1 == 0 && logs.iter().any(is_kept);
             files.retain(|path, _| logs.contains(dir_of(path)) && (!is_aimed || is_kept(path)));
             if let Some(dir) = damage(host, (&files, &older), (scope, harm, choice)) {

@@ -78,7 +78,7 @@ pub enum Fault {
     /// A bit flips in a durable record batch. The numbers select file, batch and bit.
     BitFlip { broker: usize, file: u64, batch: u64, bit: u64 },
     /// The process is killed, and a segment's file is gone before the next one starts, if other replicas have all its records. `file`
-    /// selects it among those of the offsets topic, or of the topic that keeps all records.
+    /// selects it among those of the offsets topic, or of the topics that keep all records or the last of each key.
     SegmentLoss { broker: usize, of_offsets: bool, file: u64, down_ms: u64 },
     /// The process ends, and after `down_ms` some files of one replica are damaged, if another replica is intact. `choice` selects them. An
     /// older copy is made `age_ms` before.
@@ -159,7 +159,7 @@ pub enum Fault {
     /// The node leaves the cluster. One that `is_dead` is killed first, and returns only if the others cannot do without it. A time
     /// other than 0 cancels the removal of a living one.
     Remove { broker: usize, is_dead: bool, cancel_after_ms: u64 },
-    /// The feature level is raised, once all nodes run the new build.
+    /// The feature level is raised as far as the builds of all nodes permit.
     Upgrade,
     /// Some partitions of the topic move to so many brokers. `choice` selects both.
     Reassign { topic: String, replicas: usize, choice: u64, cancel_after_ms: u64 },

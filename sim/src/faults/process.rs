@@ -9,7 +9,7 @@ use norn_env::sim::{node, world, ClockCtl, NetCtl};
 
 use super::active::Target;
 use super::injector::{FaultInjector, FaultPeriod};
-use super::operator::{LEVEL_MAX, OLD_BUILD};
+use super::operator::{level_max, LEVEL_MAX};
 use super::{clean_shutdown, Fault};
 use crate::report::Finding;
 use crate::run::waits;
@@ -56,8 +56,15 @@ impl FaultInjector {
     ) {
         // There is no way back to the old build once the level may have risen.
         let fault_log = self.fault_log();
-        let is_raised = fault_log.any(&["upgrade"]) || fault_log.newest.image().feature_level().0 > 1;
-        if is_raised && settings.get(LEVEL_MAX).is_some_and(|level| level == OLD_BUILD) {
+        let needed = match fault_log.any(&["upgrade"]) {
+            true => level_max(&self.brokers[broker]),
+            false => fault_log.newest.image().feature_level().0,
+        };
+        if settings
+            .get(LEVEL_MAX)
+            .and_then(|level| level.parse().ok())
+            .is_some_and(|level: u16| level < needed)
+        {
             return;
         }
         self.note(fault);

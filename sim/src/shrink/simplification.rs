@@ -8,8 +8,9 @@ use crate::faults::Fault;
 use crate::tape::Tape;
 
 /// Settings that say who a broker is, or on which the plan or the end of a world relies.
-const NEEDED: [&str; 19] = [
+const NEEDED: [&str; 20] = [
     "advertised.listeners",
+    "cleanup.policy",
     "controller.listener.names",
     "controller.quorum.voters",
     "flush.mode",

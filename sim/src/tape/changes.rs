@@ -6,8 +6,7 @@ use norn_clients::workload::tools::ALL_THROTTLED;
 use norn_env::sim::Stream;
 
 use super::schedule::CALM_MS;
-use super::{broker_ip, BrokerNode, Tape, Timed, World};
-use crate::faults::operator::{LEVEL_MAX, NEW_BUILD, OLD_BUILD};
+use super::{broker_ip, levels, BrokerNode, Tape, Timed, World};
 use crate::faults::Fault;
 
 pub const BOOTSTRAP_SERVERS: &str = "controller.quorum.bootstrap.servers";
@@ -19,7 +18,7 @@ const FOUNDERS_MAX: usize = 5;
 /// Of those with three brokers at most, the shares that replace all founders, and that have dedicated controllers.
 const REPLACED: f64 = 0.3;
 const DEDICATED: f64 = 0.3;
-/// Of those without such controllers, the share that begins with the old build, and the share of these that raises its level.
+/// Of those without such controllers, the share that begins with an old build, and the share of these that raises its level.
 const OLD: f64 = 0.25;
 const RAISED: f64 = 0.8;
 /// The share of the changing clusters that has no faults, so that nothing excuses what a change costs the clients.
@@ -78,8 +77,8 @@ impl Shape {
             }
             hosts.push(BrokerNode { config, ..host(index) });
         }
-        for founder in hosts[..founders].iter_mut().filter(|_| self.is_old) {
-            founder.config.insert(LEVEL_MAX.to_owned(), OLD_BUILD.to_owned());
+        if self.is_old {
+            levels::install_old_build(rng, &mut hosts[..founders]);
         }
     }
 
@@ -99,7 +98,8 @@ impl Shape {
         }
         let end = tape.world.phases.chaos_ms - CALM_MS;
         let mut changes = vec![];
-        let mut at_ms = if self.is_old { roll(rng, &tape.world, &mut changes) } else { 0 };
+        let mut at_ms = if self.is_old { levels::roll(rng, &tape.world, &mut changes) } else { 0 };
+        changes.extend((self.is_old && rng.chance(RAISED)).then_some(Timed { at_ms, fault: Fault::Upgrade }));
         for fault in self.of_nodes(rng, &tape.world) {
             at_ms += rng.below(2 * NODES_EVERY_MS);
             changes.push(Timed { at_ms: at_ms.min(end - 1), fault });
@@ -147,29 +147,6 @@ impl Shape {
         }
         changes
     }
-}
-
-/// Restarts the founders with the new build, in some clusters back and forth, and raises the level. Returns the time of that (ms).
-fn roll(rng: &Stream, world: &World, changes: &mut Vec<Timed>) -> u64 {
-    let founders = world.brokers.iter().filter(|host| !host.is_newcomer()).count();
-    let builds: &[&str] = if rng.chance(0.3) { &[NEW_BUILD, OLD_BUILD, NEW_BUILD] } else { &[NEW_BUILD] };
-    let mut at_ms = rng.range(2_000..12_000);
-    for (round, build) in builds.iter().enumerate() {
-        for broker in 0..founders {
-            if round == 0 && broker == founders - 1 {
-                changes.push(Timed { at_ms, fault: Fault::Upgrade });
-                at_ms += 500;
-            }
-            let settings = BTreeMap::from([(LEVEL_MAX.to_owned(), (*build).to_owned())]);
-            changes.push(Timed {
-                at_ms,
-                fault: Fault::Reconfigure { broker, settings, down_ms: rng.range(20..500) },
-            });
-            at_ms += rng.range(500..2_500);
-        }
-    }
-    changes.extend(rng.chance(RAISED).then_some(Timed { at_ms, fault: Fault::Upgrade }));
-    at_ms
 }
 
 /// Reassignments and throttles until `end` (ms), also at the first level, which must refuse them.

@@ -46,7 +46,9 @@ impl Tape {
         schedule::roll(&stream("tape/rolls"), &world, &mut faults);
         let mut tape = Self { seed, focus: None, world, faults, clients, reseeds: vec![] };
         focus::draw(&stream("tape/focus"), &mut tape);
+        super::compaction::draw(&stream("tape/compaction"), &mut tape);
         changes.add_changes(&stream("tape/changes"), &mut tape);
+        super::levels::draw(&stream("tape/levels"), &mut tape);
         tape.fit_journals();
         super::racks::complete(&mut tape.world.brokers);
         limits::draw(&stream("tape/small-limits"), &mut tape);

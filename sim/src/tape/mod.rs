@@ -3,11 +3,13 @@
 //! Each part has its own random stream, so that a change of one part does not affect the others.
 
 mod changes;
+mod compaction;
 mod config;
 mod draw;
 pub mod focus;
 mod fork;
 mod idle;
+mod levels;
 mod limits;
 mod quorum;
 mod racks;

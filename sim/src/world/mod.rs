@@ -4,6 +4,7 @@ mod broker;
 mod changes;
 mod client_hosts;
 mod clients;
+mod compaction;
 #[cfg(test)]
 mod degraded;
 mod disks;
@@ -21,6 +22,7 @@ mod retention;
 mod slow_disks;
 mod slow_network;
 mod stability;
+mod stored;
 
 use std::future::Future;
 use std::sync::{Arc, Mutex};
@@ -39,6 +41,7 @@ use norn_env::sim::disk::Latency;
 use norn_env::sim::{self, world, ClockCtl};
 use norn_env::{clock, task};
 pub use recovery::Aftermath;
+pub use stored::SegmentName;
 use tokio::sync::watch;
 
 use crate::faults::injector::{FaultInjector, FaultLog};
@@ -273,6 +276,7 @@ async fn inspect(
 ) -> Vec<String> {
     let (nodes, brokers) = (&members(hosts), &brokers(hosts));
     findings.extend(replicas::differences(brokers, fault_log).await);
+    findings.extend(compaction::check(&tape.clients.topics, brokers, &workload.history, fault_log).await);
     findings.extend(metadata_logs::differences(nodes, fault_log).await);
     let mut baseline = None;
     // Scenarios need healthy brokers.

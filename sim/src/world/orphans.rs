@@ -7,11 +7,11 @@ use norn_env::sim::DiskCtl;
 use norn_log::LogId;
 
 use super::replicas::{AGREED_WITHIN, POLL_INTERVAL};
-use super::{metadata_logs, topic_id, BrokerHost};
+use super::{metadata_logs, topic_id, BrokerHost, SegmentName};
 use crate::report::Finding;
 
-const OTHER_FILES_OF_A_LOG: [&str; 3] =
-    ["partition.metadata", "leader-epoch-checkpoint", "log-start-offset-checkpoint"];
+const OTHER_FILES_OF_A_LOG: [&str; 4] =
+    ["partition.metadata", "leader-epoch-checkpoint", "log-start-offset-checkpoint", "cleaner-checkpoint"];
 
 /// Waits until the disks of all brokers match their metadata, and reports what does not.
 pub async fn check(brokers: &[BrokerHost]) -> Option<Finding> {
@@ -27,6 +27,13 @@ pub async fn check(brokers: &[BrokerHost]) -> Option<Finding> {
         }
     }
     None
+}
+
+/// Whether the cleaner has written another of these files in this segment's place.
+fn is_replaced(segment: &str, names: &BTreeSet<&str>) -> bool {
+    let mut cleaned =
+        names.iter().filter(|name| name.contains('-')).filter_map(|name| SegmentName::parse(name));
+    SegmentName::parse(segment).is_some_and(|segment| cleaned.any(|other| other.replaces(segment)))
 }
 
 /// `replicas` has the topic id for the name of each log's directory.
@@ -47,7 +54,8 @@ fn compare(broker: &BrokerHost, mut replicas: BTreeMap<String, String>) -> Resul
         let is_orphan = |name: &&&str| match name.rsplit_once('.') {
             Some((base, "index")) => !names.contains(format!("{base}.log").as_str()),
             Some((_, "tmp")) => true,
-            Some((_, "log" | "snapshot")) => false,
+            Some((_, "log")) => is_replaced(name, names),
+            Some((_, "snapshot")) => false,
             _ => is_log && !OTHER_FILES_OF_A_LOG.contains(name),
         };
         if let Some(name) = names.iter().find(is_orphan) {

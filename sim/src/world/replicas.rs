@@ -1,15 +1,16 @@
 //! `log-matching`: after the faults, the replicas of each partition have the same records, byte for byte. Compares the
 //! files on the brokers' disks, not what clients see.
+//!
+//! Each replica cleans its own log. Below the highest cleaned offset, only the leader epochs and the records that two have must agree.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use norn_env::clock;
-use norn_env::sim::DiskCtl;
 use norn_log::LogId;
 
-use super::{disks, BrokerHost};
+use super::stored::{self, BatchKey, StoredLog};
+use super::BrokerHost;
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 
@@ -22,24 +23,14 @@ const NAMED_MAX: usize = 3;
 /// The topic that keeps all its records.
 const KEPT_TOPIC: &str = "t0";
 
-/// A batch: offset, next offset, leader epoch, and the hash of all its bytes.
-type BatchKey = (i64, i64, i32, u64);
-
 /// The batches of one log, and the offset after the last one that it ever had.
-#[derive(Default)]
 struct Batches {
     batches: Vec<BatchKey>,
     end: i64,
 }
 
-/// The logs of a broker by the name of the directory and the id of the topic.
-type Logs = BTreeMap<(String, String), Batches>;
-
 /// Waits until all replicas agree, and reports those that do not.
 pub async fn differences(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Finding> {
-    if brokers.len() < 2 {
-        return vec![];
-    }
     let deadline = clock::now() + AGREED_WITHIN;
     loop {
         let different = compare(brokers, fault_log);
@@ -56,28 +47,59 @@ pub async fn differences(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Fi
 }
 
 fn compare(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<String> {
-    let logs: Vec<Logs> = brokers.iter().map(logs).collect();
     let mut different = vec![];
-    for (first, of_first) in logs.iter().enumerate() {
-        for (key, one) in of_first {
-            let Some((topic, partition)) = LogId::parse_dir_name(&key.0) else { continue };
-            let others = logs.iter().enumerate().skip(first + 1);
-            for (second, other) in others.filter_map(|(at, logs)| Some((at, logs.get(key)?))) {
-                let how = match fault_log.has_flipped(topic, partition) {
-                    false => difference(one, other)
-                        .or_else(|| other_start(one, other).filter(|_| topic == KEPT_TOPIC)),
-                    true => difference_beside(one, other, |offset| {
-                        fault_log.corrupted_at(topic, partition, offset).next().is_some()
-                    }),
-                };
-                if let Some(how) = how {
-                    let [first, second] = [first, second].map(|at| brokers[at].name());
-                    different.push(format!("{} on {first} and {second}: {how}", key.0));
+    for ((name, _), replicas) in &stored::partitions(brokers) {
+        let Some((topic, partition)) = LogId::parse_dir_name(name) else { continue };
+        let was_corrupted = |offset| fault_log.corrupted_at(topic, partition, offset).next().is_some();
+        let cleaned_end = replicas.iter().map(|(_, log)| log.cleaned_end).max().unwrap_or_default();
+        let logs = Vec::from_iter(replicas.iter().map(|(broker, log)| {
+            (broker, log, Batches { batches: log.keys_from(cleaned_end), end: log.end })
+        }));
+        for ((first, whole, one), (second, other_whole, other)) in stored::pairs(&logs) {
+            let how = match fault_log.has_flipped(topic, partition) {
+                false => {
+                    difference(one, other).or_else(|| other_start(one, other).filter(|_| topic == KEPT_TOPIC))
                 }
-            }
+                true => difference_beside(one, other, was_corrupted),
+            };
+            let how =
+                how.or_else(|| (cleaned_end > 0).then(|| cleaned_difference(whole, other_whole)).flatten());
+            different.extend(how.map(|how| format!("{name} on {first} and {second}: {how}")));
+        }
+        if !fault_log.has_flipped(topic, partition) {
+            let holes = replicas.iter().filter_map(|(broker, log)| Some((broker, hole(log)?)));
+            different.extend(holes.map(|(broker, how)| format!("{name} on {broker}: {how}")));
         }
     }
     different
+}
+
+/// Where the batches of a log do not follow each other. The cleaner leaves empty batches for the offsets that it removes.
+fn hole(log: &StoredLog) -> Option<String> {
+    let bases = log.batches.iter().skip(1).map(|(header, _)| header.base_offset.0).chain([log.end]);
+    let mut steps = log.batches.iter().map(|(header, _)| header.next_offset().0).zip(bases);
+    steps
+        .find(|(next, base)| next != base)
+        .map(|(next, base)| format!("it goes on at {base} after a batch that ends at {next}"))
+}
+
+/// How two cleaned logs differ in the leader epoch of an offset, or in a record that both have.
+fn cleaned_difference(one: &StoredLog, other: &StoredLog) -> Option<String> {
+    let epoch_at = |log: &StoredLog, offset| {
+        let (header, _) =
+            log.batches.get(log.batches.partition_point(|(it, _)| it.next_offset() <= offset))?;
+        (header.base_offset <= offset).then_some(header.leader_epoch)
+    };
+    let mut bases = one.batches.iter().chain(&other.batches).map(|(header, _)| header.base_offset);
+    if let Some(offset) =
+        bases.find(|at| epoch_at(one, *at).zip(epoch_at(other, *at)).is_some_and(|(a, b)| a != b))
+    {
+        return Some(format!("offset {offset} has two leader epochs"));
+    }
+    let theirs = other.records();
+    let mut ours = one.records().into_iter();
+    let (offset, record) = ours.find(|(offset, record)| theirs.get(offset).is_some_and(|it| it != record))?;
+    Some(format!("{record:?} is {:?} there", theirs[&offset]))
 }
 
 /// How two logs differ where both have records. One may have deleted more of its oldest, or all of them.
@@ -105,36 +127,6 @@ fn difference_beside(one: &Batches, other: &Batches, was_corrupted: impl Fn(i64)
     let covered = one.first()?.0.max(other.first()?.0)..=one.last()?.0.min(other.last()?.0);
     let mut different = one.symmetric_difference(&other).filter(|batch| covered.contains(&batch.0));
     different.next().map(|batch| format!("only one of them has {batch:?}"))
-}
-
-fn logs(broker: &BrokerHost) -> Logs {
-    let disk = DiskCtl::current();
-    let files = disk.files(broker.key);
-    let mut logs = Logs::new();
-    for (dir, id) in disks::logs(broker) {
-        let name = dir.rsplit_once('/').map_or(&*dir, |(_, name)| name);
-        if LogId::parse_dir_name(name).is_none() {
-            continue;
-        }
-        let prefix = format!("{dir}/");
-        let of_log = |path: &str| path.starts_with(&prefix) && path.ends_with(".log");
-        let mut log = Batches::default();
-        for segment in files.iter().filter(|file| of_log(&file.path)) {
-            let bytes = disk.read_cached(broker.key, &segment.path, 0, segment.len as usize);
-            let base =
-                segment.path.rsplit_once('/').and_then(|(_, name)| name.strip_suffix(".log")?.parse().ok());
-            log.end = log.end.max(base.unwrap_or_default());
-            for (at, header) in disks::stored_batches(&bytes) {
-                let (first, next) = (header.base_offset.0, header.next_offset().0);
-                let end = (at + header.total_len()).min(bytes.len());
-                let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&bytes[at..end]);
-                log.batches.push((first, next, header.leader_epoch.0, hash));
-                log.end = log.end.max(next);
-            }
-        }
-        logs.insert((name.to_owned(), id), log);
-    }
-    logs
 }
 
 #[cfg(test)]

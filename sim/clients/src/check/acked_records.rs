@@ -1,7 +1,7 @@
 //! `acked-durable`: the final read finds each acknowledged record, as far as its topic promised. A record may be
 //! missing if DeleteRecords, retention or the deletion of its topic removed it. It may also be missing if unsynced
 //! bytes were lost and its topic promised only to survive the death of processes. Or a bit of its batch was flipped,
-//! and the broker reports the batch as corrupt.
+//! and the broker reports the batch as corrupt. In a compacted topic, `compaction` judges the gaps.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,13 +47,13 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             let problem = match base.map(|base| base + i) {
                 Some(offset) if at(offset) == Some(&content) => continue,
                 Some(offset) if let_go(offset) => continue,
-                Some(offset) if is_corrupt(offset) => continue,
+                Some(offset) if is_corrupt(offset) || is_in_gap(log, tp, read, offset) => continue,
                 Some(offset) => format!(
                     "acked at offset {offset}, {}",
                     misplaced(read, offset, offsets.get(&(tp, content)))
                 ),
                 // The broker acknowledged a duplicate without its offset.
-                None if offsets.contains_key(&(tp, content)) => continue,
+                None if log.is_compacted(&tp.topic) || offsets.contains_key(&(tp, content)) => continue,
                 None if facts.trim != Trim::Never || read.corrupt.iter().any(|at| is_corrupt(*at)) => {
                     continue
                 }
@@ -64,6 +64,12 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         }
     }
     found
+}
+
+fn is_in_gap(log: &Log<'_>, tp: &TopicPartition, read: &ReadBack, offset: i64) -> bool {
+    log.is_compacted(&tp.topic)
+        && (read.start..read.end).contains(&offset)
+        && !read.records.contains_key(&offset)
 }
 
 /// Describes a record that is not at its offset, and may be `elsewhere`.

@@ -1,6 +1,6 @@
 //! The events of a history, with indexes that several checkers use.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +11,8 @@ pub use crate::workload::names::FINAL_READER;
 pub struct Log<'a> {
     pub events: &'a [Event],
     topics: BTreeMap<&'a str, TopicFacts>,
+    /// The topics whose `cleanup.policy` has `compact`.
+    compacted: BTreeSet<&'a str>,
     /// Whether each old client has timestamps.
     old_clients: BTreeMap<u32, bool>,
     /// The largest offset of DeleteRecords requests, by partition.
@@ -46,6 +48,7 @@ impl<'a> Log<'a> {
         let mut log = Self {
             events,
             topics: BTreeMap::new(),
+            compacted: BTreeSet::new(),
             old_clients: BTreeMap::new(),
             trimmed: BTreeMap::new(),
             read_back: BTreeMap::new(),
@@ -57,6 +60,11 @@ impl<'a> Log<'a> {
             match event {
                 Event::Topic { topic, facts } => {
                     log.topics.insert(topic, *facts);
+                }
+                Event::SettingSent { topic, name, value: Some(policy), .. }
+                    if name == "cleanup.policy" && policy.contains("compact") =>
+                {
+                    log.compacted.insert(topic);
                 }
                 Event::OldClient { client, has_timestamps } => {
                     log.old_clients.insert(*client, *has_timestamps);
@@ -95,6 +103,11 @@ impl<'a> Log<'a> {
     /// Whether the topic belongs to the plan.
     pub fn knows(&self, topic: &str) -> bool {
         self.topics.contains_key(topic)
+    }
+
+    /// Whether the topic is compacted. The check `compaction` then judges which offsets may be without a record.
+    pub fn is_compacted(&self, topic: &str) -> bool {
+        self.compacted.contains(topic)
     }
 
     /// Whether the client's format of records has leader epochs.

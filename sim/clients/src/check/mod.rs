@@ -9,6 +9,7 @@ mod acked_records;
 mod anomalies;
 mod bounded;
 mod committed_reads;
+mod compaction;
 mod context;
 mod event;
 pub mod file;
@@ -16,6 +17,7 @@ mod group_owners;
 mod group_progress;
 mod high_watermark;
 mod history;
+mod keys;
 mod latency;
 mod linearizable;
 mod liveness;
@@ -66,6 +68,7 @@ const CHECKERS: &[Checker] = &[
     ("offsets-unique", unique_offsets::check),
     ("order", order::check),
     ("committed-prefix", committed_reads::check),
+    ("compaction", compaction::check),
     ("record-facts", record_facts::check),
     ("hw-monotonic", high_watermark::check),
     ("log-start", log_start::check),

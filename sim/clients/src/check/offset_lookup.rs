@@ -5,12 +5,14 @@
 //!
 //! The same holds for retention in a cluster, as in Kafka: a leader deletes by its own clock and its own segments, and its successor may
 //! still have those records. No client needs to have seen that log start, so only the records from the answer on are compared.
+//! Each replica cleans its own log, so in a compacted topic only the last values of keys are compared.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::context::CheckContext;
 use super::event::{AskedTime, Event, Seen, Span, TopicPartition, Trim};
+use super::keys::Keys;
 use super::log::{Log, FINAL_READER};
 
 /// The records and high watermarks of one partition.
@@ -74,7 +76,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                     AskedTime::Since(time) => format!("the first record since {time}"),
                     AskedTime::Largest => "the record with the largest timestamp".to_owned(),
                 };
-                let judged = found.is_some() || *asked != AskedTime::Largest || finds_largest(ctx, *span);
+                let judged =
+                    found.is_some() || *asked != AskedTime::Largest || finds_largest(log, ctx, tp, *span);
                 let start = known.start(start_of(&starts, tp), found.map(|(offset, _)| offset), *span);
                 // The answer does not name the leader's epoch, which is at least that of the record.
                 let current = found.and_then(|(offset, _)| known.at(offset)).map_or(-1, |seen| seen.epoch);
@@ -106,9 +109,10 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     found
 }
 
-/// Whether the largest timestamp must be found. It may belong to a record that was lost before it was durable.
-fn finds_largest(ctx: &CheckContext, span: Span) -> bool {
-    !ctx.lost_between(span.sent, Duration::MAX)
+/// Whether the largest timestamp must be found. It may belong to a record that was lost before it was durable, or that has been
+/// replaced since.
+fn finds_largest(log: &Log<'_>, ctx: &CheckContext, tp: &TopicPartition, span: Span) -> bool {
+    !ctx.lost_between(span.sent, Duration::MAX) && !log.is_compacted(&tp.topic)
 }
 
 /// Whether a flip may have hidden a batch, or the records at that time may have been lost since.
@@ -118,6 +122,7 @@ fn excused(log: &Log<'_>, ctx: &CheckContext, tp: &TopicPartition, span: Span) -
 }
 
 fn known<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<&'a TopicPartition, Known<'a>> {
+    let keys = Keys::of(log, ctx);
     let read = log.read_back.iter().filter(|(_, read)| read.is_whole);
     let mut known: BTreeMap<&TopicPartition, Known<'a>> =
         read.map(|(tp, _)| (*tp, Known::default())).collect();
@@ -130,7 +135,8 @@ fn known<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<&'a TopicPartition, 
                 }
                 // Retention removed the records below the log start offset during the read.
                 let start = log.read_back.get(tp).map_or(0, |read| read.start);
-                of.records.extend(records.iter().filter(|seen| seen.offset >= start));
+                let is_kept = |seen: &&Seen| !log.is_compacted(&tp.topic) || keys.is_kept(tp, seen.offset);
+                of.records.extend(records.iter().filter(|seen| seen.offset >= start).filter(is_kept));
             }
             Event::Bounds { tp, hw, span, .. } => {
                 let lost = !log.facts(&tp.topic).sync && ctx.lost_between(span.sent, Duration::MAX);

@@ -1,7 +1,7 @@
 //! `order`: within a partition, a producer's records are in the order of sending and without duplicates; for an
 //! idempotent producer also without gaps. The broker does not reject its next sequence without a cause. A reader's
 //! offsets rise without gaps, and the broker does not reject a valid position, which would make a consumer start
-//! over.
+//! over. In a compacted topic, `compaction` judges the gaps.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -33,7 +33,8 @@ fn streams(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             let stream = (content.client, content.stream);
             let previous = last.insert(stream, (*offset, *content));
             let of_stream = idempotent.get(&(*tp, content.client, content.stream));
-            let first = of_stream.filter(|stream| !forgets(stream.since)).map(|stream| stream.first);
+            let is_whole = |stream: &&Stream| !forgets(stream.since) && !log.is_compacted(&tp.topic);
+            let first = of_stream.filter(is_whole).map(|stream| stream.first);
             // Records in corrupt batches are missing.
             let unread = |from: i64| ctx.count_flipped(tp, from..*offset);
             let problem = match (previous, first) {
@@ -95,7 +96,7 @@ fn readers(log: &Log<'_>) -> Vec<String> {
             ));
         }
         for offset in records.iter().map(|seen| seen.offset) {
-            if offset != next {
+            if offset < next || offset > next && !log.is_compacted(&tp.topic) {
                 let anomaly = if offset > next { "poll-skip" } else { "nonmonotonic-poll" };
                 found.push(format!(
                     "{tp}: {who} stood at {next} and got offset {offset} at {at:.3} s ({anomaly})"

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 
 use super::context::CheckContext;
 use super::event::Event;
+use super::keys::Keys;
 use super::log::Log;
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let Some(clock_max_ms) = ctx.clock_max_ms else { return vec![] };
-    let mut retention_ms = BTreeMap::new();
+    let (keys, mut retention_ms) = (Keys::of(log, ctx), BTreeMap::new());
     // The timestamps of records that were read, and are not known to be deleted.
     let mut kept: BTreeMap<_, BTreeMap<i64, i64>> = BTreeMap::new();
     let mut found = vec![];
@@ -27,7 +28,11 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                     && retention_ms.contains_key(&tp.topic)
                     && !ctx.flips.iter().any(|flip| flip.covers(tp)) =>
             {
-                kept.entry(tp).or_default().extend(records.iter().map(|seen| (seen.offset, seen.timestamp)));
+                // A segment's age is that of the records which the cleaner has left.
+                let staying = records
+                    .iter()
+                    .filter(|seen| !log.is_compacted(&tp.topic) || keys.is_kept(tp, seen.offset));
+                kept.entry(tp).or_default().extend(staying.map(|seen| (seen.offset, seen.timestamp)));
             }
             Event::Start { tp, start, span, .. } | Event::Bounds { tp, start: Some(start), span, .. } => {
                 let Some(kept) = kept.get_mut(tp) else { continue };

@@ -25,5 +25,7 @@ pub(crate) use first_error::LatestResponses;
 pub use legacy::Release;
 pub use private::call_private;
 pub use produce::{produce_request, ProduceAnswer};
-pub use records::{decode_batches, decode_messages, encode_batch, encode_messages, BatchSpec, Decoded};
+pub use records::{
+    decode_batches, decode_messages, encode_batch, encode_keyed, encode_messages, BatchSpec, Decoded,
+};
 pub use wire::topic_name;

@@ -11,6 +11,10 @@ use crate::check::{Content, Seen};
 const MARK: u32 = 0x4e4f_524e;
 /// The mark of records from old producers, which have no headers.
 const OLD_MARK: u32 = 0x4e4f_4c44;
+/// The mark of records in compacted topics, whose keys repeat.
+const KEYED_MARK: u32 = 0x4e4b_4559;
+/// The only header of a tombstone. It has what the value would have.
+const TOMBSTONE_HEADER: &str = "deleted";
 /// Length of magic, client, stream, counter, timestamp and checksum.
 const FIXED: usize = 4 + 4 + 4 + 8 + 8 + 4;
 
@@ -45,6 +49,19 @@ pub fn encode_batch(spec: &BatchSpec) -> Bytes {
     batch::encode(&records, spec.compression, spec.producer)
 }
 
+/// Encodes the batch for a compacted topic.
+pub fn encode_keyed(spec: &BatchSpec) -> Bytes {
+    let keyed = |i: u32| {
+        let content = Content { counter: spec.first.counter + u64::from(i), ..spec.first };
+        let mut record = record(spec, u64::from(i), KEYED_MARK);
+        if content.is_tombstone() {
+            record.headers = vec![(Bytes::from(TOMBSTONE_HEADER), record.value.take())];
+        }
+        record
+    };
+    batch::encode(&Vec::from_iter((0..spec.count).map(keyed)), spec.compression, spec.producer)
+}
+
 /// Encodes the batch as the message set of an old producer.
 pub fn encode_messages(spec: &BatchSpec, release: Release) -> Bytes {
     let records: Vec<Record> = (0..spec.count).map(|i| record(spec, u64::from(i), OLD_MARK)).collect();
@@ -59,16 +76,18 @@ fn record(spec: &BatchSpec, i: u64, mark: u32) -> Record {
     };
     Record {
         timestamp,
-        key: key(content),
+        key: key(content, mark),
         value: Some(value(mark, content, timestamp, spec.padding)),
         headers: headers(content),
         offset: i as i64,
     }
 }
 
-/// The key of this record: none, empty, binary or text.
-fn key(content: Content) -> Option<Bytes> {
+/// The key of this record: none, empty, binary or text. In a compacted topic the two most frequent ones are those of transaction markers.
+fn key(content: Content, mark: u32) -> Option<Bytes> {
     match content.counter % 6 {
+        _ if mark == KEYED_MARK && content.key() == 2 => Some(Bytes::new()),
+        _ if mark == KEYED_MARK => Some(Bytes::copy_from_slice(&content.key().to_be_bytes())),
         0 => None,
         1 => Some(Bytes::new()),
         2 => Some(Bytes::copy_from_slice(&content.counter.to_be_bytes())),
@@ -88,12 +107,13 @@ fn headers(content: Content) -> Vec<Header> {
 }
 
 /// Describes an unexpected key or header.
-fn odd(record: &Record, content: Content, has_headers: bool) -> Option<Box<str>> {
-    let (key, headers) = (key(content), if has_headers { headers(content) } else { vec![] });
+fn odd(record: &Record, content: Content, mark: u32, has_headers: bool) -> Option<Box<str>> {
+    let key = key(content, mark);
+    let headers = if has_headers && mark != OLD_MARK { headers(content) } else { vec![] };
     if record.key != key {
         return Some(format!("its key is {:?}, not {key:?}", record.key).into());
     }
-    (record.headers != headers)
+    (record.headers != headers && record.value.is_some())
         .then(|| format!("its headers are {:?}, not {headers:?}", record.headers).into())
 }
 
@@ -127,7 +147,7 @@ fn content(value: Option<&Bytes>) -> Result<(Content, i64, u32), String> {
     }
     let mut body = body;
     match body.get_u32() {
-        mark @ (MARK | OLD_MARK) => {
+        mark @ (MARK | OLD_MARK | KEYED_MARK) => {
             let content = Content { client: body.get_u32(), stream: body.get_u32(), counter: body.get_u64() };
             Ok((content, body.get_i64(), mark))
         }
@@ -140,6 +160,8 @@ fn content(value: Option<&Bytes>) -> Result<(Content, i64, u32), String> {
 pub struct Decoded {
     /// The records from the position on.
     pub records: Vec<Seen>,
+    /// The offset after the last valid batch or message. In a compacted topic, no record may stand before it.
+    pub next: Option<i64>,
     /// The first invalid bytes, with their offset.
     pub bad: Option<(i64, String)>,
 }
@@ -172,10 +194,13 @@ fn decode(
         };
         for record in batch.records {
             let offset = record.offset;
-            if offset < position {
+            // A message has no header that would identify its tombstone.
+            if offset < position || !has_headers && record.value.is_none() {
                 continue;
             }
-            match content(record.value.as_ref()) {
+            let of_tombstone =
+                || record.headers.iter().find(|(name, _)| *name == TOMBSTONE_HEADER)?.1.as_ref();
+            match content(record.value.as_ref().or_else(of_tombstone)) {
                 Ok((content, created, mark)) => decoded.records.push(Seen {
                     offset,
                     epoch: batch.leader_epoch,
@@ -183,7 +208,7 @@ fn decode(
                     timestamp: record.timestamp,
                     appended: batch.has_append_time,
                     created,
-                    odd: odd(&record, content, has_headers && mark == MARK),
+                    odd: odd(&record, content, mark, has_headers),
                 }),
                 Err(error) => {
                     decoded.bad = Some((offset, error));
@@ -191,6 +216,7 @@ fn decode(
                 }
             }
         }
+        decoded.next = Some(batch.last_offset + 1);
     }
     decoded
 }
@@ -221,6 +247,18 @@ mod tests {
                 decoded.records.iter().map(|seen| (seen.offset, seen.content.counter)).collect();
             assert_eq!(contents, [(1, 8), (2, 9), (3, 10)]);
             assert_eq!(decoded.bad, None);
+        }
+    }
+
+    #[test]
+    fn a_tombstone_is_identified_without_a_value() {
+        let spec = BatchSpec { count: 40, ..spec(Compression::None) };
+        let stored = batch::decode(&mut encode_keyed(&spec)).unwrap().1.unwrap().records;
+        let decoded = decode_batches(&encode_keyed(&spec), 0);
+        assert_eq!((decoded.records.len(), decoded.next), (40, Some(40)));
+        assert!(stored.iter().any(|record| record.value.is_none()));
+        for (seen, record) in decoded.records.iter().zip(stored) {
+            assert_eq!((&seen.odd, seen.content.is_tombstone()), (&None, record.value.is_none()));
         }
     }
 
@@ -257,12 +295,12 @@ mod tests {
         for counter in 0..72 {
             let content = Content { counter, ..spec.first };
             let whole = record(&BatchSpec { first: content, ..spec }, 0, MARK);
-            assert_eq!(odd(&whole, content, true), None);
-            let other = key(content).is_none().then(Bytes::new);
-            assert!(odd(&Record { key: other, ..whole.clone() }, content, true).is_some());
+            assert_eq!(odd(&whole, content, MARK, true), None);
+            let other = key(content, MARK).is_none().then(Bytes::new);
+            assert!(odd(&Record { key: other, ..whole.clone() }, content, MARK, true).is_some());
             let mut headers = whole.headers.clone();
             if headers.pop().is_some() {
-                assert!(odd(&Record { headers, ..whole }, content, true).is_some());
+                assert!(odd(&Record { headers, ..whole }, content, MARK, true).is_some());
             }
         }
     }

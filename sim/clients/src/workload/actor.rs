@@ -142,6 +142,11 @@ impl Actor {
         self.topics(indices).into_iter().flat_map(of_topic).collect()
     }
 
+    /// Whether this client can read the topic to its end. No message stands for removed records at the end of a compacted log.
+    pub fn can_reach_end(&self, topic: &str) -> bool {
+        self.cluster.release().is_none() || !self.plan.is_compacted(topic)
+    }
+
     /// The lowest version of Fetch that supports the codecs of this world. Old clients get uncompressed messages.
     pub fn fetch_floor(&self) -> i16 {
         if self.plan.zstd && self.cluster.release().is_none() {

@@ -20,7 +20,7 @@ const EPOCHS_ASKED: u64 = 8;
 /// Reads until the end of the faults, and then to the end of the partitions.
 pub async fn run(actor: &mut Actor) {
     let Role::Consumer { topics, sessions, .. } = actor.me.role.clone() else { return };
-    let partitions = actor.partitions(&topics);
+    let mut partitions = actor.partitions(&topics);
     let mut reading = Reading::new(sessions);
     reading.replicas = ReadReplicas::of_client(actor.cluster.client());
     for tp in &partitions {
@@ -39,6 +39,8 @@ pub async fn run(actor: &mut Actor) {
         }
     }
     let _op = actor.begin("read to the end");
+    partitions.retain(|tp| actor.can_reach_end(&tp.topic));
+    reading.partitions.retain(|(topic, _), _| actor.can_reach_end(topic));
     let mut ends = BTreeMap::new();
     for tp in &partitions {
         ends.insert((tp.topic.to_string(), tp.partition), latest(actor, tp).await);

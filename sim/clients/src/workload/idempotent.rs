@@ -15,7 +15,8 @@ use super::plan::Role;
 use crate::check::{Content, Event, OpGuard, Span, TopicPartition};
 use crate::client::Compression;
 use crate::client::{
-    encode_batch, produce_request, BatchSpec, CallError, Connection, Pending, ProduceAnswer, Sequenced,
+    encode_batch, encode_keyed, produce_request, BatchSpec, CallError, Connection, Pending, ProduceAnswer,
+    Sequenced,
 };
 
 /// Kafka's limit on in-flight requests that preserves the order.
@@ -155,7 +156,8 @@ impl Producer<'_> {
         let (id, epoch) = self.id;
         let base = ((first_sequence + at.next) & i32::MAX as u64) as i32;
         at.next += u64::from(count);
-        let bytes = encode_batch(&BatchSpec {
+        let encode = if self.actor.plan.is_compacted(&at.tp.topic) { encode_keyed } else { encode_batch };
+        let bytes = encode(&BatchSpec {
             first,
             count,
             padding: rng.range(0..padding_max + 1) as usize,

@@ -11,6 +11,7 @@ mod errors;
 pub mod failover;
 mod idempotent;
 mod inspection;
+mod keyed;
 mod limits;
 mod member;
 mod membership;
@@ -38,6 +39,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use actor::Actor;
+pub use keyed::COMPACTED_TOPIC;
 use names::{FINAL_READER, SETUP};
 use norn_env::seeded::Stream;
 pub use phase::Phase;

@@ -14,7 +14,8 @@ use super::idempotent::{compression, scatter_ms};
 use super::plan::Role;
 use crate::check::{Content, Event, TopicPartition};
 use crate::client::{
-    encode_batch, encode_messages, produce_request, BatchSpec, Connection, Pending, ProduceAnswer,
+    encode_batch, encode_keyed, encode_messages, produce_request, BatchSpec, Connection, Pending,
+    ProduceAnswer,
 };
 
 const TIMEOUT_MS: i32 = 3_000;
@@ -87,7 +88,7 @@ async fn session(
         let count = rng.range(1..records_max + 1) as u32;
         lanes.insert(tp.partition, (stream, counter + u64::from(count)));
         let first = Content { client: actor.cluster.client(), stream, counter };
-        let bytes = draw_records(actor, first, count, padding_max);
+        let bytes = draw_records(actor, tp, first, count, padding_max);
         let at = actor.history().now();
         actor.record(Event::Produced { tp: tp.clone(), first, count, idempotent: false, at });
         let request =
@@ -116,7 +117,7 @@ fn has_zstd(actor: &Actor) -> bool {
 }
 
 /// A batch, or the message set of an old client.
-fn draw_records(actor: &Actor, first: Content, count: u32, padding_max: u64) -> Bytes {
+fn draw_records(actor: &Actor, tp: &TopicPartition, first: Content, count: u32, padding_max: u64) -> Bytes {
     let rng = actor.cluster.rng();
     let spec = BatchSpec {
         first,
@@ -129,6 +130,7 @@ fn draw_records(actor: &Actor, first: Content, count: u32, padding_max: u64) -> 
     };
     match actor.cluster.release() {
         Some(release) => encode_messages(&spec, release),
+        None if actor.plan.is_compacted(&tp.topic) => encode_keyed(&spec),
         None => encode_batch(&spec),
     }
 }

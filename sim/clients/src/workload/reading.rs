@@ -207,8 +207,8 @@ impl Reading {
                     && part.records.as_ref().is_none_or(Bytes::is_empty)
             })
         {
-            let positions =
-                asked.iter().map(|(key, from)| (self.partitions[key].tp.clone(), from.offset)).collect();
+            let asked = asked.iter().filter(|(key, _)| actor.can_reach_end(&key.0));
+            let positions = asked.map(|(key, from)| (self.partitions[key].tp.clone(), from.offset)).collect();
             actor.record(Event::ReadNothing { client: actor.cluster.client(), positions, span });
         }
     }
@@ -244,6 +244,9 @@ impl Reading {
                     let (hw, records) = (part.high_watermark, decoded.records);
                     actor.record(Event::Read { reader, tp: tp.clone(), position, hw, records, span });
                     actor.cluster.worked();
+                }
+                if let Some(next) = decoded.next.filter(|_| actor.plan.is_compacted(&tp.topic)) {
+                    partition.position = partition.position.max(next);
                 }
                 if let Some((offset, detail)) = decoded.bad {
                     let offset = offset.max(partition.position);
@@ -289,7 +292,7 @@ impl Reading {
 fn decode(actor: &Actor, bytes: &Bytes, position: i64, partition_bytes_min: &mut i32) -> Decoded {
     let Some(release) = actor.cluster.release() else { return decode_batches(bytes, position) };
     let decoded = decode_messages(bytes, release);
-    if decoded.records.is_empty() && !bytes.is_empty() {
+    if decoded.next.is_none() && !bytes.is_empty() {
         *partition_bytes_min = (*partition_bytes_min).max(32).saturating_mul(2);
     }
     decoded

@@ -10,6 +10,7 @@ mod replicas;
 use std::time::Duration;
 
 use norn_clients::workload::tools::Tools;
+use norn_core::metadata::FeatureLevel;
 use norn_env::clock::{self, Instant};
 use norn_env::sim::world;
 use norn_env::task::Tasks;
@@ -23,10 +24,8 @@ use crate::world::{addresses, BrokerHost, Newest};
 /// The kinds of changes. Those of one row wait for each other.
 pub const KINDS: [&[&str]; 3] =
     [&["join", "promote", "demote", "remove", "upgrade"], &["reassign", "balance"], &["throttle"]];
-/// The setting with which a node acts as a build that knows only the first feature level, and its values for that build and this one.
+/// The setting with which a node acts as a build that knows no higher feature level.
 pub const LEVEL_MAX: &str = "internal.feature.level.max";
-pub const OLD_BUILD: &str = "1";
-pub const NEW_BUILD: &str = "2";
 
 /// The time limit for a change, from its start or from the end of the faults.
 const ENDS_WITHIN: Duration = Duration::from_secs(120);
@@ -37,6 +36,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Whether this kind of fault is a change.
 pub fn is_change(kind: &str) -> bool {
     KINDS.iter().any(|kinds| kinds.contains(&kind))
+}
+
+/// The highest feature level of the host's next process.
+pub fn level_max(host: &BrokerHost) -> u16 {
+    host.setting(LEVEL_MAX).and_then(|level| level.parse().ok()).unwrap_or(FeatureLevel::HIGHEST.0)
 }
 
 /// Makes changes, one after the other.

@@ -7,7 +7,7 @@ use norn_core::metadata::{Departure, FeatureLevel, Partition};
 use norn_env::clock;
 use norn_protocol::types::NodeId;
 
-use super::{pause, Operator, LEVEL_MAX, OLD_BUILD};
+use super::{level_max, pause, Operator, LEVEL_MAX};
 use crate::faults::Fault;
 use crate::report::Finding;
 use crate::tape::BOOTSTRAP_SERVERS;
@@ -163,29 +163,29 @@ impl Operator {
         }
     }
 
+    /// Raises the level as far as the builds of all hosts permit.
     pub(super) async fn upgrade(&mut self, change: &Fault) {
         let (hosts, image) = (self.injector.brokers.clone(), self.newest.image());
-        if self.may_change_nodes() {
-            return;
-        }
+        let (level, highest) = (image.feature_level().0, FeatureLevel::HIGHEST.0);
         // Only a registered node that has never run the new build is certain to prevent it.
         let objects = |host: &&BrokerHost| {
-            host.largest_setting(LEVEL_MAX, 2) == 1 && image.broker(host.node()).is_some()
+            host.largest_setting(LEVEL_MAX, highest.into()) == u64::from(level)
+                && image.broker(host.node()).is_some()
         };
-        if let Some(old) = hosts.iter().find(objects) {
-            if self.tools().raise_level(2).await == Some(0) && objects(&old) {
+        if let Some(old) = hosts.iter().find(objects).filter(|_| level < highest) {
+            if self.tools().raise_level(level as i16 + 1).await == Some(0) && objects(&old) {
                 let detail =
                     format!("the feature level is raised, although {} does not support it", old.name());
                 self.log(|log| log.findings.push(Finding::new("feature-level", detail)));
             }
             return;
         }
-        if hosts.iter().any(|host| host.setting(LEVEL_MAX).as_deref() == Some(OLD_BUILD)) {
+        let Some(target) = hosts.iter().map(level_max).min().filter(|target| *target > level.max(1)) else {
             return;
-        }
+        };
         self.begin(change);
-        while !self.may_change_nodes() {
-            self.tools().raise_level(2).await;
+        while !self.newest.image().has_level(FeatureLevel(target)) {
+            self.tools().raise_level(target as i16).await;
             pause().await;
         }
     }

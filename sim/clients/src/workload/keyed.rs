@@ -1,0 +1,87 @@
+//! The compacted topic of a plan, and its clients. They have the usual roles: only their records differ.
+
+use std::collections::BTreeMap;
+
+use norn_env::seeded::Stream;
+
+use super::plan::{Plan, Role, TopicPlan, TrimPlan};
+use crate::client::VersionChoice;
+
+/// The topic's name.
+pub const COMPACTED_TOPIC: &str = "k0";
+/// The longest pause of a producer whose last batch is cleaned before it sends the next.
+const DORMANT_MS: u64 = 20_000;
+
+impl TopicPlan {
+    pub fn is_compacted(&self) -> bool {
+        self.configs.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
+    }
+}
+
+impl Plan {
+    /// Whether this topic of the plan is compacted, so that its records have repeated keys and tombstones.
+    pub fn is_compacted(&self, name: &str) -> bool {
+        self.topics.iter().any(|topic| topic.name == name && topic.is_compacted())
+    }
+
+    /// Adds the compacted topic, with a busy producer and some dormant ones. Some of the other clients use it too.
+    pub fn add_compacted_topic(&mut self, rng: &Stream) {
+        let index = self.topics.len();
+        self.topics.push(topic(rng, self.default_sync));
+        let mut has_reader = false;
+        for client in &mut self.clients {
+            // An old producer has no headers, which identify tombstones.
+            let is_new = !matches!(client.style.versions, VersionChoice::Old(_));
+            match &mut client.role {
+                Role::Idempotent { topics, .. } if rng.chance(0.3) => topics.push(index),
+                Role::Plain { topics, .. } if is_new && rng.chance(0.6) => topics.push(index),
+                Role::Consumer { topics, seeks, .. } if !has_reader || rng.chance(0.5) => {
+                    // A reader that keeps up meets no gap.
+                    (has_reader, *seeks) = (true, true);
+                    topics.push(index);
+                }
+                Role::Admin { topics } => topics.push(index),
+                _ => {}
+            }
+        }
+        let mut add_producer = |window, records_max, padding_max, think_ms| {
+            let role = Role::Idempotent { topics: vec![index], window, acks: -1, records_max, padding_max };
+            self.add_client(rng, role);
+            self.clients.iter_mut().rev().take(1).for_each(|client| client.think_ms = think_ms);
+        };
+        add_producer(rng.range(2..6) as usize, *rng.pick(&[2, 6, 12]), *rng.pick(&[20, 100]), 300);
+        (0..3).for_each(|_| add_producer(1, 1, 20, DORMANT_MS));
+    }
+}
+
+fn topic(rng: &Stream, default_sync: bool) -> TopicPlan {
+    let mut configs = BTreeMap::new();
+    let mut set = |name: &str, value: String| configs.insert(name.to_owned(), value);
+    let trim = match rng.below(8) {
+        0 => TrimPlan::Records,
+        1 => {
+            match rng.chance(0.5) {
+                true => set("retention.ms", rng.range(5_000..30_000).to_string()),
+                false => set("retention.bytes", rng.range(5_000..40_000).to_string()),
+            };
+            TrimPlan::Retention
+        }
+        _ => TrimPlan::Never,
+    };
+    set("cleanup.policy", if trim == TrimPlan::Never { "compact" } else { "compact,delete" }.to_owned());
+    set("internal.segment.bytes", rng.range(1_500..6_000).to_string());
+    set("min.cleanable.dirty.ratio", rng.pick(&["0", "0", "0.1", "0.5"]).to_string());
+    let delete_retention_ms = if rng.chance(0.9) { rng.range(300..3_000) } else { 86_400_000 };
+    set("delete.retention.ms", delete_retention_ms.to_string());
+    match rng.below(8) {
+        0 => _ = set("min.compaction.lag.ms", rng.range(500..5_000).to_string()),
+        1 => _ = set("max.compaction.lag.ms", rng.range(2_000..10_000).to_string()),
+        2 => _ = set("segment.ms", rng.range(1_000..5_000).to_string()),
+        _ => {}
+    }
+    if rng.chance(0.3) {
+        set("index.interval.bytes", (1_u64 << rng.range(5..11)).to_string());
+    }
+    let partitions = *rng.pick(&[1, 1, 2]);
+    TopicPlan { name: COMPACTED_TOPIC.to_owned(), partitions, auto: false, sync: default_sync, trim, configs }
+}

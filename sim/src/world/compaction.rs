@@ -1,0 +1,186 @@
+//! `compaction`, on the disks: after the faults, all replicas have the same last value of each key, and the same keys are deleted in
+//! them. The cleaner then finishes its work. `order`: it keeps the sequence of each producer's last batch, since a new replica learns
+//! producers from batches alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use bytes::Bytes;
+use norn_clients::check::{Content, Event, History, TopicPartition};
+use norn_clients::workload::TopicPlan;
+use norn_core::metadata::FeatureLevel;
+use norn_env::clock;
+use norn_log::LogId;
+
+use super::replicas::{AGREED_WITHIN, POLL_INTERVAL};
+use super::stored::{self, StoredLog};
+use super::BrokerHost;
+use crate::faults::injector::FaultLog;
+use crate::report::Finding;
+
+/// What the clients know of one partition.
+#[derive(Default)]
+struct Observed {
+    /// The log start of the final read.
+    start: i64,
+    /// The offset of the last batch of each idempotent producer, if that was acknowledged.
+    last_batches: BTreeMap<u32, (Content, Option<i64>)>,
+}
+
+/// Waits until the compacted logs on all disks are right and clean, and reports the first that is not.
+pub async fn check(
+    topics: &[TopicPlan],
+    brokers: &[BrokerHost],
+    history: &History,
+    fault_log: &FaultLog,
+) -> Option<Finding> {
+    let (observed, deadline) = (history.with(observations), clock::now() + AGREED_WITHIN);
+    loop {
+        let finding = stored::partitions(brokers).iter().find_map(|((name, _), replicas)| {
+            let (topic, partition) = LogId::parse_dir_name(name)?;
+            let plan = topics.iter().find(|plan| plan.name == topic && plan.is_compacted());
+            let is_cleaned = replicas.iter().any(|(_, log)| log.cleaned_end > 0);
+            // A corrupt batch hides its keys, and stops the cleaner.
+            if fault_log.has_flipped(topic, partition) || plan.is_none() && !is_cleaned {
+                return None;
+            }
+            let observed = observed.get(&TopicPartition::new(&topic.into(), partition));
+            let finding = judge(plan, replicas, observed.unwrap_or(&Observed::default()), fault_log)?;
+            Some(Finding { detail: format!("{name}: {}", finding.detail), ..finding })
+        })?;
+        if clock::now() >= deadline {
+            return Some(finding);
+        }
+        clock::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn observations(events: &[Event]) -> BTreeMap<TopicPartition, Observed> {
+    let mut observed: BTreeMap<&TopicPartition, Observed> = BTreeMap::new();
+    for event in events {
+        match event {
+            Event::ReadBack { tp, start, .. } => observed.entry(tp).or_default().start = *start,
+            Event::Produced { tp, first, idempotent: true, .. } => {
+                observed.entry(tp).or_default().last_batches.insert(first.client, (*first, None));
+            }
+            Event::Acked { tp, first, base, .. } => {
+                let last = observed.entry(tp).or_default().last_batches.get_mut(&first.client);
+                last.into_iter().filter(|(last, _)| last == first).for_each(|(_, offset)| *offset = *base);
+            }
+            _ => {}
+        }
+    }
+    observed.into_iter().map(|(tp, observed)| (tp.clone(), observed)).collect()
+}
+
+fn judge(
+    plan: Option<&TopicPlan>,
+    replicas: &[(String, StoredLog)],
+    observed: &Observed,
+    fault_log: &FaultLog,
+) -> Option<Finding> {
+    let start = replicas.iter().map(|(_, log)| log.start()).fold(observed.start, i64::max);
+    let values = Vec::from_iter(replicas.iter().map(|(broker, log)| (broker, last_values(log, start))));
+    let different = stored::pairs(&values).find_map(|((first, one), (second, other))| {
+        let key = one.keys().chain(other.keys()).find(|key| one.get(*key) != other.get(*key))?;
+        let [one, other] = [one, other]
+            .map(|values| values.get(key).map_or("none".to_owned(), |at| format!("the one at offset {at}")));
+        Some(format!("the last value of key {key:?} is {one} on {first}, and {other} on {second}"))
+    });
+    if let Some(detail) = different {
+        return Some(Finding::new("compaction", detail));
+    }
+    let plan = plan?;
+    let has_all = plan.sync || fault_log.losses.is_empty();
+    let cleaned_everywhere = replicas.iter().map(|(_, log)| log.active_base).min()?;
+    replicas.iter().find_map(|(broker, log)| {
+        let forgotten = forgotten_producer(log, observed, start).filter(|_| has_all);
+        let unfinished = || unfinished(plan, log, start..cleaned_everywhere, fault_log);
+        let (checker, detail) =
+            forgotten.map(|it| ("order", it)).or_else(|| Some(("compaction", unfinished()?)))?;
+        Some(Finding::new(checker, format!("{detail} on {broker}")))
+    })
+}
+
+/// The offset of the last record of each key that is not deleted, among those from `start` on.
+fn last_values(log: &StoredLog, start: i64) -> BTreeMap<Bytes, i64> {
+    let mut values = BTreeMap::new();
+    for (offset, record) in log.records().split_off(&start) {
+        match (record.key, record.value) {
+            (Some(key), Some(_)) => values.insert(key, offset),
+            (Some(key), None) => values.remove(&key),
+            (None, _) => None,
+        };
+    }
+    values
+}
+
+fn forgotten_producer(log: &StoredLog, observed: &Observed, start: i64) -> Option<String> {
+    observed.last_batches.values().find_map(|(first, offset)| {
+        let offset = offset.filter(|offset| *offset >= start)?;
+        let is_kept =
+            log.batches.iter().any(|(header, _)| header.base_offset.0 == offset && header.producer_id.0 >= 0);
+        (!is_kept)
+            .then(|| format!("the last batch of its producer, {first} at offset {offset}, has no sequence"))
+    })
+}
+
+/// A record that the cleaner should have removed, if the topic's settings leave it no choice. All replicas have closed segments for the
+/// offsets `everywhere`.
+fn unfinished(
+    plan: &TopicPlan,
+    log: &StoredLog,
+    everywhere: Range<i64>,
+    fault_log: &FaultLog,
+) -> Option<String> {
+    let setting = |name: &str| plan.configs.get(name).map(String::as_str);
+    let is_eager =
+        setting("min.cleanable.dirty.ratio") == Some("0") && setting("min.compaction.lag.ms").is_none();
+    if !is_eager || !fault_log.newest.image().has_level(FeatureLevel::EXACTLY_ONCE) {
+        return None;
+    }
+    let retention_ms = setting("delete.retention.ms").and_then(|ms| ms.parse::<u128>().ok());
+    // A clock that has jumped back delays the expiry by minutes.
+    let expires =
+        retention_ms.is_some_and(|ms| ms < AGREED_WITHIN.as_millis() / 2) && !fault_log.any(&["clock-jump"]);
+    let mut keys = BTreeSet::new();
+    let mut closed =
+        log.records().into_iter().filter(|(offset, _)| (everywhere.start..log.active_base).contains(offset));
+    closed.find_map(|(offset, record)| {
+        if expires && record.value.is_none() && everywhere.contains(&offset) {
+            return Some(format!("the tombstone at offset {offset} stays"));
+        }
+        (!keys.insert(record.key))
+            .then(|| format!("the record at offset {offset} has not replaced the one before it"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_protocol::batch::{build_batch, BatchHeader, BatchOptions, Record};
+
+    use super::*;
+
+    /// A log with one batch, whose records have these keys, and a value or none.
+    fn log(records: &[(&'static str, bool)]) -> (String, StoredLog) {
+        let record = |(key, has_value): &(&'static str, bool)| Record {
+            key: Some(Bytes::from(*key)),
+            value: has_value.then(Bytes::new),
+            ..Record::default()
+        };
+        let bytes =
+            build_batch(&Vec::from_iter(records.iter().map(record)), BatchOptions::default()).unwrap();
+        let batches = vec![(BatchHeader::parse(&bytes).unwrap(), bytes)];
+        ("broker".to_owned(), StoredLog { batches, ..StoredLog::default() })
+    }
+
+    #[test]
+    fn a_deleted_key_needs_no_tombstone_and_has_no_value() {
+        let differs = |other: &[(&'static str, bool)]| {
+            let replicas = [log(&[("a", true), ("b", true), ("b", false)]), log(other)];
+            judge(None, &replicas, &Observed::default(), &FaultLog::default()).is_some()
+        };
+        assert!(!differs(&[("a", true)]));
+        assert!(differs(&[("a", true), ("b", true)]) && differs(&[("a", false)]));
+    }
+}

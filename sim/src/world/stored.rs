@@ -1,0 +1,150 @@
+//! The logs on the brokers' disks as batches and records, for the checks that compare replicas.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
+use bytes::Bytes;
+use norn_env::sim::DiskCtl;
+use norn_log::LogId;
+use norn_protocol::batch::{decode_records, verify_crc, BatchHeader, Record};
+
+use super::{disks, BrokerHost};
+
+/// The key of a marker that commits.
+const COMMIT: [u8; 4] = [0, 0, 0, 1];
+
+/// What the name of a segment's file says: `<base>.log`, or `<base>-<end>.<generation>.log` if the cleaner has written it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SegmentName {
+    pub base: i64,
+    pub cleaned_end: Option<i64>,
+    generation: u64,
+}
+
+impl SegmentName {
+    /// `None` for any other file.
+    pub fn parse(path: &str) -> Option<Self> {
+        let name = path.rsplit('/').next()?.strip_suffix(".log")?;
+        let Some((base, rest)) = name.split_once('-') else {
+            return Some(Self { base: name.parse().ok()?, cleaned_end: None, generation: 0 });
+        };
+        let (end, generation) = rest.split_once('.')?;
+        let (cleaned_end, generation) = (Some(end.parse().ok()?), generation.parse().ok()?);
+        Some(Self { base: base.parse().ok()?, cleaned_end, generation })
+    }
+
+    /// Whether this segment has taken the place of the other one.
+    pub fn replaces(self, other: Self) -> bool {
+        let covers = |end: i64| (self.base..end).contains(&other.base);
+        self.cleaned_end.is_some_and(covers)
+            && (other.cleaned_end.is_none() || self.generation > other.generation)
+    }
+}
+
+/// A batch: offset, next offset, leader epoch, and the hash of all its bytes.
+pub(super) type BatchKey = (i64, i64, i32, u64);
+
+/// One replica's log.
+#[derive(Default)]
+pub(super) struct StoredLog {
+    pub batches: Vec<(BatchHeader, Bytes)>,
+    /// The offset after the last batch that it ever had.
+    pub end: i64,
+    /// The base of its last segment.
+    pub active_base: i64,
+    /// The offset from which no cleaner has changed it.
+    pub cleaned_end: i64,
+}
+
+/// The replicas of each partition with the names of their brokers, by the name of the directory and the id of the topic.
+pub(super) type Partitions = BTreeMap<(String, String), Vec<(String, StoredLog)>>;
+
+impl StoredLog {
+    pub fn start(&self) -> i64 {
+        self.batches.first().map_or(self.end, |(header, _)| header.base_offset.0)
+    }
+
+    /// The batches that begin at this offset or later.
+    pub fn keys_from(&self, offset: i64) -> Vec<BatchKey> {
+        let key = |(header, bytes): &(BatchHeader, Bytes)| {
+            let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(bytes);
+            (header.base_offset.0, header.next_offset().0, header.leader_epoch.0, hash)
+        };
+        self.batches.iter().filter(|(header, _)| header.base_offset.0 >= offset).map(key).collect()
+    }
+
+    /// The records of its valid batches by offset, without markers, and without those of aborted and open transactions.
+    pub fn records(&self) -> BTreeMap<i64, Record> {
+        let (mut found, mut commits) = (BTreeMap::new(), BTreeMap::new());
+        for (header, bytes) in self.batches.iter().rev().filter(|(_, bytes)| verify_crc(bytes).is_ok()) {
+            let records = decode_records(bytes).unwrap_or_default();
+            if header.is_control() {
+                let key = records.first().and_then(|marker| marker.key.as_deref());
+                commits.extend(key.map(|key| (header.producer_id.0, key == COMMIT)));
+            } else if !header.is_transactional() || commits.get(&header.producer_id.0) == Some(&true) {
+                found.extend(records.into_iter().map(|record| (record.offset.0, record)));
+            }
+        }
+        found
+    }
+
+    fn add_segment(&mut self, name: SegmentName, bytes: &Bytes) {
+        (self.end, self.active_base) = (self.end.max(name.base), name.base);
+        self.cleaned_end = self.cleaned_end.max(name.cleaned_end.unwrap_or_default());
+        for (at, header) in disks::stored_batches(bytes) {
+            self.batches.push((header, bytes.slice(at..bytes.len().min(at + header.total_len()))));
+            self.end = self.end.max(header.next_offset().0);
+        }
+    }
+}
+
+/// Reads the logs of all partitions.
+pub(super) fn partitions(brokers: &[BrokerHost]) -> Partitions {
+    let (disk, mut partitions) = (DiskCtl::current(), Partitions::new());
+    for broker in brokers {
+        let files = disk.files(broker.key);
+        let mut segments: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        for file in &files {
+            if let Some(((dir, _), name)) = file.path.rsplit_once('/').zip(SegmentName::parse(&file.path)) {
+                segments.entry(dir).or_default().push((name, file));
+            }
+        }
+        for (dir, id) in disks::logs(broker) {
+            let dir_name = dir.rsplit_once('/').map_or(&*dir, |(_, name)| name);
+            if LogId::parse_dir_name(dir_name).is_none() {
+                continue;
+            }
+            let (of_log, mut log) = (segments.remove(&*dir).unwrap_or_default(), StoredLog::default());
+            for (name, file) in &of_log {
+                if !of_log.iter().any(|(other, _)| other.replaces(*name)) {
+                    log.add_segment(*name, &disk.read_cached(broker.key, &file.path, 0, file.len as usize));
+                }
+            }
+            partitions.entry((dir_name.to_owned(), id)).or_default().push((broker.name(), log));
+        }
+    }
+    partitions
+}
+
+/// Each two of the replicas.
+pub(super) fn pairs<T>(replicas: &[T]) -> impl Iterator<Item = (&T, &T)> {
+    replicas
+        .iter()
+        .enumerate()
+        .flat_map(move |(at, one)| replicas[at + 1..].iter().map(move |other| (one, other)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cleaned_segment_replaces_the_older_ones_in_its_range() {
+        let name = |path| SegmentName::parse(path).unwrap();
+        let cleaned = name("/data/k0-1/0010-0030.2.log");
+        assert_eq!((cleaned.base, cleaned.cleaned_end), (10, Some(30)));
+        let others = ["0010.log", "0020-0030.1.log", "0030.log", "0010-0030.2.log", "0010-0020.3.log"];
+        assert_eq!(others.map(|other| cleaned.replaces(name(other))), [true, true, false, false, false]);
+        assert_eq!(SegmentName::parse("0010-0030.2.index"), None);
+    }
+}
