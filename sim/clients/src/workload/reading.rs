@@ -245,9 +245,8 @@ impl Reading {
                     actor.record(Event::Read { reader, tp: tp.clone(), position, hw, records, span });
                     actor.cluster.worked();
                 }
-                if let Some(next) = decoded.next.filter(|_| actor.plan.is_compacted(&tp.topic)) {
-                    partition.position = partition.position.max(next);
-                }
+                let after_gap = decoded.next.filter(|_| actor.plan.is_compacted(&tp.topic));
+                partition.position = partition.position.max(after_gap.unwrap_or(position));
                 if let Some((offset, detail)) = decoded.bad {
                     let offset = offset.max(partition.position);
                     actor.record(Event::BadBytes { reader, tp: tp.clone(), offset, detail, span });
