@@ -4,6 +4,7 @@
 //! `Action`, an error code, a response). No module knows the log or the network: callers pass in what it needs of them.
 
 pub mod admin;
+pub mod admission;
 pub mod controller;
 pub mod format1;
 pub mod group;
@@ -14,6 +15,7 @@ pub mod operations;
 pub mod producer;
 pub mod record_rules;
 pub mod recovery;
+pub mod repair;
 pub mod replica;
 pub mod throttle;
 mod time;

@@ -102,14 +102,8 @@ macro_rules! handlers {
         /// The APIs that have a handler, sorted by key.
         pub(crate) const HANDLED: &[ApiKey] = &[ApiKey::Produce, $(ApiKey::$key),*];
 
-        /// The name of an API for metrics; all APIs without a handler share one name.
-        pub(crate) fn api_name(key: ApiKey) -> &'static str {
-            match key {
-                ApiKey::Produce => "Produce",
-                $(ApiKey::$key => stringify!($key),)*
-                _ => "Other",
-            }
-        }
+        /// The same, each with its name for metrics.
+        pub(crate) const API_NAMES: &[(ApiKey, &str)] = &[(ApiKey::Produce, "Produce"), $((ApiKey::$key, stringify!($key))),*];
 
         async fn handle(call: Call, ctx: &Context) -> Reply {
             match call.key {

@@ -33,10 +33,11 @@ use crate::{
     config::{effective_edits, Config, BROKER_CONFIGS},
     data_dirs::{find_logs, had_metadata, LogsOnDisk},
     error::BrokerError,
-    levels, listeners,
+    health::{Progress, StartStep},
+    levels,
     peers::{self, JoinedPeers, PeerReport, PeerSetup, PeerTasks, REPORTS_MAX},
-    progress::{Progress, StartStep},
     rpc::Clients,
+    server::listeners,
 };
 
 /// How many times more entries are between two snapshots than are kept before one, for followers that lag a little.

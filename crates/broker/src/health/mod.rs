@@ -4,15 +4,23 @@
 //! - The `watcher` adds whether the quorum answers. It logs the troubles, and publishes them on the board for `/healthz`, the
 //!   `gauges` and `norn cluster health`. Without a quorum it tells the partitions, which may stop to serve (`isolation`).
 //! - `stopping` finds out on request whether the node can be stopped safely.
+//! - The HTTP server reads the `progress` of a start, and then health and metrics through the `monitor`.
 
 mod board;
+mod cluster_metrics;
 mod gauges;
 mod isolation;
+mod monitor;
+mod progress;
 mod reachability;
 mod stopping;
 mod watcher;
 
 pub(crate) use board::Board;
+pub(crate) use cluster_metrics::ClusterMetrics;
+pub use monitor::Monitor;
+pub(crate) use progress::Progress;
+pub use progress::StartStep;
 pub(crate) use reachability::Reachability;
 pub(crate) use stopping::Questions;
 pub(crate) use watcher::{start, Watched};

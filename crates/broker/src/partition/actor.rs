@@ -1,4 +1,4 @@
-//! The task of one partition.
+//! The task of one partition. It routes each message to an operation on the log.
 //!
 //! - It owns the partition's log and its [`PartitionState`].
 //! - The manager and this broker's coordinators send to it through the control mailbox, which cannot fill up. Request handlers
@@ -11,7 +11,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use norn_core::{metadata, replica::Event, Millis};
+use norn_core::{metadata, replica::Event};
 use norn_env::{
     clock::{self, Duration},
     select, task,
@@ -19,23 +19,26 @@ use norn_env::{
 use norn_log::{dir::LogDir, PartitionLog};
 use norn_protocol::{types::Offset, ErrorCode};
 use tokio::sync::{mpsc, watch};
-use tracing::info;
 
 use super::{
+    availability::STOP_TIMEOUT,
     control_mailbox::StopReason,
+    events::{serve_during, serve_next},
     message::{Message, Produce},
-    settings::log_config,
-    state::{LogUpdates, PartitionState, StateSetup, STOP_TIMEOUT},
+    operations::{
+        append::append,
+        follow::append_received,
+        orders::update_log,
+        retention::{delete_records, enforce_retention},
+    },
+    state::{PartitionState, StateSetup},
 };
 
 /// The Produce requests in one write. Bounds how long the first of them waits for the last.
 const REQUESTS_PER_WRITE: usize = 256;
 
-/// This log's group commits in progress. While one runs, the next one collects writes; a third would only make them smaller.
-const SYNCS_MAX: usize = 2;
-
-/// How long the other replicas may take to delete records. Their sender has a deadline of its own.
-const DELETION_TIMEOUT: Duration = Duration::from_secs(60);
+/// The producer states in one reply. Callers request the rest in further messages, between which the task appends.
+const PRODUCERS_PER_REPLY: usize = 1024;
 
 /// What a partition's task is started with.
 pub(super) struct ActorSetup {
@@ -80,8 +83,6 @@ pub(super) struct Actor {
     dir: LogDir,
     queue: mpsc::Receiver<Message>,
     retention: watch::Receiver<Duration>,
-    /// The log end offset at the last submitted sync.
-    pub(super) sync_submitted: Offset,
     pub state: PartitionState,
 }
 
@@ -102,44 +103,46 @@ impl Actor {
             setup;
         let mut state = PartitionState::new(state, &log);
         if is_incomplete {
-            state.begin_restoring();
+            state.repairs.begin_restoring(&state.context);
+            state.step(Event::Repairing(true));
         }
         state.assign(assignment);
         state.add_corrupt(corrupt);
         state.hide_producers(hidden);
-        // Opening the log has made all recovered records durable.
-        let sync_submitted = log.flushed_offset();
-        Actor { log, dir, queue, retention, sync_submitted, state }
+        Actor { log, dir, queue, retention, state }
     }
 
     /// Waits for one event, and handles it. Returns the reason if the task has to stop.
     ///
     /// Operations on the log are boxed: an idle partition does not keep the memory that they need.
     async fn handle_next(&mut self) -> Option<StopReason> {
-        self.update_log().await;
+        update_log(&mut self.log, &mut self.state).await;
         if self.state.repairs.is_restoring() {
             self.state.search_replicas();
         }
         self.state.publish();
-        if let Some(reason) = self.state.stop_reason() {
+        if let Some(reason) = self.state.availability.stop_reason(self.state.leadership.is_resigning()) {
             return Some(reason);
         }
         // It arrived while the log was truncated or repaired. Nothing else may happen for minutes.
-        if self.state.deferred_assignment.is_some() {
+        if self.state.leadership.has_deferred() {
             return None;
         }
         // Retention and snapshots come before the queue, which may never be empty.
         if self.retention.has_changed().unwrap_or(false) {
             let producer_ttl = *self.retention.borrow_and_update();
-            Box::pin(self.enforce_retention(producer_ttl)).await;
+            Box::pin(enforce_retention(&mut self.log, &mut self.state, producer_ttl)).await;
             return None;
         }
-        if self.log.snapshot_due() && !self.state.is_offline && !self.state.repairs.blocks_producers {
+        if self.log.snapshot_due()
+            && !self.state.availability.is_offline()
+            && !self.state.repairs.blocks_producers()
+        {
             Box::pin(self.store_producer_snapshot()).await;
             return None;
         }
         let message = select! {
-            () = self.state.serve_next() => return None,
+            () = serve_next(&mut self.state) => return None,
             message = task::idle(|| "a message to the partition".into(), self.queue.recv()) => message,
             // Fails if the manager has ended, which also closes the queue.
             Ok(()) = self.retention.changed() => {
@@ -151,46 +154,13 @@ impl Actor {
             Some(Message::Produce(first)) => {
                 let next = Box::pin(self.produce(first)).await?;
                 // Submits the written records to a sync before the next operation on the log.
-                self.update_log().await;
+                update_log(&mut self.log, &mut self.state).await;
                 Box::pin(self.handle(next)).await;
             }
             Some(other) => Box::pin(self.handle(other)).await,
             None => return Some(StopReason::Shutdown),
         }
         None
-    }
-
-    /// Applies the changes that arose during the last operation to the log. Submits written records to a group commit.
-    async fn update_log(&mut self) {
-        self.state.apply_deferred_assignment();
-        let LogUpdates { epoch, high_watermark, flushed, config, orders } =
-            std::mem::take(&mut self.state.log_updates);
-        self.state.log_updates.orders = orders;
-        if config {
-            self.log.set_config(log_config(&self.state.config));
-        }
-        if let Some(end) = flushed {
-            self.log.synced(end);
-        }
-        if let Some(to) = high_watermark {
-            self.log.record_high_watermark(to);
-        }
-        if self.state.is_offline {
-            self.log.discard_unsynced();
-            return;
-        }
-        if let Some((epoch, start)) = epoch {
-            match self.log.assign_epoch(epoch, start).await {
-                Ok(()) => self.state.log_changed(&self.log),
-                Err(cause) => return self.state.log_failed(&cause),
-            }
-        }
-        self.execute_log_orders().await;
-        let waits_for_sync = self.state.replica.needs_syncs();
-        if waits_for_sync && self.log.end() > self.sync_submitted && self.state.sync_count() < SYNCS_MAX {
-            self.sync_submitted = self.log.end();
-            self.state.begin_sync(self.log.sync());
-        }
     }
 
     /// Appends `first` and the Produce requests that follow it in the queue with one write. Stops at any other message, and
@@ -210,89 +180,30 @@ impl Actor {
                 Err(_) => break,
             }
         }
-        self.append(requests).await;
+        append(&mut self.log, &mut self.state, requests).await;
         next
     }
 
     async fn handle(&mut self, message: Message) {
+        let (log, state) = (&mut self.log, &mut self.state);
         match message {
-            Message::Produce(produce) => self.append(vec![*produce]).await,
-            Message::Append(received) => self.append_received(*received).await,
-            Message::DeleteRecords { before, reply } => {
-                let deleted = self.delete_records(before).await;
-                self.state.publish();
-                match deleted {
-                    Ok(start) => {
-                        let (slot, deadline) =
-                            (self.state.acks.await_deletion(reply), clock::now() + DELETION_TIMEOUT);
-                        self.state.step(Event::AwaitLogStart { slot, start, deadline });
-                    }
-                    // The sender may have timed out.
-                    Err(error) => _ = reply.send(Err(error)),
-                }
-            }
+            Message::Produce(produce) => append(log, state, vec![*produce]).await,
+            Message::Append(received) => append_received(log, state, *received).await,
+            Message::DeleteRecords { before, reply } => delete_records(log, state, before, reply).await,
             Message::DescribeProducers { after, reply } => {
                 // The sender may have timed out.
-                let _ = reply.send(self.state.describe_producers(after));
+                let _ = reply.send(match state.availability.is_offline() {
+                    true => Err(ErrorCode::KafkaStorageError),
+                    false => Ok(state.producers.states(after, PRODUCERS_PER_REPLY)),
+                });
             }
-        }
-    }
-
-    async fn delete_records(&mut self, before: Offset) -> Result<Offset, ErrorCode> {
-        if self.state.is_offline {
-            return Err(ErrorCode::KafkaStorageError);
-        }
-        if self.state.replica.leads_in().is_none() {
-            return Err(ErrorCode::NotLeaderOrFollower);
-        }
-        if !self.state.config.cleanup_policy.delete {
-            return Err(ErrorCode::PolicyViolation);
-        }
-        let start = self.state.replica.bounds().delete_before(before)?;
-        match self.state.serve_during(self.log.delete_before(start)).await {
-            Some(Ok(_)) => {
-                self.state.log_start_changed(&self.log);
-                Ok(self.log.start())
-            }
-            Some(Err(cause)) => {
-                self.state.log_failed(&cause);
-                Err(ErrorCode::KafkaStorageError)
-            }
-            None => Err(ErrorCode::NotLeaderOrFollower),
-        }
-    }
-
-    /// Deletes expired segments and the states of idle producers.
-    async fn enforce_retention(&mut self, producer_ttl: Duration) {
-        // A segment that lacks its newest records seems older than it is.
-        if self.state.is_offline || self.state.repairs.is_restoring() {
-            return;
-        }
-        let ttl_ms = i64::try_from(producer_ttl.as_millis()).unwrap_or(i64::MAX);
-        let now = clock::wall_ms();
-        if self.state.producers.expire(Millis(now), ttl_ms) > 0 {
-            norn_env::sometimes!("idle producers expired");
-        }
-        let high_watermark = self.state.replica.bounds().high_watermark;
-        match self.state.serve_during(self.log.retain(now, high_watermark)).await {
-            Some(Ok(deleted)) if deleted.segments > 0 => {
-                let (id, log_start) = (&self.state.id, self.log.start());
-                norn_env::sometimes!("retention deleted segments");
-                info!(
-                    log = %id, segments = deleted.segments, bytes = deleted.bytes, %log_start,
-                    "retention deleted segments"
-                );
-                self.state.log_start_changed(&self.log);
-            }
-            Some(Err(cause)) => self.state.log_failed(&cause),
-            Some(Ok(_)) | None => {}
         }
     }
 
     /// Stores the producers' states beside the log, so that a recovery reads only later batches.
     async fn store_producer_snapshot(&mut self) {
         let stored = self.log.store_producer_snapshot(self.state.producers.encode());
-        if let Some(Err(cause)) = self.state.serve_during(stored).await {
+        if let Some(Err(cause)) = serve_during(&mut self.state, stored).await {
             self.state.log_failed(&cause);
         }
     }
@@ -300,8 +211,10 @@ impl Actor {
     /// Ends the task. Producers that wait for an acknowledgement learn that from their closed reply channels.
     async fn stop(mut self, reason: StopReason) -> PartitionExit {
         self.queue.close();
-        let (_, deadline) = *self.state.stopping.get_or_insert((reason, clock::now() + STOP_TIMEOUT));
-        self.state.publish_stop();
+        let deadline = self.state.availability.begin_stop(reason);
+        // That ends the waits of fetchers and of the partition's coordinator.
+        self.state.publisher.invalidate();
+        self.state.publish();
         match reason {
             StopReason::Deleted => PartitionExit::Deleted,
             StopReason::DiskFull => PartitionExit::DiskFull,
@@ -318,25 +231,25 @@ impl Actor {
 
     /// Makes log and producer states durable, so that the next start needs no recovery of this log.
     async fn close(mut self) -> Result<(), CloseError> {
-        if self.state.is_offline {
+        if self.state.availability.is_offline() {
             return Err(CloseError::Offline);
         }
         let failed = |cause: &dyn std::fmt::Display| CloseError::Failed(cause.to_string());
-        while self.state.sync_count() > 0 {
-            self.state.finish_oldest_sync().await;
+        while self.state.log.sync_count() > 0 {
+            let synced = self.state.log.next_synced().await;
+            self.state.sync_ended(synced);
         }
-        if self.state.is_offline {
+        if self.state.availability.is_offline() {
             return Err(failed(&"its last sync failed"));
         }
-        self.sync_submitted = self.log.end();
-        let last = self.log.sync();
+        let last = self.state.log.submit_all(&mut self.log);
         self.state.step(Event::FlushStarted);
         match task::wait(|| "the last group commit of the log".into(), last).await {
             Ok(end) => self.state.step(Event::Flushed { end }),
             Err(cause) => return Err(failed(&cause)),
         }
-        self.update_log().await;
-        if !self.log.is_snapshot_current() && !self.state.repairs.blocks_producers {
+        update_log(&mut self.log, &mut self.state).await;
+        if !self.log.is_snapshot_current() && !self.state.repairs.blocks_producers() {
             self.log
                 .store_producer_snapshot(self.state.producers.encode())
                 .await

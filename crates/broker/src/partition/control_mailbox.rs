@@ -10,6 +10,7 @@ use std::{
 
 use norn_core::{
     metadata::{self, TopicConfig},
+    repair::CORRUPT_MAX,
     replica::Message as ReplicaMessage,
 };
 use norn_protocol::{
@@ -18,7 +19,7 @@ use norn_protocol::{
 };
 use tokio::sync::{oneshot, Notify};
 
-use super::{message::CoordinatorIncarnation, repair::CORRUPT_MAX, standing::StandingMessages};
+use super::{message::CoordinatorIncarnation, standing::StandingMessages};
 
 /// Messages of other replicas at most. They are few, unless the task hangs.
 const RECEIVED_MAX: usize = 256;

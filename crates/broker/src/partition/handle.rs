@@ -21,11 +21,10 @@ use tracing::error;
 
 use super::{
     control_mailbox::{Announcement, ControlMailbox},
-    message::{CoordinatorIncarnation, Message, Produce},
+    message::{CoordinatorIncarnation, Message, Produce, ReceivedAppend},
     read_errors::{LogLine, ReadErrors},
     ready_set::ReadySet,
     refetch::Refetches,
-    replication::ReceivedAppend,
     standing::Drain,
     view::{PublishedView, View},
 };

@@ -1,15 +1,16 @@
 //! The messages that a partition's task receives through its queue, in the order in which they are sent.
 
-use norn_core::{producer::ProducerState, replica::Acks};
-use norn_env::clock::Instant;
+use norn_core::{
+    producer::ProducerState,
+    replica::{Acks, Message as ReplicaMessage},
+};
+use norn_env::{budget::Permit, clock::Instant};
 use norn_protocol::{
     batch::Batch,
-    types::{LeaderEpoch, Offset, ProducerId},
+    types::{LeaderEpoch, NodeId, Offset, ProducerId},
     ErrorCode,
 };
 use tokio::sync::oneshot;
-
-use super::replication::ReceivedAppend;
 
 /// The length of the queue. When it is full, the connections of this partition's producers stop reading.
 pub(super) const QUEUE_LEN: usize = 1024;
@@ -41,6 +42,16 @@ pub(crate) struct Produce {
     pub deadline: Instant,
     pub origin: Origin,
     pub reply: oneshot::Sender<Result<Produced, ErrorCode>>,
+}
+
+/// An Append of the leader, with its records.
+#[derive(Debug)]
+pub(crate) struct ReceivedAppend {
+    pub from: NodeId,
+    pub message: ReplicaMessage,
+    pub batches: Vec<Batch>,
+    /// For the memory of the records, until they are written.
+    pub permit: Option<Permit>,
 }
 
 /// The sender of a batch, which determines the checks before the append.

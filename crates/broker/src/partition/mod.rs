@@ -3,22 +3,39 @@
 //! Each open partition has one task (`actor`), which alone owns its log, replica state and producer state. Other tasks read
 //! the [`View`] that it publishes, and send it messages through a [`Partition`]. The [`PartitionManager`] starts and ends
 //! these tasks as the metadata image demands, and lists their partitions in the [`PartitionTable`].
+//!
+//! Within the task, each layer knows only those below it:
+//!
+//! | layer | task |
+//! | --- | --- |
+//! | `actor` | takes messages from the queue, and has the log |
+//! | `operations` | change the log, one at a time |
+//! | `events` | routes all other events, also during an operation |
+//! | `state` | passes the results of one component to the next |
+//! | components, such as `appender`, `replication`, `repair` and `availability` | each own a part of the state |
 
 mod actor;
-mod append;
+mod appender;
+mod availability;
+mod context;
 mod control_mailbox;
+mod events;
 mod follower_reads;
 mod handle;
 mod leadership;
+mod log_state;
 mod manager;
 mod message;
+mod operations;
 mod pending_acks;
-mod pending_work;
+mod producer_replay;
+mod publisher;
 mod read_errors;
 mod readiness;
 mod ready_set;
 mod refetch;
 mod repair;
+mod repair_search;
 mod replication;
 mod settings;
 mod stall;
@@ -33,10 +50,9 @@ mod view;
 pub(crate) use control_mailbox::ControlMailbox;
 pub(crate) use handle::Partition;
 pub(crate) use manager::{identify_logs, CloseReport, ManagerSetup, PartitionManager};
-pub(crate) use message::{CoordinatorIncarnation, Origin, Produce, Produced};
+pub(crate) use message::{CoordinatorIncarnation, Origin, Produce, Produced, ReceivedAppend};
 pub(crate) use norn_core::replica::Acks;
 pub(crate) use readiness::{wait_until_all_open, wait_until_led, wait_until_topics_led};
 pub(crate) use ready_set::ReadySet;
-pub(crate) use replication::ReceivedAppend;
 pub(crate) use table::PartitionTable;
 pub(crate) use view::View;

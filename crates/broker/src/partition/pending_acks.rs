@@ -3,14 +3,16 @@
 //! Each request has two phases. First the log writes its records; if that fails, the request is rejected. Then the replica
 //! decides when its records are acknowledged, and knows the request by a [`Slot`].
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, future::Future};
 
-use norn_core::replica::{Acks, Event, Slot};
-use norn_env::clock::Instant;
+use norn_core::replica::{Acks, Event, Replica, Slot};
+use norn_env::{clock::Instant, task};
 use norn_protocol::{types::Offset, ErrorCode};
 use tokio::sync::oneshot;
+use tracing::debug;
 
-use super::message::Produced;
+use super::{context::PartitionContext, message::Produced};
+use crate::ReplicaObservation;
 
 /// A request whose records are in the current write, or a duplicate, whose original records are in the log. It does not
 /// contain the records.
@@ -41,7 +43,7 @@ pub(super) type DeletionReply = oneshot::Sender<Result<Offset, ErrorCode>>;
 /// See the module.
 #[derive(Default)]
 pub(super) struct PendingAcks {
-    pub writing: Vec<WritingRequest>,
+    writing: Vec<WritingRequest>,
     written: BTreeMap<Slot, (Acks, PendingResponse)>,
     /// DeleteRecords requests, which wait until all replicas in sync have deleted the records.
     deleting: BTreeMap<Slot, DeletionReply>,
@@ -54,7 +56,18 @@ pub(super) fn reject(reply: oneshot::Sender<Result<Produced, ErrorCode>>, error:
     let _ = reply.send(Err(error));
 }
 
+/// Shows in the wait-for report what the pending acks wait for. Pending forever.
+pub(super) fn report_pending_acks(replica: &Replica) -> impl Future<Output = ()> + '_ {
+    let followers = || replica.awaited_followers().iter().map(|node| node.0).collect();
+    task::wait(|| replica.describe_pending(), std::future::pending()).on_nodes(followers)
+}
+
 impl PendingAcks {
+    /// Adds a request to the first phase.
+    pub fn add_writing(&mut self, request: WritingRequest) {
+        self.writing.push(request);
+    }
+
     /// The earliest deadline in the first phase. The replica watches those of the second.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.writing.iter().map(|request| request.deadline).min()
@@ -86,14 +99,27 @@ impl PendingAcks {
         slot
     }
 
-    /// Removes a DeleteRecords request, to which the replica has an answer.
-    pub fn take_deletion(&mut self, slot: Slot) -> Option<DeletionReply> {
-        self.deleting.remove(&slot)
-    }
-
-    /// Removes a request of the second phase, to which the replica has an answer.
-    pub fn take_response(&mut self, slot: Slot) -> Option<(Acks, PendingResponse)> {
-        self.written.remove(&slot)
+    /// Sends the replica's answer to a request of the second phase.
+    pub fn answer(
+        &mut self,
+        context: &PartitionContext,
+        slot: Slot,
+        result: Result<Offset, ErrorCode>,
+        log_start: Offset,
+    ) {
+        if let Some(reply) = self.deleting.remove(&slot) {
+            result.iter().for_each(|start| context.observe(|| ReplicaObservation::Deleted(*start)));
+            // The sender may have timed out.
+            let _ = reply.send(result);
+        } else if let Some((acks, response)) = self.written.remove(&slot) {
+            if let (Acks::All, Ok(first)) = (acks, result) {
+                context.observe(|| ReplicaObservation::Acknowledged(first));
+            } else if let (Acks::Leader, Ok(first)) = (acks, result) {
+                context.observe(|| ReplicaObservation::AcknowledgedByLeader(first));
+            }
+            debug!(log = %context.id, ?result, "produce answered");
+            response.send(result, log_start);
+        }
     }
 
     /// The number of requests in both phases.

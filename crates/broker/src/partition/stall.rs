@@ -43,6 +43,10 @@ impl StallDetector {
         self.operation = None;
     }
 
+    pub fn has_operation(&self) -> bool {
+        self.operation.is_some()
+    }
+
     pub fn sync_began(&mut self, now: Instant) {
         self.syncs.push_back(now);
     }

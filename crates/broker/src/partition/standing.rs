@@ -3,13 +3,15 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use norn_core::replica::{Event, Handover, Service, StuckFollowers};
+use norn_core::{
+    metadata::TopicConfig,
+    replica::{Handover, Replica, Service, StuckFollowers},
+};
 use norn_env::clock::{self, Instant};
 use norn_log::LogId;
 use norn_protocol::types::{LeaderEpoch, NodeId};
 use tokio::sync::oneshot;
 
-use super::{follower_reads::ReadState, state::PartitionState};
 use crate::health::Board;
 
 /// Handovers that wait for one partition at most. Further ones fail.
@@ -59,94 +61,96 @@ pub(super) struct Standing {
     drains: Vec<Drain>,
     /// While this node has no controller: the nodes whose processes seem to have ended.
     isolation: Option<Arc<BTreeSet<NodeId>>>,
-    pub service: Service,
+    service: Service,
     stuck: StuckFollowers,
-    pub reads: ReadState,
 }
 
 impl Standing {
     pub fn new(log: LogId, board: Arc<Board>) -> Standing {
-        let (stuck, reads) = Default::default();
-        Standing { log, board, drains: vec![], isolation: None, service: Service::Full, stuck, reads }
+        let stuck = StuckFollowers::default();
+        Standing { log, board, drains: vec![], isolation: None, service: Service::Full, stuck }
     }
 
     pub fn deadline(&self) -> Option<Instant> {
-        self.stuck.next_deadline().into_iter().chain(self.reads.deadline()).min()
+        self.stuck.next_deadline()
+    }
+
+    pub fn service(&self) -> Service {
+        self.service
     }
 
     /// Whether clients are sent to another broker.
     pub fn redirects(&self) -> bool {
         matches!(self.service, Service::Redirect(_))
     }
-}
 
-impl Drop for Standing {
-    fn drop(&mut self) {
-        self.board.set_stuck(&self.log, vec![]);
+    /// Whether this node has no controller.
+    pub fn is_isolated(&self) -> bool {
+        self.isolation.is_some()
     }
-}
 
-impl PartitionState {
-    pub(super) fn handle_standing(&mut self, messages: StandingMessages) {
+    /// The handover of the broker's shutdown, once that has begun.
+    pub fn shutdown(&self) -> Option<Handover> {
+        self.board.shutdown.get().copied()
+    }
+
+    /// Returns the handovers that begin. The replica has to learn of each before [`Self::add_drain`].
+    pub fn receive(&mut self, messages: StandingMessages) -> Vec<Drain> {
         if let Some(isolation) = messages.isolation {
-            self.standing.isolation = isolation;
+            self.isolation = isolation;
         }
-        if messages.has_link_changed {
-            self.standing.reads.leader_link = None;
-        }
-        for drain in messages.drains {
-            self.step(Event::HandOver(drain.handover));
-            add_bounded(&mut self.standing.drains, drain);
-        }
+        messages.drains
     }
 
-    /// Must be called before an append. A shutdown sends its handover only to the partitions that lead when it begins.
-    pub(super) fn follow_shutdown(&mut self) {
-        if let Some(handover) = self.standing.board.shutdown.get().copied() {
-            self.step(Event::HandOver(handover));
-        }
+    pub fn add_drain(&mut self, drain: Drain) {
+        add_bounded(&mut self.drains, drain);
     }
 
-    /// Must be called after each event, before the view is published.
-    pub(super) fn update_standing(&mut self) {
-        self.update_paces();
-        let Standing { log, board, stuck, isolation, .. } = &mut self.standing;
-        let (paces, now) = (&self.paces, clock::now());
-        if stuck.update(self.replica.followers_behind().filter(|(node, _)| !paces.is_held(*node, now)), now) {
+    /// Reports the followers that do not advance, except those that a throttle holds back.
+    pub fn watch_followers(&mut self, replica: &Replica, is_held: impl Fn(NodeId, Instant) -> bool) {
+        let now = clock::now();
+        if self.stuck.update(replica.followers_behind().filter(|(node, _)| !is_held(*node, now)), now) {
             norn_env::sometimes!("follower is stuck, or advances again");
-            board.set_stuck(log, stuck.nodes().collect());
+            self.board.set_stuck(&self.log, self.stuck.nodes().collect());
         }
-        let service = isolation.as_ref().map_or(Service::Full, |ended| {
-            self.replica.isolated_service(self.config.unclean_leader_election, ended)
-        });
-        if std::mem::replace(&mut self.standing.service, service) != service {
-            self.view_is_stale = true;
-            if self.standing.redirects() {
-                norn_env::sometimes!("isolated leader sends its clients elsewhere");
-                self.acks.clear();
-            }
-        }
-        for drain in std::mem::take(&mut self.standing.drains) {
-            self.continue_drain(drain);
-        }
-        self.update_reads(self.standing.isolation.is_some());
     }
 
-    fn continue_drain(&mut self, drain: Drain) {
-        let leads_in = self.replica.leads_in();
+    /// Returns whether the service has changed.
+    pub fn update_service(&mut self, replica: &Replica, config: &TopicConfig) -> bool {
+        let isolated =
+            |ended: &Arc<BTreeSet<NodeId>>| replica.isolated_service(config.unclean_leader_election, ended);
+        let service = self.isolation.as_ref().map_or(Service::Full, isolated);
+        std::mem::replace(&mut self.service, service) != service
+    }
+
+    /// Answers the handovers for which the leader is drained.
+    pub fn continue_drains(&mut self, replica: &Replica) {
+        for drain in std::mem::take(&mut self.drains) {
+            self.continue_drain(replica, drain);
+        }
+    }
+
+    fn continue_drain(&mut self, replica: &Replica, drain: Drain) {
+        let leads_in = replica.leads_in();
         let is_drained = match drain.handover {
-            Handover::Shutdown { .. } => self.replica.is_drained(),
+            Handover::Shutdown { .. } => replica.is_drained(),
             Handover::Preferred { .. } if leads_in > Some(drain.epoch) => return,
-            Handover::Preferred { .. } => leads_in == Some(drain.epoch) && self.replica.awaits_preferred(),
+            Handover::Preferred { .. } => leads_in == Some(drain.epoch) && replica.awaits_preferred(),
         };
         if drain.reply.is_closed() {
             return;
         }
         if !is_drained {
             norn_env::sometimes!("handover waits for followers");
-            return self.standing.drains.push(drain);
+            return self.drains.push(drain);
         }
         // Whoever asked may have timed out just now.
         let _ = drain.reply.send(());
+    }
+}
+
+impl Drop for Standing {
+    fn drop(&mut self) {
+        self.board.set_stuck(&self.log, vec![]);
     }
 }

@@ -1,364 +1,133 @@
-//! The state of a partition except its log. None of it needs the log, so it stays responsive during a slow log operation.
+//! Connects the components of a partition. None of them needs the log, so they stay responsive during a slow operation.
+//!
+//! Each component owns its state, and calls no other. It returns what follows from an event, and this file passes that on.
 
-use std::{collections::BTreeSet, future::Future, pin::pin, sync::Arc};
+use std::{collections::BTreeSet, fmt::Display, sync::Arc};
 
-use futures::{
-    future::BoxFuture,
-    stream::{FuturesOrdered, FuturesUnordered},
-    StreamExt,
-};
 use norn_core::{
-    metadata::{self, TopicConfig},
-    producer::{ProducerState, ProducerTable, Rejections},
+    metadata,
+    producer::ProducerTable,
     record_rules::RecordRules,
-    replica::{Acks, Action, EpochStart, Event, OpenedLog, Replica},
+    repair::Loss,
+    replica::{Action, Event, Message, Replica},
 };
-use norn_env::{
-    clock::{self, Duration, Instant},
-    select,
-};
-use norn_log::{LogError, LogId, LogSnapshot, PartitionLog, SyncError, SyncTicket};
+use norn_env::{clock, pending::PendingWork};
+use norn_log::{LogError, PartitionLog, SyncError};
 use norn_protocol::{
-    types::{LeaderEpoch, NodeId, Offset, ProducerId},
+    types::{LeaderEpoch, NodeId, Offset},
     ErrorCode,
 };
-use tracing::{debug, error, info, trace, warn};
+use tracing::{debug, warn};
 
 use super::{
-    control_mailbox::{Announcement, ControlMailbox, ControlMessages, StopReason},
-    leadership::decided,
-    message::CoordinatorIncarnation,
+    appender::{Appender, Conditions, Write},
+    availability::{Availability, Failure},
+    context::PartitionContext,
+    control_mailbox::ControlMailbox,
+    leadership::Leadership,
+    log_state::{opened_log, LogOrder, LogState},
+    message::Produce,
     pending_acks::PendingAcks,
-    pending_work::pending_acks,
-    repair::Repairs,
-    replication::{Altering, LogOrder},
-    settings::{replica_settings, ReplicaLimits},
-    stall::{Stall, StallDetector},
+    publisher::Publisher,
+    repair::{Consequence, Repairs},
+    repair_search::SearchEnd,
+    replication::Replication,
+    settings::replica_settings,
+    stall::StallDetector,
     standing::Standing,
-    throttling::Paces,
     view::{PublishedView, View},
 };
-use crate::{
-    controller::Controller,
-    data_dirs::{DirStalls, FreeSpace},
-    metrics::{Metrics, PartitionCount},
-    replication::Links,
-    Observation, ReplicaObservation,
-};
-
-/// How long a partition's task may take to stop, including its last write and sync. The manager waits a little longer.
-pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(25);
-
-/// The producer states in one reply. Callers request the rest in further messages, between which the task appends.
-const PRODUCERS_PER_REPLY: usize = 1024;
+use crate::{data_dirs::DirStalls, metrics::PartitionCount, ReplicaObservation};
 
 /// What a partition's state is created with.
 pub(super) struct StateSetup {
-    pub id: LogId,
-    pub node: NodeId,
+    pub context: PartitionContext,
     pub producers: ProducerTable,
-    pub config: TopicConfig,
     pub control: Arc<ControlMailbox>,
     pub published: Arc<PublishedView>,
-    pub controller: Controller,
-    pub metrics: Arc<Metrics>,
-    pub free_space: FreeSpace,
     pub dir_stalls: DirStalls,
-    pub limits: ReplicaLimits,
-    pub links: Links,
 }
 
-/// Changes that the task applies to the log after the operation in progress.
-#[derive(Default)]
-pub(super) struct LogUpdates {
-    /// The leader epoch that starts at this offset.
-    pub epoch: Option<(LeaderEpoch, Offset)>,
-    pub high_watermark: Option<Offset>,
-    pub flushed: Option<Offset>,
-    /// Whether the topic's settings changed.
-    pub config: bool,
-    pub orders: Vec<LogOrder>,
-}
-
+/// The components of a partition.
 pub(super) struct PartitionState {
-    pub id: LogId,
-    pub(super) node: NodeId,
+    pub context: PartitionContext,
     pub replica: Replica,
     pub producers: ProducerTable,
-    pub config: TopicConfig,
-    pub(super) control: Arc<ControlMailbox>,
-    published: Arc<PublishedView>,
-    pub(super) controller: Controller,
-    pub metrics: Arc<Metrics>,
-    pub free_space: FreeSpace,
-    /// The log after the latest operation.
-    pub log_snapshot: LogSnapshot,
-    /// Whether an operation on the log is in progress.
-    pub(super) log_is_busy: bool,
-    pub log_updates: LogUpdates,
-    /// The offset of the next record, after those of the write in progress.
-    pub next_offset: Offset,
+    pub appender: Appender,
     pub acks: PendingAcks,
+    pub log: LogState,
+    pub availability: Availability,
+    pub replication: Replication,
+    pub leadership: Leadership,
+    pub repairs: Repairs,
+    pub publisher: Publisher,
+    pub standing: Standing,
+    pub control: Arc<ControlMailbox>,
     /// Orders of the replica, kept as a field to reuse its memory.
     actions: Vec<Action>,
-    syncs: FuturesOrdered<SyncTicket>,
-    stalls: StallDetector,
-    pub(super) limits: ReplicaLimits,
-    /// An assignment that starts a leader epoch, deferred until the write in progress ends.
-    pub(super) deferred_assignment: Option<Arc<metadata::Partition>>,
-    /// Connections to other replicas.
-    pub(super) links: Links,
-    /// The brokers whose connections are reported to this partition: those of its other replicas, present and former.
-    pub(super) watched: BTreeSet<NodeId>,
-    pub(super) paces: Paces,
-    pub(super) altering: FuturesUnordered<Altering>,
-    /// Whether the Append that was just received continues the log.
-    pub(super) is_append_accepted: bool,
-    pub(super) resigning: Option<BoxFuture<'static, LeaderEpoch>>,
-    pub repairs: Repairs,
-    pub(super) rejections: Rejections,
-    /// The newest coordinator that announced itself.
-    pub(super) coordinator: Option<CoordinatorIncarnation>,
-    /// Whether a write or a sync failed. The task then serves nothing more, and never writes to this log again.
-    pub is_offline: bool,
-    /// Whether a full disk is the only cause of that.
-    disk_was_full: bool,
-    /// Why the task stops, and its deadline.
-    pub stopping: Option<(StopReason, Instant)>,
-    /// Whether the published view differs from this state.
-    pub(super) view_is_stale: bool,
-    count: PartitionCount,
-    pub(super) standing: Standing,
-    pub(super) shown: norn_env::pending::PendingWork,
+    pub shown: PendingWork,
 }
 
 impl PartitionState {
     /// The state of a partition whose log was just opened.
     pub fn new(setup: StateSetup, log: &PartitionLog) -> Self {
-        norn_env::observe!(Observation::Replica(setup.id.clone(), ReplicaObservation::Opened));
-        norn_env::observe!(Observation::Replica(setup.id.clone(), ReplicaObservation::LogStart(log.start())));
-        let settings = replica_settings(&setup.config, setup.limits);
+        let StateSetup { context, producers, control, published, dir_stalls } = setup;
+        context.observe(|| ReplicaObservation::Opened);
+        context.observe(|| ReplicaObservation::LogStart(log.start()));
+        let settings = replica_settings(&context.config, context.limits);
+        let stalls = StallDetector::new(context.limits.stall, context.metrics.clone(), dir_stalls);
         PartitionState {
-            replica: Replica::new(setup.node, settings, opened_log(log)),
-            standing: Standing::new(setup.id.clone(), setup.controller.health().clone()),
-            shown: norn_env::pending::PendingWork::of(&setup.id),
-            id: setup.id,
-            node: setup.node,
-            producers: setup.producers,
-            config: setup.config,
-            control: setup.control,
-            published: setup.published,
-            controller: setup.controller,
-            count: PartitionCount::new(setup.metrics.clone()),
-            stalls: StallDetector::new(setup.limits.stall, setup.metrics.clone(), setup.dir_stalls),
-            free_space: setup.free_space,
-            limits: setup.limits,
-            metrics: setup.metrics,
-            log_snapshot: log.snapshot(log.start()),
-            log_is_busy: false,
-            log_updates: LogUpdates::default(),
-            next_offset: log.end(),
+            replica: Replica::new(context.node, settings, opened_log(log)),
+            producers,
+            appender: Appender::new(log.end()),
             acks: PendingAcks::default(),
-            actions: vec![],
-            syncs: FuturesOrdered::new(),
-            deferred_assignment: None,
-            links: setup.links,
-            watched: BTreeSet::new(),
-            paces: Paces::default(),
-            altering: FuturesUnordered::new(),
-            is_append_accepted: false,
-            resigning: None,
+            log: LogState::new(log),
+            availability: Availability::new(stalls),
+            replication: Replication::default(),
+            leadership: Leadership::default(),
             repairs: Repairs::default(),
-            rejections: Rejections::default(),
-            coordinator: None,
-            is_offline: false,
-            disk_was_full: false,
-            stopping: None,
-            view_is_stale: true,
+            publisher: Publisher::new(published, PartitionCount::new(context.metrics.clone())),
+            standing: Standing::new(context.id.clone(), context.controller.health().clone()),
+            control,
+            actions: vec![],
+            shown: PendingWork::of(&context.id),
+            context,
         }
     }
 
-    /// Waits for an operation on the log, and handles other events meanwhile. Returns `None` if the operation exceeds the
-    /// deadline of a stopping task: the operation is dropped then, which takes the log offline.
-    pub async fn serve_during<T>(&mut self, operation: impl Future<Output = T>) -> Option<T> {
-        let mut operation = pin!(operation);
-        self.log_is_busy = true;
-        self.stalls.operation_began(clock::now());
-        let result = loop {
-            select! {
-                result = &mut operation => break Some(result),
-                () = self.serve_next() => self.publish(),
-            }
-            if self.stopping.is_some_and(|(_, deadline)| deadline <= clock::now()) {
-                break None;
-            }
-        };
-        self.log_is_busy = false;
-        self.stalls.operation_ended();
-        self.check_stall();
-        result
-    }
-
-    /// Waits for one event that does not need the log, and handles it. Cancel-safe.
-    pub async fn serve_next(&mut self) {
-        self.show_pending();
-        let deadline = self.next_deadline();
-        select! {
-            messages = self.control.receive() => self.handle_control(messages),
-            synced = next_synced(&mut self.syncs), if !self.syncs.is_empty() => self.sync_ended(synced),
-            Some((request, outcome)) = self.altering.next(), if !self.altering.is_empty() => {
-                self.alter_partition_answered(request, outcome);
-            }
-            epoch = decided(&mut self.resigning), if self.resigning.is_some() => {
-                self.resigning = None;
-                self.view_is_stale |= self.stalls.is_stalled();
-                norn_env::sometimes!("leadership resigned");
-                debug!(log = %self.id, %epoch, "resigned leadership");
-            }
-            end = self.repairs.search_ended(), if self.repairs.is_searching() => self.search_ended(end),
-            _ = clock::sleep_until(deadline.unwrap_or_else(clock::now)), if deadline.is_some() => self.tick(),
-            // Only for the wait-for report: the other arms bring what pending acks wait for.
-            () = pending_acks(&self.replica), if self.replica.waiting() > 0 => {}
+    /// Applies the partition's newest state in the metadata image, or defers it.
+    pub fn assign(&mut self, partition: Arc<metadata::Partition>) {
+        let accepted = self.leadership.accept(&self.context, &self.replica, &self.availability, partition);
+        let Some(partition) = accepted else { return };
+        let previous = self.replica.leads_in();
+        self.publisher.invalidate();
+        self.replication.watch(&self.context, &partition, &self.control);
+        self.step(Event::Assigned(partition));
+        if self.replica.leads_in() != previous {
+            self.acks.reject_writing(ErrorCode::NotLeaderOrFollower, |_| true);
         }
     }
 
-    fn next_deadline(&self) -> Option<Instant> {
-        let stopping = self.stopping.map(|(_, deadline)| deadline);
-        let deadlines =
-            [self.acks.next_deadline(), self.replica.next_deadline(), self.stalls.deadline(), stopping];
-        deadlines.into_iter().flatten().chain(self.standing.deadline()).min()
-    }
-
-    fn tick(&mut self) {
-        let now = clock::now();
-        self.report_delays(now);
-        self.step(Event::Tick);
-        self.acks.reject_writing(ErrorCode::RequestTimedOut, |request| request.deadline <= now);
-        self.check_stall();
-    }
-
-    fn handle_control(&mut self, messages: ControlMessages) {
-        let ControlMessages {
-            assignment, config, announcement, stop, corrupt, connections, received, ..
-        } = messages;
-        // Settings come first: a smaller ISR may be too small for a new `min.insync.replicas`.
-        if let Some(config) = config {
-            self.config = *config;
-            self.log_updates.config = true;
-            self.view_is_stale = true;
-            self.step(Event::Configured(replica_settings(&self.config, self.limits)));
-        }
-        if let Some(partition) = assignment {
-            self.assign(partition);
-        }
-        if !corrupt.is_empty() {
-            self.add_corrupt(corrupt);
-        }
-        connections.into_iter().for_each(|(node, epoch)| self.connection_changed(node, epoch));
-        for (from, message) in received {
-            trace!(log = %self.id, %from, ?message, "message of another replica");
-            self.step(Event::Received { from, message });
-        }
-        if let Some(Announcement { epoch, incarnation, reply }) = announcement {
-            // The coordinator may have ended.
-            let _ = reply.send(self.announce(epoch, incarnation));
-        }
-        self.handle_standing(messages.standing);
-        self.count.set_replication(self.replica.replication());
-        if let Some(reason) = stop {
-            self.stopping = Some((reason, clock::now() + STOP_TIMEOUT));
-            if reason == StopReason::Deleted {
-                norn_env::sometimes!("partition stops for its topic's deletion");
-                self.acks.clear();
-            }
-        }
-    }
-
-    /// Why the task has to stop now, if it has to. After a full disk it first waits until the controller knows of the
-    /// resignation.
-    pub fn stop_reason(&self) -> Option<StopReason> {
-        let disk_full = self.disk_was_full && self.resigning.is_none();
-        self.stopping.map(|(reason, _)| reason).or(disk_full.then_some(StopReason::DiskFull))
-    }
-
-    /// Returns the next producer states with ids above `after`, in ascending order.
-    pub fn describe_producers(&self, after: Option<ProducerId>) -> Result<Vec<ProducerState>, ErrorCode> {
-        match self.is_offline {
+    /// The epoch in which this replica may change its log for a client, or the error for that client.
+    pub fn leader_epoch(&self) -> Result<LeaderEpoch, ErrorCode> {
+        match self.availability.is_offline() {
             true => Err(ErrorCode::KafkaStorageError),
-            false => Ok(self.producers.states(after, PRODUCERS_PER_REPLY)),
+            false => self.replica.leads_in().ok_or(ErrorCode::NotLeaderOrFollower),
         }
     }
 
-    /// Registers a ticket for a group commit.
-    pub fn begin_sync(&mut self, ticket: SyncTicket) {
-        self.stalls.sync_began(clock::now());
-        self.syncs.push_back(ticket);
-        self.step(Event::FlushStarted);
-    }
-
-    /// The number of this log's group commits in progress.
-    pub fn sync_count(&self) -> usize {
-        self.syncs.len()
-    }
-
-    /// Waits for the oldest group commit.
-    pub async fn finish_oldest_sync(&mut self) {
-        let synced = next_synced(&mut self.syncs).await;
-        self.sync_ended(synced);
-    }
-
-    fn sync_ended(&mut self, synced: Result<Offset, SyncError>) {
-        self.stalls.sync_ended();
-        self.check_stall();
-        match synced {
-            Ok(end) => {
-                debug!(log = %self.id, flushed = %end, "log flushed");
-                self.log_updates.flushed = Some(end);
-                self.step(Event::Flushed { end });
-            }
-            Err(cause) => self.take_offline(&cause),
+    /// See [`Appender::assign_offsets`].
+    pub fn assign_offsets(&mut self, request: Produce, write: &mut Write) {
+        let conditions = Conditions {
+            context: &self.context,
+            replica: &self.replica,
+            service: self.standing.service(),
+            blocks_producers: self.repairs.blocks_producers(),
+        };
+        if let Some(request) = self.appender.assign_offsets(&conditions, &mut self.producers, request, write)
+        {
+            self.acks.add_writing(request);
         }
-    }
-
-    /// Logs when the disk stops or resumes responding. The replica decides whether to resign because of that.
-    fn check_stall(&mut self) {
-        let change = self.stalls.check(clock::now());
-        self.view_is_stale |= change.is_some();
-        match change {
-            Some(Stall::Began) => {
-                norn_env::sometimes!("partition stalled by its disk");
-                warn!(
-                    log = %self.id,
-                    "the disk does not respond: a write or a sync takes longer than log.dir.stall.timeout.ms. Producers of this \
-                     partition wait; check the disk"
-                );
-            }
-            Some(Stall::Ended(after)) => info!(log = %self.id, "the disk responds again, after {after:?}"),
-            None => {}
-        }
-    }
-
-    /// Takes the partition offline after a failed operation on its log.
-    pub fn log_failed(&mut self, cause: &LogError) {
-        self.disk_was_full |= cause.is_full() && !self.is_offline;
-        self.take_offline(cause);
-    }
-
-    /// The failed write may have left records behind, so the log must not assign their offsets again in this epoch.
-    pub(super) fn take_offline(&mut self, cause: &dyn std::fmt::Display) {
-        if !self.is_offline {
-            let until =
-                if self.disk_was_full { "the disk has free space" } else { "the broker is restarted" };
-            norn_env::sometimes!("log taken offline");
-            error!(log = %self.id, "the log is offline: {cause}; this partition is unavailable until {until}");
-        }
-        self.is_offline = true;
-        // They hold permits for records that are not written any more.
-        self.repairs.stop();
-        self.log_updates.orders.clear();
-        self.view_is_stale = true;
-        self.step(Event::StorageFailed);
-        self.acks.reject_writing(ErrorCode::KafkaStorageError, |_| true);
     }
 
     /// Passes all requests of the finished write to the replica, which decides when to acknowledge them.
@@ -368,65 +137,118 @@ impl PartitionState {
         self.execute_actions();
     }
 
+    /// Passes an Append of the leader to the replica. Returns whether its records continue the log.
+    pub fn accepts_append(&mut self, from: NodeId, message: Message) -> bool {
+        self.replica.step(Event::Received { from, message }, clock::now(), &mut self.actions);
+        let is_accepted = self.actions.iter().any(|action| matches!(action, Action::AppendReceived));
+        self.execute_actions();
+        is_accepted
+    }
+
     /// Informs the replica of an event, and executes its orders.
     pub fn step(&mut self, event: Event) {
         self.replica.step(event, clock::now(), &mut self.actions);
         self.execute_actions();
     }
 
-    /// Shows something to the simulator's checks.
-    pub(super) fn observe(&self, observation: impl FnOnce() -> ReplicaObservation) {
-        norn_env::observe!(Observation::Replica(self.id.clone(), observation()));
+    fn execute_actions(&mut self) {
+        self.context.observe(|| ReplicaObservation::State(self.replica.state()));
+        let mut actions = std::mem::take(&mut self.actions);
+        actions.drain(..).for_each(|action| self.execute(action));
+        self.actions = actions;
     }
 
-    fn execute_actions(&mut self) {
-        self.observe(|| ReplicaObservation::State(self.replica.state()));
-        let mut actions = std::mem::take(&mut self.actions);
-        for action in actions.drain(..) {
-            match action {
-                Action::StartEpoch { epoch, start } => {
-                    norn_env::sometimes!("leader epoch started");
-                    debug!(log = %self.id, %epoch, %start, "leader epoch started");
-                    self.log_updates.epoch = Some((epoch, start));
-                    self.view_is_stale = true;
-                }
-                Action::AdvanceHighWatermark(to) => {
-                    debug!(log = %self.id, high_watermark = %to, "high watermark advanced");
-                    self.log_updates.high_watermark = Some(to);
-                    self.view_is_stale = true;
-                }
-                Action::Answer { slot, result } => {
-                    // A producer with a response must be able to read its records.
-                    self.publish();
-                    if let Some(reply) = self.acks.take_deletion(slot) {
-                        result.iter().for_each(|start| self.observe(|| ReplicaObservation::Deleted(*start)));
-                        // The sender may have timed out.
-                        let _ = reply.send(result);
-                    } else if let Some((acks, response)) = self.acks.take_response(slot) {
-                        if let (Acks::All, Ok(first)) = (acks, result) {
-                            self.observe(|| ReplicaObservation::Acknowledged(first));
-                        } else if let (Acks::Leader, Ok(first)) = (acks, result) {
-                            self.observe(|| ReplicaObservation::AcknowledgedByLeader(first));
-                        }
-                        debug!(log = %self.id, ?result, "produce answered");
-                        response.send(result, self.log_snapshot.view.start);
-                    }
-                }
-                Action::Resign { epoch, is_offline } => {
-                    self.resign(epoch, is_offline);
-                    self.view_is_stale |= self.stalls.is_stalled();
-                }
-                other => self.execute_for_replicas(other),
+    fn execute(&mut self, action: Action) {
+        match action {
+            Action::StartEpoch { epoch, start } => {
+                norn_env::sometimes!("leader epoch started");
+                debug!(log = %self.context.id, %epoch, %start, "leader epoch started");
+                self.log.start_epoch(epoch, start);
+                self.publisher.invalidate();
             }
+            Action::AdvanceHighWatermark(to) => {
+                debug!(log = %self.context.id, high_watermark = %to, "high watermark advanced");
+                self.log.advance_high_watermark(to);
+                self.publisher.invalidate();
+            }
+            Action::Answer { slot, result } => {
+                // A producer with a response must be able to read its records.
+                self.publish();
+                self.acks.answer(&self.context, slot, result, self.log.snapshot().view.start);
+            }
+            Action::Resign { epoch, is_offline } => {
+                self.leadership.resign(&self.context, epoch, is_offline);
+                self.publisher.invalidate_if(self.availability.is_stalled());
+            }
+            Action::Send { to, message } => {
+                self.replication.send(&self.context, &self.replica, self.log.snapshot(), to, message);
+            }
+            Action::AlterPartition { request, leader_epoch, partition_epoch, isr } => {
+                self.replication.alter_partition(
+                    &self.context,
+                    request,
+                    (leader_epoch, partition_epoch),
+                    isr,
+                );
+            }
+            // The caller of `accepts_append` writes the records.
+            Action::AppendReceived => {}
+            Action::Truncate { end, high_watermark, lost } => {
+                self.log.order(LogOrder::Truncate { end, high_watermark, lost })
+            }
+            Action::Restart { start, lost } => self.log.order(LogOrder::Restart { start, lost }),
+            Action::DeleteRecords { start } => self.log.order(LogOrder::DeleteRecords { start }),
+            Action::ReportSlowDisk { time, others } => {
+                norn_env::sometimes!("disk is slower than those of the other replicas");
+                warn!(
+                    log = %self.context.id,
+                    "the disk is slow: it flushes records in {time:?}, and those of the other replicas in {others:?}. This replica \
+                     leaves the ISR while enough others are in it; check the disk, or raise log.dir.slow.factor"
+                );
+            }
+            Action::TakeOffline(reason) => self.take_offline(Failure::Lasting, &reason),
         }
-        self.actions = actions;
+    }
+
+    /// A group commit has ended.
+    pub fn sync_ended(&mut self, synced: Result<Offset, SyncError>) {
+        self.availability.sync_ended();
+        self.check_stall();
+        match synced {
+            Ok(end) => {
+                debug!(log = %self.context.id, flushed = %end, "log flushed");
+                self.log.flushed(end);
+                self.step(Event::Flushed { end });
+            }
+            Err(cause) => self.take_offline(Failure::Lasting, &cause),
+        }
+    }
+
+    pub fn check_stall(&mut self) {
+        self.publisher.invalidate_if(self.availability.check_stall(&self.context.id));
+    }
+
+    /// Takes the partition offline after a failed operation on its log.
+    pub fn log_failed(&mut self, cause: &LogError) {
+        self.take_offline(if cause.is_full() { Failure::DiskFull } else { Failure::Lasting }, cause);
+    }
+
+    /// The failed write may have left records behind, so the log must not assign their offsets again in this epoch.
+    fn take_offline(&mut self, failure: Failure, cause: &dyn Display) {
+        self.availability.fail(&self.context.id, failure, cause);
+        // They hold permits for records that are not written any more.
+        self.repairs.stop();
+        self.log.clear_orders();
+        self.publisher.invalidate();
+        self.step(Event::StorageFailed);
+        self.acks.reject_writing(ErrorCode::KafkaStorageError, |_| true);
     }
 
     /// Must be called after each operation that changed the log.
     pub fn log_changed(&mut self, log: &PartitionLog) {
-        self.observe(|| ReplicaObservation::LogStart(log.start()));
-        self.log_snapshot = log.snapshot(self.replica.bounds().high_watermark);
-        self.view_is_stale = true;
+        self.context.observe(|| ReplicaObservation::LogStart(log.start()));
+        self.log.renew_snapshot(log, self.replica.bounds().high_watermark);
+        self.publisher.invalidate();
     }
 
     /// Must be called after records were deleted at the start of the log.
@@ -435,66 +257,112 @@ impl PartitionState {
         self.step(Event::LogStartMoved { start: log.start() });
     }
 
-    /// Publishes a new view, unless the current one is up to date.
-    pub fn publish(&mut self) {
-        self.update_standing();
-        if !std::mem::take(&mut self.view_is_stale) {
+    /// Adds the offsets of corrupt records that were skipped when the producers' states were read from the log.
+    pub fn hide_producers(&mut self, corrupt: BTreeSet<Offset>) {
+        let Some(first) = corrupt.first().copied() else { return };
+        self.repairs.hide(&self.context, &self.replica, first);
+        self.add_corrupt(corrupt);
+    }
+
+    pub fn add_corrupt(&mut self, offsets: BTreeSet<Offset>) {
+        self.repairs.add(offsets);
+        self.search_replicas();
+    }
+
+    /// Ends a pause, since the missing records may have been truncated or deleted.
+    pub fn search_missing_now(&mut self) {
+        if self.repairs.is_pausing() {
+            self.repairs.stop();
+            self.search_ended(SearchEnd::PauseOver);
+        }
+    }
+
+    /// See [`Repairs::search`].
+    pub fn search_replicas(&mut self) {
+        // Searches go on after a move has removed the last other replica: producers may wait for their end.
+        if !self.replication.has_had_others() || self.availability.is_offline() {
             return;
         }
-        self.resign_at_fail_point();
-        let bounds = self.replica.bounds();
-        // The image with the new leader never arrives if the metadata log is on the same disk. So a resignation counts at once.
-        let is_abandoned =
-            self.stalls.is_stalled() && (self.resigning.is_some() || self.replica.leads_in().is_none());
-        if is_abandoned {
+        let restored = self.repairs.search(&self.context, &self.replica, &self.log.snapshot().view);
+        if restored.producers {
+            self.producers.all_restored();
+        }
+        if restored.log {
+            self.step(Event::Repairing(false));
+        }
+    }
+
+    pub fn search_ended(&mut self, end: SearchEnd) {
+        match self.repairs.conclude(&self.context, &self.replica, end) {
+            Some(Consequence::Replace(repair)) => self.log.order(LogOrder::Repair(repair)),
+            Some(Consequence::Lost(Loss { resigns_in, log_start })) => {
+                if let Some(epoch) = resigns_in {
+                    self.leadership.resign(&self.context, epoch, false);
+                }
+                if let Some(start) = log_start {
+                    self.log.order(LogOrder::DeleteRecords { start });
+                }
+            }
+            Some(Consequence::CopyAgain { from }) => self.step(Event::RepairFailed { from }),
+            None => {}
+        }
+        self.publisher.invalidate();
+        self.search_replicas();
+    }
+
+    /// Lets the components follow the replica. Then publishes a new view, unless the current one is up to date.
+    pub fn publish(&mut self) {
+        let (context, replica) = (&self.context, &self.replica);
+        self.replication.update_paces(context, replica);
+        self.standing.watch_followers(replica, |node, now| self.replication.paces().is_held(node, now));
+        if self.standing.update_service(replica, &context.config) {
+            self.publisher.invalidate();
+            if self.standing.redirects() {
+                norn_env::sometimes!("isolated leader sends its clients elsewhere");
+                self.acks.clear();
+            }
+        }
+        self.standing.continue_drains(replica);
+        let (is_isolated, is_stopping) = (self.standing.is_isolated(), self.availability.is_stopping());
+        self.publisher.invalidate_if(self.replication.update_reads(
+            context,
+            replica,
+            is_isolated,
+            is_stopping,
+        ));
+        if !self.publisher.is_stale() {
+            return;
+        }
+        self.leadership.resign_at_fail_point(context, replica);
+        let view = self.view();
+        if view.is_abandoned {
             self.acks.clear();
         }
-        let unavailable = match self.replica.leads_in() {
-            _ if self.is_offline => Some(ErrorCode::KafkaStorageError),
-            Some(_) if self.stopping.is_none() && !is_abandoned && !self.standing.redirects() => None,
-            _ => Some(ErrorCode::NotLeaderOrFollower),
-        };
-        self.count.set(unavailable.is_none(), self.is_offline);
-        self.count.set_replication(self.replica.replication());
-        self.published.publish(View {
-            epoch: self.replica.leads_in().unwrap_or(LeaderEpoch::NONE),
+        self.publisher.publish(view, replica);
+    }
+
+    fn view(&self) -> View {
+        let (bounds, leads_in, log) = (self.replica.bounds(), self.replica.leads_in(), self.log.snapshot());
+        // The image with the new leader never arrives if the metadata log is on the same disk. So a resignation counts at once.
+        let is_abandoned =
+            self.availability.is_stalled() && (self.leadership.is_resigning() || leads_in.is_none());
+        View {
+            epoch: leads_in.unwrap_or(LeaderEpoch::NONE),
             epoch_start: self.replica.epoch_start().unwrap_or(bounds.start),
-            unavailable,
+            unavailable: self
+                .availability
+                .error(leads_in.is_some() && !is_abandoned && !self.standing.redirects()),
             is_abandoned,
-            reads: self.standing.reads.published.clone(),
-            service: self.standing.service,
+            reads: self.replication.reads().clone(),
+            service: self.standing.service(),
             log_start: bounds.start,
             last_stable: bounds.high_watermark,
             high_watermark: bounds.high_watermark,
-            high_watermark_at: self.log_snapshot.position_of(bounds.high_watermark),
+            high_watermark_at: log.position_of(bounds.high_watermark),
             log_end: bounds.end,
-            record_rules: RecordRules::of(&self.config),
-            missing: self.missing(),
-            log: self.log_snapshot.view.clone(),
-        });
-    }
-
-    /// Publishes that the partition is stopping, which ends the waits of fetchers and of the partition's coordinator.
-    pub fn publish_stop(&mut self) {
-        self.view_is_stale = true;
-        self.publish();
-    }
-}
-
-fn opened_log(log: &PartitionLog) -> OpenedLog {
-    let epochs = log.epochs().iter().map(|known| EpochStart { epoch: known.epoch, start: known.start });
-    OpenedLog {
-        start: log.start(),
-        end: log.end(),
-        high_watermark: log.high_watermark(),
-        epochs: epochs.collect(),
-    }
-}
-
-/// Waits for the oldest group commit. Pending forever if there is none.
-async fn next_synced(syncs: &mut FuturesOrdered<SyncTicket>) -> Result<Offset, SyncError> {
-    match syncs.next().await {
-        Some(synced) => synced,
-        None => std::future::pending().await,
+            record_rules: RecordRules::of(&self.context.config),
+            missing: self.repairs.missing(&self.context, &self.replica),
+            log: log.view.clone(),
+        }
     }
 }

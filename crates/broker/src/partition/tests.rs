@@ -28,16 +28,19 @@ use uuid::Uuid;
 
 use super::{
     actor::{self, Actor, ActorSetup, PartitionExit},
+    appender::Write,
+    context::PartitionContext,
     control_mailbox::ControlMailbox,
+    events::serve_during,
+    log_state::LogOrder,
     message::{CoordinatorIncarnation, Message, Origin, Produce, Produced, QUEUE_LEN},
-    replication::LogOrder,
+    operations::{append::append, orders::execute_orders},
     settings::{log_config, ReplicaLimits},
     state::{PartitionState, StateSetup},
     view::{PublishedView, View},
     Acks, Partition,
 };
 use crate::{
-    api::HANDLED,
     config::{effective_edits, BROKER_CONFIGS},
     controller::{self, Controller, ControllerSetup, MetadataMachine, PublishedMetadata},
     data_dirs::{DirStalls, FreeSpace},
@@ -145,17 +148,13 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
         controller.image().topic(id.topic_id).unwrap().partition(PartitionIndex(0)).unwrap().clone();
     let control = Arc::new(ControlMailbox::default());
     let partition = Partition::new(&id, 0, control.clone(), queue.clone(), published.clone());
-    let state = StateSetup {
+    let context = PartitionContext {
         id,
         node: NODE,
-        producers: ProducerTable::new(),
         config,
-        control: control.clone(),
-        published: published.clone(),
         controller,
-        metrics: Metrics::new(HANDLED),
+        metrics: Metrics::new(&[]),
         free_space: FreeSpace::new(0),
-        dir_stalls: DirStalls::default(),
         links: Links::default(),
         limits: ReplicaLimits {
             stall: Duration::from_secs(10),
@@ -163,6 +162,13 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
             slow_factor: 10,
             is_rack_aware: false,
         },
+    };
+    let state = StateSetup {
+        context,
+        producers: ProducerTable::new(),
+        control: control.clone(),
+        published: published.clone(),
+        dir_stalls: DirStalls::default(),
     };
     let setup = ActorSetup {
         log,
@@ -244,10 +250,10 @@ fn during_a_write_that_hangs_control_messages_and_deadlines_are_handled() {
         let epoch = assignment.leader_epoch;
         let in_50_ms = clock::now() + Duration::from_millis(50);
         let mut answers = vec![];
-        let mut written = vec![];
+        let mut write = Write::new(&state.context.config, 0, 2);
         for deadline in [in_50_ms, soon()] {
             let (produce, answer) = produce(batch(), Origin::Client, deadline);
-            state.assign_offsets(produce, 0, None, &mut written);
+            state.assign_offsets(produce, &mut write);
             answers.push(answer);
         }
         let Ok([timed_out, mut waiting]) = <[Answer; 2]>::try_from(answers) else { unreachable!() };
@@ -270,7 +276,7 @@ fn during_a_write_that_hangs_control_messages_and_deadlines_are_handled() {
             assert_eq!(waiting.await.unwrap().unwrap_err(), ErrorCode::NotLeaderOrFollower);
         };
         norn_env::select! {
-            _ = state.serve_during(std::future::pending::<()>()) => panic!("the write has not ended"),
+            _ = serve_during(&mut state, std::future::pending::<()>()) => panic!("the write has not ended"),
             served = clock::timeout_at(soon(), served) => served.unwrap(),
         }
     });
@@ -342,13 +348,13 @@ fn a_truncation_rolls_the_states_of_producers_back_to_the_remaining_records() {
             Batch::split_all(build_batch(&[Record::default()], options).unwrap()).unwrap().remove(0)
         };
         // More batches than a state remembers are truncated, so only the log can tell which one is the last.
-        actor
-            .append((0..10).map(|sequence| produce(sequenced(sequence), Origin::Client, soon()).0).collect())
-            .await;
+        let requests =
+            (0..10).map(|sequence| produce(sequenced(sequence), Origin::Client, soon()).0).collect();
+        append(&mut actor.log, &mut actor.state, requests).await;
         assert_eq!(actor.log.end(), Offset(10));
         let truncation = LogOrder::Truncate { end: Offset(3), high_watermark: Offset::ZERO, lost: 0 };
-        actor.state.log_updates.orders.push(truncation);
-        actor.execute_log_orders().await;
+        actor.state.log.order(truncation);
+        execute_orders(&mut actor.log, &mut actor.state).await;
         assert_eq!(actor.log.end(), Offset(3));
         let verdict = |sequence| actor.state.producers.check(&sequenced(sequence).header, Offset(3));
         assert!(matches!(verdict(2), Verdict::Duplicate { first: Offset(2), .. }), "{:?}", verdict(2));
@@ -369,13 +375,9 @@ fn a_truncation_to_a_log_start_within_a_batch_empties_the_log_there() {
         setup.log.sync().await.unwrap();
         let start = setup.log.delete_before(Offset(1)).await.unwrap();
         let mut actor = Actor::new(setup);
-        actor.state.log_updates.orders.push(LogOrder::Truncate {
-            end: start,
-            high_watermark: start,
-            lost: 0,
-        });
-        actor.execute_log_orders().await;
-        assert!(!actor.state.is_offline);
+        actor.state.log.order(LogOrder::Truncate { end: start, high_watermark: start, lost: 0 });
+        execute_orders(&mut actor.log, &mut actor.state).await;
+        assert!(!actor.state.availability.is_offline());
         assert_eq!((actor.log.start(), actor.log.end()), (start, start));
     });
 }

@@ -3,11 +3,11 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use norn_core::{replica::Event, throttle::Throttle};
+use norn_core::{replica::Replica, throttle::Throttle};
 use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex};
 
-use super::state::PartitionState;
+use super::context::PartitionContext;
 use crate::replication::Pace;
 
 /// The delay of a link whose records are throttled. A low rate may hold them back for any time.
@@ -25,6 +25,51 @@ impl Paces {
     pub fn is_held(&self, node: NodeId, now: Instant) -> bool {
         self.followers.get(&node).is_some_and(|pace| pace.is_held(now))
     }
+
+    /// The delays that throttles add to links.
+    pub fn delays(&self, now: Instant) -> impl Iterator<Item = (NodeId, Duration)> + '_ {
+        let held = self.followers.iter().filter(move |(_, pace)| pace.is_held(now));
+        held.map(|(node, _)| (*node, THROTTLED_DELAY))
+    }
+
+    /// The pace for the next Append to a follower; `None` if no limit can apply to it.
+    pub fn pace_for(
+        &mut self,
+        context: &PartitionContext,
+        replica: &Replica,
+        node: NodeId,
+    ) -> Option<Arc<Pace>> {
+        if is_electable(replica, node) {
+            return None;
+        }
+        self.update(context, replica);
+        let throttle = throttle_of(context, replica, node);
+        self.epoch = replica.leads_in();
+        let pace = self.followers.entry(node).or_default();
+        pace.set(Some(throttle));
+        Some(pace.clone())
+    }
+
+    /// Must be called after each event.
+    pub fn update(&mut self, context: &PartitionContext, replica: &Replica) {
+        if self.followers.is_empty() {
+            return;
+        }
+        if self.epoch != replica.leads_in() {
+            *self = Paces::default();
+        }
+        self.followers.retain(|node, pace| {
+            pace.set(Some(throttle_of(context, replica, *node)));
+            !is_electable(replica, *node)
+        });
+    }
+
+    /// Producers have appended so many bytes.
+    pub fn credit_moves(&self, context: &PartitionContext, bytes: u64) {
+        for (node, _) in self.followers.iter().filter(|(_, pace)| pace.is_move()) {
+            context.links.buckets().credit_move(*node, bytes);
+        }
+    }
 }
 
 impl Drop for Paces {
@@ -33,66 +78,18 @@ impl Drop for Paces {
     }
 }
 
-impl PartitionState {
-    /// The pace for the next Append to a follower; `None` if no limit can apply to it.
-    pub(super) fn pace_for(&mut self, node: NodeId) -> Option<Arc<Pace>> {
-        if self.is_electable(node) {
-            return None;
-        }
-        self.update_paces();
-        let throttle = self.throttle_of(node);
-        self.paces.epoch = self.replica.leads_in();
-        let pace = self.paces.followers.entry(node).or_default();
-        pace.set(Some(throttle));
-        Some(pace.clone())
-    }
+fn is_electable(replica: &Replica, node: NodeId) -> bool {
+    replica.partition().is_some_and(|partition| partition.is_electable(node))
+}
 
-    /// Must be called after each event.
-    pub(super) fn update_paces(&mut self) {
-        if self.paces.followers.is_empty() {
-            return;
-        }
-        if self.paces.epoch != self.replica.leads_in() {
-            self.paces = Paces::default();
-        }
-        let mut followers = std::mem::take(&mut self.paces.followers);
-        followers.retain(|node, pace| {
-            pace.set(Some(self.throttle_of(*node)));
-            !self.is_electable(*node)
-        });
-        self.paces.followers = followers;
+fn throttle_of(context: &PartitionContext, replica: &Replica, node: NodeId) -> Throttle {
+    if !replica.is_catching_up(node, clock::now()) {
+        return Throttle::default();
     }
-
-    fn is_electable(&self, node: NodeId) -> bool {
-        self.replica.partition().is_some_and(|partition| partition.is_electable(node))
-    }
-
-    fn throttle_of(&self, node: NodeId) -> Throttle {
-        if !self.replica.is_catching_up(node, clock::now()) {
-            return Throttle::default();
-        }
-        let index = PartitionIndex(self.id.partition);
-        Throttle {
-            is_leader_listed: self.config.throttled_leaders.contains(index, self.node),
-            is_follower_listed: self.config.throttled_followers.contains(index, node),
-            is_move: self.replica.partition().is_some_and(|partition| partition.is_new_replica(node)),
-        }
-    }
-
-    /// Producers have appended so many bytes.
-    pub(super) fn credit_moves(&self, bytes: u64) {
-        for (node, _) in self.paces.followers.iter().filter(|(_, pace)| pace.is_move()) {
-            self.links.buckets().credit_move(*node, bytes);
-        }
-    }
-
-    /// Must be called before a tick, so that the leader does not repeat messages that are only late.
-    pub(super) fn report_delays(&mut self, now: Instant) {
-        let mut delays = self.links.delays(&self.watched);
-        let held = self.paces.followers.iter().filter(|(_, pace)| pace.is_held(now));
-        delays.extend(held.map(|(node, _)| (*node, THROTTLED_DELAY)));
-        for (node, delay) in delays {
-            self.step(Event::LinkDelayed { node, delay });
-        }
+    let index = PartitionIndex(context.id.partition);
+    Throttle {
+        is_leader_listed: context.config.throttled_leaders.contains(index, context.node),
+        is_follower_listed: context.config.throttled_followers.contains(index, node),
+        is_move: replica.partition().is_some_and(|partition| partition.is_new_replica(node)),
     }
 }

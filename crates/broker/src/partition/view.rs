@@ -11,14 +11,26 @@ use std::{
     },
 };
 
-use norn_core::{record_rules::RecordRules, replica::Service};
+use norn_core::{
+    record_rules::RecordRules,
+    replica::{Following, ReadReplica, Service},
+};
 use norn_log::{FilePosition, LogView, PartitionLog};
 use norn_protocol::{
     types::{LeaderEpoch, Offset},
     ErrorCode,
 };
 
-use super::{follower_reads::FollowerReads, ready_set::ReadySet};
+use super::ready_set::ReadySet;
+
+/// What a replica publishes about reads from followers.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FollowerReads {
+    /// Set if this replica is a follower that serves consumers.
+    pub following: Option<Following>,
+    /// The followers to which this leader sends the consumers of their racks.
+    pub replicas: Arc<[ReadReplica]>,
+}
 
 /// A consistent snapshot of a partition.
 #[derive(Clone, Debug)]

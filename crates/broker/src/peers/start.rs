@@ -23,7 +23,7 @@ use super::{
     joining::{Joined, Joining},
     members::follow_members,
 };
-use crate::{component::Component, config, error::BrokerError, listeners};
+use crate::{component::Component, config, error::BrokerError, server::listeners};
 
 /// What this node needs to connect to the other nodes and to identify itself to them.
 pub(crate) struct PeerSetup<'a> {

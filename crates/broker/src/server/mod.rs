@@ -5,6 +5,7 @@ mod acceptor;
 mod admission;
 mod connection;
 mod connection_limits;
+pub(crate) mod listeners;
 mod replies;
 
 pub(crate) use acceptor::{run_all, Acceptor};

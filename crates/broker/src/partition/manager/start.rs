@@ -19,6 +19,7 @@ use super::{
 };
 use crate::partition::{
     actor::{self, ActorSetup},
+    context::PartitionContext,
     control_mailbox::ControlMailbox,
     message::QUEUE_LEN,
     settings::ReplicaLimits,
@@ -116,17 +117,13 @@ impl PartitionManager {
         let (sender, queue) = mpsc::channel(QUEUE_LEN);
         let control = Arc::new(ControlMailbox::default());
         let partition = Arc::new(Partition::new(&log, dir, control.clone(), sender, published.clone()));
-        let state = StateSetup {
+        let context = PartitionContext {
             id: log.clone(),
             node: self.setup.node,
-            producers: opened.producers,
             config: config.clone(),
-            control,
-            published: published.clone(),
             controller: self.setup.controller.clone(),
             metrics: self.setup.metrics.clone(),
             free_space: self.free_space[dir].clone(),
-            dir_stalls: self.setup.stalls[dir].clone(),
             limits: ReplicaLimits {
                 stall: self.setup.storage.stall_timeout,
                 lag: self.setup.lag_time_max,
@@ -134,6 +131,14 @@ impl PartitionManager {
                 is_rack_aware: self.setup.effective_config.is_rack_aware(),
             },
             links: self.setup.links.in_dir(dir),
+        };
+        let dir_stalls = self.setup.stalls[dir].clone();
+        let state = StateSetup {
+            context,
+            producers: opened.producers,
+            control,
+            published: published.clone(),
+            dir_stalls,
         };
         let setup = ActorSetup {
             log: opened.log,

@@ -1,6 +1,6 @@
 //! A running broker: it supervises its components until the shutdown signal, or until one that it needs has ended.
 //!
-//! The order of a start is in [`startup`](crate::startup), that of a shutdown in [`shutdown`](crate::shutdown). All three are
+//! The order of a start is in [`startup`](super::startup), that of a shutdown in [`shutdown`](super::shutdown). All three are
 //! part of this crate, not of the binary, so that the simulator runs them too.
 
 use std::{net::SocketAddr, sync::Arc};
@@ -15,15 +15,14 @@ use norn_log::dir::Health;
 use tokio::sync::watch;
 use tracing::{error, info};
 
+use super::membership::Membership;
 use crate::{
     component::Component,
     controller::quorum_ended,
     data_dirs::{OpenDirs, UnavailableDirs},
     error::BrokerError,
-    health::Questions,
-    membership::Membership,
+    health::{Monitor, Questions},
     metrics::Metrics,
-    monitor::Monitor,
     nodes,
     partition::{CloseReport, PartitionTable},
 };

@@ -17,15 +17,16 @@ use norn_quorum::{Quorum, QuorumError, QuorumExit};
 use tokio::sync::watch;
 use uuid::Uuid;
 
+use super::{controller_session, peer_protocol};
 use crate::{
     config::Config,
     controller::{quorum_ended, recover, Controller, RequestError, StartedController},
-    controller_session,
     data_dirs::{self, LogsOnDisk, OpenDirs},
     error::BrokerError,
-    levels, listeners, peer_protocol,
+    health::{Progress, StartStep},
+    levels,
     peers::PeerTasks,
-    progress::{Progress, StartStep},
+    server::listeners,
 };
 
 /// The membership of a registered broker.

@@ -1,6 +1,9 @@
 //! The broker's metrics, with the names that Kafka dashboards use (JMX exporter, Strimzi). Updating a counter costs one
 //! relaxed add. Everything else happens when `/metrics` is requested.
 
+mod conversions;
+mod replication;
+
 use std::sync::{
     atomic::{AtomicI64, AtomicU64},
     Arc, Mutex, PoisonError,
@@ -16,7 +19,8 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use crate::{api::api_name, conversion_metrics::ConversionMetrics};
+use conversions::ConversionMetrics;
+use replication::ReplicationMetrics;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct RequestLabel {
@@ -55,18 +59,18 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    /// `apis` are the supported APIs, sorted by key. Each gets a request counter and a time histogram.
-    pub fn new(apis: &[ApiKey]) -> Arc<Self> {
+    /// `apis` are the supported APIs with their names, sorted by key. Each gets a request counter and a time histogram.
+    pub fn new(apis: &[(ApiKey, &'static str)]) -> Arc<Self> {
         let requests = Family::<RequestLabel, Counter>::default();
         let request_seconds =
             Family::<RequestLabel, Histogram>::new_with_constructor(|| Histogram::new(REQUEST_SECONDS));
         let by_api = apis
             .iter()
-            .map(|key| {
-                let label = RequestLabel { request: api_name(*key) };
+            .map(|&(key, request)| {
+                let label = RequestLabel { request };
                 let count = requests.get_or_create(&label).clone();
                 let seconds = request_seconds.get_or_create(&label).clone();
-                (*key as i16, count, seconds)
+                (key as i16, count, seconds)
             })
             .collect();
         let metrics = Metrics {
@@ -279,92 +283,6 @@ impl Metrics {
 
     pub(crate) fn compacted_bytes(&self, bytes: u64) {
         self.compacted_bytes.set(bytes as i64);
-    }
-}
-
-/// What leaders say of their followers.
-#[derive(Default)]
-struct ReplicationMetrics {
-    bytes_in: Counter,
-    bytes_out: Counter,
-    under_replicated: Gauge<i64, AtomicI64>,
-    under_min_isr: Gauge<i64, AtomicI64>,
-    lag: Gauge<i64, AtomicI64>,
-    moving: Gauge<i64, AtomicI64>,
-    move_lag: Gauge<i64, AtomicI64>,
-    move_bytes_out: Counter,
-    throttled_bytes_out: Counter,
-    isr_shrinks: Counter,
-    isr_expands: Counter,
-    elections: Counter,
-    unclean_elections: Counter,
-}
-
-impl ReplicationMetrics {
-    fn register(&self, r: &mut Registry) {
-        let topics = "kafka_server_brokertopicmetrics_";
-        let replicas = "kafka_server_replicamanager_";
-        let received = "Bytes of record batches from leaders";
-        r.register(format!("{topics}replicationbytesin"), received, self.bytes_in.clone());
-        let sent = "Bytes of record batches for followers";
-        r.register(format!("{topics}replicationbytesout"), sent, self.bytes_out.clone());
-        let few = "Partitions led here with a replica that is not in sync";
-        r.register(format!("{replicas}underreplicatedpartitions"), few, self.under_replicated.clone());
-        let too_few = "Partitions led here with fewer replicas in sync than min.insync.replicas";
-        r.register(format!("{replicas}underminisrpartitioncount"), too_few, self.under_min_isr.clone());
-        let shrinks = "Times that a replica has left the ISR of a partition led here";
-        r.register(format!("{replicas}isrshrinks"), shrinks, self.isr_shrinks.clone());
-        let expands = "Times that a replica has joined the ISR of a partition led here";
-        r.register(format!("{replicas}isrexpands"), expands, self.isr_expands.clone());
-        let elections = "Times that this broker has become a partition's leader";
-        r.register("norn_leader_elections", elections, self.elections.clone());
-        let unclean =
-            "Times that this broker has become a partition's leader although it may lack committed records";
-        r.register(
-            "kafka_controller_controllerstats_uncleanleaderelections",
-            unclean,
-            self.unclean_elections.clone(),
-        );
-        let lag = "Records of partitions led here that followers have not acknowledged";
-        r.register("norn_replication_lag_records", lag, self.lag.clone());
-        let moving = "Partitions led here that are being reassigned";
-        r.register(format!("{replicas}reassigningpartitions"), moving, self.moving.clone());
-        let left = "Records of partitions led here that the replicas which reassignments add still lack";
-        r.register("norn_reassignment_lag_records", left, self.move_lag.clone());
-        let moved = "Bytes sent to the replicas that reassignments add, until those have caught up";
-        r.register(format!("{topics}reassignmentbytesout"), moved, self.move_bytes_out.clone());
-        let throttled = "Bytes sent to followers under a throttle";
-        r.register("norn_replication_throttled_bytes", throttled, self.throttled_bytes_out.clone());
-    }
-
-    /// Counts what has changed between two states of a partition. `None`: another broker leads it.
-    fn changed(&self, before: Option<Replication>, now: Option<Replication>) {
-        if before == now {
-            return;
-        }
-        let difference =
-            |of: fn(&Replication) -> i64| now.as_ref().map_or(0, of) - before.as_ref().map_or(0, of);
-        self.lag.inc_by(difference(|it| it.lag));
-        self.moving.inc_by(difference(|it| it.move_lag.is_some().into()));
-        self.move_lag.inc_by(difference(|it| it.move_lag.unwrap_or(0)));
-        self.under_replicated.inc_by(difference(|it| (it.in_sync < it.replicas).into()));
-        self.under_min_isr.inc_by(difference(|it| (!it.has_min_isr).into()));
-        match (before, now) {
-            (Some(before), Some(now)) if before.epoch == now.epoch => {
-                if now.in_sync < before.in_sync {
-                    norn_env::sometimes!("ISR shrinks");
-                    self.isr_shrinks.inc();
-                } else if now.in_sync > before.in_sync {
-                    norn_env::sometimes!("ISR expands");
-                    self.isr_expands.inc();
-                }
-            }
-            (_, Some(now)) => {
-                self.elections.inc();
-                self.unclean_elections.inc_by(now.is_unclean.into());
-            }
-            (_, None) => {}
-        }
     }
 }
 

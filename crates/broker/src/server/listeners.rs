@@ -7,7 +7,8 @@ use norn_core::metadata::Endpoint;
 use norn_env::net::Port;
 use tracing::info;
 
-use crate::{config::Listener, error::BrokerError, server::Acceptor};
+use super::Acceptor;
+use crate::{config::Listener, error::BrokerError};
 
 /// Binds the ports of the listeners. An advertised port 0 is replaced by the port that the system has chosen.
 ///

@@ -9,11 +9,8 @@ use norn_protocol::types::NodeId;
 use norn_quorum::Status;
 use tokio::sync::watch;
 
-use crate::{
-    data_dirs::UnavailableDirs,
-    health::{Board, Questions},
-    metrics::Metrics,
-};
+use super::{Board, Questions};
+use crate::{data_dirs::UnavailableDirs, metrics::Metrics};
 
 /// Reads the metrics and the health of a running broker.
 #[derive(Clone)]

@@ -21,11 +21,13 @@ use norn_env::{
 use tokio::sync::watch;
 use tracing::{error, info};
 
-use crate::{
-    api::{Context, Replicas, TopicCreator, HANDLED},
+use super::{
     broker::{Broker, Oversight},
+    membership::{self, Membership},
+};
+use crate::{
+    api::{Context, Replicas, TopicCreator, API_NAMES},
     budgets::Budgets,
-    cluster_metrics::ClusterMetrics,
     component::Component,
     config::Config,
     controller::Controller,
@@ -34,9 +36,7 @@ use crate::{
     effective_config::EffectiveConfig,
     error::BrokerError,
     handover,
-    health::{self, Watched},
-    listeners,
-    membership::{self, Membership},
+    health::{self, ClusterMetrics, Progress, StartStep, Watched},
     metrics::Metrics,
     nodes::{self, Meter},
     partition::{
@@ -44,9 +44,8 @@ use crate::{
     },
     peers::PeerContext,
     producer_ids::ProducerIds,
-    progress::{Progress, StartStep},
     replication::{run_senders, Connections, Identity, Links, Receiver},
-    server,
+    server::{self, listeners},
 };
 
 /// Starts a broker, which then serves clients. [`Broker::run`] runs it until the signal `shutdown`. `progress` gets the
@@ -164,7 +163,7 @@ async fn start_partitions(
     logs: LogsOnDisk,
     progress: &Progress,
 ) -> Partitions {
-    let metrics = Metrics::new(HANDLED);
+    let metrics = Metrics::new(API_NAMES);
     let effective_config = Arc::new(EffectiveConfig::new(config));
     let (stop, shutdown) = task::shutdown();
     let stalls = Vec::from_iter(dirs.dirs.iter().map(|_| DirStalls::default()));

@@ -19,10 +19,8 @@ use norn_log::dir::{Health, LogDir};
 use norn_quorum::{Quorum, QuorumError, QuorumExit};
 use tracing::{info, warn};
 
-use crate::{
-    broker::Broker, controller::Controller, error::BrokerError, handover, membership::Membership,
-    partition::CloseReport,
-};
+use super::{broker::Broker, membership::Membership};
+use crate::{controller::Controller, error::BrokerError, handover, partition::CloseReport};
 
 /// How long the controller may take to move leadership. Then the shutdown continues anyway.
 const MOVE_LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(5);

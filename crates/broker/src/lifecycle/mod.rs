@@ -1,0 +1,13 @@
+//! The life of a node: it starts its components, joins its cluster, supervises the components, and shuts down.
+//!
+//! This module knows all others, and none of them knows it.
+
+mod broker;
+mod controller_session;
+mod membership;
+mod peer_protocol;
+mod shutdown;
+mod startup;
+
+pub use broker::Broker;
+pub use startup::start;

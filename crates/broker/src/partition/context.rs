@@ -1,0 +1,40 @@
+//! What all components of a partition's task read: its identity, its settings, and the services of the node.
+
+use std::sync::Arc;
+
+use norn_core::{metadata::TopicConfig, replica::Replica};
+use norn_log::LogId;
+use norn_protocol::types::NodeId;
+
+use super::settings::ReplicaLimits;
+use crate::{
+    controller::Controller, data_dirs::FreeSpace, metrics::Metrics, replication::Links, Observation,
+    ReplicaObservation,
+};
+
+/// See the module. Only `config` ever changes.
+pub(super) struct PartitionContext {
+    pub id: LogId,
+    pub node: NodeId,
+    pub config: TopicConfig,
+    pub limits: ReplicaLimits,
+    pub controller: Controller,
+    pub metrics: Arc<Metrics>,
+    pub free_space: FreeSpace,
+    /// Connections to other replicas.
+    pub links: Links,
+}
+
+impl PartitionContext {
+    /// Shows something to the simulator's checks.
+    pub fn observe(&self, observation: impl FnOnce() -> ReplicaObservation) {
+        norn_env::observe!(Observation::Replica(self.id.clone(), observation()));
+    }
+
+    /// The nodes of the partition's replicas, except this one.
+    pub fn other_replicas<'a>(&self, replica: &'a Replica) -> impl Iterator<Item = NodeId> + 'a {
+        let own = self.node;
+        let replicas = replica.partition().into_iter().flat_map(|partition| &partition.replicas);
+        replicas.copied().filter(move |node| *node != own)
+    }
+}

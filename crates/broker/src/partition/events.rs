@@ -1,0 +1,147 @@
+//! Waits for the events of a partition that do not need its log, and routes each to the components that it concerns.
+
+use std::{future::Future, pin::pin};
+
+use norn_core::replica::Event;
+use norn_env::{
+    clock::{self, Instant},
+    select,
+};
+use norn_protocol::ErrorCode;
+use tracing::trace;
+
+use super::{
+    control_mailbox::{Announcement, ControlMessages, StopReason},
+    pending_acks::report_pending_acks,
+    settings::{log_config, replica_settings},
+    state::PartitionState,
+};
+
+/// Waits for an operation on the log, and handles other events meanwhile. Returns `None` if the operation exceeds the
+/// deadline of a stopping task: the operation is dropped then, which takes the log offline.
+pub(super) async fn serve_during<T>(
+    state: &mut PartitionState,
+    operation: impl Future<Output = T>,
+) -> Option<T> {
+    let mut operation = pin!(operation);
+    state.availability.operation_began();
+    let result = loop {
+        select! {
+            result = &mut operation => break Some(result),
+            () = serve_next(state) => state.publish(),
+        }
+        if state.availability.is_stop_overdue() {
+            break None;
+        }
+    };
+    state.availability.operation_ended();
+    state.check_stall();
+    result
+}
+
+/// Waits for one event that does not need the log, and handles it. Cancel-safe.
+pub(super) async fn serve_next(state: &mut PartitionState) {
+    show_pending(state);
+    let deadline = next_deadline(state);
+    select! {
+        messages = state.control.receive() => handle_control(state, messages),
+        synced = state.log.next_synced(), if state.log.sync_count() > 0 => state.sync_ended(synced),
+        answer = state.replication.next_answer(&state.context), if state.replication.request_count() > 0 => state.step(answer),
+        () = state.leadership.resigned(&state.context), if state.leadership.is_resigning() => {
+            state.publisher.invalidate_if(state.availability.is_stalled());
+        }
+        end = state.repairs.search_ended(), if state.repairs.is_searching() => state.search_ended(end),
+        _ = clock::sleep_until(deadline.unwrap_or_else(clock::now)), if deadline.is_some() => tick(state),
+        // Only for the wait-for report: the other arms bring what pending acks wait for.
+        () = report_pending_acks(&state.replica), if state.replica.waiting() > 0 => {}
+    }
+}
+
+/// Shows the simulator what the partition has not finished.
+fn show_pending(state: &PartitionState) {
+    state.shown.show(|| {
+        let resignations = usize::from(state.leadership.is_resigning());
+        [
+            ("unanswered requests", state.acks.count()),
+            ("pending acks", state.replica.waiting()),
+            ("operations on the log", usize::from(state.availability.is_busy()) + state.log.order_count()),
+            ("syncs", state.log.sync_count()),
+            ("deferred assignments", usize::from(state.leadership.has_deferred())),
+            ("requests to the controller", state.replication.request_count() + resignations),
+            ("searches for corrupt records", usize::from(state.repairs.is_searching())),
+            ("followers that are not up to date", state.replica.busy_followers()),
+        ]
+    });
+}
+
+fn next_deadline(state: &PartitionState) -> Option<Instant> {
+    let deadlines = [
+        state.acks.next_deadline(),
+        state.replica.next_deadline(),
+        state.availability.deadline(),
+        state.standing.deadline(),
+        state.replication.deadline(),
+    ];
+    deadlines.into_iter().flatten().min()
+}
+
+fn tick(state: &mut PartitionState) {
+    let now = clock::now();
+    // Before the tick, so that the leader does not repeat messages that are only late.
+    for (node, delay) in state.replication.delays(&state.context, now) {
+        state.step(Event::LinkDelayed { node, delay });
+    }
+    state.step(Event::Tick);
+    state.acks.reject_writing(ErrorCode::RequestTimedOut, |request| request.deadline <= now);
+    state.check_stall();
+}
+
+fn handle_control(state: &mut PartitionState, messages: ControlMessages) {
+    let ControlMessages { assignment, config, announcement, stop, corrupt, connections, received, .. } =
+        messages;
+    // Settings come first: a smaller ISR may be too small for a new `min.insync.replicas`.
+    if let Some(config) = config {
+        state.context.config = *config;
+        state.log.configure(log_config(&state.context.config));
+        state.publisher.invalidate();
+        state.step(Event::Configured(replica_settings(&state.context.config, state.context.limits)));
+    }
+    if let Some(partition) = assignment {
+        state.assign(partition);
+    }
+    if !corrupt.is_empty() {
+        state.add_corrupt(corrupt);
+    }
+    for (node, broker_epoch) in connections {
+        state.step(match broker_epoch {
+            Some(broker_epoch) => Event::Connected { node, broker_epoch },
+            None => Event::Disconnected { node },
+        });
+    }
+    for (from, message) in received {
+        trace!(log = %state.context.id, %from, ?message, "message of another replica");
+        state.step(Event::Received { from, message });
+    }
+    if let Some(Announcement { epoch, incarnation, reply }) = announcement {
+        // The coordinator may have ended.
+        let _ = reply.send(match state.availability.is_offline() {
+            true => Err(ErrorCode::KafkaStorageError),
+            false => state.appender.announce(&state.context, &state.replica, epoch, incarnation),
+        });
+    }
+    if messages.standing.has_link_changed {
+        state.replication.link_changed();
+    }
+    for drain in state.standing.receive(messages.standing) {
+        state.step(Event::HandOver(drain.handover));
+        state.standing.add_drain(drain);
+    }
+    state.publisher.count_replication(&state.replica);
+    if let Some(reason) = stop {
+        state.availability.order_stop(reason);
+        if reason == StopReason::Deleted {
+            norn_env::sometimes!("partition stops for its topic's deletion");
+            state.acks.clear();
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! What a partition's task knows of its log while an operation has it, and the work that waits for the log.
+
+use std::collections::VecDeque;
+
+use futures::{stream::FuturesOrdered, StreamExt};
+use norn_core::replica::{EpochStart, OpenedLog};
+use norn_log::{LogConfig, LogSnapshot, PartitionLog, SyncError, SyncTicket};
+use norn_protocol::types::{LeaderEpoch, Offset};
+
+use super::repair_search::Repair;
+
+/// This log's group commits in progress. While one runs, the next one collects writes; a third would only make them smaller.
+const SYNCS_MAX: usize = 2;
+
+/// Changes that the task applies to the log after the operation in progress. Only the newest of each kind counts.
+#[derive(Default)]
+pub(super) struct LogUpdates {
+    /// The leader epoch that starts at this offset.
+    pub epoch: Option<(LeaderEpoch, Offset)>,
+    pub high_watermark: Option<Offset>,
+    pub flushed: Option<Offset>,
+    pub config: Option<LogConfig>,
+}
+
+/// A change of the log that the replica core has ordered. The task executes it between two other operations.
+#[derive(Debug)]
+pub(super) enum LogOrder {
+    Truncate {
+        end: Offset,
+        high_watermark: Offset,
+        lost: i64,
+    },
+    Restart {
+        start: Offset,
+        lost: i64,
+    },
+    DeleteRecords {
+        start: Offset,
+    },
+    /// Not of the core: valid records for corrupt ones.
+    Repair(Box<Repair>),
+}
+
+/// See the module.
+pub(super) struct LogState {
+    /// The log after the latest operation.
+    snapshot: LogSnapshot,
+    updates: LogUpdates,
+    orders: VecDeque<LogOrder>,
+    syncs: FuturesOrdered<SyncTicket>,
+    /// The log end offset at the last submitted sync.
+    sync_submitted: Offset,
+}
+
+impl LogState {
+    /// Of a log that was just opened, which has made all recovered records durable.
+    pub fn new(log: &PartitionLog) -> Self {
+        LogState {
+            snapshot: log.snapshot(log.start()),
+            updates: LogUpdates::default(),
+            orders: VecDeque::new(),
+            syncs: FuturesOrdered::new(),
+            sync_submitted: log.flushed_offset(),
+        }
+    }
+
+    pub fn snapshot(&self) -> &LogSnapshot {
+        &self.snapshot
+    }
+
+    pub fn renew_snapshot(&mut self, log: &PartitionLog, high_watermark: Offset) {
+        self.snapshot = log.snapshot(high_watermark);
+    }
+
+    pub fn start_epoch(&mut self, epoch: LeaderEpoch, start: Offset) {
+        self.updates.epoch = Some((epoch, start));
+    }
+
+    pub fn advance_high_watermark(&mut self, to: Offset) {
+        self.updates.high_watermark = Some(to);
+    }
+
+    pub fn flushed(&mut self, end: Offset) {
+        self.updates.flushed = Some(end);
+    }
+
+    pub fn configure(&mut self, config: LogConfig) {
+        self.updates.config = Some(config);
+    }
+
+    pub fn take_updates(&mut self) -> LogUpdates {
+        std::mem::take(&mut self.updates)
+    }
+
+    pub fn order(&mut self, order: LogOrder) {
+        self.orders.push_back(order);
+    }
+
+    pub fn next_order(&mut self) -> Option<LogOrder> {
+        self.orders.pop_front()
+    }
+
+    pub fn order_count(&self) -> usize {
+        self.orders.len()
+    }
+
+    pub fn clear_orders(&mut self) {
+        self.orders.clear();
+    }
+
+    /// The log was truncated to `end`.
+    pub fn truncated(&mut self, end: Offset) {
+        self.sync_submitted = self.sync_submitted.min(end);
+        // What was reported during the truncation is of the log before it.
+        let updates = &mut self.updates;
+        updates.flushed = updates.flushed.map(|flushed| flushed.min(end));
+        updates.high_watermark = updates.high_watermark.map(|to| to.min(end));
+    }
+
+    /// Submits the written records to a group commit, unless there are none or too many are in progress. Returns whether it did.
+    pub fn submit_sync(&mut self, log: &mut PartitionLog) -> bool {
+        let is_due = log.end() > self.sync_submitted && self.syncs.len() < SYNCS_MAX;
+        if is_due {
+            let ticket = self.submit_all(log);
+            self.syncs.push_back(ticket);
+        }
+        is_due
+    }
+
+    /// Submits the written records to a group commit for which the caller waits.
+    pub fn submit_all(&mut self, log: &mut PartitionLog) -> SyncTicket {
+        self.sync_submitted = log.end();
+        log.sync()
+    }
+
+    /// The number of this log's group commits in progress.
+    pub fn sync_count(&self) -> usize {
+        self.syncs.len()
+    }
+
+    /// Waits for the oldest group commit. Pending forever if there is none. Cancel-safe.
+    pub async fn next_synced(&mut self) -> Result<Offset, SyncError> {
+        match self.syncs.next().await {
+            Some(synced) => synced,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+/// A log that was just opened, as the replica core takes it.
+pub(super) fn opened_log(log: &PartitionLog) -> OpenedLog {
+    let epochs = log.epochs().iter().map(|known| EpochStart { epoch: known.epoch, start: known.start });
+    OpenedLog {
+        start: log.start(),
+        end: log.end(),
+        high_watermark: log.high_watermark(),
+        epochs: epochs.collect(),
+    }
+}

@@ -1,0 +1,66 @@
+//! A leader's append of Produce requests: check each, assign its offsets, write all with one operation, then wait for
+//! acknowledgement.
+
+use norn_core::replica::Event;
+use norn_env::clock::{self, Duration};
+use norn_log::PartitionLog;
+use norn_protocol::{batch::Batch, types::Offset};
+
+use crate::partition::{appender::Write, events::serve_during, message::Produce, state::PartitionState};
+
+/// Appends the batches of `requests` in their order. Each request is rejected, or waits for its acknowledgement.
+pub(in crate::partition) async fn append(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    requests: Vec<Produce>,
+) {
+    let epoch = match state.leader_epoch() {
+        Ok(epoch) => epoch,
+        Err(error) => {
+            for request in requests {
+                state.appender.reject(&state.producers, request, error);
+            }
+            return;
+        }
+    };
+    // A shutdown sends its handover only to the partitions that lead when it begins.
+    if let Some(handover) = state.standing.shutdown() {
+        state.step(Event::HandOver(handover));
+    }
+    let mut write = Write::new(&state.context.config, clock::wall_ms(), requests.len());
+    for request in requests {
+        state.assign_offsets(request, &mut write);
+    }
+    let Write { batches, log_append_time, .. } = write;
+    if !batches.is_empty() {
+        let writing = async {
+            let written = log.append(&batches, epoch, log_append_time).await;
+            if norn_env::buggify!("a write is slow to be told of") {
+                clock::sleep(Duration::from_millis(20)).await;
+            }
+            written
+        };
+        state.step(Event::WriteStarted);
+        let written = serve_during(state, writing).await;
+        match written {
+            Some(Ok(())) => appended(log, state, &batches),
+            Some(Err(cause)) => return state.log_failed(&cause),
+            None => return,
+        }
+    }
+    state.await_acks();
+}
+
+/// Updates metrics and state after a successful write.
+fn appended(log: &PartitionLog, state: &mut PartitionState, batches: &[(Batch, Offset)]) {
+    let records = batches.iter().map(|(batch, _)| batch.header.record_count.max(0) as u64).sum();
+    let bytes = batches.iter().map(|(batch, _)| batch.bytes.len() as u64).sum();
+    let (first, end) = (batches.first().map(|(_, first)| first.0), log.end());
+    let context = &state.context;
+    tracing::debug!(log = %context.id, first, %end, records, bytes, "records appended");
+    context.metrics.produced(records, bytes);
+    context.free_space.appended(bytes);
+    state.replication.paces().credit_moves(context, bytes);
+    state.log_changed(log);
+    state.step(Event::Appended { end });
+}

@@ -1,0 +1,73 @@
+//! A follower's append of the records that it receives from its leader.
+
+use std::io;
+
+use norn_core::{replica::Event, Millis};
+use norn_env::clock;
+use norn_log::{LogError, PartitionLog};
+use norn_protocol::{batch::Batch, types::Offset};
+use tracing::trace;
+
+use crate::partition::{events::serve_during, message::ReceivedAppend, state::PartitionState};
+
+/// Appends the leader's records, if they continue this log.
+pub(in crate::partition) async fn append_received(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    received: ReceivedAppend,
+) {
+    let ReceivedAppend { from, message, batches, permit: _permit } = received;
+    trace!(log = %state.context.id, %from, ?message, "records of the leader");
+    if !state.accepts_append(from, message) {
+        return;
+    }
+    if !state.context.free_space.admits_brokers() {
+        // The rest is for the metadata log and for what frees space. The partition goes on with its other replicas.
+        let (operation, path) = ("leave space for metadata beside", state.context.id.to_string());
+        let full = LogError::Io { operation, path, source: io::ErrorKind::StorageFull.into() };
+        return state.log_failed(&full);
+    }
+    let with_offset = |batch: Batch| {
+        let at = batch.header.base_offset;
+        (batch, at)
+    };
+    let batches: Vec<(Batch, Offset)> = batches.into_iter().map(with_offset).collect();
+    let written = serve_during(state, write_received(log, &batches)).await;
+    match written {
+        Some(Ok(())) => {
+            let now = Millis(clock::wall_ms());
+            let bytes = batches.iter().map(|(batch, _)| batch.bytes.len() as u64).sum();
+            state.context.free_space.appended(bytes);
+            for (batch, _) in &batches {
+                state.producers.visit(&batch.header, now);
+            }
+            state.appender.continue_at(log.end());
+            state.log_changed(log);
+            state.step(Event::Appended { end: log.end() });
+        }
+        Some(Err(cause)) => state.log_failed(&cause),
+        None => {}
+    }
+}
+
+/// Writes batches of the leader at the end of a follower's log.
+async fn write_received(log: &mut PartitionLog, batches: &[(Batch, Offset)]) -> Result<(), LogError> {
+    if log.epochs().last().is_some_and(|last| last.start >= log.end()) {
+        // This replica led without a record, in an epoch that may be above that of the records that follow.
+        log.truncate_to(log.end()).await?;
+    }
+    let (start, end) = (log.start(), log.end());
+    let first = batches.first().map_or(end, |(batch, _)| batch.header.base_offset);
+    if first < end {
+        // Records were deleted up to an offset within the first batch. The log has nothing of it yet, and gets all of it.
+        if start < end {
+            return Err(LogError::OutOfRange { offset: first, start, end });
+        }
+        log.restart(first).await?;
+    }
+    for run in batches.chunk_by(|(one, _), (next, _)| one.header.leader_epoch == next.header.leader_epoch) {
+        log.append(run, run[0].0.header.leader_epoch, None).await?;
+    }
+    log.delete_before(start).await?;
+    Ok(())
+}

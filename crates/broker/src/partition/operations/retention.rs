@@ -1,0 +1,87 @@
+//! Deletes records at the start of the log: when they expire, or on a DeleteRecords request.
+
+use norn_core::{replica::Event, Millis};
+use norn_env::clock::{self, Duration};
+use norn_log::PartitionLog;
+use norn_protocol::{types::Offset, ErrorCode};
+use tracing::info;
+
+use crate::partition::{events::serve_during, pending_acks::DeletionReply, state::PartitionState};
+
+/// How long the other replicas may take to delete records. Their sender has a deadline of its own.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Advances the log start offset. The reply waits until all replicas in sync have done so.
+pub(in crate::partition) async fn delete_records(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    before: Offset,
+    reply: DeletionReply,
+) {
+    let deleted = delete_before(log, state, before).await;
+    state.publish();
+    match deleted {
+        Ok(start) => {
+            let (slot, deadline) = (state.acks.await_deletion(reply), clock::now() + DELETION_TIMEOUT);
+            state.step(Event::AwaitLogStart { slot, start, deadline });
+        }
+        // The sender may have timed out.
+        Err(error) => _ = reply.send(Err(error)),
+    }
+}
+
+async fn delete_before(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    before: Offset,
+) -> Result<Offset, ErrorCode> {
+    state.leader_epoch()?;
+    if !state.context.config.cleanup_policy.delete {
+        return Err(ErrorCode::PolicyViolation);
+    }
+    let start = state.replica.bounds().delete_before(before)?;
+    let deleted = serve_during(state, log.delete_before(start)).await;
+    match deleted {
+        Some(Ok(_)) => {
+            state.log_start_changed(log);
+            Ok(log.start())
+        }
+        Some(Err(cause)) => {
+            state.log_failed(&cause);
+            Err(ErrorCode::KafkaStorageError)
+        }
+        None => Err(ErrorCode::NotLeaderOrFollower),
+    }
+}
+
+/// Deletes expired segments and the states of idle producers.
+pub(in crate::partition) async fn enforce_retention(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    producer_ttl: Duration,
+) {
+    // A segment that lacks its newest records seems older than it is.
+    if state.availability.is_offline() || state.repairs.is_restoring() {
+        return;
+    }
+    let ttl_ms = i64::try_from(producer_ttl.as_millis()).unwrap_or(i64::MAX);
+    let now = clock::wall_ms();
+    if state.producers.expire(Millis(now), ttl_ms) > 0 {
+        norn_env::sometimes!("idle producers expired");
+    }
+    let high_watermark = state.replica.bounds().high_watermark;
+    let deleted = serve_during(state, log.retain(now, high_watermark)).await;
+    match deleted {
+        Some(Ok(deleted)) if deleted.segments > 0 => {
+            let (id, log_start) = (&state.context.id, log.start());
+            norn_env::sometimes!("retention deleted segments");
+            info!(
+                log = %id, segments = deleted.segments, bytes = deleted.bytes, %log_start,
+                "retention deleted segments"
+            );
+            state.log_start_changed(log);
+        }
+        Some(Err(cause)) => state.log_failed(&cause),
+        Some(Ok(_)) | None => {}
+    }
+}

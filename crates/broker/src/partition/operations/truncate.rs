@@ -1,0 +1,100 @@
+//! Truncates a follower's log to what its leader has, and rolls the producers' states back with it.
+
+use std::collections::BTreeSet;
+
+use norn_core::{
+    metadata::FlushMode,
+    producer::{ProducerTable, Rollback},
+    replica::Event,
+    Millis,
+};
+use norn_env::clock;
+use norn_log::{LogError, PartitionLog, Visit};
+use norn_protocol::types::Offset;
+use tracing::{error, info, warn};
+
+use crate::partition::{events::serve_during, producer_replay::visit_producers, state::PartitionState};
+
+/// Removes the records from `end` on, of which `lost` were committed.
+pub(super) async fn truncate(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    end: Offset,
+    high_watermark: Offset,
+    lost: i64,
+) -> Result<(), LogError> {
+    if end < log.start() {
+        // Records were deleted in the meantime, up to an offset that the leader does not have.
+        restart(log, state, end, lost).await?;
+        state.log_start_changed(log);
+        return Ok(());
+    }
+    let (from, removes_all) = (log.end(), end == log.start());
+    let Some(reached) = serve_during(state, log.truncate_to(end)).await else { return Ok(()) };
+    let reached = reached?;
+    if reached < end && removes_all {
+        // Records were deleted up to an offset within a batch, and the truncation has removed the whole batch. A restart
+        // is for this case only, since it forgets the producers of the deleted records.
+        return restart(log, state, end, lost).await;
+    }
+    if reached < end {
+        // `end` was within a batch, where no epoch of a sound log ends. The next start finds out what the log has.
+        return Err(LogError::OutOfRange { offset: end, start: log.start(), end: reached });
+    }
+    log.record_high_watermark(high_watermark);
+    truncated(log, state, from, end, lost).await
+}
+
+/// Removes all records; the next one gets the offset `start`.
+pub(super) async fn restart(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    start: Offset,
+    lost: i64,
+) -> Result<(), LogError> {
+    let from = log.end();
+    let Some(restarted) = serve_during(state, log.restart(start)).await else { return Ok(()) };
+    restarted?;
+    log.record_high_watermark(start);
+    state.producers = ProducerTable::new();
+    truncated(log, state, from, start, lost).await
+}
+
+/// Takes over the log's new end after a truncation.
+async fn truncated(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    from: Offset,
+    end: Offset,
+    lost: i64,
+) -> Result<(), LogError> {
+    let id = &state.context.id;
+    match lost {
+        0 => info!(log = %id, %from, %end, "truncated the log to what the leader has"),
+        _ if state.context.config.flush_mode == FlushMode::Async => warn!(
+            log = %id, %from, %end, lost,
+            "truncated acknowledged records, which flush.mode=async has lost with the leader's page cache"
+        ),
+        _ => error!(
+            log = %id, %from, %end, lost,
+            "truncated committed records, which an unclean election has lost"
+        ),
+    }
+    norn_env::sometimes!("follower truncated its log");
+    let mut hidden = BTreeSet::new();
+    if matches!(state.producers.truncate_to(end), Rollback::Rebuild) {
+        norn_env::sometimes!("producers rebuilt after a truncation");
+        let (now, id) = (Millis(clock::wall_ms()), state.context.id.clone());
+        let mut producers = ProducerTable::new();
+        let mut visit = |found: Visit<'_>| visit_producers((&mut producers, &mut hidden), found, now, &id);
+        log.replay_producers(&mut visit).await?;
+        state.producers = producers;
+    }
+    state.log.truncated(end);
+    state.appender.continue_at(log.end());
+    state.log_changed(log);
+    state.hide_producers(hidden);
+    state.step(Event::Truncated);
+    state.search_missing_now();
+    Ok(())
+}

@@ -1,0 +1,54 @@
+//! Shows a partition to the rest of the broker: its view to readers, and its counts to the metrics.
+
+use std::sync::Arc;
+
+use norn_core::replica::Replica;
+
+use super::view::{PublishedView, View};
+use crate::metrics::PartitionCount;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Freshness {
+    Current,
+    /// The published view differs from the partition's state.
+    Stale,
+}
+
+/// See the module.
+pub(super) struct Publisher {
+    published: Arc<PublishedView>,
+    freshness: Freshness,
+    count: PartitionCount,
+}
+
+impl Publisher {
+    pub fn new(published: Arc<PublishedView>, count: PartitionCount) -> Self {
+        Publisher { published, freshness: Freshness::Stale, count }
+    }
+
+    /// Must be called after each change of something that the view contains.
+    pub fn invalidate(&mut self) {
+        self.freshness = Freshness::Stale;
+    }
+
+    pub fn invalidate_if(&mut self, has_changed: bool) {
+        if has_changed {
+            self.invalidate();
+        }
+    }
+
+    pub fn is_stale(&self) -> bool {
+        self.freshness == Freshness::Stale
+    }
+
+    pub fn count_replication(&mut self, replica: &Replica) {
+        self.count.set_replication(replica.replication());
+    }
+
+    pub fn publish(&mut self, view: View, replica: &Replica) {
+        self.freshness = Freshness::Current;
+        self.count.set(view.unavailable.is_none(), view.is_offline());
+        self.count_replication(replica);
+        self.published.publish(view);
+    }
+}

@@ -1,0 +1,224 @@
+//! Decides which corrupt records of a log are searched for in which other replicas, and what follows if none has them.
+//!
+//! Nothing else of the log changes, so the replica keeps its role and its place in the ISR. All replicas repair one another as
+//! long as each record is valid in one of them.
+//!
+//! A log that was opened without some of its records is *restored* in the same way, but stays out of the ISR meanwhile.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use norn_protocol::types::{LeaderEpoch, NodeId, Offset};
+
+use crate::replica::Replica;
+
+/// The corrupt offsets of one log that are remembered. Readers report further ones again.
+pub const CORRUPT_MAX: usize = 1024;
+/// How long replicas that do not answer may still have the records, before readers get a final error.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The corrupt records of a partition's log.
+#[derive(Debug, Default)]
+pub struct CorruptRecords {
+    /// Offsets of corrupt records, to be searched for in the other replicas.
+    corrupt: BTreeSet<Offset>,
+    /// Offsets that no replica had when it was asked last. Shared with readers.
+    missing: Arc<BTreeSet<Offset>>,
+    /// Until when replicas that do not answer are waited for, in all searches since one of them had records.
+    deadline: Option<Instant>,
+    /// The replica that had the last records.
+    source: Option<NodeId>,
+    hidden: Hidden,
+    completeness: Completeness,
+}
+
+/// The first corrupt record that the producers' states lack.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Hidden {
+    #[default]
+    None,
+    /// Another replica may have it.
+    Searched(Offset),
+    /// No other replica has provided it.
+    Missing(Offset),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Completeness {
+    #[default]
+    Complete,
+    /// From the opening of an incomplete log until it has all that its leader has.
+    Restoring,
+    /// The same, and the leader may have records that the searches since the last pause have not got.
+    LacksLeadersRecords,
+}
+
+/// What to do while no search is in progress.
+#[derive(PartialEq, Eq, Debug)]
+pub enum Next {
+    /// The replica has no role yet.
+    Wait,
+    Search(Search),
+    /// All offsets were searched for. The missing ones, if any, are searched for again after a pause.
+    End(Restored),
+}
+
+/// A search for the corrupt records at one offset.
+#[derive(PartialEq, Eq, Debug)]
+pub struct Search {
+    pub offset: Offset,
+    /// The replicas to ask, in this order.
+    pub replicas: Vec<NodeId>,
+    /// The leader of a log that is being restored.
+    pub leader: Option<NodeId>,
+    /// Until when replicas that do not answer are asked again.
+    pub deadline: Instant,
+}
+
+/// What has just become complete.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Restored {
+    pub producers: bool,
+    pub log: bool,
+}
+
+/// What a leader does about records that no other replica has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Loss {
+    /// Followers have not got them. Another one may lead without them, and this log then loses them.
+    pub resigns_in: Option<LeaderEpoch>,
+    /// A follower's log starts here, after them. They were deleted, not lost: the checkpoint of the log start is missing or old.
+    pub log_start: Option<Offset>,
+}
+
+impl Loss {
+    pub fn at(offset: Offset, replica: &Replica) -> Loss {
+        let bounds = replica.bounds();
+        let start = replica.followers_log_start().map(|start| start.min(bounds.high_watermark));
+        Loss {
+            resigns_in: replica.leads_in().filter(|_| offset >= bounds.high_watermark),
+            log_start: start.filter(|start| *start > offset.max(bounds.start)),
+        }
+    }
+}
+
+/// Whether a follower copies its log again from `first`, after its leader has not provided the records there. The leader provides
+/// committed records only, and may need this replica to commit more.
+pub fn must_copy_again(first: Offset, has_answered: bool, replica: &Replica) -> bool {
+    has_answered || replica.followed().is_some_and(|leader| first >= leader.high_watermark)
+}
+
+impl CorruptRecords {
+    /// The log was opened without some of its records.
+    pub fn begin_restoring(&mut self) {
+        self.completeness = Completeness::Restoring;
+    }
+
+    pub fn is_restoring(&self) -> bool {
+        self.completeness != Completeness::Complete
+    }
+
+    /// Whether idempotent producers must wait: another replica may have a record that their states lack, and a retry would
+    /// duplicate it.
+    pub fn blocks_producers(&self) -> bool {
+        matches!(self.hidden, Hidden::Searched(_))
+    }
+
+    /// The first corrupt record that the producers' states lack.
+    pub fn hidden_from(&self) -> Option<Offset> {
+        match self.hidden {
+            Hidden::None => None,
+            Hidden::Searched(offset) | Hidden::Missing(offset) => Some(offset),
+        }
+    }
+
+    pub fn missing(&self) -> &Arc<BTreeSet<Offset>> {
+        &self.missing
+    }
+
+    pub fn has_unsearched(&self) -> bool {
+        !self.corrupt.is_empty()
+    }
+
+    /// The corrupt record at `first` was skipped when the producers' states were read from the log.
+    pub fn hide(&mut self, first: Offset, has_other_replicas: bool) {
+        let first = self.hidden_from().map_or(first, |hidden| hidden.min(first));
+        self.hidden = if has_other_replicas { Hidden::Searched(first) } else { Hidden::Missing(first) };
+    }
+
+    /// Adds offsets of corrupt records.
+    pub fn add(&mut self, offsets: BTreeSet<Offset>) {
+        self.corrupt.extend(offsets.into_iter().filter(|offset| !self.missing.contains(offset)));
+        while self.corrupt.len() > CORRUPT_MAX {
+            self.corrupt.pop_last();
+        }
+    }
+
+    /// Searches for this offset, even if it counts as missing.
+    pub fn search_again(&mut self, offset: Offset) {
+        self.corrupt.insert(offset);
+    }
+
+    /// Takes the next step. `others` are the partition's other replicas.
+    pub fn plan(&mut self, replica: &Replica, mut others: Vec<NodeId>, now: Instant) -> Next {
+        // Until a follower has its leader's start and end, some of what it lacks may be deleted or never committed.
+        let leader = replica.followed().filter(|_| self.is_restoring()).map(|followed| followed.leader);
+        if self.is_restoring() && leader.is_none() && replica.leads_in().is_none() {
+            return Next::Wait;
+        }
+        let Some(offset) = self.corrupt.pop_first() else { return Next::End(self.end_searches()) };
+        others.sort_by_key(|node| (Some(*node) != self.source, *node));
+        let deadline = *self.deadline.get_or_insert(now + SEARCH_TIMEOUT);
+        Next::Search(Search { offset, replicas: others, leader, deadline })
+    }
+
+    fn end_searches(&mut self) -> Restored {
+        self.deadline = None;
+        let (hidden_from, has_all) = (self.hidden_from(), self.missing.is_empty());
+        self.hidden = hidden_from.filter(|_| !has_all).map_or(Hidden::None, Hidden::Missing);
+        let log = match self.completeness {
+            Completeness::Complete => false,
+            Completeness::Restoring => true,
+            Completeness::LacksLeadersRecords => has_all,
+        };
+        if log {
+            self.completeness = Completeness::Complete;
+        }
+        Restored { producers: has_all && hidden_from.is_some(), log }
+    }
+
+    /// The records at this offset are valid, or no longer in the log.
+    pub fn remove(&mut self, offset: Offset) {
+        if self.missing.contains(&offset) {
+            Arc::make_mut(&mut self.missing).remove(&offset);
+        }
+    }
+
+    /// Another replica has provided the records at this offset.
+    pub fn found(&mut self, offset: Offset, source: NodeId) {
+        self.remove(offset);
+        (self.source, self.deadline) = (Some(source), None);
+    }
+
+    /// No other replica has the records at this offset. Returns whether that is news.
+    pub fn mark_missing(&mut self, offset: Offset) -> bool {
+        Arc::make_mut(&mut self.missing).insert(offset)
+    }
+
+    /// The leader has not provided the records at this offset, and may have them.
+    pub fn not_provided(&mut self, offset: Offset) {
+        self.mark_missing(offset);
+        if self.is_restoring() {
+            self.completeness = Completeness::LacksLeadersRecords;
+        }
+    }
+
+    /// The missing records are to be searched for again.
+    pub fn pause_ended(&mut self) {
+        self.corrupt = (*self.missing).clone();
+        if self.is_restoring() {
+            self.completeness = Completeness::Restoring;
+        }
+    }
+}
