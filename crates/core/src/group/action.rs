@@ -7,6 +7,7 @@ use norn_protocol::{ErrorCode, PartitionIndex};
 
 use super::event::{AppendToken, Event, Slot};
 use super::records::Record;
+use super::transaction::TransactionWrite;
 
 /// An order to the caller. Actions are performed in the order given.
 #[derive(Clone, Debug, PartialEq)]
@@ -15,7 +16,7 @@ pub enum Action {
     Reply { slot: Slot, response: Response },
     /// Append these records as one batch to the coordinator's partition, and report the outcome with
     /// [`Event::Appended`]. The coordinator keeps the replies that depend on it until then.
-    Append { token: AppendToken, records: Vec<Record> },
+    Append { token: AppendToken, records: Vec<Record>, transaction: Option<TransactionWrite> },
 }
 
 /// A response, of the same kind as its request.
@@ -28,6 +29,7 @@ pub enum Response {
     CommitOffsets(OffsetsResponse),
     DeleteOffsets(Result<OffsetsResponse, ErrorCode>),
     DeleteGroup(Result<(), ErrorCode>),
+    EndTransaction(Result<(), ErrorCode>),
 }
 
 /// The response to JoinGroup.
@@ -152,6 +154,9 @@ impl Response {
             }
             Response::DeleteOffsets(Err(first)) => Response::DeleteOffsets(Err(first)),
             Response::DeleteGroup(_) => Response::DeleteGroup(Err(error)),
+            // The partition has this marker already, and has written nothing.
+            Response::EndTransaction(_) if error == ErrorCode::DuplicateSequenceNumber => Response::EndTransaction(Ok(())),
+            Response::EndTransaction(_) => Response::EndTransaction(Err(error)),
         }
     }
 }
@@ -178,6 +183,7 @@ impl Event {
             }
             Event::DeleteOffsets { slot, .. } => (slot, Response::DeleteOffsets(Err(error))),
             Event::DeleteGroup { slot, .. } => (slot, Response::DeleteGroup(Err(error))),
+            Event::EndTransaction { slot, .. } => (slot, Response::EndTransaction(Err(error))),
             Event::TopicsDeleted | Event::Appended { .. } | Event::DeadlineReached => return None,
         })
     }

@@ -9,6 +9,7 @@ use norn_protocol::ErrorCode;
 use super::action::Response;
 use super::event::{AppendToken, Protocol, Slot};
 use super::records::Record;
+use super::transaction::TransactionWrite;
 
 /// An append whose outcome is pending.
 #[derive(Debug)]
@@ -25,6 +26,8 @@ pub(super) struct PendingAppend {
 pub(super) enum FollowUp {
     /// Nothing beyond the reply and the offsets.
     Nothing,
+    /// The offsets become pending, or the marker ends the pending ones of its producer.
+    Transaction(TransactionWrite),
     /// The members that have synced get these assignments, and the group becomes Stable.
     Assignment { group: Arc<str>, assignments: BTreeMap<Arc<str>, Bytes> },
     /// The static member that rejoined gets its new id.
@@ -33,6 +36,15 @@ pub(super) enum FollowUp {
     GroupDeleted { group: Arc<str>, is_last: bool },
     /// The cleanup continues. A vacant group whose last offsets were removed is removed too.
     Cleaned { expires: bool, vacant: Option<Arc<str>> },
+}
+
+impl FollowUp {
+    pub(super) fn transaction(&self) -> Option<TransactionWrite> {
+        match self {
+            FollowUp::Transaction(write) => Some(*write),
+            _ => None,
+        }
+    }
 }
 
 /// The state of a static member before it rejoined, to be restored if its new id cannot be written.

@@ -17,11 +17,11 @@ use super::config::CleanupLimits;
 use super::context::StepContext;
 use super::coordinator::Groups;
 use super::event::Slot;
-use super::offsets::{self, Partition};
+use super::offsets;
 use super::records::{OffsetValue, Record};
 use super::state::{Group, State};
 use super::timers::Timer;
-use super::topics::is_same;
+use super::topics::{is_same, Partition};
 use crate::Millis;
 
 /// Delay until a pass is repeated whose records could not be written.
@@ -198,7 +198,9 @@ impl StepContext<'_> {
         let is_stale = |id: TopicId| !is_same(id, topic);
         let mut in_flight = self.offsets.in_flight(group_id, partition).iter();
         let committed = self.offsets.get(group_id, &partition.0, partition.1);
+        let mut pending = self.offsets.pending.of_key(group_id, partition).iter();
         if committed.is_some_and(|value| is_stale(value.topic_id))
+            || pending.any(|pending| is_stale(pending.value.topic_id))
             || in_flight.any(|record| record.topic_id.is_some_and(is_stale))
         {
             self.cleanup.needs_recheck = true;
@@ -220,7 +222,11 @@ impl StepContext<'_> {
         topic: Option<TopicId>,
         expires: bool,
     ) -> bool {
-        match self.offsets.in_flight(group_id, partition).last().map(|record| record.topic_id) {
+        let pending = self.offsets.pending.of_key(group_id, partition).last();
+        // A tombstone would also remove the offsets of open transactions.
+        let expires = expires && pending.is_none();
+        let in_transaction = pending.filter(|pending| !pending.is_replaced).map(|pending| Some(pending.value.topic_id));
+        match self.offsets.in_flight(group_id, partition).last().map(|record| record.topic_id).or(in_transaction) {
             // The offset's tombstone is pending.
             Some(None) => false,
             // A pending commit renews the offset, unless its topic was deleted.

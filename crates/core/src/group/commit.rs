@@ -14,6 +14,8 @@ use super::offsets;
 use super::records::{OffsetValue, Record};
 use super::state::Group;
 use super::topics::is_same;
+use super::transaction::TransactionWrite;
+use crate::producer::Ending;
 use crate::Millis;
 
 impl StepContext<'_> {
@@ -52,8 +54,15 @@ impl StepContext<'_> {
         if records.is_empty() {
             self.reply(slot, response);
         } else {
-            self.append(records, Some((slot, response)), FollowUp::Nothing);
+            let write = request.transaction.map(TransactionWrite::Offsets);
+            self.append(records, Some((slot, response)), write.map_or(FollowUp::Nothing, FollowUp::Transaction));
         }
+    }
+
+    /// Appends a marker. Only the partition knows whether it is new, so the pending offsets end with its commit.
+    pub(super) fn end_transaction(&mut self, slot: Slot, ending: Ending) {
+        let reply = Some((slot, Response::EndTransaction(Ok(()))));
+        self.append(Vec::new(), reply, FollowUp::Transaction(TransactionWrite::Marker(ending)));
     }
 
     fn value(&self, commit: PartitionCommit, expires_at: Option<Millis>, topic_id: TopicId) -> OffsetValue {
@@ -91,7 +100,8 @@ impl StepContext<'_> {
             };
         };
         group.validate_commit(request)?;
-        if group.is_stable() || group.is_preparing() {
+        // A producer sends the offsets of a transaction, so they do not show that the member is alive.
+        if request.transaction.is_none() && (group.is_stable() || group.is_preparing()) {
             group.keep_session(&request.member_id, self);
         }
         Ok(())
@@ -141,15 +151,17 @@ impl Group {
             return Ok(());
         }
         if request.generation < 0 && request.member_id.is_empty() && request.instance_id.is_none() {
-            // An administrator, or a consumer without a group protocol, must not commit while the group has members.
-            return Err(ErrorCode::UnknownMemberId);
+            // An administrator, or a consumer without a group protocol, must not commit while the group has members. A
+            // producer may, since TxnOffsetCommit names no member before version 3.
+            return request.transaction.map(drop).ok_or(ErrorCode::UnknownMemberId);
         }
         self.validate_member(&request.member_id, request.instance_id.as_deref())?;
         if request.generation != self.generation {
             return Err(ErrorCode::IllegalGeneration);
         }
-        if self.is_completing() {
-            // The member has joined the new generation, but does not know yet whether it keeps the partition.
+        if self.is_completing() && request.transaction.is_none() {
+            // The member has joined the new generation, but does not know yet whether it keeps the partition. The
+            // offsets of a transaction are safe, since the next owner waits for their outcome.
             return Err(ErrorCode::RebalanceInProgress);
         }
         Ok(())

@@ -59,10 +59,11 @@ impl StepContext<'_> {
         reply: Option<(Slot, Response)>,
         follow_up: FollowUp,
     ) -> AppendToken {
+        let transaction = follow_up.transaction();
         let token = self.appends.push(records.clone(), reply, follow_up);
-        self.offsets.begin(token, &records);
+        self.offsets.begin(token, &records, transaction.is_some());
         self.timers.set(Timer::Append(token), self.now + self.config.append_timeout);
-        self.actions.push(Action::Append { token, records });
+        self.actions.push(Action::Append { token, records, transaction });
         self.appended = Some(token);
         token
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use norn_protocol::ErrorCode;
+use norn_protocol::{ErrorCode, ProducerId};
 
 use super::action::{Action, LeftMember, Response};
 use super::append::{Appends, FollowUp, PendingAppend};
@@ -20,6 +20,7 @@ use super::records::Record;
 use super::state::Group;
 use super::timers::{Timer, Timers};
 use super::topics::Topics;
+use super::transaction::TransactionWrite;
 use crate::Millis;
 
 /// The loaded groups of one partition. A [`Loader`](super::Loader) creates the coordinator.
@@ -56,6 +57,7 @@ impl Coordinator {
             Event::CommitOffsets { slot, request } => ctx.commit_offsets(groups, slot, request),
             Event::DeleteOffsets { slot, request } => ctx.delete_offsets(groups, slot, request),
             Event::DeleteGroup { slot, group_id } => ctx.delete_group(groups, slot, &group_id),
+            Event::EndTransaction { slot, ending } => ctx.end_transaction(slot, ending),
             Event::TopicsDeleted => ctx.begin_cleanup(false),
             Event::Appended { token, result } => appended(groups, token, result, ctx),
             Event::DeadlineReached => deadline_reached(groups, ctx),
@@ -211,7 +213,9 @@ fn complete_append(
 ) {
     let PendingAppend { records, mut reply, follow_up, .. } = append;
     let count = records.len();
-    if appended.is_ok() {
+    if let (Ok(()), Some(write)) = (appended, follow_up.transaction()) {
+        apply_in_transaction(groups, ctx.offsets, write, records);
+    } else if appended.is_ok() {
         for record in records {
             if let Record::Offset { group, topic, partition, value } = record {
                 if value.is_some() {
@@ -223,7 +227,7 @@ fn complete_append(
     }
     let result = appended.map_err(error::of_append);
     match follow_up {
-        FollowUp::Nothing => {}
+        FollowUp::Nothing | FollowUp::Transaction(_) => {}
         FollowUp::Assignment { group, assignments } => {
             if let Some(group) = groups.get_mut(&group) {
                 group.assignment_written(token, assignments, result, ctx);
@@ -245,6 +249,25 @@ fn complete_append(
             Err(error) => response.failed(error),
         };
         ctx.reply(slot, response);
+    }
+}
+
+fn apply_in_transaction(groups: &mut Groups, offsets: &mut Offsets, write: TransactionWrite, records: Vec<Record>) {
+    match write {
+        TransactionWrite::Offsets(transaction) => {
+            for record in records {
+                add_pending(groups, offsets, transaction.producer_id, record);
+            }
+        }
+        TransactionWrite::Marker(ending) => offsets.end_transaction(ending.marker.producer_id, ending.marker.is_commit),
+    }
+}
+
+/// Applies a record of a transaction, which can only be an offset. It creates its group, like any offset.
+pub(super) fn add_pending(groups: &mut Groups, offsets: &mut Offsets, producer: ProducerId, record: Record) {
+    if let Record::Offset { group, topic, partition, value: Some(value) } = record {
+        groups.entry(group.clone()).or_insert_with(|| Group::new(group.clone()));
+        offsets.pending.add(producer, group, (topic, partition), value);
     }
 }
 
@@ -297,7 +320,7 @@ fn append_deadline(groups: &mut Groups, token: AppendToken, ctx: &mut StepContex
                 group.static_member_timed_out(&member_id, error, ctx);
             }
         }
-        FollowUp::Nothing | FollowUp::GroupDeleted { .. } | FollowUp::Cleaned { .. } => {}
+        FollowUp::Nothing | FollowUp::Transaction(_) | FollowUp::GroupDeleted { .. } | FollowUp::Cleaned { .. } => {}
     }
     if let Some((slot, response)) = reply {
         ctx.reply(slot, response.failed(error));

@@ -6,6 +6,9 @@ use bytes::Bytes;
 use norn_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId};
 use uuid::Uuid;
 
+use super::transaction::Transaction;
+use crate::producer::Ending;
+
 /// Identifies a pending request. The caller assigns it, and gets exactly one reply for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Slot(pub u64);
@@ -45,6 +48,11 @@ pub enum Event {
         slot: Slot,
         group_id: Arc<str>,
     },
+    /// A marker is to be written. A repeated one is reported as rejected with DUPLICATE_SEQUENCE_NUMBER, and acknowledged.
+    EndTransaction {
+        slot: Slot,
+        ending: Ending,
+    },
     /// Topics were deleted from the metadata image. The offsets that groups committed for them are removed.
     TopicsDeleted,
     /// The records of an append are committed, as the high watermark has passed them; or they were rejected, and are
@@ -69,6 +77,7 @@ impl Event {
             Self::CommitOffsets { .. } => "commit-offsets",
             Self::DeleteOffsets { .. } => "delete-offsets",
             Self::DeleteGroup { .. } => "delete-group",
+            Self::EndTransaction { .. } => "end-transaction",
             Self::TopicsDeleted => "topics-deleted",
             Self::Appended { .. } => "appended",
             Self::DeadlineReached => "deadline-reached",
@@ -85,7 +94,7 @@ impl Event {
             Self::CommitOffsets { request, .. } => Some(&request.group_id),
             Self::DeleteOffsets { request, .. } => Some(&request.group_id),
             Self::DeleteGroup { group_id, .. } => Some(group_id),
-            Self::TopicsDeleted | Self::Appended { .. } | Self::DeadlineReached => None,
+            Self::EndTransaction { .. } | Self::TopicsDeleted | Self::Appended { .. } | Self::DeadlineReached => None,
         }
     }
 }
@@ -158,7 +167,7 @@ pub struct LeavingMember {
     pub instance_id: Option<Arc<str>>,
 }
 
-/// OffsetCommit. The caller has checked that the partitions exist. The coordinator checks that the topic still does.
+/// OffsetCommit and TxnOffsetCommit. The caller has checked that the partitions exist. The coordinator checks that the topic still does.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CommitRequest {
     pub group_id: Arc<str>,
@@ -171,6 +180,8 @@ pub struct CommitRequest {
     /// The client understands GROUP_ID_NOT_FOUND for a missing group (OffsetCommit 9 and later). Others get
     /// ILLEGAL_GENERATION.
     pub knows_group_id_not_found: bool,
+    /// The offsets count only once this transaction commits.
+    pub transaction: Option<Transaction>,
     pub topics: Vec<TopicCommits>,
 }
 

@@ -2,12 +2,13 @@
 
 use std::time::Instant;
 
-use norn_protocol::{ErrorCode, TopicId};
+use norn_protocol::{ErrorCode, ProducerId, TopicId};
 
 use super::action::Action;
 use super::cleanup::Cleanup;
 use super::config::GroupConfig;
-use super::coordinator::Coordinator;
+use super::coordinator::{add_pending, Coordinator};
+use super::pending::PendingOffsets;
 use super::records::{Record, RecordError};
 use super::state::Group;
 use super::timers::Timer;
@@ -33,6 +34,25 @@ impl Loader {
             self.apply(record);
         }
         Ok(())
+    }
+
+    /// Applies the next record, which is part of the producer's transaction. Compaction takes committed records out of their
+    /// transaction, so those come through [`Loader::apply_record`], and their marker finds nothing pending.
+    pub fn apply_in_transaction(&mut self, producer: ProducerId, key: &[u8], value: Option<&[u8]>) -> Result<(), RecordError> {
+        if let Some(record) = Record::decode(key, value)? {
+            add_pending(&mut self.coordinator.groups, &mut self.coordinator.offsets, producer, record);
+        }
+        Ok(())
+    }
+
+    pub fn apply_marker(&mut self, producer: ProducerId, is_commit: bool) {
+        self.coordinator.offsets.end_transaction(producer, is_commit);
+    }
+
+    /// Passes records that no replica has. They may contain the marker of any open transaction, whose offsets would be
+    /// unstable for ever, or follow the outcome of the next one. Without them, consumers repeat records and miss none.
+    pub fn skip_lost_records(&mut self) {
+        self.coordinator.offsets.pending = PendingOffsets::default();
     }
 
     fn apply(&mut self, record: Record) {

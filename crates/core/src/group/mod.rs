@@ -22,6 +22,7 @@ mod member;
 mod membership;
 mod offsets;
 mod partition;
+mod pending;
 mod read;
 mod rebalance;
 mod records;
@@ -29,6 +30,7 @@ mod state;
 mod subscription;
 mod timers;
 mod topics;
+mod transaction;
 
 #[cfg(test)]
 mod tests;
@@ -49,3 +51,4 @@ pub use read::{
 };
 pub use records::{GroupValue, MemberValue, OffsetValue, Record, RecordError, RecordKey};
 pub use topics::Topics;
+pub use transaction::{Transaction, TransactionWrite};

@@ -1,4 +1,4 @@
-//! The committed offsets of groups, and the keys of pending appends.
+//! The committed offsets of groups, those of open transactions, and the keys of pending appends.
 //!
 //! Readers get only offsets that are committed in the log. Otherwise a consumer could continue from an offset that
 //! the log then loses, and that no later coordinator knows (KAFKA-15784).
@@ -8,17 +8,18 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use norn_protocol::{PartitionIndex, TopicId};
+use norn_protocol::{PartitionIndex, ProducerId, TopicId};
 
 use super::event::AppendToken;
+use super::pending::PendingOffsets;
 use super::records::{OffsetValue, Record};
-
-pub(super) type Partition = (Arc<str>, PartitionIndex);
+use super::topics::{is_same, Partition};
 
 /// The offsets of all groups of a coordinator.
 #[derive(Debug, Default)]
 pub(super) struct Offsets {
     committed: BTreeMap<Arc<str>, BTreeMap<Partition, OffsetValue>>,
+    pub(super) pending: PendingOffsets,
     /// Keys of pending appends. A removal of offsets must write tombstones for these too, since their records come
     /// first in the log.
     in_flight: BTreeMap<Arc<str>, BTreeMap<Partition, Vec<InFlight>>>,
@@ -30,6 +31,7 @@ pub(super) struct InFlight {
     token: AppendToken,
     /// The topic of its offset; `None` for a tombstone.
     pub(super) topic_id: Option<TopicId>,
+    in_transaction: bool,
 }
 
 impl Offsets {
@@ -56,9 +58,17 @@ impl Offsets {
         self.committed.get(group)?.get(&(topic.clone(), partition))
     }
 
-    /// Whether the group has offsets, or may have some once a pending append completes.
+    /// Whether the group has offsets, or may have some once a pending append or a transaction completes.
     pub(super) fn has_any(&self, group: &str) -> bool {
-        self.committed.contains_key(group) || self.in_flight.contains_key(group)
+        self.committed.contains_key(group) || self.in_flight.contains_key(group) || self.pending.of_group(group).is_some()
+    }
+
+    /// Whether an open transaction has an offset for this partition of the existing topic. One whose append is pending counts:
+    /// its member was checked before, and may have lost the partition since.
+    pub(super) fn is_unstable(&self, group: &str, partition: &Partition, topic: Option<TopicId>) -> bool {
+        let in_flight = self.in_flight(group, partition).iter().filter(|record| record.in_transaction);
+        let pending = self.pending.of_key(group, partition).iter().map(|pending| pending.value.topic_id);
+        in_flight.filter_map(|record| record.topic_id).chain(pending).any(|id| is_same(id, topic))
     }
 
     /// Sets the topic id of an offset whose record has none: the offset belongs to the existing topic.
@@ -77,7 +87,7 @@ impl Offsets {
     /// Whether the log has, or may soon have, an offset of the group for the partition.
     pub(super) fn is_written(&self, group: &str, partition: &Partition) -> bool {
         let has = |keys: &BTreeMap<Partition, OffsetValue>| keys.contains_key(partition);
-        self.committed.get(group).is_some_and(has) || !self.in_flight(group, partition).is_empty()
+        self.committed.get(group).is_some_and(has) || !self.in_flight(group, partition).is_empty() || !self.pending.of_key(group, partition).is_empty()
     }
 
     /// The first `most` partitions after `after` for which the log has, or may soon have, an offset of the group.
@@ -90,7 +100,8 @@ impl Offsets {
         let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let committed = self.committed.get(group).into_iter().flat_map(|keys| keys.range(range).take(most));
         let in_flight = self.in_flight.get(group).into_iter().flat_map(|keys| keys.range(range).take(most));
-        let committed = committed.map(|(partition, _)| partition);
+        let pending = self.pending.of_group(group).into_iter().flat_map(|keys| keys.range(range).take(most));
+        let committed = committed.map(|(partition, _)| partition).chain(pending.map(|(partition, _)| partition));
         let mut partitions: Vec<_> =
             committed.chain(in_flight.map(|(partition, _)| partition)).cloned().collect();
         partitions.sort();
@@ -106,14 +117,14 @@ impl Offsets {
 
     /// Adds the keys of a new append, whose token is higher than all before. If an append has several records of one
     /// key, the last one counts, since they are committed or rejected together.
-    pub(super) fn begin(&mut self, token: AppendToken, records: &[Record]) {
+    pub(super) fn begin(&mut self, token: AppendToken, records: &[Record], in_transaction: bool) {
         for (group, partition, value) in offset_records(records) {
             let keys = self.in_flight.entry(group.clone()).or_default();
             let topic_id = value.as_ref().map(|value| value.topic_id);
             let of_key = keys.entry(partition).or_default();
             match of_key.last_mut().filter(|last| last.token == token) {
                 Some(last) => last.topic_id = topic_id,
-                None => of_key.push(InFlight { token, topic_id }),
+                None => of_key.push(InFlight { token, topic_id, in_transaction }),
             }
         }
     }
@@ -136,8 +147,19 @@ impl Offsets {
         }
     }
 
-    /// Applies a committed record.
+    /// Applies a committed marker.
+    pub(super) fn end_transaction(&mut self, producer: ProducerId, is_commit: bool) {
+        for (group, partition, value) in self.pending.end(producer, is_commit) {
+            self.committed.entry(group).or_default().insert(partition, value);
+        }
+    }
+
+    /// Applies a committed record outside of transactions.
     pub(super) fn apply(&mut self, group: Arc<str>, partition: Partition, value: Option<OffsetValue>) {
+        match value {
+            Some(_) => self.pending.replace(&group, &partition),
+            None => self.pending.delete(&group, &partition),
+        }
         match (value, self.committed.entry(group)) {
             (Some(value), offsets) => {
                 offsets.or_default().insert(partition, value);
@@ -198,8 +220,8 @@ mod tests {
         };
         let mut offsets = Offsets::default();
         let (first, second) = ([record(1), record(2), record(3)], [record(4), record(4)]);
-        offsets.begin(AppendToken(1), &first);
-        offsets.begin(AppendToken(2), &second);
+        offsets.begin(AppendToken(1), &first, false);
+        offsets.begin(AppendToken(2), &second, false);
         let under_way = |offsets: &Offsets| -> Vec<Option<TopicId>> {
             offsets.in_flight(&group, &partition).iter().map(|one| one.topic_id).collect()
         };

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use norn_protocol::{LeaderEpoch, Offset, PartitionIndex};
+use norn_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex};
 
 use super::coordinator::Coordinator;
 use super::records::OffsetValue;
@@ -19,6 +19,8 @@ pub struct FetchedOffset {
     pub offset: Offset,
     pub leader_epoch: LeaderEpoch,
     pub metadata: Arc<str>,
+    /// UNSTABLE_OFFSET_COMMIT, if the client requires stable offsets and an open transaction has one.
+    pub error: Option<ErrorCode>,
 }
 
 /// The committed offsets of one topic.
@@ -95,11 +97,15 @@ impl Coordinator {
         &self,
         group_id: &str,
         asked: &[(Arc<str>, Vec<PartitionIndex>)],
+        require_stable: bool,
         now: &dyn Topics,
     ) -> Vec<FetchedTopic> {
         let fetch_topic = |(topic, partitions): &(Arc<str>, Vec<PartitionIndex>)| {
             let id = now.id_of(topic);
             let fetch = |partition: &PartitionIndex| {
+                if require_stable && self.offsets.is_unstable(group_id, &(topic.clone(), *partition), id) {
+                    return FetchedOffset::unstable(*partition);
+                }
                 let value = self.offsets.get(group_id, topic, *partition).filter(|value| value.is_of(id));
                 FetchedOffset::new(*partition, value)
             };
@@ -115,6 +121,7 @@ impl Coordinator {
         group_id: &str,
         after: Option<&(Arc<str>, PartitionIndex)>,
         most: usize,
+        require_stable: bool,
         now: &dyn Topics,
     ) -> FetchedPart {
         let mut part = FetchedPart { topics: Vec::new(), last: None };
@@ -128,7 +135,10 @@ impl Coordinator {
             if !value.is_of(id.1) {
                 continue;
             }
-            let fetched = FetchedOffset::new(*partition, Some(value));
+            let fetched = match require_stable && self.offsets.is_unstable(group_id, key, id.1) {
+                true => FetchedOffset::unstable(*partition),
+                false => FetchedOffset::new(*partition, Some(value)),
+            };
             match part.topics.last_mut() {
                 Some(last) if last.topic == *topic => last.partitions.push(fetched),
                 _ => part.topics.push(FetchedTopic { topic: topic.clone(), partitions: vec![fetched] }),
@@ -192,7 +202,12 @@ impl FetchedOffset {
             offset: value.map_or(Offset::NONE, |value| value.offset),
             leader_epoch: value.map_or(LeaderEpoch::NONE, |value| value.leader_epoch),
             metadata: value.map_or_else(nothing, |value| value.metadata.clone()),
+            error: None,
         }
+    }
+
+    fn unstable(partition: PartitionIndex) -> FetchedOffset {
+        FetchedOffset { error: Some(ErrorCode::UnstableOffsetCommit), ..FetchedOffset::new(partition, None) }
     }
 }
 

@@ -1,9 +1,14 @@
 //! The existing topics. Their ids show whether a committed offset belongs to the current topic of a name or to a deleted one.
 
-use norn_protocol::TopicId;
+use std::sync::Arc;
+
+use norn_protocol::{PartitionIndex, TopicId};
 
 use super::records::OffsetValue;
 use crate::metadata::Image;
+
+/// A partition, by the name of its topic.
+pub(super) type Partition = (Arc<str>, PartitionIndex);
 
 /// The existing topics.
 pub trait Topics {

@@ -5,4 +5,5 @@ mod model;
 mod ops;
 mod script;
 mod scripts;
+mod transactions;
 mod world;

@@ -219,6 +219,7 @@ impl Model {
             instance_id: client.and_then(|client| client.instance_id),
             retention_ms: None,
             knows_group_id_not_found: true,
+            transaction: None,
             topics: vec![TopicCommits {
                 topic: "t".into(),
                 topic_id: self.topic_id(),
@@ -350,7 +351,7 @@ impl Model {
         let groups = GROUPS.map(Arc::from);
         for group in &groups {
             for topic in
-                self.world.coordinator.fetch_all_offsets(group, None, usize::MAX, &self.world.topics).topics
+                self.world.coordinator.fetch_all_offsets(group, None, usize::MAX, false, &self.world.topics).topics
             {
                 actual.extend(topic.partitions.into_iter().map(|at| ((group, at.partition), at.offset)));
             }
@@ -416,7 +417,7 @@ impl Coordinator {
         let groups: BTreeSet<Arc<str>> = GROUPS.map(Arc::from).into();
         groups
             .into_iter()
-            .map(|group| (group.clone(), self.fetch_all_offsets(&group, None, usize::MAX, topics).topics))
+            .map(|group| (group.clone(), self.fetch_all_offsets(&group, None, usize::MAX, false, topics).topics))
             .collect()
     }
 }

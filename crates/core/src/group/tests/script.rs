@@ -11,8 +11,8 @@
 //! heartbeat SLOT GROUP MEMBER GEN [instance=ID]    sync SLOT GROUP MEMBER GEN [instance=ID] [assign=MEMBER:BYTES,..]
 //! leave SLOT GROUP [member=ID].. [instance=ID]..   commit SLOT GROUP [gen=N member=ID] TOPIC/PARTITION=OFFSET[:META] ..
 //! delete SLOT GROUP | describe GROUP               delete-offsets SLOT GROUP TOPIC/PARTITION ..
-//! list [STATE] [after=GROUP] [most=N]              fetch GROUP [TOPIC/PARTITION] ..
-//! topics TOPIC=ID|none .. [unreported]
+//! list [STATE] [after=GROUP] [most=N]              fetch GROUP [TOPIC/PARTITION] .. [stable]
+//! topics TOPIC=ID|none .. [unreported]             marker SLOT PRODUCER commit|abort, after a commit with producer=N
 //! ```
 
 use std::fmt::Write;
@@ -24,7 +24,7 @@ use norn_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId};
 use uuid::Uuid;
 
 use super::super::*;
-use super::world::World;
+use super::world::{ending, transaction, World};
 
 /// Fails if any block has another output, and prints the script with the actual output.
 pub(super) fn run(name: &str, script: &str) {
@@ -189,6 +189,7 @@ fn event(args: &Args) -> Event {
             let request = DeleteOffsetsRequest { group_id: args.group(), topics: topics.collect() };
             Event::DeleteOffsets { slot: args.slot(), request }
         }
+        "marker" => Event::EndTransaction { slot: args.slot(), ending: ending(args.number(2), args.has("commit")) },
         "delete" => Event::DeleteGroup { slot: args.slot(), group_id: args.group() },
         other => panic!("no command {other}"),
     }
@@ -278,6 +279,7 @@ fn commit(args: &Args) -> CommitRequest {
         instance_id: args.instance(),
         retention_ms: args.get("retention").map(|ms| ms.parse().expect("milliseconds")),
         knows_group_id_not_found: args.has("known"),
+        transaction: args.get("producer").map(|id| transaction(id.parse().expect("a producer id"))),
         topics: topics.collect(),
     }
 }
@@ -285,13 +287,17 @@ fn commit(args: &Args) -> CommitRequest {
 fn fetch(world: &World, args: &Args) -> String {
     let asked: Vec<_> = args.partitions().into_iter().map(|(topic, at, _)| (topic, vec![at])).collect();
     let fetched = if asked.is_empty() {
-        world.coordinator.fetch_all_offsets(args.word(1), None, usize::MAX, &world.topics).topics
+        world.coordinator.fetch_all_offsets(args.word(1), None, usize::MAX, args.has("stable"), &world.topics).topics
     } else {
-        world.coordinator.fetch_offsets(args.word(1), &asked, &world.topics)
+        world.coordinator.fetch_offsets(args.word(1), &asked, args.has("stable"), &world.topics)
     };
     let mut output = String::new();
     for topic in fetched {
         for at in topic.partitions {
+            if let Some(error) = at.error {
+                writeln!(output, "{}/{} = {error}", topic.topic, at.partition).unwrap();
+                continue;
+            }
             let metadata = if at.metadata.is_empty() { String::new() } else { format!(":{}", at.metadata) };
             writeln!(
                 output,
@@ -342,9 +348,16 @@ fn maybe(error: Option<ErrorCode>) -> String {
 
 fn show(action: &Action) -> String {
     match action {
-        Action::Append { token, records } => {
-            let records: Vec<_> = records.iter().map(show_record).collect();
-            format!("append {}: {}", token.0, records.join("; "))
+        Action::Append { token, records, transaction } => {
+            let records = records.iter().map(show_record).collect::<Vec<_>>().join("; ");
+            match transaction {
+                None => format!("append {}: {records}", token.0),
+                Some(TransactionWrite::Offsets(of)) => format!("append {} by {}: {records}", token.0, of.producer_id),
+                Some(TransactionWrite::Marker(ending)) => {
+                    let outcome = if ending.marker.is_commit { "commit" } else { "abort" };
+                    format!("append {} by {}: {outcome}", token.0, ending.marker.producer_id)
+                }
+            }
         }
         Action::Reply { slot, response } => format!("{} <- {}", slot.0, show_response(response)),
     }
@@ -414,6 +427,7 @@ fn show_response(response: &Response) -> String {
         Response::CommitOffsets(response) => format!("commit: {}", offsets(response)),
         Response::DeleteOffsets(Err(error)) => format!("delete-offsets: {error}"),
         Response::DeleteOffsets(Ok(response)) => format!("delete-offsets: {}", offsets(response)),
+        Response::EndTransaction(result) => format!("marker: {}", maybe(result.err())),
         Response::DeleteGroup(result) => format!("delete: {}", maybe(result.err())),
     }
 }

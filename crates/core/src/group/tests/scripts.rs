@@ -22,4 +22,5 @@ scripts! {
     cleanup;
     groups;
     loading;
+    transactions;
 }

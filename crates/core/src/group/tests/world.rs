@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use norn_protocol::{ErrorCode, TopicId};
+use norn_protocol::batch::EndMarker;
+use norn_protocol::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId};
 
 use super::super::*;
+use crate::producer::{Cause, Ending, Verified};
 use crate::Millis;
 
 /// Wall time at the start of a test.
@@ -22,6 +24,8 @@ pub(super) struct World {
     pub(super) life: u64,
     /// All committed records, in the order of the log.
     pub(super) log: BTreeMap<(u64, AppendToken), Vec<Record>>,
+    /// The appends that are part of a transaction, whether they are in the log or not.
+    pub(super) writes: BTreeMap<(u64, AppendToken), TransactionWrite>,
     pub(super) topics: TopicIds,
 }
 
@@ -34,6 +38,18 @@ impl Topics for TopicIds {
     fn id_of(&self, name: &str) -> Option<TopicId> {
         self.0.get(name).copied().unwrap_or(Some(TopicId::NONE))
     }
+}
+
+/// A transaction of this producer id. Only the partition looks at the other fields.
+pub(super) fn transaction(producer: i64) -> Transaction {
+    let verified = Verified { since: Offset::ZERO, coordinator_epoch: LeaderEpoch(0), bumps_epoch: false };
+    Transaction { producer_id: ProducerId(producer), producer_epoch: ProducerEpoch(0), verified }
+}
+
+pub(super) fn ending(producer: i64, is_commit: bool) -> Ending {
+    let (producer_id, producer_epoch) = (ProducerId(producer), ProducerEpoch(0));
+    let marker = EndMarker { producer_id, producer_epoch, is_commit, coordinator_epoch: LeaderEpoch(0) };
+    Ending { marker, cause: Cause::Operator }
 }
 
 impl World {
@@ -49,15 +65,16 @@ impl World {
             pending: BTreeMap::new(),
             life: 0,
             log: BTreeMap::new(),
+            writes: BTreeMap::new(),
             topics: TopicIds::default(),
         }
     }
 
-    fn instant(&self) -> Instant {
+    pub(super) fn instant(&self) -> Instant {
         self.start + self.now
     }
 
-    fn wall(&self) -> Millis {
+    pub(super) fn wall(&self) -> Millis {
         Millis(WALL_START_MS + self.now.as_millis() as i64)
     }
 
@@ -72,7 +89,8 @@ impl World {
 
     fn remember_appends(&mut self, actions: &[Action]) {
         for action in actions {
-            if let Action::Append { token, records } = action {
+            if let Action::Append { token, records, transaction } = action {
+                self.writes.extend(transaction.map(|write| ((self.life, *token), write)));
                 self.pending.insert(*token, records.clone());
             }
         }
@@ -105,9 +123,18 @@ impl World {
     /// A new coordinator, loaded from the committed records.
     pub(super) fn loaded(&self) -> Coordinator {
         let mut loader = Loader::new(self.config.clone());
-        for record in self.log.values().flatten() {
-            let (key, value) = record.encode();
-            loader.apply_record(&key, value.as_deref()).expect("the coordinator's own record");
+        for (at, records) in &self.log {
+            let write = self.writes.get(at);
+            if let Some(TransactionWrite::Marker(ending)) = write {
+                loader.apply_marker(ending.marker.producer_id, ending.marker.is_commit);
+            }
+            for (key, value) in records.iter().map(Record::encode) {
+                let applied = match write {
+                    Some(TransactionWrite::Offsets(of)) => loader.apply_in_transaction(of.producer_id, &key, value.as_deref()),
+                    _ => loader.apply_record(&key, value.as_deref()),
+                };
+                applied.expect("the coordinator's own record");
+            }
         }
         loader.finish_loading(self.instant(), self.wall())
     }

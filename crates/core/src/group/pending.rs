@@ -1,0 +1,86 @@
+//! Offsets that are committed in the log, but whose transaction has not ended (KIP-447).
+//!
+//! Of the records of one key, the one with the highest log offset counts, whatever the order in which their transactions end.
+//! Compaction keeps the same record, so a coordinator loads equal offsets before and after it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use norn_protocol::ProducerId;
+
+use super::records::OffsetValue;
+use super::topics::Partition;
+
+/// The pending offsets of all groups of a coordinator.
+#[derive(Debug, Default)]
+pub(super) struct PendingOffsets {
+    /// For each key, the last record of each producer, in the order of the log.
+    by_group: BTreeMap<Arc<str>, BTreeMap<Partition, Vec<PendingOffset>>>,
+    /// The keys that each open transaction has written. Some may have been deleted since.
+    by_producer: BTreeMap<ProducerId, BTreeSet<(Arc<str>, Partition)>>,
+}
+
+#[derive(Debug)]
+pub(super) struct PendingOffset {
+    producer: ProducerId,
+    pub(super) value: OffsetValue,
+    /// A later record of the key counts already, so this one never will.
+    pub(super) is_replaced: bool,
+}
+
+impl PendingOffsets {
+    pub(super) fn of_group(&self, group: &str) -> Option<&BTreeMap<Partition, Vec<PendingOffset>>> {
+        self.by_group.get(group)
+    }
+
+    pub(super) fn of_key(&self, group: &str, partition: &Partition) -> &[PendingOffset] {
+        self.of_group(group).and_then(|keys| keys.get(partition)).map_or(&[], Vec::as_slice)
+    }
+
+    pub(super) fn add(&mut self, producer: ProducerId, group: Arc<str>, partition: Partition, value: OffsetValue) {
+        self.by_producer.entry(producer).or_default().insert((group.clone(), partition.clone()));
+        let of_key = self.by_group.entry(group).or_default().entry(partition).or_default();
+        of_key.retain(|pending| pending.producer != producer);
+        of_key.push(PendingOffset { producer, value, is_replaced: false });
+    }
+
+    /// A record outside of transactions follows the pending ones of its key.
+    pub(super) fn replace(&mut self, group: &str, partition: &Partition) {
+        if let Some(of_key) = self.of_key_mut(group, partition) {
+            of_key.iter_mut().for_each(|pending| pending.is_replaced = true);
+        }
+    }
+
+    /// Forgets a key, as after its tombstone.
+    pub(super) fn delete(&mut self, group: &str, partition: &Partition) {
+        let Some(keys) = self.by_group.get_mut(group) else { return };
+        keys.remove(partition);
+        if keys.is_empty() {
+            self.by_group.remove(group);
+        }
+    }
+
+    /// Ends the producer's transaction. Returns the offsets that count from now on.
+    pub(super) fn end(&mut self, producer: ProducerId, is_commit: bool) -> Vec<(Arc<str>, Partition, OffsetValue)> {
+        let mut counting = Vec::new();
+        for (group, partition) in self.by_producer.remove(&producer).unwrap_or_default() {
+            let Some(of_key) = self.of_key_mut(&group, &partition) else { continue };
+            let Some(at) = of_key.iter().position(|pending| pending.producer == producer) else { continue };
+            let ended = of_key.remove(at);
+            if is_commit {
+                of_key[..at].iter_mut().for_each(|earlier| earlier.is_replaced = true);
+            }
+            if of_key.is_empty() {
+                self.delete(&group, &partition);
+            }
+            if is_commit && !ended.is_replaced {
+                counting.push((group, partition, ended.value));
+            }
+        }
+        counting
+    }
+
+    fn of_key_mut(&mut self, group: &str, partition: &Partition) -> Option<&mut Vec<PendingOffset>> {
+        self.by_group.get_mut(group)?.get_mut(partition)
+    }
+}

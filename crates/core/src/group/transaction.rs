@@ -1,0 +1,25 @@
+//! What a coordinator writes for transactions: offsets of a producer, and the markers that end them.
+//!
+//! Markers pass through the coordinator like its own records, so that it knows the order of all records in its log.
+
+use norn_protocol::{ProducerEpoch, ProducerId};
+
+use crate::producer::{Ending, Verified};
+
+/// The transaction of a TxnOffsetCommit, which its coordinator has confirmed.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Transaction {
+    pub producer_id: ProducerId,
+    pub producer_epoch: ProducerEpoch,
+    /// With this the partition rejects the offsets if the transaction has ended since.
+    pub verified: Verified,
+}
+
+/// The part that an append has in a transaction.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum TransactionWrite {
+    /// Its records are offsets that count once the transaction commits.
+    Offsets(Transaction),
+    /// It is a marker, and has no records of the coordinator.
+    Marker(Ending),
+}
