@@ -13,11 +13,13 @@ pub mod metadata;
 pub mod nodes;
 pub mod operations;
 pub mod producer;
+mod record_format;
 pub mod record_rules;
 pub mod recovery;
 pub mod repair;
 pub mod replica;
 pub mod throttle;
 mod time;
+pub mod txn;
 
 pub use time::Millis;

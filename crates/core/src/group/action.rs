@@ -155,7 +155,9 @@ impl Response {
             Response::DeleteOffsets(Err(first)) => Response::DeleteOffsets(Err(first)),
             Response::DeleteGroup(_) => Response::DeleteGroup(Err(error)),
             // The partition has this marker already, and has written nothing.
-            Response::EndTransaction(_) if error == ErrorCode::DuplicateSequenceNumber => Response::EndTransaction(Ok(())),
+            Response::EndTransaction(_) if error == ErrorCode::DuplicateSequenceNumber => {
+                Response::EndTransaction(Ok(()))
+            }
             Response::EndTransaction(_) => Response::EndTransaction(Err(error)),
         }
     }

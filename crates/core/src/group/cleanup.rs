@@ -225,8 +225,15 @@ impl StepContext<'_> {
         let pending = self.offsets.pending.of_key(group_id, partition).last();
         // A tombstone would also remove the offsets of open transactions.
         let expires = expires && pending.is_none();
-        let in_transaction = pending.filter(|pending| !pending.is_replaced).map(|pending| Some(pending.value.topic_id));
-        match self.offsets.in_flight(group_id, partition).last().map(|record| record.topic_id).or(in_transaction) {
+        let in_transaction =
+            pending.filter(|pending| !pending.is_replaced).map(|pending| Some(pending.value.topic_id));
+        match self
+            .offsets
+            .in_flight(group_id, partition)
+            .last()
+            .map(|record| record.topic_id)
+            .or(in_transaction)
+        {
             // The offset's tombstone is pending.
             Some(None) => false,
             // A pending commit renews the offset, unless its topic was deleted.

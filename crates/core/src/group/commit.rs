@@ -55,7 +55,11 @@ impl StepContext<'_> {
             self.reply(slot, response);
         } else {
             let write = request.transaction.map(TransactionWrite::Offsets);
-            self.append(records, Some((slot, response)), write.map_or(FollowUp::Nothing, FollowUp::Transaction));
+            self.append(
+                records,
+                Some((slot, response)),
+                write.map_or(FollowUp::Nothing, FollowUp::Transaction),
+            );
         }
     }
 

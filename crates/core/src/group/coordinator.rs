@@ -252,14 +252,21 @@ fn complete_append(
     }
 }
 
-fn apply_in_transaction(groups: &mut Groups, offsets: &mut Offsets, write: TransactionWrite, records: Vec<Record>) {
+fn apply_in_transaction(
+    groups: &mut Groups,
+    offsets: &mut Offsets,
+    write: TransactionWrite,
+    records: Vec<Record>,
+) {
     match write {
         TransactionWrite::Offsets(transaction) => {
             for record in records {
                 add_pending(groups, offsets, transaction.producer_id, record);
             }
         }
-        TransactionWrite::Marker(ending) => offsets.end_transaction(ending.marker.producer_id, ending.marker.is_commit),
+        TransactionWrite::Marker(ending) => {
+            offsets.end_transaction(ending.marker.producer_id, ending.marker.is_commit)
+        }
     }
 }
 
@@ -320,7 +327,10 @@ fn append_deadline(groups: &mut Groups, token: AppendToken, ctx: &mut StepContex
                 group.static_member_timed_out(&member_id, error, ctx);
             }
         }
-        FollowUp::Nothing | FollowUp::Transaction(_) | FollowUp::GroupDeleted { .. } | FollowUp::Cleaned { .. } => {}
+        FollowUp::Nothing
+        | FollowUp::Transaction(_)
+        | FollowUp::GroupDeleted { .. }
+        | FollowUp::Cleaned { .. } => {}
     }
     if let Some((slot, response)) = reply {
         ctx.reply(slot, response.failed(error));

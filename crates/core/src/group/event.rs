@@ -94,7 +94,10 @@ impl Event {
             Self::CommitOffsets { request, .. } => Some(&request.group_id),
             Self::DeleteOffsets { request, .. } => Some(&request.group_id),
             Self::DeleteGroup { group_id, .. } => Some(group_id),
-            Self::EndTransaction { .. } | Self::TopicsDeleted | Self::Appended { .. } | Self::DeadlineReached => None,
+            Self::EndTransaction { .. }
+            | Self::TopicsDeleted
+            | Self::Appended { .. }
+            | Self::DeadlineReached => None,
         }
     }
 }

@@ -38,7 +38,12 @@ impl Loader {
 
     /// Applies the next record, which is part of the producer's transaction. Compaction takes committed records out of their
     /// transaction, so those come through [`Loader::apply_record`], and their marker finds nothing pending.
-    pub fn apply_in_transaction(&mut self, producer: ProducerId, key: &[u8], value: Option<&[u8]>) -> Result<(), RecordError> {
+    pub fn apply_in_transaction(
+        &mut self,
+        producer: ProducerId,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<(), RecordError> {
         if let Some(record) = Record::decode(key, value)? {
             add_pending(&mut self.coordinator.groups, &mut self.coordinator.offsets, producer, record);
         }

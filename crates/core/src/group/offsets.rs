@@ -60,7 +60,9 @@ impl Offsets {
 
     /// Whether the group has offsets, or may have some once a pending append or a transaction completes.
     pub(super) fn has_any(&self, group: &str) -> bool {
-        self.committed.contains_key(group) || self.in_flight.contains_key(group) || self.pending.of_group(group).is_some()
+        self.committed.contains_key(group)
+            || self.in_flight.contains_key(group)
+            || self.pending.of_group(group).is_some()
     }
 
     /// Whether an open transaction has an offset for this partition of the existing topic. One whose append is pending counts:
@@ -87,7 +89,9 @@ impl Offsets {
     /// Whether the log has, or may soon have, an offset of the group for the partition.
     pub(super) fn is_written(&self, group: &str, partition: &Partition) -> bool {
         let has = |keys: &BTreeMap<Partition, OffsetValue>| keys.contains_key(partition);
-        self.committed.get(group).is_some_and(has) || !self.in_flight(group, partition).is_empty() || !self.pending.of_key(group, partition).is_empty()
+        self.committed.get(group).is_some_and(has)
+            || !self.in_flight(group, partition).is_empty()
+            || !self.pending.of_key(group, partition).is_empty()
     }
 
     /// The first `most` partitions after `after` for which the log has, or may soon have, an offset of the group.
@@ -101,7 +105,8 @@ impl Offsets {
         let committed = self.committed.get(group).into_iter().flat_map(|keys| keys.range(range).take(most));
         let in_flight = self.in_flight.get(group).into_iter().flat_map(|keys| keys.range(range).take(most));
         let pending = self.pending.of_group(group).into_iter().flat_map(|keys| keys.range(range).take(most));
-        let committed = committed.map(|(partition, _)| partition).chain(pending.map(|(partition, _)| partition));
+        let committed =
+            committed.map(|(partition, _)| partition).chain(pending.map(|(partition, _)| partition));
         let mut partitions: Vec<_> =
             committed.chain(in_flight.map(|(partition, _)| partition)).cloned().collect();
         partitions.sort();

@@ -37,7 +37,13 @@ impl PendingOffsets {
         self.of_group(group).and_then(|keys| keys.get(partition)).map_or(&[], Vec::as_slice)
     }
 
-    pub(super) fn add(&mut self, producer: ProducerId, group: Arc<str>, partition: Partition, value: OffsetValue) {
+    pub(super) fn add(
+        &mut self,
+        producer: ProducerId,
+        group: Arc<str>,
+        partition: Partition,
+        value: OffsetValue,
+    ) {
         self.by_producer.entry(producer).or_default().insert((group.clone(), partition.clone()));
         let of_key = self.by_group.entry(group).or_default().entry(partition).or_default();
         of_key.retain(|pending| pending.producer != producer);
@@ -61,7 +67,11 @@ impl PendingOffsets {
     }
 
     /// Ends the producer's transaction. Returns the offsets that count from now on.
-    pub(super) fn end(&mut self, producer: ProducerId, is_commit: bool) -> Vec<(Arc<str>, Partition, OffsetValue)> {
+    pub(super) fn end(
+        &mut self,
+        producer: ProducerId,
+        is_commit: bool,
+    ) -> Vec<(Arc<str>, Partition, OffsetValue)> {
         let mut counting = Vec::new();
         for (group, partition) in self.by_producer.remove(&producer).unwrap_or_default() {
             let Some(of_key) = self.of_key_mut(&group, &partition) else { continue };

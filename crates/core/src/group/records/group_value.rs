@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::wire::{Reader, Writer};
 use super::RecordError;
+use crate::record_format::{Reader, Writer};
 use crate::Millis;
 
 /// The version that is written. Kafka 4.3 writes 3 too, and reads up to 4.

@@ -8,7 +8,6 @@
 
 mod group_value;
 mod offset_value;
-mod wire;
 
 #[cfg(test)]
 mod tests;
@@ -17,32 +16,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use norn_protocol::PartitionIndex;
-use thiserror::Error;
 
 pub use group_value::{GroupValue, MemberValue};
 pub use offset_value::OffsetValue;
-use wire::{Reader, Writer};
+
+pub use crate::record_format::RecordError;
+use crate::record_format::{Reader, Writer};
 
 const OFFSET_COMMIT_KEY_LEGACY: i16 = 0;
 const OFFSET_COMMIT_KEY: i16 = 1;
 const GROUP_METADATA_KEY: i16 = 2;
-
-/// Why a key or value cannot be decoded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum RecordError {
-    #[error("{need} bytes needed where {have} are left")]
-    Truncated { need: usize, have: usize },
-    #[error("a length of {0}")]
-    NegativeLength(i32),
-    #[error("null where the format has no null")]
-    Null,
-    #[error("an unsigned varint of more than five bytes")]
-    BadVarint,
-    #[error("a string that is not UTF-8")]
-    NotUtf8,
-    #[error("version {version} of {format}, which this node does not know")]
-    UnknownVersion { format: &'static str, version: i16 },
-}
 
 /// The key of a record.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

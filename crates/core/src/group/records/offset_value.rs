@@ -6,8 +6,8 @@ use bytes::Bytes;
 use norn_protocol::{LeaderEpoch, Offset, TopicId};
 use uuid::Uuid;
 
-use super::wire::{Reader, Writer};
 use super::RecordError;
+use crate::record_format::{Reader, Writer};
 use crate::Millis;
 
 const VERSION_MAX: i16 = 4;

@@ -350,8 +350,11 @@ impl Model {
         let mut actual = BTreeMap::new();
         let groups = GROUPS.map(Arc::from);
         for group in &groups {
-            for topic in
-                self.world.coordinator.fetch_all_offsets(group, None, usize::MAX, false, &self.world.topics).topics
+            for topic in self
+                .world
+                .coordinator
+                .fetch_all_offsets(group, None, usize::MAX, false, &self.world.topics)
+                .topics
             {
                 actual.extend(topic.partitions.into_iter().map(|at| ((group, at.partition), at.offset)));
             }
@@ -417,7 +420,9 @@ impl Coordinator {
         let groups: BTreeSet<Arc<str>> = GROUPS.map(Arc::from).into();
         groups
             .into_iter()
-            .map(|group| (group.clone(), self.fetch_all_offsets(&group, None, usize::MAX, false, topics).topics))
+            .map(|group| {
+                (group.clone(), self.fetch_all_offsets(&group, None, usize::MAX, false, topics).topics)
+            })
             .collect()
     }
 }

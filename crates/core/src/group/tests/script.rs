@@ -189,7 +189,9 @@ fn event(args: &Args) -> Event {
             let request = DeleteOffsetsRequest { group_id: args.group(), topics: topics.collect() };
             Event::DeleteOffsets { slot: args.slot(), request }
         }
-        "marker" => Event::EndTransaction { slot: args.slot(), ending: ending(args.number(2), args.has("commit")) },
+        "marker" => {
+            Event::EndTransaction { slot: args.slot(), ending: ending(args.number(2), args.has("commit")) }
+        }
         "delete" => Event::DeleteGroup { slot: args.slot(), group_id: args.group() },
         other => panic!("no command {other}"),
     }
@@ -287,7 +289,10 @@ fn commit(args: &Args) -> CommitRequest {
 fn fetch(world: &World, args: &Args) -> String {
     let asked: Vec<_> = args.partitions().into_iter().map(|(topic, at, _)| (topic, vec![at])).collect();
     let fetched = if asked.is_empty() {
-        world.coordinator.fetch_all_offsets(args.word(1), None, usize::MAX, args.has("stable"), &world.topics).topics
+        world
+            .coordinator
+            .fetch_all_offsets(args.word(1), None, usize::MAX, args.has("stable"), &world.topics)
+            .topics
     } else {
         world.coordinator.fetch_offsets(args.word(1), &asked, args.has("stable"), &world.topics)
     };
@@ -352,7 +357,9 @@ fn show(action: &Action) -> String {
             let records = records.iter().map(show_record).collect::<Vec<_>>().join("; ");
             match transaction {
                 None => format!("append {}: {records}", token.0),
-                Some(TransactionWrite::Offsets(of)) => format!("append {} by {}: {records}", token.0, of.producer_id),
+                Some(TransactionWrite::Offsets(of)) => {
+                    format!("append {} by {}: {records}", token.0, of.producer_id)
+                }
                 Some(TransactionWrite::Marker(ending)) => {
                     let outcome = if ending.marker.is_commit { "commit" } else { "abort" };
                     format!("append {} by {}: {outcome}", token.0, ending.marker.producer_id)

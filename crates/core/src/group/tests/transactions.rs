@@ -122,7 +122,11 @@ impl Model {
             retention_ms: None,
             knows_group_id_not_found: false,
             transaction: producer.map(transaction),
-            topics: vec![TopicCommits { topic: "t".into(), topic_id: self.topic_id(), partitions: vec![commit] }],
+            topics: vec![TopicCommits {
+                topic: "t".into(),
+                topic_id: self.topic_id(),
+                partitions: vec![commit],
+            }],
         }
     }
 

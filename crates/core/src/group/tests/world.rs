@@ -130,7 +130,9 @@ impl World {
             }
             for (key, value) in records.iter().map(Record::encode) {
                 let applied = match write {
-                    Some(TransactionWrite::Offsets(of)) => loader.apply_in_transaction(of.producer_id, &key, value.as_deref()),
+                    Some(TransactionWrite::Offsets(of)) => {
+                        loader.apply_in_transaction(of.producer_id, &key, value.as_deref())
+                    }
                     _ => loader.apply_record(&key, value.as_deref()),
                 };
                 applied.expect("the coordinator's own record");

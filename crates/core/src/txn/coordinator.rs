@@ -1,0 +1,198 @@
+//! The coordinator of all transactional ids that belong to one partition of `__transaction_state`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Instant;
+
+use norn_protocol::types::{ErrorCode, LeaderEpoch, Offset, ProducerId};
+
+use super::action::{Action, Answer};
+use super::config::TxnConfig;
+use super::context::{Appender, Appends, StepContext};
+use super::entry::{of_append, Entry};
+use super::event::Event;
+use super::records::Record;
+use super::rules;
+use super::state::{TopicPartition, Transaction};
+use crate::group::Slot;
+use crate::Millis;
+
+/// The most ids whose deadlines one step handles, since each may order an append.
+const DUE_AT_ONCE_MAX: usize = 256;
+
+/// Applies the partition's records from first to last, and becomes the coordinator.
+#[derive(Debug)]
+pub struct Loader {
+    config: TxnConfig,
+    epoch: LeaderEpoch,
+    newest: BTreeMap<Arc<str>, (Transaction, Offset)>,
+}
+
+impl Loader {
+    /// `epoch` is the leader epoch of the partition, and so the coordinator's epoch.
+    pub fn new(config: TxnConfig, epoch: LeaderEpoch) -> Loader {
+        Loader { config, epoch, newest: BTreeMap::new() }
+    }
+
+    pub fn apply(&mut self, record: Record, offset: Offset) {
+        match record.value {
+            Some(txn) => self.newest.insert(record.id, (txn, offset)),
+            None => self.newest.remove(&record.id),
+        };
+    }
+
+    /// Creates the coordinator, once all records up to the log end offset are applied and committed. The markers of prepared
+    /// transactions are due at once.
+    pub fn finish_loading(self, now: Instant, wall: Millis) -> Coordinator {
+        let mut ids = Ids::default();
+        for (id, (txn, offset)) in self.newest {
+            let entry = Entry::loaded(id.clone(), txn, offset, &self.config, now, wall);
+            ids.deadlines.extend(entry.deadline().map(|at| (at, id.clone())));
+            ids.open.extend(entry.open_producer().map(|producer_id| (producer_id, id.clone())));
+            ids.entries.insert(id, entry);
+        }
+        Coordinator { config: self.config, epoch: self.epoch, ids, appends: Appends::default() }
+    }
+}
+
+/// The loaded ids of one partition. It never writes or calls itself, and the caller must perform its appends in order.
+#[derive(Debug)]
+pub struct Coordinator {
+    config: TxnConfig,
+    epoch: LeaderEpoch,
+    ids: Ids,
+    appends: Appends,
+}
+
+impl Coordinator {
+    /// Handles one event at `now`. `wall` is the time for records. Adds to `actions`.
+    pub fn step(&mut self, event: Event, now: Instant, wall: Millis, actions: &mut Vec<Action>) {
+        let Coordinator { config, epoch, ids, appends } = self;
+        let ctx =
+            &mut StepContext { now, wall, config: *config, coordinator_epoch: *epoch, appends, actions };
+        match event {
+            Event::Request { slot, id, request } => match rules::validate(&id, &request, &ctx.config) {
+                Ok(()) => ids.change(id, now, |entry| entry.request(slot, request, ctx)),
+                Err(error) => ctx.reply(slot, Err(error)),
+            },
+            Event::FindOpen { slot, producer_id, partition } => {
+                ids.find_open(slot, producer_id, &partition, ctx)
+            }
+            Event::Appended { token, result } => match ctx.appends.pending.remove(&token) {
+                Some(Appender::Id(id)) => ids.change(id, now, |entry| entry.appended(result, ctx)),
+                Some(Appender::Search(slot)) => {
+                    ctx.reply(slot, result.map(|_| Answer::IsOpen(false)).map_err(of_append))
+                }
+                None => {}
+            },
+            Event::ProducerIdAllocated { id, producer_id } => {
+                ids.change(id, now, |entry| entry.id_allocated(producer_id, ctx))
+            }
+            Event::MarkersWritten { id } => ids.change(id, now, |entry| entry.markers_written(ctx)),
+            Event::DeadlineReached => {
+                for id in ids.due(now) {
+                    ids.change(id, now, |entry| entry.advance(ctx));
+                }
+            }
+        }
+    }
+
+    /// The time of the next [`Event::DeadlineReached`].
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.ids.deadlines.first().map(|(at, _)| *at)
+    }
+
+    /// The number of appends whose outcome somebody waits for.
+    pub fn uncommitted(&self) -> usize {
+        self.appends.pending.len()
+    }
+
+    pub fn id_count(&self) -> usize {
+        self.ids.entries.len()
+    }
+
+    /// The number of transactions that are ongoing or prepared.
+    pub fn open_count(&self) -> usize {
+        self.ids.open.len()
+    }
+
+    /// The committed state of an id.
+    pub fn describe(&self, id: &str) -> Option<&Transaction> {
+        self.ids.entries.get(id)?.state()
+    }
+
+    /// The ids behind `after` with their committed states, in ascending order.
+    pub fn list(&self, after: Option<Arc<str>>) -> impl Iterator<Item = (&Arc<str>, &Transaction)> {
+        let range: (Bound<Arc<str>>, Bound<Arc<str>>) =
+            (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        self.ids.entries.range(range).filter_map(|(id, entry)| Some((id, entry.state()?)))
+    }
+
+    /// Ends the coordinator, since its partition has another leader or its log has failed. All pending requests are answered with
+    /// NOT_COORDINATOR.
+    pub fn unload(self, actions: &mut Vec<Action>) {
+        let searches = self.appends.pending.into_values().filter_map(|appender| match appender {
+            Appender::Search(slot) => Some(slot),
+            Appender::Id(_) => None,
+        });
+        let slots = self.ids.entries.into_values().flat_map(Entry::into_slots).chain(searches);
+        actions.extend(slots.map(|slot| Action::Reply { slot, response: Err(ErrorCode::NotCoordinator) }));
+    }
+}
+
+/// The entries, and two indexes of them.
+#[derive(Debug, Default)]
+struct Ids {
+    entries: BTreeMap<Arc<str>, Entry>,
+    deadlines: BTreeSet<(Instant, Arc<str>)>,
+    /// The ids with an open transaction, by its producer id.
+    open: BTreeSet<(ProducerId, Arc<str>)>,
+}
+
+impl Ids {
+    /// Changes the entry of an id, and keeps the indexes right.
+    fn change(&mut self, id: Arc<str>, now: Instant, change: impl FnOnce(&mut Entry)) {
+        let entry = self.entries.entry(id.clone()).or_insert_with(|| Entry::new(id.clone(), now));
+        let (deadline, open) = (entry.deadline(), entry.open_producer());
+        change(entry);
+        reindex(&mut self.deadlines, &id, deadline, entry.deadline());
+        reindex(&mut self.open, &id, open, entry.open_producer());
+        if entry.is_vacant() {
+            self.entries.remove(&id);
+        }
+    }
+
+    fn due(&self, now: Instant) -> Vec<Arc<str>> {
+        let due = self.deadlines.iter().take_while(|(at, _)| *at <= now).take(DUE_AT_ONCE_MAX);
+        due.map(|(_, id)| id.clone()).collect()
+    }
+
+    /// A coordinator that another has replaced might not know the transaction. So before it denies one, it commits a record: a
+    /// tombstone of the empty id, which no producer has.
+    fn find_open(
+        &self,
+        slot: Slot,
+        producer_id: ProducerId,
+        partition: &TopicPartition,
+        ctx: &mut StepContext,
+    ) {
+        let none: Arc<str> = Arc::from("");
+        let open =
+            self.open.range((producer_id, none.clone())..).take_while(|(other, _)| *other == producer_id);
+        let mut open = open.filter_map(|(_, id)| self.entries.get(id)?.state());
+        match open.any(|txn| txn.partitions.contains(partition)) {
+            true => ctx.reply(slot, Ok(Answer::IsOpen(true))),
+            false => ctx.append(vec![Record { id: none, value: None }], Some(Appender::Search(slot))),
+        }
+    }
+}
+
+fn reindex<K: Ord>(index: &mut BTreeSet<(K, Arc<str>)>, id: &Arc<str>, old: Option<K>, new: Option<K>) {
+    if old != new {
+        if let Some(old) = old {
+            index.remove(&(old, id.clone()));
+        }
+        index.extend(new.map(|new| (new, id.clone())));
+    }
+}

@@ -1,0 +1,350 @@
+//! One transactional id at its coordinator: its committed state, the one thing that is under way for it, and the requests that
+//! wait for that.
+//!
+//! Kafka rejects such requests with CONCURRENT_TRANSACTIONS, and its clients back off. Here they wait, so that a producer's next
+//! transaction begins as soon as the markers of the last one are committed.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use norn_protocol::types::{ErrorCode, Offset, ProducerId};
+
+use super::action::{Action, Answer, Note, Response};
+use super::calls::Marker;
+use super::config::TxnConfig;
+use super::context::{Appender, StepContext};
+use super::event::Request;
+use super::records::Record;
+use super::rules::{self, Facts, Verdict};
+use super::state::{State, Transaction};
+use crate::group::Slot;
+use crate::Millis;
+
+/// How long a request waits for its turn. Then its client gets CONCURRENT_TRANSACTIONS, and retries.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(1);
+/// Requests that wait for one id. Each partition of a transaction may send one.
+pub(super) const WAITING_MAX: usize = 4096;
+/// How long the record of a completion waits to share a batch with the id's next record. Nothing depends on it: without it, the
+/// next coordinator repeats the markers.
+pub(super) const COMPLETION_LINGER: Duration = Duration::from_millis(100);
+/// The pauses after the log has rejected the abort of a transaction that has timed out, or the tombstone of an id.
+const ABORT_PAUSE: Duration = Duration::from_secs(1);
+const EXPIRY_PAUSE: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(super) struct Entry {
+    id: Arc<str>,
+    /// `None` until the first record is committed. A transaction is complete here before the record that says so is written.
+    state: Option<Transaction>,
+    /// The offset of the newest record that has changed the state.
+    offset: Offset,
+    work: Work,
+    waiting: VecDeque<Waiting>,
+    fresh_id: Option<ProducerId>,
+    /// When the ongoing transaction times out, or the id without one expires.
+    due: Instant,
+    /// Set while the completion has no record: when that is written at the latest.
+    completion_due: Option<Instant>,
+}
+
+#[derive(Debug)]
+enum Work {
+    Idle,
+    AwaitsId,
+    Writing(Box<Change>),
+    /// The markers of the prepared transaction are being written.
+    Marking,
+}
+
+/// A new state that is not committed yet, and what follows once it is.
+#[derive(Debug)]
+struct Change {
+    state: Option<Transaction>,
+    /// The records ahead of it in its batch.
+    position: i64,
+    replies: Vec<(Slot, Response)>,
+    note: Option<Note>,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    slot: Slot,
+    request: Request,
+    deadline: Instant,
+}
+
+impl Entry {
+    /// An id without a record.
+    pub fn new(id: Arc<str>, now: Instant) -> Entry {
+        Entry {
+            id,
+            state: None,
+            offset: Offset::NONE,
+            work: Work::Idle,
+            waiting: VecDeque::new(),
+            fresh_id: None,
+            due: now,
+            completion_due: None,
+        }
+    }
+
+    /// An id with its newest record. A clock that is behind that of the record's writer prolongs no limit beyond its full length.
+    pub fn loaded(
+        id: Arc<str>,
+        txn: Transaction,
+        offset: Offset,
+        config: &TxnConfig,
+        now: Instant,
+        wall: Millis,
+    ) -> Entry {
+        let left = |limit: Duration, since| {
+            limit.saturating_sub(Duration::from_millis(wall.since(since).max(0) as u64))
+        };
+        let left = match txn.state {
+            State::Ongoing => left(txn.timeout(), txn.started_at),
+            State::PrepareCommit | State::PrepareAbort => Duration::ZERO,
+            State::Empty | State::CompleteCommit | State::CompleteAbort => {
+                left(config.id_expiration, txn.updated_at)
+            }
+        };
+        Entry { state: Some(txn), offset, due: now + left, ..Entry::new(id, now) }
+    }
+
+    pub fn state(&self) -> Option<&Transaction> {
+        self.state.as_ref()
+    }
+
+    /// The producer id of the open transaction.
+    pub fn open_producer(&self) -> Option<ProducerId> {
+        self.state().filter(|txn| txn.state.is_open()).map(|txn| txn.producer.id)
+    }
+
+    /// Whether the coordinator can forget the id.
+    pub fn is_vacant(&self) -> bool {
+        self.state.is_none() && self.is_idle() && self.waiting.is_empty()
+    }
+
+    /// When [`Entry::advance`] has something to do, if no event comes before.
+    pub fn deadline(&self) -> Option<Instant> {
+        let due = (self.is_idle() && self.state.is_some()).then_some(self.due);
+        [due, self.completion_due, self.waiting.front().map(|waiting| waiting.deadline)]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    pub fn request(&mut self, slot: Slot, request: Request, ctx: &mut StepContext) {
+        if self.waiting.len() == WAITING_MAX {
+            return ctx.reply(slot, Err(ErrorCode::ConcurrentTransactions));
+        }
+        self.waiting.push_back(Waiting { slot, request, deadline: ctx.now + WAIT_MAX });
+        self.advance(ctx);
+        if matches!(self.work, Work::Marking) && !self.waiting.is_empty() {
+            ctx.note(&self.id, Note::RequestWaits);
+        }
+    }
+
+    pub fn appended(&mut self, result: Result<Offset, ErrorCode>, ctx: &mut StepContext) {
+        let Work::Writing(change) = std::mem::replace(&mut self.work, Work::Idle) else {
+            unreachable!("an id waits for an append only while it writes");
+        };
+        match result {
+            Ok(first) => self.commit(*change, first, ctx),
+            Err(error) => {
+                change.replies.iter().for_each(|(slot, _)| ctx.reply(*slot, Err(of_append(error))));
+                if self.due <= ctx.now {
+                    self.due = ctx.now + if self.is_ongoing() { ABORT_PAUSE } else { EXPIRY_PAUSE };
+                }
+            }
+        }
+        self.advance(ctx);
+    }
+
+    pub fn id_allocated(&mut self, producer_id: Option<ProducerId>, ctx: &mut StepContext) {
+        assert!(matches!(self.work, Work::AwaitsId), "a producer id arrives only on request");
+        (self.work, self.fresh_id) = (Work::Idle, producer_id);
+        self.advance(ctx);
+    }
+
+    pub fn markers_written(&mut self, ctx: &mut StepContext) {
+        assert!(matches!(self.work, Work::Marking), "markers are written only on request");
+        self.complete(ctx);
+        self.advance(ctx);
+    }
+
+    /// Does all that is possible or due now.
+    pub fn advance(&mut self, ctx: &mut StepContext) {
+        if self.is_idle() {
+            self.end_transaction(ctx);
+        }
+        if matches!(self.work, Work::Idle | Work::Marking) {
+            self.serve(ctx);
+        }
+        if self.is_idle() && self.due <= ctx.now && self.state().is_some_and(|txn| !txn.state.is_open()) {
+            self.write(None, vec![], Some(Note::Expired), ctx);
+        }
+        if self.completion_due.take_if(|due| *due <= ctx.now).is_some() {
+            ctx.append(vec![self.record(self.state.clone())], None);
+        }
+        while let Some(late) = self.waiting.front().filter(|waiting| waiting.deadline <= ctx.now) {
+            ctx.reply(late.slot, Err(ErrorCode::ConcurrentTransactions));
+            self.waiting.pop_front();
+        }
+    }
+
+    /// The slots of all unanswered requests, as the coordinator is unloaded.
+    pub fn into_slots(self) -> impl Iterator<Item = Slot> {
+        let replies = match self.work {
+            Work::Writing(change) => change.replies,
+            Work::Idle | Work::AwaitsId | Work::Marking => vec![],
+        };
+        replies.into_iter().map(|(slot, _)| slot).chain(self.waiting.into_iter().map(|waiting| waiting.slot))
+    }
+
+    fn is_idle(&self) -> bool {
+        matches!(self.work, Work::Idle)
+    }
+
+    fn is_ongoing(&self) -> bool {
+        self.state().is_some_and(|txn| txn.state == State::Ongoing)
+    }
+
+    fn facts(&self, ctx: &StepContext) -> Facts {
+        Facts { wall: ctx.wall, fresh_id: self.fresh_id, first_epoch: ctx.config.first_epoch }
+    }
+
+    fn record(&self, value: Option<Transaction>) -> Record {
+        Record { id: self.id.clone(), value }
+    }
+
+    /// Sends the markers of a prepared transaction, or aborts one that has timed out.
+    fn end_transaction(&mut self, ctx: &mut StepContext) {
+        let Some(txn) = &self.state else { return };
+        if txn.state.is_prepared() && txn.partitions.is_empty() {
+            self.complete(ctx);
+        } else if txn.state.is_prepared() {
+            let marker = Marker {
+                producer_id: txn.producer.id,
+                producer_epoch: txn.producer.epoch,
+                is_commit: txn.state == State::PrepareCommit,
+                coordinator_epoch: ctx.coordinator_epoch,
+                prepare_offset: self.offset,
+            };
+            ctx.actions.push(Action::WriteMarkers {
+                id: self.id.clone(),
+                marker,
+                partitions: txn.partitions.clone(),
+            });
+            self.work = Work::Marking;
+        } else if txn.state == State::Ongoing && self.due <= ctx.now {
+            let mut aborted = txn.clone();
+            match rules::time_out(&mut aborted, self.facts(ctx)) {
+                Verdict::NeedsId => self.await_id(ctx),
+                _ => self.write(Some(aborted), vec![], Some(Note::TimedOut), ctx),
+            }
+        }
+    }
+
+    /// Decides the waiting requests in their order, up to the first that must wait or that changes the state.
+    fn serve(&mut self, ctx: &mut StepContext) {
+        while let Some(waiting) = self.waiting.pop_front() {
+            let mut state = self.state.clone();
+            match rules::decide(&mut state, &waiting.request, self.facts(ctx)) {
+                Ok(Verdict::Changed) => {
+                    let mut replies = vec![(waiting.slot, owner(&state))];
+                    let is_add = matches!(waiting.request, Request::Add { .. });
+                    if is_add {
+                        self.join_additions(&mut state, &mut replies, ctx);
+                    }
+                    return self.write(state, replies, is_add.then_some(Note::PartitionsAdded), ctx);
+                }
+                Ok(Verdict::AbortsFirst) => {
+                    self.waiting.push_front(waiting);
+                    return self.write(state, vec![], Some(Note::Fenced), ctx);
+                }
+                Ok(Verdict::NeedsId) => {
+                    self.waiting.push_front(waiting);
+                    return self.await_id(ctx);
+                }
+                Ok(Verdict::AwaitsMarkers) => return self.waiting.push_front(waiting),
+                Ok(Verdict::Unchanged) => ctx.reply(waiting.slot, owner(&state)),
+                Err(error) => ctx.reply(waiting.slot, Err(error)),
+            }
+        }
+    }
+
+    /// Lets the additions that follow share the record of the first.
+    fn join_additions(
+        &mut self,
+        state: &mut Option<Transaction>,
+        replies: &mut Vec<(Slot, Response)>,
+        ctx: &StepContext,
+    ) {
+        while let Some(Waiting { slot, request: request @ Request::Add { .. }, .. }) = self.waiting.front() {
+            let verdict = rules::decide(state, request, self.facts(ctx));
+            replies.push((*slot, verdict.and_then(|_| owner(state))));
+            self.waiting.pop_front();
+        }
+    }
+
+    fn await_id(&mut self, ctx: &mut StepContext) {
+        self.work = Work::AwaitsId;
+        ctx.actions.push(Action::AllocateProducerId { id: self.id.clone() });
+    }
+
+    fn write(
+        &mut self,
+        state: Option<Transaction>,
+        replies: Vec<(Slot, Response)>,
+        note: Option<Note>,
+        ctx: &mut StepContext,
+    ) {
+        assert!(self.is_idle(), "an id has one change at a time, and none while it is prepared");
+        let completion = self.completion_due.take().map(|_| self.record(self.state.clone()));
+        let position = i64::from(completion.is_some());
+        let records = completion.into_iter().chain([self.record(state.clone())]).collect();
+        ctx.append(records, Some(Appender::Id(self.id.clone())));
+        self.fresh_id.take_if(|id| state.as_ref().is_some_and(|txn| txn.owner().id == *id));
+        self.work = Work::Writing(Box::new(Change { state, position, replies, note }));
+    }
+
+    fn commit(&mut self, change: Change, first: Offset, ctx: &mut StepContext) {
+        let Change { state, position, replies, note } = change;
+        match &state {
+            Some(txn) if txn.state != State::Ongoing => self.due = ctx.now + ctx.config.id_expiration,
+            Some(txn) if !self.is_ongoing() => self.due = ctx.now + txn.timeout(),
+            _ => {}
+        }
+        if self.state().zip(state.as_ref()).is_some_and(|(old, new)| old.owner().id != new.owner().id) {
+            ctx.note(&self.id, Note::ProducerIdReplaced);
+        }
+        (self.state, self.offset) = (state, first.plus(position));
+        if let Some(note) = note {
+            ctx.note(&self.id, note);
+        }
+        replies.into_iter().for_each(|(slot, response)| ctx.reply(slot, response));
+    }
+
+    fn complete(&mut self, ctx: &mut StepContext) {
+        let txn = self.state.as_mut().expect("a prepared id has a state");
+        txn.complete(ctx.wall);
+        ctx.note(&self.id, Note::Completed { is_commit: txn.state == State::CompleteCommit });
+        self.work = Work::Idle;
+        self.due = ctx.now + ctx.config.id_expiration;
+        self.completion_due = Some(ctx.now + COMPLETION_LINGER);
+    }
+}
+
+/// The response to a request that has succeeded with this state.
+fn owner(state: &Option<Transaction>) -> Response {
+    state.as_ref().map(|txn| Answer::Owner(txn.owner())).ok_or(ErrorCode::InvalidProducerIdMapping)
+}
+
+/// The error for a client whose record the log has rejected. It retries, unless the record is too large.
+pub(super) fn of_append(error: ErrorCode) -> ErrorCode {
+    match error {
+        ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge => ErrorCode::UnknownServerError,
+        _ => ErrorCode::CoordinatorNotAvailable,
+    }
+}

@@ -1,0 +1,129 @@
+//! The records of `__transaction_state`, in the formats of Kafka 4.3's `TransactionLogKey.json` and `TransactionLogValue.json`.
+//!
+//! Values are written in version 1, with one tagged field of Norn's own, which Kafka's readers skip.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use norn_protocol::types::{PartitionIndex, ProducerEpoch, ProducerId};
+
+use super::state::{Producer, State, TopicPartition, Transaction, LAST_EPOCH};
+use crate::record_format::{Reader, RecordError, Writer};
+use crate::Millis;
+
+const KEY_VERSION: i16 = 0;
+const VALUE_VERSION: i16 = 1;
+
+const PREVIOUS_ID_TAG: u32 = 0;
+const NEXT_ID_TAG: u32 = 1;
+const CLIENT_VERSION_TAG: u32 = 2;
+/// Kafka keeps the previous epoch in memory only, and so fences a producer that repeats InitProducerId after a failover.
+const PREVIOUS_EPOCH_TAG: u32 = 10_000;
+
+/// The state of a transactional id. A value of `None` is a tombstone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Record {
+    pub id: Arc<str>,
+    pub value: Option<Transaction>,
+}
+
+impl Record {
+    /// Encodes the key and the value; `None` is a null value.
+    pub fn encode(&self) -> (Bytes, Option<Bytes>) {
+        let mut key = Writer::new(KEY_VERSION);
+        key.string(&self.id);
+        (key.finish(), self.value.as_ref().map(encode_value))
+    }
+
+    /// Decodes a record of the log; `None` if its key is of a later kind, which Kafka skips too (KIP-915).
+    pub fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Option<Record>, RecordError> {
+        let mut key = Reader::new(key);
+        if key.i16()? != KEY_VERSION {
+            return Ok(None);
+        }
+        Ok(Some(Record { id: key.string(false)?, value: value.map(decode_value).transpose()? }))
+    }
+}
+
+fn encode_value(txn: &Transaction) -> Bytes {
+    let mut writer = Writer::new(VALUE_VERSION);
+    writer.i64(txn.producer.id.0);
+    writer.i16(txn.producer.epoch.0);
+    writer.i32(txn.timeout_ms);
+    writer.i8(txn.state as i8);
+    let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+    for (topic, index) in txn.partitions.iter() {
+        topics.entry(topic).or_default().push(index.0);
+    }
+    let is_null = txn.state == State::Empty && topics.is_empty();
+    writer.compact_array_len((!is_null).then_some(topics.len()));
+    for (topic, indexes) in topics {
+        writer.compact_string(topic);
+        writer.compact_array_len(Some(indexes.len()));
+        indexes.into_iter().for_each(|index| writer.i32(index));
+        writer.tags(&[]);
+    }
+    writer.i64(txn.updated_at.0);
+    writer.i64(txn.started_at.0);
+    let previous_id = txn.previous.map(|previous| previous.id).filter(|id| *id != txn.producer.id);
+    let tags = [
+        previous_id.map(|id| (PREVIOUS_ID_TAG, id.0.to_be_bytes().to_vec())),
+        txn.next_id.map(|id| (NEXT_ID_TAG, id.0.to_be_bytes().to_vec())),
+        txn.is_version_2.then(|| (CLIENT_VERSION_TAG, 2_i16.to_be_bytes().to_vec())),
+        txn.previous.map(|previous| (PREVIOUS_EPOCH_TAG, previous.epoch.0.to_be_bytes().to_vec())),
+    ];
+    writer.tags(&tags.into_iter().flatten().collect::<Vec<_>>());
+    writer.finish()
+}
+
+fn decode_value(bytes: &[u8]) -> Result<Transaction, RecordError> {
+    let mut reader = Reader::new(bytes);
+    let version = reader.i16()?;
+    if !(0..=VALUE_VERSION).contains(&version) {
+        return Err(RecordError::UnknownVersion { format: "TransactionLogValue", version });
+    }
+    let flexible = version >= 1;
+    let producer = Producer { id: ProducerId(reader.i64()?), epoch: ProducerEpoch(reader.i16()?) };
+    let (timeout_ms, status) = (reader.i32()?, reader.i8()?);
+    let state = State::ALL.into_iter().find(|state| *state as i8 == status);
+    let state = state.ok_or(RecordError::UnknownState(status))?;
+    let partitions = Arc::new(decode_partitions(&mut reader, flexible)?);
+    let (updated_at, started_at) = (Millis(reader.i64()?), Millis(reader.i64()?));
+    let (mut previous_id, mut previous_epoch, mut next_id, mut is_version_2) = (None, None, None, false);
+    reader.tags(flexible, |tag, field| {
+        match tag {
+            PREVIOUS_ID_TAG => previous_id = Some(ProducerId(field.i64()?)).filter(|id| id.is_some()),
+            NEXT_ID_TAG => next_id = Some(ProducerId(field.i64()?)).filter(|id| id.is_some()),
+            CLIENT_VERSION_TAG => is_version_2 = field.i16()? >= 2,
+            PREVIOUS_EPOCH_TAG => previous_epoch = Some(ProducerEpoch(field.i16()?)),
+            _ => {}
+        }
+        Ok(())
+    })?;
+    let previous = previous_epoch.or(previous_id.map(|_| LAST_EPOCH));
+    let previous = previous.map(|epoch| Producer { id: previous_id.unwrap_or(producer.id), epoch });
+    Ok(Transaction {
+        producer,
+        previous,
+        next_id,
+        timeout_ms,
+        state,
+        partitions,
+        updated_at,
+        started_at,
+        is_version_2,
+    })
+}
+
+fn decode_partitions(reader: &mut Reader, flexible: bool) -> Result<BTreeSet<TopicPartition>, RecordError> {
+    let mut partitions = BTreeSet::new();
+    for _ in 0..reader.nullable_array_len(flexible)?.unwrap_or(0) {
+        let topic = reader.string(flexible)?;
+        for _ in 0..reader.array_len(flexible)? {
+            partitions.insert((topic.clone(), PartitionIndex(reader.i32()?)));
+        }
+        reader.skip_tags(flexible)?;
+    }
+    Ok(partitions)
+}
