@@ -5,12 +5,12 @@ use std::{collections::BTreeSet, sync::Arc};
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
 use norn_core::{
     controller::{Request, Response},
-    metadata,
+    metadata::{self, PartitionEpoch},
     replica::{AlterOutcome, Body, Event, Message, Replica},
 };
 use norn_env::clock::{self, Duration, Instant};
 use norn_log::LogSnapshot;
-use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex};
+use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex};
 use tracing::trace;
 
 use super::{
