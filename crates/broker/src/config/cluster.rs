@@ -1,47 +1,13 @@
 //! Validates the node's id, roles, voters and listeners. Kafka states them in ten settings, which must agree.
 
 use super::error::{ConfigError, Warning};
+use super::findings::{invalid, note, unsupported};
+use super::identity::{has_role, node_id};
 use super::listener::{self, Listener, NamedEndpoint};
 use super::quorum::{self, Quorum};
-use super::source::Source;
-use super::values::{Stated, Values};
+use super::values::Values;
 
 const AT_LEAST_ONE: &str = "a list with at least one listener that is not for controllers";
-
-/// The value of `name`, or its default.
-fn value_with_source(values: &Values, name: &str) -> Stated {
-    values.stated(name).cloned().unwrap_or_else(|| Stated {
-        value: values.value(name).unwrap_or_default().to_owned(),
-        source: Source::Default,
-    })
-}
-
-pub(super) fn invalid(values: &Values, name: &str, allowed: impl Into<String>) -> ConfigError {
-    let Stated { value, source } = value_with_source(values, name);
-    ConfigError::Invalid { at: source, name: name.to_owned(), value, allowed: allowed.into() }
-}
-
-pub(super) fn unsupported(values: &Values, name: &str, reason: impl Into<String>) -> ConfigError {
-    let Stated { value, source } = value_with_source(values, name);
-    ConfigError::Unsupported { at: source, name: name.to_owned(), value, reason: reason.into() }
-}
-
-fn note(values: &Values, name: &str, note: impl Into<String>) -> Warning {
-    let Stated { value, source } = value_with_source(values, name);
-    Warning::Note { at: source, name: name.to_owned(), value, note: note.into() }
-}
-
-/// `node.id`, or `broker.id` if only that is set.
-pub(super) fn node_id(values: &Values) -> i32 {
-    let number = |name: &str| values.stated(name).and_then(|stated| stated.value.parse().ok());
-    let old_name = number("broker.id").filter(|id: &i32| *id >= 0);
-    let stated = number("node.id").or(old_name);
-    stated.or_else(|| values.value("node.id")?.parse().ok()).expect("node.id has a default")
-}
-
-pub(super) fn has_role(values: &Values, role: &str) -> bool {
-    values.list("process.roles").iter().any(|stated| stated == role)
-}
 
 /// The listeners to open, with their advertised endpoints.
 ///

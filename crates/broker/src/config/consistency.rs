@@ -2,8 +2,8 @@
 
 use norn_core::metadata::list;
 
-use super::cluster::has_role;
 use super::error::{ConfigError, Warning};
+use super::identity::has_role;
 use super::quorum::{BOOTSTRAP_SERVERS, VOTERS};
 use super::source::Source;
 use super::table::settings;

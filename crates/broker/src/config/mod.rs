@@ -10,6 +10,8 @@ mod consistency;
 mod describe;
 mod dynamic;
 mod error;
+mod findings;
+mod identity;
 mod listener;
 mod quorum;
 mod source;

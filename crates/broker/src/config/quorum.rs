@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use norn_core::metadata::list;
 
-use super::cluster::{has_role, invalid, node_id, unsupported};
 use super::error::ConfigError;
+use super::findings::{invalid, unsupported};
+use super::identity::{has_role, node_id};
 use super::listener::{self, Endpoint, Listener, NamedEndpoint};
 use super::values::Values;
 

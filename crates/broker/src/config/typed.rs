@@ -7,6 +7,7 @@ use norn_core::controller::INTERNAL_TOPICS_SETTING;
 use norn_core::metadata::{FeatureLevel, FlushMode};
 
 use super::error::{ConfigError, Warning};
+use super::identity::{has_role, node_id};
 use super::listener::Listener;
 use super::quorum::{self, Quorum};
 use super::source::Layer;
@@ -166,7 +167,7 @@ impl Config {
     pub fn from_layers(layers: Vec<Layer>) -> Result<(Config, Vec<Warning>), Vec<ConfigError>> {
         let (mut values, mut warnings, mut errors) = Values::from_layers(layers);
         quorum::set_defaults(&mut values);
-        if !cluster::has_role(&values, "broker") {
+        if !has_role(&values, "broker") {
             values.set_default("http.port", CONTROLLER_HTTP_PORT);
         }
         let quorum = quorum::quorum(&values).unwrap_or_else(|error| {
@@ -236,8 +237,7 @@ impl Config {
     /// The partitions and replicas of a topic that this node creates on demand; -1 leaves them to the controller. As in Kafka, a node
     /// that is only a broker has its own values, if it states some.
     pub(crate) fn auto_created(&self) -> (i32, i16) {
-        let is_own =
-            |name: &str| !cluster::has_role(&self.values, "controller") && self.values.is_stated(name);
+        let is_own = |name: &str| !has_role(&self.values, "controller") && self.values.is_stated(name);
         (
             if is_own("num.partitions") { self.topics.num_partitions } else { -1 },
             if is_own("default.replication.factor") { self.topics.default_replication_factor } else { -1 },
@@ -252,7 +252,7 @@ impl Config {
     fn build(values: Values, listeners: Vec<Listener>, quorum: Option<Quorum>) -> Config {
         let v = ValidValues(&values);
         Config {
-            node_id: cluster::node_id(&values),
+            node_id: node_id(&values),
             rack: values.value("broker.rack").map(str::to_owned),
             feature_level_max: v.feature_level_max(),
             listeners,

@@ -12,7 +12,7 @@ use norn_protocol::types::{BrokerEpoch, NodeId, TopicId};
 use tokio::sync::mpsc;
 
 use super::{
-    throttle::{Buckets, Pace},
+    pace::{Buckets, Pace},
     transit::Transit,
 };
 use crate::partition::ControlMailbox;

@@ -8,13 +8,14 @@
 //! - `sender` owns a connection to a follower's broker, `receiver` one from a leader's. `delivery` passes what arrives on either to
 //!   the partitions.
 //! - `records` reads what is sent, and verifies it. `backlogs` keeps what is too long for one message.
-//! - `throttle` holds back the records for followers outside the ISR, where a rate is set.
+//! - `throttle` holds back the records for followers outside the ISR, where a rate is set. `pace` has what it shares with partitions.
 //! - `transit` measures the delay of a slow link, by which leaders postpone their repetitions.
 
 mod backlogs;
 mod delivery;
 mod links;
 mod messages;
+mod pace;
 mod receiver;
 mod records;
 mod sender;
@@ -22,9 +23,9 @@ mod throttle;
 mod transit;
 
 pub(crate) use links::{Links, Records, ToReplica};
+pub(crate) use pace::Pace;
 pub(crate) use receiver::Receiver;
 pub(crate) use sender::run_senders;
-pub(crate) use throttle::Pace;
 
 use std::sync::Arc;
 

@@ -30,15 +30,8 @@ pub(super) fn unassigned(
 
 /// Keeps such a log as a stray. A recovery from a lost majority may have forgotten the move that brought the only copy here.
 pub(super) async fn quarantine_unassigned(dir: &LogDir, log: &LogId) {
-    let root = dir.disk().root().display();
-    match dir.rename_log(log, RenameReason::Stray).await {
-        Ok(Some(name)) => warn!(
-            "{root}/{name} is a stray: the log of {log}, which the metadata do not assign to this node. They were recovered from a \
-             lost majority, and may lack a move. The broker does not use it; remove it if its records are no longer needed"
-        ),
-        Ok(None) => {}
-        Err(cause) => warn!("{root}/{log} is a stray, which is not assigned to this node. It could not be renamed: {cause}"),
-    }
+    let explanation = "which the metadata do not assign to this node. They were recovered from a lost majority, and may lack a move";
+    rename_stray(dir, log, explanation, "which is not assigned to this node").await;
 }
 
 /// Identifies logs without a readable `partition.metadata` by their names. If the log of a partition of this node is missing,
@@ -77,21 +70,27 @@ pub(super) fn missing_logs(image: &Image, node: NodeId, on_disk: &BTreeMap<LogId
 /// Only an operator can decide whether to delete them: a crash may have interrupted the topic's deletion, or the metadata may
 /// belong to other logs.
 pub(super) async fn quarantine(dir: &LogDir, log: &LogId) {
+    let explanation = if log.topic_id == TopicId::NONE {
+        "whose topic id is unknown because its partition.metadata is missing or corrupt".to_owned()
+    } else {
+        format!(
+            "whose topic id {} is not in the cluster's metadata. The topic was deleted shortly before a crash, or the log belongs \
+             to another cluster",
+            log.topic_id
+        )
+    };
+    rename_stray(dir, log, &explanation, "whose topic is not in the cluster's metadata").await;
+}
+
+/// Renames a stray, and logs why it is one: with the `explanation`, or only the `summary` if the rename fails.
+async fn rename_stray(dir: &LogDir, log: &LogId, explanation: &str, summary: &str) {
     let root = dir.disk().root().display();
     match dir.rename_log(log, RenameReason::Stray).await {
-        Ok(Some(name)) if log.topic_id == TopicId::NONE => warn!(
-            "{root}/{name} is a stray: the log of {log}, whose topic id is unknown because its partition.metadata is missing \
-             or corrupt. The broker does not use it; remove it if its records are no longer needed"
-        ),
         Ok(Some(name)) => warn!(
-            "{root}/{name} is a stray: the log of {log}, whose topic id {} is not in the cluster's metadata. The topic was \
-             deleted shortly before a crash, or the log belongs to another cluster. The broker does not use it; remove it if \
-             its records are no longer needed",
-            log.topic_id
+            "{root}/{name} is a stray: the log of {log}, {explanation}. The broker does not use it; remove it if its records are \
+             no longer needed"
         ),
         Ok(None) => {}
-        Err(cause) => warn!(
-            "{root}/{log} is a stray, whose topic is not in the cluster's metadata. It could not be renamed: {cause}"
-        ),
+        Err(cause) => warn!("{root}/{log} is a stray, {summary}. It could not be renamed: {cause}"),
     }
 }

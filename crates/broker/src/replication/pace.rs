@@ -1,0 +1,89 @@
+//! What partitions share with the senders of their throttled Appends.
+//!
+//! A partition says why a follower may be throttled, in a [`Pace`] that its Appends carry. So the verdict can change while a long
+//! Append waits. All senders pay into the broker's [`Buckets`].
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use norn_core::throttle::{Bucket, Limit, Throttle};
+use norn_env::clock::{self, Duration, Instant};
+use norn_protocol::types::NodeId;
+
+/// How long a follower counts as throttled after its last records were. Their acknowledgement may take so long.
+const HELD_FOR: Duration = Duration::from_secs(1);
+
+/// What a leader and the sender of its Appends know of one follower's throttle.
+#[derive(Debug, Default)]
+pub(crate) struct Pace(Mutex<PaceState>);
+
+#[derive(Debug, Default)]
+struct PaceState {
+    /// Written by the partition. `None` once the follower takes none of the Appends any more.
+    throttle: Option<Throttle>,
+    /// Written by the sender: when a limit last applied to an Append.
+    held_at: Option<Instant>,
+}
+
+impl Pace {
+    // Locked only to read or write a field.
+    fn state(&self) -> MutexGuard<'_, PaceState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn set(&self, throttle: Option<Throttle>) {
+        self.state().throttle = throttle;
+    }
+
+    pub(super) fn throttle(&self) -> Option<Throttle> {
+        self.state().throttle
+    }
+
+    /// A limit applies to an Append now.
+    pub(super) fn hold(&self) {
+        self.state().held_at = Some(clock::now());
+    }
+
+    pub fn is_move(&self) -> bool {
+        self.state().throttle.is_some_and(|throttle| throttle.is_move)
+    }
+
+    /// Whether a limit explains that the follower acknowledges nothing.
+    pub fn is_held(&self, now: Instant) -> bool {
+        self.state().held_at.is_some_and(|at| now < at + HELD_FOR)
+    }
+}
+
+/// A limit, and the follower's broker if the limit is for one.
+type BucketId = (Limit, Option<NodeId>);
+
+fn bucket_id(limit: Limit, follower: NodeId) -> BucketId {
+    (limit, limit.is_of_follower().then_some(follower))
+}
+
+/// What this broker has sent under each limit. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Buckets(Arc<Mutex<BTreeMap<BucketId, Bucket>>>);
+
+impl Buckets {
+    // Locked only for one operation on a bucket.
+    pub(super) fn with<T>(
+        &self,
+        limit: Limit,
+        follower: NodeId,
+        operation: impl FnOnce(&mut Bucket) -> T,
+    ) -> T {
+        let mut buckets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        operation(buckets.entry(bucket_id(limit, follower)).or_insert_with(|| Bucket::new(clock::now())))
+    }
+
+    /// Producers have added so many bytes to a partition that moves to `follower`. These come on top of `reassignment.rate`, so
+    /// that the move ends at any load.
+    pub fn credit_move(&self, follower: NodeId, bytes: u64) {
+        for limit in [Limit::MoveOut, Limit::MoveIn] {
+            self.with(limit, follower, |bucket| bucket.credit(bytes));
+        }
+    }
+}
