@@ -71,3 +71,59 @@ impl Admission<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use norn_protocol::batch::{build_batch, BatchOptions, Record};
+    use norn_protocol::types::{ProducerEpoch, ProducerId, Sequence};
+
+    use super::*;
+
+    fn batch(sequence: i32) -> Batch {
+        let options = BatchOptions {
+            producer_id: ProducerId(7),
+            producer_epoch: ProducerEpoch(0),
+            base_sequence: Sequence(sequence),
+            ..BatchOptions::default()
+        };
+        Batch::split_all(build_batch(&[Record::default()], options).unwrap()).unwrap().remove(0)
+    }
+
+    fn admitting(config: &TopicConfig) -> Admission<'_> {
+        Admission {
+            sender: Sender::Client,
+            is_current: true,
+            has_space: true,
+            replica: Ok(()),
+            blocks_producers: false,
+            config,
+            next_offset: Offset(1),
+        }
+    }
+
+    #[test]
+    fn a_full_disk_rejects_new_batches_and_still_answers_duplicates() {
+        let (config, mut producers) = (TopicConfig::default(), ProducerTable::new());
+        let mut first = batch(0).header;
+        first.base_offset = Offset::ZERO;
+        producers.record(&first, crate::Millis(0));
+        let verdict = |sender, sequence| {
+            let full = Admission { sender, has_space: false, ..admitting(&config) };
+            full.verdict(&batch(sequence), &producers, &mut Rejections::default())
+        };
+        assert!(matches!(verdict(Sender::Client, 0), Verdict::Duplicate { .. }));
+        assert_eq!(verdict(Sender::Client, 1), Verdict::Rejected(ErrorCode::KafkaStorageError));
+        assert_eq!(verdict(Sender::Coordinator, 1), Verdict::Rejected(ErrorCode::NotEnoughReplicas));
+    }
+
+    #[test]
+    fn a_batch_does_not_overtake_one_that_had_to_wait_for_a_repair() {
+        let (config, producers) = (TopicConfig::default(), ProducerTable::new());
+        let mut rejections = Rejections::default();
+        let (open, rejected) = (admitting(&config), Verdict::Rejected(ErrorCode::KafkaStorageError));
+        let blocked = Admission { blocks_producers: true, ..open };
+        assert_eq!(blocked.verdict(&batch(0), &producers, &mut rejections), rejected);
+        assert_eq!(open.verdict(&batch(1), &producers, &mut rejections), rejected);
+        assert_eq!(open.verdict(&batch(0), &producers, &mut rejections), Verdict::New);
+    }
+}

@@ -222,3 +222,58 @@ impl CorruptRecords {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metadata::FlushMode;
+    use crate::replica::{OpenedLog, Settings};
+
+    const AT: Offset = Offset(3);
+
+    /// The next step of a replica without a role, whose other replicas are on the nodes 2 and 3.
+    fn plan(records: &mut CorruptRecords) -> Next {
+        #[allow(clippy::disallowed_methods, reason = "some instant to count from")]
+        let now = Instant::now();
+        let log = OpenedLog { start: Offset(0), end: Offset(9), high_watermark: Offset(0), epochs: vec![] };
+        let replica = Replica::new(NodeId(1), Settings::new(FlushMode::Sync, 1), log);
+        records.plan(&replica, vec![NodeId(2), NodeId(3)], now)
+    }
+
+    #[test]
+    fn producers_wait_for_one_search_and_are_restored_when_nothing_is_missing() {
+        let mut records = CorruptRecords::default();
+        records.hide(AT, true);
+        records.add(BTreeSet::from([AT]));
+        assert!(matches!(plan(&mut records), Next::Search(Search { offset: AT, .. })));
+        assert!(records.mark_missing(AT) && records.blocks_producers());
+        assert_eq!(plan(&mut records), Next::End(Restored::default()));
+        assert_eq!((records.blocks_producers(), records.hidden_from()), (false, Some(AT)));
+        records.pause_ended();
+        assert!(matches!(plan(&mut records), Next::Search(Search { offset: AT, .. })));
+        records.found(AT, NodeId(3));
+        assert_eq!(plan(&mut records), Next::End(Restored { producers: true, log: false }));
+        assert_eq!(records.hidden_from(), None);
+    }
+
+    #[test]
+    fn the_replica_that_had_the_last_records_is_asked_first() {
+        let mut records = CorruptRecords::default();
+        records.found(Offset(0), NodeId(3));
+        records.add(BTreeSet::from([AT]));
+        let Next::Search(search) = plan(&mut records) else { panic!("an offset is corrupt") };
+        assert_eq!(search.replicas, [NodeId(3), NodeId(2)]);
+    }
+
+    #[test]
+    fn a_log_is_not_restored_while_its_leader_may_have_missing_records() {
+        let mut records = CorruptRecords::default();
+        records.begin_restoring();
+        assert_eq!(plan(&mut records), Next::Wait);
+        records.not_provided(AT);
+        assert!(!records.end_searches().log && records.is_restoring());
+        // The leader now answers that it lacks them too.
+        records.pause_ended();
+        assert!(records.end_searches().log && !records.is_restoring());
+    }
+}
