@@ -64,6 +64,7 @@ mod sasl_handshake;
 mod strings;
 mod sync_group;
 mod topics;
+mod txn_offset_commit;
 mod unregister_broker;
 mod update_features;
 mod voter_key;
@@ -138,6 +139,7 @@ handlers! {
     DeleteRecords => delete_records(replicas),
     InitProducerId => init_producer_id(producer_ids),
     OffsetForLeaderEpoch => offset_for_leader_epoch(replicas),
+    TxnOffsetCommit => txn_offset_commit(coordinators, controller, replicas),
     DescribeAcls => describe_acls(),
     CreateAcls => create_acls(),
     DeleteAcls => delete_acls(),

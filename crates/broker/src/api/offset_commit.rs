@@ -9,10 +9,12 @@ use norn_core::{
     group::{CommitRequest, Event, PartitionCommit, Response, TopicCommits},
     metadata::Image,
 };
+use norn_env::clock::Instant;
 use norn_protocol::{
     types::{LeaderEpoch, Offset, PartitionIndex},
     ErrorCode,
 };
+use tokio::sync::oneshot;
 
 use super::{group, strings, Call, Responder, Yielder};
 use crate::{
@@ -42,6 +44,7 @@ pub(super) async fn handle(
         retention_ms: (call.version <= 4 && request.retention_time_ms >= 0)
             .then_some(request.retention_time_ms),
         knows_group_id_not_found: call.version >= GROUP_ID_NOT_FOUND_SINCE,
+        transaction: None,
         topics: vec![],
     };
     let event = |topics| {
@@ -51,25 +54,33 @@ pub(super) async fn handle(
     let events = chunks.into_iter().map(event).collect();
     let submitted = group::submit_chunks(&call, coordinators, &commit.group_id, events).await;
     Reply::Pending(Box::pin(async move {
-        let mut results = group::PartitionResults::default();
-        for response in submitted {
-            let response = match response {
-                Ok(response) => await_response(response, deadline).await,
-                Err(error) => Err(error),
-            };
-            match response {
-                Ok(Response::CommitOffsets(response)) => results.add(response).await,
-                Ok(_) => results.chunk_error = Some(ErrorCode::UnknownServerError),
-                Err(error) => results.chunk_error = Some(error),
-            }
-        }
-        encode(responder, &request, &image, results).await
+        encode(responder, &request, &image, results(submitted, deadline).await).await
     }))
+}
+
+/// Waits for the coordinator's responses to all chunks.
+pub(super) async fn results(
+    submitted: Vec<Result<oneshot::Receiver<Response>, ErrorCode>>,
+    deadline: Instant,
+) -> group::PartitionResults {
+    let mut results = group::PartitionResults::default();
+    for response in submitted {
+        let response = match response {
+            Ok(response) => await_response(response, deadline).await,
+            Err(error) => Err(error),
+        };
+        match response {
+            Ok(Response::CommitOffsets(response)) => results.add(response).await,
+            Ok(_) => results.chunk_error = Some(ErrorCode::UnknownServerError),
+            Err(error) => results.chunk_error = Some(error),
+        }
+    }
+    results
 }
 
 /// The commits for existing partitions. A request without topics gives one empty chunk, with which the coordinator validates
 /// the member.
-async fn chunks(request: &OffsetCommitRequest, image: &Image) -> Vec<Vec<TopicCommits>> {
+pub(super) async fn chunks(request: &OffsetCommitRequest, image: &Image) -> Vec<Vec<TopicCommits>> {
     let mut chunks = group::Chunks::default();
     let mut yielder = Yielder::default();
     for requested in &request.topics {

@@ -1,7 +1,8 @@
 //! OffsetFetch (key 9): the committed offsets of one group up to version 7, of several groups from version 8 on.
 //!
 //! A coordinator returns a bounded number of offsets at a time. If a request needs several chunks, the later ones may
-//! contain commits that arrived after the request.
+//! contain commits that arrived after the request. A client that requires stable offsets (from version 7 on) gets
+//! UNSTABLE_OFFSET_COMMIT for each partition whose offset an open transaction may change, and asks again.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -22,6 +23,7 @@ use norn_protocol::{
 use tokio::sync::oneshot;
 
 use super::{
+    error_code,
     group::{CHUNK_PARTITIONS_MAX, COORDINATOR_TIMEOUT},
     strings::{shared_str, str_bytes},
     Call, Responder, Yielder,
@@ -49,12 +51,14 @@ pub(super) async fn handle(
         return Reply::Pending(Box::pin(async move {
             // The query starts once the earlier requests of the connection are answered: a commit among them counts.
             let (group_id, deadline) = (shared_str(&request.group_id.0), clock::now() + COORDINATOR_TIMEOUT);
-            match GroupQuery::new(&coordinators, &controller, group_id, deadline, remaining).run().await {
+            let query = GroupQuery::new(&coordinators, &controller, group_id, deadline, remaining);
+            match query.run(request.require_stable).await {
                 Ok(topics) => respond(responder, topics, 0).await,
                 Err(error) => respond(responder, without_offsets(&request).await, error.code()).await,
             }
         }));
     }
+    let require_stable = request.require_stable;
     let mut queries = Vec::with_capacity(request.groups.len());
     let mut yielder = Yielder::default();
     for group in &request.groups {
@@ -75,7 +79,7 @@ pub(super) async fn handle(
             let query =
                 GroupQuery::new(&coordinators, &controller, shared_str(&group_id.0), deadline, remaining);
             let response = OffsetFetchResponseGroup::default().with_group_id(group_id);
-            groups.push(match query.run().await {
+            groups.push(match query.run(require_stable).await {
                 Ok(topics) => response.with_topics(group_topics(topics).await),
                 Err(error) => response.with_error_code(error.code()),
             });
@@ -160,7 +164,7 @@ impl GroupQuery {
     }
 
     /// Sends the query for the next chunk. `None` if nothing remains.
-    async fn send_next(&mut self) -> Option<ChunkResponse> {
+    async fn send_next(&mut self, require_stable: bool) -> Option<ChunkResponse> {
         enum Chunk {
             Named(Partitions),
             After(Option<(Arc<str>, PartitionIndex)>),
@@ -178,21 +182,26 @@ impl GroupQuery {
         let read = move |state: &Coordinator| {
             let image = controller.image();
             match chunk {
-                Chunk::Named(partitions) => {
-                    FetchedPart { topics: state.fetch_offsets(&group_id, &partitions, &*image), last: None }
-                }
-                Chunk::After(after) => {
-                    state.fetch_all_offsets(&group_id, after.as_ref(), CHUNK_PARTITIONS_MAX, &*image)
-                }
+                Chunk::Named(partitions) => FetchedPart {
+                    topics: state.fetch_offsets(&group_id, &partitions, require_stable, &*image),
+                    last: None,
+                },
+                Chunk::After(after) => state.fetch_all_offsets(
+                    &group_id,
+                    after.as_ref(),
+                    CHUNK_PARTITIONS_MAX,
+                    require_stable,
+                    &*image,
+                ),
             }
         };
         Some(coordinator.query(self.deadline, read).await)
     }
 
     /// Queries one chunk after the other.
-    async fn run(mut self) -> Result<Vec<FetchedTopic>, ErrorCode> {
+    async fn run(mut self, require_stable: bool) -> Result<Vec<FetchedTopic>, ErrorCode> {
         let mut topics: Vec<FetchedTopic> = vec![];
-        while let Some(response) = self.send_next().await {
+        while let Some(response) = self.send_next(require_stable).await {
             let chunk = await_response(response?, self.deadline).await??;
             if let Remaining::All { after, ended } = &mut self.remaining {
                 *ended = chunk.last.is_none();
@@ -217,6 +226,7 @@ async fn without_offsets(request: &OffsetFetchRequest) -> Vec<FetchedTopic> {
         offset: Offset::NONE,
         leader_epoch: LeaderEpoch::NONE,
         metadata: Arc::from(""),
+        error: None,
     };
     let (mut topics, mut yielder) = (vec![], Yielder::default());
     for topic in request.topics.iter().flatten() {
@@ -244,7 +254,7 @@ async fn respond(responder: Responder, fetched: Vec<FetchedTopic>, error: i16) -
                 .with_committed_offset(p.offset.0)
                 .with_committed_leader_epoch(p.leader_epoch.0)
                 .with_metadata(Some(str_bytes(&p.metadata)))
-                .with_error_code(partition_error);
+                .with_error_code(p.error.map_or(partition_error, |error| error.code()));
             partitions.push(response);
         }
         let name = TopicName(str_bytes(&topic.topic));
@@ -264,7 +274,8 @@ async fn group_topics(fetched: Vec<FetchedTopic>) -> Vec<OffsetFetchResponseTopi
                 .with_partition_index(p.partition.0)
                 .with_committed_offset(p.offset.0)
                 .with_committed_leader_epoch(p.leader_epoch.0)
-                .with_metadata(Some(str_bytes(&p.metadata)));
+                .with_metadata(Some(str_bytes(&p.metadata)))
+                .with_error_code(error_code(p.error));
             partitions.push(response);
         }
         let name = TopicName(str_bytes(&topic.topic));
@@ -292,6 +303,7 @@ mod tests {
                 offset: Offset::NONE,
                 leader_epoch: LeaderEpoch::NONE,
                 metadata: Arc::from(""),
+                error: None,
             };
             let fetched = vec![FetchedTopic { topic: Arc::from("t"), partitions: vec![offset; 1000] }];
             let responder = Responder { key: ApiKey::OffsetFetch, version: 7, correlation: 1 };

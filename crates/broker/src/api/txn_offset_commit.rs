@@ -83,7 +83,9 @@ async fn plain_offsets(request: &TxnOffsetCommitRequest) -> OffsetCommitRequest 
                 .with_committed_metadata(partition.committed_metadata.clone());
             partitions.push(partition);
         }
-        topics.push(OffsetCommitRequestTopic::default().with_name(topic.name.clone()).with_partitions(partitions));
+        topics.push(
+            OffsetCommitRequestTopic::default().with_name(topic.name.clone()).with_partitions(partitions),
+        );
     }
     OffsetCommitRequest::default().with_group_id(request.group_id.clone()).with_topics(topics)
 }
@@ -103,7 +105,8 @@ async fn verify(
     let coordinator = coordinators.at(partition)?;
     let replica = replicas.table().resolve(Some(OFFSETS_TOPIC), topic.id, partition.0);
     let since = replica.map_err(|_| ErrorCode::NotCoordinator)?.view().high_watermark;
-    let (producer_id, producer_epoch) = (ProducerId(request.producer_id.0), ProducerEpoch(request.producer_epoch));
+    let (producer_id, producer_epoch) =
+        (ProducerId(request.producer_id.0), ProducerEpoch(request.producer_epoch));
     let adds = version >= ADDS_PARTITION_SINCE;
     let verification = Verification {
         transactional_id: strings::shared_str(&request.transactional_id.0),
@@ -114,7 +117,8 @@ async fn verify(
         partition,
         adds,
     };
-    let coordinator_epoch = transactions::verify(controller, verification, clock::now() + VERIFY_TIMEOUT).await?;
+    let coordinator_epoch =
+        transactions::verify(controller, verification, clock::now() + VERIFY_TIMEOUT).await?;
     let verified = Verified { since, coordinator_epoch, bumps_epoch: adds };
     Ok((coordinator, Transaction { producer_id, producer_epoch, verified }))
 }
@@ -145,11 +149,14 @@ async fn encode(
         let indexes = topic.partitions.iter().map(|partition| partition.partition_index);
         let codes = results.codes(image, topic.name.as_str(), indexes, &mut yielder).await;
         let response = |(index, code)| {
-            let code = ErrorCode::try_from_code(code).map_or(0, |error| known_in(responder.version, error).code());
+            let code =
+                ErrorCode::try_from_code(code).map_or(0, |error| known_in(responder.version, error).code());
             TxnOffsetCommitResponsePartition::default().with_partition_index(index).with_error_code(code)
         };
         let partitions = codes.into_iter().map(response).collect();
-        topics.push(TxnOffsetCommitResponseTopic::default().with_name(topic.name.clone()).with_partitions(partitions));
+        topics.push(
+            TxnOffsetCommitResponseTopic::default().with_name(topic.name.clone()).with_partitions(partitions),
+        );
     }
     responder.respond(&TxnOffsetCommitResponse::default().with_topics(topics))
 }

@@ -10,7 +10,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
-use norn_core::group::{AppendToken, Slot};
+use norn_core::group::{AppendToken, Slot, TransactionWrite};
 use norn_env::{clock, pending::PendingWork, select, task};
 use norn_protocol::{
     batch::Batch,
@@ -233,7 +233,11 @@ impl<M: Machine> Actor<M> {
                 Effect::Append { token, records, batch } => {
                     M::probe(Milestone::Appended);
                     debug!(partition, append = token.0, records, "appending {} records", M::KIND);
-                    self.append(token, batch).await;
+                    self.append(token, batch, None).await;
+                }
+                Effect::AppendInTransaction { token, write, batch } => {
+                    debug!(partition, append = token.0, ?write, "appending for a transaction");
+                    self.append(token, batch, Some(write)).await;
                 }
                 Effect::Call(call) => self.calls.push(call),
             }
@@ -249,7 +253,12 @@ impl<M: Machine> Actor<M> {
     }
 
     /// Puts a batch into the partition's queue, in the order of the actions. Does not wait for its commit.
-    async fn append(&mut self, token: AppendToken, batch: Result<Batch, ErrorCode>) {
+    async fn append(
+        &mut self,
+        token: AppendToken,
+        batch: Result<Batch, ErrorCode>,
+        write: Option<TransactionWrite>,
+    ) {
         let timeout = if norn_env::buggify!("a coordinator gives up on an append early", 0.02) {
             Duration::from_millis(5)
         } else {
@@ -260,7 +269,15 @@ impl<M: Machine> Actor<M> {
         let enqueued = match batch {
             Ok(batch) => {
                 let Setup { epoch, incarnation, .. } = self.setup;
-                let origin = Origin::Coordinator { epoch, incarnation };
+                let origin = match write {
+                    None => Origin::Coordinator { epoch, incarnation },
+                    Some(TransactionWrite::Offsets(of)) => {
+                        Origin::CoordinatorInTransaction { epoch, incarnation, verified: of.verified }
+                    }
+                    Some(TransactionWrite::Marker(ending)) => {
+                        Origin::CoordinatorMarker { epoch, incarnation, ending }
+                    }
+                };
                 let produce = Produce { batch, acks: Acks::All, deadline, origin, reply };
                 self.setup.partition.produce(produce, deadline).await
             }
@@ -313,12 +330,20 @@ fn outcome(
     produced: Result<Result<Produced, ErrorCode>, oneshot::error::RecvError>,
 ) -> Result<Offset, AppendFailure> {
     match produced {
+        Ok(Ok(produced)) if produced.is_duplicate => {
+            Err(AppendFailure::Rejected(ErrorCode::DuplicateSequenceNumber))
+        }
         Ok(Ok(produced)) => Ok(produced.base_offset),
         Ok(Err(
             error @ (ErrorCode::NotEnoughReplicas
             | ErrorCode::MessageTooLarge
             | ErrorCode::RecordListTooLarge
-            | ErrorCode::InvalidRecord),
+            | ErrorCode::InvalidRecord
+            | ErrorCode::InvalidProducerEpoch
+            | ErrorCode::InvalidTxnState
+            | ErrorCode::ConcurrentTransactions
+            | ErrorCode::TransactionCoordinatorFenced
+            | ErrorCode::FencedLeaderEpoch),
         )) => Err(AppendFailure::Rejected(error)),
         Ok(Err(error)) => Err(AppendFailure::Unknown(error)),
         Err(_) => Err(AppendFailure::Unknown(ErrorCode::NotLeaderOrFollower)),

@@ -42,7 +42,9 @@ impl Coordinators<Coordinator> {
             }
         };
         ended.await.map_err(|error| match error {
-            ErrorCode::NotCoordinator | ErrorCode::CoordinatorLoadInProgress => ErrorCode::NotLeaderOrFollower,
+            ErrorCode::NotCoordinator | ErrorCode::CoordinatorLoadInProgress => {
+                ErrorCode::NotLeaderOrFollower
+            }
             ErrorCode::CoordinatorNotAvailable => ErrorCode::RequestTimedOut,
             other => other,
         })

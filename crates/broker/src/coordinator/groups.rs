@@ -1,14 +1,16 @@
 //! Connects `norn_core::group` to a coordinator's task.
 
 use norn_core::{
-    group::{Action, AppendToken, Coordinator, Event, GroupConfig, Loader, Record, Response},
+    group::{
+        Action, AppendToken, Coordinator, Event, GroupConfig, Loader, Record, Response, TransactionWrite,
+    },
     metadata::Image,
     Millis,
 };
 use norn_env::clock::{self, Instant};
 use norn_protocol::{
-    batch::{self, BatchHeader, BatchOptions},
-    types::Offset,
+    batch::{self, Batch, BatchHeader, BatchOptions, EndMarker},
+    types::{Offset, Sequence},
     ErrorCode,
 };
 use tracing::debug;
@@ -33,9 +35,16 @@ impl Machine for Coordinator {
         Loader::new(config.clone())
     }
 
-    fn apply(loader: &mut Loader, _: &BatchHeader, record: &batch::Record) -> Result<(), String> {
-        let Some(key) = &record.key else { return Ok(()) };
-        loader.apply_record(key, record.value.as_deref()).map_err(|cause| cause.to_string())
+    fn apply(loader: &mut Loader, header: &BatchHeader, record: &batch::Record) -> Result<(), String> {
+        if let Some(marker) = EndMarker::of_record(header, record) {
+            loader.apply_marker(marker.producer_id, marker.is_commit);
+        }
+        let Some(key) = record.key.as_ref().filter(|_| !header.is_control()) else { return Ok(()) };
+        let applied = match header.is_transactional() {
+            true => loader.apply_in_transaction(header.producer_id, key, record.value.as_deref()),
+            false => loader.apply_record(key, record.value.as_deref()),
+        };
+        applied.map_err(|cause| cause.to_string())
     }
 
     fn finish_loading(loader: Loader) -> Self {
@@ -84,7 +93,10 @@ impl Machine for Coordinator {
                 Self::observe(seat, GroupObservation::Answers { request: slot.0, has_changed });
                 Effect::Reply { slot, response }
             }
-            Action::Append { token, records } => {
+            Action::Append { token, records, transaction: Some(write) } => {
+                Effect::AppendInTransaction { token, write, batch: batch_in_transaction(write, &records) }
+            }
+            Action::Append { token, records, transaction: None } => {
                 let batch = batch_of(records.iter().map(Record::encode), BatchOptions::default());
                 Effect::Append { token, records: records.len(), batch }
             }
@@ -110,6 +122,24 @@ impl Machine for Coordinator {
         match action {
             Action::Append { token, .. } => Some(*token),
             Action::Reply { .. } => None,
+        }
+    }
+}
+
+fn batch_in_transaction(write: TransactionWrite, records: &[Record]) -> Result<Batch, ErrorCode> {
+    match write {
+        TransactionWrite::Marker(ending) => Ok(ending.marker.batch(clock::wall_ms())),
+        TransactionWrite::Offsets(transaction) => {
+            norn_env::sometimes!("offsets of a transaction appended");
+            let options = BatchOptions {
+                producer_id: transaction.producer_id,
+                producer_epoch: transaction.producer_epoch,
+                // As in Kafka. The partition checks no sequence of a coordinator.
+                base_sequence: Sequence(0),
+                transactional: true,
+                ..BatchOptions::default()
+            };
+            batch_of(records.iter().map(Record::encode), options)
         }
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use norn_core::{
-    group::{AppendToken, Slot},
+    group::{AppendToken, Slot, TransactionWrite},
     metadata::Image,
 };
 use norn_env::clock::{self, Instant};
@@ -80,6 +80,13 @@ pub(crate) enum Effect<M: Machine> {
     Append {
         token: AppendToken,
         records: usize,
+        batch: Result<Batch, ErrorCode>,
+    },
+    /// The same for offsets of a transaction, or its marker. A repeated marker counts as rejected with
+    /// DUPLICATE_SEQUENCE_NUMBER.
+    AppendInTransaction {
+        token: AppendToken,
+        write: TransactionWrite,
         batch: Result<Batch, ErrorCode>,
     },
     /// Runs beside the requests, until it yields an event or the coordinator ends.

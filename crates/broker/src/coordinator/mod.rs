@@ -3,6 +3,7 @@
 
 mod actor;
 mod deadline_order;
+mod group_markers;
 mod groups;
 mod handle;
 mod load;

@@ -16,3 +16,4 @@ mod requests;
 mod response_fields;
 mod settings;
 mod support;
+mod transactional_offsets;

@@ -54,6 +54,7 @@ pub(super) static TABLE: &[(ApiKey, &[Field])] = &[
     (ApiKey::ListOffsets, LIST_OFFSETS),
     (ApiKey::Metadata, METADATA),
     (ApiKey::OffsetCommit, OFFSET_COMMIT),
+    (ApiKey::TxnOffsetCommit, TXN_OFFSET_COMMIT),
     (ApiKey::OffsetFetch, OFFSET_FETCH),
     (ApiKey::FindCoordinator, FIND_COORDINATOR),
     (ApiKey::JoinGroup, JOIN_GROUP),
@@ -168,6 +169,25 @@ static OFFSET_COMMIT: &[Field] = &[
             I32.from(6),       // committed_leader_epoch
             I64.from(1).to(1), // commit_timestamp
             STR,               // committed_metadata
+        ]),
+    ]),
+];
+
+static TXN_OFFSET_COMMIT: &[Field] = &[
+    STR,         // transactional_id
+    STR,         // group_id
+    I64,         // producer_id
+    I16,         // producer_epoch
+    I32.from(3), // generation_id
+    STR.from(3), // member_id
+    STR.from(3), // group_instance_id
+    structs(&[
+        STR, // name
+        structs(&[
+            I32,         // partition_index
+            I64,         // committed_offset
+            I32.from(2), // committed_leader_epoch
+            STR,         // committed_metadata
         ]),
     ]),
 ];

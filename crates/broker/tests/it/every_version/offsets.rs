@@ -17,6 +17,10 @@ pub async fn all(run: &mut Run) {
     commit(run).await;
     fetch(run).await;
     delete(run).await;
+    // `transactional_offsets.rs` sends offsets in each version.
+    for version in versions_of(ApiKey::TxnOffsetCommit) {
+        run.ask(version, "empty", TxnOffsetCommitRequest::default()).await;
+    }
 }
 
 fn group() -> GroupId {
