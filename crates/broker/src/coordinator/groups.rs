@@ -47,6 +47,10 @@ impl Machine for Coordinator {
         applied.map_err(|cause| cause.to_string())
     }
 
+    fn skip_lost_records(loader: &mut Loader) {
+        loader.skip_lost_records();
+    }
+
     fn finish_loading(loader: Loader) -> Self {
         loader.finish_loading(clock::now(), Millis(clock::wall_ms()))
     }

@@ -91,7 +91,7 @@ async fn read_some<M: Machine>(
         Ok(Some(range)) => range,
         Ok(None) => return Ok(end),
         Err(ReadError::OutOfRange { start, .. }) if offset < start => return Ok(start),
-        Err(ReadError::Corrupt { .. }) => return pass_corrupt::<M>(partition, view, offset).await,
+        Err(ReadError::Corrupt { .. }) => return pass_corrupt::<M>(partition, view, offset, loader).await,
         Err(ReadError::Truncated) => return Err(ErrorCode::NotLeaderOrFollower),
         Err(cause) => return Err(storage_error::<M>(&cause)),
     };
@@ -106,12 +106,12 @@ async fn read_some<M: Machine>(
             Ok(found) => found,
             // The range may end within a batch. The next read starts with that batch.
             Err(batch::BatchError::Truncated { .. }) if next > offset => break,
-            Err(_) => return pass_corrupt::<M>(partition, view, next).await,
+            Err(_) => return pass_corrupt::<M>(partition, view, next, loader).await,
         };
         // The log trusts what this process has written or verified before.
         let is_expected = (header.base_offset..header.next_offset()).contains(&next);
         if !is_expected || verify_crc(batch).is_err() {
-            return pass_corrupt::<M>(partition, view, next).await;
+            return pass_corrupt::<M>(partition, view, next, loader).await;
         }
         let records = Records::of(Bytes::copy_from_slice(batch), DECOMPRESSED_MAX);
         for record in records.map_err(|cause| storage_error::<M>(&cause))? {
@@ -134,6 +134,7 @@ async fn pass_corrupt<M: Machine>(
     partition: &Partition,
     view: &View,
     offset: Offset,
+    loader: &mut M::Loader,
 ) -> Result<Offset, ErrorCode> {
     let found = view.log.corrupt_range(offset).await.map_err(|cause| storage_error::<M>(&cause))?;
     // Otherwise they were replaced in the meantime.
@@ -143,6 +144,7 @@ async fn pass_corrupt<M: Machine>(
         partition.log_read_error(&cause);
         if view.corrupt_code(first) == ErrorCode::CorruptMessage {
             error!("skipped a corrupt batch of group metadata, its groups and committed offsets are lost: {cause}");
+            M::skip_lost_records(loader);
             return Ok(next);
         }
     }

@@ -32,6 +32,8 @@ pub(crate) trait Machine: Sized + Send + 'static {
     fn loader(context: &Self::Context, seat: &Seat) -> Self::Loader;
     /// Applies the next record of the log. The error says why it cannot be decoded.
     fn apply(loader: &mut Self::Loader, header: &BatchHeader, record: &Record) -> Result<(), String>;
+    /// The load passes corrupt records that no replica has.
+    fn skip_lost_records(_loader: &mut Self::Loader) {}
     fn finish_loading(loader: Self::Loader) -> Self;
 
     fn handle(&mut self, event: Self::Event, seat: &Seat, image: &Image, actions: &mut Vec<Self::Action>);
