@@ -1,17 +1,19 @@
 //! Decides whether a partition's leader appends a batch. The order of the checks decides which error a sender gets.
 
 use norn_protocol::batch::Batch;
-use norn_protocol::types::Offset;
+use norn_protocol::types::{LeaderEpoch, Offset};
 use norn_protocol::ErrorCode;
 
 use crate::metadata::TopicConfig;
-use crate::producer::{ProducerTable, Rejections, Verdict};
+use crate::producer::{Ending, MarkerVerdict, Markers, ProducerTable, Rejections, Verdict, Verified};
 
 /// Who sends a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Sender {
     Client,
     Coordinator,
+    /// A group coordinator with the offsets of a producer's transaction. They have no sequences.
+    CoordinatorInTransaction(Verified),
 }
 
 /// What a leader knows when a batch arrives.
@@ -46,20 +48,48 @@ impl Admission<'_> {
         Verdict::Rejected(error)
     }
 
+    /// Decides on a marker for the leader of `epoch`.
+    pub fn marker_verdict(
+        &self,
+        ending: &Ending,
+        epoch: LeaderEpoch,
+        producers: &ProducerTable,
+        markers: &Markers,
+    ) -> MarkerVerdict {
+        match self.accepts_writes() {
+            Err(error) => MarkerVerdict::Rejected(error),
+            Ok(()) if self.blocks_producers || !self.has_space => {
+                MarkerVerdict::Rejected(self.without_space())
+            }
+            Ok(()) => markers.check(producers, ending, epoch),
+        }
+    }
+
+    fn accepts_writes(&self) -> Result<(), ErrorCode> {
+        match self.replica {
+            _ if !self.is_current => Err(ErrorCode::NotLeaderOrFollower),
+            // Producers retry, so the records arrive once the settings are corrected.
+            _ if self.config.is_frozen => Err(self.without_space()),
+            admitted => admitted,
+        }
+    }
+
     fn check(&self, batch: &Batch, producers: &ProducerTable) -> Verdict {
         // The Produce handler has validated the batches of clients, but not those of coordinators.
         let is_too_large = batch.bytes.len() > self.config.max_message_bytes.max(0) as usize;
-        match self.replica {
-            _ if !self.is_current => Verdict::Rejected(ErrorCode::NotLeaderOrFollower),
-            // Producers retry, so the records arrive once the settings are corrected.
-            _ if self.config.is_frozen => Verdict::Rejected(self.without_space()),
+        match self.accepts_writes() {
             Err(error) => Verdict::Rejected(error),
             Ok(()) if is_too_large => Verdict::Rejected(ErrorCode::MessageTooLarge),
             // The producer may send a batch again that is corrupt here, and about to be replaced.
             Ok(()) if self.blocks_producers && batch.header.producer_id.is_some() => {
-                Verdict::Rejected(ErrorCode::KafkaStorageError)
+                Verdict::Rejected(self.without_space())
             }
-            Ok(()) => producers.check(&batch.header, self.next_offset),
+            Ok(()) => match self.sender {
+                Sender::Client | Sender::Coordinator => producers.check(&batch.header, self.next_offset),
+                Sender::CoordinatorInTransaction(verified) => {
+                    producers.check_offsets(&batch.header, verified)
+                }
+            },
         }
     }
 
@@ -67,7 +97,7 @@ impl Admission<'_> {
         match self.sender {
             Sender::Client => ErrorCode::KafkaStorageError,
             // A coordinator must know that nothing was written: after other errors it reads the whole log again.
-            Sender::Coordinator => ErrorCode::NotEnoughReplicas,
+            Sender::Coordinator | Sender::CoordinatorInTransaction(_) => ErrorCode::NotEnoughReplicas,
         }
     }
 }

@@ -82,6 +82,7 @@ pub const TABLE: &[ApiVersionRange] = &[
     entry::<m::DeleteRecordsRequest>(ApiKey::DeleteRecords, 0, 2),
     entry::<m::InitProducerIdRequest>(ApiKey::InitProducerId, 0, 5),
     entry::<m::OffsetForLeaderEpochRequest>(ApiKey::OffsetForLeaderEpoch, 2, 4),
+    entry::<m::WriteTxnMarkersRequest>(ApiKey::WriteTxnMarkers, 1, 2),
     entry::<m::TxnOffsetCommitRequest>(ApiKey::TxnOffsetCommit, 0, 5),
     entry::<m::DescribeAclsRequest>(ApiKey::DescribeAcls, 1, 3),
     entry::<m::CreateAclsRequest>(ApiKey::CreateAcls, 1, 3),

@@ -98,14 +98,13 @@ impl Description {
                 return Err((ErrorCode::PolicyViolation, Some(message)));
             }
             all.extend(page.iter().map(|producer| {
-                // Norn has no transactions, so no coordinator has written a marker and no transaction is open.
                 ProducerState::default()
                     .with_producer_id(ProducerId(producer.id.0))
                     .with_producer_epoch(i32::from(producer.epoch.0))
                     .with_last_sequence(producer.last_sequence.0)
                     .with_last_timestamp(producer.last_timestamp.0)
-                    .with_coordinator_epoch(-1)
-                    .with_current_txn_start_offset(-1)
+                    .with_coordinator_epoch(producer.coordinator_epoch.0)
+                    .with_current_txn_start_offset(producer.open.map_or(-1, |open| open.first.0))
             }));
         }
         self.producers_left -= all.len();

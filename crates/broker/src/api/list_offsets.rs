@@ -19,7 +19,7 @@ use norn_protocol::{
     ErrorCode,
 };
 
-use super::{partition_lookup::PartitionLookup, Call, Replicas, Yielder, REQUEST_TIMEOUT};
+use super::{partition_lookup::PartitionLookup, Call, Replicas, Yielder, READ_COMMITTED, REQUEST_TIMEOUT};
 use crate::{
     budgets::Budgets,
     partition::{Partition, ReadySet, View},
@@ -56,6 +56,7 @@ pub(super) async fn handle(
             decoding,
             deadline: now + REQUEST_TIMEOUT,
             commit_deadline: now + COMMIT_TIMEOUT,
+            reads_committed: request.isolation_level == READ_COMMITTED,
         };
         responder.respond(&lookup.respond(request, responder.version).await)
     }))
@@ -67,6 +68,8 @@ struct Lookup {
     decoding: Decoding,
     deadline: Instant,
     commit_deadline: Instant,
+    /// Whether the log ends at the last stable offset for this client.
+    reads_committed: bool,
 }
 
 /// An offset with the timestamp and leader epoch of its record. -1 stands for none.
@@ -128,7 +131,7 @@ impl Lookup {
         check_epoch(view.epoch, LeaderEpoch(requested.current_leader_epoch))?;
         let bound = |offset: i64, epoch: i32| Ok(Found { timestamp: -1, offset, epoch });
         match requested.timestamp {
-            LATEST => bound(latest(view)?.0, view.epoch.0),
+            LATEST => bound(self.latest(view)?.0, view.epoch.0),
             EARLIEST | EARLIEST_LOCAL => {
                 bound(view.log_start.0, view.log.epoch_at(view.log_start).map_or(-1, |e| e.0))
             }
@@ -138,19 +141,36 @@ impl Lookup {
                 if let Some(found) = &found {
                     self.wait_until_committed(partition, found.offset, view.epoch).await?;
                 }
-                Ok(found.map_or(Found::NONE, Found::from))
+                let is_visible = |found: &TimestampedOffset| {
+                    !self.reads_committed || found.offset < partition.view().last_stable
+                };
+                Ok(found.filter(is_visible).map_or(Found::NONE, Found::from))
             }
             timestamp if timestamp >= 0 => {
                 let found =
                     self.search(partition, view.log.offset_for_timestamp(timestamp, &self.decoding)).await?;
-                match found.filter(|found| found.offset < view.last_stable) {
+                match found.filter(|found| found.offset < self.end(view)) {
                     Some(found) => Ok(found.into()),
                     // A new leader may not know yet that the record is committed.
-                    None => latest(view).map(|_| Found::NONE),
+                    None => self.latest(view).map(|_| Found::NONE),
                 }
             }
             _ => Err(ErrorCode::UnsupportedVersion),
         }
+    }
+
+    /// The offset after the last record that the client may read.
+    fn end(&self, view: &View) -> Offset {
+        match self.reads_committed {
+            true => view.last_stable,
+            false => view.high_watermark,
+        }
+    }
+
+    /// The same, once it cannot lie before the answer of an earlier leader.
+    fn latest(&self, view: &View) -> Result<Offset, ErrorCode> {
+        let bounds = Bounds { start: view.log_start, high_watermark: view.high_watermark, end: view.log_end };
+        Ok(bounds.latest(view.epoch_start)?.min(self.end(view)))
     }
 
     /// Waits until the record at `offset` is committed. Kafka responds that there is no record. Once this broker no longer leads
@@ -169,7 +189,7 @@ impl Lookup {
                 if view.unavailable.is_some() || view.epoch != epoch {
                     return Err(ErrorCode::NotLeaderOrFollower);
                 }
-                if view.last_stable > offset {
+                if view.high_watermark > offset {
                     return Ok(());
                 }
                 changes.changed().await;
@@ -200,12 +220,6 @@ impl Lookup {
             Err(_) => Err(ErrorCode::RequestTimedOut),
         }
     }
-}
-
-/// The offset after the last committed record.
-fn latest(view: &View) -> Result<Offset, ErrorCode> {
-    let bounds = Bounds { start: view.log_start, high_watermark: view.last_stable, end: view.log_end };
-    bounds.latest(view.epoch_start)
 }
 
 fn response(index: i32, found: Result<Found, ErrorCode>, version: i16) -> ListOffsetsPartitionResponse {
@@ -258,6 +272,7 @@ mod tests {
                 decoding: Decoding::default(),
                 deadline: clock::now() + REQUEST_TIMEOUT,
                 commit_deadline: clock::now() + COMMIT_TIMEOUT,
+                reads_committed: false,
             };
             assert!(lookup.respond(request.clone(), 9).now_or_never().is_none());
             assert_eq!(lookup.respond(request, 9).await.topics[0].partitions.len(), 1000);

@@ -68,6 +68,7 @@ mod txn_offset_commit;
 mod unregister_broker;
 mod update_features;
 mod voter_key;
+mod write_txn_markers;
 mod yielder;
 
 use std::sync::Arc;
@@ -95,6 +96,9 @@ use crate::{budgets::Budgets, partition::PartitionTable, server::Reply};
 
 /// How long a request may take that names no time limit. Kafka's clients wait 30 s by default, and then close the connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// The isolation level with which Fetch and ListOffsets end at the last stable offset.
+const READ_COMMITTED: i8 = 1;
 
 /// Declares the handlers, each with the fields of [`Context`] that it receives, and decodes their requests. Only Produce has its
 /// own decoder (`norn_protocol::produce`).
@@ -139,6 +143,7 @@ handlers! {
     DeleteRecords => delete_records(replicas),
     InitProducerId => init_producer_id(producer_ids),
     OffsetForLeaderEpoch => offset_for_leader_epoch(replicas),
+    WriteTxnMarkers => write_txn_markers(replicas, coordinators),
     TxnOffsetCommit => txn_offset_commit(coordinators, controller, replicas),
     DescribeAcls => describe_acls(),
     CreateAcls => create_acls(),

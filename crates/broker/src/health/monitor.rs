@@ -64,6 +64,10 @@ impl Monitor {
         let counts = [
             (self.metrics.offline_partitions(), "partitions are offline"),
             (self.metrics.incomplete_logs(), "replicas have lost records, and copy them from other replicas"),
+            (
+                self.metrics.transactions.late_partitions.get(),
+                "partitions have a transaction that is open for too long: read_committed consumers wait",
+            ),
             (self.metrics.stalled_partitions(), "partitions wait for a disk that does not respond"),
             (
                 self.metrics.low_on_space_dirs(),

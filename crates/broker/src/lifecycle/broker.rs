@@ -42,7 +42,7 @@ pub struct Broker {
     pub(crate) shutdown: Shutdown,
 }
 
-/// The tasks that watch the cluster's health, the balance of its leaders, and changes of its nodes. They end when this is dropped.
+/// The tasks that watch the cluster's health, the balance of its leaders, changes of its nodes, and open transactions. They end when this is dropped.
 pub(crate) struct Oversight {
     pub table: watch::Receiver<Arc<PartitionTable>>,
     pub questions: Questions,
@@ -50,6 +50,7 @@ pub(crate) struct Oversight {
     /// `None` if preferred leaders are elected on request only.
     pub _balancer: Option<Handle<()>>,
     pub _node_changes: Handle<()>,
+    pub _hanging_transactions: Handle<()>,
 }
 
 impl Broker {

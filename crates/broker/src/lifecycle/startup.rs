@@ -46,6 +46,7 @@ use crate::{
     producer_ids::ProducerIds,
     replication::{run_senders, Connections, Identity, Links, Receiver},
     server::{self, listeners},
+    transactions::HangingTransactions,
 };
 
 /// Starts a broker, which then serves clients. [`Broker::run`] runs it until the signal `shutdown`. `progress` gets the
@@ -232,7 +233,15 @@ fn start_oversight(ctx: &Context, membership: &Membership, partitions: &Partitio
     let interval = config.replication.leader_imbalance_check_interval.filter(|_| peers.is_some());
     let balance =
         |interval| task::spawn("balance of leaders", handover::balance_leaders(controller.clone(), interval));
+    let hanging = HangingTransactions {
+        controller: controller.clone(),
+        partitions: partitions.table.clone(),
+        groups: ctx.coordinators.clone(),
+        metrics: partitions.metrics.clone(),
+        max_timeout: config.transactions.max_timeout,
+    };
     Oversight {
+        _hanging_transactions: task::spawn("hanging transactions", hanging.run()),
         table: partitions.table.clone(),
         questions,
         _health: health,

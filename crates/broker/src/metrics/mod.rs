@@ -3,6 +3,7 @@
 
 mod conversions;
 mod replication;
+mod transactions;
 
 use std::sync::{
     atomic::{AtomicI64, AtomicU64},
@@ -21,6 +22,7 @@ use prometheus_client::{
 
 use conversions::ConversionMetrics;
 use replication::ReplicationMetrics;
+use transactions::TransactionMetrics;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct RequestLabel {
@@ -52,6 +54,7 @@ pub(crate) struct Metrics {
     compacted_bytes: Gauge<i64, AtomicI64>,
     replication: ReplicationMetrics,
     pub conversions: ConversionMetrics,
+    pub transactions: TransactionMetrics,
     requests: Family<RequestLabel, Counter>,
     request_seconds: Family<RequestLabel, Histogram>,
     by_api: Vec<(i16, Counter, Histogram)>,
@@ -94,6 +97,7 @@ impl Metrics {
             compacted_bytes: Gauge::default(),
             replication: ReplicationMetrics::default(),
             conversions: ConversionMetrics::default(),
+            transactions: TransactionMetrics::default(),
             requests,
             request_seconds,
             by_api,
@@ -146,6 +150,7 @@ impl Metrics {
         self.register_disks(r);
         self.replication.register(r);
         self.conversions.register(r);
+        self.transactions.register(r);
         let controller = "kafka_controller_kafkacontroller_activecontrollercount";
         r.register(controller, "1 on the broker that is the controller", self.active_controller.clone());
         let compacted = "Bytes in compacted topics, which only grow since Norn does not compact yet";

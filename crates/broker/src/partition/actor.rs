@@ -3,7 +3,7 @@
 //! - It owns the partition's log and its [`PartitionState`].
 //! - The manager and this broker's coordinators send to it through the control mailbox, which cannot fill up. Request handlers
 //!   and coordinators send data through a bounded queue.
-//! - It sends to the controller, and to no other partition.
+//! - It sends to the controller and to transaction coordinators, and to no other partition.
 //! - One operation uses the log at a time. Control messages, syncs and deadlines are handled meanwhile, so a disk that hangs
 //!   delays only writes.
 //! - It ends when the broker shuts down, its topic is deleted, its replica is moved away, or the disk is full. Waiting requests then get
@@ -26,7 +26,7 @@ use super::{
     events::{serve_during, serve_next},
     message::{Message, Produce},
     operations::{
-        append::append,
+        append::{append, append_verified},
         follow::append_received,
         orders::update_log,
         retention::{delete_records, enforce_retention},
@@ -126,6 +126,10 @@ impl Actor {
         }
         // It arrived while the log was truncated or repaired. Nothing else may happen for minutes.
         if self.state.leadership.has_deferred() {
+            return None;
+        }
+        if self.state.verifications.has_answers() {
+            Box::pin(append_verified(&mut self.log, &mut self.state)).await;
             return None;
         }
         // Retention and snapshots come before the queue, which may never be empty.

@@ -5,12 +5,12 @@
 use norn_core::{
     admission::{Admission, Sender},
     metadata::{TimestampSource, TopicConfig},
-    producer::{ProducerTable, Rejections, Verdict},
+    producer::{Ending, MarkerVerdict, Markers, ProducerTable, Rejections, Verdict},
     replica::{Replica, Service},
     Millis,
 };
 use norn_protocol::{
-    batch::Batch,
+    batch::{Batch, BatchHeader},
     types::{LeaderEpoch, Offset},
     ErrorCode,
 };
@@ -51,13 +51,32 @@ pub(super) struct Appender {
     /// The offset of the next record, after those of the write in progress.
     next_offset: Offset,
     rejections: Rejections,
+    markers: Markers,
     /// The newest coordinator that announced itself.
     coordinator: Option<CoordinatorIncarnation>,
 }
 
 impl Appender {
     pub fn new(log_end: Offset) -> Self {
-        Appender { next_offset: log_end, rejections: Rejections::default(), coordinator: None }
+        Appender {
+            next_offset: log_end,
+            rejections: Rejections::default(),
+            markers: Markers::default(),
+            coordinator: None,
+        }
+    }
+
+    pub fn next_offset(&self) -> Offset {
+        self.next_offset
+    }
+
+    /// The replica leads in another epoch, or in none. Copies of the markers so far name an earlier one.
+    pub fn leader_changed(&mut self) {
+        self.markers = Markers::default();
+    }
+
+    pub fn expire_markers(&mut self, now: Millis) {
+        self.markers.expire(now);
     }
 
     /// The log was truncated, or has got records of the leader.
@@ -108,10 +127,15 @@ impl Appender {
         write: &mut Write,
     ) -> Option<WritingRequest> {
         let admission = self.admission(conditions, &request);
+        if let Origin::Marker(ending) | Origin::CoordinatorMarker { ending, .. } = request.origin {
+            let epoch = conditions.replica.leads_in().unwrap_or(LeaderEpoch::NONE);
+            let verdict = admission.marker_verdict(&ending, epoch, producers, &self.markers);
+            return self.assign_marker(producers, request, (ending, verdict), write);
+        }
         let Produce { batch, acks, deadline, reply, .. } = request;
         let log_append_time = write.log_append_time;
-        let (first, last, log_append_time) = match admission.verdict(&batch, producers, &mut self.rejections)
-        {
+        let verdict = admission.verdict(&batch, producers, &mut self.rejections);
+        let (first, last, log_append_time) = match verdict {
             Verdict::Rejected(error) => {
                 reject(reply, error);
                 return None;
@@ -121,29 +145,79 @@ impl Appender {
                 (first, last, log_append_time.map(|_| timestamp.0))
             }
             Verdict::New => {
-                let mut assigned = batch.header;
-                assigned.base_offset = self.next_offset;
-                assigned.max_timestamp = log_append_time.unwrap_or(assigned.max_timestamp);
+                let assigned = self.add(batch, write);
                 producers.record(&assigned, write.now);
-                self.next_offset = assigned.next_offset();
-                write.batches.push((batch, assigned.base_offset));
                 (assigned.base_offset, assigned.last_offset(), log_append_time)
             }
         };
-        let response = PendingResponse { reply, log_append_time };
+        let response = PendingResponse { reply, log_append_time, is_duplicate: verdict != Verdict::New };
         Some(WritingRequest { acks, first, last, deadline, response })
+    }
+
+    /// As [`Appender::assign_offsets`], for a request whose batch is a marker.
+    fn assign_marker(
+        &mut self,
+        producers: &mut ProducerTable,
+        request: Produce,
+        (ending, verdict): (Ending, MarkerVerdict),
+        write: &mut Write,
+    ) -> Option<WritingRequest> {
+        let Produce { batch, acks, deadline, reply, .. } = request;
+        let (offset, is_duplicate) = match verdict {
+            MarkerVerdict::Rejected(error) => {
+                reject(reply, error);
+                return None;
+            }
+            MarkerVerdict::Repeated(offset) => {
+                norn_env::sometimes!("repeated marker answered from memory");
+                (offset, true)
+            }
+            MarkerVerdict::New(marker) => {
+                norn_env::sometimes!("marker appended");
+                let batch = if marker == ending.marker { batch } else { marker.batch(write.now.0) };
+                let assigned = self.add(batch, write);
+                producers.record_marker(&assigned, &marker, write.now);
+                self.markers.record(&ending, assigned.base_offset, write.now);
+                (assigned.base_offset, false)
+            }
+        };
+        let response = PendingResponse { reply, log_append_time: None, is_duplicate };
+        Some(WritingRequest { acks, first: offset, last: offset, deadline, response })
+    }
+
+    /// Adds a batch to `write`. Returns its header as the log will have it.
+    fn add(&mut self, batch: Batch, write: &mut Write) -> BatchHeader {
+        let mut assigned = batch.header;
+        assigned.base_offset = self.next_offset;
+        assigned.max_timestamp = write.log_append_time.unwrap_or(assigned.max_timestamp);
+        self.next_offset = assigned.next_offset();
+        write.batches.push((batch, assigned.base_offset));
+        assigned
     }
 
     fn admission<'a>(&self, conditions: &Conditions<'a>, request: &Produce) -> Admission<'a> {
         let Conditions { context, replica, service, blocks_producers } = *conditions;
+        let of_coordinator = |sender, epoch, incarnation: CoordinatorIncarnation| {
+            let is_current = self.is_current(replica, incarnation, epoch);
+            if is_current {
+                context.observe(|| ReplicaObservation::CoordinatorAppends(incarnation.0));
+            }
+            (sender, is_current, context.free_space.admits_brokers())
+        };
         let (sender, is_current, has_space) = match request.origin {
-            Origin::Client => (Sender::Client, service == Service::Full, context.free_space.admits_clients()),
-            Origin::Coordinator { epoch, incarnation } => {
-                let is_current = self.is_current(replica, incarnation, epoch);
-                if is_current {
-                    context.observe(|| ReplicaObservation::CoordinatorAppends(incarnation.0));
-                }
-                (Sender::Coordinator, is_current, context.free_space.admits_brokers())
+            Origin::Client | Origin::Transaction(_) => {
+                (Sender::Client, service == Service::Full, context.free_space.admits_clients())
+            }
+            // Consumers wait for a marker, so it may use the space that clients must leave.
+            Origin::Marker(_) => {
+                (Sender::Coordinator, service == Service::Full, context.free_space.admits_brokers())
+            }
+            Origin::Coordinator { epoch, incarnation }
+            | Origin::CoordinatorMarker { epoch, incarnation, .. } => {
+                of_coordinator(Sender::Coordinator, epoch, incarnation)
+            }
+            Origin::CoordinatorInTransaction { epoch, incarnation, verified } => {
+                of_coordinator(Sender::CoordinatorInTransaction(verified), epoch, incarnation)
             }
         };
         Admission {

@@ -50,6 +50,7 @@ pub(super) async fn serve_next(state: &mut PartitionState) {
         () = state.leadership.resigned(&state.context), if state.leadership.is_resigning() => {
             state.publisher.invalidate_if(state.availability.is_stalled());
         }
+        () = state.verifications.answered(), if state.verifications.is_asking() => {}
         end = state.repairs.search_ended(), if state.repairs.is_searching() => state.search_ended(end),
         _ = clock::sleep_until(deadline.unwrap_or_else(clock::now)), if deadline.is_some() => tick(state),
         // Only for the wait-for report: the other arms bring what pending acks wait for.
@@ -63,6 +64,7 @@ fn show_pending(state: &PartitionState) {
         let resignations = usize::from(state.leadership.is_resigning());
         [
             ("unanswered requests", state.acks.count()),
+            ("unverified batches", state.verifications.count()),
             ("pending acks", state.replica.waiting()),
             ("operations on the log", usize::from(state.availability.is_busy()) + state.log.order_count()),
             ("syncs", state.log.sync_count()),

@@ -4,8 +4,9 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use norn_core::{
     metadata::is_internal,
-    producer::ProducerState,
-    replica::{Handover, Message as ReplicaMessage},
+    producer::{Ending, ProducerState},
+    replica::{Acks, Handover, Message as ReplicaMessage},
+    txn,
 };
 use norn_env::{
     clock::{self, Instant},
@@ -21,7 +22,7 @@ use tracing::error;
 
 use super::{
     control_mailbox::{Announcement, ControlMailbox},
-    message::{CoordinatorIncarnation, Message, Produce, ReceivedAppend},
+    message::{CoordinatorIncarnation, Message, Origin, Produce, ReceivedAppend},
     read_errors::{LogLine, ReadErrors},
     ready_set::ReadySet,
     refetch::Refetches,
@@ -116,6 +117,11 @@ impl Partition {
         }
     }
 
+    /// Has the task search the other replicas for the corrupt records at `first`.
+    pub fn report_corrupt(&self, first: Offset) {
+        self.control.report_corrupt(first);
+    }
+
     /// Must be called before records are sent. If a consumer fetches the same ones again, it may have found them corrupt, so they
     /// are verified.
     pub async fn verify_if_refetched(&self, log: &LogView, offset: Offset) -> Result<(), ReadError> {
@@ -137,6 +143,29 @@ impl Partition {
     /// Sends a batch to the task. Waits while the queue is full; REQUEST_TIMED_OUT after the deadline.
     pub async fn produce(&self, produce: Produce, deadline: Instant) -> Result<(), ErrorCode> {
         self.send(Message::Produce(Box::new(produce)), deadline).await
+    }
+
+    /// Appends a coordinator's marker, if this replica leads in `leader_epoch`. See [`Self::end_transaction`].
+    pub async fn write_marker(
+        &self,
+        marker: txn::Marker,
+        leader_epoch: LeaderEpoch,
+        deadline: Instant,
+    ) -> Result<(), ErrorCode> {
+        self.end_transaction(Ending::prepared(marker, leader_epoch), deadline).await
+    }
+
+    /// Appends a marker unless it is a repetition, and waits until it is committed.
+    pub async fn end_transaction(&self, ending: Ending, deadline: Instant) -> Result<(), ErrorCode> {
+        let (reply, receiver) = oneshot::channel();
+        let (batch, origin) = (ending.marker.batch(clock::wall_ms()), Origin::Marker(ending));
+        self.produce(Produce { batch, acks: Acks::All, deadline, origin, reply }, deadline).await?;
+        let name = || format!("a marker in {}-{}", self.topic, self.index);
+        match task::wait(name, clock::timeout_at(deadline, receiver)).await {
+            Ok(Ok(produced)) => produced.map(drop),
+            Ok(Err(_)) => Err(ErrorCode::NotLeaderOrFollower),
+            Err(_) => Err(ErrorCode::RequestTimedOut),
+        }
     }
 
     /// Passes records of the leader to this follower. Drops them if the queue is full: the leader sends them again.

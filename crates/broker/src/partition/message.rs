@@ -1,8 +1,9 @@
 //! The messages that a partition's task receives through its queue, in the order in which they are sent.
 
 use norn_core::{
-    producer::ProducerState,
+    producer::{Ending, ProducerState, Verified},
     replica::{Acks, Message as ReplicaMessage},
+    txn::Verification,
 };
 use norn_env::{budget::Permit, clock::Instant};
 use norn_protocol::{
@@ -58,12 +59,36 @@ pub(crate) struct ReceivedAppend {
 #[derive(Debug)]
 pub(crate) enum Origin {
     Client,
+    /// A client, with a transactional batch.
+    Transaction(Box<Claim>),
+    /// The batch is the marker of this request.
+    Marker(Ending),
     /// A coordinator of this broker, which loaded the log in this leader epoch. The partition rejects its appends in any
     /// other epoch, and after a newer coordinator of the same epoch has announced itself.
     Coordinator {
         epoch: LeaderEpoch,
         incarnation: CoordinatorIncarnation,
     },
+    /// A group coordinator, with the offsets of a transaction that it has verified.
+    CoordinatorInTransaction {
+        epoch: LeaderEpoch,
+        incarnation: CoordinatorIncarnation,
+        verified: Verified,
+    },
+    /// A group coordinator, with the marker of this request.
+    CoordinatorMarker {
+        epoch: LeaderEpoch,
+        incarnation: CoordinatorIncarnation,
+        ending: Ending,
+    },
+}
+
+/// A client's claim that its batch belongs to an ongoing transaction.
+#[derive(Debug)]
+pub(crate) struct Claim {
+    pub question: Verification,
+    /// The coordinator's answer, once the partition has asked.
+    pub verified: Option<Verified>,
 }
 
 /// Numbers the coordinators that this process starts for a partition: a newer one has a higher number, also within one
@@ -78,4 +103,6 @@ pub(crate) struct Produced {
     /// Set if the topic has `message.timestamp.type=LogAppendTime`.
     pub log_append_time: Option<i64>,
     pub log_start: Offset,
+    /// Nothing was written, since the log has the batch or the marker already.
+    pub is_duplicate: bool,
 }

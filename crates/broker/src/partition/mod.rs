@@ -45,12 +45,13 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod throttling;
+mod verifications;
 mod view;
 
 pub(crate) use control_mailbox::ControlMailbox;
 pub(crate) use handle::Partition;
 pub(crate) use manager::{identify_logs, CloseReport, ManagerSetup, PartitionManager};
-pub(crate) use message::{CoordinatorIncarnation, Origin, Produce, Produced, ReceivedAppend};
+pub(crate) use message::{Claim, CoordinatorIncarnation, Origin, Produce, Produced, ReceivedAppend};
 pub(crate) use norn_core::replica::Acks;
 pub(crate) use readiness::{wait_until_all_open, wait_until_led, wait_until_topics_led};
 pub(crate) use ready_set::ReadySet;

@@ -27,13 +27,19 @@ pub(super) struct WritingRequest {
 pub(super) struct PendingResponse {
     pub reply: oneshot::Sender<Result<Produced, ErrorCode>>,
     pub log_append_time: Option<i64>,
+    pub is_duplicate: bool,
 }
 
 impl PendingResponse {
     pub fn send(self, result: Result<Offset, ErrorCode>, log_start: Offset) {
-        let PendingResponse { reply, log_append_time } = self;
+        let PendingResponse { reply, log_append_time, is_duplicate } = self;
         // The connection may have closed.
-        let _ = reply.send(result.map(|base_offset| Produced { base_offset, log_append_time, log_start }));
+        let _ = reply.send(result.map(|base_offset| Produced {
+            base_offset,
+            log_append_time,
+            log_start,
+            is_duplicate,
+        }));
     }
 }
 

@@ -1,9 +1,10 @@
-//! Rebuilds the producers' states from a log: when it is opened, and after a truncation.
+//! Rebuilds the producers' states from a log: when it is opened, after a truncation, and after a repair of transactions.
 
 use std::collections::BTreeSet;
 
 use norn_core::{producer::ProducerTable, Millis};
-use norn_log::{LogId, Visit};
+use norn_env::clock;
+use norn_log::{LogError, LogId, PartitionLog, Visit};
 use norn_protocol::types::Offset;
 use tracing::warn;
 
@@ -21,6 +22,7 @@ pub(super) fn visit_producers(
                 *producers = snapshot;
                 if has_gap {
                     producers.accept_gaps();
+                    producers.forget_open();
                 }
             }
             Err(cause) => {
@@ -29,9 +31,24 @@ pub(super) fn visit_producers(
             }
         },
         Visit::Batch(header) => producers.visit(header, now),
+        Visit::Marker(header, marker) => producers.record_marker(header, &marker, now),
         Visit::Corrupt { at } => {
             hidden.insert(at);
-            producers.accept_gaps();
+            producers.skip_corrupt(at);
         }
     }
+}
+
+/// The producers' states according to the log, and the offsets of the corrupt records that they lack.
+pub(super) async fn replay(log: &PartitionLog) -> Result<(ProducerTable, BTreeSet<Offset>), LogError> {
+    let (mut producers, mut hidden) = (ProducerTable::new(), BTreeSet::new());
+    let now = Millis(clock::wall_ms());
+    let mut visit = |found: Visit<'_>| visit_producers((&mut producers, &mut hidden), found, now, log.id());
+    log.replay_producers(&mut visit).await?;
+    Ok((producers, hidden))
+}
+
+/// Removes the aborted transactions of which the log has no records any more.
+pub(super) fn forget_aborted(producers: &mut ProducerTable, log: &PartitionLog) {
+    producers.forget_aborted(log.start());
 }

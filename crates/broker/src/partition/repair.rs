@@ -69,6 +69,11 @@ impl Repairs {
         self.records.blocks_producers()
     }
 
+    /// The first corrupt offset for whose repair producers wait. It may hide a marker, so `read_committed` waits too.
+    pub fn awaited(&self) -> Option<Offset> {
+        self.records.hidden_from().filter(|_| self.blocks_producers())
+    }
+
     /// Whether the producers' states may lack the batch at this offset.
     pub fn is_hidden(&self, offset: Offset) -> bool {
         self.records.hidden_from().is_some_and(|first| first <= offset)

@@ -28,6 +28,7 @@ use super::{
     log_state::{opened_log, LogOrder, LogState},
     message::Produce,
     pending_acks::PendingAcks,
+    producer_replay::forget_aborted,
     publisher::Publisher,
     repair::{Consequence, Repairs},
     repair_search::SearchEnd,
@@ -35,6 +36,7 @@ use super::{
     settings::replica_settings,
     stall::StallDetector,
     standing::Standing,
+    verifications::Verifications,
     view::{PublishedView, View},
 };
 use crate::{data_dirs::DirStalls, metrics::PartitionCount, ReplicaObservation};
@@ -54,6 +56,7 @@ pub(super) struct PartitionState {
     pub replica: Replica,
     pub producers: ProducerTable,
     pub appender: Appender,
+    pub verifications: Verifications,
     pub acks: PendingAcks,
     pub log: LogState,
     pub availability: Availability,
@@ -71,7 +74,8 @@ pub(super) struct PartitionState {
 impl PartitionState {
     /// The state of a partition whose log was just opened.
     pub fn new(setup: StateSetup, log: &PartitionLog) -> Self {
-        let StateSetup { context, producers, control, published, dir_stalls } = setup;
+        let StateSetup { context, mut producers, control, published, dir_stalls } = setup;
+        forget_aborted(&mut producers, log);
         context.observe(|| ReplicaObservation::Opened);
         context.observe(|| ReplicaObservation::LogStart(log.start()));
         let settings = replica_settings(&context.config, context.limits);
@@ -80,6 +84,7 @@ impl PartitionState {
             replica: Replica::new(context.node, settings, opened_log(log)),
             producers,
             appender: Appender::new(log.end()),
+            verifications: Verifications::default(),
             acks: PendingAcks::default(),
             log: LogState::new(log),
             availability: Availability::new(stalls),
@@ -105,6 +110,14 @@ impl PartitionState {
         self.step(Event::Assigned(partition));
         if self.replica.leads_in() != previous {
             self.acks.reject_writing(ErrorCode::NotLeaderOrFollower, |_| true);
+            self.appender.leader_changed();
+            self.reject_unverified(ErrorCode::NotLeaderOrFollower);
+        }
+    }
+
+    fn reject_unverified(&mut self, error: ErrorCode) {
+        for request in self.verifications.cancel() {
+            self.appender.reject(&self.producers, request, error);
         }
     }
 
@@ -116,8 +129,14 @@ impl PartitionState {
         }
     }
 
-    /// See [`Appender::assign_offsets`].
+    /// See [`Appender::assign_offsets`]. A batch that would open a transaction waits for its verification instead.
     pub fn assign_offsets(&mut self, request: Produce, write: &mut Write) {
+        let next_offset = self.appender.next_offset();
+        let request = match self.verifications.hold(&self.context, &self.producers, request, next_offset) {
+            Some((request, None)) => request,
+            Some((request, Some(error))) => return self.appender.reject(&self.producers, request, error),
+            None => return,
+        };
         let conditions = Conditions {
             context: &self.context,
             replica: &self.replica,
@@ -169,6 +188,7 @@ impl PartitionState {
             Action::AdvanceHighWatermark(to) => {
                 debug!(log = %self.context.id, high_watermark = %to, "high watermark advanced");
                 self.log.advance_high_watermark(to);
+                self.producers.commit(to);
                 self.publisher.invalidate();
             }
             Action::Answer { slot, result } => {
@@ -242,11 +262,13 @@ impl PartitionState {
         self.publisher.invalidate();
         self.step(Event::StorageFailed);
         self.acks.reject_writing(ErrorCode::KafkaStorageError, |_| true);
+        self.reject_unverified(ErrorCode::KafkaStorageError);
     }
 
     /// Must be called after each operation that changed the log.
     pub fn log_changed(&mut self, log: &PartitionLog) {
         self.context.observe(|| ReplicaObservation::LogStart(log.start()));
+        forget_aborted(&mut self.producers, log);
         self.log.renew_snapshot(log, self.replica.bounds().high_watermark);
         self.publisher.invalidate();
     }
@@ -261,6 +283,7 @@ impl PartitionState {
     pub fn hide_producers(&mut self, corrupt: BTreeSet<Offset>) {
         let Some(first) = corrupt.first().copied() else { return };
         self.repairs.hide(&self.context, &self.replica, first);
+        self.publisher.invalidate();
         self.add_corrupt(corrupt);
     }
 
@@ -283,7 +306,9 @@ impl PartitionState {
         if !self.replication.has_had_others() || self.availability.is_offline() {
             return;
         }
+        let awaited = self.repairs.awaited();
         let restored = self.repairs.search(&self.context, &self.replica, &self.log.snapshot().view);
+        self.publisher.invalidate_if(self.repairs.awaited() != awaited);
         if restored.producers {
             self.producers.all_restored();
         }
@@ -346,6 +371,10 @@ impl PartitionState {
         // The image with the new leader never arrives if the metadata log is on the same disk. So a resignation counts at once.
         let is_abandoned =
             self.availability.is_stalled() && (self.leadership.is_resigning() || leads_in.is_none());
+        let transactions = self.producers.transactions();
+        let before_repair =
+            self.repairs.awaited().and_then(|corrupt| transactions.stable_before_repair(corrupt));
+        let stable = transactions.last_stable(bounds.high_watermark);
         View {
             epoch: leads_in.unwrap_or(LeaderEpoch::NONE),
             epoch_start: self.replica.epoch_start().unwrap_or(bounds.start),
@@ -356,7 +385,10 @@ impl PartitionState {
             reads: self.replication.reads().clone(),
             service: self.standing.service(),
             log_start: bounds.start,
-            last_stable: bounds.high_watermark,
+            last_stable: before_repair.map_or(stable, |bound| bound.min(stable)).max(bounds.start),
+            aborted: transactions.aborted().clone(),
+            in_doubt: transactions.in_doubt().collect(),
+            oldest_open: transactions.oldest_open(),
             high_watermark: bounds.high_watermark,
             high_watermark_at: log.position_of(bounds.high_watermark),
             log_end: bounds.end,

@@ -12,6 +12,7 @@ use std::{
 };
 
 use norn_core::{
+    producer::{Aborted, Unread},
     record_rules::RecordRules,
     replica::{Following, ReadReplica, Service},
 };
@@ -48,8 +49,13 @@ pub(crate) struct View {
     /// What the leader still does for clients, if this node has no controller.
     pub service: Service,
     pub log_start: Offset,
-    /// The last stable offset. Equal to the high watermark, as there are no transactions.
+    /// The last stable offset: all transactions that begin below it have a committed marker.
     pub last_stable: Offset,
+    pub aborted: Aborted,
+    /// The records whose transactions have an unknown outcome, since their markers may be among corrupt batches.
+    pub in_doubt: Vec<Unread>,
+    /// The first offset of the oldest transaction without a marker.
+    pub oldest_open: Option<Offset>,
     pub high_watermark: Offset,
     /// The position of the high watermark in the segment files.
     pub high_watermark_at: FilePosition,
@@ -73,6 +79,9 @@ impl View {
             service: Service::Full,
             log_start: log.start(),
             last_stable: log.start(),
+            aborted: Aborted::default(),
+            in_doubt: vec![],
+            oldest_open: None,
             high_watermark: log.start(),
             high_watermark_at: log.position_of(log.start()),
             log_end: log.end(),

@@ -111,11 +111,6 @@ impl ProducerTable {
         self.producers.get(&producer_id).is_some_and(|entry| !entry.has_no_sequence())
     }
 
-    /// Whether the batch has an older epoch than its producer. That is the only check of a coordinator's batch.
-    pub fn is_fenced(&self, batch: &BatchHeader) -> bool {
-        self.producers.get(&batch.producer_id).is_some_and(|entry| batch.producer_epoch < entry.epoch)
-    }
-
     /// Checks a client's batch (Kafka's `ProducerAppendInfo`). `log_end` is the log end offset.
     ///
     /// A sequence that is older than the recorded batches gets OUT_OF_ORDER_SEQUENCE_NUMBER, as in Kafka since 1.1.
@@ -171,7 +166,7 @@ impl ProducerTable {
         self.add(batch, now, ProducerEntry::record);
         if batch.is_transactional() && !batch.is_control() && batch.producer_id.is_some() {
             self.producers.entry(batch.producer_id).or_insert_with(|| ProducerEntry::new(batch, now));
-            self.transactions.add(batch, now);
+            self.transactions.add(batch);
         }
     }
 
@@ -200,6 +195,11 @@ impl ProducerTable {
     /// The markers that follow the table's end may have been deleted or cleaned, and then so are the records before them.
     pub fn forget_open(&mut self) {
         self.transactions.forget_open();
+    }
+
+    /// A repair is about to restore transactional batches at `offset`, which may be the first of the log.
+    pub fn expect_transactions(&mut self, offset: Offset) {
+        self.transactions.seen.get_or_insert((offset, offset));
     }
 
     /// A replay skips the corrupt batches from `at` on.

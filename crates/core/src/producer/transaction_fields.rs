@@ -5,7 +5,6 @@ use norn_protocol::types::{Offset, ProducerId};
 
 use super::aborted::AbortedTransaction;
 use super::transactions::{Ended, OpenTransaction, Transactions, Unread};
-use crate::Millis;
 
 /// Each list has the numbers of its items one after another.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -14,7 +13,7 @@ pub(super) struct TransactionFields {
     first_seen: i64,
     #[prost(int64, tag = "2")]
     latest_seen: i64,
-    /// Producer id, first offset, offset of the latest batch, time of the first.
+    /// Producer id, first offset, offset of the latest batch.
     #[prost(int64, repeated, tag = "3")]
     open: Vec<i64>,
     /// First offset, offset of the marker.
@@ -42,7 +41,7 @@ impl TransactionFields {
         Some(TransactionFields {
             first_seen: first_seen.0,
             latest_seen: latest_seen.0,
-            open: open.flat_map(|(id, open)| [id.0, open.first.0, open.last.0, open.began.0]).collect(),
+            open: open.flat_map(|(id, open)| [id.0, open.first.0, open.last.0]).collect(),
             ended: transactions.ended.iter().flat_map(|ended| [ended.first.0, ended.marker.0]).collect(),
             aborted: aborted.collect(),
             unread: transactions.unread.iter().flat_map(|unread| [unread.from.0, unread.at.0]).collect(),
@@ -54,8 +53,8 @@ impl TransactionFields {
         let offset = |number: i64| (0..end.0).contains(&number).then_some(Offset(number));
         let mut transactions = Transactions::default();
         transactions.seen = Some((offset(self.first_seen)?, offset(self.latest_seen)?));
-        for [id, first, last, began] in items(&self.open)? {
-            let open = OpenTransaction { first: offset(first)?, last: offset(last)?, began: Millis(began) };
+        for [id, first, last] in items(&self.open)? {
+            let open = OpenTransaction { first: offset(first)?, last: offset(last)? };
             transactions.begin(ProducerId(id), open);
         }
         for [first, marker] in items(&self.ended)? {

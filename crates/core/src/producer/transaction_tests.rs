@@ -61,7 +61,7 @@ fn a_producer_with_only_a_marker_is_fenced_but_may_start_anywhere() {
     end(&mut table, marker(1, 3, true));
     table.all_restored();
     assert_eq!(table.check(&batch(1, 3, i32::MAX), table.end()), Verdict::New);
-    assert!(table.is_fenced(&batch(1, 2, 0)));
+    assert_eq!(table.check(&batch(1, 2, 0), table.end()), Verdict::Rejected(ErrorCode::InvalidProducerEpoch));
 }
 
 #[test]
@@ -85,6 +85,7 @@ fn a_verification_holds_until_a_marker_may_have_ended_its_transaction() {
     end(&mut table, marker(1, 3, false));
     assert!(!table.admits(&first, Some(verified)));
     assert!(table.admits(&first, Some(Verified { bumps_epoch: true, ..verified })));
+    assert_eq!(table.check_offsets(&first, verified), Verdict::Rejected(ErrorCode::ConcurrentTransactions));
     let again = Verified { since: table.end(), ..verified };
     assert!(!table.admits(&first, Some(Verified { coordinator_epoch: LeaderEpoch(1), ..again })));
 
@@ -164,7 +165,7 @@ fn a_corrupt_marker_leaves_its_transaction_in_doubt_and_not_the_next() {
     let transactions = table.transactions();
     assert_eq!(Vec::from_iter(transactions.in_doubt()), [Unread { from: Offset(0), at: Offset(1) }]);
     assert_eq!([0, 2].map(|at| transactions.aborted().contains(ProducerId(1), Offset(at))), [false, true]);
-    assert_eq!(transactions.stable_before_repair(Offset(1)), Offset(0));
+    assert_eq!(transactions.stable_before_repair(Offset(1)), Some(Offset(0)));
     assert!(transactions.needs_replay(&[corrupt], false));
     assert!(ProducerTable::new().transactions().needs_replay(&[first], false));
 }

@@ -1,12 +1,11 @@
 //! The transactions in one partition's log: which are open, which are aborted, and the last stable offset that follows.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use norn_protocol::batch::{BatchHeader, EndMarker};
 use norn_protocol::types::{Offset, ProducerId};
 
 use super::aborted::{Aborted, AbortedTransaction};
-use crate::Millis;
 
 /// The ended transactions that are told apart while their markers are not committed. A replay knows no high watermark,
 /// and would otherwise keep all of the log.
@@ -19,8 +18,6 @@ pub struct OpenTransaction {
     pub first: Offset,
     /// The base offset of its latest batch.
     pub last: Offset,
-    /// When this broker appended or replayed its first batch.
-    pub began: Millis,
 }
 
 /// A transaction whose marker may lie above the high watermark. A new leader may lack the marker, so the transaction still
@@ -44,8 +41,8 @@ pub struct Unread {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Transactions {
     pub(super) open: BTreeMap<ProducerId, OpenTransaction>,
-    /// The producers of the open transactions, by first offset.
-    by_first: BTreeMap<Offset, ProducerId>,
+    /// The first offsets of the open transactions.
+    firsts: BTreeSet<Offset>,
     /// Both offsets rise: a transaction that lies within a later one cannot hold the last stable offset.
     pub(super) ended: VecDeque<Ended>,
     pub(super) aborted: Aborted,
@@ -64,9 +61,9 @@ impl Transactions {
         self.open.get(&producer_id).copied()
     }
 
-    /// The open transaction that began first.
-    pub fn oldest_open(&self) -> Option<OpenTransaction> {
-        self.by_first.values().next().and_then(|producer_id| self.open_of(*producer_id))
+    /// The first offset of the open transaction that began first.
+    pub fn oldest_open(&self) -> Option<Offset> {
+        self.firsts.first().copied()
     }
 
     pub fn aborted(&self) -> &Aborted {
@@ -82,13 +79,14 @@ impl Transactions {
     pub fn last_stable(&self, high_watermark: Offset) -> Offset {
         let uncommitted = self.ended.partition_point(|ended| ended.marker < high_watermark);
         let ended = self.ended.get(uncommitted).map(|ended| ended.first);
-        self.by_first.keys().next().copied().into_iter().chain(ended).fold(high_watermark, Offset::min)
+        self.oldest_open().into_iter().chain(ended).fold(high_watermark, Offset::min)
     }
 
-    /// The bound of the last stable offset while the corrupt batches from `corrupt` on await their repair.
-    pub fn stable_before_repair(&self, corrupt: Offset) -> Offset {
+    /// The bound of the last stable offset while the corrupt batches from `corrupt` on await their repair. A log without
+    /// transactions has none.
+    pub fn stable_before_repair(&self, corrupt: Offset) -> Option<Offset> {
         let unread = self.unread.iter().filter(|unread| unread.at >= corrupt);
-        unread.map(|unread| unread.from).fold(corrupt, Offset::min)
+        self.is_used().then(|| unread.map(|unread| unread.from).fold(corrupt, Offset::min))
     }
 
     /// Whether the table has to be rebuilt from the log once these batches have replaced corrupt ones. `is_hidden`: the caller
@@ -117,29 +115,27 @@ impl Transactions {
     }
 
     /// Records a transactional batch with records.
-    pub(super) fn add(&mut self, batch: &BatchHeader, now: Millis) {
+    pub(super) fn add(&mut self, batch: &BatchHeader) {
         let offset = batch.base_offset;
         self.see(offset);
         match self.open.get_mut(&batch.producer_id) {
             Some(open) => open.last = offset,
-            None => {
-                self.begin(batch.producer_id, OpenTransaction { first: offset, last: offset, began: now })
-            }
+            None => self.begin(batch.producer_id, OpenTransaction { first: offset, last: offset }),
         }
     }
 
     pub(super) fn begin(&mut self, producer_id: ProducerId, open: OpenTransaction) {
         self.open.insert(producer_id, open);
-        self.by_first.insert(open.first, producer_id);
+        self.firsts.insert(open.first);
     }
 
     /// Records the marker at `offset`. It may follow no batch of its producer.
     pub(super) fn end(&mut self, marker: &EndMarker, offset: Offset) {
         self.see(offset);
         let Some(OpenTransaction { first, .. }) = self.open.remove(&marker.producer_id) else { return };
-        self.by_first.remove(&first);
+        self.firsts.remove(&first);
         if !marker.is_commit {
-            let last_stable = self.by_first.keys().next().copied().unwrap_or(offset.plus(1));
+            let last_stable = self.oldest_open().unwrap_or(offset.plus(1));
             let producer_id = marker.producer_id;
             self.aborted.add(AbortedTransaction { producer_id, first, marker: offset, last_stable });
         }
@@ -156,7 +152,7 @@ impl Transactions {
 
     /// Corrupt batches begin at `at`. The next marker of an open transaction's producer may belong to a later transaction.
     pub(super) fn skip_corrupt(&mut self, at: Offset) {
-        let from = self.by_first.keys().next().map_or(at, |first| at.min(*first));
+        let from = self.oldest_open().map_or(at, |first| at.min(first));
         self.forget_open();
         if self.unread.last().is_none_or(|last| last.at < at) {
             self.unread.push(Unread { from, at });
@@ -166,7 +162,7 @@ impl Transactions {
     /// A later batch of an open transaction opens it again.
     pub(super) fn forget_open(&mut self) {
         self.open.clear();
-        self.by_first.clear();
+        self.firsts.clear();
     }
 
     /// Follows a truncation of the log. Returns false if that has removed batches on which the state depends.

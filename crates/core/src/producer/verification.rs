@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 
 use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::{LeaderEpoch, Offset, ProducerId};
+use norn_protocol::ErrorCode;
 
-use super::table::ProducerTable;
+use super::table::{ProducerTable, Verdict};
 
 /// The batches of one producer that wait. Clients have five in flight.
 const WAITING_OF_PRODUCER_MAX: usize = 64;
@@ -27,6 +28,17 @@ pub struct Verified {
 }
 
 impl ProducerTable {
+    /// Checks the offsets that a group coordinator appends for a transaction. They have no sequences.
+    pub fn check_offsets(&self, batch: &BatchHeader, verified: Verified) -> Verdict {
+        match self.producers.get(&batch.producer_id) {
+            Some(entry) if batch.producer_epoch < entry.epoch => {
+                Verdict::Rejected(ErrorCode::InvalidProducerEpoch)
+            }
+            _ if self.admits(batch, Some(verified)) => Verdict::New,
+            _ => Verdict::Rejected(ErrorCode::ConcurrentTransactions),
+        }
+    }
+
     /// Whether a new transactional batch may be appended: it continues an open transaction, or `verified` still holds.
     pub fn admits(&self, batch: &BatchHeader, verified: Option<Verified>) -> bool {
         let entry = self.producers.get(&batch.producer_id);

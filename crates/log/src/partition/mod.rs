@@ -14,6 +14,7 @@ mod log_start;
 mod loss;
 mod metadata;
 mod open;
+mod positions;
 mod producer_snapshots;
 mod repair;
 mod retention;

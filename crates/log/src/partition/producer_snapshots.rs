@@ -2,7 +2,7 @@
 //! files). A start reads only the batches after the latest one.
 
 use bytes::Bytes;
-use norn_protocol::batch::BatchHeader;
+use norn_protocol::batch::{BatchHeader, EndMarker};
 use norn_protocol::types::Offset;
 
 use super::{view, PartitionLog};
@@ -34,6 +34,8 @@ pub enum Visit<'a> {
         is_rejected: &'a mut bool,
     },
     Batch(&'a BatchHeader),
+    /// A batch that ends a transaction.
+    Marker(&'a BatchHeader, EndMarker),
     /// Corrupt batches from this offset on, which any producer may have written.
     Corrupt {
         at: Offset,
@@ -113,8 +115,13 @@ impl PartitionLog {
             let mut scanner = BatchScanner::new(segment.file(), position, due, segment.size(), CHUNK_LONG);
             loop {
                 match scanner.next(Check::CrcAndEpoch(&self.epochs)).await.map_err(io())? {
-                    Next::Batch { header, .. } if header.base_offset >= from => visit(Visit::Batch(&header)),
-                    Next::Batch { .. } => {}
+                    Next::Batch { header, .. } if header.base_offset < from => {}
+                    Next::Batch { position, header } if header.is_control() => {
+                        let batch = scanner.batch(position, &header).await.map_err(io())?;
+                        let marker = EndMarker::of_batch(&header, &batch);
+                        visit(marker.map_or(Visit::Batch(&header), |marker| Visit::Marker(&header, marker)));
+                    }
+                    Next::Batch { header, .. } => visit(Visit::Batch(&header)),
                     Next::Corrupt => {
                         visit(Visit::Corrupt { at: scanner.expected_offset() });
                         if !scanner.resync(segment.next_offset()).await.map_err(io())? {
@@ -132,6 +139,16 @@ impl PartitionLog {
             }
         }
         Ok(used)
+    }
+
+    /// Durably removes the snapshots that were taken after the record at `offset` was written, and makes a new one due.
+    pub async fn discard_snapshots_after(&mut self, offset: Offset) -> Result<(), LogError> {
+        self.begin_operation()?;
+        self.remove_snapshots(|at| at > offset).await?;
+        self.disk.sync_dir(&self.dir).await.map_err(|e| self.failed("sync", &self.dir, e))?;
+        self.bytes_since_snapshot = SNAPSHOT_BYTES;
+        self.in_operation = false;
+        Ok(())
     }
 
     /// Removes the snapshots at offsets that `selects` picks. The caller syncs the directory where the order matters.

@@ -92,6 +92,12 @@ impl Segment {
         FileRange { file: self.file.clone(), pos, len: end - pos, offset }
     }
 
+    /// An offset above the records before position `byte`: the end of their interval, or of the segment if its index is not in memory.
+    pub(crate) fn offset_above(&self, byte: u64) -> Offset {
+        let last = self.interval(|entries| floor_by_position(entries, byte.saturating_sub(1)));
+        last.map_or_else(|| self.next_offset(), |last| last.next)
+    }
+
     /// The interval that contains `offset`. `None` if the segment has no valid batch.
     pub(super) async fn home_interval(&self, offset: Offset) -> Result<Option<Interval>, ReadError> {
         let delta = u32::try_from(offset.0.saturating_sub(self.base.0)).unwrap_or(u32::MAX);

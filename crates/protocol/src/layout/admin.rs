@@ -1,10 +1,11 @@
 //! As [`super::requests`], for the APIs that only administration tools use.
 
-use super::requests::{of, structs, BOOL, I16, I32, I32S, I8, STR, UUID};
+use super::requests::{of, structs, BOOL, I16, I32, I32S, I64, I8, STR, UUID};
 use super::{Field, Kind};
 use crate::ApiKey;
 
 pub(super) static TABLE: &[(ApiKey, &[Field])] = &[
+    (ApiKey::WriteTxnMarkers, WRITE_TXN_MARKERS),
     (ApiKey::DescribeAcls, ACL_FILTER),
     (ApiKey::CreateAcls, CREATE_ACLS),
     (ApiKey::DeleteAcls, DELETE_ACLS),
@@ -31,6 +32,16 @@ static TOPIC_PARTITIONS: &[Field] = &[structs(NAMED_PARTITIONS)];
 static NAMED_PARTITIONS: &[Field] = &[
     STR,  // topic
     I32S, // partitions
+];
+
+static WRITE_TXN_MARKERS: &[Field] = &[structs(TXN_MARKER)];
+
+static TXN_MARKER: &[Field] = &[
+    I64,  // producer_id
+    I16,  // producer_epoch
+    BOOL, // transaction_result
+    structs(NAMED_PARTITIONS),
+    I32, // coordinator_epoch
 ];
 
 /// DescribeAcls, and each filter of DeleteAcls; an ACL that is created has the same fields.

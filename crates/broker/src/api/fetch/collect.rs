@@ -15,11 +15,15 @@ use norn_env::{
     clock::{self, Duration},
     disk::File,
 };
-use norn_protocol::{fetch::FetchedPartition, types::PartitionIndex, ErrorCode};
+use norn_protocol::{
+    fetch::FetchedPartition,
+    types::{Offset, PartitionIndex},
+    ErrorCode,
+};
 
 use super::{
     racks::send_back,
-    read::{available_bytes, read, record_bytes},
+    read::{read, record_bytes},
     sessions::lock,
     subscription::{PartitionKey, PartitionRequest, ReportedState, Subscription},
     ActiveSession, Limits, READS_TIMEOUT,
@@ -126,7 +130,7 @@ impl Collector {
             // A partition with data stays pending, so that each round counts all available bytes.
             if read_bytes > 0 {
                 locked.subscriptions.add_pending(slot);
-            } else if read.error.is_none() && request.offset < read.last_stable_offset {
+            } else if read.error.is_none() && request.offset < readable_end(&read, request) {
                 // The partition has data, but this response has no space for it.
                 locked.subscriptions.add_pending(slot);
                 if self.bytes > 0 {
@@ -173,9 +177,22 @@ impl Collector {
     }
 }
 
+/// The offset up to which the client may read, according to its response.
+fn readable_end(read: &FetchedPartition<File>, request: PartitionRequest) -> Offset {
+    match request.reads_committed {
+        true => read.last_stable_offset,
+        false => read.high_watermark,
+    }
+}
+
 /// The part of a response that the session compares with the next one.
 pub(super) fn reported_state(read: &FetchedPartition<File>) -> ReportedState {
-    ReportedState { error: read.error, high_watermark: read.high_watermark, log_start: read.log_start }
+    ReportedState {
+        error: read.error,
+        high_watermark: read.high_watermark,
+        last_stable: read.last_stable_offset,
+        log_start: read.log_start,
+    }
 }
 
 /// Reads one partition. Also returns how many bytes it has for the client in total.
@@ -196,9 +213,7 @@ async fn read_partition(
                 let error = ErrorCode::UnknownTopicOrPartition;
                 return (FetchedPartition::failed(PartitionIndex(key.index), error), 0);
             }
-            let read = read(replicas, partition, &view, key, request, bytes_left, at_least_one_batch).await;
-            let available = available_bytes(&read, view.high_watermark_at, request);
-            (read, available)
+            read(replicas, partition, &view, key, request, bytes_left, at_least_one_batch).await
         }
         Err(error) => {
             let (topic, index) = ((key.name.as_deref(), key.id), PartitionIndex(key.index));

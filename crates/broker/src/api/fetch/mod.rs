@@ -2,6 +2,7 @@
 //! (KIP-227). A long poll waits until a partition publishes a change; it never polls in a loop.
 
 mod collect;
+mod isolation;
 mod legacy;
 mod racks;
 mod read;
@@ -36,7 +37,7 @@ use self::{
     sessions::{lock, FetchSession},
     subscription::{PartitionKey, PartitionRequest, Subscriptions},
 };
-use super::{new_leader::client_endpoint, Call, Client, Replicas, Responder, Yielder};
+use super::{new_leader::client_endpoint, Call, Client, Replicas, Responder, Yielder, READ_COMMITTED};
 use crate::{
     budgets::Budgets,
     config::Config,
@@ -164,6 +165,7 @@ async fn update_session(
         if locked.by_id != by_id {
             return Err(ErrorCode::FetchSessionTopicIdError);
         }
+        locked.subscriptions.set_isolation(request.isolation_level == READ_COMMITTED);
         locked.subscriptions.update_table(replicas.table())
     };
     let mut yielder = Yielder::default();
@@ -193,6 +195,7 @@ async fn update_session(
 
 fn requested_partitions(request: &FetchRequest, version: i16) -> Vec<(PartitionKey, PartitionRequest)> {
     let (by_id, reads_followers) = (version >= TOPIC_IDS_SINCE, reads_followers(version, request));
+    let reads_committed = request.isolation_level == READ_COMMITTED;
     let of_topic = |topic: &FetchTopic| {
         let (name, id) = ((!by_id).then(|| Arc::from(topic.topic.as_str())), TopicId(topic.topic_id));
         let of_partition = move |p: &FetchPartition| {
@@ -201,6 +204,7 @@ fn requested_partitions(request: &FetchRequest, version: i16) -> Vec<(PartitionK
                 max_bytes: p.partition_max_bytes.max(0) as u64,
                 leader_epoch: LeaderEpoch(p.current_leader_epoch),
                 reads_followers,
+                reads_committed,
             };
             (PartitionKey { name: name.clone(), id, index: p.partition }, request)
         };

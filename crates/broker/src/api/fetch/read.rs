@@ -1,16 +1,21 @@
 //! Reads one partition for a Fetch: checks the client's epoch and offset against the published view, and locates the file
 //! range to send. The partition's task is not involved.
 
+use std::ops::Range;
+
 use norn_core::replica::{check_epoch, Bounds, FetchAt};
 use norn_env::disk::File;
 use norn_log::{FilePosition, ReadError};
 use norn_protocol::{
     fetch::{FetchedPartition, Part},
-    types::PartitionIndex,
+    types::{Offset, PartitionIndex},
     ErrorCode,
 };
 
-use super::subscription::{PartitionKey, PartitionRequest};
+use super::{
+    isolation,
+    subscription::{PartitionKey, PartitionRequest},
+};
 use crate::{
     api::{new_leader::new_leader, Replicas},
     partition::{Partition, View},
@@ -27,7 +32,8 @@ pub(super) fn without_records(index: i32, view: &View) -> FetchedPartition<File>
     }
 }
 
-/// Reads at most `bytes_left`. With `at_least_one_batch`, the first batch is returned even if it is larger (KIP-74).
+/// Reads at most `bytes_left`. With `at_least_one_batch`, the first batch is returned even if it is larger (KIP-74). Also returns how
+/// many bytes the partition has for the client in total.
 pub(super) async fn read(
     replicas: &Replicas,
     partition: &Partition,
@@ -36,7 +42,7 @@ pub(super) async fn read(
     request: PartitionRequest,
     bytes_left: u64,
     at_least_one_batch: bool,
-) -> FetchedPartition<File> {
+) -> (FetchedPartition<File>, u64) {
     let index = PartitionIndex(key.index);
     let is_follower = request.reads_followers
         && view.reads.following.is_some_and(|it| check_epoch(it.epoch, request.leader_epoch).is_ok());
@@ -45,31 +51,31 @@ pub(super) async fn read(
     let refusal = view.unavailable.or_else(|| check_epoch(view.epoch, request.leader_epoch).err());
     if let Some(error) = refusal.filter(|_| !is_follower) {
         let current_leader = new_leader(&replicas.controller, error, (key.name.as_deref(), key.id), index);
-        return FetchedPartition { current_leader, ..FetchedPartition::failed(index, error) };
+        return (FetchedPartition { current_leader, ..FetchedPartition::failed(index, error) }, 0);
     }
-    let bounds = Bounds { start: view.log_start, high_watermark: view.last_stable, end: view.log_end };
+    let aborted = request.reads_committed.then(Vec::new);
+    let empty = FetchedPartition { aborted, ..without_records(key.index, view) };
+    let failed = |error| (FetchedPartition { error: Some(error), ..without_records(key.index, view) }, 0);
+    let end = match isolation::readable_end(partition, view, request) {
+        Ok(end) => end,
+        Err(error) => return failed(error),
+    };
+    let bounds = Bounds { start: view.log_start, high_watermark: end, end: view.log_end };
     let max = bytes_left.min(request.max_bytes);
     match bounds.fetch_at(request.offset) {
-        FetchAt::OutOfRange => {
-            return FetchedPartition { error: Some(out_of_range), ..without_records(key.index, view) };
-        }
-        FetchAt::Waits => return without_records(key.index, view),
-        FetchAt::Readable if max == 0 && !at_least_one_batch => return without_records(key.index, view),
+        FetchAt::OutOfRange => return failed(out_of_range),
+        FetchAt::Waits => return (empty, 0),
+        FetchAt::Readable if max == 0 && !at_least_one_batch => return (empty, 0),
         FetchAt::Readable => {}
     }
-    let located = match view.log.locate(request.offset, max, view.high_watermark_at, at_least_one_batch).await
-    {
-        Ok(Some(range)) => {
-            partition.verify_if_refetched(&view.log, request.offset).await.map(|()| Some(range))
+    let error = match records(partition, view, request.offset..end, max, at_least_one_batch).await {
+        Ok((records, limit)) => {
+            let aborted =
+                request.reads_committed.then(|| isolation::aborted(view, request.offset, &records, end));
+            let read = FetchedPartition { records, aborted, ..empty };
+            let available = available_bytes(&read, limit, request);
+            return (read, available);
         }
-        other => other,
-    };
-    let error = match located {
-        Ok(Some(range)) => {
-            let records = vec![Part::File { file: range.file, pos: range.pos, len: range.len }];
-            return FetchedPartition { records, ..without_records(key.index, view) };
-        }
-        Ok(None) => return without_records(key.index, view),
         Err(ReadError::OutOfRange { .. }) => out_of_range,
         // The partition has another leader.
         Err(ReadError::Truncated) => ErrorCode::NotLeaderOrFollower,
@@ -83,17 +89,29 @@ pub(super) async fn read(
             ErrorCode::KafkaStorageError
         }
     };
-    FetchedPartition { error: Some(error), ..without_records(key.index, view) }
+    failed(error)
+}
+
+/// The first batches of `offsets`, and the position at which those end.
+async fn records(
+    partition: &Partition,
+    view: &View,
+    offsets: Range<Offset>,
+    max_bytes: u64,
+    at_least_one_batch: bool,
+) -> Result<(Vec<Part<File>>, FilePosition), ReadError> {
+    let limit = isolation::limit(view, offsets.end).await?;
+    let Some(range) = view.log.locate(offsets.start, max_bytes, limit, at_least_one_batch).await? else {
+        return Ok((vec![], limit));
+    };
+    partition.verify_if_refetched(&view.log, offsets.start).await?;
+    Ok((vec![Part::File { file: range.file, pos: range.pos, len: range.len }], limit))
 }
 
 /// How many bytes the partition has for the client, as Kafka counts them towards `min_bytes`: from the start of the read
-/// range up to the high watermark, at most the partition's `max_bytes`. The last batch need not fit. In a segment before
-/// that of the high watermark, the number counts as unlimited.
-pub(super) fn available_bytes(
-    read: &FetchedPartition<File>,
-    limit: FilePosition,
-    request: PartitionRequest,
-) -> u64 {
+/// range up to the reader's `limit`, at most the partition's `max_bytes`. The last batch need not fit. In a segment before
+/// that of the limit, the number counts as unlimited.
+fn available_bytes(read: &FetchedPartition<File>, limit: FilePosition, request: PartitionRequest) -> u64 {
     match read.records.first() {
         Some(Part::File { .. }) if request.offset < limit.segment => u64::MAX,
         Some(Part::File { pos, len, .. }) => limit.byte.saturating_sub(*pos).min(request.max_bytes).max(*len),

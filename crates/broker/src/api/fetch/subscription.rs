@@ -35,6 +35,8 @@ pub(crate) struct PartitionRequest {
     pub leader_epoch: LeaderEpoch,
     /// Whether a follower may answer.
     pub reads_followers: bool,
+    /// Whether the client reads only the records of committed transactions.
+    pub reads_committed: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -60,6 +62,7 @@ impl Subscription {
 pub(crate) struct ReportedState {
     pub error: Option<ErrorCode>,
     pub high_watermark: Offset,
+    pub last_stable: Offset,
     pub log_start: Offset,
 }
 
@@ -99,6 +102,16 @@ impl Subscriptions {
 
     pub fn ready(&self) -> Arc<ReadySet> {
         self.ready.clone()
+    }
+
+    /// Sets the isolation level of all partitions, which each request of a session names anew.
+    pub fn set_isolation(&mut self, reads_committed: bool) {
+        if self.slots.values().next().is_some_and(|first| first.request.reads_committed != reads_committed) {
+            self.slots
+                .values_mut()
+                .for_each(|subscription| subscription.request.reads_committed = reads_committed);
+            self.pending.extend(self.slots.keys());
+        }
     }
 
     /// Subscribes to a partition, or changes its request.

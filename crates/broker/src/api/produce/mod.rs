@@ -8,6 +8,7 @@
 mod legacy;
 mod new_leaders;
 mod rejection;
+mod transactional;
 
 use std::sync::Arc;
 
@@ -66,7 +67,8 @@ pub(super) async fn handle(
         Ok(Acks::All) => call.deadline_of_replicas(request.timeout_ms),
         _ => call.deadline(request.timeout_ms).max(call.received + REQUEST_TIMEOUT),
     };
-    let appender = Appender { call: &call, budgets, config, metrics: &replicas.metrics, deadline };
+    let transactional_id = request.transactional_id.as_ref().map(|id| id.as_str());
+    let appender = Appender { call: &call, budgets, config, replicas, transactional_id, deadline };
     let mut table = replicas.table();
     let (mut yielder, mut record_errors_left) = (Yielder::default(), RECORD_ERRORS_MAX);
     let mut topics = Vec::with_capacity(request.topics.len());
@@ -128,6 +130,7 @@ fn reply(
     let client = call.client.clone();
     Reply::Pending(Box::pin(async move {
         let response = await_appends(topics, deadline, &replicas.metrics).await;
+        let response = transactional::with_known_errors(response, responder.version);
         responder.respond(&match responder.version {
             new_leaders::SINCE.. => new_leaders::add(response, &replicas.controller, &client.listener),
             ..STORAGE_ERROR_SINCE => without_storage_errors(response),
@@ -199,7 +202,8 @@ struct Appender<'a> {
     call: &'a Call,
     budgets: &'a Budgets,
     config: &'a Config,
-    metrics: &'a Metrics,
+    replicas: &'a Replicas,
+    transactional_id: Option<&'a str>,
     deadline: Instant,
 }
 
@@ -220,7 +224,7 @@ impl Appender<'_> {
                 let converting = Box::pin(legacy::convert(set, partition, budgets));
                 let converted = clock::timeout_at(deadline + GRACE, converting).await;
                 let (batch, now) = converted.map_err(|_| ErrorCode::RequestTimedOut)??;
-                self.metrics.conversions.produced.inc_by(batch.header.record_count as u64);
+                self.replicas.metrics.conversions.produced.inc_by(batch.header.record_count as u64);
                 (batch, Some(now))
             }
             records => (produced_batch(records, call.version)?, None),
@@ -228,10 +232,13 @@ impl Appender<'_> {
         if partition.is_internal() {
             return Err(ErrorCode::InvalidTopicException.into());
         }
-        // Transactions are not supported, and InitProducerId returns no transactional producer ids.
-        if batch.header.is_transactional() {
-            return Err(ErrorCode::InvalidTxnState.into());
-        }
+        let origin = match batch.header.is_transactional() {
+            true => {
+                let image = self.replicas.controller.image();
+                transactional::origin(&image, call.version, self.transactional_id, partition, &batch.header)?
+            }
+            false => Origin::Client,
+        };
         let now = converted_at.unwrap_or_else(|| Millis(clock::wall_ms()));
         let batch = self.validate(partition, batch, now, record_errors_max).await?;
         let bytes = match call.memory {
@@ -244,7 +251,7 @@ impl Appender<'_> {
         };
         let batch = Batch { bytes, ..batch };
         let (reply, answered) = oneshot::channel();
-        let produce = Produce { batch, acks, deadline, origin: Origin::Client, reply };
+        let produce = Produce { batch, acks, deadline, origin, reply };
         partition.produce(produce, deadline).await?;
         Ok(answered)
     }

@@ -38,6 +38,16 @@ impl Rejection {
         }
     }
 
+    /// An error of the request, with a message for the client's log.
+    pub fn explained(code: ErrorCode, message: String) -> Rejection {
+        Rejection {
+            code,
+            message: Some(message),
+            invalid_records: InvalidRecords::Unknown,
+            found_in_request: true,
+        }
+    }
+
     /// How many invalid records the response will list.
     pub fn record_errors(&self) -> usize {
         match &self.invalid_records {
@@ -120,7 +130,15 @@ impl From<ErrorCode> for Rejection {
             ErrorCode::NotEnoughReplicasAfterAppend => Some(
                 "the records are written, but fewer replicas are in sync than min.insync.replicas requires",
             ),
-            ErrorCode::InvalidTxnState => Some("transactions are not supported"),
+            ErrorCode::InvalidTxnState => {
+                Some("the batch does not fit the state of its producer's transaction")
+            }
+            ErrorCode::TransactionAbortable => Some("the partition is not part of an ongoing transaction"),
+            // As in Kafka: all producers send the batch again after this error.
+            ErrorCode::CoordinatorNotAvailable => {
+                let message = "the transaction cannot be verified now, since its coordinator does not answer";
+                return Rejection::explained(ErrorCode::NotEnoughReplicas, message.to_owned());
+            }
             _ => None,
         };
         Rejection {

@@ -51,6 +51,18 @@ pub(in crate::partition) async fn append(
     state.await_acks();
 }
 
+/// Appends the batches whose transactions are verified, and rejects those whose verification has failed.
+pub(in crate::partition) async fn append_verified(log: &mut PartitionLog, state: &mut PartitionState) {
+    let mut requests = vec![];
+    for (request, error) in state.verifications.release(&state.context) {
+        match error {
+            Some(error) => state.appender.reject(&state.producers, request, error),
+            None => requests.push(request),
+        }
+    }
+    append(log, state, requests).await;
+}
+
 /// Updates metrics and state after a successful write.
 fn appended(log: &PartitionLog, state: &mut PartitionState, batches: &[(Batch, Offset)]) {
     let records = batches.iter().map(|(batch, _)| batch.header.record_count.max(0) as u64).sum();

@@ -5,7 +5,10 @@ use std::io;
 use norn_core::{replica::Event, Millis};
 use norn_env::clock;
 use norn_log::{LogError, PartitionLog};
-use norn_protocol::{batch::Batch, types::Offset};
+use norn_protocol::{
+    batch::{Batch, EndMarker},
+    types::Offset,
+};
 use tracing::trace;
 
 use crate::partition::{events::serve_during, message::ReceivedAppend, state::PartitionState};
@@ -39,7 +42,10 @@ pub(in crate::partition) async fn append_received(
             let bytes = batches.iter().map(|(batch, _)| batch.bytes.len() as u64).sum();
             state.context.free_space.appended(bytes);
             for (batch, _) in &batches {
-                state.producers.visit(&batch.header, now);
+                match EndMarker::of_batch(&batch.header, &batch.bytes) {
+                    Some(marker) => state.producers.record_marker(&batch.header, &marker, now),
+                    None => state.producers.visit(&batch.header, now),
+                }
             }
             state.appender.continue_at(log.end());
             state.log_changed(log);

@@ -3,9 +3,12 @@
 use norn_core::Millis;
 use norn_env::clock;
 use norn_log::{LogError, PartitionLog};
+use norn_protocol::types::Offset;
 use tracing::info;
 
-use crate::partition::{events::serve_during, repair_search::Repair, state::PartitionState};
+use crate::partition::{
+    events::serve_during, producer_replay::replay, repair_search::Repair, state::PartitionState,
+};
 
 pub(super) async fn repair(
     log: &mut PartitionLog,
@@ -14,21 +17,55 @@ pub(super) async fn repair(
 ) -> Result<(), LogError> {
     let Repair { offset, replacement, source, _permit } = repair;
     let (next, headers) = (replacement.next_offset(), replacement.headers());
+    let is_hidden = state.repairs.is_hidden(next.plus(-1));
+    let needs_replay = state.producers.transactions().needs_replay(&headers, is_hidden);
+    if let Some(first) = headers.first().filter(|_| needs_replay) {
+        prepare_replay(log, state, first.base_offset).await?;
+    }
     let Some(repaired) = serve_during(state, log.repair(replacement)).await else { return Ok(()) };
-    state.repairs.stop();
     if repaired? {
         norn_env::sometimes!("corrupt records replaced by those of another replica");
         info!(log = %state.context.id, %next, %source, "replaced corrupt records by those of another replica");
+        // The replacement may be for a part of them.
+        state.repairs.search_again(next);
+        if needs_replay {
+            return finish_replay(log, state).await;
+        }
         for header in headers.iter().filter(|header| state.repairs.is_hidden(header.base_offset)) {
             state.producers.restore(header, Millis(clock::wall_ms()));
         }
         state.log_changed(log);
-        // The replacement may be for a part of them.
-        state.repairs.search_again(next);
     } else {
         // The log has changed since the search.
         state.repairs.search_again(offset);
     }
+    state.repairs.stop();
+    state.search_replicas();
+    Ok(())
+}
+
+/// Must precede a repair of batches from `first` on that the state of the transactions lacks. Until the replay, consumers would take
+/// aborted ones among them for committed, and so would a start from a later snapshot.
+pub(super) async fn prepare_replay(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    first: Offset,
+) -> Result<(), LogError> {
+    state.producers.expect_transactions(first);
+    state.repairs.hide(&state.context, &state.replica, first);
+    state.publisher.invalidate();
+    state.publish();
+    serve_during(state, log.discard_snapshots_after(first)).await.unwrap_or(Ok(()))
+}
+
+/// Rebuilds the producers' states after such a repair, and goes on with the searches.
+pub(super) async fn finish_replay(log: &PartitionLog, state: &mut PartitionState) -> Result<(), LogError> {
+    let Some(replayed) = serve_during(state, replay(log)).await else { return Ok(()) };
+    let (producers, hidden) = replayed?;
+    state.producers = producers;
+    state.log_changed(log);
+    state.repairs.stop();
+    state.hide_producers(hidden);
     state.search_replicas();
     Ok(())
 }

@@ -69,6 +69,7 @@ pub(in crate::partition) async fn enforce_retention(
     if state.producers.expire(Millis(now), ttl_ms) > 0 {
         norn_env::sometimes!("idle producers expired");
     }
+    state.appender.expire_markers(Millis(now));
     let high_watermark = state.replica.bounds().high_watermark;
     let deleted = serve_during(state, log.retain(now, high_watermark)).await;
     match deleted {

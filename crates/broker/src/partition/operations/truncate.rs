@@ -6,14 +6,12 @@ use norn_core::{
     metadata::FlushMode,
     producer::{ProducerTable, Rollback},
     replica::Event,
-    Millis,
 };
-use norn_env::clock;
-use norn_log::{LogError, PartitionLog, Visit};
+use norn_log::{LogError, PartitionLog};
 use norn_protocol::types::Offset;
 use tracing::{error, info, warn};
 
-use crate::partition::{events::serve_during, producer_replay::visit_producers, state::PartitionState};
+use crate::partition::{events::serve_during, producer_replay::replay, state::PartitionState};
 
 /// Removes the records from `end` on, of which `lost` were committed.
 pub(super) async fn truncate(
@@ -84,11 +82,7 @@ async fn truncated(
     let mut hidden = BTreeSet::new();
     if matches!(state.producers.truncate_to(end), Rollback::Rebuild) {
         norn_env::sometimes!("producers rebuilt after a truncation");
-        let (now, id) = (Millis(clock::wall_ms()), state.context.id.clone());
-        let mut producers = ProducerTable::new();
-        let mut visit = |found: Visit<'_>| visit_producers((&mut producers, &mut hidden), found, now, &id);
-        log.replay_producers(&mut visit).await?;
-        state.producers = producers;
+        (state.producers, hidden) = replay(log).await?;
     }
     state.log.truncated(end);
     state.appender.continue_at(log.end());

@@ -250,7 +250,7 @@ async fn producer_history(root: &Path, durable: i64) -> Vec<Option<i64>> {
     let mut visit = |visit: Visit<'_>| match visit {
         Visit::Batch(header) => seen.push(Some(header.base_offset.0)),
         Visit::Corrupt { .. } => seen.push(None),
-        Visit::Snapshot { .. } => panic!("none was stored"),
+        Visit::Snapshot { .. } | Visit::Marker(..) => panic!("none was stored"),
     };
     let opened = PartitionLog::open(options(root, &LogConfig::default(), Some(durable)), &mut visit).await;
     opened.unwrap().0.close().await.unwrap();

@@ -184,7 +184,7 @@ impl World {
                 assert!(next <= header.base_offset.0);
                 next = header.next_offset().0;
             }
-            Visit::Corrupt { .. } => panic!("nothing is corrupt"),
+            Visit::Corrupt { .. } | Visit::Marker(..) => panic!("nothing is corrupt, or a marker"),
         };
         let (log, report) = PartitionLog::open(options, &mut visit).await.unwrap();
         assert!(report.corrupt.is_empty() && !report.epochs_from_records, "{report:?}");

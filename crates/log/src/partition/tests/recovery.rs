@@ -369,7 +369,7 @@ fn the_visitor_gets_the_latest_producer_snapshot_and_the_batches_after_it() {
             let mut visit = |visit: Visit<'_>| match visit {
                 Visit::Snapshot { at: offset, .. } => at = Some(offset),
                 Visit::Batch(header) => batches.push(header.base_offset.0),
-                Visit::Corrupt { .. } => panic!("nothing is corrupt"),
+                Visit::Corrupt { .. } | Visit::Marker(..) => panic!("nothing is corrupt, or a marker"),
             };
             let (log, report) = PartitionLog::open(options(&root, &small(), None), &mut visit).await.unwrap();
             let expected = snapshots.iter().rev().nth(lost).copied().filter(|_| lost < 2);
@@ -395,7 +395,7 @@ fn the_batches_before_a_producer_snapshot_follow_if_the_visitor_rejects_it() {
         let mut visit = |visit: Visit<'_>| match visit {
             Visit::Snapshot { is_rejected, .. } => *is_rejected = true,
             Visit::Batch(header) => batches.push(header.base_offset.0),
-            Visit::Corrupt { .. } => panic!("nothing is corrupt"),
+            Visit::Corrupt { .. } | Visit::Marker(..) => panic!("nothing is corrupt, or a marker"),
         };
         assert_eq!(log.replay_producers(&mut visit).await.unwrap(), None);
         assert_eq!(batches, [0, 2]);

@@ -279,7 +279,7 @@ fn the_producers_can_be_rebuilt_after_a_truncation() {
         let mut visit = |visit: Visit<'_>| match visit {
             Visit::Batch(_) => batches += 1,
             Visit::Snapshot { .. } => panic!("the snapshot knows of records that are gone"),
-            Visit::Corrupt { .. } => panic!("nothing is corrupt"),
+            Visit::Corrupt { .. } | Visit::Marker(..) => panic!("nothing is corrupt, or a marker"),
         };
         assert_eq!(log.replay_producers(&mut visit).await.unwrap(), None);
         assert_eq!(batches, 30);

@@ -1,0 +1,70 @@
+//! What `read_committed` changes in the read of a partition: it ends at the last stable offset, and names the aborted
+//! transactions among its records, which the consumer skips.
+
+use norn_env::disk::File;
+use norn_log::{FilePosition, ReadError};
+use norn_protocol::{
+    batch::BatchIter,
+    fetch::Part,
+    types::{Offset, ProducerId},
+    ErrorCode,
+};
+
+use super::subscription::PartitionRequest;
+use crate::partition::{Partition, View};
+
+/// The offset up to which the request may read. Fails if it begins at records whose marker is corrupt.
+pub(super) fn readable_end(
+    partition: &Partition,
+    view: &View,
+    request: PartitionRequest,
+) -> Result<Offset, ErrorCode> {
+    if !request.reads_committed {
+        return Ok(view.high_watermark);
+    }
+    let end = view.last_stable;
+    match view.in_doubt.iter().find(|unread| request.offset < unread.at) {
+        Some(unread) if unread.from.max(view.log_start) <= request.offset => {
+            partition.report_corrupt(unread.at);
+            Err(view.corrupt_code(unread.at))
+        }
+        Some(unread) => Ok(end.min(unread.from)),
+        None => Ok(end),
+    }
+}
+
+/// The position of `end` in the log's files.
+pub(super) async fn limit(view: &View, end: Offset) -> Result<FilePosition, ReadError> {
+    if end >= view.high_watermark {
+        return Ok(view.high_watermark_at);
+    }
+    norn_env::sometimes!("fetch held back by an open transaction");
+    Ok(view.log.position_of(end).await?.min(view.high_watermark_at))
+}
+
+/// The aborted transactions among `records`, which were read at `offset` and lie below `end`. May name some after them.
+pub(super) fn aborted(
+    view: &View,
+    offset: Offset,
+    records: &[Part<File>],
+    end: Offset,
+) -> Vec<(ProducerId, Offset)> {
+    if view.aborted.is_empty() {
+        return vec![];
+    }
+    let next = match records.last() {
+        None => return vec![],
+        Some(Part::File { pos, len, .. }) => view.log.offset_above(offset, pos + len),
+        Some(Part::Bytes(batches)) => {
+            BatchIter::new(batches).map_while(Result::ok).last().map_or(end, |(last, _)| last.next_offset())
+        }
+    };
+    let overlapping = view.aborted.overlapping(offset, next.min(end));
+    let mut aborted: Vec<_> = overlapping.map(|aborted| (aborted.producer_id, aborted.first)).collect();
+    if !aborted.is_empty() {
+        norn_env::sometimes!("aborted transactions in a fetch");
+    }
+    // Not all clients sort them.
+    aborted.sort_by_key(|(_, first)| *first);
+    aborted
+}

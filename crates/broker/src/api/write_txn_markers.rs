@@ -1,0 +1,100 @@
+//! WriteTxnMarkers (key 27): an operator's abort of a transaction in a partition (KIP-664). Coordinators send their markers
+//! over the connections between nodes, so a commit is rejected here.
+
+use std::sync::Arc;
+
+use kafka_protocol::messages::{
+    write_txn_markers_request::WritableTxnMarker,
+    write_txn_markers_response::{
+        WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
+    },
+    WriteTxnMarkersRequest, WriteTxnMarkersResponse,
+};
+use norn_core::{
+    metadata::FeatureLevel,
+    producer::{Cause, Ending},
+    txn::TRANSACTION_STATE_TOPIC,
+};
+use norn_env::clock::{self, Instant};
+use norn_protocol::{
+    batch::EndMarker,
+    types::{LeaderEpoch, ProducerEpoch, ProducerId, TopicId},
+    ErrorCode,
+};
+use tracing::warn;
+
+use super::{error_code, partition_lookup::PartitionLookup, Call, Replicas, Yielder, REQUEST_TIMEOUT};
+use crate::{coordinator::Coordinators, server::Reply, transactions::end_locally};
+
+pub(super) async fn handle(
+    call: Call,
+    request: WriteTxnMarkersRequest,
+    replicas: &Arc<Replicas>,
+    coordinators: &Arc<Coordinators>,
+) -> Reply {
+    let (responder, replicas, coordinators) = (call.responder(), replicas.clone(), coordinators.clone());
+    Reply::Pending(Box::pin(async move {
+        let aborts = Aborts { replicas, coordinators, deadline: clock::now() + REQUEST_TIMEOUT };
+        let (mut results, mut yielder) = (Vec::with_capacity(request.markers.len()), Yielder::default());
+        for marker in request.markers {
+            results.push(aborts.of_producer(marker, &mut yielder).await);
+        }
+        responder.respond(&WriteTxnMarkersResponse::default().with_markers(results))
+    }))
+}
+
+/// The aborts of one request.
+struct Aborts {
+    replicas: Arc<Replicas>,
+    coordinators: Arc<Coordinators>,
+    deadline: Instant,
+}
+
+impl Aborts {
+    async fn of_producer(
+        &self,
+        request: WritableTxnMarker,
+        yielder: &mut Yielder,
+    ) -> WritableTxnMarkerResult {
+        let marker = EndMarker {
+            producer_id: ProducerId(request.producer_id.0),
+            producer_epoch: ProducerEpoch(request.producer_epoch),
+            is_commit: request.transaction_result,
+            coordinator_epoch: LeaderEpoch(request.coordinator_epoch),
+        };
+        let mut topics = Vec::with_capacity(request.topics.len());
+        for topic in request.topics {
+            let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
+            for index in topic.partition_indexes {
+                yielder.tick().await;
+                let error = self.in_partition(topic.name.as_str(), index, marker).await.err();
+                let result = WritableTxnMarkerPartitionResult::default().with_partition_index(index);
+                partitions.push(result.with_error_code(error_code(error)));
+            }
+            topics.push(
+                WritableTxnMarkerTopicResult::default().with_name(topic.name).with_partitions(partitions),
+            );
+        }
+        WritableTxnMarkerResult::default().with_producer_id(request.producer_id).with_topics(topics)
+    }
+
+    async fn in_partition(&self, topic: &str, index: i32, marker: EndMarker) -> Result<(), ErrorCode> {
+        if !self.replicas.controller.image().has_level(FeatureLevel::EXACTLY_ONCE) {
+            return Err(ErrorCode::UnsupportedVersion);
+        }
+        if marker.is_commit || !marker.producer_id.is_some() || marker.producer_epoch.0 < 0 {
+            return Err(ErrorCode::InvalidRequest);
+        }
+        if topic == TRANSACTION_STATE_TOPIC {
+            return Err(ErrorCode::InvalidTopicException);
+        }
+        if clock::now() >= self.deadline {
+            return Err(ErrorCode::RequestTimedOut);
+        }
+        let partition = PartitionLookup::new(&self.replicas).resolve(Some(topic), TopicId::NONE, index)?;
+        let ending = Ending { marker, cause: Cause::Operator };
+        end_locally(&partition, &self.coordinators, ending, self.deadline).await?;
+        warn!(%topic, partition = index, producer_id = marker.producer_id.0, "aborted a transaction on an operator's request");
+        Ok(())
+    }
+}

@@ -1,0 +1,35 @@
+//! The transactions in this broker's partitions.
+
+use prometheus_client::{
+    metrics::{counter::Counter, gauge::Gauge},
+    registry::Registry,
+};
+
+/// The gauges are those of the last scan for hanging transactions, which is at most seconds old.
+#[derive(Default)]
+pub(crate) struct TransactionMetrics {
+    pub failed_verifications: Counter,
+    pub hanging_aborted: Counter,
+    pub late_partitions: Gauge,
+    pub last_stable_lag_max: Gauge,
+    pub aborted: Gauge,
+}
+
+impl TransactionMetrics {
+    pub fn register(&self, registry: &mut Registry) {
+        let name = "kafka_server_addpartitionstotxnmanager_verificationfailures";
+        let help =
+            "First batches of a transaction that its coordinator has rejected, or could not be asked about";
+        registry.register(name, help, self.failed_verifications.clone());
+        let name = "kafka_server_replicamanager_partitionswithlatetransactionscount";
+        let help = "Led partitions with a transaction that is open for five minutes beyond transaction.max.timeout.ms";
+        registry.register(name, help, self.late_partitions.clone());
+        let help = "Transactions that this broker has aborted since no coordinator knew them";
+        registry.register("norn_hanging_transactions_aborted", help, self.hanging_aborted.clone());
+        let help =
+            "Most offsets of a led partition that an open transaction keeps from read_committed consumers";
+        registry.register("norn_last_stable_offset_lag_max", help, self.last_stable_lag_max.clone());
+        let help = "Aborted transactions in the logs of this broker, each of which takes 32 bytes of memory";
+        registry.register("norn_aborted_transactions", help, self.aborted.clone());
+    }
+}

@@ -1,0 +1,147 @@
+//! Asks the coordinator before a client's batch opens a transaction in the partition (KIP-890). That producer's batches wait
+//! here meanwhile, in their order, and those of all others are appended.
+
+use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
+use norn_core::{
+    producer::{ProducerTable, Unverified, Verdict, Verified},
+    txn::Verification,
+};
+use norn_env::clock::{self, Duration, Instant};
+use norn_protocol::{
+    types::{Offset, ProducerEpoch, ProducerId},
+    ErrorCode,
+};
+
+use super::{
+    context::PartitionContext,
+    message::{Origin, Produce},
+};
+use crate::transactions;
+
+/// How long a coordinator may be unavailable before producers are told to send their batches again.
+const VERIFICATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause before a question is repeated. A replaced coordinator may give the same outdated answer for a while.
+const REPEAT_PAUSE: Duration = Duration::from_millis(10);
+
+/// A request that does not wait any longer, with its error if it is rejected.
+pub(super) type Released = (Produce, Option<ErrorCode>);
+
+struct Answer {
+    producer_id: ProducerId,
+    producer_epoch: ProducerEpoch,
+    result: Result<Verified, ErrorCode>,
+}
+
+/// See the module. Each producer with waiting batches has one call, or its answer.
+#[derive(Default)]
+pub(super) struct Verifications {
+    waiting: Unverified<Produce>,
+    calls: FuturesUnordered<BoxFuture<'static, Answer>>,
+    answers: Vec<Answer>,
+}
+
+impl Verifications {
+    /// Keeps the request if it has to wait. `next_offset` is the offset that its batch would get now.
+    pub fn hold(
+        &mut self,
+        context: &PartitionContext,
+        producers: &ProducerTable,
+        request: Produce,
+        next_offset: Offset,
+    ) -> Option<Released> {
+        let Origin::Transaction(claim) = &request.origin else { return Some((request, None)) };
+        let header = request.batch.header;
+        let mut call = None;
+        if !self.waiting.has(header.producer_id) {
+            if producers.admits(&header, claim.verified)
+                || producers.check(&header, next_offset) != Verdict::New
+            {
+                return Some((request, None));
+            }
+            let deadline = request.deadline.min(clock::now() + VERIFICATION_TIMEOUT);
+            call =
+                Some(ask(context, claim.question.clone(), claim.verified.is_some(), next_offset, deadline));
+        }
+        if let Err(request) = self.waiting.push(header.producer_id, request) {
+            return Some((request, Some(ErrorCode::CoordinatorNotAvailable)));
+        }
+        norn_env::sometimes!("batch waits for its verification");
+        self.calls.extend(call);
+        None
+    }
+
+    /// The number of waiting batches.
+    pub fn count(&self) -> usize {
+        self.waiting.len()
+    }
+
+    pub fn is_asking(&self) -> bool {
+        !self.calls.is_empty()
+    }
+
+    /// Waits for the next answer of a coordinator. Pending forever if none is asked. Cancel-safe.
+    pub async fn answered(&mut self) {
+        match self.calls.next().await {
+            Some(answer) => self.answers.push(answer),
+            None => std::future::pending().await,
+        }
+    }
+
+    pub fn has_answers(&self) -> bool {
+        !self.answers.is_empty()
+    }
+
+    /// Removes the batches of the producers with an answer. The caller appends them before any other request, or holds them again.
+    pub fn release(&mut self, context: &PartitionContext) -> Vec<Released> {
+        let mut released = vec![];
+        for Answer { producer_id, producer_epoch, result } in self.answers.drain(..) {
+            if result.is_ok() {
+                norn_env::sometimes!("transaction verified, before its batch is appended");
+            } else {
+                norn_env::sometimes!("verification failed");
+                context.metrics.transactions.failed_verifications.inc();
+            }
+            for mut request in self.waiting.take(producer_id) {
+                let is_meant = request.batch.header.producer_epoch == producer_epoch;
+                if let (true, Origin::Transaction(claim)) = (is_meant, &mut request.origin) {
+                    claim.verified = result.ok();
+                }
+                released.push((request, result.err().filter(|_| is_meant)));
+            }
+        }
+        released
+    }
+
+    /// Ends all calls, and removes all batches. An answer holds only for the leader that has asked.
+    pub fn cancel(&mut self) -> Vec<Produce> {
+        self.calls.clear();
+        self.answers.clear();
+        self.waiting.take_all()
+    }
+}
+
+/// Asks the coordinator, while the log ends at `since`.
+fn ask(
+    context: &PartitionContext,
+    question: Verification,
+    is_repeated: bool,
+    since: Offset,
+    deadline: Instant,
+) -> BoxFuture<'static, Answer> {
+    let controller = context.controller.clone();
+    let (producer_id, producer_epoch, bumps_epoch) =
+        (question.producer_id, question.producer_epoch, question.adds);
+    async move {
+        if is_repeated {
+            norn_env::sometimes!("verification repeated after a marker");
+            clock::sleep(REPEAT_PAUSE).await;
+        }
+        let answer = match clock::now() < deadline {
+            true => transactions::verify(&controller, question, deadline).await,
+            false => Err(ErrorCode::CoordinatorNotAvailable),
+        };
+        let result = answer.map(|coordinator_epoch| Verified { since, coordinator_epoch, bumps_epoch });
+        Answer { producer_id, producer_epoch, result }
+    }
+    .boxed()
+}

@@ -1,0 +1,179 @@
+//! Aborts transactions that no coordinator will end.
+//!
+//! Verification prevents them, but an unclean election or `flush.mode=async` can still lose a marker. So a leader asks the
+//! coordinators about each transaction that stays open for longer than any may. Batches name no transactional id, so it asks all.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use norn_core::producer::{Cause, Ending, ProducerState};
+use norn_env::{
+    clock::{self, Duration, Instant},
+    task,
+};
+use norn_protocol::{
+    batch::EndMarker,
+    types::{Offset, PartitionIndex, TopicId},
+    ErrorCode,
+};
+use tokio::sync::watch;
+use tracing::{debug, error, warn};
+
+use crate::{
+    controller::Controller,
+    coordinator::{Coordinators, OFFSETS_TOPIC},
+    metrics::Metrics,
+    partition::{Partition, PartitionTable},
+};
+
+/// Bounds of the time between two scans of the partitions.
+const SCAN_INTERVAL_MIN: Duration = Duration::from_millis(200);
+const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// The time for the questions and aborts of one partition.
+const PARTITION_TIMEOUT: Duration = Duration::from_secs(10);
+/// A transaction is late once it has been open for this much longer than any may, as in Kafka.
+const LATE_AFTER: Duration = Duration::from_secs(300);
+
+/// Ends a transaction in a partition of this broker, without the transaction's coordinator.
+pub(crate) async fn end_locally(
+    partition: &Partition,
+    groups: &Coordinators,
+    ending: Ending,
+    deadline: Instant,
+) -> Result<(), ErrorCode> {
+    match &**partition.topic() == OFFSETS_TOPIC {
+        // A group coordinator must know each record of its log.
+        true => groups.end_transaction(PartitionIndex(partition.index()), ending, deadline).await,
+        false => partition.end_transaction(ending, deadline).await,
+    }
+}
+
+/// The oldest open transaction of a partition, when a scan first found it.
+#[derive(Clone, Copy)]
+struct Sighting {
+    first: Offset,
+    at: Instant,
+    /// The open transactions that begin below this offset are at least as old.
+    log_end: Offset,
+    is_reported: bool,
+}
+
+/// The task that watches the open transactions of this broker's partitions. It ends when its handle is dropped.
+pub(crate) struct HangingTransactions {
+    pub controller: Controller,
+    pub partitions: watch::Receiver<Arc<PartitionTable>>,
+    pub groups: Arc<Coordinators>,
+    pub metrics: Arc<Metrics>,
+    /// `transaction.max.timeout.ms`.
+    pub max_timeout: Duration,
+}
+
+impl HangingTransactions {
+    pub async fn run(self) {
+        let interval = (self.max_timeout / 4).clamp(SCAN_INTERVAL_MIN, SCAN_INTERVAL_MAX);
+        let mut sightings = BTreeMap::new();
+        loop {
+            task::idle(|| "the next scan of open transactions".into(), clock::sleep(interval)).await;
+            let mut overdue = self.scan(&mut sightings);
+            // A partition that takes long must not always be ahead of the same others.
+            if overdue.len() > 1 {
+                let first = norn_env::rand::below(overdue.len() as u64) as usize;
+                overdue.rotate_left(first);
+            }
+            for (partition, below) in overdue {
+                if let Err(error) = self.abort_unknown(&partition, below).await {
+                    debug!(topic = %partition.topic(), partition = partition.index(), "cannot check old transactions: {error}");
+                    if error == ErrorCode::CoordinatorNotAvailable {
+                        break;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Updates sightings and gauges. Returns the led partitions with overdue transactions, each with the offset below which those
+    /// begin. Followers keep sightings too, so that a change of the leader does not restart the wait.
+    fn scan(&self, sightings: &mut BTreeMap<(TopicId, i32), Sighting>) -> Vec<(Arc<Partition>, Offset)> {
+        let (table, now, earlier) =
+            (self.partitions.borrow().clone(), clock::now(), std::mem::take(sightings));
+        let (mut overdue, mut late, mut lag_max, mut aborted) = (vec![], 0, 0, 0);
+        for partition in table.iter() {
+            let (view, key) = (partition.view(), (partition.topic_id(), partition.index()));
+            aborted += view.aborted.len() as i64;
+            let Some(first) = view.oldest_open else { continue };
+            let known = earlier.get(&key).copied().filter(|known| known.first == first);
+            let mut sighting =
+                known.unwrap_or(Sighting { first, at: now, log_end: view.log_end, is_reported: false });
+            if view.unavailable.is_none() {
+                lag_max = lag_max.max(view.high_watermark.0 - view.last_stable.0);
+                let age = now - sighting.at;
+                if age >= self.max_timeout {
+                    overdue.push((partition.clone(), sighting.log_end));
+                }
+                let is_late = age >= self.max_timeout + LATE_AFTER;
+                late += i64::from(is_late);
+                if is_late && !std::mem::replace(&mut sighting.is_reported, true) {
+                    warn!(
+                        topic = %partition.topic(), partition = partition.index(), %first,
+                        "a transaction is open for longer than transaction.max.timeout.ms, and read_committed consumers wait for it: \
+                         check that this partition and all of __transaction_state have a leader and enough replicas in sync"
+                    );
+                }
+            }
+            sightings.insert(key, sighting);
+        }
+        let gauges = &self.metrics.transactions;
+        gauges.late_partitions.set(late);
+        gauges.last_stable_lag_max.set(lag_max);
+        gauges.aborted.set(aborted);
+        overdue
+    }
+
+    /// Aborts the open transactions that begin below `below`, and that no coordinator has.
+    async fn abort_unknown(&self, partition: &Partition, below: Offset) -> Result<(), ErrorCode> {
+        let (deadline, mut after) = (clock::now() + PARTITION_TIMEOUT, None);
+        loop {
+            let page = partition.producers(after, deadline).await?;
+            let Some(last) = page.last() else { return Ok(()) };
+            after = Some(last.id);
+            for producer in page {
+                self.abort_if_unknown(partition, producer, below, deadline).await?;
+            }
+        }
+    }
+
+    async fn abort_if_unknown(
+        &self,
+        partition: &Partition,
+        producer: ProducerState,
+        below: Offset,
+        deadline: Instant,
+    ) -> Result<(), ErrorCode> {
+        let Some(open) = producer.open.filter(|open| open.first < below) else { return Ok(()) };
+        let (topic, index) = (partition.topic(), partition.index());
+        let is_open =
+            super::is_open(&self.controller, producer.id, topic.clone(), PartitionIndex(index), deadline);
+        if is_open.await.map_err(|_| ErrorCode::CoordinatorNotAvailable)? {
+            return Ok(());
+        }
+        let marker = EndMarker {
+            producer_id: producer.id,
+            producer_epoch: producer.epoch,
+            is_commit: false,
+            coordinator_epoch: producer.coordinator_epoch,
+        };
+        let ending = Ending { marker, cause: Cause::Hanging { last: open.last } };
+        match end_locally(partition, &self.groups, ending, deadline).await {
+            Ok(()) => {}
+            // Its marker, or another batch, has arrived since the question.
+            Err(ErrorCode::InvalidTxnState) => return Ok(()),
+            Err(error) => return Err(error),
+        }
+        self.metrics.transactions.hanging_aborted.inc();
+        error!(
+            %topic, partition = index, producer_id = producer.id.0, first = open.first.0,
+            "aborted a hanging transaction, which no coordinator knows. Its marker was lost, by an unclean election or with \
+             flush.mode=async; other partitions may have committed it"
+        );
+        Ok(())
+    }
+}
