@@ -146,6 +146,7 @@ fn plan(args: &Args) -> Plan {
             *bytes = bytes.parse().unwrap_or(0).max(KAFKA_SEGMENT_BYTES_MIN).to_string();
         }
     }
+    plan.add_transactions(&Stream::detached(args.seed, "tape/transactions"));
     plan.forwards_twice = args.kafka;
     plan.clients.retain(|client| !args.kafka || client.role != Role::Contender);
     // Real seconds are expensive, so clients pause less, and leave a silent broker sooner.

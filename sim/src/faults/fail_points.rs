@@ -39,9 +39,18 @@ pub const FAIL_POINTS: [FailPoint; 10] = [
     FailPoint { name: "snapshot is lost", percents: SOME, count: 3, delay_ms: 300 },
 ];
 
+/// Those that only worlds with transactions reach, and so draw.
+pub const OF_TRANSACTIONS: [FailPoint; 4] = [
+    FailPoint { name: "answer to a marker is lost", percents: SOME, count: 20, delay_ms: 1_500 },
+    FailPoint { name: "marker is delayed", percents: SOME, count: 20, delay_ms: 1_500 },
+    FailPoint { name: "verification is delayed", percents: SOME, count: 50, delay_ms: 400 },
+    FailPoint { name: "verified batches are delayed", percents: SOME, count: 50, delay_ms: 400 },
+];
+
 /// A fault at the fail point with this name; `None` if there is no such point.
 pub fn draw(name: &str, rng: &Stream, broker: usize, for_ms: u64) -> Option<Fault> {
-    let FailPoint { percents, count, delay_ms, .. } = *FAIL_POINTS.iter().find(|point| point.name == name)?;
+    let FailPoint { percents, count, delay_ms, .. } =
+        *FAIL_POINTS.iter().chain(&OF_TRANSACTIONS).find(|point| point.name == name)?;
     let percent = *rng.pick(percents);
     Some(Fault::FailPoint { broker, point: name.to_owned(), percent, count, delay_ms, for_ms })
 }

@@ -22,6 +22,8 @@ pub struct FaultLog {
     pub applied: Vec<Fault>,
     /// When unsynced bytes may have been lost, with the index of the broker.
     pub losses: Vec<(usize, RangeInclusive<Duration>)>,
+    /// The topics in which such a loss may take the marker of a transaction.
+    pub async_txn_topics: Vec<String>,
     /// When each fault was active; for a current fault, its planned end.
     pub periods: Vec<FaultPeriod>,
     /// Batches with flipped bits, and lost segments.

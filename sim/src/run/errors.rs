@@ -13,7 +13,7 @@ const TAKEN_OVER_WITHIN: Duration = Duration::from_secs(10);
 /// The first unexplained error.
 pub fn unexplained<'a>(errors: &'a [Logged], fault_log: &FaultLog) -> Option<&'a Logged> {
     errors.iter().find(|error| {
-        ![of_a_bad_disk, of_a_flip, of_a_damaged_file, of_damaged_metadata]
+        ![of_a_bad_disk, of_a_flip, of_a_damaged_file, of_damaged_metadata, of_a_lost_marker]
             .iter()
             .any(|explains| explains(error, fault_log))
     })
@@ -47,6 +47,13 @@ fn of_damaged_metadata(error: &Logged, fault_log: &FaultLog) -> bool {
     fault_log.damaged_metadata.iter().any(|(node, at)| *node == error.node && *at <= error.at)
         && error.line.contains("the metadata log in")
         && error.line.contains("cannot be used")
+}
+
+/// A leader ends a transaction by itself only if its topic may have lost the marker.
+fn of_a_lost_marker(error: &Logged, fault_log: &FaultLog) -> bool {
+    error.line.contains("aborted a hanging transaction")
+        && fault_log.async_txn_topics.iter().any(|topic| error.line.contains(topic))
+        && fault_log.losses.iter().any(|(_, loss)| *loss.start() <= error.at)
 }
 
 fn of_a_flip(error: &Logged, fault_log: &FaultLog) -> bool {
@@ -106,6 +113,18 @@ mod tests {
             unexplained(&errors, &FaultLog { damaged_metadata, ..FaultLog::default() }).is_none()
         };
         assert_eq!([explained(1, 11), explained(1, 9), explained(2, 11)], [true, false, false]);
+    }
+
+    #[test]
+    fn only_a_loss_in_an_async_topic_explains_a_hanging_transaction() {
+        let losses = vec![(0, Duration::from_secs(10)..=Duration::from_secs(11))];
+        let fault_log =
+            FaultLog { losses, async_txn_topics: vec!["txn-in".to_owned()], ..FaultLog::default() };
+        let explained = |(at_s, topic)| {
+            let line = format!("aborted a hanging transaction topic=\"{topic}\"");
+            unexplained(&error(at_s, &line), &fault_log).is_none()
+        };
+        assert_eq!([(20, "txn-in"), (9, "txn-in"), (20, "txn-out")].map(explained), [true, false, false]);
     }
 
     #[test]

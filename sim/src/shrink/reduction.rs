@@ -62,7 +62,9 @@ impl Part {
 /// Removes faults whose targets have been removed.
 fn strike_aimless(tape: &mut Tape) {
     let clients: BTreeSet<usize> = tape.clients.clients.iter().map(|client| client.number).collect();
-    let topics: BTreeSet<&str> = tape.clients.topics.iter().map(|topic| topic.name.as_str()).collect();
+    let transactional = tape.clients.txn_topics();
+    let topics: BTreeSet<&str> =
+        tape.clients.topics.iter().chain(&transactional).map(|topic| topic.name.as_str()).collect();
     tape.faults.retain(|timed| {
         let topic = match &timed.fault {
             Fault::LogStall { log, .. } => log.rsplit_once('-').map(|(topic, _)| topic),

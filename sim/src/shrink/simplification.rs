@@ -8,7 +8,7 @@ use crate::faults::Fault;
 use crate::tape::Tape;
 
 /// Settings that say who a broker is, or on which the plan or the end of a world relies.
-const NEEDED: [&str; 20] = [
+const NEEDED: [&str; 22] = [
     "advertised.listeners",
     "cleanup.policy",
     "controller.listener.names",
@@ -29,6 +29,8 @@ const NEEDED: [&str; 20] = [
     "process.roles",
     "retention.bytes",
     "retention.ms",
+    "transaction.max.timeout.ms",
+    "transaction.state.log.num.partitions",
 ];
 
 /// One change of a tape.

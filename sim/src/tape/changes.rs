@@ -185,7 +185,7 @@ pub(super) fn change(kind: &str, rng: &Stream, broker: usize, for_ms: u64) -> Fa
     }
 }
 
-fn reassign(rng: &Stream, topic: &str) -> Fault {
+pub(super) fn reassign(rng: &Stream, topic: &str) -> Fault {
     let (replicas, choice) = (*rng.pick(&[1, 2, 2, 3, 3, 3, 3, 4]), rng.u64());
     Fault::Reassign { topic: topic.to_owned(), replicas, choice, cancel_after_ms: cancel_after_ms(rng) }
 }

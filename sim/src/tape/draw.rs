@@ -49,6 +49,7 @@ impl Tape {
         super::compaction::draw(&stream("tape/compaction"), &mut tape);
         changes.add_changes(&stream("tape/changes"), &mut tape);
         super::levels::draw(&stream("tape/levels"), &mut tape);
+        super::transactions::draw(&stream("tape/transactions"), &mut tape);
         tape.fit_journals();
         super::racks::complete(&mut tape.world.brokers);
         limits::draw(&stream("tape/small-limits"), &mut tape);

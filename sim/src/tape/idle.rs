@@ -67,6 +67,7 @@ impl Tape {
                 idle_partitions: 0,
                 replication_factor: 1,
                 scenarios: vec![],
+                transactions: None,
             },
         }
     }

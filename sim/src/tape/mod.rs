@@ -14,6 +14,7 @@ mod limits;
 mod quorum;
 mod racks;
 mod schedule;
+mod transactions;
 mod validation;
 
 use std::collections::BTreeMap;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use norn_clients::workload::Role;
 use serde_json::Value;
 
 use super::Tape;
@@ -47,6 +48,11 @@ impl Tape {
             let at = format!("clients.clients[{i}]");
             if !numbers.insert(client.number) {
                 found.push(format!("{at}: another client has the number {}", client.number));
+            }
+            if matches!(client.role, Role::Transactional(_))
+                && self.clients.txn_topics().iter().all(|topic| topic.partitions < 1)
+            {
+                found.push(format!("{at}: clients.transactions has no partitions"));
             }
             let missing = client.role.topics().into_iter().filter(|topic| *topic >= topics.len());
             found.extend(missing.map(|topic| format!("{at}: there is no topic {topic}")));

@@ -101,6 +101,7 @@ pub async fn execute(
         brokers.push(BrokerHost::build(index, spec.clone())?);
     }
     let brokers = Arc::new(brokers);
+    fault_log.lock().expect("no holder panics").async_txn_topics = tape.clients.async_txn_topics();
     let newest = fault_log.lock().expect("no holder panics").newest.clone();
     sim::probes::add_observer(move |value| newest.observe(value));
     let invariants = Invariants::watch(brokers.clone(), fault_log.clone());

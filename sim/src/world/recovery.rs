@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use norn_broker::Observation;
 use norn_clients::check::{Causes, FaultSpan};
+use norn_clients::workload::txn_plan;
 use norn_core::metadata::{Departure, Image, ImageDelta, Partition};
+use norn_core::txn::TRANSACTION_STATE_TOPIC;
 use norn_env::clock;
 use norn_env::sim::{node, probes, world, NetCtl};
 use norn_protocol::types::NodeId;
@@ -130,7 +132,8 @@ struct Attempt {
 impl Watcher {
     pub fn new(tape: &Tape, brokers: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<FaultLog>>) -> Arc<Self> {
         let topics = tape.clients.topics.iter().map(|topic| topic.name.clone());
-        let topics = topics.chain(["__consumer_offsets".to_owned()]).collect();
+        let others = ["__consumer_offsets", TRANSACTION_STATE_TOPIC].into_iter().chain(txn_plan::TOPICS);
+        let topics = topics.chain(others.map(str::to_owned)).collect();
         let is_slow =
             !stability::has_time(&brokers, super::latencies_max(tape)[1]) || tape.clients.idle_partitions > 0;
         let watcher = Arc::new(Self { brokers, fault_log, topics, is_slow, images: Mutex::default() });

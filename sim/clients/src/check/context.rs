@@ -148,6 +148,11 @@ impl CheckContext {
         self.flips(tp, offset, by).next().is_some()
     }
 
+    /// Whether a flip affected any offset of this partition by then.
+    pub fn has_flip(&self, tp: &TopicPartition, by: Duration) -> bool {
+        self.flips.iter().any(|flip| flip.at <= by && flip.covers(tp))
+    }
+
     /// The number of these offsets that flips affect.
     pub fn count_flipped(&self, tp: &TopicPartition, offsets: Range<i64>) -> u64 {
         match self.flips.iter().any(|flip| flip.covers(tp)) {

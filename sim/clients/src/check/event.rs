@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::linearizable::{TopicAnswer, TopicOp};
+use super::txn::event::TxnEvent;
 
 /// A topic's id as Kafka prints it.
 pub fn printed_id(id: Uuid) -> String {
@@ -257,6 +258,8 @@ pub enum Event {
     CommitDone { commit: u64, acked: bool, at: Duration },
     /// A client fetched a group's committed offset from the broker with this index; -1 if there is none.
     Committed { group: Arc<str>, tp: TopicPartition, offset: i64, broker: usize, span: Span },
+    /// An observation of a client of transactions.
+    Txn(TxnEvent),
     /// An operation started that must end.
     OpBegan { op: u64, client: u32, what: String, at: Duration },
     /// The operation ended, successfully or because its client died.

@@ -36,6 +36,7 @@ mod stats;
 #[cfg(test)]
 mod testing;
 mod timeouts;
+mod txn;
 mod undisturbed;
 mod unique_offsets;
 mod well_formed;
@@ -50,6 +51,7 @@ use log::Log;
 pub use metadata::DELETED_FILES_LINGER;
 pub use permits::{limits as budget_limits, used as used_budgets};
 pub use stats::{AckTimes, Stats};
+pub use txn::event::{Lookup, TxnEvent, TxnRecord};
 
 /// A broken promise.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,6 +83,9 @@ const CHECKERS: &[Checker] = &[
     ("group-exclusive", group_owners::check),
     ("group-progress", group_progress::check),
     ("offset-commit-durable", offset_commits::check),
+    ("txn-atomic", txn::atomic::check),
+    ("read-committed", txn::read_committed::check),
+    ("txn-progress", txn::progress::check),
     ("well-formed", well_formed::check),
     ("liveness", liveness::check),
     ("quiet-timeouts", timeouts::check),

@@ -3,19 +3,36 @@
 use std::any::Any;
 use std::time::Duration;
 
-use kafka_protocol::messages::{FetchRequest, JoinGroupRequest, SyncGroupRequest};
+use kafka_protocol::messages::{
+    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, FetchRequest, InitProducerIdRequest,
+    JoinGroupRequest, ProduceRequest, SyncGroupRequest, TxnOffsetCommitRequest,
+};
 
 /// The epoch of a Fetch that closes its session, or has none (KIP-227).
 const FINAL_EPOCH: i32 = -1;
+/// How long a request may wait for the markers of its producer's previous transaction.
+const MARKERS_WITHIN: Duration = Duration::from_secs(1);
 
 /// The time that the request itself allows the broker to wait. `None` if that depends on other members of a group.
 pub fn of(request: &dyn Any) -> Option<Duration> {
     if request.is::<JoinGroupRequest>() || request.is::<SyncGroupRequest>() {
         return None;
     }
+    if is_transactional(request) {
+        return Some(MARKERS_WITHIN);
+    }
     // One that closes a session has no records to wait for.
     let fetch = request
         .downcast_ref::<FetchRequest>()
         .filter(|fetch| fetch.session_epoch != FINAL_EPOCH || !fetch.topics.is_empty());
     Some(Duration::from_millis(fetch.map_or(0, |fetch| fetch.max_wait_ms.max(0) as u64)))
+}
+
+fn is_transactional(request: &dyn Any) -> bool {
+    request.downcast_ref::<ProduceRequest>().is_some_and(|produce| produce.transactional_id.is_some())
+        || request.downcast_ref::<InitProducerIdRequest>().is_some_and(|init| init.transactional_id.is_some())
+        || request.is::<AddPartitionsToTxnRequest>()
+        || request.is::<AddOffsetsToTxnRequest>()
+        || request.is::<TxnOffsetCommitRequest>()
+        || request.is::<EndTxnRequest>()
 }

@@ -9,7 +9,7 @@ const LENGTH_AT: usize = 8;
 const EPOCH_AT: usize = 12;
 const MAGIC_AT: usize = 16;
 const CRC_AT: usize = 17;
-const ATTRIBUTES_AT: usize = 21;
+pub const ATTRIBUTES_AT: usize = 21;
 const FIRST_TIMESTAMP_AT: usize = 27;
 const MAX_TIMESTAMP_AT: usize = 35;
 const COUNT_AT: usize = 57;
@@ -19,7 +19,7 @@ const MAGIC: u8 = 2;
 /// Bits of the attributes.
 const CODEC: u8 = 0b111;
 const APPEND_TIME: u8 = 1 << 3;
-const CONTROL: u8 = 1 << 5;
+pub const CONTROL: u8 = 1 << 5;
 
 /// The codecs, in the order of their numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,7 +143,7 @@ impl Defect {
 }
 
 /// Fills in length and CRC.
-fn seal(mut batch: BytesMut) -> Bytes {
+pub fn seal(mut batch: BytesMut) -> Bytes {
     let (length, crc) = ((batch.len() - EPOCH_AT) as u32, crc32c::crc32c(&batch[ATTRIBUTES_AT..]));
     batch[LENGTH_AT..EPOCH_AT].copy_from_slice(&length.to_be_bytes());
     batch[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());

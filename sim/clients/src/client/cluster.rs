@@ -200,6 +200,11 @@ impl Cluster {
         Ok(connection)
     }
 
+    /// Leaves the connection to the caller. Later requests to its broker use another, and may overtake those on this one.
+    pub fn detach(&mut self, connection: &Arc<Connection>) {
+        self.connections.retain(|_, known| !Arc::ptr_eq(known, connection));
+    }
+
     /// Closes all connections.
     pub fn hang_up(&mut self) {
         self.connections.values().for_each(|connection| connection.close());

@@ -7,6 +7,7 @@ use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic, Forgot
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
 use uuid::Uuid;
 
+use super::transactional::Aborted;
 use crate::client::topic_name;
 
 /// The first versions with fetch sessions and with topic ids.
@@ -55,6 +56,8 @@ pub struct Fetched {
     pub high_watermark: i64,
     /// -1 in versions without this field.
     pub log_start: i64,
+    pub last_stable: i64,
+    pub aborted: Vec<Aborted>,
     pub records: Bytes,
     /// The replica to ask instead; -1 for none.
     pub preferred: i32,
@@ -173,6 +176,14 @@ impl Fetcher {
                 error: part.error_code,
                 high_watermark: part.high_watermark,
                 log_start: part.log_start_offset,
+                last_stable: part.last_stable_offset,
+                aborted:
+                    Vec::from_iter(
+                        part.aborted_transactions.iter().flatten().map(|it| Aborted {
+                            first_offset: it.first_offset,
+                            producer_id: it.producer_id.0,
+                        }),
+                    ),
                 records: part.records.unwrap_or_default(),
                 preferred: part.preferred_read_replica.0,
             }));

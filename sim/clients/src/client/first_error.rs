@@ -75,6 +75,15 @@ pub(super) fn codes(key: ApiKey, version: i16, frame: &Bytes) -> Option<Vec<i16>
         ApiKey::Heartbeat => codes!(HeartbeatRequest),
         ApiKey::LeaveGroup => codes!(LeaveGroupRequest),
         ApiKey::InitProducerId => codes!(InitProducerIdRequest),
+        ApiKey::AddPartitionsToTxn => {
+            let response = decode_response::<AddPartitionsToTxnRequest>(version, frame.clone()).ok()?;
+            let parts = response.results_by_topic_v3_and_below.iter().flat_map(|it| &it.results_by_partition);
+            parts.map(|part| part.partition_error_code).collect()
+        }
+        ApiKey::AddOffsetsToTxn => codes!(AddOffsetsToTxnRequest),
+        ApiKey::TxnOffsetCommit => codes!(TxnOffsetCommitRequest, topics, partitions),
+        ApiKey::EndTxn => codes!(EndTxnRequest),
+        ApiKey::DescribeTransactions => codes!(DescribeTransactionsRequest, transaction_states),
         ApiKey::CreateTopics => codes!(CreateTopicsRequest, topics),
         ApiKey::DeleteTopics => codes!(DeleteTopicsRequest, responses),
         ApiKey::CreatePartitions => codes!(CreatePartitionsRequest, results),

@@ -14,6 +14,7 @@ mod message_set;
 mod private;
 mod produce;
 mod records;
+mod transactional;
 mod wire;
 
 pub use batch::{Compression, Defect, Sequenced};
@@ -28,4 +29,5 @@ pub use produce::{produce_request, ProduceAnswer};
 pub use records::{
     decode_batches, decode_messages, encode_batch, encode_keyed, encode_messages, BatchSpec, Decoded,
 };
+pub use transactional::{filter_committed, Aborted, Filtered, TxnBatch};
 pub use wire::topic_name;

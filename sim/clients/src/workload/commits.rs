@@ -130,7 +130,7 @@ fn is_final(error: i16) -> bool {
 }
 
 /// Asks for the committed offsets of these partitions of topics, or of all.
-fn fetch_request(
+pub fn fetch_request(
     version: i16,
     group: &str,
     topics: Option<&BTreeMap<&str, Vec<i32>>>,
@@ -160,33 +160,33 @@ fn fetch_request(
 }
 
 /// The topic, partition, offset and metadata of a commit.
-type Found<'a> = (String, i32, i64, &'a Option<StrBytes>);
+pub type Found<'a> = (String, i32, i64, &'a Option<StrBytes>);
+
+/// All error codes in a response of any version.
+pub fn errors_in(response: &OffsetFetchResponse) -> Vec<i16> {
+    let mut errors = vec![response.error_code];
+    errors.extend(response.topics.iter().flat_map(|topic| &topic.partitions).map(|part| part.error_code));
+    for of_group in &response.groups {
+        errors.push(of_group.error_code);
+        errors.extend(of_group.topics.iter().flat_map(|topic| &topic.partitions).map(|part| part.error_code));
+    }
+    errors
+}
 
 /// The commits in a response of any version. `None` if it has an error.
-fn offsets_in(response: &OffsetFetchResponse) -> Option<Vec<Found<'_>>> {
+pub fn offsets_in(response: &OffsetFetchResponse) -> Option<Vec<Found<'_>>> {
     let mut found = vec![];
-    let mut errors = vec![response.error_code];
     for topic in &response.topics {
         for part in &topic.partitions {
-            errors.push(part.error_code);
             found.push((topic.name.to_string(), part.partition_index, part.committed_offset, &part.metadata));
         }
     }
-    for of_group in &response.groups {
-        errors.push(of_group.error_code);
-        for topic in &of_group.topics {
-            for part in &topic.partitions {
-                errors.push(part.error_code);
-                found.push((
-                    topic.name.to_string(),
-                    part.partition_index,
-                    part.committed_offset,
-                    &part.metadata,
-                ));
-            }
+    for topic in response.groups.iter().flat_map(|of_group| &of_group.topics) {
+        for part in &topic.partitions {
+            found.push((topic.name.to_string(), part.partition_index, part.committed_offset, &part.metadata));
         }
     }
-    errors.iter().all(|error| *error == 0).then_some(found)
+    errors_in(response).iter().all(|error| *error == 0).then_some(found)
 }
 
 /// Fetches a group's committed offsets. `None` if the coordinator is not available.

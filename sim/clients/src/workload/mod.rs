@@ -34,6 +34,8 @@ pub mod slow_disks;
 pub mod slow_network;
 mod slow_reader;
 pub mod tools;
+mod txn;
+pub mod txn_plan;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -87,6 +89,7 @@ impl Workload {
         let mut actor = Actor::new(cluster, self.plan, me, 0, self.phase);
         let _op = actor.begin("read everything back");
         read_back::run(&mut actor).await;
+        txn::read_back::run(&mut actor).await;
     }
 
     fn cluster(&self, client: u32, style: &ClientOptions, stream: &str) -> Cluster {
@@ -97,7 +100,7 @@ impl Workload {
 
 /// Records what each topic promises about its records, and which clients are old.
 fn announce(plan: &Plan, history: &History) {
-    for topic in &plan.topics {
+    for topic in plan.topics.iter().chain(&plan.txn_topics()) {
         history.record(Event::Topic {
             topic: topic.name.as_str().into(),
             facts: topic.facts(plan.default_append_time),
@@ -139,6 +142,10 @@ async fn work(actor: &mut Actor) {
         Role::Member { .. } => member::run(actor).await,
         Role::Committer { .. } => committer::run(actor).await,
         Role::Admin { .. } => admin::run(actor).await,
+        Role::Transactional(ref role) => {
+            let role = role.clone();
+            txn::run(actor, role).await;
+        }
         Role::Contender => contender::run(actor).await,
         Role::SlowReader { .. } => slow_reader::run(actor).await,
     }

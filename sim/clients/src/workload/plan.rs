@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::check::{TopicFacts, Trim};
 use crate::client::{ClientOptions, Release, VersionChoice};
 use crate::workload::scenarios::Scenario;
+use crate::workload::txn_plan::{self, TxnPlan, TxnRole};
 use crate::workload::WorldShape;
 
 /// The topics and clients of a world.
@@ -39,6 +40,9 @@ pub struct Plan {
     /// The scripts that run after the final read.
     #[serde(default)]
     pub scenarios: Vec<Scenario>,
+    /// The topics of the clients with [`Role::Transactional`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transactions: Option<TxnPlan>,
 }
 
 fn one_replica() -> i16 {
@@ -115,6 +119,8 @@ pub enum Role {
     /// Fetches a whole topic and reads one byte per second.
     #[serde(rename = "dribbler")]
     SlowReader { topic: usize },
+    /// Writes or reads transactions, in topics of their own.
+    Transactional(TxnRole),
 }
 
 impl TopicPlan {
@@ -155,6 +161,7 @@ impl Plan {
             idle_partitions,
             replication_factor: one_replica(),
             scenarios: Scenario::draw(rng, shape),
+            transactions: None,
         }
     }
 
@@ -217,6 +224,42 @@ impl Plan {
     /// Adds a client with this role, and draws its behaviour.
     pub fn add_client(&mut self, rng: &Stream, role: Role) {
         self.clients.push(client(rng, self.client_count(), role));
+    }
+
+    /// Adds the clients of transactions, and returns what they share.
+    pub fn add_transactions(&mut self, rng: &Stream) -> &mut TxnPlan {
+        let (transactions, roles) = TxnPlan::draw(rng);
+        for role in roles {
+            // A transaction costs several replicated writes.
+            let think_ms =
+                *rng.pick(if matches!(role, TxnRole::Read { .. }) { &[100, 400] } else { &[500, 1_000] });
+            self.clients
+                .push(ClientPlan { think_ms, ..client(rng, self.client_count(), Role::Transactional(role)) });
+        }
+        self.transactions.insert(transactions)
+    }
+
+    /// The topics of transactions, if a client uses them.
+    pub fn txn_topics(&self) -> Vec<TopicPlan> {
+        let is_used = self.clients.iter().any(|client| matches!(client.role, Role::Transactional(_)));
+        let Some(TxnPlan { partitions, sync, configs, .. }) = self.transactions.as_ref().filter(|_| is_used)
+        else {
+            return vec![];
+        };
+        Vec::from_iter(txn_plan::TOPICS.map(|name| TopicPlan {
+            name: name.to_owned(),
+            partitions: *partitions,
+            auto: false,
+            sync: *sync,
+            trim: TrimPlan::Never,
+            configs: configs.clone(),
+        }))
+    }
+
+    /// The topics with transactions that a power loss may harm.
+    pub fn async_txn_topics(&self) -> Vec<String> {
+        let topics = self.txn_topics().into_iter().filter(|topic| !topic.sync).map(|topic| topic.name);
+        topics.chain((!self.offsets_sync).then(|| super::OFFSETS_TOPIC.to_owned())).collect()
     }
 
     /// An upper bound of the clients' numbers.

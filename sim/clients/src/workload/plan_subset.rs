@@ -1,6 +1,7 @@
 //! Removes topics and clients from a plan, without changing what the others do.
 
 use super::plan::{Plan, Role};
+use super::txn_plan::TxnRole;
 
 impl Role {
     /// The indexes of the topics that this role uses.
@@ -11,13 +12,13 @@ impl Role {
             | Self::Consumer { topics, .. }
             | Self::Admin { topics } => topics.clone(),
             Self::Member { topic, .. } | Self::SlowReader { topic } => vec![*topic],
-            Self::Committer { .. } | Self::Contender => vec![],
+            Self::Committer { .. } | Self::Contender | Self::Transactional(_) => vec![],
         }
     }
 
     /// Whether a client with this role follows its [`idle_ms`](super::ClientPlan::idle_ms). A member that does nothing is none any more.
     pub fn can_idle(&self) -> bool {
-        !matches!(self, Self::Member { .. })
+        !matches!(self, Self::Member { .. } | Self::Transactional(TxnRole::Copy(_)))
     }
 
     /// The same role with new topic indexes. `None` if no topic is left.
@@ -33,7 +34,7 @@ impl Role {
                 }
             }
             Self::Member { topic, .. } | Self::SlowReader { topic } => *topic = index(*topic)?,
-            Self::Committer { .. } | Self::Contender => {}
+            Self::Committer { .. } | Self::Contender | Self::Transactional(_) => {}
         }
         Some(self)
     }

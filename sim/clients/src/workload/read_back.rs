@@ -12,7 +12,7 @@ use super::plan::IDLE_TOPIC;
 use super::reading::{
     earliest, epoch_end, latest, list_offset, read_to, Reading, MAX_TIMESTAMP, TRANSFERRED_IN_TIME,
 };
-use super::OFFSETS_TOPIC;
+use super::{txn_plan, OFFSETS_TOPIC};
 use crate::check::{Event, Seen, TopicPartition};
 use crate::client::FetchLimits;
 
@@ -32,7 +32,8 @@ pub async fn run(actor: &mut Actor) {
             actor.record(Event::TopicMissing { topic, at });
         }
     }
-    for (name, (id, partitions)) in topics.into_iter().filter(|(name, _)| !name.starts_with(IDLE_TOPIC)) {
+    let is_read_here = |name: &str| !name.starts_with(IDLE_TOPIC) && !txn_plan::TOPICS.contains(&name);
+    for (name, (id, partitions)) in topics.into_iter().filter(|(name, _)| is_read_here(name)) {
         let name: Arc<str> = name.into();
         // Short-lived topics are identified by their id.
         let id = if name.starts_with("own-") { id } else { Uuid::nil() };

@@ -16,11 +16,12 @@ const TIMEOUT_MS: i32 = 5_000;
 /// Creates all topics without automatic creation. Retries until they exist.
 pub async fn create_topics(cluster: &mut Cluster, plan: &Plan) {
     let _op = cluster.history().begin(cluster.client(), "create the topics");
-    let idle = plan.idle_topics();
+    let (idle, transactional) = (plan.idle_topics(), plan.txn_topics());
     if !idle.is_empty() {
         norn_env::sometimes!("a world has hundreds of idle partitions");
     }
-    let mut left: Vec<&TopicPlan> = plan.topics.iter().filter(|topic| !topic.auto).chain(&idle).collect();
+    let mut left: Vec<&TopicPlan> =
+        plan.topics.iter().filter(|topic| !topic.auto).chain(&idle).chain(&transactional).collect();
     while !left.is_empty() {
         match create(cluster, &left, plan.replication_factor).await {
             Ok(created) => left.retain(|topic| !created.contains(&topic.name)),

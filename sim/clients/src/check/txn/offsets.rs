@@ -1,0 +1,143 @@
+//! The part of `txn-atomic` about offsets (KIP-447). OffsetFetch returns only committed ones, and with `require_stable` the newest. So
+//! the committed transactions of a group consume each record once.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::event::{Lookup, TxnEvent};
+use super::outcomes::{events, Txn};
+use crate::check::log::Log;
+use crate::check::{CheckContext, Span, TopicPartition};
+
+/// An offset that a coordinator has accepted into a transaction.
+struct Written<'a> {
+    number: u64,
+    /// `None` if the offset need not have the transaction's outcome.
+    txn: Option<&'a Txn<'a>>,
+    consumed: Range<i64>,
+    lookup: Lookup,
+    span: Span,
+}
+
+pub fn check(log: &Log<'_>, ctx: &CheckContext, txns: &BTreeMap<u64, Txn<'_>>) -> Vec<String> {
+    let judged = |number: &u64| txns.get(number).filter(|txn| txn.has_durable_offsets);
+    let mut all: BTreeMap<(&str, &TopicPartition), Vec<Written<'_>>> = BTreeMap::new();
+    for event in events(log) {
+        if let TxnEvent::OffsetWritten { txn, group, tp, consumed, lookup, span } = event {
+            let (number, consumed) = (*txn, consumed.clone());
+            let written = Written { number, txn: judged(txn), consumed, lookup: *lookup, span: *span };
+            all.entry((group, tp)).or_default().push(written);
+        }
+    }
+    let mut problems = vec![];
+    for event in events(log) {
+        let TxnEvent::OffsetFetched { group, tp, found, is_stable, lookup } = event else { continue };
+        let written = all.get(&(&**group, tp)).map_or(&[][..], Vec::as_slice);
+        let wrong = found.and_then(|(offset, txn)| uncommitted(offset, judged(&txn)?, written, *lookup));
+        let wrong = wrong.or_else(|| outdated(ctx, *found, written, *lookup).filter(|_| *is_stable));
+        let at = lookup.span.done.as_secs_f64();
+        problems.extend(wrong.map(|wrong| format!("group {group}, {tp}: OffsetFetch at {at:.3} s {wrong}")));
+    }
+    for ((group, tp), written) in &all {
+        problems
+            .extend(breaks(ctx, written).into_iter().map(|wrong| format!("group {group}, {tp}: {wrong}")));
+    }
+    problems
+}
+
+fn uncommitted(offset: i64, txn: &Txn<'_>, written: &[Written<'_>], lookup: Lookup) -> Option<String> {
+    if let Some(why) = txn.why_invisible(lookup.span.done) {
+        return Some(format!("found offset {offset} of {txn}, which {why}"));
+    }
+    let is_own = written.iter().any(|it| it.number == txn.number && it.consumed.end == offset);
+    (!is_own).then(|| format!("found offset {offset}, which {txn} has not written"))
+}
+
+fn outdated(
+    ctx: &CheckContext,
+    found: Option<(i64, u64)>,
+    written: &[Written<'_>],
+    lookup: Lookup,
+) -> Option<String> {
+    let written_by = match found {
+        Some((_, number)) => Some(written.iter().find(|it| it.number == number)?.span.done),
+        None => None,
+    };
+    let informed_until = ctx.informed_until(lookup.broker, lookup.span);
+    let mut later = written.iter().filter(|it| written_by.is_none_or(|by| by < it.span.sent));
+    later.find_map(|it| {
+        let txn = it.txn.filter(|txn| txn.committed_at().is_some_and(|at| at < informed_until))?;
+        let found = found.map_or(-1, |(offset, _)| offset);
+        Some(format!("found offset {found}, and {txn} had committed {} (torn transaction)", it.consumed.end))
+    })
+}
+
+/// The committed transactions that do not go on where the previous one has ended. A coordinator that has not heard of its successor may
+/// have given them an old position.
+fn breaks(ctx: &CheckContext, written: &[Written<'_>]) -> Vec<String> {
+    let (mut problems, mut previous) = (vec![], None);
+    for Written { txn, consumed, lookup, .. } in written {
+        let Some(txn) = txn else {
+            previous = None;
+            continue;
+        };
+        if txn.committed_at().is_none() {
+            continue;
+        }
+        let was_informed = ctx.informed_until(lookup.broker, lookup.span) == lookup.span.sent;
+        match previous.replace((consumed.end, txn)) {
+            Some((end, before)) if end != consumed.start && was_informed => {
+                problems.push(format!("{txn} has consumed {consumed:?}, and {before} up to {end}"));
+            }
+            _ => {}
+        }
+    }
+    problems
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::atomic;
+    use super::super::testing::*;
+    use super::*;
+    use crate::check::testing::{ctx, secs, span, tp};
+
+    fn lookup(at: u64) -> Lookup {
+        Lookup { broker: 0, span: span(at, at + 1) }
+    }
+
+    /// A transaction that writes its offset at second `txn`, and commits or aborts.
+    fn copy(txn: u64, consumed: Range<i64>, commits: bool) -> Vec<TxnEvent> {
+        let (group, lookup, span) = ("g".into(), lookup(1), span(txn, txn));
+        let written = TxnEvent::OffsetWritten { txn, group, tp: tp(), consumed, lookup, span };
+        let ending = [commit_sent(txn), commit_done(txn, true)].into_iter().filter(|_| commits);
+        [began(txn, false), written].into_iter().chain(ending).collect()
+    }
+
+    fn fetched(found: Option<(i64, u64)>, is_stable: bool, at: u64) -> Vec<TxnEvent> {
+        vec![TxnEvent::OffsetFetched { group: "g".into(), tp: tp(), found, is_stable, lookup: lookup(at) }]
+    }
+
+    #[test]
+    fn a_stable_offset_is_that_of_the_last_committed_transaction() {
+        let problems = |found, is_stable, at| {
+            let copies = [copy(2, 0..4, true), copy(3, 4..6, true), copy(4, 6..9, false)];
+            verdict(atomic::check, true, &ctx(), &[copies.concat(), fetched(found, is_stable, at)].concat())
+        };
+        let answers = [None, Some((4, 2)), Some((6, 3)), Some((7, 3)), Some((9, 4))];
+        assert_eq!(answers.map(|found| problems(found, true, 20)), [1, 1, 0, 1, 1]);
+        assert_eq!(answers.map(|found| problems(found, false, 20)), [0, 0, 0, 1, 1]);
+        assert_eq!(answers.map(|found| problems(found, true, 5)), [0, 1, 1, 1, 1]);
+    }
+
+    #[test]
+    fn each_record_is_consumed_once_unless_the_coordinator_was_isolated() {
+        let problems = |start, ctx: &CheckContext| {
+            let copies = [copy(2, 0..4, true), copy(3, 4..5, false), copy(4, start..9, true)];
+            verdict(atomic::check, true, ctx, &copies.concat())
+        };
+        assert_eq!([3, 4, 5].map(|start| problems(start, &ctx())), [1, 0, 1]);
+        let isolated = CheckContext { isolations: vec![(0, secs(0)..=secs(3))], ..CheckContext::default() };
+        assert_eq!(problems(3, &isolated), 0);
+    }
+}

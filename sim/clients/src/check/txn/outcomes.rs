@@ -1,0 +1,123 @@
+//! What a history says about the outcome of each transaction.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::event::{TxnEvent, TxnRecord};
+use crate::check::group_owners::OFFSETS_TOPIC;
+use crate::check::log::Log;
+use crate::check::{CheckContext, Event, TopicPartition};
+
+/// The events about transactions, in order.
+pub fn events<'a>(log: &Log<'a>) -> impl Iterator<Item = &'a TxnEvent> {
+    log.events.iter().filter_map(|event| match event {
+        Event::Txn(event) => Some(event),
+        _ => None,
+    })
+}
+
+/// Whether the topic may have lost records since this time, and may have given their offsets to others.
+pub fn may_have_lost(log: &Log<'_>, ctx: &CheckContext, topic: &str, since: Duration) -> bool {
+    !log.facts(topic).sync && ctx.lost_between(since, Duration::MAX)
+}
+
+/// One transaction.
+pub struct Txn<'a> {
+    pub number: u64,
+    client: u32,
+    pub id: &'a Arc<str>,
+    pub began: Duration,
+    pub commit_sent: Option<Duration>,
+    is_refused: bool,
+    /// When a client first knew of its commit: from the acknowledgement, a record, or an offset.
+    committed_at: Option<Duration>,
+    /// The acknowledged records.
+    pub records: Vec<(&'a TopicPartition, TxnRecord)>,
+    /// Whether its offsets must have its outcome. A lost marker of the offsets topic breaks only that.
+    pub has_durable_offsets: bool,
+}
+
+impl Txn<'_> {
+    /// When it was first known to be committed; `None` unless it may be.
+    pub fn committed_at(&self) -> Option<Duration> {
+        self.committed_at.filter(|_| self.commit_sent.is_some() && !self.is_refused)
+    }
+
+    /// Why nothing of it may be visible at this time.
+    pub fn why_invisible(&self, at: Duration) -> Option<String> {
+        match self.commit_sent {
+            None => Some("was aborted".to_owned()),
+            Some(_) if self.is_refused => Some("was refused its commit".to_owned()),
+            Some(sent) => (at < sent).then(|| format!("was open until {:.3} s", sent.as_secs_f64())),
+        }
+    }
+
+    fn note_commit(&mut self, at: Duration) {
+        self.committed_at = Some(self.committed_at.map_or(at, |known| known.min(at)));
+    }
+}
+
+impl fmt::Display for Txn<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { number, id, client, began, .. } = self;
+        write!(f, "transaction {number} ({id}, client {client}, begun at {:.3} s)", began.as_secs_f64())
+    }
+}
+
+/// The transactions that must be atomic, by their numbers. Left out are those that a delayed request may have ended, and those that began
+/// before a loss in a topic with `flush.mode=async`: it may have taken a record or a marker.
+pub fn of<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<u64, Txn<'a>> {
+    let is_async =
+        |event: &TxnEvent| matches!(event, TxnEvent::Written { tp, .. } if !log.facts(&tp.topic).sync);
+    let has_async_topic = events(log).any(is_async);
+    let mut txns = BTreeMap::new();
+    for event in events(log) {
+        match event {
+            TxnEvent::Began { at, .. } if has_async_topic && ctx.lost_between(*at, Duration::MAX) => {}
+            TxnEvent::Began { txn, client, id, is_exposed: false, at } => {
+                let began = Txn {
+                    number: *txn,
+                    client: *client,
+                    id,
+                    began: *at,
+                    commit_sent: None,
+                    is_refused: false,
+                    committed_at: None,
+                    records: vec![],
+                    has_durable_offsets: !may_have_lost(log, ctx, OFFSETS_TOPIC, *at),
+                };
+                txns.insert(*txn, began);
+            }
+            _ => note(&mut txns, event),
+        }
+    }
+    txns
+}
+
+fn note<'a>(txns: &mut BTreeMap<u64, Txn<'a>>, event: &'a TxnEvent) {
+    let mut change = |number: u64, change: &dyn Fn(&mut Txn<'a>)| {
+        if let Some(txn) = txns.get_mut(&number) {
+            change(txn);
+        }
+    };
+    match event {
+        TxnEvent::Written { tp, first, count } => change(first.txn, &|txn| {
+            let nth = |n| TxnRecord { offset: first.offset + i64::from(n), index: first.index + n, ..*first };
+            txn.records.extend((0..*count).map(|n| (tp, nth(n))));
+        }),
+        TxnEvent::CommitSent { txn, at } => change(*txn, &|txn| txn.commit_sent = Some(*at)),
+        TxnEvent::CommitDone { txn, is_committed: true, at } => change(*txn, &|txn| txn.note_commit(*at)),
+        TxnEvent::CommitDone { txn, .. } => change(*txn, &|txn| txn.is_refused = true),
+        TxnEvent::Read { records, span, .. } => {
+            records.iter().for_each(|record| change(record.txn, &|txn| txn.note_commit(span.done)));
+        }
+        TxnEvent::OffsetFetched { found: Some((_, txn)), lookup, .. } => change(*txn, &|txn| {
+            if txn.has_durable_offsets {
+                txn.note_commit(lookup.span.done);
+            }
+        }),
+        _ => {}
+    }
+}

@@ -1,0 +1,52 @@
+//! `txn-progress`: after the faults each transaction ends, also one whose producer has gone. Each last stable offset then reaches the high
+//! watermark, and no group has pending offsets. A transaction that is in time and has no rival fails only because of a fault.
+
+use super::event::TxnEvent;
+use super::outcomes::events;
+use crate::check::log::Log;
+use crate::check::CheckContext;
+
+pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
+    let problem = |event: &TxnEvent| match event {
+        // No reader gets past corrupt records.
+        TxnEvent::Stuck { tp: Some(tp), at, .. } if ctx.has_flip(tp, *at) => None,
+        TxnEvent::Stuck { detail, at, .. } => Some(format!("{detail} at {:.3} s", at.as_secs_f64())),
+        TxnEvent::Failed { txn, client, error, span } => {
+            let is_explained = ctx.causes.as_ref()?.explain(Some(*client), *span);
+            let at = span.done.as_secs_f64();
+            (!is_explained).then(|| {
+                format!("client {client}: transaction {txn} got error {error} at {at:.3} s, and no fault explains it")
+            })
+        }
+        _ => None,
+    };
+    events(log).filter_map(problem).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::verdict;
+    use super::*;
+    use crate::check::testing::{ctx, flipped, secs, span, tp};
+    use crate::check::{Causes, FaultSpan};
+
+    #[test]
+    fn only_a_flip_in_its_partition_explains_a_reader_that_is_stuck() {
+        let problems = |tp, ctx: &CheckContext| {
+            verdict(check, true, ctx, &[TxnEvent::Stuck { tp, detail: "open".to_owned(), at: secs(90) }])
+        };
+        assert_eq!([Some(tp()), None].map(|tp| problems(tp, &ctx())), [1, 1]);
+        assert_eq!([Some(tp()), None].map(|tp| problems(tp, &flipped(0..=1))), [0, 1]);
+    }
+
+    #[test]
+    fn a_transaction_fails_only_with_a_fault() {
+        let problems = |end| {
+            let spans = vec![FaultSpan { client: None, span: secs(1)..=secs(end) }];
+            let causes = Causes { spans, first_fault: None, lasting_since: None, idle_max: secs(600) };
+            let failed = TxnEvent::Failed { txn: 1, client: 1, error: 90, span: span(5, 6) };
+            verdict(check, true, &CheckContext { causes: Some(causes), ..ctx() }, &[failed])
+        };
+        assert_eq!([4, 5].map(problems), [1, 0]);
+    }
+}

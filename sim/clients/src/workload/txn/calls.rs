@@ -1,0 +1,167 @@
+//! Sends a request to a coordinator or a leader, and repeats it after temporary errors.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use kafka_protocol::messages::{ApiKey, FindCoordinatorRequest};
+use kafka_protocol::protocol::{Request, StrBytes};
+use kafka_protocol::ResponseError::{self, *};
+use uuid::Uuid;
+
+use crate::check::{Span, TopicPartition};
+use crate::client::Connection;
+use crate::workload::actor::Actor;
+use crate::workload::errors::{passes, REQUEST_TIMED_OUT, UNSUPPORTED_VERSION};
+
+/// The attempts of a request that is repeated until it gets a final answer.
+pub const ALWAYS: u32 = u32::MAX;
+/// The last version of Produce that names topics.
+const PRODUCE_BY_NAME: i16 = 12;
+
+/// A request whose response is reduced to one error code.
+pub trait Api: Request + 'static {
+    fn error(response: &Self::Response) -> i16;
+}
+
+/// Who gets a request.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum To {
+    Group(Arc<str>),
+    Transactions(Arc<str>),
+    Leader(TopicPartition),
+}
+
+/// A response without an error. `span` is that of the last attempt.
+pub struct Answer<T> {
+    pub response: T,
+    pub span: Span,
+    pub broker: usize,
+}
+
+/// Knows the coordinators of one client.
+#[derive(Default)]
+pub struct Caller {
+    coordinators: BTreeMap<To, SocketAddr>,
+    /// Whether an attempt of the last request may have taken effect without a success, or still may.
+    pub was_uncertain: bool,
+}
+
+impl Caller {
+    /// Sends the request until it succeeds or gets a final error. After the last attempt, the error is REQUEST_TIMED_OUT. `build` gets a
+    /// version in `versions`, and the topic's id.
+    pub async fn ask<R: Api>(
+        &mut self,
+        actor: &mut Actor,
+        (to, attempts): (&To, u32),
+        versions: RangeInclusive<i16>,
+        build: impl Fn(i16, Uuid) -> R,
+    ) -> Result<Answer<R::Response>, i16> {
+        self.was_uncertain = false;
+        for _ in 0..attempts {
+            let (connection, topic_id) = self.connect(actor, to).await?;
+            let version = version::<R>(actor, &connection, &versions, topic_id)?;
+            let request = build(version, topic_id);
+            let answered = match connection.send_at(version, &request).await {
+                Ok(pending) => pending.answer(actor.cluster.deadline()).await.ok(),
+                Err(_) => None,
+            };
+            let error = answered.as_ref().map_or(REQUEST_TIMED_OUT, |(response, _)| R::error(response));
+            if let Some((response, span)) = answered.filter(|_| error == 0) {
+                actor.cluster.worked();
+                return Ok(Answer { response, span, broker: connection.broker() });
+            }
+            match ResponseError::try_from_code(error) {
+                Some(ConcurrentTransactions | CoordinatorLoadInProgress) => {}
+                Some(CoordinatorNotAvailable | NotCoordinator | NetworkException) => self.lose(actor, to),
+                _ if passes(error) => self.lose(actor, to),
+                _ => return Err(refusal(actor, R::KEY, error)),
+            }
+            actor.cluster.pause().await;
+        }
+        Err(REQUEST_TIMED_OUT)
+    }
+
+    fn lose(&mut self, actor: &mut Actor, to: &To) {
+        self.was_uncertain = true;
+        match to {
+            To::Leader(tp) => actor.cluster.forget(&tp.topic),
+            _ => _ = self.coordinators.remove(to),
+        }
+    }
+
+    /// The connection to the broker, and the topic's id. Retries until it is known, unless the cluster has no transactions.
+    pub async fn connect(&mut self, actor: &mut Actor, to: &To) -> Result<(Arc<Connection>, Uuid), i16> {
+        let key = match to {
+            To::Leader(tp) => return Ok(actor.cluster.leader(&tp.topic, tp.partition).await),
+            To::Group(group) => (0, &**group),
+            To::Transactions(id) => (1, &**id),
+        };
+        loop {
+            let addr = match self.coordinators.remove(to) {
+                None => find_coordinator(actor, key).await?,
+                known => known,
+            };
+            if let Some(addr) = addr {
+                if let Ok(connection) = actor.cluster.connect(addr).await {
+                    self.coordinators.insert(to.clone(), addr);
+                    return Ok((connection, Uuid::nil()));
+                }
+            }
+            actor.cluster.pause().await;
+        }
+    }
+}
+
+/// Selects a version among `versions`.
+pub fn version<R: Request>(
+    actor: &Actor,
+    connection: &Connection,
+    versions: &RangeInclusive<i16>,
+    topic_id: Uuid,
+) -> Result<i16, i16> {
+    let lacks_id = R::KEY == ApiKey::Produce as i16 && topic_id.is_nil();
+    let ceiling = if lacks_id { PRODUCE_BY_NAME.min(*versions.end()) } else { *versions.end() };
+    match actor.cluster.version::<R>(connection, *versions.start()) {
+        Ok(version) => Ok(version.min(ceiling)),
+        Err(_) => Err(refusal(actor, R::KEY, UNSUPPORTED_VERSION)),
+    }
+}
+
+async fn find_coordinator(actor: &mut Actor, (key_type, key): (i8, &str)) -> Result<Option<SocketAddr>, i16> {
+    let connection = actor.cluster.any().await;
+    let (request, key) =
+        (FindCoordinatorRequest::default().with_key_type(key_type), StrBytes::from_string(key.to_owned()));
+    let request = |version: i16| match version {
+        ..=3 => request.with_key(key),
+        _ => request.with_coordinator_keys(vec![key]),
+    };
+    let Ok((response, _)) = actor.cluster.call(&connection, 1, request).await else { return Ok(None) };
+    let (error, host, port) = match response.coordinators.first() {
+        Some(found) => (found.error_code, &found.host, found.port),
+        None => (response.error_code, &response.host, response.port),
+    };
+    match error {
+        0 => Ok(host.parse().ok().zip(u16::try_from(port).ok()).map(|(ip, port)| SocketAddr::new(ip, port))),
+        UNSUPPORTED_VERSION => Err(refusal(actor, FindCoordinatorRequest::KEY, error)),
+        _ => Ok(None),
+    }
+}
+
+/// Returns a final error, and records it if no client of transactions should ever get it.
+fn refusal(actor: &Actor, key: i16, error: i16) -> i16 {
+    let is_possible = match ResponseError::try_from_code(error) {
+        Some(InvalidProducerEpoch | ProducerFenced | InvalidProducerIdMapping) => true,
+        Some(InvalidTxnState | TransactionAbortable | TransactionalIdNotFound | UnstableOffsetCommit) => true,
+        Some(OutOfOrderSequenceNumber | DuplicateSequenceNumber | UnknownProducerId) => true,
+        Some(IllegalGeneration | UnknownMemberId | RebalanceInProgress) => true,
+        Some(UnsupportedVersion) => actor.plan.transactions.as_ref().is_some_and(|plan| plan.may_lack_level),
+        _ => false,
+    };
+    if !is_possible {
+        let api = ApiKey::try_from(key).map_or(String::new(), |api| format!("{api:?}"));
+        actor.unexpected(format!("{api} of a transaction was answered with error {error}"));
+    }
+    error
+}

@@ -1,0 +1,159 @@
+//! Consumes, transforms and produces: each transaction has records for the output, and the offsets of its input.
+//!
+//! Two copiers share the input. Either their common transactional id fences the zombie among them, or their group does (KIP-447).
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use super::calls::{Caller, To};
+use super::offsets::{self, GROUP};
+use super::producer::{Producer, Txn};
+use super::reader::Reader;
+use super::writer::pause_after_refusal;
+use crate::check::{Lookup, TopicPartition};
+use crate::workload::actor::Actor;
+use crate::workload::commits::Committer;
+use crate::workload::errors::{
+    FENCED_INSTANCE_ID, ILLEGAL_GENERATION, REBALANCE_IN_PROGRESS, UNKNOWN_MEMBER_ID,
+};
+use crate::workload::membership::{JoinError, Membership};
+use crate::workload::txn_plan::{ProducerPlan, TOPICS};
+
+const SESSION_MS: i32 = 3_000;
+/// The probability that a copier stalls in a transaction, at most for so long that it loses its partitions.
+const STALLS: f64 = 0.04;
+const STALL_MS_MAX: u64 = 5_000;
+const ABORTS: f64 = 0.15;
+
+struct Copier {
+    producer: Producer,
+    caller: Caller,
+    reader: Reader,
+    /// `None` if the transactional id alone fences.
+    membership: Option<Membership>,
+    /// `None` until the member has joined the current generation.
+    assigned: Option<Vec<TopicPartition>>,
+    /// The group's offsets, and the request that they go back to. `None` if they may have changed.
+    committed: Option<(BTreeMap<TopicPartition, i64>, Lookup)>,
+    input: Vec<TopicPartition>,
+    output: Vec<TopicPartition>,
+}
+
+/// Copies until the faults end.
+pub async fn run(actor: &mut Actor, plan: ProducerPlan) {
+    let Some(all) = actor.plan.transactions.clone() else { return };
+    let mut copier = Copier {
+        producer: Producer::new(actor, &plan, plan.id.as_str().into()),
+        caller: Caller::default(),
+        reader: Reader::new(false),
+        membership: (!plan.is_shared).then(|| Membership::new(actor, GROUP.into(), None, SESSION_MS)),
+        assigned: None,
+        committed: None,
+        input: all.partitions_of(&TOPICS[..1]),
+        output: all.partitions_of(&TOPICS[1..]),
+    };
+    while actor.works() {
+        if copier.producer.is_exposed() {
+            copier.producer.renew();
+        }
+        match copier.producer.prepare(actor).await {
+            Ok(false) => copier.step(actor).await,
+            Ok(true) => copier.committed = None,
+            Err(_) => {
+                copier.producer = Producer::new(actor, &plan, plan.id.as_str().into());
+                pause_after_refusal(actor).await;
+            }
+        }
+    }
+}
+
+impl Copier {
+    async fn step(&mut self, actor: &mut Actor) {
+        let Some(partitions) = self.own_partitions(actor).await else { return actor.cluster.pause().await };
+        if self.committed.is_none() && !partitions.is_empty() {
+            self.committed = offsets::fetch(actor, &mut self.caller, &partitions, true).await;
+        }
+        let Some((committed, lookup)) = self.committed.take() else { return actor.think().await };
+        self.reader.positions.clone_from(&committed);
+        self.reader.poll(actor, 100).await;
+        let moved = committed.iter().map(|(tp, from)| (tp.clone(), *from..self.reader.positions[tp]));
+        let consumed = Vec::from_iter(moved.filter(|(_, offsets)| !offsets.is_empty()));
+        if consumed.is_empty() {
+            self.committed = Some((committed, lookup));
+        } else {
+            let mut txn = self.producer.begin(actor, false);
+            match self.copy(actor, &mut txn, &consumed, lookup).await {
+                Ok(true) => {
+                    let ends = consumed.into_iter().map(|(tp, offsets)| (tp, offsets.end));
+                    self.committed = Some((committed.into_iter().chain(ends).collect(), lookup));
+                }
+                Ok(false) => {}
+                Err(error) => self.producer.give_up(actor, &txn, error).await,
+            }
+        }
+        actor.think().await;
+    }
+
+    /// Runs one transaction, and returns whether it has committed.
+    async fn copy(
+        &mut self,
+        actor: &mut Actor,
+        txn: &mut Txn,
+        consumed: &[(TopicPartition, Range<i64>)],
+        lookup: Lookup,
+    ) -> Result<bool, i16> {
+        let outsider =
+            || Committer { group: GROUP.into(), generation: -1, member: String::new(), instance: None };
+        let by = self.membership.as_ref().map_or_else(outsider, Membership::committer);
+        let tp = actor.cluster.rng().pick(&self.output);
+        self.producer.write(actor, txn, tp).await?;
+        may_stall(actor).await;
+        self.producer.write_offsets(actor, txn, (&by, lookup), consumed).await?;
+        may_stall(actor).await;
+        if actor.cluster.rng().chance(0.2) {
+            // Neither kind of request may return the pending offsets.
+            let is_stable = actor.cluster.rng().chance(0.5);
+            offsets::fetch(actor, &mut self.caller, &self.input, is_stable).await;
+        }
+        let commits = !actor.cluster.rng().chance(ABORTS);
+        self.producer.end(actor, txn, commits).await.map(|()| commits)
+    }
+
+    /// Sends a heartbeat or joins. `None` if the member has to try again.
+    async fn own_partitions(&mut self, actor: &mut Actor) -> Option<Vec<TopicPartition>> {
+        let Some(membership) = &mut self.membership else { return Some(self.input.clone()) };
+        let (connection, _) = self.caller.connect(actor, &To::Group(GROUP.into())).await.ok()?;
+        let error = match &self.assigned {
+            Some(assigned) => match membership.heartbeat(actor, &connection).await {
+                Ok(0) => return Some(assigned.clone()),
+                other => other.ok(),
+            },
+            None => match membership.join(actor, &connection, TOPICS[0], self.input.len() as i32).await {
+                Ok(own) => {
+                    let assigned = self.input.iter().filter(|tp| own.contains(&tp.partition));
+                    (self.assigned, self.committed) = (Some(assigned.cloned().collect()), None);
+                    return self.assigned.clone();
+                }
+                Err(JoinError::Error(error)) => Some(error),
+                Err(JoinError::Call) => None,
+            },
+        };
+        match error {
+            Some(UNKNOWN_MEMBER_ID | FENCED_INSTANCE_ID) => {
+                membership.reset();
+                self.assigned = None;
+            }
+            Some(REBALANCE_IN_PROGRESS | ILLEGAL_GENERATION) => self.assigned = None,
+            _ => self.caller = Caller::default(),
+        }
+        None
+    }
+}
+
+async fn may_stall(actor: &mut Actor) {
+    if actor.cluster.rng().chance(STALLS) {
+        let pause = Duration::from_millis(actor.cluster.rng().below(STALL_MS_MAX));
+        actor.rest(pause).await;
+    }
+}

@@ -1,0 +1,336 @@
+//! A transactional producer in either protocol (KIP-98, 360, 890). It records what the checkers need, and can repeat a request of an
+//! earlier transaction, as a network that has delayed it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kafka_protocol::messages::{EndTxnRequest, ProduceRequest, TxnOffsetCommitRequest};
+use kafka_protocol::ResponseError::{self, *};
+use norn_env::clock;
+
+use super::calls::{version, Caller, To, ALWAYS};
+use super::requests::{Identity, ADD_PARTITIONS_VERSIONS};
+use crate::check::{Event, Lookup, TopicPartition, TxnEvent, TxnRecord};
+use crate::client::{Compression, ProduceAnswer, Sequenced, TxnBatch};
+use crate::workload::actor::Actor;
+use crate::workload::commits::Committer;
+use crate::workload::txn_plan::{ProducerPlan, Protocol};
+
+/// The first version of InitProducerId with which a producer asks for its next epoch (KIP-360).
+const WITH_EPOCH: i16 = 3;
+/// The share of its timeout within which a transaction is in time on any broker's clock.
+const IN_TIME: f64 = 0.8;
+/// The probability that a transaction meets a request of an earlier one. Before KIP-890 that may excuse it from the checks.
+const MEETS_DELAYED: f64 = 0.3;
+const MEETS_DELAYED_IN_V1: f64 = 0.1;
+
+/// A request that arrives during a later transaction.
+enum Delayed {
+    Batch { by: Identity, tp: TopicPartition, batch: Bytes },
+    Offsets(Box<TxnOffsetCommitRequest>),
+    End(EndTxnRequest),
+}
+
+/// An open transaction.
+pub struct Txn {
+    number: u64,
+    began: Duration,
+    records: u32,
+    /// The partitions that the producer has added.
+    added: BTreeSet<TopicPartition>,
+    /// What arrives after its first batch.
+    delayed: Option<Delayed>,
+    is_exposed: bool,
+}
+
+/// One instance of a producer. Its successor is a new value.
+pub struct Producer {
+    plan: ProducerPlan,
+    protocol: Protocol,
+    caller: Caller,
+    me: Identity,
+    needs_epoch: bool,
+    /// Whether a request of this epoch may still arrive that has no sequence.
+    has_strays: bool,
+    sequences: BTreeMap<TopicPartition, i32>,
+    /// The requests of the last transaction.
+    sent: Vec<Delayed>,
+    /// When it last asked for an epoch or an end, with success.
+    succeeded: Duration,
+}
+
+impl Producer {
+    pub fn new(actor: &Actor, plan: &ProducerPlan, id: Arc<str>) -> Self {
+        Self {
+            plan: plan.clone(),
+            protocol: *actor.cluster.rng().pick(&plan.protocols),
+            caller: Caller::default(),
+            me: Identity::unknown(id),
+            needs_epoch: true,
+            has_strays: false,
+            sequences: BTreeMap::new(),
+            sent: vec![],
+            succeeded: Duration::ZERO,
+        }
+    }
+
+    pub fn id(&self) -> &Arc<str> {
+        &self.me.id
+    }
+
+    /// Whether the next bump of its epoch must replace the producer id.
+    pub fn is_at_last_epoch(&self) -> bool {
+        self.me.epoch == i16::MAX - 1
+    }
+
+    /// Whether a delayed request could end its next transaction.
+    pub fn is_exposed(&self) -> bool {
+        self.protocol == Protocol::V1 && self.has_strays
+    }
+
+    /// The next transaction gets a new epoch, which aborts an open one.
+    pub fn renew(&mut self) {
+        self.needs_epoch = true;
+    }
+
+    fn coordinator(&self) -> To {
+        To::Transactions(self.me.id.clone())
+    }
+
+    /// Gets an epoch if it needs one, and returns whether it did. After an error, only a new producer can go on.
+    pub async fn prepare(&mut self, actor: &mut Actor) -> Result<bool, i16> {
+        if !self.needs_epoch {
+            return Ok(false);
+        }
+        let (to, request, sent) =
+            (self.coordinator(), self.me.init(self.plan.timeout_ms), actor.history().now());
+        let floor = if self.me.is_known() { WITH_EPOCH } else { 0 };
+        let answer = self.caller.ask(actor, (&to, ALWAYS), floor..=i16::MAX, |_, _| request.clone()).await?;
+        if !self.me.is_known() {
+            record(actor, TxnEvent::Initialized { id: self.me.id.clone(), span: answer.span });
+        }
+        self.take_epoch(actor, answer.response.producer_id.0, answer.response.producer_epoch);
+        self.succeeded = sent;
+        Ok(true)
+    }
+
+    fn take_epoch(&mut self, actor: &Actor, producer_id: i64, epoch: i16) {
+        let is_next = producer_id != self.me.producer_id || epoch > self.me.epoch;
+        if producer_id < 0 || !(0..i16::MAX).contains(&epoch) || !is_next {
+            actor.unexpected(format!("{:?} got producer id {producer_id} and epoch {epoch}", self.me));
+        }
+        (self.me.producer_id, self.me.epoch) = (producer_id, epoch);
+        (self.needs_epoch, self.has_strays) = (false, false);
+        self.sequences.clear();
+    }
+
+    /// Begins a transaction. `may_be_exposed`: it may meet a request that the protocol cannot tell from its own.
+    pub fn begin(&mut self, actor: &Actor, may_be_exposed: bool) -> Txn {
+        let (rng, is_v1) = (actor.cluster.rng(), self.protocol == Protocol::V1);
+        let mut sent = std::mem::take(&mut self.sent);
+        sent.retain(|request| !is_v1 || may_be_exposed || matches!(request, Delayed::Batch { .. }));
+        let meets = !sent.is_empty() && rng.chance(if is_v1 { MEETS_DELAYED_IN_V1 } else { MEETS_DELAYED });
+        let delayed = meets.then(|| sent.swap_remove(rng.below(sent.len() as u64) as usize));
+        let is_exposed =
+            self.is_exposed() || is_v1 && matches!(delayed, Some(Delayed::End(_) | Delayed::Offsets(_)));
+        let (txn, client, at) = (actor.history().next_id(), actor.cluster.client(), actor.history().now());
+        record(actor, TxnEvent::Began { txn, client, id: self.me.id.clone(), is_exposed, at });
+        Txn { number: txn, began: at, records: 0, added: BTreeSet::new(), delayed, is_exposed }
+    }
+
+    /// Writes one batch, or two that are in flight together.
+    pub async fn write(&mut self, actor: &mut Actor, txn: &mut Txn, tp: &TopicPartition) -> Result<(), i16> {
+        self.add_partition(actor, txn, tp).await?;
+        let count = if actor.cluster.rng().chance(0.15) { 2 } else { 1 };
+        let batches = Vec::from_iter((0..count).map(|_| self.next_batch(actor, txn, tp)));
+        let (to, versions) = (To::Leader(tp.clone()), self.protocol.produce_versions());
+        if count > 1 {
+            // The responses are dropped. The requests below repeat these, and learn the offsets.
+            let (connection, topic_id) = self.caller.connect(actor, &to).await?;
+            let version = version::<ProduceRequest>(actor, &connection, &versions, topic_id)?;
+            for (_, batch) in &batches {
+                let _ = connection.send_at(version, &self.me.produce(version, (tp, topic_id), batch)).await;
+            }
+        }
+        for (indexes, batch) in batches {
+            let attempts = if actor.works() && actor.cluster.rng().chance(0.2) { 1 } else { ALWAYS };
+            let me = &self.me;
+            let build = |version, topic_id| me.produce(version, (tp, topic_id), &batch);
+            let answer = self.caller.ask(actor, (&to, attempts), versions.clone(), build).await?;
+            let offset = ProduceAnswer::all(&answer.response).first().map_or(-1, |part| part.base_offset);
+            let first = TxnRecord { offset, txn: txn.number, index: indexes.start };
+            record(actor, TxnEvent::Written { tp: tp.clone(), first, count: indexes.end - indexes.start });
+        }
+        if let Some(delayed) = txn.delayed.take() {
+            self.deliver(actor, delayed).await;
+        }
+        Ok(())
+    }
+
+    async fn add_partition(
+        &mut self,
+        actor: &mut Actor,
+        txn: &mut Txn,
+        tp: &TopicPartition,
+    ) -> Result<(), i16> {
+        if self.protocol == Protocol::V2 || !txn.added.insert(tp.clone()) {
+            return Ok(());
+        }
+        // A partition may get a marker without a batch.
+        let spare = (tp.partition > 0 && actor.cluster.rng().chance(0.2)).then_some(0);
+        let request =
+            self.me.add_partitions(&tp.topic, &Vec::from_iter(spare.into_iter().chain([tp.partition])));
+        let to = self.coordinator();
+        let added =
+            self.caller.ask(actor, (&to, ALWAYS), ADD_PARTITIONS_VERSIONS, |_, _| request.clone()).await;
+        self.has_strays |= self.caller.was_uncertain;
+        added.map(drop)
+    }
+
+    fn next_batch(&mut self, actor: &Actor, txn: &mut Txn, tp: &TopicPartition) -> (Range<u32>, Bytes) {
+        let rng = actor.cluster.rng();
+        let indexes = txn.records..txn.records + rng.range(1..4) as u32;
+        txn.records = indexes.end;
+        let compression = if rng.chance(0.1) { Compression::Lz4 } else { Compression::None };
+        let spec = TxnBatch { txn: txn.number, indexes, has_marker_keys: rng.chance(0.15), compression };
+        let next = self.sequences.entry(tp.clone()).or_default();
+        let batch = spec.encode(Sequenced { id: self.me.producer_id, epoch: self.me.epoch, base: *next });
+        *next += spec.sequence_count();
+        self.sent.retain(|request| !matches!(request, Delayed::Batch { .. }));
+        self.sent.push(Delayed::Batch { by: self.me.clone(), tp: tp.clone(), batch: batch.clone() });
+        (spec.indexes, batch)
+    }
+
+    /// Sends a request once more. The checkers judge its effect, not its response.
+    async fn deliver(&mut self, actor: &mut Actor, delayed: Delayed) {
+        let versions = self.protocol.end_versions();
+        match delayed {
+            Delayed::Batch { by, tp, batch } => {
+                let (to, versions) = (To::Leader(tp.clone()), self.protocol.produce_versions());
+                let build = |version, topic_id| by.produce(version, (&tp, topic_id), &batch);
+                let _ = self.caller.ask(actor, (&to, 1), versions, build).await;
+                return;
+            }
+            Delayed::Offsets(request) => {
+                let (to, last) = (To::Group(request.group_id.as_str().into()), *versions.end());
+                let _ = self.caller.ask(actor, (&to, 1), last..=last, |_, _| (*request).clone()).await;
+            }
+            Delayed::End(request) => {
+                let to = self.coordinator();
+                let _ = self.caller.ask(actor, (&to, 1), versions, |_, _| request.clone()).await;
+            }
+        }
+        self.has_strays |= self.caller.was_uncertain;
+    }
+
+    /// Adds the ends of the consumed offsets to the transaction. They are of one topic.
+    pub async fn write_offsets(
+        &mut self,
+        actor: &mut Actor,
+        txn: &Txn,
+        (by, lookup): (&Committer, Lookup),
+        consumed: &[(TopicPartition, Range<i64>)],
+    ) -> Result<(), i16> {
+        if self.protocol == Protocol::V1 {
+            let (to, request) = (self.coordinator(), self.me.add_offsets(&by.group));
+            let added = self.caller.ask(actor, (&to, ALWAYS), 0..=i16::MAX, |_, _| request.clone()).await;
+            self.has_strays |= self.caller.was_uncertain;
+            added?;
+        }
+        let ends = Vec::from_iter(consumed.iter().map(|(tp, offsets)| (tp.clone(), offsets.end)));
+        let (request, sent) = (self.me.commit_offsets(txn.number, by, &ends), actor.history().now());
+        let (to, versions) = (To::Group(by.group.clone()), self.protocol.offset_versions(by));
+        let written = self.caller.ask(actor, (&to, ALWAYS), versions, |_, _| request.clone()).await;
+        self.has_strays |= self.caller.was_uncertain;
+        self.sent.push(Delayed::Offsets(Box::new(request)));
+        written?;
+        for (tp, consumed) in consumed.iter().cloned() {
+            let (txn, group, span) = (txn.number, by.group.clone(), actor.history().since(sent));
+            record(actor, TxnEvent::OffsetWritten { txn, group, tp, consumed, lookup, span });
+        }
+        Ok(())
+    }
+
+    /// Commits or aborts. All batches and offsets of a commit must be acknowledged.
+    pub async fn end(&mut self, actor: &mut Actor, txn: &Txn, commits: bool) -> Result<(), i16> {
+        let (to, request, sent) = (self.coordinator(), self.me.end(commits), actor.history().now());
+        if commits {
+            record(actor, TxnEvent::CommitSent { txn: txn.number, at: sent });
+        }
+        let versions = self.protocol.end_versions();
+        let ended = self.caller.ask(actor, (&to, ALWAYS), versions, |_, _| request.clone()).await;
+        if commits && (ended.is_ok() || !self.caller.was_uncertain) {
+            let (is_committed, at) = (ended.is_ok(), actor.history().now());
+            record(actor, TxnEvent::CommitDone { txn: txn.number, is_committed, at });
+        }
+        self.has_strays |= self.caller.was_uncertain;
+        self.sent.push(Delayed::End(request));
+        let response = ended?.response;
+        if self.protocol == Protocol::V2 {
+            self.take_epoch(actor, response.producer_id.0, response.producer_epoch);
+        }
+        self.succeeded = sent;
+        Ok(())
+    }
+
+    /// Aborts while a batch is in flight on another connection, as after the timeout of a Produce (KAFKA-14884).
+    pub async fn abort_during_write(
+        &mut self,
+        actor: &mut Actor,
+        txn: &mut Txn,
+        tp: &TopicPartition,
+    ) -> Result<(), i16> {
+        self.add_partition(actor, txn, tp).await?;
+        let (_, batch) = self.next_batch(actor, txn, tp);
+        let (connection, topic_id) = self.caller.connect(actor, &To::Leader(tp.clone())).await?;
+        actor.cluster.detach(&connection);
+        let to = self.coordinator();
+        self.caller.connect(actor, &to).await?;
+        let version =
+            version::<ProduceRequest>(actor, &connection, &self.protocol.produce_versions(), topic_id)?;
+        let request = self.me.produce(version, (tp, topic_id), &batch);
+        let pending = connection.send_at(version, &request).await;
+        let head_start_us_max = *actor.cluster.rng().pick(&[100, 5_000, 50_000]);
+        clock::sleep(Duration::from_micros(actor.cluster.rng().below(head_start_us_max))).await;
+        let aborted = self.end(actor, txn, false).await;
+        if let Ok(pending) = pending {
+            let _ = pending.answer(actor.cluster.deadline()).await;
+        }
+        // The next sequence is unknown.
+        self.needs_epoch |= self.protocol == Protocol::V1;
+        aborted
+    }
+
+    /// Gives a transaction up after an error.
+    pub async fn give_up(&mut self, actor: &mut Actor, txn: &Txn, error: i16) {
+        if !self.has_caused(actor, txn, error) {
+            let (client, span) = (actor.cluster.client(), actor.history().since(self.succeeded));
+            record(actor, TxnEvent::Failed { txn: txn.number, client, error, span });
+        }
+        let is_aborted = actor.cluster.rng().chance(0.7) && self.end(actor, txn, false).await.is_ok();
+        self.needs_epoch |= !is_aborted || self.protocol == Protocol::V1;
+    }
+
+    /// Whether the clients or their plan explain the error.
+    fn has_caused(&self, actor: &Actor, txn: &Txn, error: i16) -> bool {
+        let timeout = Duration::from_millis(self.plan.timeout_ms);
+        let is_late = actor.history().now() > txn.began + timeout.mul_f64(IN_TIME);
+        let is_planned = match ResponseError::try_from_code(error) {
+            Some(RequestTimedOut | UnsupportedVersion) => true,
+            // `undisturbed` judges evictions.
+            Some(IllegalGeneration | UnknownMemberId | RebalanceInProgress) => true,
+            Some(InvalidProducerIdMapping) => {
+                actor.plan.transactions.as_ref().is_some_and(|plan| plan.ids_expire)
+            }
+            _ => false,
+        };
+        is_late || is_planned || self.plan.is_shared || txn.is_exposed || self.is_exposed()
+    }
+}
+
+fn record(actor: &Actor, event: TxnEvent) {
+    actor.record(Event::Txn(event));
+}

@@ -1,0 +1,191 @@
+//! Reads with `read_committed`, and records what an application would get.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::{BrokerId, FetchRequest, ListOffsetsRequest};
+
+use crate::check::{Event, Span, TopicPartition, TxnEvent};
+use crate::client::{filter_committed, topic_name, Connection, FetchFrom, FetchLimits, Fetched, Fetcher};
+use crate::workload::actor::Actor;
+use crate::workload::errors::{passes, CORRUPT_MESSAGE, OFFSET_OUT_OF_RANGE};
+use crate::workload::reading::LATEST;
+use crate::workload::txn_plan::TOPICS;
+
+const READ_COMMITTED: i8 = 1;
+/// The first versions of Fetch with an isolation level, for followers, and with topic ids.
+const ISOLATED: i16 = 4;
+const FOR_FOLLOWERS: i16 = 11;
+const BY_ID: i16 = 13;
+/// The first version of ListOffsets with an isolation level.
+const LIST_ISOLATED: i16 = 2;
+/// A small response ends within a transaction, and the next one begins there.
+const BYTES_MAX: [i32; 5] = [1, 400, 3_000, 1 << 18, 1 << 18];
+
+/// Reads both topics until the faults end, and sometimes goes back.
+pub async fn run(actor: &mut Actor, sessions: bool) {
+    let partitions =
+        actor.plan.transactions.as_ref().map(|all| all.partitions_of(&TOPICS)).unwrap_or_default();
+    let mut reader = Reader::new(sessions);
+    reader.positions.extend(partitions.iter().map(|tp| (tp.clone(), 0)));
+    while !partitions.is_empty() && actor.goes_on().await {
+        let tp = actor.cluster.rng().pick(&partitions);
+        match actor.cluster.rng().below(20) {
+            0 => {
+                let position = actor.cluster.rng().below(reader.positions[tp] as u64 + 1);
+                reader.positions.insert(tp.clone(), position as i64);
+            }
+            1 | 2 => list_last_stable(actor, tp).await,
+            3..=6 if actor.plan.replication_factor > 1 => reader.poll_any_broker(actor).await,
+            _ => reader.poll(actor, 300).await,
+        }
+        actor.think().await;
+    }
+}
+
+/// Positions in partitions, and the fetches of one connection to each broker.
+pub struct Reader {
+    pub positions: BTreeMap<TopicPartition, i64>,
+    /// The last stable offset and the high watermark that each partition had last.
+    pub ends: BTreeMap<TopicPartition, (i64, i64)>,
+    fetchers: BTreeMap<usize, (Arc<Connection>, Fetcher)>,
+    sessions: bool,
+}
+
+impl Reader {
+    pub fn new(sessions: bool) -> Self {
+        Self { positions: BTreeMap::new(), ends: BTreeMap::new(), fetchers: BTreeMap::new(), sessions }
+    }
+
+    /// Fetches once from the leader of a random partition.
+    pub async fn poll(&mut self, actor: &mut Actor, max_wait_ms: i32) {
+        let mut partitions = Vec::from_iter(self.positions.keys().cloned());
+        let tp = actor.cluster.rng().pick(&partitions).clone();
+        let (connection, _) = actor.cluster.leader(&tp.topic, tp.partition).await;
+        let leader = actor.cluster.leader_of(&tp.topic, tp.partition);
+        partitions.retain(|other| actor.cluster.leader_of(&other.topic, other.partition) == leader);
+        if self.fetch(actor, connection, (&partitions, ISOLATED), max_wait_ms).await != Some(true) {
+            TOPICS.iter().for_each(|topic| actor.cluster.forget(topic));
+            actor.cluster.pause().await;
+        }
+    }
+
+    /// Fetches all partitions from a broker, which may be a follower or have no replica.
+    async fn poll_any_broker(&mut self, actor: &mut Actor) {
+        let partitions = Vec::from_iter(self.positions.keys().cloned());
+        if let Ok(connection) = actor.cluster.random().await {
+            self.fetch(actor, connection, (&partitions, FOR_FOLLOWERS), 100).await;
+        }
+    }
+
+    /// Returns whether all partitions were served; `None` without a response.
+    async fn fetch(
+        &mut self,
+        actor: &mut Actor,
+        connection: Arc<Connection>,
+        (partitions, floor): (&[TopicPartition], i16),
+        max_wait_ms: i32,
+    ) -> Option<bool> {
+        let wanted = BTreeMap::from_iter(partitions.iter().filter_map(|tp| {
+            let topic_id = actor.cluster.topic(&tp.topic)?.id;
+            let leader_epoch = actor.cluster.leader_epoch(&tp.topic, tp.partition);
+            let from = FetchFrom { topic_id, offset: self.positions[tp], leader_epoch };
+            Some(((tp.topic.to_string(), tp.partition), from))
+        }));
+        let ceiling = if wanted.values().any(|from| from.topic_id.is_nil()) { BY_ID - 1 } else { i16::MAX };
+        let mut fetcher = match self.fetchers.remove(&connection.broker()) {
+            Some((of, known))
+                if Arc::ptr_eq(&of, &connection) && (floor..=ceiling).contains(&known.version()) =>
+            {
+                known
+            }
+            _ => Fetcher::new(
+                actor.cluster.version::<FetchRequest>(&connection, floor).ok()?.min(ceiling),
+                self.sessions,
+            ),
+        };
+        let max_bytes = *actor.cluster.rng().pick(&BYTES_MAX);
+        let limits = FetchLimits { max_wait_ms, min_bytes: 1, max_bytes, partition_max_bytes: max_bytes };
+        let request = fetcher.request(&wanted, limits).with_isolation_level(READ_COMMITTED);
+        let pending = connection.send_at(fetcher.version(), &request).await.ok()?;
+        let (response, span) = pending.answer(actor.cluster.deadline()).await.ok()?;
+        let mut is_served = true;
+        for part in fetcher.take(response).ok()? {
+            is_served &= self.take(actor, part, span);
+        }
+        self.fetchers.insert(connection.broker(), (connection, fetcher));
+        Some(is_served)
+    }
+
+    /// Returns whether the partition was served.
+    fn take(&mut self, actor: &mut Actor, part: Fetched, span: Span) -> bool {
+        let (client, tp) =
+            (actor.cluster.client(), TopicPartition::new(&part.topic.as_str().into(), part.partition));
+        let Some(position) = self.positions.get_mut(&tp) else {
+            actor.unexpected(format!("a fetch brought {tp}, which was not asked for"));
+            return false;
+        };
+        let detail = match part.error {
+            0 => {
+                let filtered = filter_committed(&part.records, *position, &part.aborted);
+                let (last_stable, hw, last_base) =
+                    (part.last_stable, part.high_watermark, filtered.last_base);
+                let (offsets, records) =
+                    (std::mem::replace(position, filtered.next)..filtered.next, filtered.records);
+                self.ends.insert(tp.clone(), (last_stable, hw));
+                let read = TxnEvent::Read {
+                    client,
+                    tp: tp.clone(),
+                    offsets,
+                    records,
+                    last_base,
+                    last_stable,
+                    hw,
+                    span,
+                };
+                actor.record(Event::Txn(read));
+                let Some(bad) = filtered.bad else {
+                    actor.cluster.worked();
+                    return true;
+                };
+                bad
+            }
+            CORRUPT_MESSAGE => format!("error {CORRUPT_MESSAGE}"),
+            error => {
+                if error == OFFSET_OUT_OF_RANGE {
+                    *position = 0;
+                } else if !passes(error) {
+                    actor.unexpected(format!("a fetch of {tp} was answered with error {error}"));
+                }
+                return false;
+            }
+        };
+        actor.record(Event::Txn(TxnEvent::Unreadable {
+            client,
+            tp,
+            offset: *position,
+            detail,
+            at: span.done,
+        }));
+        false
+    }
+}
+
+async fn list_last_stable(actor: &mut Actor, tp: &TopicPartition) {
+    let (connection, _) = actor.cluster.leader(&tp.topic, tp.partition).await;
+    let part = ListOffsetsPartition::default().with_partition_index(tp.partition).with_timestamp(LATEST);
+    let topic = ListOffsetsTopic::default().with_name(topic_name(&tp.topic)).with_partitions(vec![part]);
+    let request = ListOffsetsRequest::default()
+        .with_replica_id(BrokerId(-1))
+        .with_isolation_level(READ_COMMITTED)
+        .with_topics(vec![topic]);
+    let Ok((response, span)) = actor.cluster.call(&connection, LIST_ISOLATED, |_| request).await else {
+        return;
+    };
+    for part in response.topics.iter().flat_map(|topic| &topic.partitions).filter(|part| part.error_code == 0)
+    {
+        let (client, tp, offset) = (actor.cluster.client(), tp.clone(), part.offset);
+        actor.record(Event::Txn(TxnEvent::LastStable { client, tp, offset, span }));
+    }
+}

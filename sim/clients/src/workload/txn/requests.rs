@@ -1,0 +1,204 @@
+//! The requests of a transactional producer, and their versions in each protocol.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use kafka_protocol::messages::txn_offset_commit_request::{
+    TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::{
+    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, DescribeTransactionsRequest, EndTxnRequest,
+    InitProducerIdRequest, ProduceRequest, TransactionalId, TxnOffsetCommitRequest,
+};
+use kafka_protocol::protocol::StrBytes;
+use kafka_protocol::ResponseError;
+use uuid::Uuid;
+
+use super::calls::Api;
+use crate::check::TopicPartition;
+use crate::client::{produce_request, topic_name, ProduceAnswer};
+use crate::workload::commits::Committer;
+use crate::workload::txn_plan::Protocol;
+
+const PRODUCE_TIMEOUT_MS: i32 = 3_000;
+/// Later versions are for brokers.
+pub const ADD_PARTITIONS_VERSIONS: RangeInclusive<i16> = 0..=3;
+/// The first version of TxnOffsetCommit that names the member.
+const WITH_MEMBER: i16 = 3;
+
+impl Protocol {
+    pub(super) fn produce_versions(self) -> RangeInclusive<i16> {
+        match self {
+            Self::V1 => 3..=11,
+            Self::V2 => 12..=i16::MAX,
+        }
+    }
+
+    /// The versions of EndTxn.
+    pub(super) fn end_versions(self) -> RangeInclusive<i16> {
+        match self {
+            Self::V1 => 0..=4,
+            Self::V2 => 5..=5,
+        }
+    }
+
+    /// The versions of TxnOffsetCommit.
+    pub(super) fn offset_versions(self, by: &Committer) -> RangeInclusive<i16> {
+        match self {
+            Self::V1 if by.generation >= 0 => WITH_MEMBER..=4,
+            _ => self.end_versions(),
+        }
+    }
+}
+
+/// Who a producer is.
+#[derive(Clone, Debug)]
+pub struct Identity {
+    pub id: Arc<str>,
+    pub producer_id: i64,
+    pub epoch: i16,
+}
+
+pub fn text(text: &str) -> StrBytes {
+    StrBytes::from_string(text.to_owned())
+}
+
+impl Identity {
+    /// A producer before its first InitProducerId.
+    pub fn unknown(id: Arc<str>) -> Self {
+        Self { id, producer_id: -1, epoch: -1 }
+    }
+
+    pub fn is_known(&self) -> bool {
+        self.producer_id >= 0
+    }
+
+    fn transactional_id(&self) -> TransactionalId {
+        text(&self.id).into()
+    }
+
+    pub fn init(&self, timeout_ms: u64) -> InitProducerIdRequest {
+        InitProducerIdRequest::default()
+            .with_transactional_id(Some(self.transactional_id()))
+            .with_transaction_timeout_ms(timeout_ms as i32)
+            .with_producer_id(self.producer_id.into())
+            .with_producer_epoch(self.epoch)
+    }
+
+    pub fn add_partitions(&self, topic: &str, partitions: &[i32]) -> AddPartitionsToTxnRequest {
+        let topic = AddPartitionsToTxnTopic::default()
+            .with_name(topic_name(topic))
+            .with_partitions(partitions.to_vec());
+        AddPartitionsToTxnRequest::default()
+            .with_v3_and_below_transactional_id(self.transactional_id())
+            .with_v3_and_below_producer_id(self.producer_id.into())
+            .with_v3_and_below_producer_epoch(self.epoch)
+            .with_v3_and_below_topics(vec![topic])
+    }
+
+    pub fn produce(
+        &self,
+        version: i16,
+        (tp, topic_id): (&TopicPartition, Uuid),
+        batch: &Bytes,
+    ) -> ProduceRequest {
+        let parts = vec![(tp.partition, batch.clone())];
+        produce_request(version, -1, PRODUCE_TIMEOUT_MS, (&tp.topic, topic_id), parts)
+            .with_transactional_id(Some(self.transactional_id()))
+    }
+
+    pub fn add_offsets(&self, group: &str) -> AddOffsetsToTxnRequest {
+        AddOffsetsToTxnRequest::default()
+            .with_transactional_id(self.transactional_id())
+            .with_producer_id(self.producer_id.into())
+            .with_producer_epoch(self.epoch)
+            .with_group_id(text(group).into())
+    }
+
+    /// Commits offsets of one topic. Their metadata is the transaction's number.
+    pub fn commit_offsets(
+        &self,
+        txn: u64,
+        by: &Committer,
+        offsets: &[(TopicPartition, i64)],
+    ) -> TxnOffsetCommitRequest {
+        let parts = offsets.iter().map(|(tp, offset)| {
+            TxnOffsetCommitRequestPartition::default()
+                .with_partition_index(tp.partition)
+                .with_committed_offset(*offset)
+                .with_committed_metadata(Some(text(&txn.to_string())))
+        });
+        let topic = offsets.first().map(|(tp, _)| {
+            TxnOffsetCommitRequestTopic::default()
+                .with_name(topic_name(&tp.topic))
+                .with_partitions(parts.collect())
+        });
+        TxnOffsetCommitRequest::default()
+            .with_transactional_id(self.transactional_id())
+            .with_producer_id(self.producer_id.into())
+            .with_producer_epoch(self.epoch)
+            .with_group_id(text(&by.group).into())
+            .with_generation_id(by.generation)
+            .with_member_id(text(&by.member))
+            .with_topics(Vec::from_iter(topic))
+    }
+
+    pub fn end(&self, commits: bool) -> EndTxnRequest {
+        EndTxnRequest::default()
+            .with_transactional_id(self.transactional_id())
+            .with_producer_id(self.producer_id.into())
+            .with_producer_epoch(self.epoch)
+            .with_committed(commits)
+    }
+}
+
+/// The first error that is a partition's own.
+pub fn first_error(mut errors: impl Iterator<Item = i16>) -> i16 {
+    errors.find(|error| ![0, ResponseError::OperationNotAttempted.code()].contains(error)).unwrap_or(0)
+}
+
+impl Api for InitProducerIdRequest {
+    fn error(response: &Self::Response) -> i16 {
+        response.error_code
+    }
+}
+
+impl Api for AddPartitionsToTxnRequest {
+    fn error(response: &Self::Response) -> i16 {
+        let parts =
+            response.results_by_topic_v3_and_below.iter().flat_map(|topic| &topic.results_by_partition);
+        first_error(parts.map(|part| part.partition_error_code))
+    }
+}
+
+impl Api for ProduceRequest {
+    fn error(response: &Self::Response) -> i16 {
+        first_error(ProduceAnswer::all(response).into_iter().map(|answer| answer.error))
+    }
+}
+
+impl Api for AddOffsetsToTxnRequest {
+    fn error(response: &Self::Response) -> i16 {
+        response.error_code
+    }
+}
+
+impl Api for TxnOffsetCommitRequest {
+    fn error(response: &Self::Response) -> i16 {
+        first_error(response.topics.iter().flat_map(|topic| &topic.partitions).map(|part| part.error_code))
+    }
+}
+
+impl Api for EndTxnRequest {
+    fn error(response: &Self::Response) -> i16 {
+        response.error_code
+    }
+}
+
+impl Api for DescribeTransactionsRequest {
+    fn error(response: &Self::Response) -> i16 {
+        first_error(response.transaction_states.iter().map(|state| state.error_code))
+    }
+}
