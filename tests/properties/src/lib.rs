@@ -8,6 +8,7 @@ mod format1;
 mod frame_decoder;
 mod log_recovery;
 mod message_set;
+mod producer_snapshot;
 mod record_batch;
 mod recovery_report;
 
@@ -16,6 +17,7 @@ pub use format1::format1;
 pub use frame_decoder::frame_decoder;
 pub use log_recovery::log_recovery;
 pub use message_set::message_set;
+pub use producer_snapshot::producer_snapshot;
 pub use record_batch::record_batch;
 pub use recovery_report::recovery_report;
 

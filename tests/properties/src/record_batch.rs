@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use norn_protocol::batch::{
-    decode_records, produced_batch, scan_records, validate_records, verify_crc, Batch, BatchIter,
+    decode_records, produced_batch, scan_records, validate_records, verify_crc, Batch, BatchIter, EndMarker,
     DECOMPRESSED_MAX,
 };
 use norn_protocol::types::{LeaderEpoch, Offset};
@@ -55,6 +55,14 @@ fn check_records(batch: &Batch) {
     let moved = batch.patched(Offset(17), LeaderEpoch(3), None).concat();
     assert_eq!(moved.len(), batch.bytes.len(), "an offset costs no bytes");
     assert_eq!(verify_crc(&moved), Ok(()), "offset and epoch are not under the CRC");
+    if let Some(marker) = EndMarker::of_batch(&batch.header, &batch.bytes) {
+        let built = marker.batch(0);
+        assert_eq!(
+            EndMarker::of_batch(&built.header, &built.bytes),
+            Some(marker),
+            "a marker is written as it is read"
+        );
+    }
     let Ok(mut records) = decode_records(&batch.bytes) else { return };
     let mut scanned = Vec::new();
     let scan = scan_records(&batch.header, &batch.bytes, DECOMPRESSED_MAX, |record| {

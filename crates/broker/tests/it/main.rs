@@ -8,6 +8,7 @@ mod committed_offsets;
 mod disks;
 mod every_version;
 mod fetch;
+mod isolation;
 mod log_dirs;
 mod offline;
 mod old_clients;

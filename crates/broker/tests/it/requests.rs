@@ -293,7 +293,7 @@ async fn commit_with_retries(client: &mut Client) {
 }
 
 #[test]
-fn transactional_records_are_rejected() {
+fn transactional_records_without_a_producer_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_owned();
     norn_env::testing::run(move || async move {

@@ -206,6 +206,7 @@ for_each_api! {
     DeleteRecords => DeleteRecordsRequest,
     InitProducerId => InitProducerIdRequest,
     OffsetForLeaderEpoch => OffsetForLeaderEpochRequest,
+    WriteTxnMarkers => WriteTxnMarkersRequest,
     TxnOffsetCommit => TxnOffsetCommitRequest,
     DescribeAcls => DescribeAclsRequest,
     CreateAcls => CreateAclsRequest,

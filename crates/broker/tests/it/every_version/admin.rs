@@ -41,6 +41,10 @@ pub async fn all(run: &mut Run) {
     log_dirs(run).await;
     replica_log_dirs(run).await;
     acls(run).await;
+    // `isolation.rs` aborts a transaction.
+    for version in versions_of(ApiKey::WriteTxnMarkers) {
+        run.ask(version, "empty", WriteTxnMarkersRequest::default()).await;
+    }
     nothing_there(run).await;
     reassignments(run).await;
     elections(run).await;
