@@ -4,7 +4,8 @@
 //! | --- | --- |
 //! | `server` | accepts connections and transfers frames |
 //! | `api` | handles requests, one file for each API |
-//! | `partition`, `coordinator` | own the state of partitions and consumer groups |
+//! | `partition`, `coordinator` | own the state of partitions, consumer groups and transactions |
+//! | `transactions` | makes the calls between transaction coordinators and partitions |
 //! | `controller` | connects this node to the cluster's metadata |
 //! | `metrics`, `health` | count what happens; report troubles of the node and its cluster |
 //! | `handover` | moves leaders without a loss |
@@ -38,6 +39,7 @@ mod queue;
 mod replication;
 mod rpc;
 mod server;
+mod transactions;
 
 pub use controller::{StoredBatch, StoredMetadata, StoredMetadataError};
 pub use error::BrokerError;

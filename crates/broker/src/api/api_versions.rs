@@ -26,7 +26,7 @@ pub(super) async fn handle(
     let mut response = supported();
     if call.version >= 3 {
         let level = controller.image().feature_level();
-        add_features(&mut response, &features(config.feature_level_max, level));
+        add_features(&mut response, &features(config.feature_level_max, level), call.version);
         // Clients keep the features with the highest epoch, and the level only rises.
         response.finalized_features_epoch = level.0.into();
     }
@@ -51,18 +51,22 @@ fn supported() -> ApiVersionsResponse {
     ApiVersionsResponse::default().with_api_keys(keys.collect())
 }
 
-fn add_features(response: &mut ApiVersionsResponse, features: &[Feature]) {
-    let supported = features.iter().map(|&Feature { name, min, max, .. }| {
-        let name = StrBytes::from_static_str(name);
-        SupportedFeatureKey::default().with_name(name).with_min_version(min).with_max_version(max)
-    });
-    let finalized = features.iter().map(|&Feature { name, level, .. }| {
-        let name = StrBytes::from_static_str(name);
-        FinalizedFeatureKey::default()
-            .with_name(name)
-            .with_min_version_level(level)
-            .with_max_version_level(level)
-    });
+fn add_features(response: &mut ApiVersionsResponse, features: &[Feature], version: i16) {
+    // Clients before version 4 fail on a feature that can be disabled (KAFKA-17011).
+    let supported = features.iter().filter(|feature| feature.min > 0 || version >= 4).map(
+        |&Feature { name, min, max, .. }| {
+            let name = StrBytes::from_static_str(name);
+            SupportedFeatureKey::default().with_name(name).with_min_version(min).with_max_version(max)
+        },
+    );
+    let finalized =
+        features.iter().filter(|feature| feature.level > 0).map(|&Feature { name, level, .. }| {
+            let name = StrBytes::from_static_str(name);
+            FinalizedFeatureKey::default()
+                .with_name(name)
+                .with_min_version_level(level)
+                .with_max_version_level(level)
+        });
     response.supported_features = supported.collect();
     response.finalized_features = finalized.collect();
 }

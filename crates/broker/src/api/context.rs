@@ -9,7 +9,7 @@ use crate::{
     budgets::Budgets,
     config::Config,
     controller::Controller,
-    coordinator::Coordinators,
+    coordinator::{Coordinators, TxnCoordinators},
     data_dirs::{DataDirs, DirStalls},
     effective_config::EffectiveConfig,
     metrics::Metrics,
@@ -30,9 +30,10 @@ pub(crate) struct Context {
     pub topic_creator: TopicCreator,
     pub replicas: Arc<Replicas>,
     pub coordinators: Arc<Coordinators>,
+    pub transactions: Arc<TxnCoordinators>,
     pub data_dirs: Arc<DataDirs>,
     pub meter: Arc<Meter>,
-    pub producer_ids: ProducerIds,
+    pub producer_ids: Arc<ProducerIds>,
     /// The memory for requests and responses.
     pub budgets: Budgets,
 

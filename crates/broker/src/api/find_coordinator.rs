@@ -1,4 +1,4 @@
-//! FindCoordinator (key 10): the brokers that coordinate groups. The first request creates the offsets topic.
+//! FindCoordinator (key 10): the brokers that coordinate groups and transactional ids. The first request of each kind creates its topic.
 
 use std::sync::Arc;
 
@@ -6,23 +6,21 @@ use kafka_protocol::messages::{
     find_coordinator_response::Coordinator, BrokerId, FindCoordinatorRequest, FindCoordinatorResponse,
 };
 use kafka_protocol::protocol::StrBytes;
-use norn_core::{group, metadata::Image};
+use norn_core::{controller::Failure, group, metadata::Image, txn::TRANSACTION_STATE_TOPIC};
 use norn_env::clock::Duration;
 use norn_protocol::{types::NodeId, ErrorCode};
 
 use super::{Call, TopicCreator, Yielder};
-use crate::{controller::Controller, coordinator::OFFSETS_TOPIC, server::Reply};
+use crate::{controller::Controller, coordinator::OFFSETS_TOPIC, server::Reply, transactions::require_level};
 
 const KEY_GROUP: i8 = 0;
 const KEY_TRANSACTION: i8 = 1;
 const KEY_SHARE: i8 = 2;
 
-/// Why there are only coordinators of groups.
-const ONLY_GROUPS: &str = "Norn does not support transactions and share groups yet";
 /// librdkafka sends these versions for transactions.
 const LIBRDKAFKA_MAX: i16 = 2;
 
-/// How long the creation of the offsets topic may take. Then the client gets COORDINATOR_NOT_AVAILABLE, and retries.
+/// How long the creation of the topic may take. Then the client gets COORDINATOR_NOT_AVAILABLE, and retries.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn handle(
@@ -32,26 +30,10 @@ pub(super) async fn handle(
     creator: &TopicCreator,
 ) -> Reply {
     let keys = if call.version >= 4 { request.coordinator_keys.clone() } else { vec![request.key.clone()] };
-    let ready = if request.key_type == KEY_GROUP {
-        if controller.image().topic_by_name(OFFSETS_TOPIC).is_none() {
-            // The connection reads no further request until the topic exists.
-            let deadline = call.received + CREATE_TIMEOUT;
-            creator.create_offsets_topic(deadline).await
-        } else {
-            Ok(())
-        }
-    } else if matches!(request.key_type, KEY_TRANSACTION | KEY_SHARE) {
-        // Most clients do not retry after UNSUPPORTED_VERSION. librdkafka does, for ever, unless the id is not authorized.
-        Err(match call.version {
-            ..=LIBRDKAFKA_MAX => ErrorCode::TransactionalIdAuthorizationFailed,
-            _ => ErrorCode::UnsupportedVersion,
-        })
-    } else {
-        Err(ErrorCode::InvalidRequest)
-    };
+    let topic = prepare_topic(&call, request.key_type, controller, creator).await;
     controller.await_elections().await;
-    let image = ready.map(|()| controller.image_for_clients());
-    let coordinators = coordinators(keys, image, &call.client.listener).await;
+    let topic = topic.map(|name| (controller.image_for_clients(), name));
+    let coordinators = coordinators(keys, topic, &call.client.listener).await;
     if call.version >= 4 {
         return call.ready(&FindCoordinatorResponse::default().with_coordinators(coordinators));
     }
@@ -67,51 +49,80 @@ pub(super) async fn handle(
     })
 }
 
-/// The broker that leads the group's partition of the offsets topic: its node id, and its host and port for clients of the
-/// listener.
-fn coordinator_of<'a>(
-    group_id: &str,
-    image: &'a Image,
-    listener: &str,
-) -> Result<(NodeId, &'a str, u16), ErrorCode> {
-    let found = || {
-        let topic = image.topic_by_name(OFFSETS_TOPIC)?;
-        let partition = topic.partition(group::partition_for(group_id, topic.partition_count()))?;
-        let broker = image.broker(partition.leader?)?;
-        let endpoint = broker.endpoints.get(listener)?;
-        Some((broker.node, endpoint.host.as_str(), endpoint.port))
+/// The name of the topic for this kind of key, once it exists. The connection reads no further request until then.
+async fn prepare_topic(
+    call: &Call,
+    key_type: i8,
+    controller: &Controller,
+    creator: &TopicCreator,
+) -> Result<&'static str, Failure> {
+    let deadline = call.received + CREATE_TIMEOUT;
+    // Most clients do not retry after UNSUPPORTED_VERSION. librdkafka does, for ever, unless the id is not authorized.
+    let unsupported = |message: String| match call.version {
+        ..=LIBRDKAFKA_MAX => Failure { code: ErrorCode::TransactionalIdAuthorizationFailed, message },
+        _ => Failure { code: ErrorCode::UnsupportedVersion, message },
     };
-    found().ok_or(ErrorCode::CoordinatorNotAvailable)
+    match key_type {
+        KEY_GROUP => {
+            if controller.image().topic_by_name(OFFSETS_TOPIC).is_none() {
+                creator.create_offsets_topic(deadline).await.map_err(failure)?;
+            }
+            Ok(OFFSETS_TOPIC)
+        }
+        KEY_TRANSACTION => {
+            require_level(controller, deadline)
+                .await
+                .map_err(failure)?
+                .map_err(|low| unsupported(low.to_string()))?;
+            creator.prepare_transaction_topic(deadline).await.map_err(failure)?;
+            Ok(TRANSACTION_STATE_TOPIC)
+        }
+        KEY_SHARE => Err(unsupported("Norn does not support share groups yet".to_owned())),
+        _ => Err(failure(ErrorCode::InvalidRequest)),
+    }
 }
 
-/// The coordinator of each group according to the image, or an error.
+fn failure(code: ErrorCode) -> Failure {
+    Failure { code, message: code.to_string() }
+}
+
+/// The broker that leads the key's partition of the topic: its node id, and its host and port for clients of the listener.
+fn coordinator_of<'a>(
+    key: &str,
+    image: &'a Image,
+    topic: &str,
+    listener: &str,
+) -> Option<(NodeId, &'a str, u16)> {
+    let topic = image.topic_by_name(topic)?;
+    let partition = topic.partition(group::partition_for(key, topic.partition_count()))?;
+    let broker = image.broker(partition.leader?)?;
+    let endpoint = broker.endpoints.get(listener)?;
+    Some((broker.node, endpoint.host.as_str(), endpoint.port))
+}
+
+/// The coordinator of each key according to the image, or an error.
 async fn coordinators(
     keys: Vec<StrBytes>,
-    image: Result<Arc<Image>, ErrorCode>,
+    topic: Result<(Arc<Image>, &'static str), Failure>,
     listener: &str,
 ) -> Vec<Coordinator> {
     let mut coordinators = Vec::with_capacity(keys.len());
     let mut yielder = Yielder::default();
+    // All keys share the bytes of one message.
+    let error = topic.as_ref().err().cloned().unwrap_or_else(|| failure(ErrorCode::CoordinatorNotAvailable));
+    let (code, message) = (error.code.code(), StrBytes::from_string(error.message));
     for key in keys {
         yielder.tick().await;
-        let found = match &image {
-            Ok(image) => coordinator_of(&key, image, listener),
-            Err(error) => Err(*error),
-        };
+        let found = topic.as_ref().ok().and_then(|(image, name)| coordinator_of(&key, image, name, listener));
         let coordinator = Coordinator::default().with_key(key);
         coordinators.push(match found {
-            Ok((node, host, port)) => coordinator
+            Some((node, host, port)) => coordinator
                 .with_node_id(BrokerId(node.0))
                 .with_host(StrBytes::from_string(host.to_owned()))
                 .with_port(i32::from(port)),
-            Err(error) => coordinator
-                .with_error_code(error.code())
-                .with_error_message(Some(match error {
-                    ErrorCode::TransactionalIdAuthorizationFailed | ErrorCode::UnsupportedVersion => {
-                        StrBytes::from_static_str(ONLY_GROUPS)
-                    }
-                    _ => StrBytes::from_string(error.to_string()),
-                }))
+            None => coordinator
+                .with_error_code(code)
+                .with_error_message(Some(message.clone()))
                 .with_node_id(BrokerId(-1))
                 .with_port(-1),
         });
@@ -129,7 +140,7 @@ mod tests {
     fn very_many_groups_are_processed_with_yields() {
         norn_env::testing::run(|| async {
             let keys = vec![StrBytes::default(); 1000];
-            let coordinators = coordinators(keys, Ok(Arc::default()), "PLAINTEXT");
+            let coordinators = coordinators(keys, Ok((Arc::default(), OFFSETS_TOPIC)), "PLAINTEXT");
             assert!(coordinators.now_or_never().is_none());
         });
     }

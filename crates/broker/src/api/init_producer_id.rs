@@ -1,31 +1,44 @@
-//! InitProducerId (key 22): a new producer id for an idempotent producer, from a block that the controller has allocated to
-//! this broker.
+//! InitProducerId (key 22). An idempotent producer gets a new id, from a block that the controller has allocated to this broker. A
+//! transactional one gets the next epoch of its transactional id, which fences earlier producers and aborts their transaction.
 
 use kafka_protocol::messages::{InitProducerIdRequest, InitProducerIdResponse, ProducerId};
+use norn_core::txn::{Producer, Request};
 use norn_env::clock::Duration;
-use norn_protocol::ErrorCode;
+use norn_protocol::{types::ProducerEpoch, ErrorCode};
 
-use super::Call;
-use crate::{producer_ids::ProducerIds, server::Reply};
+use super::{
+    txn::{ask_coordinator, code_of, producer, NO_PRODUCER},
+    Call,
+};
+use crate::{coordinator::TxnCoordinators, producer_ids::ProducerIds, server::Reply};
 
 /// How long the allocation of a new block may take. Then the client gets an error, and retries.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(5);
+const FENCED_SINCE: i16 = 4;
 
-pub(super) async fn handle(call: Call, request: InitProducerIdRequest, producer_ids: &ProducerIds) -> Reply {
-    let id = if request.transactional_id.is_some() {
-        // As in FindCoordinator: Norn has no transaction coordinators.
-        Err(ErrorCode::UnsupportedVersion)
-    } else if (request.producer_id.0 == -1) != (request.producer_epoch == -1) {
-        Err(ErrorCode::InvalidRequest)
-    } else {
-        // A producer that already has an id gets a new one, since only transactions increment the epoch (KIP-360).
-        producer_ids.next(call.received + BLOCK_TIMEOUT).await
+pub(super) async fn handle(
+    call: Call,
+    request: InitProducerIdRequest,
+    producer_ids: &ProducerIds,
+    transactions: &TxnCoordinators,
+) -> Reply {
+    let responder = call.responder();
+    let encode = move |outcome: Result<Producer, ErrorCode>| {
+        let Producer { id, epoch } = outcome.unwrap_or(NO_PRODUCER);
+        let response = InitProducerIdResponse::default()
+            .with_error_code(code_of(&outcome, responder.version >= FENCED_SINCE));
+        responder.respond(&response.with_producer_id(ProducerId(id.0)).with_producer_epoch(epoch.0))
     };
-    let response = InitProducerIdResponse::default();
-    call.ready(&match id {
-        Ok(id) => response.with_producer_id(ProducerId(id.0)).with_producer_epoch(0),
-        Err(error) => {
-            response.with_error_code(error.code()).with_producer_id(ProducerId(-1)).with_producer_epoch(-1)
-        }
-    })
+    if (request.producer_id.0 == -1) != (request.producer_epoch == -1) {
+        return Reply::Ready(encode(Err(ErrorCode::InvalidRequest)));
+    }
+    let Some(id) = &request.transactional_id else {
+        // A producer that already has an id gets a new one, since only transactions increment the epoch (KIP-360).
+        let id = producer_ids.next(call.received + BLOCK_TIMEOUT).await;
+        return Reply::Ready(encode(id.map(|id| Producer { id, epoch: ProducerEpoch(0) })));
+    };
+    let expected =
+        Some(producer(request.producer_id, request.producer_epoch)).filter(|named| *named != NO_PRODUCER);
+    let init = Request::Init { timeout_ms: request.transaction_timeout_ms, expected };
+    ask_coordinator(&call, transactions, id, init, encode).await
 }

@@ -8,6 +8,8 @@
 //! coordinators, or the controller. The returned [`Reply`] only waits for their responses. A handler never holds a lock
 //! across an await and never accesses the disk.
 
+mod add_offsets_to_txn;
+mod add_partitions_to_txn;
 mod add_raft_voter;
 mod alter_configs;
 mod alter_partition_reassignments;
@@ -33,8 +35,10 @@ mod describe_log_dirs;
 mod describe_producers;
 mod describe_quorum;
 mod describe_topic_partitions;
+mod describe_transactions;
 mod describe_user_scram_credentials;
 mod elect_leaders;
+mod end_txn;
 mod fetch;
 mod find_coordinator;
 mod group;
@@ -48,6 +52,7 @@ mod list_config_resources;
 mod list_groups;
 mod list_offsets;
 mod list_partition_reassignments;
+mod list_transactions;
 mod listener_view;
 mod metadata;
 mod new_leader;
@@ -64,6 +69,7 @@ mod sasl_handshake;
 mod strings;
 mod sync_group;
 mod topics;
+mod txn;
 mod txn_offset_commit;
 mod unregister_broker;
 mod update_features;
@@ -141,8 +147,11 @@ handlers! {
     CreateTopics => create_topics(controller, topic_creator, effective_config),
     DeleteTopics => delete_topics(controller, config),
     DeleteRecords => delete_records(replicas),
-    InitProducerId => init_producer_id(producer_ids),
+    InitProducerId => init_producer_id(producer_ids, transactions),
     OffsetForLeaderEpoch => offset_for_leader_epoch(replicas),
+    AddPartitionsToTxn => add_partitions_to_txn(transactions),
+    AddOffsetsToTxn => add_offsets_to_txn(transactions, controller, topic_creator),
+    EndTxn => end_txn(transactions),
     WriteTxnMarkers => write_txn_markers(replicas, coordinators),
     TxnOffsetCommit => txn_offset_commit(coordinators, controller, replicas),
     DescribeAcls => describe_acls(),
@@ -166,6 +175,8 @@ handlers! {
     DescribeCluster => describe_cluster(controller, cluster_id),
     DescribeProducers => describe_producers(replicas),
     UnregisterBroker => unregister_broker(controller),
+    DescribeTransactions => describe_transactions(transactions),
+    ListTransactions => list_transactions(transactions),
     ListConfigResources => list_config_resources(controller),
     DescribeTopicPartitions => describe_topic_partitions(controller),
     AddRaftVoter => add_raft_voter(controller, cluster_id),

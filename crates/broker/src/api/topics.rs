@@ -2,7 +2,14 @@
 
 use std::sync::Arc;
 
-use norn_core::controller::{CreatableTopic, CreatedTopic, Failure, LogCapacity, Request, Response};
+use norn_core::{
+    controller::{
+        ConfigEdit, ConfigOp, ConfigTarget, CreatableTopic, CreatedTopic, Failure, LogCapacity, Request,
+        ResourceEdits, Response, Wanted,
+    },
+    metadata::FeatureLevel,
+    txn::{TRANSACTION_STATE_SETTINGS, TRANSACTION_STATE_TOPIC},
+};
 use norn_env::{
     clock::{self, Duration, Instant},
     descriptors::{self, Share},
@@ -14,7 +21,7 @@ use tracing::{info, warn};
 use uuid::Uuid;
 
 use crate::{
-    config::{Config, Offsets},
+    config::{Config, Offsets, Transactions},
     controller::{Controller, RequestError},
     coordinator::OFFSETS_TOPIC,
     partition::PartitionTable,
@@ -35,6 +42,7 @@ pub(crate) struct TopicCreator {
     tables: watch::Receiver<Arc<PartitionTable>>,
     /// The settings of the offsets topic.
     offsets: Offsets,
+    transactions: Transactions,
     /// The partitions and replicas of topics that are created on demand.
     auto_created: (i32, i16),
     started: Instant,
@@ -50,6 +58,7 @@ impl TopicCreator {
             controller,
             tables,
             offsets: config.offsets.clone(),
+            transactions: config.transactions.clone(),
             auto_created: config.auto_created(),
             started: clock::now(),
         }
@@ -62,7 +71,10 @@ impl TopicCreator {
         names: Vec<String>,
         deadline: Instant,
     ) -> Vec<(String, ErrorCode)> {
-        let (internal, names): (Vec<_>, Vec<_>) = names.into_iter().partition(|name| name == OFFSETS_TOPIC);
+        let has_transactions = self.controller.image().has_level(FeatureLevel::EXACTLY_ONCE);
+        let is_internal =
+            |name: &String| name == OFFSETS_TOPIC || has_transactions && name == TRANSACTION_STATE_TOPIC;
+        let (internal, names): (Vec<_>, Vec<_>) = names.into_iter().partition(is_internal);
         let (partitions, factor) = self.auto_created;
         let topics =
             names.iter().map(|name| automatically_placed(name, partitions, factor, vec![])).collect();
@@ -76,7 +88,11 @@ impl TopicCreator {
                 Err(error) => names.into_iter().map(|name| (name, Err(error.code()))).collect(),
             };
         for name in internal {
-            results.push((name, self.create_offsets_topic(deadline).await));
+            let created = match name.as_str() {
+                OFFSETS_TOPIC => self.create_offsets_topic(deadline).await,
+                _ => self.prepare_transaction_topic(deadline).await,
+            };
+            results.push((name, created));
         }
         let mut failed = vec![];
         for (name, created) in results {
@@ -95,33 +111,79 @@ impl TopicCreator {
     /// Creates the topic for committed offsets and group metadata, unless it exists.
     pub(super) async fn create_offsets_topic(&self, deadline: Instant) -> Result<(), ErrorCode> {
         let offsets = &self.offsets;
-        let segment_bytes = match offsets.topic_segment_bytes {
-            ..SEGMENT_BYTES_MIN => "internal.segment.bytes",
-            _ => "segment.bytes",
-        };
-        let configs = vec![
-            ("cleanup.policy".to_owned(), Some("compact".to_owned())),
-            ("compression.type".to_owned(), Some("producer".to_owned())),
-            (
-                segment_bytes.to_owned(),
-                Some(offsets.topic_segment_bytes.max(INTERNAL_SEGMENT_BYTES_MIN).to_string()),
-            ),
-        ];
+        let configs = internal_configs(offsets.topic_segment_bytes, &[("cleanup.policy", "compact")]);
         let (partitions, factor) = (offsets.topic_num_partitions, offsets.topic_replication_factor);
-        let topic = automatically_placed(OFFSETS_TOPIC, partitions, factor, configs);
+        self.create_internal(
+            automatically_placed(OFFSETS_TOPIC, partitions, factor, configs),
+            "consumer groups",
+            deadline,
+        )
+        .await
+    }
+
+    /// Creates the topic for the state of transactions, unless it exists. One that a client has created gets the settings that it
+    /// lacks.
+    pub(super) async fn prepare_transaction_topic(&self, deadline: Instant) -> Result<(), ErrorCode> {
+        let image = self.controller.image();
+        let Some(topic) = image.topic_by_name(TRANSACTION_STATE_TOPIC) else {
+            let Transactions {
+                topic_num_partitions,
+                topic_replication_factor,
+                topic_min_isr,
+                topic_segment_bytes,
+                ..
+            } = self.transactions;
+            let mut configs = internal_configs(topic_segment_bytes, &TRANSACTION_STATE_SETTINGS);
+            configs.push(("min.insync.replicas".to_owned(), Some(topic_min_isr.to_string())));
+            let topic = automatically_placed(
+                TRANSACTION_STATE_TOPIC,
+                topic_num_partitions,
+                topic_replication_factor,
+                configs,
+            );
+            return self.create_internal(topic, "transactions", deadline).await;
+        };
+        let mut edits = vec![];
+        for (name, value) in TRANSACTION_STATE_SETTINGS {
+            if !topic.configs.contains_key(name) {
+                edits.push(ConfigEdit {
+                    name: name.to_owned(),
+                    op: ConfigOp::Set,
+                    value: Some(value.to_owned()),
+                });
+            }
+        }
+        if !edits.is_empty() {
+            let target = ConfigTarget::Topic(TRANSACTION_STATE_TOPIC.to_owned());
+            let resources = vec![ResourceEdits { target, wanted: Wanted::Edited(edits) }];
+            let altered = self
+                .controller
+                .request(Request::AlterConfigs { resources, validate_only: false }, deadline)
+                .await;
+            altered.map_err(|_| ErrorCode::CoordinatorNotAvailable)?;
+        }
+        Ok(())
+    }
+
+    /// `users` names those who need the topic, for the log.
+    async fn create_internal(
+        &self,
+        topic: CreatableTopic,
+        users: &str,
+        deadline: Instant,
+    ) -> Result<(), ErrorCode> {
+        let name = topic.name.clone();
         let created = self.create_topics(vec![topic], CreateOptions::for_broker(deadline)).await;
         let failure = match created.map(|mut created| created.pop()) {
             Ok(None | Some(Ok(_))) => {
-                self.wait_until_usable(OFFSETS_TOPIC, deadline).await;
+                self.wait_until_usable(&name, deadline).await;
                 return Ok(());
             }
             Ok(Some(Err(failure))) if failure.code == ErrorCode::TopicAlreadyExists => return Ok(()),
             Ok(Some(Err(failure))) => failure,
             Err(error) => error.into(),
         };
-        info!(
-            "could not create the topic {OFFSETS_TOPIC}, so consumer groups have no coordinator yet: {failure}"
-        );
+        info!("could not create the topic {name}, so {users} have no coordinator yet: {failure}");
         Err(ErrorCode::CoordinatorNotAvailable)
     }
 
@@ -200,6 +262,17 @@ impl TopicCreator {
         let what = || format!("the partitions of {name} to open");
         let _ = task::wait(what, clock::timeout_at(deadline, opened)).await;
     }
+}
+
+/// The settings of an internal topic: its `own`, and those that all have.
+fn internal_configs(segment_bytes: i32, own: &[(&str, &str)]) -> Vec<(String, Option<String>)> {
+    let segment_setting = match segment_bytes {
+        ..SEGMENT_BYTES_MIN => "internal.segment.bytes",
+        _ => "segment.bytes",
+    };
+    let segment_bytes = segment_bytes.max(INTERNAL_SEGMENT_BYTES_MIN).to_string();
+    let common = [("compression.type", "producer"), (segment_setting, segment_bytes.as_str())];
+    own.iter().copied().chain(common).map(|(name, value)| (name.to_owned(), Some(value.to_owned()))).collect()
 }
 
 /// A topic whose replicas the controller places. -1 stands for the cluster's default.

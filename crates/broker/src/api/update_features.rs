@@ -1,4 +1,4 @@
-//! UpdateFeatures (key 57, KIP-584). Only `norn.version` can change, and only upwards.
+//! UpdateFeatures (key 57, KIP-584). Only `norn.version` can change, and only upwards. `transaction.version` follows it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -111,8 +111,12 @@ fn check_directories(values: &Values, errors: &mut Vec<ConfigError>) {
 
 /// Warns about replication settings that one node cannot fulfil.
 fn note_one_replica(values: &Values, warnings: &mut Vec<Warning>) {
-    for name in ["default.replication.factor", "offsets.topic.replication.factor"] {
-        if values.number(name) > Some(1) {
+    for name in [
+        "default.replication.factor",
+        "offsets.topic.replication.factor",
+        "transaction.state.log.replication.factor",
+    ] {
+        if values.is_stated(name) && values.number(name) > Some(1) {
             let text =
                 "a cluster of one node has one replica of each partition; topics with more cannot be created";
             note(values, warnings, name, text);

@@ -28,7 +28,7 @@ pub use listener::{Endpoint, Listener};
 pub use quorum::Quorum;
 pub use source::{env_of_property, property_of_env, Layer, Source};
 pub use table::{setting, settings, BROKER_CONFIGS};
-pub use typed::{Config, Groups, Network, Offsets, Producers, QuorumTimeouts, Storage, Topics};
+pub use typed::{Config, Groups, Network, Offsets, Producers, QuorumTimeouts, Storage, Topics, Transactions};
 pub use values::{Stated, Values};
 
 #[cfg(test)]

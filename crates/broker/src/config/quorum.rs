@@ -131,6 +131,11 @@ pub(super) fn set_replica_defaults(values: &mut Values, founders: usize) {
         values.set_default("offsets.topic.replication.factor", &replicas.to_string());
         values.set_default("min.insync.replicas", &(replicas - 1).to_string());
     }
+    let of_offsets = values.number("offsets.topic.replication.factor").unwrap_or(1);
+    values.set_default("transaction.state.log.replication.factor", &of_offsets.to_string());
+    let min_isr =
+        if values.number("transaction.state.log.replication.factor") >= Some(3) { "2" } else { "1" };
+    values.set_default("transaction.state.log.min.isr", min_isr);
 }
 
 /// The listener for controllers, if there is one. Of several, the one at this voter's port, or else the first.

@@ -41,6 +41,7 @@ pub struct Config {
     pub groups: Groups,
     pub offsets: Offsets,
     pub producers: Producers,
+    pub transactions: Transactions,
     pub(super) values: Values,
 }
 
@@ -161,6 +162,17 @@ pub struct Producers {
     pub trust_compressed_batches: bool,
 }
 
+/// Limits of transactions, and the topic that stores their state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Transactions {
+    pub max_timeout: Duration,
+    pub id_expiration: Duration,
+    pub topic_num_partitions: i32,
+    pub topic_replication_factor: i16,
+    pub topic_min_isr: i32,
+    pub topic_segment_bytes: i32,
+}
+
 impl Config {
     /// Combines `layers`. Their order only matters within the same rank, where later ones take precedence. Returns the
     /// configuration with warnings, or all errors.
@@ -226,6 +238,7 @@ impl Config {
             self.topics.default_replication_factor = v.short("default.replication.factor");
             self.topics.min_insync_replicas = v.int("min.insync.replicas").unsigned_abs();
             self.offsets.topic_replication_factor = v.short("offsets.topic.replication.factor");
+            self.transactions = v.transactions();
         }
     }
 
@@ -304,6 +317,7 @@ impl Config {
                 id_expiration: v.millis("producer.id.expiration.ms"),
                 trust_compressed_batches: values.flag("trust.compressed.batches"),
             },
+            transactions: v.transactions(),
             values,
         }
     }
@@ -346,6 +360,17 @@ impl ValidValues<'_> {
             election_backoff_max: self.millis("controller.quorum.election.backoff.max.ms"),
             fetch: self.millis("controller.quorum.fetch.timeout.ms"),
             request: self.millis("controller.quorum.request.timeout.ms"),
+        }
+    }
+
+    fn transactions(&self) -> Transactions {
+        Transactions {
+            max_timeout: self.millis("transaction.max.timeout.ms"),
+            id_expiration: self.millis("transactional.id.expiration.ms"),
+            topic_num_partitions: self.int("transaction.state.log.num.partitions"),
+            topic_replication_factor: self.short("transaction.state.log.replication.factor"),
+            topic_min_isr: self.int("transaction.state.log.min.isr"),
+            topic_segment_bytes: self.int("transaction.state.log.segment.bytes"),
         }
     }
 

@@ -25,7 +25,7 @@ use norn_protocol::{
 };
 use norn_quorum::{Members, Quorum, ReadError, Status};
 use tokio::sync::watch;
-use tracing::warn;
+use tracing::{debug, warn};
 use uuid::Uuid;
 
 use super::{
@@ -36,6 +36,7 @@ use crate::{
     handover::Led,
     health::Board,
     peers::{MetadataRepairs, PeerReport},
+    rpc::{LocalService, Question, TxnAnswer, TxnService},
 };
 
 /// The timeout of each attempt, for requests that are repeated until the controller has decided.
@@ -48,6 +49,8 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 const LOG_ENDS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between these attempts.
 const DECISION_PAUSE: Duration = Duration::from_millis(500);
+/// Verifications that other nodes work on: half of the calls of one connection. They may wait for markers, which need calls too.
+const VERIFICATIONS_MAX: u64 = 512;
 
 /// Clones are cheap, and share the broker's registration.
 #[derive(Clone)]
@@ -66,6 +69,8 @@ struct Inner {
     /// Bounds the requests that are under way.
     in_flight: Budget,
     health: Arc<Board>,
+    transactions: LocalService,
+    verifications: Budget,
 }
 
 impl Controller {
@@ -115,9 +120,19 @@ impl Controller {
         let in_flight_max = norn_env::limit!("requests to the controller", OUTCOMES_MAX / 2, 16..32);
         let in_flight =
             Budget::of_pending_work("this broker's requests to the controller", in_flight_max as u64);
-        let health = Arc::default();
-        let inner =
-            Inner { quorum, sender, image, node, incarnation, broker_epoch, unanswered, in_flight, health };
+        let inner = Inner {
+            quorum,
+            sender,
+            image,
+            node,
+            incarnation,
+            broker_epoch,
+            unanswered,
+            in_flight,
+            health: Arc::default(),
+            transactions: LocalService::default(),
+            verifications: Budget::of_pending_work("verifications at other nodes", VERIFICATIONS_MAX),
+        };
         Ok(Controller { inner: Arc::new(inner) })
     }
 
@@ -295,6 +310,37 @@ impl Controller {
     pub async fn usage_of(&self, node: NodeId, deadline: Instant) -> Option<UsageReport> {
         let endpoint = self.image().broker(node)?.rpc.clone()?;
         self.remote()?.clients.usage(node, &endpoint, deadline).await.ok()
+    }
+
+    /// Lets this service answer the questions of all brokers about transactions, for as long as another owner keeps it.
+    pub fn serve_transactions(&self, service: Arc<dyn TxnService>) {
+        self.inner.transactions.set(&service);
+        if let Some(remote) = self.remote() {
+            remote.peers.transactions.set(&service);
+        }
+    }
+
+    /// Asks this broker or another. The error is NETWORK_EXCEPTION if there is no answer by the deadline.
+    pub async fn ask_about_transactions(
+        &self,
+        node: NodeId,
+        question: Question,
+        deadline: Instant,
+    ) -> Result<TxnAnswer, ErrorCode> {
+        let asked = async {
+            if node == self.inner.node {
+                return self.inner.transactions.answer(question, deadline).await;
+            }
+            let remote = self.remote()?;
+            let endpoint = remote.peers.endpoint_of(node.0 as u64)?;
+            let _permit = match question {
+                Question::Verify(_) => Some(self.inner.verifications.acquire(1).await),
+                Question::WriteMarkers(_) | Question::FindOpen(_) => None,
+            };
+            let answer = remote.clients.transactions(node, &endpoint, question, deadline).await;
+            answer.inspect_err(|status| debug!(%node, "no answer about transactions: {status}")).ok()
+        };
+        clock::timeout_at(deadline, asked).await.ok().flatten().ok_or(ErrorCode::NetworkException)
     }
 
     /// Repeats a request until the controller has answered, without a deadline.

@@ -240,6 +240,7 @@ impl<M: Machine> Actor<M> {
                     self.append(token, batch, Some(write)).await;
                 }
                 Effect::Call(call) => self.calls.push(call),
+                Effect::Done => {}
             }
         }
         self.actions = actions;

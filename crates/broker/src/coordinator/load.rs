@@ -23,6 +23,8 @@ const READ_BYTES: u64 = 1 << 20;
 
 /// Pause before corrupt records are read again, which another replica may have.
 const REPAIR_PAUSE: Duration = Duration::from_millis(20);
+/// The same pause if no running replica has them.
+const BLOCKED_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long the partition may take to respond to the announcement. Then another coordinator is started.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -78,8 +80,8 @@ fn view_in_epoch(partition: &Partition, epoch: LeaderEpoch) -> Result<Arc<View>,
     }
 }
 
-/// Reads and applies some records. Returns the next offset. Corrupt batches that no replica has are skipped: the groups and
-/// offsets in them are lost, all others remain available.
+/// Reads and applies some records. Returns the next offset. Corrupt batches that no replica has are skipped if the core allows it:
+/// the groups and offsets in them are lost, all others remain available.
 async fn read_some<M: Machine>(
     partition: &Partition,
     view: &View,
@@ -120,6 +122,9 @@ async fn read_some<M: Machine>(
                 continue;
             }
             if let Err(cause) = M::apply(loader, &header, &record) {
+                if !M::may_skip(loader, &cause) {
+                    return Ok(read_later(partition, record.offset, BLOCKED_PAUSE).await);
+                }
                 warn!(offset = %record.offset, "skipped a record of {} metadata that cannot be decoded: {cause}", M::KIND);
             }
         }
@@ -143,14 +148,21 @@ async fn pass_corrupt<M: Machine>(
         let cause = ReadError::from(range);
         partition.log_read_error(&cause);
         if view.corrupt_code(first) == ErrorCode::CorruptMessage {
+            if !M::may_skip(loader, &cause) {
+                return Ok(read_later(partition, offset, BLOCKED_PAUSE).await);
+            }
             error!("skipped a corrupt batch of group metadata, its groups and committed offsets are lost: {cause}");
             M::skip_lost_records(loader);
             return Ok(next);
         }
     }
+    Ok(read_later(partition, offset, REPAIR_PAUSE).await)
+}
+
+async fn read_later(partition: &Partition, offset: Offset, pause: Duration) -> Offset {
     let name = || format!("corrupt records of {}-{} to be replaced", partition.topic(), partition.index());
-    task::wait(name, clock::sleep(REPAIR_PAUSE)).await;
-    Ok(offset)
+    task::wait(name, clock::sleep(pause)).await;
+    offset
 }
 
 fn storage_error<M: Machine>(cause: &dyn std::fmt::Display) -> ErrorCode {

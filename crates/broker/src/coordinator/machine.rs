@@ -34,6 +34,10 @@ pub(crate) trait Machine: Sized + Send + 'static {
     fn apply(loader: &mut Self::Loader, header: &BatchHeader, record: &Record) -> Result<(), String>;
     /// The load passes corrupt records that no replica has.
     fn skip_lost_records(_loader: &mut Self::Loader) {}
+    /// Whether the load continues without a record that cannot be decoded, or that no replica has. Otherwise it waits.
+    fn may_skip(_loader: &mut Self::Loader, _cause: &dyn std::fmt::Display) -> bool {
+        true
+    }
     fn finish_loading(loader: Self::Loader) -> Self;
 
     fn handle(&mut self, event: Self::Event, seat: &Seat, image: &Image, actions: &mut Vec<Self::Action>);
@@ -93,6 +97,8 @@ pub(crate) enum Effect<M: Machine> {
     },
     /// Runs beside the requests, until it yields an event or the coordinator ends.
     Call(BoxFuture<'static, M::Event>),
+    /// Nothing is left to do.
+    Done,
 }
 
 /// The steps of the task at which the simulator may inject a fault.

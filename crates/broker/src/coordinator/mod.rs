@@ -9,7 +9,11 @@ mod handle;
 mod load;
 mod machine;
 mod manager;
+mod transactions;
+mod txn_service;
 
 pub(crate) use groups::OFFSETS_TOPIC;
 pub(crate) use handle::{await_response, CoordinatorHandle, Coordinators};
 pub(crate) use manager::CoordinatorManager;
+pub(crate) use transactions::{TxnContext, TxnMachine};
+pub(crate) use txn_service::TxnCoordinators;

@@ -80,6 +80,7 @@ impl Monitor {
                 "the metadata log waits for a disk that does not respond: clients are turned away".to_owned(),
             );
         }
+        reasons.extend(self.metrics.txn_coordinators.troubles());
         reasons.extend(descriptors::shortage().map(|shortage| shortage.to_string()));
         reasons.extend(self.board.report().troubles.iter().map(|trouble| trouble.text.clone()));
         reasons.extend(self.protocol_warning.clone());

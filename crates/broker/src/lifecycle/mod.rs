@@ -4,6 +4,7 @@
 
 mod broker;
 mod controller_session;
+mod coordination;
 mod membership;
 mod peer_protocol;
 mod shutdown;

@@ -12,10 +12,9 @@
 use std::sync::Arc;
 
 use futures::{future::BoxFuture, FutureExt};
-use norn_core::group::{CleanupLimits, GroupConfig};
 use norn_env::{
     budget::Budget,
-    clock::{self, Duration},
+    clock,
     task::{self, Handle, Shutdown},
 };
 use tokio::sync::watch;
@@ -23,6 +22,7 @@ use tracing::{error, info};
 
 use super::{
     broker::{Broker, Oversight},
+    coordination::{self, Coordination},
     membership::{self, Membership},
 };
 use crate::{
@@ -31,7 +31,6 @@ use crate::{
     component::Component,
     config::Config,
     controller::Controller,
-    coordinator::{CoordinatorManager, Coordinators},
     data_dirs::{self, DataDirs, DirStalls, LogsOnDisk, OpenDirs},
     effective_config::EffectiveConfig,
     error::BrokerError,
@@ -43,7 +42,6 @@ use crate::{
         wait_until_all_open, wait_until_led, CloseReport, ManagerSetup, PartitionManager, PartitionTable,
     },
     peers::PeerContext,
-    producer_ids::ProducerIds,
     replication::{run_senders, Connections, Identity, Links, Receiver},
     server::{self, listeners},
     transactions::HangingTransactions,
@@ -106,13 +104,11 @@ async fn start_in_order(
         });
     let opened = wait_until_all_open(controller.images(), controller.node(), partitions.table.clone());
     progress.step_or_stop(StartStep::OpenPartitions, opened).await;
-    let (coordinators, coordinator_table) =
-        CoordinatorManager::new(partitions.table.clone(), controller.clone(), group_config(&config));
-    let coordinators = Component::spawn("coordinator manager", |shutdown| coordinators.run(shutdown));
 
     let (stop_serving, stopping) = task::shutdown();
-    let coordinator_table = Coordinators::new(coordinator_table, controller.clone(), stopping.clone());
-    let ctx = Arc::new(context(config, &dirs, controller, &partitions, coordinator_table, stopping));
+    let (coordinators, coordination) =
+        coordination::start(&config, &controller, &partitions.table, &partitions.metrics, &stopping);
+    let ctx = Arc::new(context(config, &dirs, controller, &partitions, coordination, stopping));
     let (servers, listening) = match listeners::listen(&ctx.config.listeners, ports) {
         Ok(servers) => (servers, Ok(())),
         Err(error) => (vec![], Err(error)),
@@ -268,7 +264,7 @@ fn context(
     dirs: &OpenDirs,
     controller: Controller,
     partitions: &Partitions,
-    coordinators: Coordinators,
+    coordination: Coordination,
     stopping: Shutdown,
 ) -> Context {
     let paths = dirs.dirs.iter().map(|dir| dir.disk().root().display().to_string());
@@ -287,10 +283,11 @@ fn context(
         cluster_id: controller.image().cluster_id().unwrap_or_default().to_owned(),
         topic_creator: TopicCreator::new(controller.clone(), partitions.table.clone(), &config),
         replicas: Arc::new(replicas),
-        coordinators: Arc::new(coordinators),
+        coordinators: coordination.transactions.groups.clone(),
+        transactions: coordination.transactions,
         meter: Arc::new(Meter::new(&config, partitions.table.clone(), data_dirs.clone())),
         data_dirs,
-        producer_ids: ProducerIds::start(controller.clone()),
+        producer_ids: coordination.producer_ids,
         controller,
         metrics: partitions.metrics.clone(),
         metadata_dir_stalls: partitions.metadata_dir_stalls.clone(),
@@ -302,21 +299,5 @@ fn context(
         stopping,
         effective_config: partitions.effective_config.clone(),
         config,
-    }
-}
-
-fn group_config(config: &Config) -> GroupConfig {
-    let (groups, offsets) = (&config.groups, &config.offsets);
-    let millis = |duration: Duration| i32::try_from(duration.as_millis()).unwrap_or(i32::MAX);
-    GroupConfig {
-        initial_rebalance_delay: groups.initial_rebalance_delay,
-        session_timeout_ms_min: millis(groups.min_session_timeout),
-        session_timeout_ms_max: millis(groups.max_session_timeout),
-        members_max: groups.max_size,
-        offset_metadata_len_max: offsets.metadata_max_bytes,
-        offsets_retention: offsets.retention,
-        retention_check_interval: offsets.retention_check_interval,
-        append_timeout: offsets.commit_timeout,
-        cleanup: CleanupLimits::default(),
     }
 }

@@ -4,6 +4,7 @@
 mod conversions;
 mod replication;
 mod transactions;
+mod txn_coordinators;
 
 use std::sync::{
     atomic::{AtomicI64, AtomicU64},
@@ -23,6 +24,7 @@ use prometheus_client::{
 use conversions::ConversionMetrics;
 use replication::ReplicationMetrics;
 use transactions::TransactionMetrics;
+pub(crate) use txn_coordinators::{GaugeShare, TxnCoordinatorMetrics};
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct RequestLabel {
@@ -55,6 +57,7 @@ pub(crate) struct Metrics {
     replication: ReplicationMetrics,
     pub conversions: ConversionMetrics,
     pub transactions: TransactionMetrics,
+    pub txn_coordinators: TxnCoordinatorMetrics,
     requests: Family<RequestLabel, Counter>,
     request_seconds: Family<RequestLabel, Histogram>,
     by_api: Vec<(i16, Counter, Histogram)>,
@@ -98,6 +101,7 @@ impl Metrics {
             replication: ReplicationMetrics::default(),
             conversions: ConversionMetrics::default(),
             transactions: TransactionMetrics::default(),
+            txn_coordinators: TxnCoordinatorMetrics::default(),
             requests,
             request_seconds,
             by_api,
@@ -151,10 +155,15 @@ impl Metrics {
         self.replication.register(r);
         self.conversions.register(r);
         self.transactions.register(r);
+        self.txn_coordinators.register(r);
         let controller = "kafka_controller_kafkacontroller_activecontrollercount";
         r.register(controller, "1 on the broker that is the controller", self.active_controller.clone());
         let compacted = "Bytes in compacted topics, which only grow since Norn does not compact yet";
         r.register("norn_log_compacted_topics_bytes", compacted, self.compacted_bytes.clone());
+        self.register_requests(r);
+    }
+
+    fn register_requests(&self, r: &mut Registry) {
         let requests = "kafka_network_requestmetrics_";
         r.register(format!("{requests}requests"), "Requests received", self.requests.clone());
         r.register(

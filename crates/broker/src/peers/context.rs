@@ -24,7 +24,7 @@ use super::{
     liveness::Liveness,
     repairs::MetadataRepairs,
 };
-use crate::{controller::RequestSender, nodes::Meter, replication::Receiver};
+use crate::{controller::RequestSender, nodes::Meter, replication::Receiver, rpc::LocalService};
 
 /// Greetings that wait for an answer at most.
 const GREETINGS_MAX: usize = 64;
@@ -72,6 +72,7 @@ pub(crate) struct PeerContext {
     pub repairs: MetadataRepairs,
     /// Set once the partitions are open. Weak, since the data directories must close with the broker.
     pub meter: OnceLock<Weak<Meter>>,
+    pub transactions: LocalService,
     /// `controller.quorum.request.timeout.ms`.
     pub(super) request_timeout: Duration,
     /// The way to the controller's task, once that runs.
@@ -115,6 +116,7 @@ impl PeerContext {
             liveness: Liveness::default(),
             repairs: MetadataRepairs::default(),
             meter: OnceLock::new(),
+            transactions: LocalService::default(),
             request_timeout,
             controller: watch::Sender::default(),
             replication: watch::Sender::default(),

@@ -35,6 +35,7 @@ use super::{
     drain::{DrainRequest, DrainResponse, DRAIN_LEADERS},
     members::{ChangeRequest, ChangeResponse, CHANGE_MEMBERS},
     runtime::{Clock, ConnectionTasks},
+    transactions::{Question, TxnAnswer, TxnCall, TRANSACTIONS},
     usage::{UsageRequest, UsageResponse, USAGE},
     watched::{self, PING_TIMEOUT},
     AwaitLeadersRequest, AwaitLeadersResponse, ForwardRequest, ForwardResponse, LogEndRequest,
@@ -137,6 +138,17 @@ impl Clients {
         deadline: Instant,
     ) -> Result<UsageReport, Status> {
         self.query((node, endpoint), USAGE, UsageRequest {}, deadline).await.map(UsageResponse::into_report)
+    }
+
+    /// Asks a broker's transaction coordinators or partitions. Doing so twice does no harm.
+    pub async fn transactions(
+        &self,
+        node: NodeId,
+        endpoint: &Endpoint,
+        question: Question,
+        deadline: Instant,
+    ) -> Result<TxnAnswer, Status> {
+        self.query((node, endpoint), TRANSACTIONS, TxnCall { question: Some(question) }, deadline).await
     }
 
     /// Asks a node where its metadata log ends.

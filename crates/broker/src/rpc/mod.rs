@@ -9,6 +9,7 @@
 //! - `norn.Broker/ReadRecords` gives a replica the records that its own disk has corrupted.
 //! - `norn.Broker/DrainLeaders` prepares the election of preferred leaders (`drain`).
 //! - `norn.Broker/Usage` reports the sizes of logs and the space on disks, for plans of moves (`usage`).
+//! - `norn.Broker/Transactions` verifies partitions, writes markers, and looks for open transactions (`transactions`).
 //! - `norn.Quorum/LogEnd` says where the metadata log of a node ends, for DescribeQuorum.
 //! - `norn.Quorum/ChangeMembers` hands a change of the voters to the leader of the quorum (`members`).
 //!
@@ -19,6 +20,7 @@ mod drain;
 mod members;
 mod runtime;
 mod server;
+mod transactions;
 mod usage;
 mod watched;
 
@@ -26,6 +28,9 @@ pub(crate) use client::Clients;
 pub(crate) use drain::{drain_leaders, DrainRequest};
 pub(crate) use members::{change_members, failure_of, ChangeRequest};
 pub(crate) use server::serve;
+pub(crate) use transactions::{
+    FindOpen, LocalService, Question, Target, TxnAnswer, TxnService, Verify, WriteMarkers,
+};
 
 use bytes::Bytes;
 

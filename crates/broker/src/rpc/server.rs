@@ -18,6 +18,7 @@ use super::{
     drain::{drain_leaders, DRAIN_LEADERS},
     members::{change_members, CHANGE_MEMBERS},
     runtime::{Clock, ConnectionTasks},
+    transactions::{TxnAnswer, TxnCall, TRANSACTIONS},
     usage::{usage, UsageRequest, USAGE},
     watched::{watch, PING_TIMEOUT},
     AwaitLeadersRequest, AwaitLeadersResponse, ForwardRequest, ForwardResponse, LogEndRequest,
@@ -73,6 +74,7 @@ async fn answer(request: http::Request<Body>, context: Arc<PeerContext>) -> http
         READ_RECORDS => unary(request, move |asked| read_records(asked, context.clone(), deadline)).await,
         DRAIN_LEADERS => unary(request, move |asked| drain_leaders(asked, context.clone(), deadline)).await,
         CHANGE_MEMBERS => unary(request, move |asked| change_members(asked, context.clone(), deadline)).await,
+        TRANSACTIONS => unary(request, move |asked| transactions(asked, context.clone(), deadline)).await,
         USAGE => unary(request, move |UsageRequest {}| usage(context.clone())).await,
         LOG_END => unary(request, move |LogEndRequest {}| log_end(context.clone(), deadline)).await,
         path => Status::unimplemented(format!("no method {path}")).into_http(),
@@ -134,6 +136,16 @@ async fn read_records(
         Ok(None) => Err(Status::unavailable("the replica is not there yet")),
         Err(_) => Err(Status::deadline_exceeded("the records could not be read in time")),
     }
+}
+
+async fn transactions(
+    asked: TxnCall,
+    context: Arc<PeerContext>,
+    deadline: Instant,
+) -> Result<TxnAnswer, Status> {
+    let question = asked.question.ok_or_else(|| Status::unimplemented("an unknown question"))?;
+    let answer = context.transactions.answer(question, deadline).await;
+    answer.ok_or_else(|| Status::unavailable("the broker starts or stops"))
 }
 
 /// Answers a call with one request and one response.

@@ -19,18 +19,25 @@ pub struct Feature {
 }
 
 const METADATA_VERSION: &str = "metadata.version";
+/// At level 2, clients use the second version of the transaction protocol (KIP-890).
+const TRANSACTION_VERSION: &str = "transaction.version";
 
 /// The name of the cluster's [`FeatureLevel`] for Kafka's tools.
 pub const NORN_VERSION: &str = "norn.version";
 
 /// The features of a node that supports levels up to `highest`, in a cluster at `level`. `metadata.version` is always that of
 /// Kafka 4.0, so that clients use current APIs and expect nothing newer.
-pub fn features(highest: FeatureLevel, level: FeatureLevel) -> [Feature; 2] {
+pub fn features(highest: FeatureLevel, level: FeatureLevel) -> Vec<Feature> {
+    let transactions = (highest >= FeatureLevel::EXACTLY_ONCE).then(|| {
+        let level = if level >= FeatureLevel::EXACTLY_ONCE { 2 } else { 0 };
+        Feature { name: TRANSACTION_VERSION, min: 0, max: 2, level }
+    });
     let [min, max, level] = [FeatureLevel::FIRST, highest, level].map(|level| level.0 as i16);
-    [
+    let always = [
         Feature { name: METADATA_VERSION, min: 7, max: 25, level: 25 },
         Feature { name: NORN_VERSION, min, max, level },
-    ]
+    ];
+    always.into_iter().chain(transactions).collect()
 }
 
 /// One update of a request.
@@ -76,6 +83,10 @@ fn check(node: NodeId, features: &[Feature], name: &str, update: FeatureUpdate) 
                     .to_owned()
             }
             Some(feature) if level < feature.level => return Err(downgrade(feature, level, upgrade_type)),
+            Some(feature) if level > feature.level && name == TRANSACTION_VERSION => {
+                let needed = FeatureLevel::EXACTLY_ONCE;
+                format!("It becomes 2 when {NORN_VERSION} reaches {needed}: raise that with `norn cluster upgrade`.")
+            }
             Some(_) => return Ok(()),
         }
     };
@@ -138,6 +149,16 @@ mod tests {
                 .map(|kind| check_one(NORN_VERSION, level, kind).is_ok())
         };
         assert_eq!([0, 1, 2, 3, 4].map(is_valid), [[false; 3], [false; 3], [true; 3], [true; 3], [false; 3]]);
+    }
+
+    #[test]
+    fn the_version_of_transactions_follows_the_level_of_norn() {
+        let level = |highest, level| {
+            let features = features(FeatureLevel(highest), FeatureLevel(level));
+            features.iter().find(|feature| feature.name == TRANSACTION_VERSION).map(|feature| feature.level)
+        };
+        assert_eq!([level(2, 2), level(3, 2), level(3, 3)], [None, Some(0), Some(2)]);
+        assert!(check_one(TRANSACTION_VERSION, 2, UPGRADE).unwrap_err().contains("norn cluster upgrade"));
     }
 
     #[test]

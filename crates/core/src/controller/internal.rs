@@ -2,7 +2,8 @@
 //! or lets its records expire, destroys that state. Unlike Kafka, Norn rejects such requests unless a setting allows them.
 
 use super::error::ControllerError;
-use crate::metadata::{is_internal, ConfigLayers, ConfigMap, Topic, TopicConfig};
+use crate::metadata::{is_internal, ConfigLayers, ConfigMap, FlushMode, Topic, TopicConfig};
+use crate::txn::TRANSACTION_STATE_TOPIC;
 
 /// The broker's setting that allows such changes.
 pub const INTERNAL_TOPICS_SETTING: &str = "change.internal.topics.enable";
@@ -14,24 +15,26 @@ pub(super) fn protect_from_deletion(topic: &Topic) -> Result<(), ControllerError
 
 /// Rejects more partitions of an internal topic.
 pub(super) fn protect_from_growth(topic: &Topic) -> Result<(), ControllerError> {
-    protect(topic, "its partitions cannot change: each group belongs to one by its hash")
+    protect(topic, "its partitions cannot change: each group and transactional id belongs to one by its hash")
 }
 
-/// Rejects topic settings under which the records of an internal topic expire. `layers` are the brokers' settings.
+/// Rejects topic settings under which the records of an internal topic expire, or those of transactions may be lost.
+/// `layers` are the brokers' settings.
 pub(super) fn protect_from_expiry(
     name: &str,
     own: &ConfigMap,
     layers: &ConfigLayers<'_>,
 ) -> Result<(), ControllerError> {
-    let config = TopicConfig::resolve(&ConfigLayers { topic: own, ..*layers });
-    let expires = config.is_ok_and(|config| config.cleanup_policy.delete);
-    match is_internal(name) && expires {
-        true => {
-            let what = "its records cannot expire: cleanup.policy must be compact";
-            Err(ControllerError::InternalTopic { name: name.to_owned(), what })
-        }
-        false => Ok(()),
-    }
+    let Ok(config) = TopicConfig::resolve(&ConfigLayers { topic: own, ..*layers }) else { return Ok(()) };
+    let may_lose = config.flush_mode != FlushMode::Sync || config.unclean_leader_election;
+    let what = if is_internal(name) && config.cleanup_policy.delete {
+        "its records cannot expire: cleanup.policy must be compact"
+    } else if name == TRANSACTION_STATE_TOPIC && may_lose {
+        "it cannot lose records: flush.mode must be sync, and unclean.leader.election.enable false"
+    } else {
+        return Ok(());
+    };
+    Err(ControllerError::InternalTopic { name: name.to_owned(), what })
 }
 
 fn protect(topic: &Topic, what: &'static str) -> Result<(), ControllerError> {

@@ -11,6 +11,7 @@
 
 mod admin;
 mod requests;
+mod transactions;
 mod utf8;
 
 use bytes::Bytes;
@@ -65,7 +66,7 @@ impl Field {
 
 /// The structure of an API's requests, for the APIs of [`crate::versions::TABLE`].
 pub fn request(key: ApiKey) -> Option<&'static [Field]> {
-    let mut all = requests::TABLE.iter().chain(admin::TABLE);
+    let mut all = requests::TABLE.iter().chain(admin::TABLE).chain(transactions::TABLE);
     all.find(|(api, _)| *api == key).map(|(_, fields)| *fields)
 }
 

@@ -4,6 +4,7 @@
 mod log;
 mod quorum;
 mod throttles;
+mod transactions;
 
 use norn_core::controller::INTERNAL_TOPICS_SETTING;
 use norn_core::metadata::ConfigType::{Boolean, Int, List, Long, Short, String};
@@ -426,7 +427,7 @@ const INTERNAL: [ConfigDef; 4] = [
     .hidden(),
 ];
 
-const AREAS: [&[ConfigDef]; 14] = [
+const AREAS: [&[ConfigDef]; 15] = [
     &NODE,
     &quorum::TIMEOUTS,
     &SESSIONS,
@@ -440,6 +441,7 @@ const AREAS: [&[ConfigDef]; 14] = [
     &GROUPS,
     &OFFSETS,
     &PRODUCERS,
+    &transactions::TRANSACTIONS,
     &INTERNAL,
 ];
 

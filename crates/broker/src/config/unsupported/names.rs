@@ -159,23 +159,9 @@ const CLASSES: UnsupportedGroup = UnsupportedGroup {
 };
 
 const TRANSACTIONS: UnsupportedGroup = UnsupportedGroup {
-    reason: "Norn has no transactions yet",
+    reason: "Norn has no two-phase commit with other systems (KIP-939)",
     is_error: false,
-    names: &[
-        ("add.partitions.to.txn.retry.backoff.max.ms", Int, Some("100")),
-        ("add.partitions.to.txn.retry.backoff.ms", Int, Some("20")),
-        ("transaction.abort.timed.out.transaction.cleanup.interval.ms", Int, Some("10000")),
-        ("transaction.max.timeout.ms", Int, Some("900000")),
-        ("transaction.partition.verification.enable", Boolean, Some("true")),
-        ("transaction.remove.expired.transaction.cleanup.interval.ms", Int, Some("3600000")),
-        ("transaction.state.log.load.buffer.size", Int, Some("5242880")),
-        ("transaction.state.log.min.isr", Int, Some("2")),
-        ("transaction.state.log.num.partitions", Int, Some("50")),
-        ("transaction.state.log.replication.factor", Short, Some("3")),
-        ("transaction.state.log.segment.bytes", Int, Some("104857600")),
-        ("transaction.two.phase.commit.enable", Boolean, Some("false")),
-        ("transactional.id.expiration.ms", Int, Some("604800000")),
-    ],
+    names: &[("transaction.two.phase.commit.enable", Boolean, Some("false"))],
 };
 
 const CONSUMER_GROUPS: UnsupportedGroup = UnsupportedGroup {

@@ -78,3 +78,13 @@ fn a_setting_allows_everything() {
     }
     cluster.create(create_compacted(OFFSETS, "delete")).unwrap();
 }
+
+#[test]
+fn the_state_of_transactions_keeps_its_syncs_and_clean_elections() {
+    let mut cluster = both();
+    cluster.create(create_compacted("__transaction_state", "compact")).unwrap();
+    for (name, value) in [("flush.mode", "async"), ("unclean.leader.election.enable", "true")] {
+        is_protected(&cluster.item(set("__transaction_state", name, Some(value))).unwrap_err());
+        assert_eq!(cluster.item(set(OFFSETS, name, Some(value))), Ok(()));
+    }
+}

@@ -1,0 +1,136 @@
+//! AddPartitionsToTxn (key 24): adds partitions to a transaction of the first protocol version.
+//!
+//! From version 4 on a request has several transactions, and may only verify their partitions. Kafka's brokers send those to each
+//! other; Norn's have their own call (`transactions::verify`).
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use kafka_protocol::messages::{
+    add_partitions_to_txn_request::{AddPartitionsToTxnTopic as Topic, AddPartitionsToTxnTransaction},
+    add_partitions_to_txn_response::{
+        AddPartitionsToTxnPartitionResult, AddPartitionsToTxnResult,
+        AddPartitionsToTxnTopicResult as TopicResult,
+    },
+    AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
+};
+use norn_core::{
+    metadata::Image,
+    txn::{Request, TopicPartition},
+};
+use norn_env::clock::Instant;
+use norn_protocol::{types::PartitionIndex, ErrorCode};
+
+use super::{
+    group::COORDINATOR_TIMEOUT,
+    strings::shared_str,
+    txn::{ask_coordinator, code_of, producer},
+    Call, Yielder,
+};
+use crate::{coordinator::TxnCoordinators, server::Reply};
+
+const FENCED_SINCE: i16 = 2;
+const BATCHED_SINCE: i16 = 4;
+
+pub(super) async fn handle(
+    call: Call,
+    request: AddPartitionsToTxnRequest,
+    transactions: &Arc<TxnCoordinators>,
+) -> Reply {
+    let (responder, response) = (call.responder(), AddPartitionsToTxnResponse::default());
+    if call.version >= BATCHED_SINCE {
+        let (transactions, deadline) = (transactions.clone(), call.received + COORDINATOR_TIMEOUT);
+        return Reply::Pending(Box::pin(async move {
+            let (mut results, mut yielder) = (vec![], Yielder::default());
+            for asked in request.transactions {
+                yielder.tick().await;
+                let topics = add_or_verify(&transactions, &asked, deadline).await;
+                let result =
+                    AddPartitionsToTxnResult::default().with_transactional_id(asked.transactional_id);
+                results.push(result.with_topic_results(topics));
+            }
+            responder.respond(&response.with_results_by_transaction(results))
+        }));
+    }
+    let topics = request.v3_and_below_topics;
+    let partitions = match existing(&transactions.controller.image(), &topics) {
+        Ok(partitions) => partitions,
+        Err(results) => return call.ready(&response.with_results_by_topic_v3_and_below(results)),
+    };
+    let producer = producer(request.v3_and_below_producer_id, request.v3_and_below_producer_epoch);
+    let add = Request::Add { producer, partitions, is_version_2: false };
+    ask_coordinator(&call, transactions, &request.v3_and_below_transactional_id, add, move |outcome| {
+        let code = code_of(&outcome, responder.version >= FENCED_SINCE);
+        responder.respond(&response.with_results_by_topic_v3_and_below(results(&topics, |_, _| code)))
+    })
+    .await
+}
+
+async fn add_or_verify(
+    transactions: &TxnCoordinators,
+    asked: &AddPartitionsToTxnTransaction,
+    deadline: Instant,
+) -> Vec<TopicResult> {
+    let partitions = match existing(&transactions.controller.image(), &asked.topics) {
+        Ok(partitions) => partitions,
+        Err(results) => return results,
+    };
+    let (id, producer) =
+        (shared_str(&asked.transactional_id), producer(asked.producer_id, asked.producer_epoch));
+    if !asked.verify_only {
+        let code =
+            ask(transactions, id, Request::Add { producer, partitions, is_version_2: false }, deadline).await;
+        return results(&asked.topics, |_, _| code);
+    }
+    let mut codes = BTreeMap::new();
+    for partition in partitions {
+        let verify = Request::Verify { producer, partition: partition.clone() };
+        let code = ask(transactions, id.clone(), verify, deadline).await;
+        codes.insert(partition, code);
+    }
+    let unknown = ErrorCode::UnknownServerError.code();
+    results(&asked.topics, |name, index| codes.get(&(Arc::from(name), index)).copied().unwrap_or(unknown))
+}
+
+async fn ask(transactions: &TxnCoordinators, id: Arc<str>, request: Request, deadline: Instant) -> i16 {
+    match transactions.submit(id, request, deadline).await {
+        Ok(submitted) => code_of(&submitted.owner().await, true),
+        Err(error) => error.code(),
+    }
+}
+
+/// The partitions of a request, each once. If any does not exist, none is added, and the error has the results.
+fn existing(image: &Image, topics: &[Topic]) -> Result<Vec<TopicPartition>, Vec<TopicResult>> {
+    let exists =
+        |name: &str, index| image.topic_by_name(name).is_some_and(|topic| topic.partition(index).is_some());
+    let mut partitions = BTreeSet::new();
+    for topic in topics {
+        let name = shared_str(&topic.name);
+        for index in topic.partitions.iter().copied().map(PartitionIndex) {
+            if !exists(&name, index) {
+                return Err(results(topics, |name, index| match exists(name, index) {
+                    true => ErrorCode::OperationNotAttempted.code(),
+                    false => ErrorCode::UnknownTopicOrPartition.code(),
+                }));
+            }
+            partitions.insert((name.clone(), index));
+        }
+    }
+    Ok(partitions.into_iter().collect())
+}
+
+fn results(topics: &[Topic], code: impl Fn(&str, PartitionIndex) -> i16) -> Vec<TopicResult> {
+    let of_topic = |topic: &Topic| {
+        let result = |index: &i32| {
+            AddPartitionsToTxnPartitionResult::default()
+                .with_partition_index(*index)
+                .with_partition_error_code(code(topic.name.as_str(), PartitionIndex(*index)))
+        };
+        TopicResult::default()
+            .with_name(topic.name.clone())
+            .with_results_by_partition(topic.partitions.iter().map(result).collect())
+    };
+    topics.iter().map(of_topic).collect()
+}

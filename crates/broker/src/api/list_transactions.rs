@@ -1,0 +1,137 @@
+//! ListTransactions (key 66, KIP-664): the transactional ids of all coordinators on this broker, with filters by state, producer
+//! id, duration (KIP-994) and pattern (KIP-1152).
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use kafka_protocol::messages::{
+    list_transactions_response::TransactionState, ListTransactionsRequest, ListTransactionsResponse,
+    ProducerId, TransactionalId,
+};
+use norn_core::{
+    txn::{State, Transaction},
+    Millis,
+};
+use norn_env::clock::{self, Instant};
+use norn_protocol::ErrorCode;
+use regex_lite::{Regex, RegexBuilder};
+
+use super::{group::COORDINATOR_TIMEOUT, strings::str_bytes, Call, Yielder};
+use crate::{
+    coordinator::{await_response, CoordinatorHandle, TxnCoordinators, TxnMachine},
+    server::Reply,
+};
+
+/// Ids that a coordinator lists in one query.
+const PAGE_IDS_MAX: usize = 1024;
+/// The longest pattern, and its largest compiled form. The time of a match is proportional to the latter.
+const PATTERN_LEN_MAX: usize = 4096;
+const COMPILED_BYTES_MAX: usize = 64 << 10;
+
+pub(super) async fn handle(
+    call: Call,
+    request: ListTransactionsRequest,
+    transactions: &Arc<TxnCoordinators>,
+) -> Reply {
+    let (responder, transactions, deadline) =
+        (call.responder(), transactions.clone(), call.received + COORDINATOR_TIMEOUT);
+    Reply::Pending(Box::pin(async move {
+        let unknown = request.state_filters.iter().filter(|name| !State::is_name(name)).cloned().collect();
+        let response = ListTransactionsResponse::default().with_unknown_state_filters(unknown);
+        responder.respond(&match list_all(&transactions, &request, deadline).await {
+            Ok(listed) => response.with_transaction_states(listed),
+            Err(error) => response.with_error_code(error.code()),
+        })
+    }))
+}
+
+async fn list_all(
+    transactions: &TxnCoordinators,
+    request: &ListTransactionsRequest,
+    deadline: Instant,
+) -> Result<Vec<TransactionState>, ErrorCode> {
+    let (filter, mut listed) = (Filter::of(request)?, vec![]);
+    for coordinator in transactions.coordinators.all() {
+        match list(&coordinator, &filter, deadline).await {
+            Ok(of_one) => listed.extend(of_one),
+            // The coordinator has just ended.
+            Err(ErrorCode::NotCoordinator) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    // Ids without a coordinator must not seem expired. Those of other partitions are listed by their leaders.
+    match transactions.coordinators.is_any_missing() {
+        true => Err(ErrorCode::CoordinatorLoadInProgress),
+        false => Ok(listed),
+    }
+}
+
+/// The matching ids of one coordinator. They are queried in pages, and filtered outside its task.
+async fn list(
+    coordinator: &CoordinatorHandle<TxnMachine>,
+    filter: &Filter,
+    deadline: Instant,
+) -> Result<Vec<TransactionState>, ErrorCode> {
+    let (mut listed, mut yielder) = (vec![], Yielder::default());
+    let mut after: Option<Arc<str>> = None;
+    loop {
+        let read = move |state: &TxnMachine| -> Vec<(Arc<str>, Transaction)> {
+            state.core.list(after).take(PAGE_IDS_MAX).map(|(id, txn)| (id.clone(), txn.clone())).collect()
+        };
+        let page = await_response(coordinator.query(deadline, read).await?, deadline).await??;
+        for (id, txn) in &page {
+            yielder.tick().await;
+            if filter.admits(id, txn) {
+                let state = TransactionState::default().with_transactional_id(TransactionalId(str_bytes(id)));
+                let state = state.with_producer_id(ProducerId(txn.producer.id.0));
+                listed.push(state.with_transaction_state(str_bytes(txn.state.name())));
+            }
+        }
+        match page.get(PAGE_IDS_MAX - 1) {
+            Some((last, _)) => after = Some(last.clone()),
+            None => return Ok(listed),
+        }
+    }
+}
+
+struct Filter {
+    states: Vec<State>,
+    /// Empty for all.
+    producer_ids: BTreeSet<i64>,
+    started_before: Option<Millis>,
+    pattern: Option<Regex>,
+}
+
+impl Filter {
+    fn of(request: &ListTransactionsRequest) -> Result<Filter, ErrorCode> {
+        let names = &request.state_filters;
+        let is_wanted =
+            |state: &State| names.is_empty() || names.iter().any(|name| name.as_str() == state.name());
+        let pattern = request.transactional_id_pattern.as_deref().filter(|pattern| !pattern.is_empty());
+        let duration_ms = Some(request.duration_filter).filter(|duration_ms| *duration_ms >= 0);
+        Ok(Filter {
+            states: State::ALL.into_iter().filter(is_wanted).collect(),
+            producer_ids: request.producer_id_filters.iter().map(|id| id.0).collect(),
+            started_before: duration_ms
+                .map(|duration_ms| Millis(clock::wall_ms().saturating_sub(duration_ms))),
+            pattern: pattern.map(whole_match).transpose()?,
+        })
+    }
+
+    fn admits(&self, id: &str, txn: &Transaction) -> bool {
+        self.states.contains(&txn.state)
+            && (self.producer_ids.is_empty() || self.producer_ids.contains(&txn.producer.id.0))
+            && self.started_before.is_none_or(|limit| txn.started_at < limit)
+            && self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(id))
+    }
+}
+
+/// Compiles a pattern that must match a whole id.
+fn whole_match(pattern: &str) -> Result<Regex, ErrorCode> {
+    let compile = |pattern: &str| RegexBuilder::new(pattern).size_limit(COMPILED_BYTES_MAX).build().ok();
+    // Only the pattern alone shows that its parentheses are balanced.
+    let is_valid = pattern.len() <= PATTERN_LEN_MAX && compile(pattern).is_some();
+    is_valid
+        .then(|| compile(&format!(r"\A(?:{pattern})\z")))
+        .flatten()
+        .ok_or(ErrorCode::InvalidRegularExpression)
+}

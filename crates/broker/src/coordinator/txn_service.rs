@@ -1,0 +1,157 @@
+//! The way to this broker's transaction coordinators, for request handlers and for the calls of other brokers. Also passes the
+//! markers of any coordinator to the partitions that this broker leads.
+
+use std::sync::Arc;
+
+use futures::{
+    future::{join_all, BoxFuture},
+    FutureExt,
+};
+use norn_core::txn::{Answer, Event, Marker, Producer, Request, Response, TopicPartition};
+use norn_env::clock::Instant;
+use norn_protocol::{
+    types::{LeaderEpoch, PartitionIndex, ProducerId, TopicId},
+    ErrorCode,
+};
+use tokio::sync::{oneshot, watch};
+use uuid::Uuid;
+
+use super::{
+    groups::OFFSETS_TOPIC,
+    handle::{await_response, CoordinatorHandle, Coordinators},
+    transactions::TxnMachine,
+};
+use crate::{
+    controller::Controller,
+    partition::PartitionTable,
+    rpc::{FindOpen, Question, Target, TxnAnswer, TxnService, Verify, WriteMarkers},
+    transactions::require_level,
+};
+
+/// Owned by the components that serve clients, so the broker answers no calls before or after them.
+pub(crate) struct TxnCoordinators {
+    pub coordinators: Coordinators<TxnMachine>,
+    pub groups: Arc<Coordinators>,
+    pub partitions: watch::Receiver<Arc<PartitionTable>>,
+    pub controller: Controller,
+}
+
+/// A request in the queue of a coordinator.
+pub(crate) struct Submitted {
+    response: oneshot::Receiver<Response>,
+    coordinator_epoch: LeaderEpoch,
+    deadline: Instant,
+}
+
+impl Submitted {
+    /// The producer that owns the transactional id after the request.
+    pub async fn owner(self) -> Result<Producer, ErrorCode> {
+        match await_response(self.response, self.deadline).await?? {
+            Answer::Owner(producer) => Ok(producer),
+            Answer::IsOpen(_) => Err(ErrorCode::UnknownServerError),
+        }
+    }
+}
+
+impl TxnCoordinators {
+    /// The coordinator of a transactional id. Waits a moment for one that starts, which spares the client a backoff.
+    pub async fn of(&self, id: &str, deadline: Instant) -> Result<CoordinatorHandle<TxnMachine>, ErrorCode> {
+        require_level(&self.controller, deadline).await?.map_err(|_| ErrorCode::UnsupportedVersion)?;
+        self.coordinators.await_loaded(id).await;
+        self.coordinators.of(id)
+    }
+
+    pub async fn submit(
+        &self,
+        id: Arc<str>,
+        request: Request,
+        deadline: Instant,
+    ) -> Result<Submitted, ErrorCode> {
+        if id.is_empty() {
+            return Err(ErrorCode::InvalidRequest);
+        }
+        let coordinator = self.of(&id, deadline).await?;
+        let response = coordinator.submit(deadline, move |slot| Event::Request { slot, id, request }).await?;
+        Ok(Submitted { response, coordinator_epoch: coordinator.epoch(), deadline })
+    }
+
+    async fn verify(&self, asked: Verify, deadline: Instant) -> Result<LeaderEpoch, ErrorCode> {
+        let asked = asked.verification().ok_or(ErrorCode::InvalidRequest)?;
+        // Markers go to the topic that has the name in this node's image, which must not be an earlier one.
+        if self.controller.image().topic(asked.topic_id).is_none() {
+            return Err(ErrorCode::UnknownTopicId);
+        }
+        let producer = Producer { id: asked.producer_id, epoch: asked.producer_epoch };
+        let partition = (asked.topic, asked.partition);
+        let request = match asked.adds {
+            true => Request::Add { producer, partitions: vec![partition], is_version_2: true },
+            false => Request::Verify { producer, partition },
+        };
+        let submitted = self.submit(asked.transactional_id, request, deadline).await?;
+        let coordinator_epoch = submitted.coordinator_epoch;
+        submitted.owner().await.map(|_| coordinator_epoch)
+    }
+
+    async fn find_open(&self, asked: FindOpen, deadline: Instant) -> Result<bool, ErrorCode> {
+        let producer_id = ProducerId(asked.producer_id);
+        let partition: TopicPartition = (asked.topic.into(), PartitionIndex(asked.partition));
+        let mut responses = vec![];
+        for index in asked.coordinators {
+            let partition = partition.clone();
+            let event = move |slot| Event::FindOpen { slot, producer_id, partition };
+            let coordinator = self.coordinators.at(PartitionIndex(index))?;
+            responses.push(coordinator.submit(deadline, event).await?);
+        }
+        let mut is_open = false;
+        for response in responses {
+            is_open |= await_response(response, deadline).await?? != Answer::IsOpen(false);
+        }
+        Ok(is_open)
+    }
+
+    async fn write_markers(&self, asked: WriteMarkers, deadline: Instant) -> TxnAnswer {
+        let Some(marker) = asked.marker() else { return TxnAnswer::of([Some(ErrorCode::InvalidRequest)]) };
+        let mut writes = Vec::with_capacity(asked.targets.len());
+        for target in asked.targets {
+            writes.push(self.write_marker(marker, target, deadline));
+        }
+        TxnAnswer::of(join_all(writes).await.into_iter().map(Result::err))
+    }
+
+    async fn write_marker(&self, marker: Marker, target: Target, deadline: Instant) -> Result<(), ErrorCode> {
+        let topic_id = TopicId(Uuid::from_slice(&target.topic_id).map_err(|_| ErrorCode::InvalidRequest)?);
+        let partition = self.partitions.borrow().resolve(None, topic_id, target.partition)?;
+        let leader_epoch = LeaderEpoch(target.leader_epoch);
+        match &**partition.topic() {
+            OFFSETS_TOPIC => {
+                self.groups
+                    .write_marker(PartitionIndex(target.partition), marker, leader_epoch, deadline)
+                    .await
+            }
+            _ => partition.write_marker(marker, leader_epoch, deadline).await,
+        }
+    }
+}
+
+impl TxnService for TxnCoordinators {
+    fn answer(self: Arc<Self>, question: Question, deadline: Instant) -> BoxFuture<'static, TxnAnswer> {
+        async move {
+            match question {
+                Question::Verify(asked) => {
+                    let verified = self.verify(asked, deadline).await;
+                    let mut answer = TxnAnswer::of([verified.err()]);
+                    answer.coordinator_epoch = verified.unwrap_or(LeaderEpoch::NONE).0;
+                    answer
+                }
+                Question::FindOpen(asked) => {
+                    let found = self.find_open(asked, deadline).await;
+                    let mut answer = TxnAnswer::of([found.err()]);
+                    answer.is_open = found == Ok(true);
+                    answer
+                }
+                Question::WriteMarkers(asked) => self.write_markers(asked, deadline).await,
+            }
+        }
+        .boxed()
+    }
+}

@@ -1,0 +1,79 @@
+//! Starts the coordinators of groups and of transactions.
+
+use std::sync::Arc;
+
+use futures::future::join;
+use norn_core::{
+    group::{self, CleanupLimits, GroupConfig},
+    txn::TxnConfig,
+};
+use norn_env::{clock::Duration, task::Shutdown};
+use tokio::sync::watch;
+
+use crate::{
+    component::Component,
+    config::Config,
+    controller::Controller,
+    coordinator::{CoordinatorManager, Coordinators, TxnContext, TxnCoordinators, TxnMachine},
+    metrics::Metrics,
+    partition::PartitionTable,
+    producer_ids::ProducerIds,
+};
+
+/// What request handlers need of the coordinators.
+pub(super) struct Coordination {
+    pub transactions: Arc<TxnCoordinators>,
+    pub producer_ids: Arc<ProducerIds>,
+}
+
+/// The component runs the managers of both kinds. `stopping` is signaled when the broker stops serving clients.
+pub(super) fn start(
+    config: &Config,
+    controller: &Controller,
+    partitions: &watch::Receiver<Arc<PartitionTable>>,
+    metrics: &Arc<Metrics>,
+    stopping: &Shutdown,
+) -> (Component<()>, Coordination) {
+    let producer_ids = Arc::new(ProducerIds::start(controller.clone()));
+    let (timeout_max, id_expiration) = (config.transactions.max_timeout, config.transactions.id_expiration);
+    let context = Arc::new(TxnContext {
+        config: TxnConfig { timeout_max, id_expiration, ..TxnConfig::default() },
+        controller: controller.clone(),
+        producer_ids: producer_ids.clone(),
+        metrics: metrics.clone(),
+    });
+    let (group_manager, groups) = CoordinatorManager::<group::Coordinator>::new(
+        partitions.clone(),
+        controller.clone(),
+        group_config(config),
+    );
+    let (txn_manager, coordinators) =
+        CoordinatorManager::<TxnMachine>::new(partitions.clone(), controller.clone(), context);
+    let transactions = Arc::new(TxnCoordinators {
+        coordinators: Coordinators::new(coordinators, controller.clone(), stopping.clone()),
+        groups: Arc::new(Coordinators::new(groups, controller.clone(), stopping.clone())),
+        partitions: partitions.clone(),
+        controller: controller.clone(),
+    });
+    controller.serve_transactions(transactions.clone());
+    let managers = Component::spawn("coordinator manager", |shutdown| async move {
+        join(group_manager.run(shutdown.clone()), txn_manager.run(shutdown)).await;
+    });
+    (managers, Coordination { transactions, producer_ids })
+}
+
+fn group_config(config: &Config) -> GroupConfig {
+    let (groups, offsets) = (&config.groups, &config.offsets);
+    let millis = |duration: Duration| i32::try_from(duration.as_millis()).unwrap_or(i32::MAX);
+    GroupConfig {
+        initial_rebalance_delay: groups.initial_rebalance_delay,
+        session_timeout_ms_min: millis(groups.min_session_timeout),
+        session_timeout_ms_max: millis(groups.max_session_timeout),
+        members_max: groups.max_size,
+        offset_metadata_len_max: offsets.metadata_max_bytes,
+        offsets_retention: offsets.retention,
+        retention_check_interval: offsets.retention_check_interval,
+        append_timeout: offsets.commit_timeout,
+        cleanup: CleanupLimits::default(),
+    }
+}

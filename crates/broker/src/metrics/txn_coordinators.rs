@@ -1,0 +1,101 @@
+//! The metrics of this broker's transaction coordinators.
+
+use prometheus_client::{
+    metrics::{counter::Counter, gauge::Gauge},
+    registry::Registry,
+};
+
+#[derive(Default)]
+pub(crate) struct TxnCoordinatorMetrics {
+    pub ids: Gauge,
+    pub open: Gauge,
+    pub committed: Counter,
+    pub aborted: Counter,
+    pub timed_out: Counter,
+    pub marker_retries: Counter,
+    pub overdue: Gauge,
+    pub blocked_loads: Gauge,
+}
+
+impl TxnCoordinatorMetrics {
+    pub fn register(&self, registry: &mut Registry) {
+        let gauges = [
+            ("norn_transactional_ids", "Transactional ids that this broker coordinates", &self.ids),
+            (
+                "norn_transactions_open",
+                "Ongoing and prepared transactions that this broker coordinates",
+                &self.open,
+            ),
+            (
+                "norn_transactions_overdue",
+                "Prepared transactions that have lacked markers for 30 s",
+                &self.overdue,
+            ),
+            (
+                "norn_transaction_coordinators_blocked",
+                "Transaction coordinators that cannot read a part of their log",
+                &self.blocked_loads,
+            ),
+        ];
+        gauges.into_iter().for_each(|(name, help, gauge)| registry.register(name, help, gauge.clone()));
+        let counters = [
+            (
+                "norn_transactions_committed",
+                "Transactions that were completed with a commit",
+                &self.committed,
+            ),
+            ("norn_transactions_aborted", "Transactions that were completed with an abort", &self.aborted),
+            (
+                "norn_transactions_timed_out",
+                "Transactions that were aborted after their timeout",
+                &self.timed_out,
+            ),
+            (
+                "norn_transaction_marker_retries",
+                "Repeated attempts to write the markers of a transaction",
+                &self.marker_retries,
+            ),
+        ];
+        counters.into_iter().for_each(|(name, help, counter)| registry.register(name, help, counter.clone()));
+    }
+
+    /// The lines for the broker's health.
+    pub fn troubles(&self) -> impl Iterator<Item = String> {
+        let counts = [
+            (
+                self.overdue.get(),
+                "transactions cannot end, since partitions do not take their markers: the log names them",
+            ),
+            (
+                self.blocked_loads.get(),
+                "transaction coordinators cannot read their partition of __transaction_state: see the log",
+            ),
+        ];
+        counts.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}"))
+    }
+}
+
+/// One owner's part of a gauge that is a sum. It leaves the sum when it is dropped.
+pub(crate) struct GaugeShare {
+    gauge: Gauge,
+    value: i64,
+}
+
+impl GaugeShare {
+    pub fn of(gauge: &Gauge, value: usize) -> GaugeShare {
+        let mut share = GaugeShare { gauge: gauge.clone(), value: 0 };
+        share.set(value);
+        share
+    }
+
+    pub fn set(&mut self, value: usize) {
+        let before = std::mem::replace(&mut self.value, value as i64);
+        self.gauge.inc_by(self.value - before);
+    }
+}
+
+impl Drop for GaugeShare {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}

@@ -1,0 +1,188 @@
+//! `norn.Broker/Transactions` carries the calls between transaction coordinators and the leaders of partitions. Each may be
+//! repeated. A broker sends the same messages to itself, without the network.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use futures::future::BoxFuture;
+use norn_core::txn::{Marker, Verification};
+use norn_env::clock::Instant;
+use norn_protocol::{
+    types::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId},
+    ErrorCode,
+};
+use uuid::Uuid;
+
+pub(super) const TRANSACTIONS: &str = "/norn.Broker/Transactions";
+
+/// Answers these calls on one broker.
+pub(crate) trait TxnService: Send + Sync {
+    fn answer(self: Arc<Self>, question: Question, deadline: Instant) -> BoxFuture<'static, TxnAnswer>;
+}
+
+/// The service of a broker, once it runs. Weak, since the data directories must close with the broker.
+#[derive(Default)]
+pub(crate) struct LocalService(OnceLock<Weak<dyn TxnService>>);
+
+impl LocalService {
+    pub fn set(&self, service: &Arc<dyn TxnService>) {
+        self.0.get_or_init(|| Arc::downgrade(service));
+    }
+
+    /// `None` while the broker starts or stops.
+    pub async fn answer(&self, question: Question, deadline: Instant) -> Option<TxnAnswer> {
+        let service = self.0.get()?.upgrade()?;
+        Some(service.answer(question, deadline).await)
+    }
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct TxnCall {
+    #[prost(oneof = "Question", tags = "1, 2, 3")]
+    pub question: Option<Question>,
+}
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub(crate) enum Question {
+    #[prost(message, tag = "1")]
+    Verify(Verify),
+    #[prost(message, tag = "2")]
+    WriteMarkers(WriteMarkers),
+    #[prost(message, tag = "3")]
+    FindOpen(FindOpen),
+}
+
+/// A [`Verification`], for the coordinator of its transactional id.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Verify {
+    #[prost(string, tag = "1")]
+    transactional_id: String,
+    #[prost(int64, tag = "2")]
+    producer_id: i64,
+    #[prost(int32, tag = "3")]
+    producer_epoch: i32,
+    #[prost(string, tag = "4")]
+    topic: String,
+    #[prost(bytes = "vec", tag = "5")]
+    topic_id: Vec<u8>,
+    #[prost(int32, tag = "6")]
+    partition: i32,
+    #[prost(bool, tag = "7")]
+    adds: bool,
+}
+
+impl Verify {
+    pub fn new(verification: &Verification) -> Verify {
+        Verify {
+            transactional_id: verification.transactional_id.to_string(),
+            producer_id: verification.producer_id.0,
+            producer_epoch: verification.producer_epoch.0.into(),
+            topic: verification.topic.to_string(),
+            topic_id: verification.topic_id.0.as_bytes().to_vec(),
+            partition: verification.partition.0,
+            adds: verification.adds,
+        }
+    }
+
+    pub fn verification(self) -> Option<Verification> {
+        Some(Verification {
+            transactional_id: self.transactional_id.into(),
+            producer_id: ProducerId(self.producer_id),
+            producer_epoch: ProducerEpoch(self.producer_epoch.try_into().ok()?),
+            topic: self.topic.into(),
+            topic_id: TopicId(Uuid::from_slice(&self.topic_id).ok()?),
+            partition: PartitionIndex(self.partition),
+            adds: self.adds,
+        })
+    }
+}
+
+/// A [`Marker`], for partitions that one broker leads.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct WriteMarkers {
+    #[prost(int64, tag = "1")]
+    producer_id: i64,
+    #[prost(int32, tag = "2")]
+    producer_epoch: i32,
+    #[prost(bool, tag = "3")]
+    is_commit: bool,
+    #[prost(int32, tag = "4")]
+    coordinator_epoch: i32,
+    #[prost(int64, tag = "5")]
+    prepare_offset: i64,
+    #[prost(message, repeated, tag = "6")]
+    pub targets: Vec<Target>,
+}
+
+impl WriteMarkers {
+    pub fn new(marker: Marker, targets: Vec<Target>) -> WriteMarkers {
+        WriteMarkers {
+            producer_id: marker.producer_id.0,
+            producer_epoch: marker.producer_epoch.0.into(),
+            is_commit: marker.is_commit,
+            coordinator_epoch: marker.coordinator_epoch.0,
+            prepare_offset: marker.prepare_offset.0,
+            targets,
+        }
+    }
+
+    pub fn marker(&self) -> Option<Marker> {
+        Some(Marker {
+            producer_id: ProducerId(self.producer_id),
+            producer_epoch: ProducerEpoch(self.producer_epoch.try_into().ok()?),
+            is_commit: self.is_commit,
+            coordinator_epoch: LeaderEpoch(self.coordinator_epoch),
+            prepare_offset: Offset(self.prepare_offset),
+        })
+    }
+}
+
+/// A partition, and its leader epoch in the sender's image.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Target {
+    #[prost(bytes = "vec", tag = "1")]
+    pub topic_id: Vec<u8>,
+    #[prost(int32, tag = "2")]
+    pub partition: i32,
+    #[prost(int32, tag = "3")]
+    pub leader_epoch: i32,
+}
+
+/// Asks some coordinators of one broker whether they have an open transaction of a producer with a partition.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct FindOpen {
+    #[prost(int64, tag = "1")]
+    pub producer_id: i64,
+    #[prost(string, tag = "2")]
+    pub topic: String,
+    #[prost(int32, tag = "3")]
+    pub partition: i32,
+    /// Partitions of `__transaction_state`.
+    #[prost(int32, repeated, tag = "4")]
+    pub coordinators: Vec<i32>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct TxnAnswer {
+    /// Kafka's error codes: one for each target of markers, else one.
+    #[prost(sint32, repeated, tag = "1")]
+    errors: Vec<i32>,
+    /// Of a verification.
+    #[prost(int32, tag = "2")]
+    pub coordinator_epoch: i32,
+    /// Of a search.
+    #[prost(bool, tag = "3")]
+    pub is_open: bool,
+}
+
+impl TxnAnswer {
+    pub fn of(errors: impl IntoIterator<Item = Option<ErrorCode>>) -> TxnAnswer {
+        let errors = errors.into_iter().map(|error| error.map_or(0, |error| error.code().into())).collect();
+        TxnAnswer { errors, coordinator_epoch: LeaderEpoch::NONE.0, is_open: false }
+    }
+
+    /// The outcome with this index. One that is missing is an error.
+    pub fn outcome(&self, index: usize) -> Result<(), ErrorCode> {
+        let code = self.errors.get(index).and_then(|code| i16::try_from(*code).ok());
+        code.map_or(Some(ErrorCode::UnknownServerError), ErrorCode::try_from_code).map_or(Ok(()), Err)
+    }
+}

@@ -1,0 +1,184 @@
+//! Sends the marker of a prepared transaction to its partitions: one call for each broker, all at once.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use futures::{stream::FuturesUnordered, StreamExt};
+use norn_core::{
+    health::Partitions,
+    metadata::Image,
+    txn::{Marker, TopicPartition},
+};
+use norn_env::{
+    clock::{self, Duration},
+    select, task,
+};
+use norn_protocol::{types::NodeId, ErrorCode};
+use tokio::sync::watch;
+use tracing::{debug, warn};
+
+use crate::{
+    controller::Controller,
+    metrics::{GaugeShare, TxnCoordinatorMetrics},
+    rpc::{Question, Target, WriteMarkers},
+};
+
+/// How long one call may take. The marker may still be committed later, and its repetition is answered then.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause before the second attempt. It doubles up to the second value. A new leader ends it.
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// After this time, which is enough for several elections, the operator is told.
+const OVERDUE_AFTER: Duration = Duration::from_secs(30);
+
+/// The partitions that have a leader, by that leader.
+type Routes = BTreeMap<NodeId, Vec<(TopicPartition, Target)>>;
+
+/// Returns when each partition has committed the marker, or is deleted.
+pub(crate) async fn write_markers(
+    controller: &Controller,
+    metrics: &TxnCoordinatorMetrics,
+    id: &str,
+    marker: Marker,
+    partitions: BTreeSet<TopicPartition>,
+) {
+    let mut delivery =
+        Delivery { controller, marker, left: partitions, last_error: ErrorCode::LeaderNotAvailable };
+    let (overdue_at, mut pause) = (clock::now() + OVERDUE_AFTER, PAUSE_MIN);
+    let mut overdue: Option<GaugeShare> = None;
+    loop {
+        let routes = routes_of(&controller.image(), &delivery.left);
+        delivery.send(&routes).await;
+        delivery.drop_deleted().await;
+        if delivery.left.is_empty() {
+            return;
+        }
+        if overdue.is_none() && clock::now() >= overdue_at {
+            overdue = Some(GaugeShare::of(&metrics.overdue, 1));
+            delivery.log_overdue(id);
+        }
+        select! {
+            () = rerouted(controller.images(), &routes) => {}
+            () = task::wait(|| "the next attempt to write a transaction's markers".into(), clock::sleep(pause)) => {}
+        }
+        pause = (pause * 2).min(PAUSE_MAX);
+        norn_env::sometimes!("marker sent again");
+        metrics.marker_retries.inc();
+    }
+}
+
+struct Delivery<'a> {
+    controller: &'a Controller,
+    marker: Marker,
+    /// The partitions that may lack the marker.
+    left: BTreeSet<TopicPartition>,
+    last_error: ErrorCode,
+}
+
+impl Delivery<'_> {
+    /// Makes one call to each leader. Gives up on those that have not answered when a leader changes.
+    async fn send(&mut self, routes: &Routes) {
+        let mut calls = FuturesUnordered::new();
+        for (node, targets) in routes {
+            calls.push(call(self.controller, self.marker, *node, targets));
+        }
+        let mut rerouted = std::pin::pin!(rerouted(self.controller.images(), routes));
+        loop {
+            let answered = select! {
+                answered = calls.next() => answered,
+                () = &mut rerouted => None,
+            };
+            let Some(outcomes) = answered else { return };
+            outcomes.into_iter().for_each(|(partition, outcome)| self.answered(partition, outcome));
+        }
+    }
+
+    fn answered(&mut self, partition: &TopicPartition, outcome: Result<(), ErrorCode>) {
+        match outcome {
+            Ok(()) if norn_env::buggify!("the answer to a marker is lost") => {}
+            // With a later epoch there, the transaction cannot be open any more.
+            Ok(()) | Err(ErrorCode::InvalidProducerEpoch) => {
+                norn_env::sometimes!("marker committed, before the transaction is complete");
+                self.left.remove(partition);
+            }
+            Err(error) => {
+                debug!(topic = %partition.0, partition = %partition.1, "a marker will be sent again: {error}");
+                self.last_error = error;
+            }
+        }
+    }
+
+    /// Forgets the partitions of deleted topics. Only a linearizable read tells them from those that this node does not know yet.
+    async fn drop_deleted(&mut self) {
+        let image = self.controller.image();
+        if self.left.iter().all(|partition| exists(&image, partition)) {
+            return;
+        }
+        if let Ok(image) = self.controller.current_image(clock::now() + CALL_TIMEOUT).await {
+            self.left.retain(|partition| exists(&image, partition));
+        }
+    }
+
+    fn log_overdue(&self, id: &str) {
+        let mut partitions = Partitions::default();
+        self.left.iter().for_each(|(topic, index)| partitions.add(format_args!("{topic}-{index}")));
+        warn!(
+            transactional_id = ?id,
+            "a transaction cannot end, and holds back read_committed consumers: {partitions} did not take its marker ({}). Check \
+             their leaders and in-sync replicas",
+            self.last_error
+        );
+    }
+}
+
+async fn call<'a>(
+    controller: &Controller,
+    marker: Marker,
+    node: NodeId,
+    targets: &'a [(TopicPartition, Target)],
+) -> Vec<(&'a TopicPartition, Result<(), ErrorCode>)> {
+    if let Some(delay) = norn_env::fail_point!("marker is late") {
+        clock::sleep(delay).await;
+    }
+    let markers = WriteMarkers::new(marker, targets.iter().map(|(_, target)| target.clone()).collect());
+    let deadline = clock::now() + CALL_TIMEOUT;
+    let answer = controller.ask_about_transactions(node, Question::WriteMarkers(markers), deadline).await;
+    let outcome = |index| answer.as_ref().map_err(|error| *error).and_then(|answer| answer.outcome(index));
+    targets.iter().enumerate().map(|(index, (partition, _))| (partition, outcome(index))).collect()
+}
+
+fn exists(image: &Image, (topic, index): &TopicPartition) -> bool {
+    image.topic_by_name(topic).is_some_and(|topic| topic.partition(*index).is_some())
+}
+
+fn route(image: &Image, (topic, index): &TopicPartition) -> Option<(NodeId, Target)> {
+    let topic = image.topic_by_name(topic)?;
+    let partition = topic.partition(*index)?;
+    let topic_id = topic.id.0.as_bytes().to_vec();
+    Some((partition.leader?, Target { topic_id, partition: index.0, leader_epoch: partition.leader_epoch.0 }))
+}
+
+fn routes_of(image: &Image, partitions: &BTreeSet<TopicPartition>) -> Routes {
+    let mut routes = Routes::new();
+    for partition in partitions {
+        if let Some((node, target)) = route(image, partition) {
+            routes.entry(node).or_default().push((partition.clone(), target));
+        }
+    }
+    routes
+}
+
+/// Returns when one of these partitions has another leader epoch, or is deleted.
+async fn rerouted(mut images: watch::Receiver<Arc<Image>>, routes: &Routes) {
+    let has_moved = |image: &Arc<Image>| {
+        let mut targets = routes.values().flatten();
+        targets.any(|(partition, target)| route(image, partition).is_none_or(|(_, now)| now != *target))
+    };
+    // Without further images the broker is about to end.
+    let has_ended = images.wait_for(has_moved).await.is_err();
+    if has_ended {
+        std::future::pending::<()>().await;
+    }
+}

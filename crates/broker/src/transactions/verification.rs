@@ -1,0 +1,93 @@
+//! Asks a coordinator whether a partition is part of a producer's open transaction, or has it added (KIP-890).
+
+use norn_core::{
+    group::partition_for,
+    metadata::{FeatureLevel, LevelTooLow},
+    txn::{Verification, TRANSACTION_STATE_TOPIC},
+};
+use norn_env::{
+    clock::{self, Duration, Instant},
+    task,
+};
+use norn_protocol::{types::LeaderEpoch, ErrorCode};
+
+use crate::{
+    controller::Controller,
+    rpc::{Question, Verify},
+};
+
+/// The pause before the second attempt. It doubles up to the second value.
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// Checks the cluster's feature level. Clients do not retry after that error, so a lagging image must not cause it. The outer
+/// error says that the level is not known by the deadline.
+pub(crate) async fn require_level(
+    controller: &Controller,
+    deadline: Instant,
+) -> Result<Result<(), LevelTooLow>, ErrorCode> {
+    if controller.image().has_level(FeatureLevel::EXACTLY_ONCE) {
+        return Ok(Ok(()));
+    }
+    let image = controller.current_image(deadline).await.map_err(|_| ErrorCode::CoordinatorNotAvailable)?;
+    Ok(image.require_level(FeatureLevel::EXACTLY_ONCE, "A transaction"))
+}
+
+/// Returns the epoch of the coordinator that has agreed. Repeats the call until the deadline, after which the error is
+/// COORDINATOR_NOT_AVAILABLE. All other errors are final.
+pub(crate) async fn verify(
+    controller: &Controller,
+    verification: Verification,
+    deadline: Instant,
+) -> Result<LeaderEpoch, ErrorCode> {
+    require_level(controller, deadline).await?.map_err(|_| ErrorCode::UnsupportedVersion)?;
+    let mut pause = PAUSE_MIN;
+    loop {
+        let answer = ask(controller, &verification, deadline).await;
+        if let Some(delay) = norn_env::fail_point!("verification is late") {
+            clock::sleep_until(deadline.min(clock::now() + delay)).await;
+        }
+        match answer {
+            Err(ErrorCode::ProducerFenced) => return Err(ErrorCode::InvalidProducerEpoch),
+            Err(error) if is_transient(error) => {}
+            decided => return decided,
+        }
+        if clock::now() + pause >= deadline {
+            return Err(ErrorCode::CoordinatorNotAvailable);
+        }
+        task::wait(|| "the next attempt to reach a transaction coordinator".into(), clock::sleep(pause))
+            .await;
+        pause = (pause * 2).min(PAUSE_MAX);
+    }
+}
+
+async fn ask(
+    controller: &Controller,
+    verification: &Verification,
+    deadline: Instant,
+) -> Result<LeaderEpoch, ErrorCode> {
+    let mut image = controller.image();
+    if image.topic_by_name(TRANSACTION_STATE_TOPIC).is_none() {
+        image = controller.current_image(deadline).await.map_err(|_| ErrorCode::CoordinatorNotAvailable)?;
+    }
+    let topic = image.topic_by_name(TRANSACTION_STATE_TOPIC).ok_or(ErrorCode::InvalidProducerIdMapping)?;
+    let partition = topic.partition(partition_for(&verification.transactional_id, topic.partition_count()));
+    let node = partition.and_then(|partition| partition.leader).ok_or(ErrorCode::CoordinatorNotAvailable)?;
+    let answer = controller
+        .ask_about_transactions(node, Question::Verify(Verify::new(verification)), deadline)
+        .await?;
+    answer.outcome(0).map(|()| LeaderEpoch(answer.coordinator_epoch))
+}
+
+fn is_transient(error: ErrorCode) -> bool {
+    matches!(
+        error,
+        ErrorCode::NotCoordinator
+            | ErrorCode::CoordinatorLoadInProgress
+            | ErrorCode::CoordinatorNotAvailable
+            | ErrorCode::ConcurrentTransactions
+            | ErrorCode::NetworkException
+            // The coordinator's image lacks a new topic.
+            | ErrorCode::UnknownTopicId
+    )
+}
