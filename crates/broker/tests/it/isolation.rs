@@ -39,7 +39,7 @@ const VERIFIES: i16 = 11;
 const ADDS: i16 = 12;
 
 /// Runs a test with a directory for its broker.
-fn run<F: Future<Output = ()> + Send + 'static>(test: impl FnOnce(PathBuf) -> F + Send + 'static) {
+fn run<F: Future<Output = ()>>(test: impl FnOnce(PathBuf) -> F + Send + 'static) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_owned();
     norn_env::testing::run(move || test(path));
