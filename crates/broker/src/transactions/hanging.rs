@@ -18,6 +18,7 @@ use norn_protocol::{
 use tokio::sync::watch;
 use tracing::{debug, error, warn};
 
+use super::search;
 use crate::{
     controller::Controller,
     coordinator::{Coordinators, OFFSETS_TOPIC},
@@ -151,7 +152,7 @@ impl HangingTransactions {
         let Some(open) = producer.open.filter(|open| open.first < below) else { return Ok(()) };
         let (topic, index) = (partition.topic(), partition.index());
         let is_open =
-            super::is_open(&self.controller, producer.id, topic.clone(), PartitionIndex(index), deadline);
+            search::is_open(&self.controller, producer.id, topic.clone(), PartitionIndex(index), deadline);
         if is_open.await.map_err(|_| ErrorCode::CoordinatorNotAvailable)? {
             return Ok(());
         }

@@ -233,10 +233,7 @@ impl Appender<'_> {
             return Err(ErrorCode::InvalidTopicException.into());
         }
         let origin = match batch.header.is_transactional() {
-            true => {
-                let image = self.replicas.controller.image();
-                transactional::origin(&image, call.version, self.transactional_id, partition, &batch.header)?
-            }
+            true => transactional::origin(call.version, self.transactional_id, partition, &batch.header)?,
             false => Origin::Client,
         };
         let now = converted_at.unwrap_or_else(|| Millis(clock::wall_ms()));

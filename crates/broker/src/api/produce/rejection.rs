@@ -134,6 +134,9 @@ impl From<ErrorCode> for Rejection {
                 Some("the batch does not fit the state of its producer's transaction")
             }
             ErrorCode::TransactionAbortable => Some("the partition is not part of an ongoing transaction"),
+            ErrorCode::UnsupportedVersion => Some(
+                "transactions need feature level 3: once all nodes run a build with that level, raise it with `norn cluster upgrade`",
+            ),
             // As in Kafka: all producers send the batch again after this error.
             ErrorCode::CoordinatorNotAvailable => {
                 let message = "the transaction cannot be verified now, since its coordinator does not answer";

@@ -1,10 +1,7 @@
 //! The part of Produce that concerns transactional batches.
 
 use kafka_protocol::messages::ProduceResponse;
-use norn_core::{
-    metadata::{FeatureLevel, Image},
-    txn::Verification,
-};
+use norn_core::txn::Verification;
 use norn_protocol::{batch::BatchHeader, types::PartitionIndex, ErrorCode};
 
 use super::rejection::Rejection;
@@ -17,14 +14,11 @@ const ADDS_SINCE: i16 = 12;
 
 /// What the partition needs to verify a transactional batch of a request with this version.
 pub(super) fn origin(
-    image: &Image,
     version: i16,
     transactional_id: Option<&str>,
     partition: &Partition,
     batch: &BatchHeader,
 ) -> Result<Origin, Rejection> {
-    let level = image.require_level(FeatureLevel::EXACTLY_ONCE, "A transaction");
-    level.map_err(|too_low| Rejection::explained(ErrorCode::InvalidTxnState, too_low.to_string()))?;
     let Some(transactional_id) = transactional_id else {
         let message = "the batch is transactional, but the request has no transactional id";
         return Err(Rejection::explained(ErrorCode::TransactionalIdAuthorizationFailed, message.to_owned()));
