@@ -1,7 +1,6 @@
 //! The producers of one partition, and the check of their batches.
 
 use std::collections::btree_map::{BTreeMap, Entry};
-use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use norn_protocol::batch::{BatchHeader, EndMarker};
@@ -95,15 +94,6 @@ impl ProducerTable {
     /// The recorded producers, in rising order.
     pub fn ids(&self) -> impl Iterator<Item = ProducerId> + '_ {
         self.producers.keys().copied()
-    }
-
-    /// The base offsets of the batches and markers from which a new replica learns the producers' states.
-    pub fn kept_batches(&self) -> BTreeSet<Offset> {
-        let kept = self.producers.values().flat_map(|entry| {
-            let batches = entry.batches.iter().map(|span| span.first_offset);
-            batches.chain(entry.last_marker.map(|marker| marker.offset))
-        });
-        kept.collect()
     }
 
     /// Whether the table can tell that a batch of this producer is out of order.
