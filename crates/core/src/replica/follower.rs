@@ -5,6 +5,7 @@ use norn_protocol::types::{LeaderEpoch, NodeId, Offset};
 use std::time::Instant;
 
 use super::epochs::EpochEnd;
+use super::log::Log;
 use super::message::{Action, OfflineReason};
 use super::peer::{Append, Body, Message, OpenId};
 use super::state::Shared;
@@ -26,6 +27,8 @@ pub(super) struct Follower {
     pub followed: Option<Followed>,
     /// The offset from which records are to be copied again, once no write is in progress.
     pub copies_from: Option<Offset>,
+    /// How far the leader has cleaned or is cleaning, by its latest Append.
+    pub leader_sparse_end: Option<Offset>,
 }
 
 /// A follower's leader, with the bounds of its latest Append.
@@ -55,8 +58,8 @@ enum Stage {
     Replicating {
         /// The high watermark and log start of the Append whose records are being written.
         appending: Option<(Offset, Offset)>,
-        /// The flushed offset and log start of the last Ack.
-        acknowledged: Option<(Offset, Offset)>,
+        /// The flushed offset, log start and cleaned offset of the last Ack.
+        acknowledged: Option<(Offset, Offset, Offset)>,
     },
 }
 
@@ -76,7 +79,7 @@ pub(super) fn answer_open(open: &PendingOpen, partition: Option<&Partition>, nod
 }
 
 impl Follower {
-    /// Sends Ready for an Open that need not wait any longer, and an Ack when the flushed offset or log start has changed.
+    /// Sends Ready for an Open that need not wait any longer, and an Ack when one of its offsets has changed.
     pub fn advance(&mut self, shared: &mut Shared, now: Instant, actions: &mut Vec<Action>) {
         if let Some(from) = self.copies_from.take_if(|_| shared.log.write.is_none()) {
             self.copy_again(from, shared, now, actions);
@@ -96,6 +99,9 @@ impl Follower {
             exchange.send(Body::Stalled, actions);
         }
         exchange.is_stalled = is_stalled;
+        if matches!(exchange.stage, Stage::Writing) && shared.log.write.is_none() {
+            follow_unclean_election(shared, now, actions);
+        }
         match &mut exchange.stage {
             Stage::Writing if shared.log.write.is_none() => {
                 exchange.stage = Stage::Ready;
@@ -103,9 +109,11 @@ impl Follower {
             }
             Stage::Replicating { appending: None, acknowledged } => {
                 let (flushed, log_start) = (acknowledged_offset(shared), shared.log.start);
-                if *acknowledged != Some((flushed, log_start)) {
-                    *acknowledged = Some((flushed, log_start));
-                    exchange.send(Body::Ack { flushed, log_start, disk: shared.disk.report(now) }, actions);
+                let cleaned = shared.log.cleaned.offset;
+                if *acknowledged != Some((flushed, log_start, cleaned)) {
+                    *acknowledged = Some((flushed, log_start, cleaned));
+                    let disk = shared.disk.report(now);
+                    exchange.send(Body::Ack { flushed, log_start, cleaned, disk }, actions);
                 }
             }
             _ => {}
@@ -118,12 +126,11 @@ impl Follower {
             return;
         }
         let log = &mut shared.log;
-        if from > log.start {
+        if from > log.start && from >= log.cleaned.sparse_end {
             log.truncate(from, now);
             actions.push(Action::Truncate { end: from, high_watermark: log.high_watermark, lost: 0 });
         } else {
-            log.restart(log.start, now);
-            actions.push(Action::Restart { start: log.start, lost: 0 });
+            begin_anew(log, now, actions);
         }
         if let Some(exchange) = self.exchange.take() {
             exchange.send(Body::Mismatch, actions);
@@ -157,15 +164,24 @@ impl Follower {
             (Body::Diverged { common }, Stage::Ready) => {
                 exchange.stage = Stage::Writing;
                 truncate(shared, common, exchange.id.leader_epoch, now, actions)?;
+                if shared.log.write.is_none() {
+                    // The log has to wait for the controller. The leader opens another exchange.
+                    self.exchange = None;
+                }
             }
             (Body::Append(append), Stage::Ready | Stage::Replicating { appending: None, .. }) => {
-                if append.prev != shared.log.last() {
+                let is_left_out = is_left_out(shared, &append);
+                if is_left_out {
+                    begin_anew(&mut shared.log, now, actions);
+                }
+                if is_left_out || append.prev != shared.log.last() {
                     exchange.send(Body::Mismatch, actions);
                     self.exchange = None;
                     return Ok(());
                 }
                 let Append { log_start, high_watermark, .. } = append;
                 self.followed = Some(Followed { leader: from, log_start, high_watermark });
+                self.leader_sparse_end = Some(append.cleaned.sparse_end);
                 exchange.append(append, shared, now, actions);
             }
             _ => {}
@@ -204,6 +220,7 @@ impl Exchange {
         // A replica that catches up writes far more at once than the others do.
         let is_compared = shared.disk.is_slow(now) || shared.isr().any(|node| *node == shared.node);
         shared.disk.others = append.others_disk_time.filter(|_| is_compared);
+        shared.log.cleaned.follow(append.cleaned, Some(append.prev.end).filter(|from| *from < append.end));
         let mut appending = None;
         if append.end > append.prev.end {
             // An epoch that this replica led without a record would claim those that follow.
@@ -220,7 +237,32 @@ impl Exchange {
 
 /// Whether the log may drop committed records to copy them again: it is being repaired, and nobody counts on it.
 fn may_copy_again(shared: &Shared) -> bool {
-    shared.is_repairing && shared.partition.as_ref().is_some_and(|known| !known.is_electable(shared.node))
+    shared.is_repairing && !is_electable(shared)
+}
+
+fn is_electable(shared: &Shared) -> bool {
+    shared.partition.as_ref().is_none_or(|known| known.is_electable(shared.node))
+}
+
+/// Removes all records, which the leader then sends again. Nobody may count on this log for them.
+fn begin_anew(log: &mut Log, now: Instant, actions: &mut Vec<Action>) {
+    log.restart(log.start, now);
+    actions.push(Action::Restart { start: log.start, lost: 0 });
+}
+
+/// Empties a cleaned log once after each unclean election: the new leader may lack records that have replaced others here.
+fn follow_unclean_election(shared: &mut Shared, now: Instant, actions: &mut Vec<Action>) {
+    let Some(epoch) = shared.partition.as_ref().map(|known| known.last_unclean_epoch) else { return };
+    if !is_electable(shared) && shared.log.cleaned.predates(epoch, shared.log.last().epoch) {
+        begin_anew(&mut shared.log, now, actions);
+    }
+    shared.log.cleaned.unclean_epoch = epoch;
+}
+
+/// Whether the log may have records whose tombstones the leader no longer has. A replica that can be elected has the tombstones.
+fn is_left_out(shared: &Shared, append: &Append) -> bool {
+    let log = &shared.log;
+    log.cleaned.was_left_out(append.cleaned, log.start) && log.start < log.end && !is_electable(shared)
 }
 
 /// The offset up to which the leader may count on this log. One that is being repaired counts for nothing, which keeps it out of the ISR.
@@ -241,7 +283,7 @@ fn apply_bounds(shared: &mut Shared, high_watermark: Offset, log_start: Offset, 
 }
 
 /// Truncates the records that the leader lacks. The leader may lack records below this replica's high watermark only after an
-/// unclean election since the last record, or under `flush.mode=async`.
+/// unclean election since the last record, or under `flush.mode=async`. A cleaned log is not truncated, but emptied.
 fn truncate(
     shared: &mut Shared,
     common: EpochEnd,
@@ -250,7 +292,7 @@ fn truncate(
     actions: &mut Vec<Action>,
 ) -> Result<(), OfflineReason> {
     // An older copy of its files may lack the epochs of the missing records too, which then seem to differ from the leader's.
-    let is_copied_again = may_copy_again(shared);
+    let (is_copied_again, is_electable) = (may_copy_again(shared), is_electable(shared));
     let log = &mut shared.log;
     let own = log.epochs.end_of(common.epoch, log.end);
     let (is_anew, end) = match own {
@@ -272,6 +314,15 @@ fn truncate(
     if is_anew || end < log.start {
         log.restart(end, now);
         actions.push(Action::Restart { start: end, lost });
+    } else if end < log.cleaned.sparse_end.min(log.end) {
+        // The truncated records may have replaced others, which only the leader still has.
+        match is_electable {
+            true => actions.push(Action::GiveUpEligibility),
+            false => {
+                log.restart(log.start, now);
+                actions.push(Action::Restart { start: log.start, lost });
+            }
+        }
     } else {
         log.truncate(end, now);
         actions.push(Action::Truncate { end, high_watermark: log.high_watermark, lost });

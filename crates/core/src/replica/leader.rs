@@ -57,6 +57,7 @@ impl Leader {
     ) -> Leader {
         let (epoch, start) = (partition.leader_epoch, shared.log.end);
         shared.log.epochs.assign(EpochStart { epoch, start });
+        shared.log.cleaned.lead(start, partition.last_unclean_epoch);
         actions.push(Action::StartEpoch { epoch, start });
         let mut leader = Leader {
             lead: Lead { epoch, partition_epoch: partition.partition_epoch },
@@ -122,6 +123,10 @@ impl Leader {
 
     pub fn flushed_offsets(&self) -> impl Iterator<Item = (NodeId, Option<Offset>)> + Clone + '_ {
         self.followers.iter().map(|(node, follower)| (*node, follower.flushed))
+    }
+
+    pub fn cleaned_offsets(&self) -> impl Iterator<Item = (NodeId, Option<Offset>)> + '_ {
+        self.followers.iter().map(|(node, follower)| (*node, follower.cleaned))
     }
 
     pub fn successors<'a>(&'a self, shared: &'a Shared) -> Successors<'a> {
@@ -298,6 +303,13 @@ impl Leader {
                 let end = self.wait_for_joiners(end, shared, now);
                 shared.raise_high_watermark(end, actions);
             }
+        }
+        let cleaned = &mut shared.log.cleaned;
+        if cleaned.everywhere < cleaned.offset {
+            // All assigned replicas count, in sync or not.
+            let least =
+                self.cleaned_offsets().try_fold(cleaned.offset, |least, (_, at)| Some(least.min(at?)));
+            cleaned.everywhere = cleaned.everywhere.max(least.unwrap_or(Offset::ZERO));
         }
         self.answer(shared, actions);
         self.departure = self.departure.next(&self.successors(shared), now);

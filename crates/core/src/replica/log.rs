@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use norn_protocol::types::{LeaderEpoch, Offset};
 
+use super::cleaned::Cleaned;
 use super::epochs::{EpochEnd, EpochStart, Epochs};
 use super::message::OpenedLog;
 
@@ -16,6 +17,7 @@ pub(super) struct Log {
     pub flushed: Offset,
     pub high_watermark: Offset,
     pub epochs: Epochs,
+    pub cleaned: Cleaned,
     /// The write or truncation in progress. Nothing else changes the log meanwhile.
     pub write: Option<Write>,
     /// Flushes in progress, oldest first.
@@ -49,6 +51,7 @@ impl Log {
             flushed: end,
             high_watermark: high_watermark.min(end).max(start),
             epochs: Epochs::new(epochs),
+            cleaned: Cleaned::NONE,
             write: None,
             flushes: VecDeque::new(),
         }
@@ -96,7 +99,7 @@ impl Log {
     /// Empties the log. Its next record gets the offset `start`.
     pub fn restart(&mut self, start: Offset, now: Instant) {
         self.truncate(self.start, now);
-        self.epochs = Epochs::default();
+        (self.epochs, self.cleaned) = (Epochs::default(), Cleaned::NONE);
         (self.start, self.end, self.flushed, self.high_watermark) = (start, start, start, start);
         self.void_flushes(start);
     }
@@ -113,6 +116,12 @@ impl Log {
         self.start = self.start.max(start);
         self.high_watermark = self.high_watermark.max(self.start);
         self.epochs.delete_before(self.start);
+    }
+
+    /// See [`Event::Cleaned`](super::Event::Cleaned).
+    pub fn set_cleaned(&mut self, offset: Offset, sparse_end: Offset) {
+        self.cleaned.offset = offset;
+        self.cleaned.sparse_end = self.cleaned.sparse_end.max(sparse_end).max(offset);
     }
 
     /// When the oldest flush in progress began.

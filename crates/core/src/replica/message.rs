@@ -111,6 +111,9 @@ pub enum Event {
     Repairing(bool),
     /// The records from this offset on cannot be repaired in place. A follower that cannot be elected copies them again.
     RepairFailed { from: Offset },
+    /// The log's durable cleaned offset is `offset`, and records below `sparse_end` are about to replace older ones. Not during a
+    /// truncation.
+    Cleaned { offset: Offset, sparse_end: Offset },
     /// A request waits for records `first..=last`, which are in the log: its own, just appended, or, of a duplicate, the
     /// original's.
     Await { slot: Slot, acks: Acks, first: Offset, last: Offset, deadline: Instant },
@@ -153,6 +156,8 @@ pub enum Action {
     Restart { start: Offset, lost: i64 },
     /// Delete the records before `start`, as the leader has.
     DeleteRecords { start: Offset },
+    /// Ask the controller to take this replica out of ISR and ELR (`ReplicaLost`): it has to copy the log again.
+    GiveUpEligibility,
     /// Close the log and report the reason: it may lack committed records.
     TakeOffline(OfflineReason),
     /// Tell the operator that the disk counts as slow from now on: it took `time` to flush records, and no other more than `others`.

@@ -5,6 +5,8 @@
 //! they use the [`Bounds`] that the task publishes, and [`check_epoch`].
 
 mod bounds;
+mod cleaned;
+mod cleaning;
 mod departure;
 mod disk_speed;
 mod epochs;
@@ -28,6 +30,7 @@ mod successors;
 mod tests;
 
 pub use bounds::{check_epoch, fetch_answers_at_once, offset_lag, Bounds, FetchAt};
+pub use cleaned::{Cleaned, LeaderCleaned};
 pub use epochs::{EpochEnd, EpochStart};
 pub use follower::Followed;
 pub use message::{Acks, Action, AlterOutcome, Event, OfflineReason, OpenedLog, Settings, Slot};

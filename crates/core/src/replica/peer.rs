@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use norn_protocol::types::{LeaderEpoch, Offset};
 
+use super::cleaned::LeaderCleaned;
 use super::epochs::{EpochEnd, EpochStart};
 use crate::metadata::PartitionEpoch;
 
@@ -47,12 +48,12 @@ pub enum Body {
     /// Leader: the follower's position is not in the leader's log. `common` is the end of the largest epoch up to the
     /// follower's in it; with [`LeaderEpoch::NONE`] there is none, and the follower begins anew at that offset.
     Diverged { common: EpochEnd },
-    /// Leader: records, or only a new high watermark or log start.
+    /// Leader: records, or only a new high watermark, log start or cleaned offset.
     Append(Append),
     /// Follower: an Append did not begin at its log end. It ignores all Appends until the next Open.
     Mismatch,
-    /// Follower: its log is durable up to `flushed`, and starts at `log_start`.
-    Ack { flushed: Offset, log_start: Offset, disk: DiskReport },
+    /// Follower: its log is durable up to `flushed`, starts at `log_start`, and has this cleaned offset.
+    Ack { flushed: Offset, log_start: Offset, cleaned: Offset, disk: DiskReport },
 }
 
 /// How fast a follower's disk is.
@@ -74,6 +75,7 @@ pub struct Append {
     pub epochs: Vec<EpochStart>,
     pub high_watermark: Offset,
     pub log_start: Offset,
+    pub cleaned: LeaderCleaned,
     /// The longest [`DiskReport::time`] of the other replicas in sync, with which the follower compares its own.
     pub others_disk_time: Option<Duration>,
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 
+use super::cleaned::LeaderCleaned;
 use super::epochs::EpochEnd;
 use super::log::Log;
 use super::message::Action;
@@ -42,6 +43,8 @@ pub(super) struct Progress {
     /// The follower's flushed offset, as last acknowledged.
     pub flushed: Option<Offset>,
     pub log_start: Offset,
+    /// The follower's cleaned offset, as acknowledged in this exchange. In the next one it may have another log.
+    pub cleaned: Option<Offset>,
     /// Whether the follower reported that its log is offline.
     pub is_offline: bool,
     /// The follower's latest disk time, and until when its disk counts as slow.
@@ -74,8 +77,8 @@ enum State {
         next: EpochEnd,
         /// The ends of Appends that the follower has not acknowledged.
         unacknowledged: VecDeque<Offset>,
-        /// The high watermark and log start that were sent last.
-        bounds: Option<(Offset, Offset)>,
+        /// The high watermark, log start and cleaned offsets that were sent last.
+        bounds: Option<(Offset, Offset, LeaderCleaned)>,
     },
 }
 
@@ -88,6 +91,7 @@ impl Progress {
             acked_by: None,
             flushed: None,
             log_start: Offset::NONE,
+            cleaned: None,
             is_offline: false,
             disk_time: None,
             slow_until: None,
@@ -154,7 +158,7 @@ impl Progress {
             return;
         }
         self.attempt += 1;
-        self.state = State::Opening;
+        (self.state, self.cleaned) = (State::Opening, None);
         self.retry_at = Some(now + RETRY);
         self.send(lead, Body::Open { partition_epoch: lead.partition_epoch }, actions);
     }
@@ -183,7 +187,8 @@ impl Progress {
                 self.ready(last, common, lead, now, actions);
             }
             Body::Mismatch => self.open(lead, now, actions),
-            Body::Ack { flushed, log_start, disk } => {
+            Body::Ack { flushed, log_start, cleaned, disk } => {
+                self.cleaned = Some(cleaned);
                 (self.disk_time, self.slow_until) = (disk.time, disk.slow_for.map(|time| now + time));
                 self.acknowledged(flushed, log_start, log, now);
             }
@@ -255,7 +260,7 @@ impl Progress {
             self.open(lead, now, actions);
         }
         let State::Replicating { next, unacknowledged, bounds } = &mut self.state else { return };
-        let current = Some((log.high_watermark, log.start));
+        let current = Some((log.high_watermark, log.start, log.cleaned.for_followers()));
         let has_records = next.end < log.end;
         if has_records && unacknowledged.len() >= APPENDS_MAX || !has_records && *bounds == current {
             return;
@@ -266,6 +271,7 @@ impl Progress {
             epochs: log.epochs.between(*next, log.end),
             high_watermark: log.high_watermark,
             log_start: log.start,
+            cleaned: log.cleaned.for_followers(),
             others_disk_time,
         };
         if has_records {

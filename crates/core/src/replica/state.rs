@@ -300,6 +300,7 @@ impl Replica {
             Event::LogStartMoved { start } => self.log_start_moved(start, actions),
             Event::Repairing(is_repairing) => self.shared.is_repairing = is_repairing,
             Event::RepairFailed { from } => self.repair_failed(from),
+            Event::Cleaned { offset, sparse_end } => self.shared.log.set_cleaned(offset, sparse_end),
             Event::Connected { node, broker_epoch } => self.connected(node, broker_epoch, now, actions),
             Event::Disconnected { node } => {
                 self.shared.connections.remove(&node);

@@ -424,7 +424,7 @@ impl World {
             }
             Action::Answer { slot, result } => self.answered(at, slot, result.ok())?,
             Action::Resign { epoch, is_offline } => self.resign(at, epoch, is_offline),
-            Action::ReportSlowDisk { .. } => {}
+            Action::ReportSlowDisk { .. } | Action::GiveUpEligibility => {}
             Action::AppendReceived => {
                 let records = std::mem::take(arrived);
                 node.disk.writes.push(Write::Append { at: node.disk.end(), records });

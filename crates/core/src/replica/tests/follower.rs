@@ -195,6 +195,7 @@ fn repairing(isr: &[i32]) -> (Node, Vec<Body>) {
         epochs: vec![],
         high_watermark: Offset(10),
         log_start: Offset(0),
+        cleaned: crate::replica::LeaderCleaned::NONE,
         others_disk_time: None,
     };
     let id = OpenId { leader_epoch: LeaderEpoch(4), attempt: 1 };

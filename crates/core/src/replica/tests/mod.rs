@@ -1,5 +1,6 @@
 //! What a leader promises to producers.
 
+mod cleaning;
 mod follower;
 mod handover;
 mod model;
@@ -122,7 +123,7 @@ impl Node {
         // Each acknowledgement may have more records sent.
         for _ in 0..3 {
             let flushed = self.sent.get(&from).map_or(log_start, |sent| Offset(end).min(*sent));
-            say(self, Body::Ack { flushed, log_start, disk: DiskReport::default() });
+            say(self, Body::Ack { flushed, log_start, cleaned: Offset::ZERO, disk: DiskReport::default() });
         }
         actions
     }

@@ -109,6 +109,7 @@ fn without_syncs_an_added_replica_still_acknowledges_only_what_it_has_synced() {
         epochs: vec![],
         high_watermark: zero,
         log_start: zero,
+        cleaned: crate::replica::LeaderCleaned::NONE,
         others_disk_time: None,
     };
     node.step(from_leader(Body::Append(append)));

@@ -21,8 +21,15 @@ fn a_follower_serves_in_the_isr_once_its_log_matches_the_leaders_of_this_epoch()
     let (mut node, leader, epoch) = (Node::new(sync(), 0), NodeId(2), LeaderEpoch(5));
     node.step(partition(Some(2), 5, 0, &[1, 2], &[1, 2]));
     let (end, prev) = (Offset(0), node.replica.state().last);
-    let append =
-        Append { prev, end, epochs: vec![], high_watermark: end, log_start: end, others_disk_time: None };
+    let append = Append {
+        prev,
+        end,
+        epochs: vec![],
+        high_watermark: end,
+        log_start: end,
+        cleaned: crate::replica::LeaderCleaned::NONE,
+        others_disk_time: None,
+    };
     for body in [Body::Open { partition_epoch: PartitionEpoch(0) }, Body::Append(append)] {
         assert_eq!(node.replica.following(), None);
         let message = Message { id: OpenId { leader_epoch: epoch, attempt: 1 }, body };

@@ -1,0 +1,37 @@
+//! What a replica tells the cleaner of its log.
+
+use norn_protocol::types::{NodeId, Offset};
+
+use super::cleaned::Cleaned;
+use super::state::{Replica, Role};
+
+impl Replica {
+    /// The replica of a log that was opened with this checkpoint.
+    pub fn with_cleaned(mut self, cleaned: Cleaned) -> Replica {
+        self.shared.log.cleaned = cleaned;
+        self
+    }
+
+    /// What the checkpoint should say. It must be durable before the records of an Append are written.
+    pub fn cleaned(&self) -> Cleaned {
+        self.shared.log.cleaned
+    }
+
+    /// The offset up to which this log should be cleaned however little of it is dirty, since tombstones wait for all replicas.
+    pub fn cleaning_target(&self) -> Offset {
+        let leaders = match &self.role {
+            Role::Follower(follower) => follower.leader_sparse_end,
+            Role::Leader(_) | Role::Offline(_) => None,
+        };
+        self.shared.log.cleaned.sparse_end.max(leaders.unwrap_or(Offset::ZERO))
+    }
+
+    /// The followers that are not known to have cleaned as far as this log, and so keep its tombstones from expiring. Empty unless
+    /// this replica leads.
+    pub fn followers_less_cleaned(&self) -> Vec<NodeId> {
+        let Cleaned { offset, everywhere, .. } = self.cleaned();
+        let followers =
+            self.leader().filter(|_| everywhere < offset).into_iter().flat_map(|it| it.cleaned_offsets());
+        followers.filter(|(_, cleaned)| *cleaned < Some(offset)).map(|(node, _)| node).collect()
+    }
+}
