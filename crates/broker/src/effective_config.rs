@@ -54,6 +54,11 @@ impl EffectiveConfig {
         self.static_config.overridden(changes).producers.id_expiration
     }
 
+    /// The layers for a setting of this broker.
+    pub fn broker_layers<'a>(&'a self, image: &'a Image) -> ConfigLayers<'a> {
+        self.topic_layers(image, &self.none)
+    }
+
     /// Whether leaders send consumers to the followers in their racks.
     pub fn is_rack_aware(&self) -> bool {
         self.static_config.replication.is_rack_aware

@@ -6,6 +6,7 @@
 //! | `api` | handles requests, one file for each API |
 //! | `partition`, `coordinator` | own the state of partitions, consumer groups and transactions |
 //! | `transactions` | makes the calls between transaction coordinators and partitions |
+//! | `cleaner` | compacts logs |
 //! | `controller` | connects this node to the cluster's metadata |
 //! | `metrics`, `health` | count what happens; report troubles of the node and its cluster |
 //! | `handover` | moves leaders without a loss |
@@ -16,6 +17,7 @@
 
 mod api;
 mod budgets;
+mod cleaner;
 mod component;
 pub mod config;
 mod controller;

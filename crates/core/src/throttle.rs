@@ -196,6 +196,11 @@ impl Bucket {
         self.paid >= u128::from(total) * NANOS_PER_S
     }
 
+    /// Counts all bytes so far as paid.
+    pub fn forgive(&mut self) {
+        self.paid = self.paid.max(u128::from(self.spent) * NANOS_PER_S);
+    }
+
     /// Allows so many bytes beyond the rate.
     pub fn credit(&mut self, bytes: u64) {
         self.pay(u128::from(bytes) * NANOS_PER_S, u128::from(CREDIT_MAX) * NANOS_PER_S);

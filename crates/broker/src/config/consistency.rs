@@ -21,10 +21,6 @@ pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>, errors: &mut V
     if values.list(VOTERS).len() < 2 && values.list(BOOTSTRAP_SERVERS).is_empty() && is_combined {
         note_one_replica(values, warnings);
     }
-    let policy = values.list("log.cleanup.policy");
-    if policy.iter().any(|word| word == "compact") {
-        note(values, warnings, "log.cleanup.policy", "Norn does not compact yet, so these topics only grow");
-    }
     if values.value(SELECTOR).is_some_and(|class| !["", RACK_AWARE_SELECTOR].contains(&class)) {
         let text = format!("Norn knows only {RACK_AWARE_SELECTOR}, so consumers read from the leaders");
         note(values, warnings, SELECTOR, &text);

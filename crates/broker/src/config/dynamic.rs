@@ -38,8 +38,8 @@ mod tests {
     fn edits_to_the_fixed_value_of_an_unsupported_setting_are_removed() {
         let without_effect = [
             edit("num.io.threads", ConfigOp::Set, Some(" 8 ")),
-            edit("log.cleaner.enable", ConfigOp::Set, Some("true")),
-            edit("log.cleaner.enable", ConfigOp::Set, Some("false")),
+            edit("socket.send.buffer.bytes", ConfigOp::Set, Some("102400")),
+            edit("socket.send.buffer.bytes", ConfigOp::Set, Some("-1")),
             edit("num.io.threads", ConfigOp::Delete, None),
             edit("ssl.cipher.suites", ConfigOp::Append, Some("")),
         ];

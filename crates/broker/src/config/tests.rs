@@ -425,7 +425,7 @@ fn the_described_settings_are_those_of_kafka_with_norns_values() {
     let (fixed, stated) = (ConfigSource::Default, ConfigSource::StaticBroker);
     let is = |value: &str, source| (Some(value.to_owned()), source, true, Some(value.to_owned()));
     assert_eq!(found("", "transaction.max.timeout.ms"), is("900000", fixed));
-    assert_eq!(found("", "log.cleaner.enable"), is("false", fixed));
+    assert_eq!(found("", "socket.send.buffer.bytes"), is("-1", fixed));
     assert_eq!(found("", "num.io.threads"), is("3", fixed));
     assert_eq!(found("", "ssl.keystore.location"), (None, fixed, true, None));
     assert_eq!(found("node.id=7", "broker.id"), is("7", stated));

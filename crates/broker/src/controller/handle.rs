@@ -5,7 +5,6 @@ use std::{
     sync::Arc,
 };
 
-use bytes::Bytes;
 use norn_core::{
     controller::{
         Failure, LogCapacity, NodeError, Registration, Request, RequestHeader, Response, Upgrade,
@@ -32,6 +31,7 @@ use super::{
     request::{Remote, RequestError, RequestSender, ATTEMPT_TIMEOUT, RETRY_PAUSE},
     unanswered::Unanswered,
 };
+use crate::rpc::ReadRecordsResponse;
 use crate::{
     handover::Led,
     health::Board,
@@ -296,8 +296,9 @@ impl Controller {
         topic: TopicId,
         partition: i32,
         offset: Offset,
-    ) -> Option<(Bytes, Permit)> {
-        self.inner.sender.remote.as_ref()?.read_replica(node, topic, partition, offset).await
+        cleaned: Offset,
+    ) -> Option<(ReadRecordsResponse, Permit)> {
+        self.inner.sender.remote.as_ref()?.read_replica(node, topic, partition, offset, cleaned).await
     }
 
     /// Drains these leaders on a broker. Says of each whether it is drained; empty if the broker does not answer.

@@ -5,7 +5,6 @@ use std::{
     sync::Arc,
 };
 
-use bytes::Bytes;
 use futures::future::join_all;
 use norn_core::{
     controller::{Failure, LogCapacity, Request, RequestHeader, Response},
@@ -315,14 +314,19 @@ impl Remote {
         topic: TopicId,
         index: i32,
         offset: Offset,
-    ) -> Option<(Bytes, Permit)> {
+        cleaned: Offset,
+    ) -> Option<(rpc::ReadRecordsResponse, Permit)> {
         let endpoint = self.image.borrow().broker(node)?.rpc.clone()?;
-        let request =
-            ReadRecordsRequest { topic: topic.0.as_bytes().to_vec(), partition: index, offset: offset.0 };
+        let request = ReadRecordsRequest {
+            topic: topic.0.as_bytes().to_vec(),
+            partition: index,
+            offset: offset.0,
+            cleaned: cleaned.0,
+        };
         let deadline = clock::now() + READ_REPLICA_TIMEOUT;
         let permit = clock::timeout_at(deadline, self.replica_reads.acquire(1)).await.ok()?;
         let read = self.clients.read_records(node, &endpoint, request, deadline).await;
-        read.ok().map(|response| (response.batches, permit))
+        read.ok().map(|response| (response, permit))
     }
 
     /// Drains these leaders on a broker, which may be this one. Says of each whether it is drained.

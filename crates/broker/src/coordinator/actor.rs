@@ -89,7 +89,8 @@ pub(crate) async fn run<M: Machine>(setup: Setup<M>) -> CoordinatorEnd {
     let moved = Arc::new(ReadySet::default());
     partition.watch(&moved, 0);
     let mut actor = Actor::new(setup);
-    let loader = M::loader(&actor.setup.context, &actor.seat);
+    let (context, seat) = (actor.setup.context.clone(), actor.seat);
+    let loader = move || M::loader(&context, &seat);
     let mut loading = load::load::<M>(partition.clone(), epoch, actor.setup.incarnation, loader).boxed();
     let end = loop {
         actor.show_pending();

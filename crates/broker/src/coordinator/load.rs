@@ -36,7 +36,7 @@ pub(super) async fn load<M: Machine>(
     partition: Arc<Partition>,
     epoch: LeaderEpoch,
     incarnation: CoordinatorIncarnation,
-    mut loader: M::Loader,
+    new_loader: impl Fn() -> M::Loader,
 ) -> Result<M, ErrorCode> {
     let moved = Arc::new(ReadySet::default());
     partition.watch(&moved, 0);
@@ -47,10 +47,18 @@ pub(super) async fn load<M: Machine>(
         task::wait(name, moved.changed()).await;
         moved.take();
     }
-    let mut offset = partition.view().log_start;
+    // One view for all reads: between two views, compaction could remove the tombstone of a record that was read.
+    let mut view = view_in_epoch(&partition, epoch)?;
+    let (mut loader, mut offset) = (new_loader(), view.log_start);
     while offset < end {
-        let view = view_in_epoch(&partition, epoch)?;
-        offset = read_some::<M>(&partition, &view, offset, end, &mut loader).await?;
+        let next = read_some::<M>(&partition, &view, offset, end, &mut loader).await?;
+        let newest = view_in_epoch(&partition, epoch)?;
+        if next == offset && !Arc::ptr_eq(&view.log.segments, &newest.log.segments) {
+            // A repair may have replaced the corrupt segment, which this view does not show.
+            (loader, offset, view) = (new_loader(), newest.log_start, newest);
+        } else {
+            offset = next;
+        }
     }
     Ok(M::finish_loading(loader))
 }
@@ -147,7 +155,7 @@ async fn pass_corrupt<M: Machine>(
         let (first, next) = (range.first, range.next);
         let cause = ReadError::from(range);
         partition.log_read_error(&cause);
-        if view.corrupt_code(first) == ErrorCode::CorruptMessage {
+        if partition.view().corrupt_code(first) == ErrorCode::CorruptMessage {
             if !M::may_skip(loader, &cause) {
                 return Ok(read_later(partition, offset, BLOCKED_PAUSE).await);
             }

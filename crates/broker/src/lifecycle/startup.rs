@@ -28,6 +28,7 @@ use super::{
 use crate::{
     api::{Context, Replicas, TopicCreator, API_NAMES},
     budgets::Budgets,
+    cleaner::{self, CleanerSetup},
     component::Component,
     config::Config,
     controller::Controller,
@@ -39,7 +40,8 @@ use crate::{
     metrics::Metrics,
     nodes::{self, Meter},
     partition::{
-        wait_until_all_open, wait_until_led, CloseReport, ManagerSetup, PartitionManager, PartitionTable,
+        wait_until_all_open, wait_until_led, CleanerInbox, CloseReport, ManagerSetup, PartitionManager,
+        PartitionTable,
     },
     peers::PeerContext,
     replication::{run_senders, Connections, Identity, Links, Receiver},
@@ -165,6 +167,7 @@ async fn start_partitions(
     let (stop, shutdown) = task::shutdown();
     let stalls = Vec::from_iter(dirs.dirs.iter().map(|_| DirStalls::default()));
     let metadata_dir_stalls = stalls[0].clone();
+    let cleaners: Vec<[CleanerInbox; 2]> = dirs.dirs.iter().map(|_| Default::default()).collect();
     let setup = ManagerSetup {
         node: controller.node(),
         dirs: dirs.dirs.clone(),
@@ -174,6 +177,7 @@ async fn start_partitions(
         metrics: metrics.clone(),
         stalls,
         links,
+        cleaners: cleaners.clone(),
         storage: config.storage.clone(),
         lag_time_max: config.replication.lag_time_max,
         shutdown,
@@ -183,7 +187,19 @@ async fn start_partitions(
     let image = controller.image();
     let cleaned_up = manager.clean_up(&image, logs.unidentified);
     progress.step_or_stop(StartStep::OpenPartitions, cleaned_up).await;
-    let manager = Component::new("partition manager", stop, manager.run());
+    let setup = CleanerSetup {
+        controller: controller.clone(),
+        partitions: table.clone(),
+        effective_config: effective_config.clone(),
+        metrics: metrics.clone(),
+        min_free_bytes: config.storage.min_free_bytes,
+    };
+    let run = async move {
+        // Each pass ends with the task of its partition.
+        let _cleaners = cleaner::start(setup, cleaners);
+        manager.run().await
+    };
+    let manager = Component::new("partition manager", stop, run);
     Partitions { manager, table, effective_config, metrics, metadata_dir_stalls }
 }
 

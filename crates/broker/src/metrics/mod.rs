@@ -1,6 +1,7 @@
 //! The broker's metrics, with the names that Kafka dashboards use (JMX exporter, Strimzi). Updating a counter costs one
 //! relaxed add. Everything else happens when `/metrics` is requested.
 
+mod cleaner;
 mod conversions;
 mod replication;
 mod transactions;
@@ -21,6 +22,8 @@ use prometheus_client::{
     registry::Registry,
 };
 
+use cleaner::CleanerMetrics;
+pub(crate) use cleaner::{CleanerId, LastPass, LogStatus};
 use conversions::ConversionMetrics;
 use replication::ReplicationMetrics;
 use transactions::TransactionMetrics;
@@ -55,6 +58,7 @@ pub(crate) struct Metrics {
     active_controller: Gauge<i64, AtomicI64>,
     compacted_bytes: Gauge<i64, AtomicI64>,
     replication: ReplicationMetrics,
+    pub cleaner: CleanerMetrics,
     pub conversions: ConversionMetrics,
     pub transactions: TransactionMetrics,
     pub txn_coordinators: TxnCoordinatorMetrics,
@@ -99,6 +103,7 @@ impl Metrics {
             active_controller: Gauge::default(),
             compacted_bytes: Gauge::default(),
             replication: ReplicationMetrics::default(),
+            cleaner: CleanerMetrics::default(),
             conversions: ConversionMetrics::default(),
             transactions: TransactionMetrics::default(),
             txn_coordinators: TxnCoordinatorMetrics::default(),
@@ -153,12 +158,13 @@ impl Metrics {
         );
         self.register_disks(r);
         self.replication.register(r);
+        self.cleaner.register(r);
         self.conversions.register(r);
         self.transactions.register(r);
         self.txn_coordinators.register(r);
         let controller = "kafka_controller_kafkacontroller_activecontrollercount";
         r.register(controller, "1 on the broker that is the controller", self.active_controller.clone());
-        let compacted = "Bytes in compacted topics, which only grow since Norn does not compact yet";
+        let compacted = "Bytes in compacted topics";
         r.register("norn_log_compacted_topics_bytes", compacted, self.compacted_bytes.clone());
         self.register_requests(r);
     }

@@ -27,6 +27,7 @@ use super::{
     message::{Message, Produce},
     operations::{
         append::{append, append_verified},
+        compact::serve_cleaner,
         follow::append_received,
         orders::update_log,
         retention::{delete_records, enforce_retention},
@@ -193,6 +194,7 @@ impl Actor {
         match message {
             Message::Produce(produce) => append(log, state, vec![*produce]).await,
             Message::Append(received) => append_received(log, state, *received).await,
+            Message::Cleaner(request) => serve_cleaner(log, state, *request).await,
             Message::DeleteRecords { before, reply } => delete_records(log, state, before, reply).await,
             Message::DescribeProducers { after, reply } => {
                 // The sender may have timed out.

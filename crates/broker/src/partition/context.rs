@@ -6,7 +6,7 @@ use norn_core::{metadata::TopicConfig, replica::Replica};
 use norn_log::LogId;
 use norn_protocol::types::NodeId;
 
-use super::settings::ReplicaLimits;
+use super::{cleaner_inbox::CleanerInbox, settings::ReplicaLimits};
 use crate::{
     controller::Controller, data_dirs::FreeSpace, metrics::Metrics, replication::Links, Observation,
     ReplicaObservation,
@@ -23,6 +23,7 @@ pub(super) struct PartitionContext {
     pub free_space: FreeSpace,
     /// Connections to other replicas.
     pub links: Links,
+    pub cleaner: CleanerInbox,
 }
 
 impl PartitionContext {

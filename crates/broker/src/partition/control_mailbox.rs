@@ -54,6 +54,8 @@ pub(super) struct ControlMessages {
     pub stop: Option<StopReason>,
     /// Offsets of corrupt records in the log.
     pub corrupt: BTreeSet<Offset>,
+    /// How far another replica needs the log cleaned.
+    pub wanted_cleaned: Option<Offset>,
     /// Connections to other replicas that have opened, with the broker epoch at their other end, or closed.
     pub connections: BTreeMap<NodeId, Option<BrokerEpoch>>,
     /// Messages of other replicas, without records.
@@ -69,6 +71,7 @@ impl ControlMessages {
             announcement,
             stop,
             corrupt,
+            wanted_cleaned,
             connections,
             received,
             standing,
@@ -76,6 +79,7 @@ impl ControlMessages {
         let is_changed = assignment.is_some() || config.is_some() || announcement.is_some() || stop.is_some();
         !is_changed
             && corrupt.is_empty()
+            && wanted_cleaned.is_none()
             && connections.is_empty()
             && received.is_empty()
             && standing.is_empty()
@@ -131,6 +135,13 @@ impl ControlMailbox {
         if messages.corrupt.len() < CORRUPT_MAX {
             messages.corrupt.insert(offset);
         }
+        drop(messages);
+        self.added.notify_one();
+    }
+
+    pub(super) fn want_cleaned(&self, offset: Offset) {
+        let mut messages = self.messages();
+        messages.wanted_cleaned = messages.wanted_cleaned.max(Some(offset));
         drop(messages);
         self.added.notify_one();
     }

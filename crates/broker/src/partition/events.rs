@@ -51,6 +51,7 @@ pub(super) async fn serve_next(state: &mut PartitionState) {
             state.publisher.invalidate_if(state.availability.is_stalled());
         }
         () = state.verifications.answered(), if state.verifications.is_asking() => {}
+        () = state.compaction.left(), if state.compaction.is_leaving() => {}
         end = state.repairs.search_ended(), if state.repairs.is_searching() => state.search_ended(end),
         _ = clock::sleep_until(deadline.unwrap_or_else(clock::now)), if deadline.is_some() => tick(state),
         // Only for the wait-for report: the other arms bring what pending acks wait for.
@@ -61,7 +62,8 @@ pub(super) async fn serve_next(state: &mut PartitionState) {
 /// Shows the simulator what the partition has not finished.
 fn show_pending(state: &PartitionState) {
     state.shown.show(|| {
-        let resignations = usize::from(state.leadership.is_resigning());
+        let resignations =
+            usize::from(state.leadership.is_resigning()) + usize::from(state.compaction.is_leaving());
         [
             ("unanswered requests", state.acks.count()),
             ("unverified batches", state.verifications.count()),
@@ -130,6 +132,9 @@ fn handle_control(state: &mut PartitionState, messages: ControlMessages) {
             true => Err(ErrorCode::KafkaStorageError),
             false => state.appender.announce(&state.context, &state.replica, epoch, incarnation),
         });
+    }
+    if let Some(offset) = messages.wanted_cleaned {
+        state.compaction.want(offset);
     }
     if messages.standing.has_link_changed {
         state.replication.link_changed();

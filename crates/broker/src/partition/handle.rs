@@ -22,7 +22,7 @@ use tracing::error;
 
 use super::{
     control_mailbox::{Announcement, ControlMailbox},
-    message::{CoordinatorIncarnation, Message, Origin, Produce, ReceivedAppend},
+    message::{CleanerRequest, CoordinatorIncarnation, Message, Origin, Produce, ReceivedAppend},
     read_errors::{LogLine, ReadErrors},
     ready_set::ReadySet,
     refetch::Refetches,
@@ -204,6 +204,28 @@ impl Partition {
             Ok(Err(_)) => Err(ErrorCode::NotLeaderOrFollower),
             Err(_) => Err(ErrorCode::RequestTimedOut),
         }
+    }
+
+    /// Sends a request of the cleaner, and waits for the reply. `None` if the log cannot be cleaned now, and after the deadline.
+    pub async fn ask_for_cleaner<T>(
+        &self,
+        request: impl FnOnce(oneshot::Sender<T>) -> CleanerRequest,
+        deadline: Instant,
+    ) -> Option<T> {
+        let (reply, receiver) = oneshot::channel();
+        self.send(Message::Cleaner(Box::new(request(reply))), deadline).await.ok()?;
+        let name = || format!("{}-{} to answer its cleaner", self.topic, self.index);
+        task::wait(name, clock::timeout_at(deadline, receiver)).await.ok()?.ok()
+    }
+
+    /// Has the log cleaned up to `offset` soon, however little of it is dirty.
+    pub fn want_cleaned(&self, offset: Offset) {
+        self.control.want_cleaned(offset);
+    }
+
+    /// Returns once the task ends.
+    pub async fn stopped(&self) {
+        self.queue.closed().await;
     }
 
     /// Announces a coordinator, ahead of the appends that earlier ones have queued. The receiver gets the log end offset up

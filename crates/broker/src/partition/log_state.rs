@@ -7,7 +7,7 @@ use norn_core::replica::{EpochStart, OpenedLog};
 use norn_log::{LogConfig, LogSnapshot, PartitionLog, SyncError, SyncTicket};
 use norn_protocol::types::{LeaderEpoch, Offset};
 
-use super::repair_search::Repair;
+use super::repair_search::{Repair, Rewrite};
 
 /// This log's group commits in progress. While one runs, the next one collects writes; a third would only make them smaller.
 const SYNCS_MAX: usize = 2;
@@ -39,6 +39,10 @@ pub(super) enum LogOrder {
     },
     /// Not of the core: valid records for corrupt ones.
     Repair(Box<Repair>),
+    /// The same as a new generation of their segment.
+    Rewrite(Box<Rewrite>),
+    /// Closes the active segment, so that it can be rewritten.
+    Roll,
 }
 
 /// See the module.

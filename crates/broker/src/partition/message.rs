@@ -1,11 +1,14 @@
 //! The messages that a partition's task receives through its queue, in the order in which they are sent.
 
+use std::collections::BTreeSet;
+
 use norn_core::{
     producer::{Ending, ProducerState, Verified},
     replica::{Acks, Message as ReplicaMessage},
     txn::Verification,
 };
 use norn_env::{budget::Permit, clock::Instant};
+use norn_log::{Applied, CleaningStep, LogConfig, LogView};
 use norn_protocol::{
     batch::Batch,
     types::{LeaderEpoch, NodeId, Offset, ProducerId},
@@ -23,6 +26,7 @@ pub(super) enum Message {
     Produce(Box<Produce>),
     /// Records of the leader for this follower.
     Append(Box<ReceivedAppend>),
+    Cleaner(Box<CleanerRequest>),
     /// Advances the log start offset. The reply is the new one.
     DeleteRecords {
         before: Offset,
@@ -105,4 +109,23 @@ pub(crate) struct Produced {
     pub log_start: Offset,
     /// Nothing was written, since the log has the batch or the marker already.
     pub is_duplicate: bool,
+}
+
+/// What a cleaner asks of a partition. The reply channel closes if the log cannot be cleaned now.
+#[derive(Debug)]
+pub(crate) enum CleanerRequest {
+    /// Closes the active segment.
+    Roll { reply: oneshot::Sender<()> },
+    /// Announces a pass over this view, in which records below `end` replace older ones. The reply is `None` if the disk is full.
+    Begin { view: LogView, end: Offset, reply: oneshot::Sender<Option<PassStart>> },
+    /// Makes a result of the pass part of the log.
+    Apply { step: CleaningStep, reply: oneshot::Sender<Applied> },
+}
+
+/// What a pass needs besides the partition's view.
+#[derive(Debug)]
+pub(crate) struct PassStart {
+    /// The producers that have not expired.
+    pub producers: BTreeSet<ProducerId>,
+    pub config: LogConfig,
 }

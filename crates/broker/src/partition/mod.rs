@@ -17,6 +17,8 @@
 mod actor;
 mod appender;
 mod availability;
+mod cleaner_inbox;
+mod compaction;
 mod context;
 mod control_mailbox;
 mod events;
@@ -48,10 +50,14 @@ mod throttling;
 mod verifications;
 mod view;
 
+pub(crate) use cleaner_inbox::CleanerInbox;
+pub(crate) use compaction::INTERNAL_ACTIVE_BYTES;
 pub(crate) use control_mailbox::ControlMailbox;
 pub(crate) use handle::Partition;
 pub(crate) use manager::{identify_logs, CloseReport, ManagerSetup, PartitionManager};
-pub(crate) use message::{Claim, CoordinatorIncarnation, Origin, Produce, Produced, ReceivedAppend};
+pub(crate) use message::{
+    Claim, CleanerRequest, CoordinatorIncarnation, Origin, PassStart, Produce, Produced, ReceivedAppend,
+};
 pub(crate) use norn_core::replica::Acks;
 pub(crate) use readiness::{wait_until_all_open, wait_until_led, wait_until_topics_led};
 pub(crate) use ready_set::ReadySet;

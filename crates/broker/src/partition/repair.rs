@@ -15,7 +15,7 @@ use tracing::{error, warn};
 
 use super::{
     context::PartitionContext,
-    repair_search::{self, Repair, SearchEnd},
+    repair_search::{Repair, Rewrite, SearchEnd, Searcher},
 };
 use crate::metrics::IncompleteLog;
 
@@ -46,6 +46,9 @@ enum Stage {
 /// What the partition has to do after a search.
 pub(super) enum Consequence {
     Replace(Box<Repair>),
+    Rewrite(Box<Rewrite>),
+    /// The active segment has to be closed before it can be rewritten.
+    Roll,
     Lost(Loss),
     /// The follower truncates its log, and gets the records from its leader.
     CopyAgain {
@@ -88,6 +91,11 @@ impl Repairs {
         matches!(self.stage, Stage::Searching(_) | Stage::Pausing(_))
     }
 
+    /// Whether records are lost or corrupt that another replica may have.
+    pub fn is_active(&self) -> bool {
+        self.is_restoring() || !matches!(self.stage, Stage::Idle)
+    }
+
     pub fn is_pausing(&self) -> bool {
         matches!(self.stage, Stage::Pausing(_))
     }
@@ -123,9 +131,14 @@ impl Repairs {
         match self.records.plan(replica, context.other_replicas(replica).collect(), clock::now()) {
             Next::Wait => Restored::default(),
             Next::Search(search) => {
-                let partition = (context.id.topic_id, context.id.partition);
-                let search = repair_search::run(context.controller.clone(), partition, log.clone(), search);
-                self.stage = Stage::Searching(search.boxed());
+                let searcher = Searcher {
+                    controller: context.controller.clone(),
+                    partition: (context.id.topic_id, context.id.partition),
+                    log: log.clone(),
+                    high_watermark: replica.bounds().high_watermark,
+                    is_sparse: replica.cleaned().is_any(),
+                };
+                self.stage = Stage::Searching(searcher.run(search).boxed());
                 Restored::default()
             }
             Next::End(restored) => {
@@ -166,6 +179,15 @@ impl Repairs {
                 // The next search begins once the records are replaced.
                 self.stage = Stage::Repairing;
                 return Some(Consequence::Replace(repair));
+            }
+            SearchEnd::Rewritten(rewrite) => {
+                self.records.found(rewrite.offset, rewrite.source);
+                self.stage = Stage::Repairing;
+                return Some(Consequence::Rewrite(rewrite));
+            }
+            SearchEnd::Later { offset, needs_roll } => {
+                self.records.search_again(offset);
+                return needs_roll.then_some(Consequence::Roll);
             }
             SearchEnd::Missing(offset) => {
                 if self.records.mark_missing(offset) {

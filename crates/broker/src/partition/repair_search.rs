@@ -6,14 +6,16 @@ use norn_env::{
     clock::{self, Duration},
     task,
 };
-use norn_log::{LogView, Replacement};
+use norn_log::{CleaningStep, CorruptRange, LogView, Replacement, RewriteError};
 use norn_protocol::types::{NodeId, Offset, TopicId};
 use tracing::debug;
 
-use crate::controller::Controller;
+use crate::{controller::Controller, rpc::ReadRecordsResponse};
 
 /// Pause before replicas that do not answer are asked again.
 const ASK_PAUSE: Duration = Duration::from_millis(100);
+/// How much longer a search waits for a replica that has the records, and first compacts them.
+const CLEANING_TIMEOUT: Duration = Duration::from_secs(300);
 /// Records that take longer to validate than other tasks should wait.
 const VALIDATED_AT_ONCE: usize = 1 << 20;
 
@@ -22,6 +24,12 @@ pub(super) enum SearchEnd {
     /// The records at this offset are valid, or no longer in the log.
     Valid(Offset),
     Found(Box<Repair>),
+    Rewritten(Box<Rewrite>),
+    /// Another replica has them, and their segment can be rewritten once it is closed and committed.
+    Later {
+        offset: Offset,
+        needs_roll: bool,
+    },
     /// No other replica has them, or can be asked.
     Missing(Offset),
     /// The leader has not provided them, and may have them. Their range begins at `first`.
@@ -44,44 +52,158 @@ pub(super) struct Repair {
     pub _permit: Permit,
 }
 
-pub(super) async fn run(
-    controller: Controller,
-    (topic, index): (TopicId, i32),
-    log: LogView,
-    search: Search,
-) -> SearchEnd {
-    let Search { offset, replicas, leader, deadline } = search;
-    let range = match log.corrupt_range(offset).await {
-        Ok(Some(range)) => range,
-        Ok(None) => return SearchEnd::Valid(offset),
-        Err(error) => {
-            debug!(%offset, "cannot search for corrupt records: {error}");
-            return SearchEnd::Missing(offset);
-        }
-    };
-    // The others may have deleted what precedes the log start within its batch.
-    let from = range.first.max(log.start);
-    let (mut unanswered, mut leader_has_others) = (replicas, false);
-    loop {
-        for node in std::mem::take(&mut unanswered) {
-            let Some((batches, permit)) = controller.read_replica(node, topic, index, from).await else {
-                unanswered.push(node);
-                continue;
-            };
-            let is_long = batches.len() > VALIDATED_AT_ONCE;
-            if let Some(replacement) = task::compute(is_long, || log.replacement(&range, &batches)) {
-                let repair = Repair { offset, replacement, source: node, _permit: permit };
-                return SearchEnd::Found(Box::new(repair));
+/// A new generation of the segment with the corrupt records.
+#[derive(Debug)]
+pub(super) struct Rewrite {
+    /// The offset that was searched for.
+    pub offset: Offset,
+    /// The first offset of its corrupt range.
+    pub first: Offset,
+    /// The log when the search began.
+    pub view: LogView,
+    pub step: CleaningStep,
+    /// The highest of the source's, which this log inherits with its records.
+    pub sparse_end: Offset,
+    pub source: NodeId,
+}
+
+/// A log with corrupt records, at the start of a search.
+pub(super) struct Searcher {
+    pub controller: Controller,
+    pub partition: (TopicId, i32),
+    pub log: LogView,
+    pub high_watermark: Offset,
+    /// Whether compaction has touched the log, so that other replicas may have other batches.
+    pub is_sparse: bool,
+}
+
+/// What one replica has contributed.
+enum Answer {
+    End(SearchEnd),
+    Silence,
+    /// It compacts its log as far as this one first.
+    Cleaning,
+    /// It lacks the records too.
+    Nothing,
+    /// Its batches do not fit in.
+    Others,
+    /// They fit only into a new generation of the segment, which cannot be written yet.
+    TooEarly,
+}
+
+impl Searcher {
+    pub async fn run(self, search: Search) -> SearchEnd {
+        let Search { offset, replicas, leader, deadline } = search;
+        let range = match self.log.corrupt_range(offset).await {
+            Ok(Some(range)) => range,
+            Ok(None) => return SearchEnd::Valid(offset),
+            Err(error) => {
+                debug!(%offset, "cannot search for corrupt records: {error}");
+                return SearchEnd::Missing(offset);
             }
-            leader_has_others |= Some(node) == leader && !batches.is_empty();
+        };
+        let (mut unanswered, mut leader_has_others, mut is_too_early) = (replicas, false, false);
+        loop {
+            let mut deadline = deadline;
+            let mut is_cleaning = false;
+            for node in std::mem::take(&mut unanswered) {
+                match self.ask(node, offset, &range).await {
+                    Answer::End(end) => return end,
+                    answer @ (Answer::Silence | Answer::Cleaning) => {
+                        is_cleaning |= matches!(answer, Answer::Cleaning);
+                        unanswered.push(node);
+                    }
+                    Answer::Nothing => {}
+                    answer @ (Answer::Others | Answer::TooEarly) => {
+                        is_too_early |= matches!(answer, Answer::TooEarly);
+                        leader_has_others |= Some(node) == leader;
+                    }
+                }
+            }
+            if is_cleaning {
+                deadline += CLEANING_TIMEOUT;
+            }
+            let is_overdue = clock::now() >= deadline;
+            if leader_has_others || is_overdue && leader.is_some_and(|leader| unanswered.contains(&leader)) {
+                return SearchEnd::NotProvided {
+                    offset,
+                    first: range.first,
+                    has_answered: leader_has_others,
+                };
+            }
+            if is_overdue || unanswered.is_empty() && !is_too_early {
+                return SearchEnd::Missing(offset);
+            }
+            task::wait(|| "the replicas of corrupt records to answer".into(), clock::sleep(ASK_PAUSE)).await;
+            if is_too_early {
+                let needs_roll = self.log.segments.last().is_some_and(|active| active.base() <= range.first);
+                return SearchEnd::Later { offset, needs_roll };
+            }
         }
-        let is_leader_silent = leader.is_some_and(|leader| unanswered.contains(&leader));
-        if leader_has_others || is_leader_silent && clock::now() >= deadline {
-            return SearchEnd::NotProvided { offset, first: range.first, has_answered: leader_has_others };
+    }
+
+    async fn ask(&self, node: NodeId, offset: Offset, range: &CorruptRange) -> Answer {
+        let log = &self.log;
+        // The others may have deleted what precedes the log start within its batch.
+        let Some((read, permit)) = self.read(node, range.first.max(log.start), range).await else {
+            return Answer::Silence;
+        };
+        if read.batches.is_empty() {
+            return if read.is_cleaning { Answer::Cleaning } else { Answer::Nothing };
         }
-        if unanswered.is_empty() || clock::now() >= deadline {
-            return SearchEnd::Missing(offset);
+        let is_long = read.batches.len() > VALIDATED_AT_ONCE;
+        if let Some(replacement) = task::compute(is_long, || log.replacement(range, &read.batches)) {
+            let repair = Repair { offset, replacement, source: node, _permit: permit };
+            return Answer::End(SearchEnd::Found(Box::new(repair)));
         }
-        task::wait(|| "the replicas of corrupt records to answer".into(), clock::sleep(ASK_PAUSE)).await;
+        if !self.is_sparse && read.sparse_end == 0 {
+            return Answer::Others;
+        }
+        if !log.can_rewrite(range, self.high_watermark) {
+            return Answer::TooEarly;
+        }
+        drop((read, permit));
+        self.rewrite(node, offset, range).await.unwrap_or_else(|cause| {
+            debug!(%offset, "cannot rewrite the segment with corrupt records: {cause}");
+            Answer::Others
+        })
+    }
+
+    /// Writes a copy of the segment with the batches of `source` in place of the corrupt range.
+    async fn rewrite(
+        &self,
+        source: NodeId,
+        offset: Offset,
+        range: &CorruptRange,
+    ) -> Result<Answer, RewriteError> {
+        let (mut rewriter, mut sparse_end) = (self.log.repair_by_rewrite(range).await?, Offset::ZERO);
+        while let Some(from) = rewriter.wanted() {
+            let Some((read, _permit)) = self.read(source, from, range).await else {
+                return Ok(Answer::Silence);
+            };
+            if !rewriter.add(&read.batches).await? {
+                return Ok(Answer::Others);
+            }
+            sparse_end = sparse_end.max(Offset(read.sparse_end));
+        }
+        let rewrite = Rewrite {
+            offset,
+            first: range.first,
+            view: self.log.clone(),
+            step: rewriter.finish().await?,
+            sparse_end,
+            source,
+        };
+        Ok(Answer::End(SearchEnd::Rewritten(Box::new(rewrite))))
+    }
+
+    async fn read(
+        &self,
+        node: NodeId,
+        from: Offset,
+        range: &CorruptRange,
+    ) -> Option<(ReadRecordsResponse, Permit)> {
+        let ((topic, index), cleaned) = (self.partition, self.log.cleaned_for_repair(range));
+        self.controller.read_replica(node, topic, index, from, cleaned).await
     }
 }

@@ -22,6 +22,7 @@ use tracing::{debug, warn};
 use super::{
     appender::{Appender, Conditions, Write},
     availability::{Availability, Failure},
+    compaction::{stored_cleaned, Compaction},
     context::PartitionContext,
     control_mailbox::ControlMailbox,
     leadership::Leadership,
@@ -63,6 +64,7 @@ pub(super) struct PartitionState {
     pub replication: Replication,
     pub leadership: Leadership,
     pub repairs: Repairs,
+    pub compaction: Compaction,
     pub publisher: Publisher,
     pub standing: Standing,
     pub control: Arc<ControlMailbox>,
@@ -81,7 +83,7 @@ impl PartitionState {
         let settings = replica_settings(&context.config, context.limits);
         let stalls = StallDetector::new(context.limits.stall, context.metrics.clone(), dir_stalls);
         PartitionState {
-            replica: Replica::new(context.node, settings, opened_log(log)),
+            replica: Replica::new(context.node, settings, opened_log(log)).with_cleaned(stored_cleaned(log)),
             producers,
             appender: Appender::new(log.end()),
             verifications: Verifications::default(),
@@ -91,6 +93,7 @@ impl PartitionState {
             replication: Replication::default(),
             leadership: Leadership::default(),
             repairs: Repairs::default(),
+            compaction: Compaction::default(),
             publisher: Publisher::new(published, PartitionCount::new(context.metrics.clone())),
             standing: Standing::new(context.id.clone(), context.controller.health().clone()),
             control,
@@ -226,6 +229,7 @@ impl PartitionState {
                      leaves the ISR while enough others are in it; check the disk, or raise log.dir.slow.factor"
                 );
             }
+            Action::GiveUpEligibility => self.compaction.give_up_eligibility(&self.context),
             Action::TakeOffline(reason) => self.take_offline(Failure::Lasting, &reason),
         }
     }
@@ -320,6 +324,8 @@ impl PartitionState {
     pub fn search_ended(&mut self, end: SearchEnd) {
         match self.repairs.conclude(&self.context, &self.replica, end) {
             Some(Consequence::Replace(repair)) => self.log.order(LogOrder::Repair(repair)),
+            Some(Consequence::Rewrite(rewrite)) => self.log.order(LogOrder::Rewrite(rewrite)),
+            Some(Consequence::Roll) => self.log.order(LogOrder::Roll),
             Some(Consequence::Lost(Loss { resigns_in, log_start })) => {
                 if let Some(epoch) = resigns_in {
                     self.leadership.resign(&self.context, epoch, false);
@@ -355,6 +361,7 @@ impl PartitionState {
             is_isolated,
             is_stopping,
         ));
+        self.publisher.invalidate_if(self.compaction.update(context, replica, self.repairs.is_active()));
         if !self.publisher.is_stale() {
             return;
         }
@@ -363,7 +370,9 @@ impl PartitionState {
         if view.is_abandoned {
             self.acks.clear();
         }
+        let milestone = Compaction::milestone(context, &view);
         self.publisher.publish(view, replica);
+        self.compaction.published(context, milestone);
     }
 
     fn view(&self) -> View {
@@ -394,6 +403,7 @@ impl PartitionState {
             log_end: bounds.end,
             record_rules: RecordRules::of(&self.context.config),
             missing: self.repairs.missing(&self.context, &self.replica),
+            compaction: self.compaction.shown().clone(),
             log: log.view.clone(),
         }
     }

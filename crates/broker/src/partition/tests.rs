@@ -156,6 +156,7 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
         metrics: Metrics::new(&[]),
         free_space: FreeSpace::new(0),
         links: Links::default(),
+        cleaner: super::CleanerInbox::default(),
         limits: ReplicaLimits {
             stall: Duration::from_secs(10),
             lag: Duration::from_secs(30),

@@ -12,13 +12,14 @@ use std::{
 };
 
 use norn_core::{
+    cleaner::Rules,
     producer::{Aborted, Unread},
     record_rules::RecordRules,
-    replica::{Following, ReadReplica, Service},
+    replica::{Cleaned, Following, ReadReplica, Service},
 };
 use norn_log::{FilePosition, LogView, PartitionLog};
 use norn_protocol::{
-    types::{LeaderEpoch, Offset},
+    types::{LeaderEpoch, NodeId, Offset},
     ErrorCode,
 };
 
@@ -64,7 +65,34 @@ pub(crate) struct View {
     pub record_rules: RecordRules,
     /// The corrupt offsets that no other replica has; `None` if there is no other.
     pub missing: Option<Arc<BTreeSet<Offset>>>,
+    pub compaction: CompactionView,
     pub log: LogView,
+}
+
+/// What a partition shows of its compaction.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct CompactionView {
+    /// `None` unless the topic is compacted.
+    pub rules: Option<Rules>,
+    /// Whether the log has corrupt records, or has lost some. It is not cleaned until they are repaired.
+    pub is_paused: bool,
+    pub cleaned: Cleaned,
+    /// How far other replicas need this log cleaned.
+    pub wanted: Offset,
+    /// The followers that have not cleaned as far as this leader.
+    pub awaited: Vec<NodeId>,
+}
+
+impl Default for CompactionView {
+    fn default() -> Self {
+        CompactionView {
+            rules: None,
+            is_paused: false,
+            cleaned: Cleaned::NONE,
+            wanted: Offset::ZERO,
+            awaited: vec![],
+        }
+    }
 }
 
 impl View {
@@ -87,6 +115,7 @@ impl View {
             log_end: log.end(),
             record_rules,
             missing: None,
+            compaction: CompactionView::default(),
             log: log.view(),
         }
     }

@@ -5,7 +5,7 @@ use std::{io, time::Duration};
 use bytes::{Bytes, BytesMut};
 use norn_core::{
     metadata::PartitionEpoch,
-    replica::{Append, Body, DiskReport, EpochEnd, EpochStart, Message, OpenId},
+    replica::{Append, Body, DiskReport, EpochEnd, EpochStart, LeaderCleaned, Message, OpenId},
 };
 use norn_protocol::{
     batch::Batch,
@@ -59,6 +59,12 @@ struct MessageFields {
     disk_time_us: Option<u32>,
     #[prost(uint32, optional, tag = "11")]
     slow_for_us: Option<u32>,
+    /// The follower's cleaned offset in an Ack, and the leader's sparse end in an Append. Both fields are 0, and so not encoded, until a
+    /// log is compacted.
+    #[prost(int64, tag = "12")]
+    cleaned: i64,
+    #[prost(int64, tag = "13")]
+    cleaned_everywhere: i64,
 }
 
 const OPEN: u32 = 1;
@@ -142,9 +148,12 @@ pub(super) fn encode((topic, partition): (TopicId, i32), message: &Message, reco
             (fields.epoch, fields.offset) = position(&append.prev);
             (fields.high_watermark, fields.log_start) = (append.high_watermark.0, append.log_start.0);
             fields.disk_time_us = to_us(append.others_disk_time);
+            (fields.cleaned, fields.cleaned_everywhere) =
+                (append.cleaned.sparse_end.0, append.cleaned.everywhere.0);
         }
         Body::Mismatch => fields.kind = MISMATCH,
-        Body::Ack { flushed, log_start, disk } => {
+        Body::Ack { flushed, log_start, cleaned, disk } => {
+            fields.cleaned = cleaned.0;
             (fields.disk_time_us, fields.slow_for_us) = (to_us(disk.time), to_us(disk.slow_for));
             (fields.kind, fields.offset, fields.log_start) = (ACK, flushed.0, log_start.0);
         }
@@ -184,13 +193,18 @@ pub(super) fn decode(mut frame: Bytes) -> io::Result<Received> {
         APPEND => {
             batches = Batch::split_all(frame).map_err(|error| invalid(error.to_string()))?;
             let append = append(position, &batches, Offset(fields.high_watermark), Offset(fields.log_start))?;
-            Body::Append(Append { others_disk_time: from_us(fields.disk_time_us), ..append })
+            let cleaned = LeaderCleaned {
+                sparse_end: Offset(fields.cleaned),
+                everywhere: Offset(fields.cleaned_everywhere),
+            };
+            Body::Append(Append { cleaned, others_disk_time: from_us(fields.disk_time_us), ..append })
         }
         MISMATCH => Body::Mismatch,
         ACK => {
             let disk =
                 DiskReport { time: from_us(fields.disk_time_us), slow_for: from_us(fields.slow_for_us) };
-            Body::Ack { flushed: Offset(fields.offset), log_start: Offset(fields.log_start), disk }
+            let [flushed, log_start, cleaned] = [fields.offset, fields.log_start, fields.cleaned].map(Offset);
+            Body::Ack { flushed, log_start, cleaned, disk }
         }
         kind => {
             let text = format!(
@@ -221,7 +235,15 @@ fn append(
         }
         end = batch.header.next_offset();
     }
-    Ok(Append { prev, end, epochs, high_watermark, log_start, others_disk_time: None })
+    Ok(Append {
+        prev,
+        end,
+        epochs,
+        high_watermark,
+        log_start,
+        cleaned: LeaderCleaned::NONE,
+        others_disk_time: None,
+    })
 }
 
 #[cfg(test)]
@@ -253,8 +275,13 @@ mod tests {
             Body::Ready { last: at },
             Body::Diverged { common: at },
             Body::Mismatch,
-            Body::Ack { flushed: Offset(9), log_start: Offset(2), disk: DiskReport::default() },
-            Body::Ack { flushed: Offset(9), log_start: Offset(2), disk },
+            Body::Ack {
+                flushed: Offset(9),
+                log_start: Offset(2),
+                cleaned: Offset(0),
+                disk: DiskReport::default(),
+            },
+            Body::Ack { flushed: Offset(9), log_start: Offset(2), cleaned: Offset(7), disk },
         ] {
             read_back(body, &[]);
         }
@@ -280,6 +307,7 @@ mod tests {
             epochs: vec![EpochStart { epoch: LeaderEpoch(2), start: Offset(12) }],
             high_watermark: Offset(5),
             log_start: Offset(3),
+            cleaned: LeaderCleaned { sparse_end: Offset(4), everywhere: Offset(2) },
             others_disk_time: Some(Duration::from_micros(350)),
         };
         let records = [at(10, 1), at(12, 2), at(14, 2)].concat();

@@ -23,6 +23,7 @@ use super::{
     transit::receipt,
     Connections, IDLE_INTERVAL, SILENCE_MAX,
 };
+use crate::rpc::ReadRecordsResponse;
 use crate::{
     partition::{wait_until_topics_led, PartitionTable, ReceivedAppend},
     peers::{FrameSink, FrameSource},
@@ -92,23 +93,38 @@ impl Receiver {
     }
 
     /// Reads the committed batches from `offset` on, for a replica on another broker that has lost them. Empty if the replica
-    /// here lacks them too. `None` if it is not open, has not reached that offset, or cannot read them yet.
-    pub async fn read_records(&self, topic: TopicId, index: i32, offset: Offset) -> Option<Bytes> {
+    /// here lacks them too. `None` if it is not open, has not reached that offset, or cannot read them yet. A compacted
+    /// log is first `cleaned` as far as the other one.
+    pub async fn read_records(
+        &self,
+        topic: TopicId,
+        index: i32,
+        offset: Offset,
+        cleaned: Offset,
+    ) -> Option<ReadRecordsResponse> {
         let partition = self.connections.partitions.borrow().resolve(None, topic, index).ok()?;
         let view = partition.view();
         if view.high_watermark <= offset {
             return None;
         }
+        let sparse_end = view.compaction.cleaned.sparse_end.0;
+        let answer = |batches| ReadRecordsResponse { batches, is_cleaning: false, sparse_end };
+        if view.compaction.rules.is_some() && view.compaction.cleaned.offset < cleaned {
+            norn_env::sometimes!("repair waits until its source is compacted");
+            partition.want_cleaned(cleaned);
+            let is_cleaning = !view.compaction.is_paused && !view.is_offline();
+            return is_cleaning.then(|| ReadRecordsResponse { is_cleaning, ..answer(Bytes::new()) });
+        }
         let records = Records { log: view.log.clone(), limit: view.high_watermark_at };
         let prev = EpochEnd { epoch: LeaderEpoch::NONE, end: offset };
         match read_batches(&records, prev).await {
-            Ok(Some((batches, _))) => Some(batches),
+            Ok(Some((batches, _))) => Some(answer(batches)),
             // The log has them. It was truncated meanwhile, or has just been opened and lacks the high watermark's position.
             Ok(None) if offset >= view.log.start => None,
-            Ok(None) => Some(Bytes::new()),
+            Ok(None) => Some(answer(Bytes::new())),
             Err(cause) => {
                 partition.log_read_error(&cause);
-                Some(Bytes::new())
+                Some(answer(Bytes::new()))
             }
         }
     }

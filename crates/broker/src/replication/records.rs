@@ -4,7 +4,10 @@ use bytes::Bytes;
 use norn_core::replica::EpochEnd;
 use norn_env::task;
 use norn_log::{FileRange, ReadError};
-use norn_protocol::batch::{verify_crc, BatchIter};
+use norn_protocol::{
+    batch::{empty_batch, verify_crc, BatchIter},
+    types::Offset,
+};
 
 use super::{continues, links::Records, LONG_BYTES};
 
@@ -75,7 +78,18 @@ fn complete_batches(
         let (file, position) = (range.file.path().to_owned(), range.pos);
         return Err(ReadError::Corrupt { file, position, first: prev.end, next: prev.end.plus(1) });
     }
-    Ok((bytes.slice(..len), last))
+    Ok((beginning_at(prev.end, bytes.slice(..len)), last))
+}
+
+/// Shortens an empty first batch that begins before `offset`. Compaction has merged batches there, of which the other replica has some.
+fn beginning_at(offset: Offset, batches: Bytes) -> Bytes {
+    let first = BatchIter::new(&batches).next().and_then(Result::ok).map(|(header, _)| header);
+    let Some(first) = first.filter(|first| first.is_empty() && first.base_offset < offset) else {
+        return batches;
+    };
+    norn_env::sometimes!("empty batch shortened for another replica");
+    let shortened = empty_batch(offset, first.next_offset(), first.leader_epoch);
+    [&shortened.bytes[..], &batches[first.total_len()..]].concat().into()
 }
 
 #[cfg(test)]
@@ -87,10 +101,20 @@ mod tests {
     };
     use norn_protocol::{
         batch::{build_batch, Batch, BatchOptions, Record},
-        types::{LeaderEpoch, Offset, TopicId},
+        types::{LeaderEpoch, TopicId},
     };
 
     use super::*;
+
+    #[test]
+    fn an_empty_batch_is_sent_from_where_the_other_replica_ends() {
+        let empty = |first, next| empty_batch(Offset(first), Offset(next), LeaderEpoch(3)).bytes;
+        let stored = Bytes::from([empty(10, 50), empty(50, 60)].concat());
+        assert_eq!(beginning_at(Offset(10), stored.clone()), stored);
+        assert_eq!(beginning_at(Offset(30), stored), [empty(30, 50), empty(50, 60)].concat());
+        let records = build_batch(&[Record::default(), Record::default()], BatchOptions::default()).unwrap();
+        assert_eq!(beginning_at(Offset(1), records.clone()), records);
+    }
 
     #[test]
     fn messages_of_a_former_leadership_carry_no_records_of_the_next_leader() {

@@ -76,6 +76,9 @@ pub(crate) struct ReadRecordsRequest {
     pub partition: i32,
     #[prost(int64, tag = "3")]
     pub offset: i64,
+    /// The replica must have cleaned its log this far, or deleted keys could return with its batches.
+    #[prost(int64, tag = "4")]
+    pub cleaned: i64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -83,6 +86,12 @@ pub(crate) struct ReadRecordsResponse {
     /// As they are in the log. Empty if the replica lacks them too.
     #[prost(bytes = "bytes", tag = "1")]
     pub batches: Bytes,
+    /// There are no batches yet, since the replica first cleans its log as far as asked.
+    #[prost(bool, tag = "2")]
+    pub is_cleaning: bool,
+    /// See [`norn_core::replica::Cleaned::sparse_end`].
+    #[prost(int64, tag = "3")]
+    pub sparse_end: i64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

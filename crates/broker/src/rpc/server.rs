@@ -129,10 +129,12 @@ async fn read_records(
     let topic = Uuid::from_slice(&asked.topic).map_err(|_| Status::invalid_argument("no topic id"))?;
     let read = async {
         let partitions = context.replication().await?;
-        partitions.read_records(TopicId(topic), asked.partition, Offset(asked.offset)).await
+        partitions
+            .read_records(TopicId(topic), asked.partition, Offset(asked.offset), Offset(asked.cleaned))
+            .await
     };
     match task::wait(|| "records for another replica".into(), clock::timeout_at(deadline, read)).await {
-        Ok(Some(batches)) => Ok(ReadRecordsResponse { batches }),
+        Ok(Some(response)) => Ok(response),
         Ok(None) => Err(Status::unavailable("the replica is not there yet")),
         Err(_) => Err(Status::deadline_exceeded("the records could not be read in time")),
     }

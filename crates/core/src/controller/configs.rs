@@ -187,6 +187,7 @@ fn broker_changes(
     let inherited =
         ConfigLayers { topic: &none, broker, cluster: image.cluster_configs(), file: &config.static_configs };
     let changes = without_early_rates(image, changes(table, present, &inherited, &edits)?)?;
+    let changes = without_early_cleaner(image, table, changes)?;
     if changes.iter().any(|change| bears_on_sync_intervals(&change.name)) {
         let next = changed(present, &changes);
         match node {
@@ -221,6 +222,27 @@ fn without_early_rates(
         |change: &ConfigChange| [LEADER_RATE, FOLLOWER_RATE, MOVE_RATE].contains(&change.name.as_str());
     changes.retain(|change| !is_rate(change) || change.value.as_deref() != Some(UNLIMITED));
     match changes.iter().any(is_rate) {
+        true => Err(too_low.into()),
+        false => Ok(changes),
+    }
+}
+
+/// Rejects a setting of the cleaner below the level at which logs are compacted. A value that changes nothing there is accepted, and
+/// not stored.
+fn without_early_cleaner(
+    image: &Image,
+    table: &ConfigTable,
+    mut changes: Vec<ConfigChange>,
+) -> Result<Vec<ConfigChange>, ControllerError> {
+    let Err(too_low) = image.require_level(FeatureLevel::EXACTLY_ONCE, "Compaction") else {
+        return Ok(changes);
+    };
+    let is_of_cleaner = |change: &ConfigChange| change.name.starts_with("log.cleaner.");
+    let changes_nothing = |ConfigChange { name, value }: &ConfigChange| {
+        name == "log.cleaner.enable" || table.get(name).is_ok_and(|def| def.default == value.as_deref())
+    };
+    changes.retain(|change| !(is_of_cleaner(change) && changes_nothing(change)));
+    match changes.iter().any(is_of_cleaner) {
         true => Err(too_low.into()),
         false => Ok(changes),
     }

@@ -5,7 +5,6 @@ use super::config_def::ConfigType::{Boolean, Double, Int, List, Long, String};
 use super::config_def::{Allowed, ConfigDef, ConfigTable, ConfigType, Synonym, UpdateMode};
 
 const RECOMPRESS: &str = "batches stay as their producer compressed them";
-const COMPACTION: &str = "there is no compaction yet, compacted topics only grow";
 const FLUSH: &str = "flush.mode says when data is synced";
 const TIERED: &str = "there is no tiered storage";
 
@@ -93,9 +92,8 @@ const DEFS: &[ConfigDef] = &[
         "86400000",
         AtLeast(0),
         &[same("log.cleaner.delete.retention.ms")],
-        "How long a compacted topic keeps tombstones.",
-    )
-    .without_effect(COMPACTION),
+        "How long a compacted topic keeps tombstones after all its replicas have compacted past them.",
+    ),
     topic(
         "file.delete.delay.ms",
         Long,
@@ -188,8 +186,7 @@ const DEFS: &[ConfigDef] = &[
         AtLeast(1),
         &[same("log.cleaner.max.compaction.lag.ms")],
         "How long a record may stay out of compaction.",
-    )
-    .without_effect(COMPACTION),
+    ),
     topic(
         "max.message.bytes",
         Int,
@@ -229,8 +226,7 @@ const DEFS: &[ConfigDef] = &[
         Between(0, 1),
         &[same("log.cleaner.min.cleanable.ratio")],
         "The share of uncompacted log at which compaction starts.",
-    )
-    .without_effect(COMPACTION),
+    ),
     topic(
         "min.compaction.lag.ms",
         Long,
@@ -238,8 +234,7 @@ const DEFS: &[ConfigDef] = &[
         AtLeast(0),
         &[same("log.cleaner.min.compaction.lag.ms")],
         "How long a record stays out of compaction at least.",
-    )
-    .without_effect(COMPACTION),
+    ),
     topic(
         "min.insync.replicas",
         Int,

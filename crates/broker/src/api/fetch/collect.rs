@@ -23,7 +23,7 @@ use norn_protocol::{
 
 use super::{
     racks::send_back,
-    read::{read, record_bytes},
+    read::{copied_bytes, read, record_bytes},
     sessions::lock,
     subscription::{PartitionKey, PartitionRequest, ReportedState, Subscription},
     ActiveSession, Limits, READS_TIMEOUT,
@@ -36,6 +36,9 @@ use crate::{
 /// How long each partition's read may take, even if those before it took all the time.
 pub(super) const READ_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
+/// A response is complete once it has so many bytes of records in memory, as those of compacted segments are.
+const COPIED_BYTES_MAX: u64 = 8 << 20;
+
 /// The partitions of a response, by slot.
 pub(super) type Partitions = BTreeMap<u32, (PartitionKey, FetchedPartition<File>)>;
 
@@ -45,6 +48,8 @@ pub(super) struct Collector {
     pub partitions: Partitions,
     /// Bytes of records in `partitions`.
     pub bytes: u64,
+    /// Those of them that are in memory.
+    copied: u64,
     /// Number of `partitions` with an error.
     failed: usize,
     has_waited: bool,
@@ -86,6 +91,7 @@ impl Collector {
             || (all_failed && round.has_new_error)
             || round.available_bytes >= limits.min_bytes
             || self.bytes >= limits.max_bytes
+            || self.copied >= COPIED_BYTES_MAX
     }
 
     async fn collect_one(
@@ -98,7 +104,8 @@ impl Collector {
         round: &mut Round,
     ) {
         let error_before = self.remove(slot);
-        let bytes_left = limits.max_bytes.saturating_sub(self.bytes);
+        let bytes_left =
+            if self.copied < COPIED_BYTES_MAX { limits.max_bytes.saturating_sub(self.bytes) } else { 0 };
         let request = subscription.request;
         let redirect = active.rack.as_ref().and_then(|rack| rack.redirect(replicas, &subscription));
         let is_redirect = redirect.is_some();
@@ -113,6 +120,7 @@ impl Collector {
         round.available_bytes = round.available_bytes.saturating_add(available);
         let read_bytes = record_bytes(&read);
         self.bytes += read_bytes;
+        self.copied += copied_bytes(&read);
         if let Some(error) = read.error {
             self.failed += 1;
             // A client that has received the error before would only repeat its request at once.
@@ -172,6 +180,7 @@ impl Collector {
     fn remove(&mut self, slot: u32) -> Option<ErrorCode> {
         let (_, earlier) = self.partitions.remove(&slot)?;
         self.bytes -= record_bytes(&earlier);
+        self.copied -= copied_bytes(&earlier);
         self.failed -= usize::from(earlier.error.is_some());
         earlier.error
     }

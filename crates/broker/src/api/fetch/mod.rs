@@ -2,6 +2,7 @@
 //! (KIP-227). A long poll waits until a partition publishes a change; it never polls in a loop.
 
 mod collect;
+mod gaps;
 mod isolation;
 mod legacy;
 mod racks;
@@ -24,6 +25,7 @@ use norn_env::{
     task::{self, Shutdown},
 };
 use norn_protocol::{
+    batch::message_set::Format,
     fetch::{FetchResponse, FetchedTopic, NodeEndpoint},
     types::{LeaderEpoch, NodeId, Offset, TopicId},
     ErrorCode,
@@ -205,6 +207,7 @@ fn requested_partitions(request: &FetchRequest, version: i16) -> Vec<(PartitionK
                 leader_epoch: LeaderEpoch(p.current_leader_epoch),
                 reads_followers,
                 reads_committed,
+                reads_batches: Format::of_fetch(version).is_none(),
             };
             (PartitionKey { name: name.clone(), id, index: p.partition }, request)
         };

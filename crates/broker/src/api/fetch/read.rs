@@ -1,8 +1,6 @@
 //! Reads one partition for a Fetch: checks the client's epoch and offset against the published view, and locates the file
 //! range to send. The partition's task is not involved.
 
-use std::ops::Range;
-
 use norn_core::replica::{check_epoch, Bounds, FetchAt};
 use norn_env::disk::File;
 use norn_log::{FilePosition, ReadError};
@@ -13,6 +11,7 @@ use norn_protocol::{
 };
 
 use super::{
+    gaps::{in_file, read_over_gaps, Batches, Extent},
     isolation,
     subscription::{PartitionKey, PartitionRequest},
 };
@@ -68,10 +67,10 @@ pub(super) async fn read(
         FetchAt::Readable if max == 0 && !at_least_one_batch => return (empty, 0),
         FetchAt::Readable => {}
     }
-    let error = match records(partition, view, request.offset..end, max, at_least_one_batch).await {
-        Ok((records, limit)) => {
-            let aborted =
-                request.reads_committed.then(|| isolation::aborted(view, request.offset, &records, end));
+    let error = match records(partition, view, request, end, max, at_least_one_batch).await {
+        Ok((found, limit)) => {
+            let (records, from) = found.map_or((vec![], request.offset), |(part, from)| (vec![part], from));
+            let aborted = request.reads_committed.then(|| isolation::aborted(view, from, &records, end));
             let read = FetchedPartition { records, aborted, ..empty };
             let available = available_bytes(&read, limit, request);
             return (read, available);
@@ -92,20 +91,27 @@ pub(super) async fn read(
     failed(error)
 }
 
-/// The first batches of `offsets`, and the position at which those end.
+/// The first batches of the request below `end`, and the position of that.
 async fn records(
     partition: &Partition,
     view: &View,
-    offsets: Range<Offset>,
+    request: PartitionRequest,
+    end: Offset,
     max_bytes: u64,
     at_least_one_batch: bool,
-) -> Result<(Vec<Part<File>>, FilePosition), ReadError> {
-    let limit = isolation::limit(view, offsets.end).await?;
-    let Some(range) = view.log.locate(offsets.start, max_bytes, limit, at_least_one_batch).await? else {
-        return Ok((vec![], limit));
+) -> Result<(Option<Batches>, FilePosition), ReadError> {
+    let (offset, limit) = (request.offset, isolation::limit(view, end).await?);
+    let found = if request.reads_batches && view.log.has_empty_batches(offset) {
+        // Boxed, so that the futures of all other reads stay small.
+        Box::pin(read_over_gaps(&view.log, offset, Extent { end, limit, max_bytes, at_least_one_batch }))
+            .await?
+    } else {
+        view.log.locate(offset, max_bytes, limit, at_least_one_batch).await?.map(in_file)
     };
-    partition.verify_if_refetched(&view.log, offsets.start).await?;
-    Ok((vec![Part::File { file: range.file, pos: range.pos, len: range.len }], limit))
+    if let Some((_, from)) = &found {
+        partition.verify_if_refetched(&view.log, *from).await?;
+    }
+    Ok((found, limit))
 }
 
 /// How many bytes the partition has for the client, as Kafka counts them towards `min_bytes`: from the start of the read
@@ -113,10 +119,16 @@ async fn records(
 /// that of the limit, the number counts as unlimited.
 fn available_bytes(read: &FetchedPartition<File>, limit: FilePosition, request: PartitionRequest) -> u64 {
     match read.records.first() {
-        Some(Part::File { .. }) if request.offset < limit.segment => u64::MAX,
+        Some(_) if request.offset < limit.segment => u64::MAX,
         Some(Part::File { pos, len, .. }) => limit.byte.saturating_sub(*pos).min(request.max_bytes).max(*len),
-        _ => 0,
+        Some(Part::Bytes(batches)) => batches.len() as u64,
+        None => 0,
     }
+}
+
+/// The bytes of records that are in memory.
+pub(super) fn copied_bytes(read: &FetchedPartition<File>) -> u64 {
+    read.records.iter().filter(|part| matches!(part, Part::Bytes(_))).map(Part::len).sum()
 }
 
 pub(super) fn record_bytes(read: &FetchedPartition<File>) -> u64 {

@@ -37,6 +37,8 @@ pub(crate) struct PartitionRequest {
     pub reads_followers: bool,
     /// Whether the client reads only the records of committed transactions.
     pub reads_committed: bool,
+    /// Whether the client gets batches, and not messages of an old format, whose conversion skips empty batches by itself.
+    pub reads_batches: bool,
 }
 
 #[derive(Clone, Debug)]

@@ -1,6 +1,7 @@
 //! The table of settings, grouped by area. Names and defaults are those of Kafka 4, unless the documentation of a setting
 //! says otherwise. Kafka's other settings are in `unsupported`.
 
+mod cleaner;
 mod log;
 mod quorum;
 mod throttles;
@@ -438,6 +439,7 @@ const AREAS: [&[ConfigDef]; 15] = [
     &TOPICS,
     &log::STORAGE,
     &log::LOG,
+    &cleaner::CLEANER,
     &GROUPS,
     &OFFSETS,
     &PRODUCERS,

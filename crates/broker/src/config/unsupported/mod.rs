@@ -25,7 +25,6 @@ const OWN_VALUES: &[(&str, Option<&str>)] = &[
     ("group.consumer.migration.policy", Some("disabled")),
     ("group.coordinator.append.linger.ms", Some("0")),
     ("group.coordinator.rebalance.protocols", Some("classic")),
-    ("log.cleaner.enable", Some("false")),
     ("metadata.log.max.snapshot.interval.ms", Some("0")),
     ("metric.reporters", Some("")),
     ("principal.builder.class", None),

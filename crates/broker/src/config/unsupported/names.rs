@@ -291,24 +291,6 @@ const TIERED: UnsupportedGroup = UnsupportedGroup {
     ],
 };
 
-const CLEANER: UnsupportedGroup = UnsupportedGroup {
-    reason: "Norn does not compact topics yet; compacted topics only grow",
-    is_error: false,
-    names: &[
-        ("log.cleaner.backoff.ms", Long, Some("15000")),
-        ("log.cleaner.dedupe.buffer.size", Long, Some("134217728")),
-        ("log.cleaner.delete.retention.ms", Long, Some("86400000")),
-        ("log.cleaner.enable", Boolean, Some("true")),
-        ("log.cleaner.io.buffer.load.factor", Double, Some("0.9")),
-        ("log.cleaner.io.buffer.size", Int, Some("524288")),
-        ("log.cleaner.io.max.bytes.per.second", Double, Some("1.7976931348623157E308")),
-        ("log.cleaner.max.compaction.lag.ms", Long, Some("9223372036854775807")),
-        ("log.cleaner.min.cleanable.ratio", Double, Some("0.5")),
-        ("log.cleaner.min.compaction.lag.ms", Long, Some("0")),
-        ("log.cleaner.threads", Int, Some("1")),
-    ],
-};
-
 const THREADS: UnsupportedGroup = UnsupportedGroup {
     reason: "Norn sizes its thread pool by the number of cores",
     is_error: false,
@@ -459,7 +441,6 @@ pub(in crate::config) const UNSUPPORTED: &[UnsupportedGroup] = &[
     SHARE_GROUPS,
     STREAMS_GROUPS,
     TIERED,
-    CLEANER,
     THREADS,
     REPLICATION,
     QUORUM,

@@ -47,7 +47,9 @@ use table_publisher::TablePublisher;
 use tokio::sync::watch;
 use tracing::error;
 
-use super::{actor::PartitionExit, ready_set::ReadySet, view::PublishedView, Partition, PartitionTable};
+use super::{
+    actor::PartitionExit, ready_set::ReadySet, view::PublishedView, CleanerInbox, Partition, PartitionTable,
+};
 use crate::{
     config::Storage,
     controller::Controller,
@@ -71,6 +73,8 @@ pub(crate) struct ManagerSetup {
     pub stalls: Vec<DirStalls>,
     /// Connections to other replicas.
     pub links: Links,
+    /// For each of `dirs`, the inbox of the cleaner of ordinary topics, and that for internal ones.
+    pub cleaners: Vec<[CleanerInbox; 2]>,
     pub storage: Storage,
     /// `replica.lag.time.max.ms`.
     pub lag_time_max: Duration,

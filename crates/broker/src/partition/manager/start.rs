@@ -131,6 +131,7 @@ impl PartitionManager {
                 is_rack_aware: self.setup.effective_config.is_rack_aware(),
             },
             links: self.setup.links.in_dir(dir),
+            cleaner: self.setup.cleaners[dir][usize::from(partition.is_internal())].clone(),
         };
         let dir_stalls = self.setup.stalls[dir].clone();
         let state = StateSetup {

@@ -11,6 +11,7 @@ use norn_protocol::{
 };
 use tracing::trace;
 
+use super::compact::save_if_due;
 use crate::partition::{events::serve_during, message::ReceivedAppend, state::PartitionState};
 
 /// Appends the leader's records, if they continue this log.
@@ -29,6 +30,9 @@ pub(in crate::partition) async fn append_received(
         let (operation, path) = ("leave space for metadata beside", state.context.id.to_string());
         let full = LogError::Io { operation, path, source: io::ErrorKind::StorageFull.into() };
         return state.log_failed(&full);
+    }
+    if let Err(cause) = save_if_due(log, state).await {
+        return state.log_failed(&cause);
     }
     let with_offset = |batch: Batch| {
         let at = batch.header.base_offset;

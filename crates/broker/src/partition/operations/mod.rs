@@ -4,6 +4,7 @@
 //! the components of the result.
 
 pub(super) mod append;
+pub(super) mod compact;
 pub(super) mod follow;
 pub(super) mod orders;
 pub(super) mod repair;

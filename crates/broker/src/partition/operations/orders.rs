@@ -4,7 +4,8 @@ use norn_core::replica::Event;
 use norn_log::{LogError, PartitionLog};
 
 use super::{
-    repair::repair,
+    compact::{report_cleaned, roll, save_if_due},
+    repair::{repair, rewrite},
     truncate::{restart, truncate},
 };
 use crate::partition::{
@@ -39,6 +40,14 @@ pub(in crate::partition) async fn update_log(log: &mut PartitionLog, state: &mut
         }
     }
     execute_orders(log, state).await;
+    if !state.availability.is_offline() {
+        report_cleaned(log, state);
+        if let Err(cause) = save_if_due(log, state).await {
+            return state.log_failed(&cause);
+        }
+        // The replica may have given orders meanwhile.
+        execute_orders(log, state).await;
+    }
     if state.replica.needs_syncs() && state.log.submit_sync(log) {
         state.availability.sync_began();
         state.step(Event::FlushStarted);
@@ -67,6 +76,8 @@ async fn execute(
         }
         LogOrder::Restart { start, lost } => restart(log, state, start, lost).await,
         LogOrder::Repair(found) => repair(log, state, *found).await,
+        LogOrder::Rewrite(found) => rewrite(log, state, *found).await,
+        LogOrder::Roll => roll(log, state).await,
         LogOrder::DeleteRecords { start } => {
             let Some(deleted) = serve_during(state, log.delete_before(start)).await else { return Ok(()) };
             deleted?;

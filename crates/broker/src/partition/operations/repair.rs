@@ -6,8 +6,12 @@ use norn_log::{LogError, PartitionLog};
 use norn_protocol::types::Offset;
 use tracing::info;
 
+use super::compact::{apply, make_sparse};
 use crate::partition::{
-    events::serve_during, producer_replay::replay, repair_search::Repair, state::PartitionState,
+    events::serve_during,
+    producer_replay::replay,
+    repair_search::{Repair, Rewrite},
+    state::PartitionState,
 };
 
 pub(super) async fn repair(
@@ -66,6 +70,30 @@ pub(super) async fn finish_replay(log: &PartitionLog, state: &mut PartitionState
     state.log_changed(log);
     state.repairs.stop();
     state.hide_producers(hidden);
+    state.search_replicas();
+    Ok(())
+}
+
+/// Replaces a segment by a new generation with the records of another replica, of which either may be compacted.
+pub(super) async fn rewrite(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    rewrite: Rewrite,
+) -> Result<(), LogError> {
+    let Rewrite { offset, first, view, step, sparse_end, source } = rewrite;
+    if make_sparse(log, state, &view, sparse_end).await? {
+        // The source may have other batches than those that the producers' states were built from.
+        prepare_replay(log, state, first).await?;
+        if apply(log, state, step).await?.is_some_and(|applied| applied.is_done()) {
+            info!(log = %state.context.id, %offset, %source, "replaced corrupt records by those of another replica");
+            // That search ends the repair, or finds what is left of the range.
+            state.repairs.search_again(offset);
+            return finish_replay(log, state).await;
+        }
+    }
+    state.repairs.stop();
+    // The log has changed since the search, or the disk is full.
+    state.repairs.search_again(offset);
     state.search_replicas();
     Ok(())
 }

@@ -1,0 +1,242 @@
+//! The task that cleans the logs of one data directory, either those of internal topics or all others.
+//!
+//! - It owns the schedule of their passes, and runs one at a time, the most urgent first.
+//! - Partitions send to it through an inbox that has each of them once. It also checks all logs each `log.cleaner.backoff.ms`.
+//! - It sends to the queues of partitions, whose tasks make all changes to their logs.
+//! - It ends when its handle is dropped. A pass that is interrupted has changed no key's last value.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use norn_core::metadata::FeatureLevel;
+use norn_env::{
+    clock::{self, Duration, Instant},
+    select, task,
+};
+use norn_log::LogId;
+use norn_protocol::types::TopicId;
+use tracing::{debug, info, warn};
+
+use super::{
+    job::Job,
+    node::Node,
+    pass::{PassError, Report},
+};
+use crate::{
+    metrics::{CleanerId, LastPass, LogStatus},
+    partition::{CleanerInbox, Partition},
+};
+
+/// A log whose passes fail waits twice as long each time, up to so many doublings of `log.cleaner.backoff.ms`.
+const DOUBLINGS_MAX: u32 = 5;
+/// A pass that reads less is logged only for debugging: a busy coordinator causes several each second.
+const LOGGED_BYTES_MIN: u64 = 64 << 20;
+/// Logs that are checked between two yields. Most checks wait for nothing.
+const CHECKS_AT_ONCE: usize = 256;
+
+type Id = (TopicId, i32);
+
+/// A log whose latest pass has failed.
+struct Failed {
+    reason: String,
+    times: u32,
+    retry_at: Instant,
+}
+
+pub(super) struct Cleaner {
+    id: CleanerId,
+    node: Arc<Node>,
+    inbox: CleanerInbox,
+    /// The logs that need a pass, each with its urgency.
+    due: BTreeMap<Id, (u64, Arc<Partition>)>,
+    failed: BTreeMap<Id, Failed>,
+    /// Whether the operator was told that the feature level is too low.
+    has_named_level: bool,
+}
+
+impl Cleaner {
+    pub fn new(id: CleanerId, node: Arc<Node>, inbox: CleanerInbox) -> Cleaner {
+        Cleaner { id, node, inbox, due: BTreeMap::new(), failed: BTreeMap::new(), has_named_level: false }
+    }
+
+    pub async fn run(mut self) {
+        let mut images = self.node.setup.controller.images();
+        let (mut checked_at, mut was_running) = (clock::now(), false);
+        loop {
+            let settings = self.node.settings();
+            let has_level = images.borrow_and_update().has_level(FeatureLevel::EXACTLY_ONCE);
+            let is_running = settings.is_enabled && has_level;
+            let woken = self.inbox.take();
+            if !is_running {
+                self.pause(!has_level && !woken.is_empty());
+            } else if !was_running || checked_at + settings.backoff <= clock::now() {
+                self.check_all().await;
+                checked_at = clock::now();
+            } else {
+                for id in woken {
+                    let found = self.node.setup.partitions.borrow().resolve(None, id.0, id.1);
+                    if let Ok(partition) = found {
+                        self.check(&partition).await;
+                    }
+                }
+            }
+            was_running = is_running;
+            if let Some(partition) = self.take_most_urgent() {
+                Box::pin(self.clean(&partition, settings.backoff)).await;
+                continue;
+            }
+            let next = async {
+                select! {
+                    () = self.inbox.changed() => {}
+                    _ = clock::sleep_until(checked_at + settings.backoff), if is_running => {}
+                    // The level or a setting may have changed.
+                    Ok(()) = images.changed() => {}
+                }
+            };
+            task::idle(|| "a log to clean".into(), next).await;
+        }
+    }
+
+    /// Forgets all logs. `is_level_missed`: a compacted one is not cleaned because of the feature level.
+    fn pause(&mut self, is_level_missed: bool) {
+        (self.due, self.failed) = Default::default();
+        self.node
+            .setup
+            .metrics
+            .cleaner
+            .update(self.id, |status| (status.logs, status.ran_at) = Default::default());
+        if is_level_missed && !std::mem::replace(&mut self.has_named_level, true) {
+            let image = self.node.setup.controller.image();
+            if let Err(too_low) = image.require_level(FeatureLevel::EXACTLY_ONCE, "Compaction") {
+                info!("{too_low}");
+            }
+        }
+    }
+
+    async fn check_all(&mut self) {
+        let table = self.node.setup.partitions.borrow().clone();
+        let is_open = |(topic, index): Id| table.resolve(None, topic, index).is_ok();
+        self.failed.retain(|id, _| is_open(*id));
+        self.node.setup.metrics.cleaner.update(self.id, |status| {
+            status.logs.retain(|log, _| is_open((log.topic_id, log.partition)));
+            status.ran_at = Some(clock::now());
+        });
+        let id = self.id;
+        let own: Vec<_> = table.iter().filter(|it| (it.dir(), it.is_internal()) == id).cloned().collect();
+        for some in own.chunks(CHECKS_AT_ONCE) {
+            for partition in some {
+                self.check(partition).await;
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Updates the schedule and the metrics for a log. Returns the job if a pass is due.
+    async fn check(&mut self, partition: &Arc<Partition>) -> Option<Job> {
+        let (id, log) = ((partition.topic_id(), partition.index()), log_id(partition));
+        self.due.remove(&id);
+        let Some(job) = Job::check(partition).await else {
+            let status = status_without_job(partition);
+            self.node.setup.metrics.cleaner.update(self.id, |all| match status {
+                Some(status) => _ = all.logs.insert(log, status),
+                None => _ = all.logs.remove(&log),
+            });
+            return None;
+        };
+        let survey = &job.survey;
+        if survey.plan.is_none() {
+            self.failed.remove(&id);
+        }
+        let failed = self.failed.get(&id);
+        let status = LogStatus {
+            dirty_ratio: survey.dirty_ratio,
+            uncleanable_bytes: failed.map_or(0, |_| survey.dirty_bytes),
+            delay_ms: survey.delay_ms,
+            awaited: if survey.waits_for_replicas { job.view.compaction.awaited.clone() } else { vec![] },
+            failure: failed.map(|failed| failed.reason.clone()),
+        };
+        self.node.setup.metrics.cleaner.update(self.id, |all| _ = all.logs.insert(log, status));
+        let plan =
+            survey.plan.as_ref().filter(|_| failed.is_none_or(|failed| failed.retry_at <= clock::now()))?;
+        self.due.insert(id, (plan.urgency(), partition.clone()));
+        Some(job)
+    }
+
+    fn take_most_urgent(&mut self) -> Option<Arc<Partition>> {
+        let id = *self.due.iter().max_by_key(|(_, (urgency, _))| *urgency)?.0;
+        self.due.remove(&id).map(|(_, partition)| partition)
+    }
+
+    /// Runs a pass over the log as it is now, if one is still due.
+    async fn clean(&mut self, partition: &Arc<Partition>, backoff: Duration) {
+        let (id, log, began) = ((partition.topic_id(), partition.index()), log_id(partition), clock::now());
+        let Some(mut job) = self.check(partition).await else { return };
+        self.due.remove(&id);
+        let Some(plan) = job.survey.plan.take() else { return };
+        let result = job.run(plan, &self.node).await;
+        drop(job);
+        match result {
+            Ok(report) => {
+                self.count(&log, &report, clock::now() - began);
+                if self.failed.remove(&id).is_some() {
+                    info!(%log, "the log is compacted again");
+                }
+            }
+            // The next check of all logs finds out what has changed.
+            Err(PassError::Cancelled) => return debug!(%log, "a pass of compaction was cancelled"),
+            Err(cause) => {
+                if let PassError::Corrupt { offset } = &cause {
+                    partition.report_corrupt(*offset);
+                }
+                self.node.setup.metrics.cleaner.failed_passes.inc();
+                let (reason, earlier) = (cause.to_string(), self.failed.remove(&id));
+                if earlier.as_ref().is_none_or(|earlier| earlier.reason != reason) {
+                    warn!(%log, "the log cannot be compacted, and grows until a later pass succeeds: {reason}");
+                }
+                let times = earlier.map_or(0, |earlier| earlier.times + 1).min(DOUBLINGS_MAX);
+                self.failed
+                    .insert(id, Failed { reason, times, retry_at: clock::now() + backoff * (1 << times) });
+            }
+        }
+        // A pass whose map was full leaves the log due.
+        self.inbox.add(id);
+    }
+
+    fn count(&self, log: &LogId, report: &Report, time: Duration) {
+        let Report { cleaned, bytes_read, bytes_written, records_removed, map_utilization, .. } = *report;
+        if bytes_read == 0 {
+            return;
+        }
+        match bytes_read < LOGGED_BYTES_MIN {
+            true => {
+                debug!(%log, %cleaned, bytes_read, bytes_written, records_removed, "compacted in {time:?}")
+            }
+            false => {
+                info!(%log, %cleaned, bytes_read, bytes_written, records_removed, "compacted in {time:?}")
+            }
+        }
+        let metrics = &self.node.setup.metrics.cleaner;
+        metrics.passes.inc();
+        metrics.removed_records.inc_by(records_removed);
+        metrics.update(self.id, |status| {
+            status.last_pass = LastPass { time, map_utilization, bytes_read, bytes_written };
+            status.ran_at = Some(clock::now());
+        });
+    }
+}
+
+/// The status of a compacted log that is not cleaned because no replica has its corrupt records.
+fn status_without_job(partition: &Partition) -> Option<LogStatus> {
+    let view = partition.view();
+    let offset = *view.missing.as_ref().filter(|_| view.compaction.rules.is_some())?.first()?;
+    let dirty =
+        view.log.segments.iter().filter(|segment| segment.next_offset() > view.compaction.cleaned.offset);
+    Some(LogStatus {
+        uncleanable_bytes: dirty.map(|segment| segment.size()).sum(),
+        failure: Some(format!("no replica has the corrupt records at offset {offset}")),
+        ..LogStatus::default()
+    })
+}
+
+fn log_id(partition: &Partition) -> LogId {
+    LogId { topic: partition.topic().clone(), partition: partition.index(), topic_id: partition.topic_id() }
+}

@@ -1,0 +1,114 @@
+//! A cleaner's work on one log: the check whether a pass is due, and the pass.
+
+use std::sync::Arc;
+
+use norn_core::{
+    cleaner::{Plan, Survey},
+    Millis,
+};
+use norn_env::{
+    clock::{self, Duration, Instant},
+    select,
+};
+use norn_log::{Applied, CleaningStep, LogView};
+use norn_protocol::types::Offset;
+
+use super::{
+    node::Node,
+    pass::{self, Host, PassError, Report, Resources, Target},
+};
+use crate::partition::{CleanerRequest, Partition, PassStart, View, INTERNAL_ACTIVE_BYTES};
+
+/// How long a partition may take for a request. Its disk hangs then, and the pass is given up.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// The memory for keys of a pass over an internal topic at most. It runs beside the pass that has the directory's share.
+const INTERNAL_MAP_BYTES: usize = 16 << 20;
+
+/// A log at one moment, and what is to be done about it.
+pub(super) struct Job {
+    partition: Arc<Partition>,
+    pub view: Arc<View>,
+    target: Target,
+    pub survey: Survey,
+}
+
+fn deadline() -> Instant {
+    clock::now() + REQUEST_TIMEOUT
+}
+
+impl Job {
+    /// Checks the log, and closes its active segment if that has to be cleaned. `None` if the log is not cleaned now.
+    pub async fn check(partition: &Arc<Partition>) -> Option<Job> {
+        let job = Job::survey(partition).await?;
+        if !(job.survey.should_roll || partition.is_internal() && slows_down_loads(&job.view.log)) {
+            return Some(job);
+        }
+        partition.ask_for_cleaner(|reply| CleanerRequest::Roll { reply }, deadline()).await?;
+        Job::survey(partition).await
+    }
+
+    async fn survey(partition: &Arc<Partition>) -> Option<Job> {
+        let view = partition.view();
+        let target = Target {
+            rules: view.compaction.rules.filter(|_| !view.compaction.is_paused && !view.is_offline())?,
+            log: view.log.clone(),
+            // A transaction whose marker is corrupt has no outcome yet.
+            stable: view.in_doubt.iter().map(|unread| unread.from).fold(view.last_stable, Offset::min),
+            cleaned_everywhere: view.compaction.cleaned.everywhere,
+            wanted: view.compaction.wanted,
+        };
+        let survey = pass::survey(&target, Millis(clock::wall_ms())).await;
+        Some(Job { partition: partition.clone(), view, target, survey })
+    }
+
+    /// Runs a pass. It ends with the partition's task, so that the files of a deleted topic are closed.
+    pub async fn run(&self, plan: Plan, node: &Node) -> Result<Report, PassError> {
+        select! {
+            () = self.partition.stopped() => Err(PassError::Cancelled),
+            report = self.clean(plan, node) => report,
+        }
+    }
+
+    async fn clean(&self, plan: Plan, node: &Node) -> Result<Report, PassError> {
+        let (view, end) = (self.view.log.clone(), plan.end);
+        let begun =
+            self.partition.ask_for_cleaner(|reply| CleanerRequest::Begin { view, end, reply }, deadline());
+        let PassStart { producers, config } =
+            begun.await.ok_or(PassError::Cancelled)?.ok_or(PassError::Full)?;
+        let settings = node.settings();
+        let share = settings.map_bytes / node.dirs;
+        let resources = Resources {
+            producers,
+            aborted: self.view.aborted.clone(),
+            config,
+            map_bytes: if self.partition.is_internal() { share.min(INTERNAL_MAP_BYTES) } else { share },
+            load_factor: settings.load_factor,
+            io_bytes: settings.io_bytes,
+            // A pass frees space, so it may take a part of what producers have to leave.
+            min_free_bytes: node.setup.min_free_bytes / 4 * 3,
+        };
+        pass::run(&self.target, plan, resources, &mut PassHost { partition: &self.partition, node }).await
+    }
+}
+
+/// Whether the active segment of an internal topic would take much of the time in which a new coordinator reads the log.
+fn slows_down_loads(log: &LogView) -> bool {
+    let active = log.segments.last().map_or(0, |segment| segment.size());
+    let clean = log.segments.iter().take_while(|segment| segment.next_offset() <= log.cleaning.cleaned);
+    active >= INTERNAL_ACTIVE_BYTES && active >= clean.map(|segment| segment.size()).sum()
+}
+
+struct PassHost<'a> {
+    partition: &'a Partition,
+    node: &'a Node,
+}
+
+impl Host for PassHost<'_> {
+    async fn apply(&mut self, step: CleaningStep) -> Option<Applied> {
+        self.partition.ask_for_cleaner(|reply| CleanerRequest::Apply { step, reply }, deadline()).await
+    }
+
+    async fn throttle(&mut self, bytes: u64) {
+        self.node.throttle(bytes).await;
+    }
+}

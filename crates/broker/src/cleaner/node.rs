@@ -1,0 +1,65 @@
+//! What all cleaners of a broker share.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use norn_core::throttle::Bucket;
+use norn_env::{
+    clock::{self, Duration},
+    task,
+};
+use tokio::sync::watch;
+
+use super::settings::Settings;
+use crate::{
+    controller::Controller, effective_config::EffectiveConfig, metrics::Metrics, partition::PartitionTable,
+};
+
+/// How often a throttled pass asks whether it may go on. The rate may change meanwhile.
+const THROTTLE_PAUSE: Duration = Duration::from_millis(50);
+
+/// What the cleaners are started with.
+pub(crate) struct CleanerSetup {
+    pub controller: Controller,
+    pub partitions: watch::Receiver<Arc<PartitionTable>>,
+    pub effective_config: Arc<EffectiveConfig>,
+    pub metrics: Arc<Metrics>,
+    /// `log.dir.min.free.bytes`
+    pub min_free_bytes: u64,
+}
+
+/// See the module.
+pub(super) struct Node {
+    pub setup: CleanerSetup,
+    /// The number of open data directories.
+    pub dirs: usize,
+    // Never locked across an await.
+    bucket: Mutex<Bucket>,
+}
+
+impl Node {
+    pub fn new(setup: CleanerSetup, dirs: usize) -> Node {
+        Node { setup, dirs, bucket: Mutex::new(Bucket::new(clock::now())) }
+    }
+
+    pub fn settings(&self) -> Settings {
+        Settings::resolve(&self.setup.effective_config.broker_layers(&self.setup.controller.image()))
+    }
+
+    fn bucket(&self) -> MutexGuard<'_, Bucket> {
+        self.bucket.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits until `log.cleaner.io.max.bytes.per.second` allows the bytes that a pass has just read or written.
+    pub async fn throttle(&self, bytes: u64) {
+        self.setup.metrics.cleaner.io_bytes.inc_by(bytes);
+        let total = self.bucket().spend(bytes);
+        loop {
+            // Bytes without a limit are no debt if one is set later.
+            let Some(rate) = self.settings().bytes_per_s else { return self.bucket().forgive() };
+            if self.bucket().has_paid(total, rate, clock::now()) {
+                return;
+            }
+            task::idle(|| "the cleaner's throttle".into(), clock::sleep(THROTTLE_PAUSE)).await;
+        }
+    }
+}

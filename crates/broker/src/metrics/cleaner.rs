@@ -1,0 +1,186 @@
+//! What the cleaners have done and what they have left to do, with the names of Kafka's `LogCleaner` and `LogCleanerManager`.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use norn_core::health::Partitions;
+use norn_env::clock::{self, Duration, Instant};
+use norn_log::LogId;
+use norn_protocol::types::NodeId;
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, EncodeMetric},
+    metrics::{counter::Counter, gauge::ConstGauge, MetricType},
+    registry::Registry,
+};
+
+/// A compacted log at its latest check.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LogStatus {
+    pub dirty_ratio: f64,
+    /// Bytes that stay dirty because of the failure.
+    pub uncleanable_bytes: u64,
+    /// By how much `max.compaction.lag.ms` is exceeded.
+    pub delay_ms: i64,
+    /// The followers for which tombstones wait.
+    pub awaited: Vec<NodeId>,
+    /// Why the log cannot be cleaned.
+    pub failure: Option<String>,
+}
+
+/// The latest pass of one cleaner.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LastPass {
+    pub time: Duration,
+    pub map_utilization: f64,
+    pub bytes_read: u64,
+    pub bytes_written: u64,
+}
+
+/// What one cleaner shows.
+#[derive(Debug, Default)]
+pub(crate) struct CleanerStatus {
+    pub logs: BTreeMap<LogId, LogStatus>,
+    pub last_pass: LastPass,
+    /// When it has last looked for work.
+    pub ran_at: Option<Instant>,
+}
+
+/// Names a cleaner: its data directory, and whether it has the internal topics.
+pub(crate) type CleanerId = (usize, bool);
+
+/// Each cleaner writes its own entry. Never locked across an await.
+#[derive(Clone, Debug, Default)]
+struct Statuses(Arc<Mutex<BTreeMap<CleanerId, CleanerStatus>>>);
+
+impl Statuses {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<CleanerId, CleanerStatus>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct CleanerMetrics {
+    pub passes: Counter,
+    pub failed_passes: Counter,
+    pub removed_records: Counter,
+    pub io_bytes: Counter,
+    statuses: Statuses,
+}
+
+impl CleanerMetrics {
+    pub fn register(&self, registry: &mut Registry) {
+        registry.register(
+            "norn_cleaner_passes",
+            "Passes of compaction that were completed",
+            self.passes.clone(),
+        );
+        let help = "Passes of compaction that ended at corrupt records, a full disk or an I/O error";
+        registry.register("norn_cleaner_failed_passes", help, self.failed_passes.clone());
+        let help = "Records that compaction has removed";
+        registry.register("norn_cleaner_removed_records", help, self.removed_records.clone());
+        registry.register(
+            "norn_cleaner_io_bytes",
+            "Bytes that compaction has read and written",
+            self.io_bytes.clone(),
+        );
+        registry.register_collector(Box::new(self.statuses.clone()));
+    }
+
+    pub fn update(&self, cleaner: CleanerId, change: impl FnOnce(&mut CleanerStatus)) {
+        change(self.statuses.lock().entry(cleaner).or_default());
+    }
+
+    /// A line for the node's health, if logs cannot be cleaned.
+    pub fn trouble(&self) -> Option<String> {
+        let statuses = self.statuses.lock();
+        let (mut partitions, mut first) = (Partitions::default(), None);
+        for (log, status) in statuses.values().flat_map(|status| &status.logs) {
+            if let Some(failure) = &status.failure {
+                partitions.add(log);
+                first.get_or_insert(failure);
+            }
+        }
+        first.map(|failure| format!("{partitions} cannot be compacted: {failure}"))
+    }
+}
+
+/// The name, help text and value of each gauge without labels.
+fn gauges(statuses: &BTreeMap<CleanerId, CleanerStatus>) -> [(&'static str, &'static str, f64); 8] {
+    let logs = || statuses.values().flat_map(|status| status.logs.values());
+    let passes = || statuses.values().map(|status| status.last_pass);
+    let max = |values: &mut dyn Iterator<Item = f64>| values.fold(0.0, f64::max);
+    let (read, written) =
+        passes().fold((0, 0), |sum, pass| (sum.0 + pass.bytes_read, sum.1 + pass.bytes_written));
+    let ran_at = statuses.values().filter_map(|status| status.ran_at).min();
+    [
+        (
+            "kafka_log_logcleanermanager_max_dirty_percent",
+            "The largest share of a compacted log that waits for a pass",
+            100.0 * max(&mut logs().map(|log| log.dirty_ratio)),
+        ),
+        (
+            "kafka_log_logcleanermanager_time_since_last_run_ms",
+            "The longest time since a cleaner has looked for work",
+            ran_at.map_or(0.0, |at| clock::now().saturating_duration_since(at).as_millis() as f64),
+        ),
+        (
+            "kafka_log_logcleanermanager_uncleanable_partitions_count",
+            "Replicas whose compaction fails",
+            logs().filter(|log| log.failure.is_some()).count() as f64,
+        ),
+        (
+            "kafka_log_logcleanermanager_uncleanable_bytes",
+            "Bytes of such replicas that are not compacted",
+            logs().map(|log| log.uncleanable_bytes).sum::<u64>() as f64,
+        ),
+        (
+            "kafka_log_logcleaner_max_compaction_delay_secs",
+            "The most by which a log exceeds max.compaction.lag.ms",
+            max(&mut logs().map(|log| log.delay_ms as f64 / 1000.0)),
+        ),
+        (
+            "kafka_log_logcleaner_max_clean_time_secs",
+            "The longest time that the latest pass of a cleaner took",
+            max(&mut passes().map(|pass| pass.time.as_secs_f64())),
+        ),
+        (
+            "kafka_log_logcleaner_max_buffer_utilization_percent",
+            "The largest share of its memory for keys that the latest pass of a cleaner used",
+            100.0 * max(&mut passes().map(|pass| pass.map_utilization)),
+        ),
+        (
+            "kafka_log_logcleaner_cleaner_recopy_percent",
+            "Bytes that the latest passes wrote, as a share of those that they read",
+            100.0 * written as f64 / read.max(1) as f64,
+        ),
+    ]
+}
+
+impl Collector for Statuses {
+    fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
+        let statuses = self.lock();
+        for (name, help, value) in gauges(&statuses) {
+            ConstGauge::new(value).encode(encoder.encode_descriptor(
+                name,
+                help,
+                None,
+                MetricType::Gauge,
+            )?)?;
+        }
+        let mut awaited: BTreeMap<NodeId, i64> = BTreeMap::new();
+        for node in statuses.values().flat_map(|status| status.logs.values()).flat_map(|log| &log.awaited) {
+            *awaited.entry(*node).or_default() += 1;
+        }
+        let help = "Partitions led here whose tombstones stay until their replica on that node is compacted";
+        let mut family =
+            encoder.encode_descriptor("norn_cleaner_awaited_replicas", help, None, MetricType::Gauge)?;
+        for (node, count) in awaited {
+            ConstGauge::new(count).encode(family.encode_family(&[("node", node.to_string())])?)?;
+        }
+        Ok(())
+    }
+}

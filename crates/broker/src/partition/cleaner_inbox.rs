@@ -1,0 +1,36 @@
+//! The partitions that have asked a cleaner to check their logs.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use norn_protocol::types::TopicId;
+use tokio::sync::Notify;
+
+/// Has each partition at most once, so a sender never waits. Clones are cheap.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CleanerInbox(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    // Locked only to add one or to take all, never across an await.
+    partitions: Mutex<BTreeSet<(TopicId, i32)>>,
+    added: Notify,
+}
+
+impl CleanerInbox {
+    pub fn add(&self, partition: (TopicId, i32)) {
+        self.0.partitions.lock().unwrap_or_else(PoisonError::into_inner).insert(partition);
+        self.0.added.notify_one();
+    }
+
+    pub fn take(&self) -> BTreeSet<(TopicId, i32)> {
+        std::mem::take(&mut *self.0.partitions.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Returns once a partition was added since the last return.
+    pub async fn changed(&self) {
+        self.0.added.notified().await;
+    }
+}

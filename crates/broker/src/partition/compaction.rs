@@ -1,0 +1,133 @@
+//! A partition's side of compaction: what it shows to its cleaner, and when it wakes that.
+
+use futures::{future::BoxFuture, FutureExt};
+use norn_core::{
+    cleaner::Rules,
+    metadata::is_internal,
+    replica::{Cleaned, Replica},
+};
+use norn_log::PartitionLog;
+use norn_protocol::types::Offset;
+
+use super::{
+    context::PartitionContext,
+    view::{CompactionView, View},
+};
+
+/// A new coordinator reads all of its partition, at about 60 MB a second. So the active segment of an internal topic is closed for the
+/// cleaner at this size, unless the rest of the log is larger.
+pub(crate) const INTERNAL_ACTIVE_BYTES: u64 = 8 << 20;
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Compaction {
+    /// How far another replica needs this log cleaned, to repair its own.
+    wanted_for_repair: Option<Offset>,
+    /// What the latest view shows.
+    shown: CompactionView,
+    /// The log when the cleaner was last woken for it.
+    woken_at: Option<Milestone>,
+    /// The request that takes this replica out of ISR and ELR.
+    leaving: Option<BoxFuture<'static, ()>>,
+}
+
+/// Changes when a pass may have become due for another reason than time.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct Milestone {
+    /// The segments that begin at or below the last stable offset.
+    stable_segments: usize,
+    /// Of an internal topic, in multiples of [`INTERNAL_ACTIVE_BYTES`].
+    active_size: u64,
+    rules: Rules,
+    everywhere: Offset,
+    wanted: Offset,
+}
+
+impl Compaction {
+    pub fn want(&mut self, offset: Offset) {
+        self.wanted_for_repair = self.wanted_for_repair.max(Some(offset));
+    }
+
+    pub fn shown(&self) -> &CompactionView {
+        &self.shown
+    }
+
+    /// Follows the replica. Returns whether the view has to change.
+    pub fn update(&mut self, context: &PartitionContext, replica: &Replica, is_repairing: bool) -> bool {
+        let (config, cleaned) = (&context.config, replica.cleaned());
+        if !config.cleanup_policy.compact && self.shown.rules.is_none() && self.shown.cleaned == cleaned {
+            return false;
+        }
+        let rules = Rules {
+            min_dirty_ratio: config.min_cleanable_dirty_ratio,
+            min_lag_ms: config.min_compaction_lag_ms,
+            max_lag_ms: config.max_compaction_lag_ms,
+            delete_retention_ms: config.delete_retention_ms,
+        };
+        // A log that still copies those records would be rewritten after each segment.
+        let targets = [Some(replica.cleaning_target()), self.wanted_for_repair].into_iter().flatten();
+        let wanted = targets.filter(|target| *target <= replica.bounds().high_watermark).max();
+        let current = CompactionView {
+            rules: config.cleanup_policy.compact.then_some(rules),
+            is_paused: is_repairing,
+            cleaned,
+            wanted: wanted.unwrap_or(Offset::ZERO),
+            awaited: replica.followers_less_cleaned(),
+        };
+        let has_changed = current != self.shown;
+        self.shown = current;
+        has_changed
+    }
+
+    /// `None` if the log is not cleaned now.
+    pub fn milestone(context: &PartitionContext, view: &View) -> Option<Milestone> {
+        let CompactionView { rules, is_paused, cleaned, wanted, .. } = view.compaction;
+        let rules = rules.filter(|_| !is_paused)?;
+        let active = view.log.segments.last().filter(|_| is_internal(&context.id.topic));
+        Some(Milestone {
+            stable_segments: view.log.segments.partition_point(|segment| segment.base() <= view.last_stable),
+            active_size: active.map_or(0, |segment| segment.size() / INTERNAL_ACTIVE_BYTES),
+            rules,
+            everywhere: cleaned.everywhere,
+            wanted,
+        })
+    }
+
+    /// Must be called after a view with this milestone was published.
+    pub fn published(&mut self, context: &PartitionContext, milestone: Option<Milestone>) {
+        if std::mem::replace(&mut self.woken_at, milestone) != milestone {
+            context.cleaner.add((context.id.topic_id, context.id.partition));
+        }
+    }
+
+    /// Asks the controller to take this replica out of ISR and ELR, until it has decided.
+    pub fn give_up_eligibility(&mut self, context: &PartitionContext) {
+        let (controller, id) = (context.controller.clone(), context.id.clone());
+        let request = async move { controller.replica_lost(id.topic_id, id.partition).await };
+        self.leaving.get_or_insert_with(|| request.boxed());
+    }
+
+    pub fn is_leaving(&self) -> bool {
+        self.leaving.is_some()
+    }
+
+    /// Waits for that decision. Pending forever without a request. Cancel-safe.
+    pub async fn left(&mut self) {
+        match &mut self.leaving {
+            Some(request) => request.await,
+            None => std::future::pending().await,
+        }
+        self.leaving = None;
+    }
+}
+
+/// What the log's checkpoint says.
+pub(super) fn stored_cleaned(log: &PartitionLog) -> Cleaned {
+    let stored = log.cleaning();
+    Cleaned {
+        offset: stored.cleaned,
+        sparse_end: stored.notes.sparse_end.max(stored.reach),
+        everywhere: stored.notes.everywhere,
+        unclean_epoch: stored.notes.copied_in,
+    }
+}

@@ -1,0 +1,131 @@
+//! What the partition's task does for its cleaner, which changes no file of the log by itself.
+
+use norn_core::replica::{Cleaned, Event};
+use norn_log::{Applied, CleaningStep, LogError, LogView, PartitionLog, ReplicaNotes};
+use norn_protocol::types::Offset;
+
+use crate::partition::{
+    compaction::stored_cleaned,
+    events::serve_during,
+    message::{CleanerRequest, PassStart},
+    state::PartitionState,
+};
+
+/// Carries out a request. Its reply channel closes if the log cannot be cleaned now.
+pub(in crate::partition) async fn serve_cleaner(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    request: CleanerRequest,
+) {
+    // A truncation may be ordered, and not begun yet.
+    let is_ready = !state.availability.is_offline() && !state.replica.is_writing();
+    if !is_ready || state.repairs.is_active() || !state.context.config.cleanup_policy.compact {
+        return;
+    }
+    // The cleaner may have given up, so that nobody gets the reply.
+    let served = match request {
+        CleanerRequest::Roll { reply } => roll(log, state).await.map(|()| _ = reply.send(())),
+        CleanerRequest::Begin { view, end, reply } => match begin_pass(log, state, &view, end).await {
+            Ok(None) => Ok(()),
+            Ok(Some(start)) => reply.send(Some(start)).or(Ok(())),
+            Err(cause) if cause.is_full() && log.fault().is_none() => reply.send(None).or(Ok(())),
+            Err(cause) => Err(cause),
+        },
+        CleanerRequest::Apply { step, reply } => {
+            apply(log, state, step).await.map(|applied| _ = applied.map(|applied| reply.send(applied)))
+        }
+    };
+    if let Err(cause) = served {
+        state.log_failed(&cause);
+    }
+}
+
+/// Closes the active segment.
+pub(super) async fn roll(log: &mut PartitionLog, state: &mut PartitionState) -> Result<(), LogError> {
+    // A roll that fails takes the log offline, and this one can wait.
+    if !state.context.free_space.admits_clients() || norn_env::descriptors::shortage().is_some() {
+        return Ok(());
+    }
+    let Some(rolled) = serve_during(state, log.roll()).await else { return Ok(()) };
+    rolled?;
+    state.log_changed(log);
+    state.publish();
+    Ok(())
+}
+
+async fn begin_pass(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    view: &LogView,
+    end: Offset,
+) -> Result<Option<PassStart>, LogError> {
+    Ok(make_sparse(log, state, view, end)
+        .await?
+        .then(|| PassStart { producers: state.producers.ids().collect(), config: log.config().clone() }))
+}
+
+/// Notes that records below `end` are about to replace older ones. Returns false if the log is no longer that of `view`.
+pub(super) async fn make_sparse(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    view: &LogView,
+    end: Offset,
+) -> Result<bool, LogError> {
+    if view.is_truncated() {
+        return Ok(false);
+    }
+    // The minimum over all replicas must outlive the tombstones that go because of it.
+    let cleaned = state.replica.cleaned();
+    let noted = Cleaned { sparse_end: cleaned.sparse_end.max(end), ..cleaned };
+    if noted.is_any() && noted != stored_cleaned(log) {
+        save(log, state, noted).await?;
+    }
+    let is_unchanged = !state.replica.is_writing();
+    if is_unchanged {
+        state.step(Event::Cleaned { offset: log.cleaning().cleaned, sparse_end: end });
+    }
+    Ok(is_unchanged)
+}
+
+/// Makes the files of a pass or a repair part of the log. `None` if the task stops.
+pub(super) async fn apply(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    step: CleaningStep,
+) -> Result<Option<Applied>, LogError> {
+    if step.wants_snapshot() && !log.is_snapshot_current() && !state.repairs.blocks_producers() {
+        let stored = log.store_producer_snapshot(state.producers.encode());
+        let Some(stored) = serve_during(state, stored).await else { return Ok(None) };
+        stored?;
+    }
+    let Some(applied) = serve_during(state, log.apply_cleaning(step)).await else { return Ok(None) };
+    let applied = applied?;
+    state.log_changed(log);
+    report_cleaned(log, state);
+    state.publish();
+    Ok(Some(applied))
+}
+
+/// Tells the replica how far the log is cleaned, if that has changed.
+pub(super) fn report_cleaned(log: &PartitionLog, state: &mut PartitionState) {
+    let (offset, sparse_end) = (log.cleaning().cleaned, log.cleaning().reach);
+    let known = state.replica.cleaned();
+    if (offset != known.offset || sparse_end > known.sparse_end) && !state.replica.is_writing() {
+        state.step(Event::Cleaned { offset, sparse_end });
+    }
+}
+
+/// Stores what the replica has learnt about compaction, if a restart must not lose it.
+pub(super) async fn save_if_due(log: &mut PartitionLog, state: &mut PartitionState) -> Result<(), LogError> {
+    let cleaned = state.replica.cleaned();
+    match cleaned.must_replace(&stored_cleaned(log)) {
+        true => Box::pin(save(log, state, cleaned)).await,
+        false => Ok(()),
+    }
+}
+
+async fn save(log: &mut PartitionLog, state: &mut PartitionState, cleaned: Cleaned) -> Result<(), LogError> {
+    let Cleaned { sparse_end, everywhere, unclean_epoch: copied_in, .. } = cleaned;
+    let notes = ReplicaNotes { sparse_end, everywhere, copied_in };
+    serve_during(state, log.save_replica_notes(notes)).await.unwrap_or(Ok(()))
+}
