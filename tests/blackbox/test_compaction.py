@@ -1,0 +1,261 @@
+"""Compacted topics as clients and operators see them."""
+
+import re
+import shutil
+import subprocess
+import time
+
+import confluent_kafka
+import kafka
+import pytest
+from broker import JAVA_JAR, Broker, admin_of, get, norn, wait_until_healthy
+from cluster import wait_for
+from confluent_kafka import KafkaError, TopicPartition
+from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
+from load import QUICK, commit, create_topics
+from voters import bootstrap, three_voters
+
+CLEANER = {"log.cleaner.backoff.ms": 50, "log.retention.check.interval.ms": 100}
+# Each record is compacted soon, also in the active segment.
+PROMPT = {"cleanup.policy": "compact", "internal.segment.bytes": "4000", "max.compaction.lag.ms": "200", "delete.retention.ms": "100"}
+CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
+
+
+def create(servers, topic, replicas=(1,), **config):
+    admin = admin_of(servers)
+    admin.create_topics([NewTopic(topic, 1, replica_assignment=[list(replicas)], config={**PROMPT, **config})])[topic].result(60)
+
+
+def produce(servers, topic, pairs, **config):
+    """Writes keys and values in batches of up to seven. Returns (offset, key, value) of each."""
+    reports = []
+    producer = confluent_kafka.Producer({"bootstrap.servers": servers, "batch.num.messages": 7, "enable.idempotence": True, **QUICK, **config})
+    for key, value in pairs:
+        producer.produce(topic, value, key, partition=0, on_delivery=lambda error, message: reports.append(error or message.offset()))
+    assert producer.flush(60) == 0
+    assert all(isinstance(report, int) for report in reports), reports
+    return [(offset, key, value) for offset, (key, value) in zip(reports, pairs, strict=True)]
+
+
+def rounds(count, keys=10):
+    return [(f"k{n % keys}", f"v{n}") for n in range(count * keys)]
+
+
+def survivors(records):
+    """The last record of each key that is not deleted."""
+    return sorted(record for record in {record[1]: record for record in records}.values() if record[2] is not None)
+
+
+def text(data):
+    return None if data is None else data.decode()
+
+
+def read(servers, topic, **config):
+    """All records, by librdkafka, which says when it is at the end."""
+    settings = {"group.id": "reader", "enable.auto.commit": False, "enable.partition.eof": True, "fetch.wait.max.ms": 20, "check.crcs": True}
+    consumer = confluent_kafka.Consumer({"bootstrap.servers": servers, **settings, **QUICK, **config})
+    consumer.assign([TopicPartition(topic, 0, confluent_kafka.OFFSET_BEGINNING)])
+    records = []
+    while (message := consumer.poll(60)) is not None and not message.error():
+        records.append((message.offset(), text(message.key()), text(message.value())))
+    consumer.close()
+    assert message is not None and message.error().code() == KafkaError._PARTITION_EOF, message and message.error()
+    return records
+
+
+def read_with_kafka_python(servers, topic, end=None, **config):
+    consumer, partition = kafka.KafkaConsumer(bootstrap_servers=servers, fetch_max_wait_ms=20, **config), kafka.TopicPartition(topic, 0)
+    consumer.assign([partition])
+    consumer.seek(partition, 0)
+    end = consumer.end_offsets([partition])[partition] if end is None else end
+    records, deadline = [], time.monotonic() + 60
+    while consumer.position(partition) < end:
+        assert time.monotonic() < deadline, f"{topic}: at {consumer.position(partition)} of {end}"
+        records += [(it.offset, text(it.key), text(it.value)) for it in consumer.poll(100).get(partition, [])]
+    consumer.close()
+    return records
+
+
+def metric(node, name):
+    """The sum over all labels."""
+    return sum(map(float, re.findall(rf"^{name}(?:{{.*}})? (\S+)$", get(f"127.0.0.1:{node.http}", "/metrics")[1], re.M)))
+
+
+def alter(servers, topic, name, value):
+    entry = ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET)
+    admin = admin_of(servers)
+    for altered in admin.incremental_alter_configs([ConfigResource("topic", topic, incremental_configs=[entry])]).values():
+        altered.result(60)
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with Broker(tmp_path_factory.mktemp("compaction"), offsets__topic__num__partitions=1, **CLEANER) as running:
+        yield running
+        assert "panicked" not in running.log(), running.log()
+
+
+@pytest.fixture(scope="module")
+def compacted(node):
+    """The records that are left of each topic: with gaps between them, with a gap at the end, and none at all."""
+    servers, written = node.bootstrap, {}
+    for topic in ("gaps", "tail", "nothing"):
+        create(servers, topic)
+    written["gaps"] = [
+        record
+        for codec in CODECS
+        for record in produce(servers, "gaps", [(codec, "kept"), *rounds(20), (f"last-{codec}", "kept")], **{"compression.type": codec})
+    ]
+    deletions = [(key, None) for key, _ in rounds(1)]
+    written["tail"] = produce(servers, "tail", [("first", "kept"), *rounds(20), *deletions])
+    written["nothing"] = produce(servers, "nothing", rounds(20) + deletions)
+    left = {topic: survivors(records) for topic, records in written.items()}
+    for topic, records in left.items():
+        wait_for(lambda topic=topic, records=records: read(servers, topic) == records)
+    return left
+
+
+def test_librdkafka_and_kafka_python_read_compacted_topics_to_their_ends(node, compacted):
+    for topic, records in compacted.items():
+        assert read(node.bootstrap, topic, **{"max.partition.fetch.bytes": 1}) == records
+        assert read_with_kafka_python(node.bootstrap, topic) == records
+    assert metric(node, "norn_cleaner_passes_total") >= 3 and metric(node, "norn_cleaner_removed_records_total") > 0
+
+
+def test_java_reads_compacted_topics_to_their_ends(node, compacted):
+    command = ["java", "-Xmx256m", "-cp", f"{JAVA_JAR}:{JAVA_JAR.parent}/libs/*", "norn.ReadToEnd", node.bootstrap, *compacted]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    expected = [f"{topic} {offset} {key} {value}" for topic, records in compacted.items() for offset, key, value in records]
+    assert (done.returncode, done.stdout.splitlines()) == (0, expected), done.stderr
+
+
+def test_a_client_of_the_old_message_formats_reads_over_gaps(node, compacted):
+    records = compacted["gaps"]
+    assert read_with_kafka_python(node.bootstrap, "gaps", records[-1][0] + 1, api_version=(0, 10, 1)) == records
+
+
+def test_offsets_stay_and_a_search_by_time_finds_a_record_that_is_left(node, compacted):
+    consumer = confluent_kafka.Consumer({"bootstrap.servers": node.bootstrap, "group.id": "search", **QUICK})
+    assert consumer.get_watermark_offsets(TopicPartition("nothing", 0), 60) == (0, 210)
+    found = consumer.offsets_for_times([TopicPartition("gaps", 0, 1), TopicPartition("nothing", 0, 1)], 60)
+    assert {it.topic: it.offset for it in found} == {"gaps": compacted["gaps"][0][0], "nothing": confluent_kafka.OFFSET_END}
+    consumer.close()
+
+
+def test_a_running_topic_is_compacted_once_its_policy_and_its_lag_allow_it(node):
+    servers = node.bootstrap
+    create(servers, "changed", **{"cleanup.policy": "delete"})
+    create(servers, "lagging", **{"min.compaction.lag.ms": "3600000", "max.compaction.lag.ms": "3600000"})
+    create(servers, "witness")
+    written = {topic: produce(servers, topic, rounds(40)) for topic in ("changed", "lagging", "witness")}
+    written["changed"] += produce(servers, "changed", [(None, "keyless")])
+    wait_for(lambda: read(servers, "witness") == survivors(written["witness"]))
+    assert read(servers, "changed") == written["changed"] and read(servers, "lagging") == written["lagging"]
+    alter(servers, "changed", "cleanup.policy", "compact,delete")
+    wait_for(lambda: read(servers, "changed") == survivors(written["changed"][:-1]))
+    alter(servers, "changed", "retention.ms", "1")
+    wait_for(lambda: read(servers, "changed") == [])
+
+
+def test_committed_offsets_are_compacted_with_default_settings(tmp_path):
+    with Broker(tmp_path, offsets__topic__num__partitions=1) as node:
+        create_topics(node.bootstrap, "read", partitions=25)
+        group = confluent_kafka.Consumer({"bootstrap.servers": node.bootstrap, "group.id": "busy", **QUICK})
+        # 10 MB, in a topic whose segments have 100 MB.
+        for offset in range(100):
+            commit(group, *(TopicPartition("read", partition, offset, "m" * 4000) for partition in range(25)))
+        wait_for(lambda: metric(node, "norn_cleaner_removed_records_total") > 2000)
+        node.kill()
+        node.start(60)
+        assert group.committed([TopicPartition("read", 0)], 60)[0].offset == 99
+        group.close()
+
+
+def test_compaction_begins_when_the_feature_level_rises(tmp_path):
+    with Broker(tmp_path, internal__feature__level__max=2, **CLEANER) as node:
+        create(node.bootstrap, "old")
+        written = produce(node.bootstrap, "old", rounds(40))
+        node.wait_for_log("Compaction needs feature level 3", 60)
+        assert node.stop() == 0
+        del node.settings["internal.feature.level.max"]
+        node.start(60)
+        assert read(node.bootstrap, "old") == written
+        assert norn("cluster", "upgrade", "-b", node.bootstrap).returncode == 0
+        wait_for(lambda: read(node.bootstrap, "old") == survivors(written))
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    def prepare(node_id, node):
+        node.settings |= {**CLEANER, "broker.rack": f"r{node_id}", "auto.leader.rebalance.enable": "false"}
+        node.settings["replica.selector.class"] = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
+
+    with three_voters(tmp_path_factory.mktemp("replicas"), prepare) as running:
+        yield running
+
+
+def state(servers, topic):
+    return admin_of(servers).list_topics(topic, 30).topics[topic].partitions[0]
+
+
+def move(servers, topic, replicas):
+    admin = kafka.KafkaAdminClient(bootstrap_servers=servers.split(","))
+    assert not any(admin.alter_partition_reassignments({kafka.TopicPartition(topic, 0): replicas}).values())
+    admin.close()
+
+
+def elect(servers, topic):
+    """Asks for the preferred leader."""
+    admin = admin_of(servers)
+    admin.elect_leaders(confluent_kafka.ElectionType.PREFERRED, [TopicPartition(topic, 0)]).result(60)
+
+
+def read_on(servers, topic, node_id):
+    """What this replica has: it becomes the only one."""
+    wait_for(lambda: node_id in state(servers, topic).isrs)
+    move(servers, topic, [node_id])
+    wait_for(lambda: (it := state(servers, topic)).replicas == [node_id] and it.leader == node_id)
+    return read(servers, topic)
+
+
+def test_a_deleted_key_does_not_return_with_a_replica_that_was_away(nodes):
+    servers, others, away = bootstrap(nodes), bootstrap(nodes[:2]), nodes[2]
+    written = {}
+    for topic in ("waits", "moved"):
+        create(servers, topic, (1, 2, 3))
+        written[topic] = produce(servers, topic, [("secret", "value"), ("other", "kept")])
+    assert away.stop(60) == 0
+    move(others, "moved", [1, 2])
+    for topic, records in written.items():
+        records += produce(others, topic, [("secret", None), *rounds(40)])
+    # The tombstone goes where no replica is missing, and stays for the one that is.
+    wait_for(lambda: read(others, "moved") == survivors(written["moved"]))
+    wait_for(lambda: read(others, "waits") == sorted([*survivors(written["waits"]), (2, "secret", None)]))
+    wait_for(lambda: sum(metric(node, "norn_cleaner_awaited_replicas") for node in nodes[:2]) >= 1)
+    move(others, "moved", [1, 2, 3])
+    away.start(60)
+    wait_for(lambda: read(servers, "waits", **{"client.rack": "r3"}) == survivors(written["waits"]))
+    for topic, records in written.items():
+        assert [record for record in read_on(servers, topic, 3) if record[2] is not None] == survivors(records)
+    wait_until_healthy(servers)
+
+
+@pytest.mark.parametrize("harm", ["flipped", "removed"])
+def test_a_replica_gets_a_damaged_compacted_segment_back_from_the_others(nodes, harm):
+    servers, damaged = bootstrap(nodes), nodes[2]
+    create(servers, harm, (1, 2, 3))
+    kept = [(f"kept{n}", "value" * 20) for n in range(100)]
+    written = produce(servers, harm, [("secret", "value"), *rounds(20), *kept, ("secret", None)])
+    # The tombstone goes only after all replicas have compacted their logs.
+    wait_for(lambda: read(servers, harm) == survivors(written))
+    assert damaged.stop(60) == 0
+    segment = max((damaged.directory / "data" / f"{harm}-0").glob("*.log"), key=lambda file: file.stat().st_size)
+    if harm == "removed":
+        shutil.move(segment, damaged.directory / "removed")
+    else:
+        segment.write_bytes(segment.read_bytes().replace(b"valuevalue", b"VALUEvalue", 1))
+    damaged.start(60)
+    wait_for(lambda: 3 in state(servers, harm).isrs)
+    move(servers, harm, [3, 1, 2])
+    wait_for(lambda: state(servers, harm).leader == 3 or elect(servers, harm))
+    assert [record for record in read(servers, harm) if record[2] is not None] == survivors(written)
