@@ -181,6 +181,24 @@ impl BatchHeader {
         self.attributes & CONTROL != 0
     }
 
+    /// Whether compaction has removed all records of the batch.
+    pub fn is_empty(&self) -> bool {
+        self.record_count == 0
+    }
+
+    /// The largest timestamp of the records (Unix ms); -1 if there is none. An empty batch may keep that of the removed ones.
+    pub fn records_max_timestamp(&self) -> i64 {
+        if self.is_empty() {
+            -1
+        } else {
+            self.max_timestamp
+        }
+    }
+
+    pub(super) fn clear_transactional(&mut self) {
+        self.attributes &= !TRANSACTIONAL;
+    }
+
     pub(super) fn set_log_append_time(&mut self, time_ms: i64) {
         self.attributes |= LOG_APPEND_TIME;
         self.max_timestamp = time_ms;

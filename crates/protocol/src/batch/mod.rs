@@ -5,9 +5,11 @@
 mod control;
 mod error;
 mod header;
+mod keys;
 pub mod message_set;
 mod plain_reader;
 mod records;
+mod rewrite;
 mod scan;
 mod validate;
 
@@ -16,9 +18,11 @@ use bytes::Bytes;
 pub use control::EndMarker;
 pub use error::BatchError;
 pub use header::{BatchHeader, TimestampType, HEADER_LEN};
+pub use keys::{scan_keys, KeyedRecord};
 pub use records::{
     build_batch, decode_records, BatchOptions, Header, Record, RecordError, Records, DECOMPRESSED_MAX,
 };
+pub use rewrite::empty_batch;
 pub use scan::{scan_records, RecordInfo, CLIENT_BUFFER_MAX};
 pub use validate::{produced_batch, validate_records};
 

@@ -1,0 +1,244 @@
+//! Rewrites batches for compaction. A rewritten batch keeps its offset range, and its records keep their bytes: it only has fewer.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::keys::{KeyReader, KeyedRecord};
+use super::plain_reader::PlainReader;
+use super::{Batch, BatchHeader, RecordError, TimestampType, CLIENT_BUFFER_MAX, HEADER_LEN};
+use crate::compression::Encoder;
+use crate::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
+
+/// By how many bytes a rewrite may lengthen a batch. Its producer may have compressed it at a higher level, and memory holds the result.
+const GROWTH_MAX: usize = 32 << 20;
+
+/// A batch without records and without a producer, which fills the offsets from `first` up to `next`.
+///
+/// # Panics
+///
+/// Unless those are 1 to 2^31 offsets.
+pub fn empty_batch(first: Offset, next: Offset, epoch: LeaderEpoch) -> Batch {
+    let last_offset_delta = i32::try_from(next.0 - first.0 - 1).ok().filter(|delta| *delta >= 0);
+    let header = BatchHeader {
+        base_offset: first,
+        length: 0,
+        leader_epoch: epoch,
+        magic: BatchHeader::MAGIC,
+        crc: 0,
+        attributes: 0,
+        last_offset_delta: last_offset_delta.expect("a batch spans 1 to 2^31 offsets"),
+        base_timestamp: -1,
+        max_timestamp: -1,
+        producer_id: ProducerId::NONE,
+        producer_epoch: ProducerEpoch::NONE,
+        base_sequence: Sequence::NONE,
+        record_count: 0,
+    };
+    assemble(header, vec![0; HEADER_LEN])
+}
+
+impl Batch {
+    /// The batch with the records that `keep` selects, in the same compression; `None` if there is none. Keys are hashed by `seed`.
+    pub fn retain(
+        &self,
+        seed: u64,
+        mut keep: impl FnMut(&KeyedRecord) -> bool,
+    ) -> Result<Option<Batch>, RecordError> {
+        let mut reader = KeyReader::new(self, seed)?;
+        let mut copy = RecordCopy { batch: self, streams: None };
+        // Adjacent records are copied together, and none before it is known that some are removed.
+        let (mut run, mut count, mut latest) = (0..0, 0, -1);
+        while let Some(found) = reader.next_record()? {
+            if keep(&found.record) {
+                if run.end < found.bytes.start {
+                    copy.add(run)?;
+                    run = found.bytes.clone();
+                }
+                run.end = found.bytes.end;
+                count += 1;
+                latest = found.timestamp.max(latest);
+            }
+        }
+        if count == 0 || count == self.header.record_count {
+            return Ok((count > 0).then(|| self.clone()));
+        }
+        copy.add(run)?;
+        let mut header = BatchHeader { record_count: count, ..self.header };
+        if header.timestamp_type() == TimestampType::Creation {
+            header.max_timestamp = latest;
+        }
+        Ok(Some(assemble(header, copy.finish()?)))
+    }
+
+    /// The batch's header alone, outside any transaction. It still tells the producer's epoch and sequences.
+    pub fn emptied(&self) -> Batch {
+        let header = BatchHeader { attributes: 0, base_timestamp: -1, record_count: 0, ..self.header };
+        assemble(header, vec![0; HEADER_LEN])
+    }
+
+    /// The batch outside any transaction. Unless it `keeps_producer`, it loses its producer id, epoch and sequence too.
+    pub fn detached(self, keeps_producer: bool) -> Batch {
+        let mut header = self.header;
+        header.clear_transactional();
+        if !keeps_producer && header.producer_id.is_some() {
+            (header.producer_id, header.producer_epoch) = (ProducerId::NONE, ProducerEpoch::NONE);
+            header.base_sequence = Sequence::NONE;
+        }
+        match header == self.header {
+            true => self,
+            false => assemble(header, self.bytes.to_vec()),
+        }
+    }
+}
+
+/// Writes the header, with the right length and CRC, over the first bytes of a batch.
+fn assemble(mut header: BatchHeader, mut batch: Vec<u8>) -> Batch {
+    let (fields, records) = batch.split_at_mut(HEADER_LEN);
+    header.set_records_len(records.len() as i32);
+    header.crc = header.crc_with(records);
+    fields.copy_from_slice(&header.encode());
+    Batch { header, bytes: Bytes::from(batch) }
+}
+
+/// Copies ranges of a batch's decompressed bytes, in rising order, into a new batch.
+struct RecordCopy<'a> {
+    batch: &'a Batch,
+    /// Opened for the first range.
+    streams: Option<(PlainReader, Encoder)>,
+}
+
+impl RecordCopy<'_> {
+    fn add(&mut self, range: Range<u64>) -> Result<(), RecordError> {
+        if range.is_empty() {
+            return Ok(());
+        }
+        let Batch { header, bytes } = self.batch;
+        let (plain, encoder) = match &mut self.streams {
+            Some(streams) => streams,
+            none => {
+                let encoder = Encoder::new(header.compression()?, vec![0; HEADER_LEN])?;
+                none.insert((PlainReader::new(header, bytes, CLIENT_BUFFER_MAX)?, encoder))
+            }
+        };
+        plain.skip(range.start - plain.position()).map_err(|error| error.at(0))?;
+        while plain.position() < range.end {
+            let left = (range.end - plain.position()) as usize;
+            encoder.write(plain.some(left).map_err(|error| error.at(0))?)?;
+            if encoder.written() > bytes.len() + GROWTH_MAX {
+                return Err(RecordError::Unbuildable(header.record_count as usize, encoder.written()));
+            }
+        }
+        Ok(())
+    }
+
+    /// The compressed records, after space for a header.
+    fn finish(self) -> Result<Vec<u8>, RecordError> {
+        let Some((_, encoder)) = self.streams else { return Err(RecordError::Unbuildable(0, 0)) };
+        let batch = encoder.finish()?;
+        match i32::try_from(batch.len()) {
+            Ok(_) => Ok(batch),
+            Err(_) => Err(RecordError::Unbuildable(self.batch.header.record_count as usize, batch.len())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::batch::{build_batch, decode_records, scan_keys, BatchOptions, Record};
+    use crate::compression::Compression;
+
+    fn batch(records: &[Record], options: BatchOptions) -> Batch {
+        Batch::split_all(build_batch(records, options).unwrap()).unwrap().remove(0)
+    }
+
+    /// Keys of few different contents, some of them longer than a decompressed chunk.
+    fn record() -> impl Strategy<Value = Record> {
+        let key = (0..3_u8, prop_oneof![0..4_usize, Just(700), Just(3000)]);
+        let key = prop::option::of(key.prop_map(|(byte, len)| Bytes::from(vec![byte; len])));
+        let value = prop::option::of((0..40_usize).prop_map(|len| Bytes::from(vec![7; len])));
+        (key, value, 0..1000_i64).prop_map(|(key, value, timestamp)| Record {
+            key,
+            value,
+            timestamp,
+            ..Record::default()
+        })
+    }
+
+    fn any_batch() -> impl Strategy<Value = Batch> {
+        (prop::collection::vec(record(), 1..12), 0..5_usize).prop_map(|(records, codec)| {
+            let compression = Compression::ALL[codec];
+            batch(&records, BatchOptions { base_offset: Offset(40), compression, ..BatchOptions::default() })
+        })
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+
+        #[test]
+        fn equal_keys_have_equal_hashes_in_every_compression(batch in any_batch(), seed: u64) {
+            let mut scanned = Vec::new();
+            scan_keys(&batch, seed, |record| scanned.push(*record)).unwrap();
+            let expected = decode_records(&batch.bytes).unwrap().into_iter().map(|record| KeyedRecord {
+                offset: record.offset,
+                key: record.key.map(|key| twox_hash::XxHash3_128::oneshot_with_seed(seed, &key)),
+                is_tombstone: record.value.is_none(),
+            });
+            prop_assert_eq!(scanned, Vec::from_iter(expected));
+        }
+
+        #[test]
+        fn rewrites_keep_the_selected_records_and_the_offset_range(mut batch in any_batch(), masks: [u16; 2]) {
+            let original = batch.header;
+            for mask in masks {
+                let is_kept = |offset: Offset| mask >> (offset.0 - 40) & 1 == 1;
+                let mut expected = decode_records(&batch.bytes).unwrap();
+                expected.retain(|record| is_kept(record.offset));
+                let Some(kept) = batch.retain(1, |record| is_kept(record.offset)).unwrap() else {
+                    prop_assert!(expected.is_empty());
+                    break;
+                };
+                batch = kept;
+                prop_assert_eq!(BatchHeader::parse(&batch.bytes), Ok(batch.header));
+                prop_assert_eq!(Some(batch.header.max_timestamp), expected.iter().map(|it| it.timestamp).max());
+                prop_assert_eq!(decode_records(&batch.bytes).unwrap(), expected);
+                prop_assert_eq!(batch.header.next_offset(), original.next_offset());
+                prop_assert_eq!(batch.header.compression(), original.compression());
+            }
+        }
+    }
+
+    #[test]
+    fn headers_lose_their_transaction_and_keep_their_sequences() {
+        let options = BatchOptions {
+            compression: Compression::Lz4,
+            producer_id: ProducerId(7),
+            producer_epoch: ProducerEpoch(2),
+            base_sequence: Sequence(10),
+            transactional: true,
+            ..BatchOptions::default()
+        };
+        let original = batch(&[Record::default(), Record::default()], options);
+        for (changed, records, sequence) in [
+            (original.emptied(), 0, 11),
+            (original.clone().detached(true), 2, 11),
+            (original.clone().detached(false), 2, -1),
+        ] {
+            assert_eq!(decode_records(&changed.bytes).unwrap().len(), records);
+            assert_eq!(changed.header.last_sequence(), Sequence(sequence));
+            assert_eq!(changed.header.next_offset(), Offset(2));
+            assert!(!changed.header.is_transactional());
+        }
+    }
+
+    #[test]
+    fn an_empty_batch_spans_as_many_offsets_as_a_segment() {
+        let next = Offset(5 + (1 << 31));
+        let empty = empty_batch(Offset(5), next, LeaderEpoch(3));
+        assert_eq!(Batch::split_all(empty.bytes.clone()).unwrap(), std::slice::from_ref(&empty));
+        assert_eq!((empty.bytes.len(), empty.header.next_offset()), (HEADER_LEN, next));
+    }
+}
