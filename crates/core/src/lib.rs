@@ -5,6 +5,7 @@
 
 pub mod admin;
 pub mod admission;
+pub mod cleaner;
 pub mod controller;
 pub mod format1;
 pub mod group;

@@ -1,0 +1,23 @@
+//! Compaction: when a log is due, and what a pass keeps of each batch.
+//!
+//! [`survey`] plans a pass. The pass shows the log's batches to a [`Mapper`], which notes the last offset of each key in the dirty
+//! range, and then to the resulting [`Filter`], oldest first. The rules are those of Kafka's `LogCleaner`, with three differences:
+//!
+//! - Offsets have no gaps: an empty batch takes the place of removed ones.
+//! - Tombstones and markers stay until all replicas have cleaned past them, and `delete.retention.ms` longer.
+//! - Cleaned batches belong to no transaction. Aborted ones are removed, and committed ones lose their flag.
+
+mod due;
+mod filter;
+mod horizon;
+mod key_map;
+mod mapper;
+mod producers;
+#[cfg(test)]
+mod tests;
+
+pub use due::{survey, LogFacts, Plan, Rules, SegmentFacts, Survey, Work};
+pub use filter::{Filter, Filtered};
+pub use horizon::Passed;
+pub use key_map::KeyMap;
+pub use mapper::{Mapper, UnreadableBatch};

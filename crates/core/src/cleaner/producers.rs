@@ -1,0 +1,53 @@
+//! The batches that a pass keeps for the sake of their producers.
+//!
+//! A new replica learns the producers from the batches alone. So a live producer keeps its last marker, and the headers of its last
+//! batches. They are the last ones in the cleaned range, since a truncation may remove later ones.
+
+use std::collections::BTreeMap;
+
+use norn_protocol::batch::BatchHeader;
+use norn_protocol::types::{Offset, ProducerId};
+
+use crate::producer::BATCHES_KEPT;
+
+/// The last batches of the producers that have not expired.
+pub(super) struct LiveProducers(BTreeMap<ProducerId, LastBatches>);
+
+/// Base offsets; 0 stands for a batch that was not seen.
+#[derive(Default)]
+struct LastBatches {
+    /// The oldest first.
+    data: [Offset; BATCHES_KEPT],
+    marker: Offset,
+}
+
+impl LiveProducers {
+    pub fn new(ids: impl IntoIterator<Item = ProducerId>) -> LiveProducers {
+        LiveProducers(ids.into_iter().map(|id| (id, LastBatches::default())).collect())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn contains(&self, id: ProducerId) -> bool {
+        self.0.contains_key(&id)
+    }
+
+    /// Notes the log's next batch.
+    pub fn visit(&mut self, header: &BatchHeader) {
+        let Some(last) = self.0.get_mut(&header.producer_id) else { return };
+        if header.is_control() {
+            last.marker = header.base_offset;
+        } else {
+            last.data.rotate_left(1);
+            last.data[BATCHES_KEPT - 1] = header.base_offset;
+        }
+    }
+
+    /// Whether a batch is among the last ones of a live producer, or follows all that were visited.
+    pub fn needs(&self, header: &BatchHeader) -> bool {
+        let first_kept = |last: &LastBatches| if header.is_control() { last.marker } else { last.data[0] };
+        self.0.get(&header.producer_id).is_some_and(|last| header.base_offset >= first_kept(last))
+    }
+}
