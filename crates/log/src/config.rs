@@ -27,6 +27,11 @@ impl Cleanup {
     pub fn deletes(self) -> bool {
         matches!(self, Cleanup::Delete | Cleanup::CompactDelete)
     }
+
+    /// Whether the log is compacted.
+    pub fn compacts(self) -> bool {
+        matches!(self, Cleanup::Compact | Cleanup::CompactDelete)
+    }
 }
 
 /// Settings of one log. Durations in milliseconds, sizes in bytes; names are Kafka's topic configs.

@@ -3,9 +3,10 @@
 //!
 //! [`dir`] owns a data directory and makes written ranges durable. [`partition`] owns the files of one partition and submits
 //! what it has written; [`durability`] is the interface between the two. Record batches are stored exactly as they came
-//! over the wire. This crate knows nothing of producers, replicas or requests: its callers assign offsets and epochs, get
-//! batch headers on request, and store producer snapshots as opaque bytes.
+//! over the wire, until [`cleaning`] replaces their segment. This crate knows nothing of producers, replicas or requests: its
+//! callers assign offsets and epochs, get batch headers on request, and store producer snapshots as opaque bytes.
 
+pub mod cleaning;
 pub mod dir;
 pub mod epoch_cache;
 pub mod frames;
@@ -21,10 +22,15 @@ mod decoding;
 mod durability;
 mod epoch_changes;
 mod error;
+mod format_version;
 mod log_id;
 #[cfg(test)]
 mod testing;
 
+pub use cleaning::{
+    Applied, CleanedSegment, CleanerCheckpoint, CleaningStep, RepairedSegment, ReplicaNotes, RewriteError,
+    SegmentReader,
+};
 pub use config::{Cleanup, FlushMode, LogConfig};
 pub use decoding::Decoding;
 pub use durability::{
@@ -32,6 +38,7 @@ pub use durability::{
     SyncRequest, SyncTicket, Ticket,
 };
 pub use error::{LogError, ReadError};
+pub use format_version::DirFormat;
 pub use log_id::{LogId, RenameReason};
 pub use partition::{
     Deleted, FilePosition, LastShutdown, LogSnapshot, LogView, OpenLog, PartitionLog, Recovered, Replacement,

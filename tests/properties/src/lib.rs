@@ -3,6 +3,7 @@
 //! Each property is a function of bytes that panics on a violation. The fuzzer calls it (`fuzz/`, `make fuzz`). The
 //! tests call it too, with random and with nearly valid bytes.
 
+mod compaction;
 mod config_file;
 mod format1;
 mod frame_decoder;
@@ -12,6 +13,7 @@ mod producer_snapshot;
 mod record_batch;
 mod recovery_report;
 
+pub use compaction::compaction;
 pub use config_file::config_file;
 pub use format1::format1;
 pub use frame_decoder::frame_decoder;

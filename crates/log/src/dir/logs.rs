@@ -61,6 +61,7 @@ impl LogDir {
             config,
             group_commit: self.group_commit.clone(),
             creations: self.creations.clone(),
+            format: self.format.clone(),
             last_shutdown,
             high_watermark,
             written,

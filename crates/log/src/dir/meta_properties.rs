@@ -8,16 +8,14 @@ use super::error::DirError;
 use super::files::Files;
 use super::journal::ring_files;
 use super::migration::MIGRATED_VERSION;
+use crate::format_version::{FORMAT_VERSION, FORMAT_VERSION_MAX, META_FILE};
 use crate::log_id::LogId;
 use norn_protocol::types::{format_uuid, parse_uuid};
 use std::fmt::Write as _;
 use uuid::Uuid;
 
-pub(super) const META_FILE: &str = "meta.properties";
 /// Directory of the quorum's metadata log, in the first data directory.
 pub const METADATA_DIR: &str = "__cluster_metadata";
-/// Version of the data directory's layout that this build writes, and the only one that it opens.
-pub const FORMAT_VERSION: u32 = 2;
 /// Follows the version while a directory is between two formats. Builds that cannot complete the migration find no number there.
 pub(super) const MIGRATING: &str = "-migrating";
 
@@ -162,8 +160,8 @@ pub(super) async fn load_from(
     let text = String::from_utf8_lossy(&bytes);
     let meta = Meta::parse(&text).map_err(|(line, what)| DirError::Meta { dir: dir.clone(), line, what })?;
     match meta.format_version {
-        found if found > FORMAT_VERSION => {
-            return Err(DirError::NewerFormat { dir, found, known: FORMAT_VERSION });
+        found if found > FORMAT_VERSION_MAX => {
+            return Err(DirError::NewerFormat { dir, found, known: FORMAT_VERSION_MAX });
         }
         found if found >= oldest => {}
         MIGRATED_VERSION => return Err(DirError::NotMigrated { dir }),

@@ -20,8 +20,9 @@ use super::files::Files;
 use super::journal::entry::{self, JournalFrame};
 use super::journal::{replay, replay_plan, ring_files};
 use super::log_state::{LogState, LogStates, RecoveryPoint};
-use super::meta_properties::{self, Meta, FORMAT_VERSION, METADATA_DIR, META_FILE, MIGRATING};
+use super::meta_properties::{self, Meta, METADATA_DIR, MIGRATING};
 use crate::checkpoint_file::{self, Found};
+use crate::format_version::{FORMAT_VERSION, META_FILE};
 use crate::log_id::LogId;
 use crate::partition::SNAPSHOT_SUFFIX;
 

@@ -21,6 +21,7 @@ mod migration;
 #[cfg(test)]
 mod tests;
 
+pub use crate::format_version::FORMAT_VERSION;
 pub use error::DirError;
 pub use health::Health;
 pub use inspect::{data_directory_of, recorded_recovery_points};
@@ -28,7 +29,7 @@ pub use journal::JournalConfig;
 pub use listing::FoundLogs;
 pub use log_state::RecoveryPoint;
 pub use logs::MovedLog;
-pub use meta_properties::{Meta, FORMAT_VERSION, METADATA_DIR};
+pub use meta_properties::{Meta, METADATA_DIR};
 pub use migration::{
     check_migratable, check_migrated, ConvertSnapshot, OlderDir, OlderFrame, OlderLogs, RecoveryPoints,
     MIGRATED_VERSION, STAGED_METADATA_DIR,
@@ -41,6 +42,7 @@ use self::group_commit::GroupCommitTask;
 use self::health::HealthSender;
 use self::log_state::LogStates;
 use crate::durability::{GroupCommitHandle, LogKey, SyncError};
+use crate::format_version::DirFormat;
 use crate::log_id::LogId;
 use norn_env::budget::Budget;
 use norn_env::disk::{DirLock, Disk, Open};
@@ -98,6 +100,7 @@ const CREATIONS_MAX: u64 = 2;
 pub struct LogDir {
     files: Files,
     meta: Arc<Meta>,
+    format: DirFormat,
     report: Arc<DirReport>,
     /// The states of the logs as the last process left them.
     logs: Arc<LogStates>,
@@ -165,6 +168,7 @@ impl LogDir {
             run(task, files.clone(), lock, health_sender, closing, Arc::clone(&has_marker), may_hide_loss);
         let dir = LogDir {
             files,
+            format: DirFormat::new(meta.format_version),
             meta: Arc::new(meta),
             written: Arc::new(if may_hide_loss || is_journal_corrupt { BTreeMap::new() } else { written }),
             report: Arc::new(report),
@@ -209,6 +213,8 @@ impl LogDir {
         let mut changed = Meta::clone(&self.meta);
         change(&mut changed);
         if changed != *self.meta {
+            let (_permit, version) = self.format.begin_write().await;
+            changed.format_version = version;
             changed.write(&self.files).await?;
             self.meta = Arc::new(changed);
         }

@@ -8,7 +8,7 @@ use super::{PartitionLog, START_FILE};
 use crate::checkpoint_file;
 use crate::durability::FileChange;
 use crate::error::{self, LogError};
-use crate::segment::{path, INDEX_SUFFIX, LOG_SUFFIX};
+use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX};
 
 impl PartitionLog {
     /// Raises the log start offset to `offset`, at most to the log end offset, and removes the segments that lie
@@ -75,7 +75,7 @@ impl PartitionLog {
             norn_env::sometimes!("oldest segment is removed");
             self.dirty.remove(segment.base());
             for suffix in [INDEX_SUFFIX, LOG_SUFFIX] {
-                self.remove_file(&path(&self.dir, segment.base(), suffix)).await?;
+                self.remove_file(&segment.name().path(&self.dir, suffix)).await?;
                 if !is_saved {
                     self.disk.sync_dir(&self.dir).await.map_err(|e| self.failed("sync", &self.dir, e))?;
                 }

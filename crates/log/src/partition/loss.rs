@@ -18,7 +18,7 @@ use super::segment_recovery::RecoveredSegment;
 use crate::config::FlushMode;
 use crate::epoch_cache::EpochCache;
 use crate::error::LogError;
-use crate::segment::{parse_name, path, INDEX_SUFFIX, LOG_SUFFIX, OFFSETS_MAX};
+use crate::segment::{path, SegmentName, INDEX_SUFFIX, LOG_SUFFIX, OFFSETS_MAX};
 
 impl OpenLog {
     /// The offset up to which the journal knows that records were durable.
@@ -63,8 +63,10 @@ impl OpenLog {
         let end = first.unwrap_or(self.recorded_end());
         let fits = end.0 - start.0 < OFFSETS_MAX;
         // The index of a deleted segment is removed before the segment.
-        let has_index =
-            entries.iter().filter_map(|e| parse_name(&e.name, INDEX_SUFFIX)).any(|base| base < end);
+        let has_index = entries
+            .iter()
+            .filter_map(|e| SegmentName::parse_with(&e.name, INDEX_SUFFIX))
+            .any(|it| it.base < end);
         if self.is_replicated && !fits {
             return Err(self.lost("more of its first segments are missing than one can replace"));
         }

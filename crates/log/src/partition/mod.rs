@@ -7,6 +7,8 @@
 //!
 //! Operations that change files must run to their end. Dropping one earlier takes the log offline.
 
+mod cleaning;
+mod cleaning_recovery;
 mod dirty_ranges;
 mod epoch_recording;
 mod epoch_recovery;
@@ -20,7 +22,7 @@ mod repair;
 mod retention;
 mod segment_recovery;
 mod truncation;
-mod view;
+pub(crate) mod view;
 
 #[cfg(test)]
 mod tests;
@@ -35,12 +37,14 @@ use norn_env::disk::Disk;
 use norn_protocol::batch::{Batch, BatchHeader};
 use norn_protocol::types::{LeaderEpoch, Offset};
 
+use crate::cleaning::checkpoint::CleanerCheckpoint;
 use crate::config::{FlushMode, LogConfig};
 use crate::durability::{
     EpochTicket, FileChange, GroupCommitHandle, LogKey, SyncError, SyncRequest, SyncTicket,
 };
 use crate::epoch_cache::{EpochCache, EpochStart};
 use crate::error::LogError;
+use crate::format_version::DirFormat;
 use crate::log_id::LogId;
 use crate::segment::writer::{Limits, Writer};
 use crate::segment::Segment;
@@ -93,6 +97,10 @@ pub struct PartitionLog {
     /// Offsets of the stored producer snapshots, in rising order.
     snapshots: Vec<Offset>,
     bytes_since_snapshot: u64,
+    cleaning: Arc<CleanerCheckpoint>,
+    /// A repair has rewritten a segment since the last pass began, perhaps with records that the pass had removed.
+    is_pass_undone: bool,
+    format: DirFormat,
     /// An operation that changes files is in progress, or was dropped before its end.
     in_operation: bool,
     /// For the log's readers; see [`LogView::is_truncated`].
@@ -185,6 +193,7 @@ impl PartitionLog {
             end: self.end,
             segments: self.segments.clone(),
             epochs: self.epochs.clone(),
+            cleaning: self.cleaning.clone(),
             truncations: self.truncations_begun.load(Relaxed),
             truncations_now: self.truncations_begun.clone(),
         }
@@ -200,6 +209,11 @@ impl PartitionLog {
     ) -> Result<(), LogError> {
         let Some(&(_, first)) = batches.first() else { return Ok(()) };
         self.begin_operation()?;
+        let needs_format =
+            |(batch, _): &(Batch, Offset)| batch.header.is_empty() || batch.header.is_transactional();
+        if !self.format.is_raised() && batches.iter().any(needs_format) {
+            Box::pin(self.raise_format()).await?;
+        }
         self.add_epoch(epoch, first)?;
         self.flush_epochs().await?;
         let mut rest = batches;

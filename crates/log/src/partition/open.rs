@@ -7,6 +7,7 @@ use norn_env::budget::Budget;
 use norn_env::disk::{DirEntry, Disk, Open, TEMPORARY_SUFFIX};
 use norn_protocol::types::Offset;
 
+use super::cleaning_recovery::FoundCleaning;
 use super::dirty_ranges::DirtyRanges;
 use super::producer_snapshots::{Visitor, SNAPSHOT_SUFFIX};
 use super::segment_recovery::{RecoveredSegment, SegmentRecovery};
@@ -18,10 +19,11 @@ use crate::durability::{GroupCommitHandle, LogKey};
 use crate::epoch_cache::EpochCache;
 use crate::epoch_changes::EpochChanges;
 use crate::error::{none_if_missing, LogError};
+use crate::format_version::DirFormat;
 use crate::log_id::LogId;
 use crate::segment::recovery_scan::CorruptRange;
 use crate::segment::writer::Writer;
-use crate::segment::{file_name, parse_name, path, INDEX_SUFFIX, LOG_SUFFIX};
+use crate::segment::{file_name, parse_name, path, SegmentName, INDEX_SUFFIX, LOG_SUFFIX};
 
 /// The parameters of opening a log.
 #[derive(Clone, Debug)]
@@ -35,6 +37,7 @@ pub struct OpenLog {
     pub group_commit: GroupCommitHandle,
     /// The logs that the disk creates at once.
     pub creations: Budget,
+    pub format: DirFormat,
     pub last_shutdown: LastShutdown,
     /// The high watermark that the last process recorded.
     pub high_watermark: Offset,
@@ -87,7 +90,8 @@ impl PartitionLog {
     pub async fn open(open: OpenLog, visit: Visitor<'_>) -> Result<(PartitionLog, Recovered), LogError> {
         let is_quick = matches!(open.last_shutdown, LastShutdown::Clean(_));
         let (disk, dir) = (open.disk.clone(), open.dir.clone());
-        let opened = LogOpener { open, report: Recovered::default() }.run();
+        let opened =
+            LogOpener { open, cleaning: FoundCleaning::default(), report: Recovered::default() }.run();
         let (mut log, mut report) = match is_quick {
             true => disk.run_together(opened).await.map_err(LogError::io("open", &*dir))??,
             false => opened.await?,
@@ -100,19 +104,22 @@ impl PartitionLog {
 
 struct LogOpener {
     open: OpenLog,
+    cleaning: FoundCleaning,
     report: Recovered,
 }
 
 impl LogOpener {
     async fn run(mut self) -> Result<(PartitionLog, Recovered), LogError> {
-        let entries = self.directory().await?;
-        let files: Vec<(Offset, u64)> =
-            entries.iter().filter_map(|e| Some((parse_name(&e.name, LOG_SUFFIX)?, e.len))).collect();
+        let mut entries = self.directory().await?;
+        let files = self.cleaning.recover(&mut self.open, &mut entries).await?;
+        let restart_at = self.cleaning.checkpoint.restart_at;
         let exists = |name: &str| entries.iter().any(|e| e.name == name);
         let epochs = self.recorded_epochs(exists(EPOCHS_FILE)).await?;
         let start = if exists(START_FILE) { self.stored_start().await? } else { Offset::ZERO };
+        let start = restart_at.unwrap_or(start);
         let files = self.remove_reappeared(files, start).await?;
-        let files = self.open.replace_first_segments(&entries, files, start).await?;
+        let mut files = self.open.replace_first_segments(&entries, files, start).await?;
+        self.cleaning.replace_lost(&self.open, &mut files).await?;
         self.remove_indexes_without_segment(&entries, &files).await?;
 
         let trusted = match &epochs {
@@ -137,6 +144,9 @@ impl LogOpener {
         let mut log = self.assemble(&segments, start, snapshots).await?;
         self.report.epochs_from_records =
             log.recover_epochs(epochs, &self.open.epochs, self.open.is_journal_corrupt).await?;
+        if let Some(start) = restart_at {
+            log.restart(start).await?;
+        }
         self.report.high_watermark = self.open.high_watermark;
         Ok((log, self.report))
     }
@@ -150,7 +160,12 @@ impl LogOpener {
         let mut segments: Vec<RecoveredSegment> = Vec::new();
         for (at, &(base, len)) in files.iter().enumerate() {
             let next = files.get(at + 1).map(|(next, _)| *next);
-            let recovery = SegmentRecovery { open: &self.open, epochs: trusted, report: &mut self.report };
+            let recovery = SegmentRecovery {
+                open: &self.open,
+                name: self.cleaning.name(base),
+                epochs: trusted,
+                report: &mut self.report,
+            };
             let recovered = recovery.segment(base, len, next).await?;
             let reached = recovered.segment.next_offset();
             segments.push(recovered);
@@ -170,7 +185,7 @@ impl LogOpener {
         for &(base, len) in segments.iter().rev() {
             self.report.truncated_bytes += len;
             for suffix in [INDEX_SUFFIX, LOG_SUFFIX] {
-                let removed = none_if_missing(disk.remove(&path(dir, base, suffix)).await);
+                let removed = none_if_missing(disk.remove(&self.cleaning.name(base).path(dir, suffix)).await);
                 removed.map_err(LogError::io("remove a segment of", &**dir))?;
             }
         }
@@ -207,10 +222,12 @@ impl LogOpener {
     ) -> Result<(), LogError> {
         let OpenLog { disk, dir, .. } = &self.open;
         let segments: BTreeSet<Offset> = files.iter().map(|(base, _)| *base).collect();
-        let indexes = entries.iter().filter_map(|e| parse_name(&e.name, INDEX_SUFFIX));
-        let left_over: Vec<Offset> = indexes.filter(|base| !segments.contains(base)).collect();
-        for base in &left_over {
-            let removed = none_if_missing(disk.remove(&path(dir, *base, INDEX_SUFFIX)).await);
+        let has_segment =
+            |name: &SegmentName| segments.contains(&name.base) && self.cleaning.name(name.base) == *name;
+        let indexes = entries.iter().filter_map(|e| SegmentName::parse_with(&e.name, INDEX_SUFFIX));
+        let left_over: Vec<SegmentName> = indexes.filter(|name| !has_segment(name)).collect();
+        for name in &left_over {
+            let removed = none_if_missing(disk.remove(&name.path(dir, INDEX_SUFFIX)).await);
             removed.map_err(LogError::io("clean up", &**dir))?;
         }
         match left_over.is_empty() {
@@ -281,7 +298,7 @@ impl LogOpener {
         let count = files.iter().skip(1).take_while(|(next, _)| *next <= start).count();
         for (base, _) in files.drain(..count) {
             for suffix in [LOG_SUFFIX, INDEX_SUFFIX] {
-                let removed = none_if_missing(disk.remove(&path(dir, base, suffix)).await);
+                let removed = none_if_missing(disk.remove(&self.cleaning.name(base).path(dir, suffix)).await);
                 removed.map_err(LogError::io("remove a segment of", &**dir))?;
             }
         }
@@ -311,7 +328,8 @@ impl LogOpener {
         start: Offset,
         snapshots: Vec<Offset>,
     ) -> Result<PartitionLog, LogError> {
-        let OpenLog { disk, dir, id, key, config, group_commit, high_watermark, .. } = self.open.clone();
+        let OpenLog { disk, dir, id, key, config, group_commit, high_watermark, format, .. } =
+            self.open.clone();
         let io = || LogError::io("open", &*dir);
         let segments: Vec<_> = recovered.iter().map(|r| r.segment.clone()).collect();
         let last = recovered.last().expect("a missing segment was replaced");
@@ -336,6 +354,9 @@ impl LogOpener {
             background_syncs: Vec::new(),
             snapshots,
             bytes_since_snapshot: 0,
+            cleaning: Arc::new(self.cleaning.checkpoint.clone()),
+            is_pass_undone: false,
+            format,
             in_operation: false,
             truncations_begun: Arc::default(),
             shared: Arc::new(Shared::default()),

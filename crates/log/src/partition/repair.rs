@@ -2,7 +2,7 @@
 //!
 //! A leader epoch and an offset name one record for ever, and followers write batches as their leader has them. So the batches
 //! of another replica are, byte for byte, those that were here, and fit in their place. All other records stay where they are,
-//! and so do positions and indexes.
+//! and so do positions and indexes. Compaction ends that: see [`crate::RepairedSegment`].
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -61,9 +61,10 @@ impl LogView {
     }
 
     /// Takes from the batches of another replica, which begin at the range's first offset, those that belong in the range.
-    /// `None` if there is none: offsets, leader epochs and lengths must be those of the lost batches.
+    /// `None` if there is none: offsets, leader epochs and lengths must be those of the lost batches, and the cleaner
+    /// must not have reached them.
     pub fn replacement(&self, range: &CorruptRange, batches: &Bytes) -> Option<Replacement> {
-        let segment = self.segment_of(range.first)?;
+        let segment = self.segment_of(range.first).filter(|it| it.base() >= self.cleaning.reach)?;
         let (first, _) = BatchIter::new(batches).next()?.ok()?;
         let is_lost_tail = self.segments.get(1).is_some_and(|second| second.base() == range.next);
         if is_lost_tail && range.first < first.base_offset && first.base_offset <= self.start {
@@ -83,7 +84,7 @@ impl LogView {
         while next < range.next {
             let rest = &batches[len..];
             match validate(rest, rest.len() as u64, next, Check::CrcAndEpoch(&self.epochs)) {
-                Validity::Valid(header) if header.next_offset() <= range.next => {
+                Validity::Valid(header) if header.next_offset() <= range.next && !header.is_empty() => {
                     len += header.total_len();
                     next = header.next_offset();
                     max_ts = max_ts.max(header.max_timestamp);
@@ -115,13 +116,16 @@ impl LogView {
 
 impl PartitionLog {
     /// Writes the replacement of corrupt records, which is durable when this returns. Returns false, and writes nothing, if the
-    /// log was truncated or has deleted the segment since the corrupt range was found, or if another replacement was first.
+    /// log was truncated or has deleted or cleaned the segment since the corrupt range was found, or if another replacement was first.
     pub async fn repair(&mut self, replacement: Replacement) -> Result<bool, LogError> {
         let found = self.segments.iter().find(|known| known.base() == replacement.segment).cloned();
         let Some(segment) = found.filter(|_| replacement.truncations == self.truncations_begun.load(Relaxed))
         else {
             return Ok(false);
         };
+        if replacement.segment < self.cleaning.reach {
+            return Ok(false);
+        }
         if replacement.resized.is_some_and(|(known, _)| known != segment.size()) {
             return Ok(false);
         }
@@ -150,7 +154,7 @@ impl PartitionLog {
             self.disk.open_file(&path, Open::CreateNew).await.map_err(|e| self.failed("create", &path, e))?;
         self.disk.sync_dir(&self.dir).await.map_err(|e| self.failed("sync", &self.dir, e))?;
         let next = self.segments[0].next_offset();
-        let opened = Opened { size: 0, next, max_ts: -1, verified_from: u64::MAX, entries: Some(vec![]) };
+        let opened = Opened { verified_from: u64::MAX, ..Opened::empty(next) };
         let empty = Segment::opened(self.disk.clone(), file, base, self.config.index_interval_bytes, opened);
         let mut segments = self.segments.to_vec();
         segments.insert(1, empty.into());

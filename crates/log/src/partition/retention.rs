@@ -38,7 +38,7 @@ impl PartitionLog {
     fn expired(&self, now_ms: i64, limit: Offset) -> (usize, u64) {
         let deletes = self.config.cleanup.deletes();
         let mut size: u64 = self.segments.iter().map(|s| s.size()).sum();
-        let (mut count, mut bytes) = (0, 0);
+        let (total, mut count, mut bytes) = (size, 0, 0);
         for (at, segment) in self.segments.iter().enumerate() {
             let next = self.segments.get(at + 1);
             let segment_end = next.map_or(self.end, |next| next.base());
@@ -57,12 +57,16 @@ impl PartitionLog {
                     .config
                     .retention_bytes
                     .is_some_and(|keep| size.saturating_sub(segment_size) >= keep && size > keep);
-            if !(before_start || too_old || too_much) {
+            let is_expired = before_start || too_old || too_much;
+            // A segment that compaction has emptied has no age. It goes with the next one that expires.
+            let is_ageless = deletes && segment.has_empty_batches() && segment.max_timestamp() < 0;
+            if !is_expired && !is_ageless {
                 break;
             }
             size -= segment_size;
-            bytes += segment_size;
-            count += 1;
+            if is_expired {
+                (count, bytes) = (at + 1, total - size);
+            }
         }
         (count, bytes)
     }

@@ -17,7 +17,7 @@ use crate::error::{none_if_missing, LogError};
 use crate::segment::index::{self, Seal, SEAL_LEN};
 use crate::segment::recovery_scan::{recovery_scan, CorruptRange, KnownState, ScanResult};
 use crate::segment::writer::Writer;
-use crate::segment::{offset_bound, path, Opened, Segment, INDEX_SUFFIX, LOG_SUFFIX};
+use crate::segment::{offset_bound, Opened, Segment, SegmentName, INDEX_SUFFIX, LOG_SUFFIX};
 
 /// A recovered tail up to this length is written again before it is synced. After a failed sync, the operating system
 /// may have pages in its cache that are not on disk and count as clean, which a sync alone would skip. A log that
@@ -38,9 +38,10 @@ pub(super) struct RecoveredSegment {
     pub was_scanned: bool,
 }
 
-/// Recovers the segments of one log.
+/// Recovers one segment of a log.
 pub(super) struct SegmentRecovery<'a> {
     pub open: &'a OpenLog,
+    pub name: SegmentName,
     /// The log's recorded epochs; empty if they are unknown.
     pub epochs: &'a EpochCache,
     pub report: &'a mut Recovered,
@@ -55,7 +56,7 @@ impl SegmentRecovery<'_> {
         len: u64,
         next: Option<Offset>,
     ) -> Result<RecoveredSegment, LogError> {
-        let path = path(&self.open.dir, base, LOG_SUFFIX);
+        let path = self.name.path(&self.open.dir, LOG_SUFFIX);
         let io = || LogError::io("recover", path.as_str());
         let file = self.open.disk.open_file(&path, Open::Write).await.map_err(io())?;
         // The whole segment was durable if it lies below the flushed offset, or if the log was closed.
@@ -98,39 +99,42 @@ impl SegmentRecovery<'_> {
             LastShutdown::Unclean { .. } => None,
         });
         if len == 0 && next.is_none() && expected.is_none_or(|end| end == base) {
-            let empty =
-                Opened { size: 0, next: base, max_ts: -1, verified_from: 0, entries: Some(Vec::new()) };
-            return Ok(Some((empty, (0, 0))));
+            return Ok(Some((Opened::empty(base), (0, 0))));
         }
         let fits = |seal: &Seal| seal.size == len && expected.is_none_or(|end| seal.next == end);
         if next.is_some() {
-            let seal = self.stored_seal(base).await?.filter(fits);
-            return Ok(seal.map(|Seal { size, next, max_ts }| {
-                (Opened { size, next, max_ts, verified_from: u64::MAX, entries: None }, (0, 0))
+            let seal = self.stored_seal().await?.filter(fits);
+            return Ok(seal.map(|Seal { size, next, max_ts, has_empty }| {
+                (Opened { size, next, max_ts, has_empty, verified_from: u64::MAX, entries: None }, (0, 0))
             }));
         }
-        let decoded = index::decode(&self.stored_index(base).await?);
+        let decoded = index::decode(&self.stored_index().await?);
         let begins = decoded.entries.first().is_some_and(|e| e.delta == 0 && e.position == 0);
-        Ok(decoded.seal.filter(fits).filter(|_| begins).map(|Seal { size, next, max_ts }| {
+        Ok(decoded.seal.filter(fits).filter(|_| begins).map(|Seal { size, next, max_ts, has_empty }| {
             let kept = (decoded.entries.len(), decoded.blocks_len);
-            (Opened { size, next, max_ts, verified_from: size, entries: Some(decoded.entries) }, kept)
+            (
+                Opened { size, next, max_ts, has_empty, verified_from: size, entries: Some(decoded.entries) },
+                kept,
+            )
         }))
     }
 
-    async fn stored_seal(&self, base: Offset) -> io::Result<Option<Seal>> {
-        let Some(file) = self.index_file(base).await? else { return Ok(None) };
+    async fn stored_seal(&self) -> io::Result<Option<Seal>> {
+        let Some(file) = self.index_file().await? else { return Ok(None) };
         let Some(at) = file.len().await?.checked_sub(SEAL_LEN as u64) else { return Ok(None) };
         Ok(index::decode_seal(&file.read_at(at, SEAL_LEN).await?))
     }
 
-    async fn stored_index(&self, base: Offset) -> io::Result<Bytes> {
-        let Some(file) = self.index_file(base).await? else { return Ok(Bytes::new()) };
+    async fn stored_index(&self) -> io::Result<Bytes> {
+        let Some(file) = self.index_file().await? else { return Ok(Bytes::new()) };
         let len = usize::try_from(file.len().await?).map_err(io::Error::other)?;
         file.read_at(0, len).await
     }
 
-    async fn index_file(&self, base: Offset) -> io::Result<Option<File>> {
-        none_if_missing(self.open.disk.open_file(&path(&self.open.dir, base, INDEX_SUFFIX), Open::Read).await)
+    async fn index_file(&self) -> io::Result<Option<File>> {
+        none_if_missing(
+            self.open.disk.open_file(&self.name.path(&self.open.dir, INDEX_SUFFIX), Open::Read).await,
+        )
     }
 
     /// Scans the segment to find its state.
@@ -150,7 +154,8 @@ impl SegmentRecovery<'_> {
         };
         let bound = offset_bound(base, next);
         let interval = self.open.config.index_interval_bytes;
-        let index::Decoded { entries: mut stored, seal, .. } = index::decode(&self.stored_index(base).await?);
+        let index::Decoded { entries: mut stored, seal, has_empty, .. } =
+            index::decode(&self.stored_index().await?);
         let last_stored = stored.last().copied();
         let begins = stored.first().is_some_and(|e| e.delta == 0 && e.position == 0);
         // Entries above the flushed offset may belong to lost batches. An index that should have a seal and lacks it
@@ -166,6 +171,7 @@ impl SegmentRecovery<'_> {
             scanned = recovery_scan(&file, base, len, known(Vec::new()), interval).await?;
         }
         self.report.scanned_bytes += scanned.scanned;
+        let has_empty = has_empty || scanned.has_empty;
         let ScanResult { entries, size, next: reached, max_ts, verified_from, lost_tail, corrupt, .. } =
             scanned;
         let is_incomplete = lost_tail || self.open.is_replicated && !corrupt.is_empty();
@@ -180,10 +186,10 @@ impl SegmentRecovery<'_> {
         if is_index_longer {
             // The index has entries or a seal beyond the segment's end. They would be taken for those of the next batches
             // there: retries have the same lengths, and other append times.
-            none_if_missing(self.open.disk.remove(&path(&self.open.dir, base, INDEX_SUFFIX)).await)?;
+            none_if_missing(self.open.disk.remove(&self.name.path(&self.open.dir, INDEX_SUFFIX)).await)?;
             self.open.disk.sync_dir(&self.open.dir).await?;
         }
-        let opened = Opened { size, next: reached, max_ts, verified_from, entries: Some(entries) };
+        let opened = Opened { size, next: reached, max_ts, has_empty, verified_from, entries: Some(entries) };
         let segment = self.opened(file, base, opened);
         // A seal would hide a loss from the next start.
         if next.is_some() && !is_incomplete {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use norn_protocol::types::Offset;
 
 use super::{view, FilePosition, PartitionLog};
+use crate::cleaning::checkpoint::CleanerCheckpoint;
 use crate::durability::FileChange;
 use crate::epoch_changes::EpochChange;
 use crate::error::LogError;
@@ -40,10 +41,13 @@ impl PartitionLog {
     /// the removed records.
     ///
     /// Returns the new end, which pending tickets do not exceed either. If the log start offset was in the removed batch,
-    /// it becomes the new end too.
+    /// it becomes the new end too. Fails, and changes nothing, below the [reach](CleanerCheckpoint::reach) of the cleaner.
     pub async fn truncate_to(&mut self, offset: Offset) -> Result<Offset, LogError> {
         if offset < self.start {
             return Err(LogError::OutOfRange { offset, start: self.start, end: self.end });
+        }
+        if offset < self.cleaning.reach {
+            return Err(LogError::Cleaned { offset, reach: self.cleaning.reach });
         }
         self.begin_operation()?;
         self.remove_from(offset).await?;
@@ -75,6 +79,11 @@ impl PartitionLog {
     /// replica may be eligible as leader, and must not give committed offsets to other records.
     pub async fn restart(&mut self, start: Offset) -> Result<(), LogError> {
         self.begin_operation()?;
+        if *self.cleaning != CleanerCheckpoint::default() {
+            Box::pin(self.restart_cleaned(start)).await?;
+            self.in_operation = false;
+            return Ok(());
+        }
         if self.start < start && start <= self.end {
             self.empty_at(start).await?;
         }
@@ -203,7 +212,7 @@ impl PartitionLog {
         loop {
             match scanner.next(Check::Crc).await.map_err(io())? {
                 Next::Batch { header, .. } if header.next_offset() <= offset => {
-                    let max_ts = end.max_ts.max(header.max_timestamp);
+                    let max_ts = end.max_ts.max(header.records_max_timestamp());
                     end = BatchEnd {
                         position: scanner.position(),
                         offset: header.next_offset(),
@@ -230,12 +239,12 @@ impl PartitionLog {
     }
 }
 
-/// The timestamp of a segment's first batch, if that is valid.
+/// The timestamp of a segment's first batch, if that is valid and has records.
 pub(super) async fn first_timestamp(segment: &Segment) -> std::io::Result<Option<i64>> {
     let chunk_len = norn_protocol::batch::HEADER_LEN;
     let mut scanner = BatchScanner::new(segment.file(), 0, segment.base(), segment.size(), chunk_len);
     match scanner.next(Check::Header).await? {
-        Next::Batch { header, .. } => Ok(Some(header.max_timestamp)),
+        Next::Batch { header, .. } => Ok((!header.is_empty()).then_some(header.max_timestamp)),
         Next::Corrupt | Next::End => Ok(None),
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use norn_protocol::types::{LeaderEpoch, Offset};
 
+use crate::cleaning::checkpoint::CleanerCheckpoint;
 use crate::decoding::Decoding;
 use crate::epoch_cache::EpochCache;
 use crate::error::ReadError;
@@ -20,7 +21,7 @@ pub struct FilePosition {
     pub byte: u64,
 }
 
-/// A log at one moment. Segments that retention removes afterwards remain readable through it.
+/// A log at one moment. Segments that retention or the cleaner removes afterwards remain readable through it.
 #[derive(Clone, Debug)]
 pub struct LogView {
     /// The log start offset.
@@ -30,6 +31,7 @@ pub struct LogView {
     /// In rising order of their base offsets; never empty.
     pub segments: Arc<[Arc<Segment>]>,
     pub epochs: Arc<EpochCache>,
+    pub cleaning: Arc<CleanerCheckpoint>,
     /// The truncations that had begun.
     pub(super) truncations: usize,
     pub(super) truncations_now: Arc<AtomicUsize>,
@@ -115,6 +117,23 @@ impl LogView {
     /// The epoch of the record at `offset`.
     pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
         self.epochs.epoch_at(offset)
+    }
+
+    /// Whether the segment that contains `offset` may have batches without records.
+    pub fn has_empty_batches(&self, offset: Offset) -> bool {
+        self.segment_of(offset).is_some_and(|segment| segment.has_empty_batches())
+    }
+
+    /// The largest timestamp of the first batch with records, from the batch that contains `offset` on. Corrupt bytes hide the rest of
+    /// their segment.
+    pub async fn first_timestamp_from(&self, offset: Offset) -> Result<Option<i64>, ReadError> {
+        for segment in self.segments.iter().filter(|segment| segment.next_offset() > offset) {
+            let found = segment.first_timestamp_from(offset).await?;
+            if found.is_some() {
+                return Ok(found);
+            }
+        }
+        Ok(None)
     }
 
     /// Bytes in the log's segments.

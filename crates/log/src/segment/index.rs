@@ -28,6 +28,8 @@ pub(crate) struct Seal {
     pub next: Offset,
     /// Largest timestamp in it; -1 if it is empty.
     pub max_ts: i64,
+    /// Whether it may have batches without records.
+    pub has_empty: bool,
 }
 
 /// The valid part of an index file.
@@ -38,11 +40,15 @@ pub(crate) struct Decoded {
     pub blocks_len: u64,
     /// Present only if it directly follows the blocks and ends the file.
     pub seal: Option<Seal>,
+    /// Whether the segment had batches without records when one of the blocks was written.
+    pub has_empty: bool,
 }
 
 const ENTRY_LEN: usize = 16;
-const BLOCK_MAGIC: u32 = u32::from_be_bytes(*b"NIX1");
-const SEAL_MAGIC: u32 = u32::from_be_bytes(*b"NIE1");
+/// The magic numbers for a segment without empty batches, and for one with them.
+type Magics = [&'static [u8; 4]; 2];
+const BLOCK_MAGICS: Magics = [b"NIX1", b"NIX2"];
+const SEAL_MAGICS: Magics = [b"NIE1", b"NIE2"];
 /// Magic and CRC.
 const FRAME_LEN: usize = 8;
 /// Length of an encoded [`Seal`] in bytes.
@@ -52,7 +58,7 @@ pub(crate) const SEAL_LEN: usize = FRAME_LEN + 24;
 pub(crate) const BLOCK_ENTRIES: usize = 512;
 
 /// One block of entries.
-pub(crate) fn encode_block(entries: &[Entry]) -> Bytes {
+pub(crate) fn encode_block(entries: &[Entry], has_empty: bool) -> Bytes {
     let mut body = BytesMut::with_capacity(4 + entries.len() * ENTRY_LEN);
     body.put_u32(entries.len() as u32);
     for entry in entries {
@@ -60,7 +66,7 @@ pub(crate) fn encode_block(entries: &[Entry]) -> Bytes {
         body.put_u32(entry.position);
         body.put_i64(entry.max_ts_before);
     }
-    frame(BLOCK_MAGIC, &body)
+    frame(BLOCK_MAGICS, has_empty, &body)
 }
 
 pub(crate) fn encode_seal(seal: &Seal) -> Bytes {
@@ -68,39 +74,42 @@ pub(crate) fn encode_seal(seal: &Seal) -> Bytes {
     body.put_u64(seal.size);
     body.put_i64(seal.next.0);
     body.put_i64(seal.max_ts);
-    frame(SEAL_MAGIC, &body)
+    frame(SEAL_MAGICS, seal.has_empty, &body)
 }
 
-fn frame(magic: u32, body: &[u8]) -> Bytes {
+/// The CRC begins with `has_empty`, so that it covers the choice of the magic.
+fn frame(magics: Magics, has_empty: bool, body: &[u8]) -> Bytes {
     let mut framed = BytesMut::with_capacity(FRAME_LEN + body.len());
-    framed.put_u32(magic);
-    framed.put_u32(crc32c::crc32c(body));
+    framed.put_slice(magics[usize::from(has_empty)]);
+    framed.put_u32(crc32c::crc32c_append(u32::from(has_empty), body));
     framed.put_slice(body);
     framed.freeze()
 }
 
 /// Decodes a seal from the last [`SEAL_LEN`] bytes of an index file.
 pub(crate) fn decode_seal(bytes: &[u8]) -> Option<Seal> {
-    let mut body = unframe(SEAL_MAGIC, bytes, SEAL_LEN - FRAME_LEN)?;
-    Some(Seal { size: body.get_u64(), next: Offset(body.get_i64()), max_ts: body.get_i64() })
+    let (mut body, has_empty) = unframe(SEAL_MAGICS, bytes, SEAL_LEN - FRAME_LEN)?;
+    Some(Seal { size: body.get_u64(), next: Offset(body.get_i64()), max_ts: body.get_i64(), has_empty })
 }
 
-/// The `len` bytes after a frame's magic and CRC, if both are right.
-fn unframe(magic: u32, bytes: &[u8], len: usize) -> Option<&[u8]> {
-    let mut head = bytes.get(..FRAME_LEN)?;
+/// The `len` bytes after a frame's magic and CRC, if both are right, and whether the magic is the second one.
+fn unframe(magics: Magics, bytes: &[u8], len: usize) -> Option<(&[u8], bool)> {
+    let (magic, mut crc) = bytes.get(..FRAME_LEN)?.split_first_chunk::<4>()?;
     let body = bytes.get(FRAME_LEN..FRAME_LEN.checked_add(len)?)?;
-    (head.get_u32() == magic && head.get_u32() == crc32c::crc32c(body)).then_some(body)
+    let has_empty = magics.iter().position(|known| *known == magic)? == 1;
+    (crc.get_u32() == crc32c::crc32c_append(u32::from(has_empty), body)).then_some((body, has_empty))
 }
 
 /// Decodes an index file up to its first corrupt block.
 pub(crate) fn decode(bytes: &[u8]) -> Decoded {
     let mut decoded = Decoded::default();
     let mut rest = bytes;
-    while let Some((body, after)) = next_block(rest) {
+    while let Some((body, has_empty, after)) = next_block(rest) {
         if !append_entries(&mut decoded.entries, body) {
             return decoded;
         }
         decoded.blocks_len = (bytes.len() - after.len()) as u64;
+        decoded.has_empty |= has_empty;
         rest = after;
     }
     if rest.len() == SEAL_LEN {
@@ -109,11 +118,11 @@ pub(crate) fn decode(bytes: &[u8]) -> Decoded {
     decoded
 }
 
-fn next_block(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+fn next_block(bytes: &[u8]) -> Option<(&[u8], bool, &[u8])> {
     let mut count = bytes.get(FRAME_LEN..FRAME_LEN + 4)?;
     let body_len = (count.get_u32() as usize).checked_mul(ENTRY_LEN)?.checked_add(4)?;
-    let body = unframe(BLOCK_MAGIC, bytes, body_len)?;
-    Some((&body[4..], &bytes[FRAME_LEN + body_len..]))
+    let (body, has_empty) = unframe(BLOCK_MAGICS, bytes, body_len)?;
+    Some((&body[4..], has_empty, &bytes[FRAME_LEN + body_len..]))
 }
 
 /// Appends a block's entries. Returns false, with `entries` unchanged, if they are not in rising order.
@@ -161,10 +170,11 @@ mod tests {
         range.map(|i| Entry { delta: i * 7, position: i * 4096, max_ts_before: i64::from(i) - 1 }).collect()
     }
 
-    const SEAL: Seal = Seal { size: 81_920, next: Offset(140), max_ts: 19 };
+    const SEAL: Seal = Seal { size: 81_920, next: Offset(140), max_ts: 19, has_empty: false };
 
     fn file() -> Vec<u8> {
-        [encode_block(&entries(0..10)), encode_block(&entries(10..20)), encode_seal(&SEAL)].concat()
+        [encode_block(&entries(0..10), false), encode_block(&entries(10..20), false), encode_seal(&SEAL)]
+            .concat()
     }
 
     #[test]
@@ -177,8 +187,16 @@ mod tests {
     }
 
     #[test]
+    fn blocks_and_seals_tell_of_empty_batches() {
+        let seal = Seal { has_empty: true, ..SEAL };
+        assert!(!decode(&file()).has_empty);
+        assert!(decode(&encode_block(&entries(0..3), true)).has_empty);
+        assert_eq!(decode_seal(&encode_seal(&seal)), Some(seal));
+    }
+
+    #[test]
     fn a_torn_block_leaves_the_blocks_before_it() {
-        let first = encode_block(&entries(0..10)).len();
+        let first = encode_block(&entries(0..10), false).len();
         for truncate_at in first..file().len() - SEAL_LEN {
             let decoded = decode(&file()[..truncate_at]);
             assert_eq!(decoded.entries, entries(0..10));
@@ -189,7 +207,7 @@ mod tests {
 
     #[test]
     fn a_block_whose_entries_fall_is_ignored() {
-        let file = [encode_block(&entries(5..10)), encode_block(&entries(0..3))].concat();
+        let file = [encode_block(&entries(5..10), false), encode_block(&entries(0..3), false)].concat();
         assert_eq!(decode(&file).entries, entries(5..10));
     }
 

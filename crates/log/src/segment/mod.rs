@@ -5,6 +5,7 @@
 
 pub(crate) mod batch_scanner;
 pub(crate) mod index;
+mod name;
 pub(crate) mod reader;
 pub(crate) mod recovery_scan;
 mod repair;
@@ -24,15 +25,15 @@ use crate::numbered_name;
 use index::{Entry, Seal};
 use recovery_scan::{recovery_scan, KnownState};
 
-/// Suffix of a segment's file. The name before it is the segment's base offset.
-pub(crate) const LOG_SUFFIX: &str = ".log";
-pub(crate) const INDEX_SUFFIX: &str = ".index";
+pub use name::{Rewritten, SegmentName};
+pub(crate) use name::{INDEX_SUFFIX, LOG_SUFFIX};
+
 /// Largest size of a segment, since the index counts bytes in 32 bits.
 pub(crate) const SEGMENT_BYTES_MAX: u64 = u32::MAX as u64;
 /// Most offsets of one segment, since the index counts them in 32 bits. Kafka has the same limit.
 pub(crate) const OFFSETS_MAX: i64 = i32::MAX as i64 + 1;
 
-/// The path, below the disk's root, of the segment's file with this suffix.
+/// The path, below the disk's root, of the file with this suffix of a segment that is appended to.
 pub(crate) fn path(dir: &str, base: Offset, suffix: &str) -> String {
     format!("{dir}/{}", file_name(base, suffix))
 }
@@ -63,6 +64,8 @@ struct State {
     next: Offset,
     /// Largest timestamp; -1 if there is no record.
     max_ts: i64,
+    /// Whether it may have batches without records.
+    has_empty: bool,
     /// Bytes from this position on were written or verified by this process.
     verified_from: u64,
     /// `None` while the index of a closed segment is not in memory. A reader loads it when needed.
@@ -101,22 +104,36 @@ pub(crate) struct Opened {
     pub size: u64,
     pub next: Offset,
     pub max_ts: i64,
+    pub has_empty: bool,
     pub verified_from: u64,
     pub entries: Option<Vec<Entry>>,
+}
+
+impl Opened {
+    /// A segment without batches, which ends at `next`.
+    pub fn empty(next: Offset) -> Opened {
+        Opened { size: 0, next, max_ts: -1, has_empty: false, verified_from: 0, entries: Some(Vec::new()) }
+    }
 }
 
 impl Segment {
     /// A segment that was just created.
     pub(crate) fn created(disk: Disk, file: File, base: Offset, interval: u32) -> Segment {
-        let opened = Opened { size: 0, next: base, max_ts: -1, verified_from: 0, entries: Some(Vec::new()) };
-        Segment::opened(disk, file, base, interval, opened)
+        Segment::opened(disk, file, base, interval, Opened::empty(base))
     }
 
     pub(crate) fn opened(disk: Disk, file: File, base: Offset, interval: u32, opened: Opened) -> Segment {
-        let Opened { size, next, max_ts, verified_from, entries } = opened;
+        let Opened { size, next, max_ts, has_empty, verified_from, entries } = opened;
         let index = entries.map(|entries| Index { entries, verified: Vec::new() });
-        let state = State { size, next, max_ts, verified_from, index, seen_ms: None, used: false };
+        let state = State { size, next, max_ts, has_empty, verified_from, index, seen_ms: None, used: false };
         Segment { base, file, disk, interval, state: Mutex::new(state) }
+    }
+
+    /// The state, for a segment of the same bytes in another file.
+    pub(crate) fn into_opened(self) -> Opened {
+        let State { size, next, max_ts, has_empty, verified_from, index, .. } =
+            self.state.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner());
+        Opened { size, next, max_ts, has_empty, verified_from, entries: index.map(|index| index.entries) }
     }
 
     /// Offset of the segment's first record. It names the segment within its log.
@@ -126,6 +143,30 @@ impl Segment {
 
     pub fn file(&self) -> &File {
         &self.file
+    }
+
+    pub(crate) fn disk(&self) -> &Disk {
+        &self.disk
+    }
+
+    /// The directory of the segment's log.
+    pub(crate) fn dir(&self) -> &str {
+        self.file.path().rsplit_once('/').map_or("", |(dir, _)| dir)
+    }
+
+    pub(crate) fn name(&self) -> SegmentName {
+        let parsed = self.file.path().rsplit('/').next().and_then(SegmentName::parse);
+        parsed.unwrap_or(SegmentName::appended(self.base))
+    }
+
+    /// Bytes between two index entries.
+    pub(crate) fn index_interval(&self) -> u32 {
+        self.interval
+    }
+
+    /// Whether the segment may have batches without records.
+    pub fn has_empty_batches(&self) -> bool {
+        self.state().has_empty
     }
 
     /// Bytes of complete batches in the segment.
@@ -160,7 +201,7 @@ impl Segment {
 
     pub(crate) fn seal(&self) -> Seal {
         let state = self.state();
-        Seal { size: state.size, next: state.next, max_ts: state.max_ts }
+        Seal { size: state.size, next: state.next, max_ts: state.max_ts, has_empty: state.has_empty }
     }
 
     /// Makes batches visible to readers that were written at the segment's end, one behind the other. Returns the
@@ -182,7 +223,8 @@ impl Segment {
             }
             state.size += header.total_len() as u64;
             state.next = header.next_offset();
-            state.max_ts = state.max_ts.max(header.max_timestamp);
+            state.max_ts = state.max_ts.max(header.records_max_timestamp());
+            state.has_empty |= header.is_empty();
         }
         if state.max_ts < 0 {
             // A segment that is still written to is not old.

@@ -358,7 +358,7 @@ impl Segment {
         let mut max = None;
         loop {
             match scanner.next(Check::CrcAndEpoch(epochs)).await.map_err(io())? {
-                Next::Batch { header, .. } if header.last_offset() < from => {}
+                Next::Batch { header, .. } if header.last_offset() < from || header.is_empty() => {}
                 Next::Batch { header, .. } if header.base_offset >= from => {
                     max = max.max(Some(header.max_timestamp));
                 }
@@ -372,6 +372,21 @@ impl Segment {
                         return Ok(max);
                     }
                 }
+            }
+        }
+    }
+
+    /// See [`LogView::first_timestamp_from`](crate::LogView::first_timestamp_from).
+    pub(crate) async fn first_timestamp_from(&self, offset: Offset) -> Result<Option<i64>, ReadError> {
+        // The first batch needs no index, which may not be in memory.
+        let home = if offset > self.base { self.home_interval(offset).await? } else { None };
+        let (position, first) = home.map_or((0, self.base), |home| (home.start, home.first));
+        let mut scanner = BatchScanner::new(&self.file, position, first, self.size(), CHUNK_SHORT);
+        loop {
+            match scanner.next(Check::Header).await.map_err(ReadError::io(self.file.path()))? {
+                Next::Batch { header, .. } if header.is_empty() || header.last_offset() < offset => {}
+                Next::Batch { header, .. } => return Ok(Some(header.max_timestamp)),
+                Next::Corrupt | Next::End => return Ok(None),
             }
         }
     }

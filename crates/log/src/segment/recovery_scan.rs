@@ -6,7 +6,7 @@
 use std::io;
 
 use norn_env::disk::File;
-use norn_protocol::batch::BatchHeader;
+use norn_protocol::batch::{BatchHeader, HEADER_LEN};
 use norn_protocol::types::Offset;
 
 use super::batch_scanner::{BatchScanner, Next, CHUNK_LONG};
@@ -51,6 +51,8 @@ pub(crate) struct ScanResult {
     /// Offset after the last record, readable or lost.
     pub next: Offset,
     pub max_ts: i64,
+    /// The scan has found a batch without records.
+    pub has_empty: bool,
     /// The scan has verified the CRCs of all batches from this position on.
     pub verified_from: u64,
     pub corrupt: Vec<CorruptRange>,
@@ -106,6 +108,7 @@ pub(crate) async fn recovery_scan(
         size: from,
         next: first,
         max_ts,
+        has_empty: false,
         verified_from: u64::MAX,
         corrupt: Vec::new(),
         lost_tail: false,
@@ -194,6 +197,8 @@ impl RecoveryScan<'_> {
 
     fn add(&mut self, position: u64, header: &BatchHeader, is_verified: bool) {
         let (offset, max_ts_before) = (header.base_offset, self.result.max_ts);
+        // A corrupt count in an unverified header must not give the index of an older directory a form that older builds lack.
+        self.result.has_empty |= header.is_empty() && header.total_len() == HEADER_LEN;
         self.unverified = (!is_verified).then_some(Unverified { position, offset, max_ts_before });
         if offset >= self.flushed && self.result.verified_from == u64::MAX {
             self.result.verified_from = position;
@@ -204,7 +209,7 @@ impl RecoveryScan<'_> {
             self.result.entries.push(entry(self.base, offset, position, max_ts_before));
             self.needs_entry = false;
         }
-        self.result.max_ts = max_ts_before.max(header.max_timestamp);
+        self.result.max_ts = max_ts_before.max(header.records_max_timestamp());
         self.result.size = self.scanner.position();
     }
 

@@ -31,7 +31,7 @@ pub enum Validity {
 /// Validates `bytes`, which start where the batch with the offset `expected` must start. The segment has `remaining`
 /// bytes from there on, of which `bytes` may be a part.
 ///
-/// Offsets of a log have no gaps, since nothing removes records from its middle. So a flipped bit in a base offset is
+/// Offsets of a log have no gaps, since empty batches take the place of compacted ones. So a flipped bit in a base offset is
 /// found, although the batch's CRC does not cover that field.
 pub fn validate(bytes: &[u8], remaining: u64, expected: Offset, check: Check<'_>) -> Validity {
     if remaining < HEADER_LEN as u64 {

@@ -68,7 +68,9 @@ impl Writer {
             let started = size > 0;
             size += batch.header.total_len() as u64;
             let last = offset.0 - base.0 + i64::from(batch.header.last_offset_delta);
-            let first_ts = *first_ts.get_or_insert(timestamp);
+            // An empty batch has no age.
+            let first_ts =
+                if batch.header.is_empty() { timestamp } else { *first_ts.get_or_insert(timestamp) };
             let is_due =
                 size > limits.segment_bytes || timestamp.saturating_sub(first_ts) > limits.segment_ms;
             // Each segment is an open file. With too many, the broker could accept no connection, and not start again.
@@ -95,7 +97,7 @@ impl Writer {
             false => file.write_at(position, bytes).await?,
         }
         if self.first_ts.is_none() {
-            self.first_ts = headers.first().map(|h| h.max_timestamp);
+            self.first_ts = headers.iter().find(|h| !h.is_empty()).map(|h| h.max_timestamp);
         }
         let entries = self.segment.publish(headers.iter().copied());
         if entries >= self.index_entries_kept() + BLOCK_ENTRIES {
@@ -136,7 +138,7 @@ impl Writer {
         let file = self.disk.open_file(&self.segment.index_path(), Open::Create).await?;
         let mut bytes = Vec::with_capacity(2);
         if !new.is_empty() {
-            bytes.push(encode_block(&new));
+            bytes.push(encode_block(&new, self.segment.has_empty_batches()));
         }
         let blocks_len: u64 = bytes.iter().map(|b| b.len() as u64).sum();
         if seal {

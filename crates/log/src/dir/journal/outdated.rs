@@ -15,7 +15,7 @@ use crate::dir::files::Files;
 use crate::dir::is_boot_noted;
 use crate::dir::log_state::{LogState, RecoveryPoint};
 use crate::error::none_if_missing;
-use crate::segment::{self, parse_name, LOG_SUFFIX};
+use crate::segment::{self, parse_name, SegmentName, LOG_SUFFIX};
 
 /// Removes from the plan what the segments contradict.
 ///
@@ -75,6 +75,10 @@ async fn remove_writes(
 async fn lower_flushed(files: &Files, log: &str, state: &mut LogState) {
     let Ok(listed) = files.disk.list(log).await else { return };
     let RecoveryPoint { segment, position, end } = state.flushed;
+    let mut rewritten = listed.iter().filter_map(|file| SegmentName::parse(&file.name)?.rewritten);
+    if rewritten.any(|rewritten| rewritten.end >= end) {
+        return;
+    }
     let segments = listed.iter().filter_map(|file| Some((parse_name(&file.name, LOG_SUFFIX)?, file.len)));
     let last = segments.filter(|(base, _)| *base <= segment).max();
     if let Some((base, _)) = last.filter(|last| *last < (segment, position)) {

@@ -10,7 +10,7 @@ fn data_without_meta_properties_is_rejected_and_not_changed() {
         dir.close().await.unwrap();
         drop(task);
         let disk = Disk::open(root.path()).unwrap();
-        disk.remove(meta_properties::META_FILE).await.unwrap();
+        disk.remove(crate::format_version::META_FILE).await.unwrap();
         for _ in 0..2 {
             let rejected = LogDir::open(disk.clone(), config()).await.err().unwrap();
             assert!(
@@ -42,7 +42,7 @@ fn a_directory_of_another_process_cluster_node_or_format_is_rejected_with_advice
         let files = Files { disk: Disk::open(root.path()).unwrap() };
         let ours = String::from_utf8(files.read("meta.properties").await.unwrap().unwrap().to_vec()).unwrap();
         for (version, advice) in
-            [(0, "start the build that wrote it"), (1, "which migrates it"), (3, "start a newer Norn")]
+            [(0, "start the build that wrote it"), (1, "which migrates it"), (4, "start a newer Norn")]
         {
             let other = ours.replace("format.version=2", &format!("format.version={version}"));
             files.replace("meta.properties", vec![other.into()]).await.unwrap();

@@ -1,6 +1,7 @@
 //! A partition's log on real files, compared to the records that were appended.
 
 mod append;
+mod cleaning;
 mod concurrency;
 mod corruption;
 mod crashes;
@@ -24,6 +25,7 @@ use super::*;
 use crate::decoding::Decoding;
 use crate::epoch_changes::EpochChanges;
 use crate::error::ReadError;
+use crate::format_version::FORMAT_VERSION_MAX;
 use crate::partition::Visit;
 use crate::testing::produced;
 
@@ -49,6 +51,7 @@ fn options(root: &Path, config: &LogConfig, recovery_point: Option<i64>) -> Open
         config: config.clone(),
         group_commit: GroupCommitHandle::direct(),
         creations: Budget::new("new logs", 1),
+        format: DirFormat::new(FORMAT_VERSION_MAX),
         last_shutdown: match recovery_point {
             Some(durable) => LastShutdown::Unclean { flushed: Offset(durable) },
             None => LastShutdown::Clean(None),

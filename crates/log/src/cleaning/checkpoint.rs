@@ -1,0 +1,112 @@
+//! The content of a log's `cleaner-checkpoint`: how far the log is cleaned, and what a later pass must know. Pure.
+
+use std::fmt::Write as _;
+
+use norn_protocol::types::{LeaderEpoch, Offset};
+
+pub(crate) const CLEANER_FILE: &str = "cleaner-checkpoint";
+const VERSION: &str = "0";
+
+/// The durable state of a log's compaction. The default is that of a log that was never cleaned.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CleanerCheckpoint {
+    /// The cleaned offset: below it, no record is followed by another with its key, and none belongs to a transaction.
+    pub cleaned: Offset,
+    /// Records below this offset may be rewritten, or may have replaced others. They are committed and durable, and are never truncated.
+    pub reach: Offset,
+    /// The first tombstone or marker that waits for its removal.
+    pub first_removable: Option<Offset>,
+    /// Offsets that all replicas have cleaned up to, rising, and since when in Unix ms.
+    pub passed: Vec<(Offset, i64)>,
+    pub notes: ReplicaNotes,
+    /// The log is being emptied, and begins at this offset afterwards. A start completes that.
+    pub(crate) restart_at: Option<Offset>,
+}
+
+/// What a replica knows of the compaction of the other replicas. The log only stores it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplicaNotes {
+    /// Records below this offset may have replaced others in the log that this one was copied from.
+    pub sparse_end: Offset,
+    /// The lowest cleaned offset of all replicas.
+    pub everywhere: Offset,
+    /// The last unclean election that the log has accounted for.
+    pub copied_in: LeaderEpoch,
+}
+
+impl Default for ReplicaNotes {
+    fn default() -> ReplicaNotes {
+        ReplicaNotes { sparse_end: Offset::ZERO, everywhere: Offset::ZERO, copied_in: LeaderEpoch::NONE }
+    }
+}
+
+impl CleanerCheckpoint {
+    /// The file's text: a version, then lines of a name and numbers.
+    pub fn encode(&self) -> Vec<u8> {
+        let CleanerCheckpoint { cleaned, reach, first_removable, passed, notes, restart_at } = self;
+        let ReplicaNotes { sparse_end, everywhere, copied_in } = notes;
+        let mut text =
+            format!("{VERSION}\ncleaned {cleaned} {reach}\nreplicas {sparse_end} {everywhere} {copied_in}\n");
+        for (name, offset) in [("removable", first_removable), ("restart", restart_at)] {
+            if let Some(offset) = offset {
+                let _ = writeln!(text, "{name} {offset}");
+            }
+        }
+        for (offset, time_ms) in passed {
+            let _ = writeln!(text, "passed {offset} {time_ms}");
+        }
+        text.into_bytes()
+    }
+
+    /// Decodes the text of [`CleanerCheckpoint::encode`]; `None` if it is invalid.
+    pub fn decode(text: &[u8]) -> Option<CleanerCheckpoint> {
+        let mut lines = std::str::from_utf8(text).ok()?.lines();
+        if lines.next()? != VERSION {
+            return None;
+        }
+        let offset = |word: &str| word.parse::<i64>().ok().filter(|offset| *offset >= 0).map(Offset);
+        let mut found = CleanerCheckpoint::default();
+        for line in lines {
+            match Vec::from_iter(line.split(' '))[..] {
+                ["cleaned", cleaned, reach] => {
+                    (found.cleaned, found.reach) = (offset(cleaned)?, offset(reach)?)
+                }
+                ["replicas", sparse_end, everywhere, epoch] => {
+                    let (sparse_end, everywhere) =
+                        (Offset(sparse_end.parse().ok()?), Offset(everywhere.parse().ok()?));
+                    found.notes =
+                        ReplicaNotes { sparse_end, everywhere, copied_in: LeaderEpoch(epoch.parse().ok()?) };
+                }
+                ["removable", first] => found.first_removable = Some(offset(first)?),
+                ["restart", start] => found.restart_at = Some(offset(start)?),
+                ["passed", up_to, time_ms] => found.passed.push((offset(up_to)?, time_ms.parse().ok()?)),
+                _ => return None,
+            }
+        }
+        let rises = found.passed.is_sorted_by(|earlier, later| earlier.0 < later.0);
+        (rises && found.cleaned <= found.reach).then_some(found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checkpoints_read_back() {
+        let notes = ReplicaNotes { sparse_end: Offset(90), everywhere: Offset(8), copied_in: LeaderEpoch(4) };
+        let full = CleanerCheckpoint {
+            cleaned: Offset(10),
+            reach: Offset(20),
+            first_removable: Some(Offset(3)),
+            passed: vec![(Offset(5), 1000), (Offset(8), 900)],
+            notes,
+            restart_at: Some(Offset(0)),
+        };
+        let text = "0\ncleaned 10 20\nreplicas 90 8 4\nremovable 3\nrestart 0\npassed 5 1000\npassed 8 900\n";
+        assert_eq!(full.encode(), text.as_bytes());
+        for checkpoint in [full, CleanerCheckpoint::default()] {
+            assert_eq!(CleanerCheckpoint::decode(&checkpoint.encode()), Some(checkpoint));
+        }
+    }
+}

@@ -1,0 +1,20 @@
+//! The files of compaction: the cleaner's checkpoint, and segments that are written anew beside a log.
+//!
+//! This crate does not decide what stays. The cleaner's task reads segments of a view with a [`SegmentReader`], and writes what it
+//! keeps to a [`CleanedSegment`]. Each change of the log itself is a [`CleaningStep`], which the log's owner applies. A
+//! [`RepairedSegment`] goes the same way.
+
+pub(crate) mod checkpoint;
+mod cleaned_segment;
+mod error;
+mod reader;
+mod repaired_segment;
+pub(crate) mod step;
+mod temporary;
+
+pub use checkpoint::{CleanerCheckpoint, ReplicaNotes};
+pub use cleaned_segment::CleanedSegment;
+pub use error::RewriteError;
+pub use reader::SegmentReader;
+pub use repaired_segment::RepairedSegment;
+pub use step::{Applied, CleaningStep};

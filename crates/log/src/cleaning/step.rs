@@ -1,0 +1,120 @@
+//! The changes of a log that the cleaner's task or a repair prepares, and that the log's owner applies.
+
+use std::fmt;
+use std::sync::Arc;
+
+use norn_protocol::types::Offset;
+
+use super::error::RewriteError;
+use crate::durability::SyncTicket;
+use crate::partition::view::LogView;
+use crate::segment::{Opened, Segment};
+
+/// One change, for [`PartitionLog::apply_cleaning`](crate::PartitionLog::apply_cleaning). It is void if the log was truncated or opened
+/// again after the view that it is based on.
+pub struct CleaningStep {
+    pub(crate) basis: LogView,
+    pub(crate) change: Change,
+}
+
+pub(crate) enum Change {
+    Flush,
+    Begin { reach: Offset },
+    Swap(Swap),
+    Repair(Swap),
+    Finish { cleaned: Offset, first_removable: Option<Offset> },
+    Note { passed: Vec<(Offset, i64)> },
+}
+
+/// A durable temporary file that replaces adjacent closed segments.
+pub(crate) struct Swap {
+    pub temporary: String,
+    /// Never empty.
+    pub inputs: Vec<Arc<Segment>>,
+    pub opened: Opened,
+    /// No corrupt range is known in it.
+    pub is_complete: bool,
+}
+
+impl CleaningStep {
+    pub(super) fn new(basis: &LogView, change: Change) -> CleaningStep {
+        CleaningStep { basis: basis.clone(), change }
+    }
+
+    /// Makes the log durable. This precedes a pass: a loss of power must not take a record that has replaced another.
+    pub fn flush(basis: &LogView) -> CleaningStep {
+        CleaningStep::new(basis, Change::Flush)
+    }
+
+    /// Records that the flushed and committed records below `reach` may replace others from now on.
+    pub fn begin(basis: &LogView, reach: Offset) -> CleaningStep {
+        CleaningStep::new(basis, Change::Begin { reach })
+    }
+
+    /// Records the outcome of a pass that has swapped all its segments.
+    pub fn finish(basis: &LogView, cleaned: Offset, first_removable: Option<Offset>) -> CleaningStep {
+        CleaningStep::new(basis, Change::Finish { cleaned, first_removable })
+    }
+
+    /// Replaces [`CleanerCheckpoint::passed`](crate::CleanerCheckpoint::passed).
+    pub fn note(basis: &LogView, passed: Vec<(Offset, i64)>) -> CleaningStep {
+        CleaningStep::new(basis, Change::Note { passed })
+    }
+
+    /// Whether the step removes older producer snapshots, so that the owner should store a current one first.
+    pub fn wants_snapshot(&self) -> bool {
+        matches!(self.change, Change::Begin { .. })
+    }
+}
+
+impl fmt::Debug for CleaningStep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self.change {
+            Change::Flush => "Flush",
+            Change::Begin { .. } => "Begin",
+            Change::Swap(_) => "Swap",
+            Change::Repair(_) => "Repair",
+            Change::Finish { .. } => "Finish",
+            Change::Note { .. } => "Note",
+        })
+    }
+}
+
+/// The outcome of a step, after which the log is still online.
+pub enum Applied {
+    Done,
+    /// The step is done once this ticket has resolved. The log's owner does not wait for it.
+    Flushing(SyncTicket),
+    /// The log has changed since the step's view.
+    Cancelled,
+    /// The disk is full.
+    Full,
+}
+
+impl Applied {
+    pub fn is_done(&self) -> bool {
+        matches!(self, Applied::Done)
+    }
+
+    /// Waits until the step is done.
+    pub async fn completed(self) -> Result<(), RewriteError> {
+        match self {
+            Applied::Done => Ok(()),
+            // The owner reports a failed sync.
+            Applied::Flushing(ticket) => ticket.await.map(drop).map_err(|_| RewriteError::Cancelled),
+            Applied::Cancelled => Err(RewriteError::Cancelled),
+            Applied::Full => Err(RewriteError::Full),
+        }
+    }
+}
+
+impl fmt::Debug for Applied {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Applied::Done => "Done",
+            Applied::Flushing(_) => "Flushing",
+            Applied::Cancelled => "Cancelled",
+            Applied::Full => "Full",
+        })
+    }
+}

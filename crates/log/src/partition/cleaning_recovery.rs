@@ -1,0 +1,126 @@
+//! Finds the segments of a log that may have been cleaned, and completes what a crash has interrupted: a swap, or a restart.
+
+use std::collections::BTreeMap;
+
+use norn_env::disk::{DirEntry, Open};
+use norn_protocol::types::Offset;
+
+use super::open::{LastShutdown, OpenLog};
+use super::producer_snapshots::SNAPSHOT_SUFFIX;
+use crate::checkpoint_file::{self, Found};
+use crate::cleaning::checkpoint::{CleanerCheckpoint, CLEANER_FILE};
+use crate::error::{none_if_missing, LogError};
+use crate::segment::{path, SegmentName, INDEX_SUFFIX, LOG_SUFFIX};
+
+/// What a log's directory has of compaction.
+#[derive(Default)]
+pub(super) struct FoundCleaning {
+    pub checkpoint: CleanerCheckpoint,
+    /// The names of the rewritten segments, by base offset.
+    rewritten: BTreeMap<Offset, SegmentName>,
+}
+
+impl FoundCleaning {
+    /// Reads the checkpoint, and removes the segments that are no longer part of the log, also from `entries`. Returns the base
+    /// offsets and lengths of the others, in order.
+    pub async fn recover(
+        &mut self,
+        open: &mut OpenLog,
+        entries: &mut Vec<DirEntry>,
+    ) -> Result<Vec<(Offset, u64)>, LogError> {
+        if entries.iter().any(|entry| entry.name == CLEANER_FILE) {
+            self.checkpoint = read_checkpoint(open).await?;
+        }
+        if let Some(start) = self.checkpoint.restart_at {
+            let suffixes = [LOG_SUFFIX, INDEX_SUFFIX, SNAPSHOT_SUFFIX];
+            let is_of_records =
+                |name: &str| suffixes.iter().any(|it| SegmentName::parse_with(name, it).is_some());
+            remove_files(open, entries, is_of_records).await?;
+            open.last_shutdown = LastShutdown::Unclean { flushed: start };
+            (open.high_watermark, open.written) = (start, Offset::ZERO);
+            return Ok(Vec::new());
+        }
+        let mut names = Vec::from_iter(entries.iter().filter_map(|entry| SegmentName::parse(&entry.name)));
+        names.sort_by_key(|name| (name.base, std::cmp::Reverse(name.generation())));
+        names.dedup_by(|later, earlier| later.is_replaced_by(earlier) || later.base == earlier.base);
+        let current = BTreeMap::from_iter(names.iter().map(|name| (name.base, *name)));
+        let is_replaced =
+            |name: &str| SegmentName::parse(name).is_some_and(|it| current.get(&it.base) != Some(&it));
+        if entries.iter().any(|entry| is_replaced(&entry.name)) {
+            norn_env::sometimes!("replaced segments removed at a start");
+            remove_files(open, entries, is_replaced).await?;
+        }
+        self.rewritten = current;
+        self.rewritten.retain(|_, name| name.rewritten.is_some());
+
+        // The journal may lag behind: it records both with a delay.
+        let ends = self.rewritten.values().filter_map(|name| name.rewritten).map(|it| it.end);
+        self.checkpoint.reach = ends.fold(self.checkpoint.reach, Offset::max);
+        open.high_watermark = open.high_watermark.max(self.checkpoint.reach);
+        if let LastShutdown::Unclean { flushed } = &mut open.last_shutdown {
+            *flushed = self.checkpoint.reach.max(*flushed);
+        }
+        let file = |entry: &DirEntry| Some((SegmentName::parse(&entry.name)?.base, entry.len));
+        Ok(entries.iter().filter_map(file).collect())
+    }
+
+    /// The name of the segment with this base offset.
+    pub fn name(&self, base: Offset) -> SegmentName {
+        self.rewritten.get(&base).copied().unwrap_or(SegmentName::appended(base))
+    }
+
+    /// Creates an empty segment after each rewritten one whose successor is missing, so that the lost records count as corrupt.
+    /// Lowers the cleaned offset to the first segment that is not rewritten.
+    pub async fn replace_lost(
+        &mut self,
+        open: &OpenLog,
+        files: &mut Vec<(Offset, u64)>,
+    ) -> Result<(), LogError> {
+        for at in (0..files.len()).rev() {
+            let Some(end) = self.name(files[at].0).rewritten.map(|rewritten| rewritten.end) else { continue };
+            if files.get(at + 1).is_none_or(|(next, _)| *next > end) {
+                let path = path(&open.dir, end, LOG_SUFFIX);
+                tracing::error!(log = %open.id, "a segment of the log is missing: {path} takes its place");
+                open.disk
+                    .open_file(&path, Open::Create)
+                    .await
+                    .map_err(LogError::io("create", path.as_str()))?;
+                open.disk.sync_dir(&open.dir).await.map_err(LogError::io("sync", &*open.dir))?;
+                files.insert(at + 1, (end, 0));
+            }
+        }
+        if let Some((first, _)) = files.iter().find(|(base, _)| !self.rewritten.contains_key(base)) {
+            self.checkpoint.cleaned = self.checkpoint.cleaned.min(*first);
+        }
+        Ok(())
+    }
+}
+
+/// The stored checkpoint. Without it, the next pass cleans the whole log again.
+async fn read_checkpoint(open: &OpenLog) -> Result<CleanerCheckpoint, LogError> {
+    let found = checkpoint_file::read(&open.disk, &open.dir, CLEANER_FILE).await;
+    let checkpoint = match found.map_err(LogError::io("read the cleaner's checkpoint of", &*open.dir))? {
+        Found::Body(text) => CleanerCheckpoint::decode(&text),
+        Found::Missing | Found::Corrupt => None,
+    };
+    if checkpoint.is_none() {
+        tracing::warn!(log = %open.id, "the cleaner's checkpoint is corrupt: the log is cleaned again from its start");
+    }
+    Ok(checkpoint.unwrap_or_default())
+}
+
+/// Removes the selected files from the directory and from `entries`.
+async fn remove_files(
+    open: &OpenLog,
+    entries: &mut Vec<DirEntry>,
+    selects: impl Fn(&str) -> bool,
+) -> Result<(), LogError> {
+    let OpenLog { disk, dir, .. } = open;
+    // A killed process may not have synced the rename that has made them obsolete.
+    disk.sync_dir(dir).await.map_err(LogError::io("sync", &**dir))?;
+    for entry in Vec::from_iter(entries.extract_if(.., |entry| selects(&entry.name))) {
+        let removed = none_if_missing(disk.remove(&format!("{dir}/{}", entry.name)).await);
+        removed.map_err(LogError::io("clean up", &**dir))?;
+    }
+    disk.sync_dir(dir).await.map_err(LogError::io("sync", &**dir))
+}
