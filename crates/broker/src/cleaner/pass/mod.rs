@@ -1,0 +1,14 @@
+//! One pass of the cleaner over one log: joins the rules of `norn_core::cleaner` with the files of `norn_log::cleaning`.
+//!
+//! A pass works on one view of the log. It reads and writes on the cleaner's task, and decodes on threads for blocking work. The
+//! partition's task only applies the finished steps.
+
+mod error;
+mod run;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use error::PassError;
+pub(crate) use run::{run, Host, Report, Resources};
+pub(crate) use survey::{survey, Target};
