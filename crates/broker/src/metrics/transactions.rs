@@ -30,6 +30,6 @@ impl TransactionMetrics {
             "Most offsets of a led partition that an open transaction keeps from read_committed consumers";
         registry.register("norn_last_stable_offset_lag_max", help, self.last_stable_lag_max.clone());
         let help = "Aborted transactions in the logs of this broker, each of which takes 32 bytes of memory";
-        registry.register("norn_aborted_transactions", help, self.aborted.clone());
+        registry.register("norn_log_aborted_transactions", help, self.aborted.clone());
     }
 }

@@ -50,5 +50,5 @@ pub(super) async fn replay(log: &PartitionLog) -> Result<(ProducerTable, BTreeSe
 
 /// Removes the aborted transactions of which the log has no records any more.
 pub(super) fn forget_aborted(producers: &mut ProducerTable, log: &PartitionLog) {
-    producers.forget_aborted(log.start());
+    producers.forget_aborted(log.start().max(log.cleaning().cleaned));
 }
