@@ -64,6 +64,8 @@ pub(super) struct Rewrite {
     pub step: CleaningStep,
     /// The highest of the source's, which this log inherits with its records.
     pub sparse_end: Offset,
+    /// Whether the source's records have to be cleaned again, although they lie below this log's cleaned offset.
+    pub is_dirty: bool,
     pub source: NodeId,
 }
 
@@ -177,6 +179,7 @@ impl Searcher {
         range: &CorruptRange,
     ) -> Result<Answer, RewriteError> {
         let (mut rewriter, mut sparse_end) = (self.log.repair_by_rewrite(range).await?, Offset::ZERO);
+        let mut is_dirty = false;
         while let Some(from) = rewriter.wanted() {
             let Some((read, _permit)) = self.read(source, from, range).await else {
                 return Ok(Answer::Silence);
@@ -185,6 +188,7 @@ impl Searcher {
                 return Ok(Answer::Others);
             }
             sparse_end = sparse_end.max(Offset(read.sparse_end));
+            is_dirty |= read.is_less_cleaned;
         }
         let rewrite = Rewrite {
             offset,
@@ -192,6 +196,7 @@ impl Searcher {
             view: self.log.clone(),
             step: rewriter.finish().await?,
             sparse_end,
+            is_dirty,
             source,
         };
         Ok(Answer::End(SearchEnd::Rewritten(Box::new(rewrite))))

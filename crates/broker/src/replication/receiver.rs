@@ -108,8 +108,10 @@ impl Receiver {
             return None;
         }
         let sparse_end = view.compaction.cleaned.sparse_end.0;
-        let answer = |batches| ReadRecordsResponse { batches, is_cleaning: false, sparse_end };
-        if view.compaction.rules.is_some() && view.compaction.cleaned.offset < cleaned {
+        let is_less_cleaned = view.compaction.cleaned.offset < cleaned;
+        let answer =
+            |batches| ReadRecordsResponse { batches, is_cleaning: false, sparse_end, is_less_cleaned };
+        if view.compaction.rules.is_some() && is_less_cleaned {
             norn_env::sometimes!("repair waits until its source is compacted");
             partition.want_cleaned(cleaned);
             let is_cleaning = !view.compaction.is_paused && !view.is_offline();

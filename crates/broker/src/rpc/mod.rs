@@ -92,6 +92,9 @@ pub(crate) struct ReadRecordsResponse {
     /// See [`norn_core::replica::Cleaned::sparse_end`].
     #[prost(int64, tag = "3")]
     pub sparse_end: i64,
+    /// The batches are less cleaned than asked, since the topic is no longer compacted.
+    #[prost(bool, tag = "4")]
+    pub is_less_cleaned: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

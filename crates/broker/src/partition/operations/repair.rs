@@ -2,7 +2,7 @@
 
 use norn_core::Millis;
 use norn_env::clock;
-use norn_log::{LogError, PartitionLog};
+use norn_log::{CleaningStep, LogError, PartitionLog};
 use norn_protocol::types::Offset;
 use tracing::info;
 
@@ -80,8 +80,13 @@ pub(super) async fn rewrite(
     state: &mut PartitionState,
     rewrite: Rewrite,
 ) -> Result<(), LogError> {
-    let Rewrite { offset, first, view, step, sparse_end, source } = rewrite;
-    if make_sparse(log, state, &view, sparse_end).await? {
+    let Rewrite { offset, first, view, step, sparse_end, is_dirty, source } = rewrite;
+    let mut is_ready = make_sparse(log, state, &view, sparse_end).await?;
+    if is_ready && is_dirty && first < log.cleaning().cleaned {
+        let lowered = CleaningStep::finish(&view, first, log.cleaning().first_removable);
+        is_ready = apply(log, state, lowered).await?.is_some_and(|applied| applied.is_done());
+    }
+    if is_ready {
         // The source may have other batches than those that the producers' states were built from.
         prepare_replay(log, state, first).await?;
         if apply(log, state, step).await?.is_some_and(|applied| applied.is_done()) {
