@@ -11,7 +11,8 @@ type Slot = [u32; 5];
 /// Slots for each offset, if the memory allows that many. A map that is half free needs few probes.
 const SLOTS_PER_OFFSET: usize = 2;
 
-/// A hash table with linear probing.
+/// A hash table with linear probing, whose keys are in the order of their home slots (Robin Hood hashing). So the search for an
+/// absent key ends early. Most keys below the dirty range are absent, and would each take fifty probes in a full map.
 pub struct KeyMap {
     base: Offset,
     slots: Vec<Slot>,
@@ -35,22 +36,26 @@ impl KeyMap {
     #[inline]
     pub(super) fn insert(&mut self, key: u128, offset: Offset) -> bool {
         let Ok(stored) = u32::try_from(offset.0 - self.base.0 + 1) else { return false };
-        let at = self.find(key);
-        if self.slots[at][4] == 0 {
-            if self.len == self.capacity.min(self.slots.len() - 1) {
-                return false;
-            }
-            self.len += 1;
-        }
         let [a, b, c, d] = words(key);
-        self.slots[at] = [a, b, c, d, stored];
+        let mut moved = [a, b, c, d, stored];
+        match self.find(key) {
+            Ok(at) => self.slots[at] = moved,
+            Err(_) if self.len == self.capacity.min(self.slots.len() - 1) => return false,
+            Err(mut at) => {
+                self.len += 1;
+                while moved[4] != 0 {
+                    std::mem::swap(&mut self.slots[at], &mut moved);
+                    at = self.after(at);
+                }
+            }
+        }
         true
     }
 
     /// The last offset of a key.
     #[inline]
     pub(super) fn get(&self, key: u128) -> Option<Offset> {
-        let delta = self.slots[self.find(key)][4].checked_sub(1)?;
+        let delta = self.slots[self.find(key).ok()?][4] - 1;
         Some(self.base.plus(i64::from(delta)))
     }
 
@@ -59,17 +64,36 @@ impl KeyMap {
         self.len as f64 / self.capacity as f64
     }
 
-    /// The key's slot, or the free one that it would take.
+    /// The key's slot, or else the one that it would take.
     #[inline]
-    fn find(&self, key: u128) -> usize {
+    fn find(&self, key: u128) -> Result<usize, usize> {
         let wanted = words(key);
-        let mut at = (((key >> 64) * self.slots.len() as u128) >> 64) as usize;
+        let (mut at, mut distance) = (self.home(wanted[3]), 0);
         loop {
             let [a, b, c, d, stored] = self.slots[at];
-            if stored == 0 || a == wanted[0] && [a, b, c, d] == wanted {
-                return at;
+            if stored != 0 && [a, b, c, d] == wanted {
+                return Ok(at);
             }
-            at = if at + 1 == self.slots.len() { 0 } else { at + 1 };
+            let home = self.home(d);
+            if stored == 0 || distance > if home <= at { at - home } else { at + self.slots.len() - home } {
+                return Err(at);
+            }
+            (at, distance) = (self.after(at), distance + 1);
+        }
+    }
+
+    /// The slot at which the search for a hash with this last word begins.
+    #[inline]
+    fn home(&self, word: u32) -> usize {
+        ((u128::from(word) * self.slots.len() as u128) >> 32) as usize
+    }
+
+    #[inline]
+    fn after(&self, at: usize) -> usize {
+        if at + 1 == self.slots.len() {
+            0
+        } else {
+            at + 1
         }
     }
 }

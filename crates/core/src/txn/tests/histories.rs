@@ -77,12 +77,16 @@ impl World {
             // The second client rarely takes over, so that the first gets far.
             None if index == 1 && !choice.is_multiple_of(8) => return,
             None => Request::Init { timeout_ms, expected: None },
-            expected if client.has_failed && choice.is_multiple_of(2) => Request::Init { timeout_ms, expected },
+            expected if client.has_failed && choice.is_multiple_of(2) => {
+                Request::Init { timeout_ms, expected }
+            }
             Some(producer) if client.has_failed => Request::End { producer, is_commit: false, is_version_2 },
             Some(producer) if client.has_written && choice.is_multiple_of(2) => {
                 Request::End { producer, is_commit: !choice.is_multiple_of(3), is_version_2 }
             }
-            Some(producer) => Request::Add { producer, partitions: vec![partition(choice as i32 % 3)], is_version_2 },
+            Some(producer) => {
+                Request::Add { producer, partitions: vec![partition(choice as i32 % 3)], is_version_2 }
+            }
         };
         // The first version cannot tell a late request from a new one.
         if is_version_2 && matches!(request, Request::End { .. }) {
@@ -97,7 +101,9 @@ impl World {
         let client = &mut self.clients[index];
         let is_final = !matches!(
             response,
-            Err(ErrorCode::ConcurrentTransactions | ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable)
+            Err(ErrorCode::ConcurrentTransactions
+                | ErrorCode::NotCoordinator
+                | ErrorCode::CoordinatorNotAvailable)
         );
         if is_lost || !is_final {
             client.pending = Some((self.rig.send(request.clone()), request));
@@ -108,7 +114,10 @@ impl World {
         match (request, response) {
             (Request::Add { producer, partitions, .. }, Ok(_)) => {
                 let written = self.partitions.entry((partitions[0].clone(), producer.id)).or_default();
-                assert!(producer.epoch >= written.epoch, "a partition is added before the markers of its epoch");
+                assert!(
+                    producer.epoch >= written.epoch,
+                    "a partition is added before the markers of its epoch"
+                );
                 written.epoch = producer.epoch;
                 written.open.insert(label);
                 client.has_written = true;

@@ -13,7 +13,8 @@ const PREPARED_0: &str = "000000000000000000077fff0000ea600200000002000161000000
                           00000000000003e8";
 const PREPARED_1: &str = "000100000000000000077fff0000ea600203026103000000000000000300026202000000010000000000000007d000000000000003e8\
                           020108000000000000000902020002";
-const EMPTY_1: &str = "0001000000000000000900000000ea60000000000000000007d0ffffffffffffffff0100080000000000000007";
+const EMPTY_1: &str =
+    "0001000000000000000900000000ea60000000000000000007d0ffffffffffffffff0100080000000000000007";
 
 fn bytes(hex: &str) -> Vec<u8> {
     (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
@@ -35,7 +36,8 @@ fn producer(id: i64, epoch: i16) -> Producer {
 
 #[test]
 fn a_prepared_transaction_has_kafkas_bytes() {
-    let partitions = [("a", 0), ("a", 3), ("b", 1)].map(|(topic, index)| (Arc::from(topic), PartitionIndex(index)));
+    let partitions =
+        [("a", 0), ("a", 3), ("b", 1)].map(|(topic, index)| (Arc::from(topic), PartitionIndex(index)));
     let old = Transaction {
         state: State::PrepareCommit,
         partitions: Arc::new(partitions.into()),

@@ -8,7 +8,8 @@ use norn_protocol::types::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Produ
 
 use crate::group::{AppendToken, Slot};
 use crate::txn::{
-    Action, Coordinator, Event, Loader, Marker, Record, Request, Response, TopicPartition, Transaction, TxnConfig,
+    Action, Coordinator, Event, Loader, Marker, Record, Request, Response, TopicPartition, Transaction,
+    TxnConfig,
 };
 use crate::Millis;
 
@@ -38,7 +39,11 @@ pub struct Rig {
 impl Rig {
     #[allow(clippy::disallowed_methods, reason = "some instant to count from")]
     pub fn new(first_epoch: i16) -> Rig {
-        let config = TxnConfig { id_expiration: EXPIRATION, first_epoch: ProducerEpoch(first_epoch), ..TxnConfig::default() };
+        let config = TxnConfig {
+            id_expiration: EXPIRATION,
+            first_epoch: ProducerEpoch(first_epoch),
+            ..TxnConfig::default()
+        };
         let (now, wall, epoch) = (Instant::now(), Millis(1_000_000), LeaderEpoch(0));
         Rig {
             coordinator: Loader::new(config, epoch).finish_loading(now, wall),
@@ -137,7 +142,8 @@ impl Rig {
             loader.apply(decoded, Offset(offset as i64));
         }
         let mut actions = vec![];
-        std::mem::replace(&mut self.coordinator, loader.finish_loading(self.now, self.wall)).unload(&mut actions);
+        std::mem::replace(&mut self.coordinator, loader.finish_loading(self.now, self.wall))
+            .unload(&mut actions);
         self.perform(actions);
         assert!(self.replies.values().all(Option::is_some), "the end of a coordinator answers all requests");
     }
@@ -152,7 +158,11 @@ impl Rig {
         for action in actions {
             match action {
                 Action::Reply { slot, response } => {
-                    assert_eq!(self.replies.insert(slot, Some(response)), Some(None), "one reply for each request");
+                    assert_eq!(
+                        self.replies.insert(slot, Some(response)),
+                        Some(None),
+                        "one reply for each request"
+                    );
                 }
                 Action::Append { token, records } => self.appends.push_back((token, records)),
                 Action::AllocateProducerId { .. } => assert!(!std::mem::replace(&mut self.needs_id, true)),

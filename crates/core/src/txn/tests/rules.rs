@@ -58,7 +58,10 @@ fn state(rig: &Rig) -> Option<State> {
 fn invalid_ids_and_timeouts_and_unknown_producers_are_rejected() {
     let mut rig = Rig::new(0);
     for timeout_ms in [i32::MIN, 0, 900_001] {
-        assert_eq!(ask(&mut rig, Request::Init { timeout_ms, expected: None }), Err(ErrorCode::InvalidTransactionTimeout));
+        assert_eq!(
+            ask(&mut rig, Request::Init { timeout_ms, expected: None }),
+            Err(ErrorCode::InvalidTransactionTimeout)
+        );
     }
     for id in [String::new(), "x".repeat(1 << 15)] {
         let slot = rig.submit(|slot| Event::Request { slot, id: id.into(), request: init(None) });
@@ -97,7 +100,8 @@ fn the_next_transaction_waits_for_the_markers_and_shares_a_batch_with_the_comple
     let added = [1, 2].map(|index| rig.send(add(next, index)));
     assert!(rig.appends.is_empty());
     rig.finish_markers();
-    let states: Vec<State> = rig.appends[0].1.iter().map(|record| record.value.as_ref().unwrap().state).collect();
+    let states: Vec<State> =
+        rig.appends[0].1.iter().map(|record| record.value.as_ref().unwrap().state).collect();
     assert_eq!(states, [State::CompleteCommit, State::Ongoing]);
     rig.commit();
     assert_eq!(added.map(|slot| reply(&rig, slot)), [Some(Ok(producer(1, 1))); 2]);
@@ -120,7 +124,9 @@ fn requests_wait_only_so_long_and_so_many() {
     rig.send(end(first, true, 1));
     rig.commit();
     let slots: Vec<Slot> = (0..=WAITING_MAX).map(|_| rig.send(add(first, 1))).collect();
-    let rejected = |rig: &Rig| slots.iter().filter(|slot| reply(rig, **slot) == Some(Err(ErrorCode::ConcurrentTransactions))).count();
+    let rejected = |rig: &Rig| {
+        slots.iter().filter(|slot| reply(rig, **slot) == Some(Err(ErrorCode::ConcurrentTransactions))).count()
+    };
     assert_eq!(rejected(&rig), 1);
     rig.pass(WAIT_MAX);
     assert_eq!(rejected(&rig), slots.len());
@@ -252,7 +258,9 @@ fn only_an_id_without_an_open_transaction_expires() {
 #[test]
 fn a_coordinator_denies_a_transaction_only_after_a_committed_write() {
     let (mut rig, first) = ongoing(0);
-    let mut find = |producer_id, index| rig.submit(|slot| Event::FindOpen { slot, producer_id, partition: partition(index) });
+    let mut find = |producer_id, index| {
+        rig.submit(|slot| Event::FindOpen { slot, producer_id, partition: partition(index) })
+    };
     let slots = [find(first.id, 0), find(first.id, 1), find(ProducerId(0), 0)];
     assert_eq!(slots.map(|slot| rig.replies[&slot]), [Some(Ok(Answer::IsOpen(true))), None, None]);
     rig.commit();
