@@ -3,13 +3,16 @@
 use bytes::Bytes;
 use norn_core::{
     controller::Failure,
-    nodes::{Answer, Command},
+    nodes::{Answer, Command, DefaultFactor},
+    txn::TRANSACTION_STATE_TOPIC,
 };
 use norn_env::clock::{self, Duration};
 use norn_protocol::{private, ErrorCode};
 
 use super::{Client, Context};
 use crate::{
+    config::Config,
+    coordinator::OFFSETS_TOPIC,
     nodes,
     server::{Reply, Response},
 };
@@ -36,10 +39,34 @@ pub(super) fn handle(frame: &Bytes, client: &Client, ctx: &Context) -> Reply {
         }
     };
     let (controller, meter, listener) = (ctx.controller.clone(), ctx.meter.clone(), client.listener.clone());
-    let deadline = clock::now() + COMMAND_TIMEOUT;
+    let (factors, deadline) = (default_factors(&ctx.config), clock::now() + COMMAND_TIMEOUT);
     Reply::Pending(Box::pin(async move {
-        respond(correlation, nodes::execute(command, &controller, &meter, &listener, deadline).await)
+        respond(
+            correlation,
+            nodes::execute(command, &controller, &meter, &factors, &listener, deadline).await,
+        )
     }))
+}
+
+fn default_factors(config: &Config) -> [DefaultFactor; 3] {
+    let factor = |setting, replicas: i16, topic| DefaultFactor {
+        setting,
+        replicas: replicas.unsigned_abs().into(),
+        topic,
+    };
+    [
+        factor("default.replication.factor", config.topics.default_replication_factor, None),
+        factor(
+            "offsets.topic.replication.factor",
+            config.offsets.topic_replication_factor,
+            Some(OFFSETS_TOPIC),
+        ),
+        factor(
+            "transaction.state.log.replication.factor",
+            config.transactions.topic_replication_factor,
+            Some(TRANSACTION_STATE_TOPIC),
+        ),
+    ]
 }
 
 fn parse(body: &[u8]) -> Result<Command, String> {

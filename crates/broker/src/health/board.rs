@@ -24,11 +24,12 @@ pub(crate) struct Report {
     pub redirected: Option<Arc<Image>>,
 }
 
-/// Each part has one writer: the watcher, the partition that an entry names, and the shutdown.
+/// Each part has one writer: the watcher, the partition that an entry names, the check of removals, and the shutdown.
 #[derive(Debug, Default)]
 pub(crate) struct Board {
     report: watch::Sender<Arc<Report>>,
     stuck: Mutex<BTreeMap<LogId, Vec<NodeId>>>,
+    blocked_removals: watch::Sender<BTreeMap<NodeId, String>>,
     /// Set when the shutdown begins, for partitions that lead only later.
     pub shutdown: OnceLock<Handover>,
 }
@@ -59,6 +60,15 @@ impl Board {
             true => self.stuck().remove(log),
             false => self.stuck().insert(log.clone(), followers),
         };
+    }
+
+    /// The removals of these nodes cannot go on, for these reasons.
+    pub fn set_blocked_removals(&self, blocked: BTreeMap<NodeId, String>) {
+        self.blocked_removals.send_replace(blocked);
+    }
+
+    pub(super) fn blocked_removals(&self) -> BTreeMap<NodeId, String> {
+        self.blocked_removals.borrow().clone()
     }
 
     pub(super) fn stuck_by_node(&self) -> BTreeMap<NodeId, Partitions> {

@@ -22,6 +22,7 @@ pub(super) struct Gauges {
 impl Collector for Gauges {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         let (mut no_quorum, mut isolated, mut stuck) = (0, 0, 0);
+        let (mut frozen, mut blocked) = (0, 0);
         let (mut fenced, mut unreachable) = (BTreeSet::new(), BTreeSet::new());
         for trouble in &self.board.report().troubles {
             match trouble.subject {
@@ -30,6 +31,8 @@ impl Collector for Gauges {
                 Subject::Fenced(node) => _ = fenced.insert(node),
                 Subject::Unreachable(node, _) => _ = unreachable.insert(node),
                 Subject::Stuck(_) => stuck += trouble.count,
+                Subject::Frozen => frozen = trouble.count,
+                Subject::BlockedRemoval(_) => blocked += 1,
             }
         }
         let gauges = [
@@ -50,6 +53,16 @@ impl Collector for Gauges {
                 fenced.len(),
             ),
             ("norn_stuck_replicas", "Followers of partitions led here that make no progress", stuck),
+            (
+                "norn_frozen_topics",
+                "Topics with replicas here whose settings this node cannot honour",
+                frozen,
+            ),
+            (
+                "norn_blocked_removals",
+                "Leaving nodes whose removal cannot go on; one broker reports them",
+                blocked,
+            ),
             (
                 "norn_isolated_partitions",
                 "Partitions that accept no records, since others may lead them",

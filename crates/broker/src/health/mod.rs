@@ -1,13 +1,15 @@
 //! The health of this node as a member of its cluster.
 //!
 //! - Connections note in `reachability` whether they are open, and partitions on the `board` which followers are stuck.
-//! - The `watcher` adds whether the quorum answers. It logs the troubles, and publishes them on the board for `/healthz`, the
-//!   `gauges` and `norn cluster health`. Without a quorum it tells the partitions, which may stop to serve (`isolation`).
+//! - The `watcher` adds whether the quorum answers, and which topics are `frozen`. It logs the troubles, and publishes them on the
+//!   board for `/healthz`, the `gauges` and `norn cluster health`. Without a quorum it tells the partitions, which may stop to serve
+//!   (`isolation`).
 //! - `stopping` finds out on request whether the node can be stopped safely.
 //! - The HTTP server reads the `progress` of a start, and then health and metrics through the `monitor`.
 
 mod board;
 mod cluster_metrics;
+mod frozen;
 mod gauges;
 mod isolation;
 mod monitor;

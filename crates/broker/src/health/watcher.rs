@@ -7,7 +7,10 @@
 
 use std::sync::Arc;
 
-use norn_core::health::{Change, Facts, Troubles};
+use norn_core::{
+    health::{Change, Facts, Trouble, Troubles},
+    metadata::Image,
+};
 use norn_env::{
     clock::{self, Duration, Instant},
     select,
@@ -17,7 +20,10 @@ use norn_protocol::types::NodeId;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::{board::Report, gauges::Gauges, isolation::Isolation, stopping, Questions, Reachability};
+use super::{
+    board::Report, frozen::FrozenTopics, gauges::Gauges, isolation::Isolation, stopping, Questions,
+    Reachability,
+};
 use crate::{
     controller::Controller, effective_config::EffectiveConfig, metrics::Metrics, partition::PartitionTable,
 };
@@ -47,7 +53,13 @@ pub(crate) fn start(watched: Watched, metrics: &Metrics) -> (Questions, Handle<(
     let (questions, asked) = Questions::new();
     let run = async move {
         let answers = stopping::answer_all(asked, &watched.controller, &watched.effective_config);
-        let Some(reachability) = &watched.reachability else { return answers.await };
+        let Some(reachability) = &watched.reachability else {
+            select! {
+                () = watch_single_node(&watched) => {}
+                () = answers => {}
+            }
+            return;
+        };
         let (confirm, confirmed) = watch::channel(clock::now());
         select! {
             () = probe_quorum(&watched.controller, confirm) => {}
@@ -71,21 +83,60 @@ async fn probe_quorum(controller: &Controller, confirm: watch::Sender<Instant>) 
     }
 }
 
+/// A node without peers has no troubles but frozen topics. It is fenced only while it starts or stops, so the facts omit its image.
+async fn watch_single_node(watched: &Watched) {
+    let (mut troubles, mut frozen) = (Troubles::default(), FrozenTopics::default());
+    let (node, mut images) = (watched.controller.node(), watched.controller.images());
+    let without_brokers = Image::default();
+    loop {
+        let (image, now) = (images.borrow_and_update().clone(), clock::now());
+        let frozen = frozen.on(node, &image, &watched.effective_config);
+        let facts = Facts { frozen, ..Facts::of(node, &without_brokers, now) };
+        let report = Report { troubles: step(&mut troubles, &facts, now), ..Report::default() };
+        watched.controller.health().publish(report);
+        let next = async {
+            clock::sleep(TICK).await;
+            if images.changed().await.is_err() {
+                // The quorum has ended, and reports why.
+                std::future::pending::<()>().await;
+            }
+        };
+        task::idle(|| "a new image to check".into(), next).await;
+    }
+}
+
 async fn watch_cluster(
     watched: &Watched,
     reachability: &Reachability,
     mut confirmed: watch::Receiver<Instant>,
 ) {
     let (mut troubles, mut isolation) = (Troubles::default(), Isolation::default());
+    let (mut frozen, mut images) = (FrozenTopics::default(), watched.controller.images());
     loop {
         let quorum_at = *confirmed.borrow_and_update();
-        let report = watched.examine(reachability, quorum_at, &mut troubles, &mut isolation);
+        let departures = images.borrow().node_changes().departures.clone();
+        let report = watched.examine(reachability, quorum_at, &mut troubles, &mut isolation, &mut frozen);
         watched.controller.health().publish(report);
+        // The troubles with a node end with its removal, which the operator's command reports at once.
+        let departed =
+            async { images.wait_for(|image| image.node_changes().departures != departures).await.is_ok() };
         select! {
             _ = task::idle(|| "the next check of the cluster's health".into(), clock::sleep(TICK)) => {}
             Ok(()) = confirmed.changed(), if isolation.lasts() => {}
+            true = task::idle(|| "the next stage of a removal".into(), departed) => {}
         }
     }
+}
+
+/// Logs what has changed, and returns the troubles to report.
+fn step(troubles: &mut Troubles, facts: &Facts<'_>, now: Instant) -> Vec<Trouble> {
+    for change in troubles.step(facts, now) {
+        match change {
+            Change::Began(trouble) => warn!("{}", trouble.text),
+            Change::Ended(subject) => info!("{}", subject.ended()),
+        }
+    }
+    troubles.reported().to_vec()
 }
 
 impl Watched {
@@ -95,6 +146,7 @@ impl Watched {
         quorum_at: Instant,
         troubles: &mut Troubles,
         isolation: &mut Isolation,
+        frozen: &mut FrozenTopics,
     ) -> Report {
         let (now, node, image) = (clock::now(), self.controller.node(), self.controller.image());
         let table = self.partitions.borrow().clone();
@@ -117,13 +169,9 @@ impl Watched {
             unreachable: reachability.unreachable(),
             stuck: self.controller.health().stuck_by_node(),
             isolated,
+            frozen: frozen.on(node, &image, &self.effective_config),
+            blocked_removals: self.controller.health().blocked_removals(),
         };
-        for change in troubles.step(&facts, now) {
-            match change {
-                Change::Began(trouble) => warn!("{}", trouble.text),
-                Change::Ended(subject) => info!("{}", subject.ended()),
-            }
-        }
-        Report { troubles: troubles.reported().to_vec(), unready, redirected }
+        Report { troubles: step(troubles, &facts, now), unready, redirected }
     }
 }

@@ -50,6 +50,7 @@ pub(crate) struct Oversight {
     /// `None` if preferred leaders are elected on request only.
     pub _balancer: Option<Handle<()>>,
     pub _node_changes: Handle<()>,
+    pub _blocked_removals: Handle<()>,
     pub _hanging_transactions: Handle<()>,
 }
 

@@ -258,6 +258,10 @@ fn start_oversight(ctx: &Context, membership: &Membership, partitions: &Partitio
         questions,
         _health: health,
         _balancer: interval.map(balance),
+        _blocked_removals: task::spawn(
+            "blocked removals",
+            nodes::report_blocked_removals(controller.clone(), ctx.meter.clone()),
+        ),
         _node_changes: task::spawn(
             "changes of nodes",
             nodes::supervise(controller.clone(), ctx.meter.clone()),

@@ -3,7 +3,7 @@
 use norn_core::{
     controller::{Failure, NodeError, NodeRequest, Request},
     metadata::FeatureLevel,
-    nodes::{self, Answer, Command},
+    nodes::{self, Answer, Command, DefaultFactor},
 };
 use norn_env::{
     clock::{self, Instant},
@@ -21,6 +21,7 @@ pub(crate) async fn execute(
     command: Command,
     controller: &Controller,
     meter: &Meter,
+    factors: &[DefaultFactor],
     listener: &str,
     deadline: Instant,
 ) -> Result<Answer, Failure> {
@@ -32,7 +33,7 @@ pub(crate) async fn execute(
     match command {
         Command::List {} | Command::PlanBalance {} => {}
         Command::Add { node } => add(controller, node, deadline).await?,
-        Command::Remove { node } => warnings = remove(controller, meter, node, deadline).await?,
+        Command::Remove { node } => warnings = remove(controller, meter, factors, node, deadline).await?,
         Command::CancelRemoval { node } => {
             if image.broker(node).is_none()
                 && !image.is_leaving(node)
@@ -85,6 +86,7 @@ async fn add(controller: &Controller, node: NodeId, deadline: Instant) -> Result
 async fn remove(
     controller: &Controller,
     meter: &Meter,
+    factors: &[DefaultFactor],
     node: NodeId,
     deadline: Instant,
 ) -> Result<Vec<String>, Failure> {
@@ -94,7 +96,12 @@ async fn remove(
     if image.is_leaving(node) || !is_present && image.node_changes().departures.contains_key(&node) {
         return Ok(vec![]);
     }
-    let warnings = task::compute(true, || nodes::check_removal(&image, &roster, &usage, node))?;
+    let mut warnings = task::compute(true, || nodes::check_removal(&image, &roster, &usage, node))?;
+    // A dedicated controller has a default of its own, which it lowers to the number of brokers.
+    let is_dedicated = roster.controller.is_some_and(|leader| !image.is_broker(leader));
+    let factors: Vec<_> =
+        factors.iter().copied().filter(|factor| factor.topic.is_some() || !is_dedicated).collect();
+    warnings.extend(nodes::unmet_defaults(&image, node, &factors));
     record(controller, NodeRequest::Remove { node }, deadline).await?;
     Ok(warnings)
 }

@@ -1,8 +1,10 @@
 //! Removes nodes and balances replicas, as `norn_core::nodes` decides.
 //!
 //! Any broker takes the operator's `commands`, and has them recorded in the metadata. The `supervisor` on the controller's node
-//! does what the metadata then ask for. Each node measures its disks for both (`meter`).
+//! does what the metadata then ask for. Each node measures its disks for both (`meter`). One broker reports the removals
+//! that are `blocked`.
 
+mod blocked;
 mod commands;
 mod meter;
 mod supervisor;
@@ -10,6 +12,7 @@ mod supervisor;
 use norn_core::nodes::Roster;
 use norn_protocol::types::NodeId;
 
+pub(crate) use blocked::report_blocked_removals;
 pub(crate) use commands::{execute, unregister};
 pub(crate) use meter::Meter;
 pub(crate) use supervisor::supervise;

@@ -37,8 +37,7 @@ fn start() -> Instant {
 }
 
 fn facts(image: &Image, quorum_at: Instant) -> Facts<'_> {
-    let (unreachable, stuck, isolated) = (BTreeMap::new(), BTreeMap::new(), Partitions::default());
-    Facts { node: NodeId(1), image, voters: nodes(&[1, 2, 3]), quorum_at, unreachable, stuck, isolated }
+    Facts { voters: nodes(&[1, 2, 3]), ..Facts::of(NodeId(1), image, quorum_at) }
 }
 
 fn subjects(troubles: &Troubles) -> Vec<Subject> {
@@ -71,6 +70,18 @@ fn a_broker_that_has_left_without_vote_and_replicas_is_no_trouble() {
     let (third, fourth) = (Subject::Fenced(NodeId(3)), Subject::Fenced(NodeId(4)));
     assert_eq!(reported(&[1]), [third]);
     assert_eq!(reported(&[1, 4]), [third, fourth, Subject::Unreachable(NodeId(4), Link::Raft)]);
+}
+
+#[test]
+fn frozen_topics_are_one_trouble_of_one_short_line() {
+    let (image, now, mut troubles) = (image(&[], &[1], &[1]), start(), Troubles::default());
+    let frozen = ["a", "b"].map(|name| (name.to_owned(), "two\nlines".repeat(1_000))).into();
+    troubles.step(&Facts { frozen, ..facts(&image, now) }, now);
+    let [Trouble { subject: Subject::Frozen, count: 2, text }] = troubles.reported() else {
+        panic!("{:?}", troubles.reported());
+    };
+    assert!(text.contains("a, b") && text.contains("two lines") && text.len() < 500, "{text}");
+    assert_eq!(troubles.step(&facts(&image, now), now), [Change::Ended(Subject::Frozen)]);
 }
 
 /// Whether each obstacle to stopping node 1 is permanent.

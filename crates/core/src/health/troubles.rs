@@ -14,6 +14,10 @@ use crate::metadata::Image;
 const SILENT_FOR: Duration = Duration::from_secs(5);
 /// A broker is fenced for a moment at each start. One that has lost its network is fenced only after its session, of 9 s by default.
 const FENCED_FOR: Duration = Duration::from_secs(2);
+/// A removal waits for a moment at each election.
+const BLOCKED_FOR: Duration = Duration::from_secs(5);
+/// The characters of a cause that a message quotes. It may contain the value of a setting, which can be long.
+const CAUSE_CHARS_MAX: usize = 300;
 
 /// A kind of connection between two nodes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -45,6 +49,10 @@ pub struct Facts<'a> {
     pub stuck: BTreeMap<NodeId, Partitions>,
     /// The partitions led here that accept no records, since another replica may lead them by now.
     pub isolated: Partitions,
+    /// The topics with replicas here whose settings this node cannot honour, each with the cause.
+    pub frozen: BTreeMap<String, String>,
+    /// The leaving nodes whose removals cannot go on, each with the reasons.
+    pub blocked_removals: BTreeMap<NodeId, String>,
 }
 
 /// Identifies a trouble while its details change.
@@ -55,6 +63,8 @@ pub enum Subject {
     Fenced(NodeId),
     Unreachable(NodeId, Link),
     Stuck(NodeId),
+    Frozen,
+    BlockedRemoval(NodeId),
 }
 
 impl Subject {
@@ -68,6 +78,8 @@ impl Subject {
                 format!("node {node} is no longer reported as unreachable for {link}")
             }
             Subject::Stuck(node) => format!("the replicas on node {node} are no longer reported as stuck"),
+            Subject::Frozen => "this node honours the settings of all its topics again".to_owned(),
+            Subject::BlockedRemoval(node) => format!("the removal of node {node} is no longer blocked"),
         }
     }
 
@@ -76,7 +88,8 @@ impl Subject {
         match self {
             Subject::Fenced(_) => FENCED_FOR,
             Subject::Unreachable(..) => SILENT_FOR,
-            Subject::NoQuorum | Subject::Isolated | Subject::Stuck(_) => Duration::ZERO,
+            Subject::BlockedRemoval(_) => BLOCKED_FOR,
+            Subject::NoQuorum | Subject::Isolated | Subject::Stuck(_) | Subject::Frozen => Duration::ZERO,
         }
     }
 }
@@ -85,7 +98,7 @@ impl Subject {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Trouble {
     pub subject: Subject,
-    /// The number of affected partitions, or else 1.
+    /// The number of affected partitions or topics, or else 1.
     pub count: usize,
     /// One line, with advice.
     pub text: String,
@@ -128,7 +141,22 @@ impl Troubles {
     }
 }
 
-impl Facts<'_> {
+impl<'a> Facts<'a> {
+    /// The facts of a node that reaches its quorum now, and knows nothing but the image.
+    pub fn of(node: NodeId, image: &'a Image, now: Instant) -> Facts<'a> {
+        Facts {
+            node,
+            image,
+            voters: BTreeSet::new(),
+            quorum_at: now,
+            unreachable: BTreeMap::new(),
+            stuck: BTreeMap::new(),
+            isolated: Partitions::default(),
+            frozen: BTreeMap::new(),
+            blocked_removals: BTreeMap::new(),
+        }
+    }
+
     fn troubles(&self, now: Instant) -> Vec<Trouble> {
         let mut troubles = vec![];
         let mut add = |subject, count, text: String| troubles.push(Trouble { subject, count, text });
@@ -171,7 +199,28 @@ impl Facts<'_> {
             );
             add(Subject::Stuck(*node), partitions.count, text);
         }
+        for (node, reasons) in self.blocked_removals.iter().filter(|(node, _)| self.image.is_leaving(**node))
+        {
+            add(
+                Subject::BlockedRemoval(*node),
+                1,
+                format!("the removal of node {node} cannot go on: {reasons}"),
+            );
+        }
+        troubles.extend(self.frozen_topics());
         troubles
+    }
+
+    fn frozen_topics(&self) -> Option<Trouble> {
+        let (first, cause) = self.frozen.first_key_value()?;
+        let cause = cause.chars().take(CAUSE_CHARS_MAX).collect::<String>().replace(char::is_control, " ");
+        let mut names = Partitions::default();
+        self.frozen.keys().for_each(|name| names.add(name));
+        let text = format!(
+            "this node cannot honour the settings of {names}, so it accepts no records there and deletes none: correct the \
+             setting, or upgrade this node ({first}: {cause})"
+        );
+        Some(Trouble { subject: Subject::Frozen, count: names.count, text })
     }
 
     /// A broker stays registered until it is removed. Nothing depends on it once it is fenced and has neither vote nor replicas.

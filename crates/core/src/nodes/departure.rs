@@ -68,6 +68,32 @@ pub fn check_removal(
     Ok(Vec::from_iter(warning))
 }
 
+/// A setting that gives new topics their number of replicas.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DefaultFactor {
+    pub setting: &'static str,
+    pub replicas: usize,
+    /// The only topic that takes it, if it is for an internal one.
+    pub topic: Option<&'static str>,
+}
+
+/// A warning for each kind of topic that cannot be created once this broker and all other leaving ones have left.
+pub fn unmet_defaults(image: &Image, node: NodeId, factors: &[DefaultFactor]) -> Vec<String> {
+    let brokers = image.brokers().filter(|it| it.node != node && !image.is_leaving(it.node)).count();
+    let is_unmet = |factor: &&DefaultFactor| {
+        image.is_broker(node)
+            && factor.replicas > brokers
+            && factor.topic.is_none_or(|name| image.topic_by_name(name).is_none())
+    };
+    let warning = |DefaultFactor { setting, replicas, topic }: &DefaultFactor| {
+        let what = topic.unwrap_or("a topic without a stated replication factor");
+        format!(
+            "with {brokers} broker(s) {what} cannot be created, since {setting} is {replicas}: lower it on all nodes, or add a broker"
+        )
+    };
+    factors.iter().filter(is_unmet).map(warning).collect()
+}
+
 /// The voters that are left after this removal and all others. A majority of them must run, if the node's vote is to end.
 pub(super) fn check_remaining_voters(
     image: &Image,

@@ -20,11 +20,11 @@ use std::collections::BTreeSet;
 use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
 
 pub use api::{Answer, Command, MoveStatus, NodeState, NodeStatus};
-pub use departure::{check_removal, next_steps, Step};
+pub use departure::{check_removal, next_steps, unmet_defaults, DefaultFactor, Step};
 pub use layout::Layout;
 pub use mover::{Mover, MOVES_PER_BROKER};
 pub use planner::{plan, Plan, PlannedMove};
-pub use status::{describe, describe_plan, obstacles};
+pub use status::{blocked_removals, describe, describe_plan, obstacles};
 pub use usage::{Space, Usage, UsageReport};
 
 /// Names a partition.

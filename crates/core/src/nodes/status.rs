@@ -9,7 +9,7 @@ use super::departure::check_remaining_voters;
 use super::planner::{plan, Obstacle, Plan, PlannedMove};
 use super::{layout::Layout, usage::Usage, Roster};
 use crate::health::Partitions;
-use crate::metadata::{Endpoint, Image, MoveWait};
+use crate::metadata::{Endpoint, Image, MoveWait, Partition};
 
 /// The state of the cluster, with the addresses of one listener. Takes time in proportion to all partitions.
 pub fn describe(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -> Answer {
@@ -98,8 +98,40 @@ fn address(Endpoint { host, port }: &Endpoint) -> String {
 
 /// What keeps moves and removals from going on.
 fn waits(image: &Image, roster: &Roster, usage: &Usage) -> Vec<String> {
+    let mut waits = blocked_moves(image, |_| true);
+    waits.extend(obstacles(image, &evacuation(image, usage)));
+    let leaving = image.node_changes().leaving();
+    waits.extend(
+        leaving.filter_map(|(node, _)| Some(check_remaining_voters(image, roster, node).err()?.to_string())),
+    );
+    waits
+}
+
+/// The leaving nodes whose removals cannot go on, each with the reasons. Takes time in proportion to all partitions.
+pub fn blocked_removals(image: &Image, roster: &Roster, usage: &Usage) -> BTreeMap<NodeId, String> {
+    let stranded = evacuation(image, usage).stranded;
+    let reasons = |(node, _): (NodeId, _)| {
+        let mut reasons = blocked_moves(image, |partition| partition.removing().any(|it| it == node));
+        let stranded = stranded.iter().copied().filter(|it| it.node == node).collect();
+        reasons.extend(obstacles(image, &Plan { moves: vec![], stranded }));
+        reasons.extend(check_remaining_voters(image, roster, node).err().map(|error| error.to_string()));
+        (!reasons.is_empty()).then(|| (node, reasons.join("; ")))
+    };
+    image.node_changes().leaving().filter_map(reasons).collect()
+}
+
+/// The plan that empties the leaving brokers.
+fn evacuation(image: &Image, usage: &Usage) -> Plan {
+    match image.node_changes().leaving().any(|(node, _)| image.replicas_on(node).all > 0) {
+        true => plan(&Layout::of(image, usage), false),
+        false => Plan::default(),
+    }
+}
+
+/// What the moves of the chosen partitions wait for, other than their own progress.
+fn blocked_moves(image: &Image, is_chosen: impl Fn(&Partition) -> bool) -> Vec<String> {
     let mut blocked: BTreeMap<String, Partitions> = BTreeMap::new();
-    for (topic, index, partition) in image.reassignments() {
+    for (topic, index, partition) in image.reassignments().filter(|(_, _, partition)| is_chosen(partition)) {
         match image.move_wait(partition, image.min_insync_replicas_of(topic.id)) {
             Some(MoveWait::Copy(_) | MoveWait::Handover) | None => {}
             Some(wait) => {
@@ -107,15 +139,7 @@ fn waits(image: &Image, roster: &Roster, usage: &Usage) -> Vec<String> {
             }
         }
     }
-    let mut waits: Vec<String> = blocked.iter().map(|(wait, names)| format!("{names}: {wait}")).collect();
-    let leaving = || image.node_changes().leaving().map(|(node, _)| node);
-    if leaving().any(|node| image.replicas_on(node).all > 0) {
-        waits.extend(obstacles(image, &plan(&Layout::of(image, usage), false)));
-    }
-    waits.extend(
-        leaving().filter_map(|node| Some(check_remaining_voters(image, roster, node).err()?.to_string())),
-    );
-    waits
+    blocked.iter().map(|(wait, names)| format!("{names}: {wait}")).collect()
 }
 
 /// Why replicas have to stay on leaving brokers, with advice.
@@ -130,7 +154,8 @@ pub fn obstacles(image: &Image, plan: &Plan) -> Vec<String> {
     let text = |((node, obstacle), names): ((NodeId, Obstacle), Partitions)| {
         let reason = match obstacle {
             Obstacle::Leaderless => {
-                "there is no leader to copy from: start a broker with a replica that was in sync, or delete the topic"
+                "there is no leader to copy from: start a broker with a replica that was in sync, or give up the records: \
+                 reassign the partition and run an unclean election, or delete the topic"
             }
             Obstacle::NoBroker => "each other broker that runs has a replica already: start another one",
             Obstacle::NoSpace => "the other brokers lack disk space or file descriptors: free some, or add a broker",

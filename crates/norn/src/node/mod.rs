@@ -82,6 +82,11 @@ pub(crate) enum NodeError {
     Refused { code: ErrorCode, message: String },
     #[error("gave up after {seconds} s: {last}\nThe cluster goes on with what it has begun: repeat the command to see its end.")]
     Unanswered { seconds: u64, last: Box<NodeError> },
+    #[error(
+        "{address} reaches no controller, so nodes cannot be listed or changed: a majority of the voters must run, and `norn cluster \
+         health` names those that do not. If they are lost for good, see `norn metadata recover`"
+    )]
+    NoController { address: String },
     #[error("{0} was cancelled")]
     Cancelled(String),
 }

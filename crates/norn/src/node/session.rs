@@ -36,6 +36,9 @@ impl Session {
         for _ in 0..session.addresses.len() {
             failure = match session.attempt(Command::List {}).await {
                 Ok(answer) => return Ok((session, answer)),
+                Err(NodeError::Refused { code: ErrorCode::RequestTimedOut, .. }) => {
+                    NodeError::NoController { address: session.addresses[0].clone() }
+                }
                 Err(error) => error,
             };
             session.turn_to_next();

@@ -8,7 +8,10 @@ use proptest::prelude::*;
 use super::reassignment::{form, reassign};
 use super::*;
 use crate::metadata::{Balance, MoveWait};
-use crate::nodes::{check_removal, next_steps, plan, Layout, Mover, Roster, Step, Usage, MOVES_PER_BROKER};
+use crate::nodes::{
+    blocked_removals, check_removal, next_steps, plan, unmet_defaults, DefaultFactor, Layout, Mover, Roster,
+    Step, Usage, MOVES_PER_BROKER,
+};
 
 fn change(request: NodeRequest) -> Request {
     Request::ChangeNodes(request)
@@ -162,6 +165,31 @@ fn an_unsafe_removal_is_refused() {
         .fail(change(NodeRequest::RemoveEmpty { node: NodeId(3) }))
         .message
         .contains("3 replica(s)"));
+}
+
+#[test]
+fn a_removal_is_blocked_only_while_it_waits_for_more_than_copies() {
+    let blocked = |world: &World| blocked_removals(world.cluster.image(), &world.roster, &Usage::default());
+    let mut world = World::new(4, 12);
+    world.cluster.ask(remove(1));
+    world.supervise();
+    assert!(world.moving() > 0 && blocked(&world).is_empty());
+    world.cluster.fence(4);
+    let reasons = &blocked(&world)[&NodeId(1)];
+    assert!(reasons.contains("broker 4 is down") && reasons.contains("start another one"), "{reasons}");
+    world.cluster.ask(change(NodeRequest::CancelRemoval { node: NodeId(1) }));
+    assert!(blocked(&world).is_empty());
+}
+
+#[test]
+fn a_removal_warns_of_the_topics_that_the_remaining_brokers_cannot_hold() {
+    let world = World::new(4, 1);
+    let warnings = |replicas, topic| {
+        let factor = DefaultFactor { setting: "factor", replicas, topic };
+        unmet_defaults(world.cluster.image(), NodeId(4), &[factor]).len()
+    };
+    assert_eq!([warnings(3, None), warnings(4, None)], [0, 1]);
+    assert_eq!([warnings(4, Some("orders")), warnings(4, Some("later"))], [0, 1]);
 }
 
 #[test]

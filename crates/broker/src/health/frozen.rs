@@ -1,0 +1,59 @@
+//! Tracks the topics whose settings this node cannot honour. Only the topics that differ between two images cost anything.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use norn_core::metadata::{Image, ImageDelta, Topic, TopicConfig};
+use norn_env::task;
+use norn_protocol::types::{NodeId, TopicId};
+
+use crate::effective_config::EffectiveConfig;
+
+#[derive(Default)]
+pub(super) struct FrozenTopics {
+    image: Arc<Image>,
+    /// For the topics of that image, wherever their replicas are.
+    causes: BTreeMap<TopicId, String>,
+}
+
+impl FrozenTopics {
+    /// The names of those with a replica on `node`, each with the cause.
+    pub fn on(
+        &mut self,
+        node: NodeId,
+        image: &Arc<Image>,
+        config: &EffectiveConfig,
+    ) -> BTreeMap<String, String> {
+        if !Arc::ptr_eq(image, &self.image) {
+            // It may have thousands of new topics.
+            task::compute(true, || self.follow(node, image, config));
+        }
+        let here = |(id, cause): (&TopicId, &String)| {
+            let topic = image.topic(*id)?;
+            let is_here = topic.partitions().any(|(_, partition)| partition.replicas.contains(&node));
+            is_here.then(|| (topic.name.to_string(), cause.clone()))
+        };
+        self.causes.iter().filter_map(here).collect()
+    }
+
+    fn follow(&mut self, node: NodeId, image: &Arc<Image>, config: &EffectiveConfig) {
+        let before = std::mem::replace(&mut self.image, image.clone());
+        let delta = ImageDelta::between(&before, image);
+        for topic in &delta.deleted {
+            self.causes.remove(&topic.id);
+        }
+        let affected: Vec<&Arc<Topic>> = match delta.concerns_configs_of(node) {
+            true => image.topics().collect(),
+            false => {
+                let changed =
+                    delta.changed.iter().filter(|it| it.configs || before.topic(it.topic.id).is_none());
+                changed.map(|it| &it.topic).collect()
+            }
+        };
+        for topic in affected {
+            match TopicConfig::resolve_stored(&config.topic_layers(image, &topic.configs)) {
+                Ok(_) => self.causes.remove(&topic.id),
+                Err(cause) => self.causes.insert(topic.id, cause.to_string()),
+            };
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! The task that notes on the health board which removals cannot go on.
+//!
+//! Every node runs it, and it works on the active broker with the lowest id. The controller would not do: `norn cluster health` cannot
+//! ask a dedicated one. Nobody sends to it, it asks the brokers for their usage, and it ends with the broker.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use norn_core::{metadata::Image, nodes};
+use norn_env::{
+    clock::{self, Duration},
+    task,
+};
+
+use super::{roster, Meter};
+use crate::controller::Controller;
+
+/// Each check costs a report from every broker, and a plan.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(crate) async fn report_blocked_removals(controller: Controller, meter: Arc<Meter>) {
+    let (mut images, node) = (controller.images(), controller.node());
+    let is_due = |image: &Image| {
+        image.node_changes().leaving().next().is_some()
+            && image.brokers().find(|broker| broker.is_active()).is_some_and(|first| first.node == node)
+    };
+    loop {
+        if !is_due(&controller.image()) {
+            controller.health().set_blocked_removals(BTreeMap::new());
+            let due = async { images.wait_for(|image| is_due(image)).await.is_ok() };
+            if !task::idle(|| "a removal to check".into(), due).await {
+                return;
+            }
+        }
+        task::idle(|| "the next check of the removals".into(), clock::sleep(CHECK_INTERVAL)).await;
+        let usage = meter.usage(&controller).await;
+        let (image, roster) = (controller.image(), roster(&controller));
+        let blocked = task::compute(true, || nodes::blocked_removals(&image, &roster, &usage));
+        controller.health().set_blocked_removals(blocked);
+    }
+}
