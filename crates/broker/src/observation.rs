@@ -43,6 +43,8 @@ pub enum ReplicaObservation {
     LogStart(Offset),
     /// The replica acknowledges DeleteRecords with this log start offset.
     Deleted(Offset),
+    /// A pass of the cleaner begins, which takes the records below this offset.
+    Cleans(Offset),
     /// The leader sends an AlterPartition request.
     IsrRequested { request: u64, partition_epoch: PartitionEpoch, isr: Vec<(NodeId, BrokerEpoch)> },
     /// The controller has rejected that request.

@@ -13,12 +13,13 @@ use norn_clients::workload::COMPACTED_TOPIC;
 use norn_env::sim::disk::DiskFile;
 use norn_env::sim::{world, DiskCtl};
 use norn_log::dir::{data_directory_of, recorded_recovery_points, RecoveryPoint};
+use norn_log::segment::SegmentName;
 use norn_log::LogId;
 use norn_protocol::batch::{BatchHeader, HEADER_LEN};
 
 use super::injector::FaultInjector;
 use super::Fault;
-use crate::world::{stored_batches, topic_id, SegmentName};
+use crate::world::{segment_name, stored_batches, topic_id};
 
 /// Position of the CRC within a batch. It covers everything after it.
 const CRC_AT: usize = 17;
@@ -176,11 +177,11 @@ impl FaultInjector {
                 .iter()
                 .any(|it| it.broker == other && it.topic == file.topic && it.partition == file.partition);
             let reaches = |name: SegmentName| {
-                let has_end = |end| batches.last().is_some_and(|(_, last)| last.next_offset().0 >= end);
-                batches.first().is_some_and(|(_, first)| first.base_offset.0 <= name.base)
-                    && name.cleaned_end.is_some_and(has_end)
+                let has_end = |end| batches.last().is_some_and(|(_, last)| last.next_offset() >= end);
+                batches.first().is_some_and(|(_, first)| first.base_offset <= name.base)
+                    && name.rewritten.is_some_and(|it| has_end(it.end))
             };
-            if missing.is_empty() || is_intact && SegmentName::parse(&file.path).is_some_and(reaches) {
+            if missing.is_empty() || is_intact && segment_name(&file.path).is_some_and(reaches) {
                 return true;
             }
         }
@@ -215,10 +216,10 @@ fn recovery_points(key: u64, files: &[DiskFile]) -> BTreeMap<String, RecoveryPoi
 }
 
 fn candidate(file: &DiskFile, recovery_points: &BTreeMap<String, RecoveryPoint>) -> Option<Candidate> {
-    let ((dir, _), name) = file.path.rsplit_once('/').zip(SegmentName::parse(&file.path))?;
+    let ((dir, _), name) = file.path.rsplit_once('/').zip(segment_name(&file.path))?;
     let point = recovery_points.get(dir)?;
-    let durable_len = match name.base.cmp(&point.segment.0) {
-        _ if name.cleaned_end.is_some() => file.durable_len,
+    let durable_len = match name.base.cmp(&point.segment) {
+        _ if name.rewritten.is_some() => file.durable_len,
         std::cmp::Ordering::Less => file.durable_len,
         std::cmp::Ordering::Equal => file.durable_len.min(point.position),
         std::cmp::Ordering::Greater => 0,

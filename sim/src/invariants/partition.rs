@@ -7,13 +7,14 @@
 //!   a replica that has lost committed records with its power stays electable only if no other one is.
 //! - `acked-electable`: each replica that the controller may elect has deleted the records whose deletion was acknowledged.
 //! - `isr-membership`: a replica joins the ISR only for what its present incarnation has acknowledged (KIP-903).
+//! - `compaction`: only committed records replace others (KAFKA-13194), and none does below the feature level of compaction.
 //! - `one-coordinator`: once a group coordinator loads the log, no earlier one adds to it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use norn_broker::ReplicaObservation;
-use norn_core::metadata::{FlushMode, Image, Partition, PartitionEpoch};
+use norn_core::metadata::{FeatureLevel, FlushMode, Image, Partition, PartitionEpoch};
 use norn_core::replica::ReplicaState;
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 
@@ -87,6 +88,7 @@ impl PartitionCheck {
             }
             ReplicaObservation::Acknowledged(first) => return self.check_acknowledged(process.node, *first),
             ReplicaObservation::AcknowledgedByLeader(_) => {}
+            ReplicaObservation::Cleans(end) => return self.check_cleaned(process.node, *end, image),
             ReplicaObservation::LogStart(start) => replica.log_start = Some(*start),
             ReplicaObservation::Deleted(start) => {
                 self.deleted = self.deleted.max(Some(*start));
@@ -223,6 +225,13 @@ impl PartitionCheck {
         let committed = self.committed();
         ensure(first < committed, "committed-prefix", || {
             format!("node {node} acknowledges offset {first} for acks=all, and only the records up to {committed} are committed")
+        })
+    }
+
+    fn check_cleaned(&self, node: NodeId, end: Offset, image: &Image) -> Checked {
+        let (committed, level) = (self.committed(), image.feature_level());
+        ensure(end <= committed && level >= FeatureLevel::EXACTLY_ONCE, "compaction", || {
+            format!("node {node} cleans up to {end} at feature level {level}, and the records up to {committed} are committed")
         })
     }
 

@@ -41,7 +41,7 @@ use norn_env::sim::disk::Latency;
 use norn_env::sim::{self, world, ClockCtl};
 use norn_env::{clock, task};
 pub use recovery::Aftermath;
-pub use stored::SegmentName;
+pub use stored::segment_name;
 use tokio::sync::watch;
 
 use crate::faults::injector::{FaultInjector, FaultLog};

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use norn_env::clock;
 use norn_env::sim::DiskCtl;
+use norn_log::segment::SegmentName;
 use norn_log::LogId;
 
 use super::replicas::{AGREED_WITHIN, POLL_INTERVAL};
-use super::{metadata_logs, topic_id, BrokerHost, SegmentName};
+use super::{metadata_logs, topic_id, BrokerHost};
 use crate::report::Finding;
 
 const OTHER_FILES_OF_A_LOG: [&str; 4] =
@@ -33,7 +34,7 @@ pub async fn check(brokers: &[BrokerHost]) -> Option<Finding> {
 fn is_replaced(segment: &str, names: &BTreeSet<&str>) -> bool {
     let mut cleaned =
         names.iter().filter(|name| name.contains('-')).filter_map(|name| SegmentName::parse(name));
-    SegmentName::parse(segment).is_some_and(|segment| cleaned.any(|other| other.replaces(segment)))
+    SegmentName::parse(segment).is_some_and(|segment| cleaned.any(|other| segment.is_replaced_by(&other)))
 }
 
 /// `replicas` has the topic id for the name of each log's directory.

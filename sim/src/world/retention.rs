@@ -9,7 +9,7 @@ use norn_log::LogId;
 use norn_protocol::batch::BatchIter;
 
 use super::replicas::{AGREED_WITHIN, POLL_INTERVAL};
-use super::{disks, BrokerHost, SegmentName};
+use super::{disks, segment_name, BrokerHost};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 
@@ -62,7 +62,7 @@ impl RetainedLog<'_> {
     fn keeps_too_little(&self) -> Option<String> {
         let (kept, oldest) = (self.setting("retention.bytes")?, &self.segments[0].path);
         let left: u64 = self.segments.iter().map(|segment| segment.len).sum();
-        let has_removed = SegmentName::parse(oldest)?.base > 0 && !self.plan.is_compacted();
+        let has_removed = segment_name(oldest)?.base.0 > 0 && !self.plan.is_compacted();
         (has_removed && left < kept)
             .then(|| format!("{left} bytes are left from {oldest} on, with retention.bytes={kept}"))
     }

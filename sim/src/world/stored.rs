@@ -5,6 +5,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use bytes::Bytes;
 use norn_env::sim::DiskCtl;
+use norn_log::segment::SegmentName;
 use norn_log::LogId;
 use norn_protocol::batch::{decode_records, verify_crc, BatchHeader, Record};
 
@@ -13,32 +14,9 @@ use super::{disks, BrokerHost};
 /// The key of a marker that commits.
 const COMMIT: [u8; 4] = [0, 0, 0, 1];
 
-/// What the name of a segment's file says: `<base>.log`, or `<base>-<end>.<generation>.log` if the cleaner has written it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SegmentName {
-    pub base: i64,
-    pub cleaned_end: Option<i64>,
-    generation: u64,
-}
-
-impl SegmentName {
-    /// `None` for any other file.
-    pub fn parse(path: &str) -> Option<Self> {
-        let name = path.rsplit('/').next()?.strip_suffix(".log")?;
-        let Some((base, rest)) = name.split_once('-') else {
-            return Some(Self { base: name.parse().ok()?, cleaned_end: None, generation: 0 });
-        };
-        let (end, generation) = rest.split_once('.')?;
-        let (cleaned_end, generation) = (Some(end.parse().ok()?), generation.parse().ok()?);
-        Some(Self { base: base.parse().ok()?, cleaned_end, generation })
-    }
-
-    /// Whether this segment has taken the place of the other one.
-    pub fn replaces(self, other: Self) -> bool {
-        let covers = |end: i64| (self.base..end).contains(&other.base);
-        self.cleaned_end.is_some_and(covers)
-            && (other.cleaned_end.is_none() || self.generation > other.generation)
-    }
+/// What the name of a segment's file says; `None` for any other file.
+pub fn segment_name(path: &str) -> Option<SegmentName> {
+    SegmentName::parse(path.rsplit('/').next()?)
 }
 
 /// A batch: offset, next offset, leader epoch, and the hash of all its bytes.
@@ -89,8 +67,8 @@ impl StoredLog {
     }
 
     fn add_segment(&mut self, name: SegmentName, bytes: &Bytes) {
-        (self.end, self.active_base) = (self.end.max(name.base), name.base);
-        self.cleaned_end = self.cleaned_end.max(name.cleaned_end.unwrap_or_default());
+        (self.end, self.active_base) = (self.end.max(name.base.0), name.base.0);
+        self.cleaned_end = self.cleaned_end.max(name.rewritten.map_or(0, |it| it.end.0));
         for (at, header) in disks::stored_batches(bytes) {
             self.batches.push((header, bytes.slice(at..bytes.len().min(at + header.total_len()))));
             self.end = self.end.max(header.next_offset().0);
@@ -105,7 +83,7 @@ pub(super) fn partitions(brokers: &[BrokerHost]) -> Partitions {
         let files = disk.files(broker.key);
         let mut segments: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         for file in &files {
-            if let Some(((dir, _), name)) = file.path.rsplit_once('/').zip(SegmentName::parse(&file.path)) {
+            if let Some(((dir, _), name)) = file.path.rsplit_once('/').zip(segment_name(&file.path)) {
                 segments.entry(dir).or_default().push((name, file));
             }
         }
@@ -116,7 +94,7 @@ pub(super) fn partitions(brokers: &[BrokerHost]) -> Partitions {
             }
             let (of_log, mut log) = (segments.remove(&*dir).unwrap_or_default(), StoredLog::default());
             for (name, file) in &of_log {
-                if !of_log.iter().any(|(other, _)| other.replaces(*name)) {
+                if !of_log.iter().any(|(other, _)| name.is_replaced_by(other)) {
                     log.add_segment(*name, &disk.read_cached(broker.key, &file.path, 0, file.len as usize));
                 }
             }
@@ -132,19 +110,4 @@ pub(super) fn pairs<T>(replicas: &[T]) -> impl Iterator<Item = (&T, &T)> {
         .iter()
         .enumerate()
         .flat_map(move |(at, one)| replicas[at + 1..].iter().map(move |other| (one, other)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_cleaned_segment_replaces_the_older_ones_in_its_range() {
-        let name = |path| SegmentName::parse(path).unwrap();
-        let cleaned = name("/data/k0-1/0010-0030.2.log");
-        assert_eq!((cleaned.base, cleaned.cleaned_end), (10, Some(30)));
-        let others = ["0010.log", "0020-0030.1.log", "0030.log", "0010-0030.2.log", "0010-0020.3.log"];
-        assert_eq!(others.map(|other| cleaned.replaces(name(other))), [true, true, false, false, false]);
-        assert_eq!(SegmentName::parse("0010-0030.2.index"), None);
-    }
 }

@@ -10,6 +10,7 @@ const EPOCH_AT: usize = 12;
 const MAGIC_AT: usize = 16;
 const CRC_AT: usize = 17;
 pub const ATTRIBUTES_AT: usize = 21;
+const LAST_DELTA_AT: usize = 23;
 const FIRST_TIMESTAMP_AT: usize = 27;
 const MAX_TIMESTAMP_AT: usize = 35;
 const COUNT_AT: usize = 57;
@@ -60,6 +61,8 @@ pub struct Record {
 /// A batch as a consumer gets it.
 pub struct Batch {
     pub leader_epoch: i32,
+    /// The cleaner may have removed the record at this offset.
+    pub last_offset: i64,
     /// Whether the broker has set the timestamps.
     pub has_append_time: bool,
     pub records: Vec<Record>,
@@ -215,7 +218,8 @@ fn decode_whole(base: i64, batch: Bytes) -> Result<Batch, String> {
     if has_append_time {
         records.iter_mut().for_each(|record| record.timestamp = at(MAX_TIMESTAMP_AT).get_i64());
     }
-    Ok(Batch { leader_epoch: at(EPOCH_AT).get_i32(), has_append_time, records })
+    let last_offset = base + i64::from(at(LAST_DELTA_AT).get_i32());
+    Ok(Batch { leader_epoch: at(EPOCH_AT).get_i32(), last_offset, has_append_time, records })
 }
 
 fn get_record(plain: &mut Bytes, base: i64, first_timestamp: i64) -> Option<Record> {

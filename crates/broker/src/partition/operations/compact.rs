@@ -10,6 +10,7 @@ use crate::partition::{
     message::{CleanerRequest, PassStart},
     state::PartitionState,
 };
+use crate::ReplicaObservation;
 
 /// Carries out a request. Its reply channel closes if the log cannot be cleaned now.
 pub(in crate::partition) async fn serve_cleaner(
@@ -59,6 +60,7 @@ async fn begin_pass(
     view: &LogView,
     end: Offset,
 ) -> Result<Option<PassStart>, LogError> {
+    state.context.observe(|| ReplicaObservation::Cleans(end));
     Ok(make_sparse(log, state, view, end)
         .await?
         .then(|| PassStart { producers: state.producers.ids().collect(), config: log.config().clone() }))
