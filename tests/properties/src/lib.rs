@@ -12,6 +12,7 @@ mod message_set;
 mod producer_snapshot;
 mod record_batch;
 mod recovery_report;
+mod transaction_record;
 
 pub use compaction::compaction;
 pub use config_file::config_file;
@@ -22,6 +23,7 @@ pub use message_set::message_set;
 pub use producer_snapshot::producer_snapshot;
 pub use record_batch::record_batch;
 pub use recovery_report::recovery_report;
+pub use transaction_record::transaction_record;
 
 #[cfg(test)]
 mod nearly;

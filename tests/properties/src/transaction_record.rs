@@ -26,14 +26,17 @@ mod tests {
     use crate::nearly::nearly;
 
     fn producer() -> impl Strategy<Value = Producer> {
-        (0..3_i64, any::<i16>()).prop_map(|(id, epoch)| Producer { id: ProducerId(id), epoch: ProducerEpoch(epoch) })
+        (0..3_i64, any::<i16>())
+            .prop_map(|(id, epoch)| Producer { id: ProducerId(id), epoch: ProducerEpoch(epoch) })
     }
 
     fn value() -> impl Strategy<Value = Vec<u8>> {
         let partitions = proptest::collection::vec(("[ab]", 0..4), 0..5);
-        let fields = (producer(), proptest::option::of(producer()), 0..State::ALL.len(), partitions, any::<bool>());
+        let fields =
+            (producer(), proptest::option::of(producer()), 0..State::ALL.len(), partitions, any::<bool>());
         fields.prop_map(|(producer, previous, state, partitions, is_version_2)| {
-            let partitions = partitions.into_iter().map(|(topic, index)| (Arc::from(topic), PartitionIndex(index)));
+            let partitions =
+                partitions.into_iter().map(|(topic, index)| (Arc::from(topic), PartitionIndex(index)));
             let txn = Transaction {
                 producer,
                 previous,

@@ -6,6 +6,7 @@ mod admin;
 mod groups;
 mod offsets;
 mod old_clients;
+mod transactions;
 
 use std::collections::BTreeSet;
 
@@ -90,6 +91,7 @@ fn every_version_of_every_api_gets_a_valid_response() {
         topics(&mut run).await;
         the_rest(&mut run).await;
         admin::all(&mut run).await;
+        transactions::all(&mut run).await;
         assert!(run.failures.is_empty(), "\n{}", run.failures.join("\n"));
         let advertised = run.client.ask(0, &ApiVersionsRequest::default()).await;
         let missed: Vec<(i16, i16)> = advertised

@@ -18,3 +18,4 @@ mod response_fields;
 mod settings;
 mod support;
 mod transactional_offsets;
+mod txn_coordinator;

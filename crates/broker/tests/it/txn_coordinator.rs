@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use kafka_protocol::messages::{
-    add_partitions_to_txn_request::AddPartitionsToTxnTopic, describe_configs_request::DescribeConfigsResource,
-    describe_transactions_response::TransactionState, *,
+    add_partitions_to_txn_request::AddPartitionsToTxnTopic,
+    describe_configs_request::DescribeConfigsResource, describe_transactions_response::TransactionState, *,
 };
 use kafka_protocol::protocol::Request;
 use norn_env::clock;
@@ -41,16 +41,24 @@ impl Session {
     }
 
     async fn with_timeout(node: &Node, name: &str, timeout_ms: i32) -> Session {
-        let mut session = Session { client: node.connect().await, id: id(name), producer_id: ProducerId(-1), epoch: -1 };
+        let mut session =
+            Session { client: node.connect().await, id: id(name), producer_id: ProducerId(-1), epoch: -1 };
         assert_eq!(session.ask(3, &find_request(name), |response| response.error_code).await.0, None);
-        let init = InitProducerIdRequest::default().with_transactional_id(Some(id(name))).with_transaction_timeout_ms(timeout_ms);
+        let init = InitProducerIdRequest::default()
+            .with_transactional_id(Some(id(name)))
+            .with_transaction_timeout_ms(timeout_ms);
         let (error, response) = session.ask(4, &init, |response| response.error_code).await;
         assert_eq!(error, None);
         Session { producer_id: response.producer_id, epoch: response.producer_epoch, ..session }
     }
 
     /// Repeats a request while its error is temporary.
-    async fn ask<R: Request>(&mut self, version: i16, request: &R, code: impl Fn(&R::Response) -> i16) -> (Option<ErrorCode>, R::Response) {
+    async fn ask<R: Request>(
+        &mut self,
+        version: i16,
+        request: &R,
+        code: impl Fn(&R::Response) -> i16,
+    ) -> (Option<ErrorCode>, R::Response) {
         let deadline = clock::now() + TIMEOUT;
         loop {
             let response = self.client.ask(version, request).await;
@@ -64,7 +72,9 @@ impl Session {
     }
 
     pub fn add_request(&self, topic: &str, partitions: &[i32]) -> AddPartitionsToTxnRequest {
-        let topic = AddPartitionsToTxnTopic::default().with_name(topic_name(topic)).with_partitions(partitions.to_vec());
+        let topic = AddPartitionsToTxnTopic::default()
+            .with_name(topic_name(topic))
+            .with_partitions(partitions.to_vec());
         AddPartitionsToTxnRequest::default()
             .with_v3_and_below_transactional_id(self.id.clone())
             .with_v3_and_below_producer_id(self.producer_id)
@@ -74,7 +84,11 @@ impl Session {
 
     pub async fn add(&mut self, topic: &str, partitions: &[i32]) -> Option<ErrorCode> {
         let request = self.add_request(topic, partitions);
-        self.ask(3, &request, |response| response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code).await.0
+        self.ask(3, &request, |response| {
+            response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
+        })
+        .await
+        .0
     }
 
     pub fn end_request(&self, is_commit: bool) -> EndTxnRequest {
@@ -96,9 +110,13 @@ impl Session {
 
     /// Waits until the id has this state. An unknown id has the empty one.
     async fn reaches(&mut self, state: &str) -> TransactionState {
-        let (request, deadline) = (DescribeTransactionsRequest::default().with_transactional_ids(vec![self.id.clone()]), clock::now() + TIMEOUT);
+        let (request, deadline) = (
+            DescribeTransactionsRequest::default().with_transactional_ids(vec![self.id.clone()]),
+            clock::now() + TIMEOUT,
+        );
         loop {
-            let (_, mut response) = self.ask(0, &request, |response| response.transaction_states[0].error_code).await;
+            let (_, mut response) =
+                self.ask(0, &request, |response| response.transaction_states[0].error_code).await;
             let described = response.transaction_states.remove(0);
             if described.transaction_state.as_str() == state {
                 return described;
@@ -110,7 +128,8 @@ impl Session {
 
     async fn list(&mut self, request: ListTransactionsRequest) -> Result<Vec<String>, ErrorCode> {
         let (error, response) = self.ask(2, &request, |response| response.error_code).await;
-        let mut ids: Vec<String> = response.transaction_states.iter().map(|state| state.transactional_id.to_string()).collect();
+        let mut ids: Vec<String> =
+            response.transaction_states.iter().map(|state| state.transactional_id.to_string()).collect();
         ids.sort();
         error.map_or(Ok(ids), Err)
     }
@@ -132,7 +151,9 @@ fn an_open_transaction_survives_a_restart_and_ends_without_its_deleted_topic() {
         session.client = node.connect().await;
         assert_eq!(session.reaches("Ongoing").await.topics.len(), 2);
         assert_eq!(node.metric("norn_transactions_open"), Some(1));
-        let delete = DeleteTopicsRequest::default().with_topic_names(vec![topic_name("deleted")]).with_timeout_ms(60_000);
+        let delete = DeleteTopicsRequest::default()
+            .with_topic_names(vec![topic_name("deleted")])
+            .with_timeout_ms(60_000);
         assert_eq!(session.client.ask(5, &delete).await.responses[0].error_code, 0);
         assert_eq!(session.end(5, true).await, None);
         assert_eq!(session.reaches("CompleteCommit").await.producer_epoch, 1);
@@ -202,16 +223,26 @@ fn the_topic_syncs_whatever_the_defaults_are_and_whoever_has_created_it() {
             let default = if is_created_by_client { "sync" } else { "async" };
             let node = Node::start(&path, &[("flush.mode", default)]).await;
             if is_created_by_client {
-                node.connect().await.create_topic("__transaction_state", 1, &[("cleanup.policy", "compact")]).await;
+                node.connect()
+                    .await
+                    .create_topic("__transaction_state", 1, &[("cleanup.policy", "compact")])
+                    .await;
             }
             let mut session = Session::start(&node, "p").await;
             let resource = DescribeConfigsResource::default()
                 .with_resource_type(2)
                 .with_resource_name(str_bytes("__transaction_state"))
                 .with_configuration_keys(Some(vec![str_bytes("flush.mode")]));
-            let response = session.client.ask(4, &DescribeConfigsRequest::default().with_resources(vec![resource])).await;
+            let response = session
+                .client
+                .ask(4, &DescribeConfigsRequest::default().with_resources(vec![resource]))
+                .await;
             let setting = &response.results[0].configs[0];
-            assert_eq!((setting.value.as_deref(), setting.config_source), (Some("sync"), 1), "the topic's own");
+            assert_eq!(
+                (setting.value.as_deref(), setting.config_source),
+                (Some("sync"), 1),
+                "the topic's own"
+            );
             node.stop().await;
         });
     }
@@ -228,14 +259,22 @@ fn transactions_wait_for_their_feature_level() {
         let found = client.ask(3, &find_request("p")).await;
         assert_eq!(found.error_code, ErrorCode::UnsupportedVersion.code());
         assert!(found.error_message.unwrap().contains("norn cluster upgrade"));
-        let named = ApiVersionsRequest::default().with_client_software_name(str_bytes("t")).with_client_software_version(str_bytes("1"));
+        let named = ApiVersionsRequest::default()
+            .with_client_software_name(str_bytes("t"))
+            .with_client_software_version(str_bytes("1"));
         let version = |response: &ApiVersionsResponse| {
-            let feature = response.finalized_features.iter().find(|feature| feature.name.as_str() == "transaction.version");
+            let feature = response
+                .finalized_features
+                .iter()
+                .find(|feature| feature.name.as_str() == "transaction.version");
             feature.map(|feature| feature.max_version_level)
         };
         let before = client.ask(4, &named).await;
-        let update = update_features_request::FeatureUpdateKey::default().with_feature(str_bytes("norn.version")).with_max_version_level(3);
-        let raise = UpdateFeaturesRequest::default().with_feature_updates(vec![update]).with_timeout_ms(60_000);
+        let update = update_features_request::FeatureUpdateKey::default()
+            .with_feature(str_bytes("norn.version"))
+            .with_max_version_level(3);
+        let raise =
+            UpdateFeaturesRequest::default().with_feature_updates(vec![update]).with_timeout_ms(60_000);
         assert_eq!(client.ask(1, &raise).await.error_code, 0);
         let after = client.ask(4, &named).await;
         assert_eq!((version(&before), version(&after)), (None, Some(2)));

@@ -32,12 +32,18 @@ pub async fn all(run: &mut Run) {
     for version in versions_of(ApiKey::DescribeTransactions) {
         let ids = vec![session.id.clone(), id(""), id(MISSING)];
         let request = DescribeTransactionsRequest::default().with_transactional_ids(ids);
-        assert_eq!(run.ask(version, "some", request).await.unwrap().transaction_states[0].producer_id, session.producer_id);
+        assert_eq!(
+            run.ask(version, "some", request).await.unwrap().transaction_states[0].producer_id,
+            session.producer_id
+        );
     }
     for version in versions_of(ApiKey::ListTransactions) {
         run.ask(version, "all", ListTransactionsRequest::default()).await;
         let request = ListTransactionsRequest::default().with_state_filters(vec![str_bytes("Lost")]);
-        assert_eq!(run.ask(version, "unknown", request).await.unwrap().unknown_state_filters, [str_bytes("Lost")]);
+        assert_eq!(
+            run.ask(version, "unknown", request).await.unwrap().unknown_state_filters,
+            [str_bytes("Lost")]
+        );
     }
 }
 
@@ -47,7 +53,9 @@ fn fenced(version: i16) -> i16 {
 
 async fn add_partitions(run: &mut Run, session: &mut Session) {
     assert_eq!(session.add(TOPIC, &[0]).await, None);
-    let topic = |name, partitions: &[i32]| AddPartitionsToTxnTopic::default().with_name(topic_name(name)).with_partitions(partitions.to_vec());
+    let topic = |name, partitions: &[i32]| {
+        AddPartitionsToTxnTopic::default().with_name(topic_name(name)).with_partitions(partitions.to_vec())
+    };
     let unknown = [ErrorCode::OperationNotAttempted.code(), ErrorCode::UnknownTopicOrPartition.code()];
     for version in versions_of(ApiKey::AddPartitionsToTxn) {
         run.ask(version, "empty", AddPartitionsToTxnRequest::default()).await;
@@ -60,12 +68,21 @@ async fn add_partitions(run: &mut Run, session: &mut Session) {
                     .with_producer_epoch(session.epoch)
                     .with_verify_only(true)
                     .with_topics(vec![topic(TOPIC, &[0, 1])]);
-                (AddPartitionsToTxnRequest::default().with_transactions(vec![verified]), [0, ErrorCode::TransactionAbortable.code()])
+                (
+                    AddPartitionsToTxnRequest::default().with_transactions(vec![verified]),
+                    [0, ErrorCode::TransactionAbortable.code()],
+                )
             }
         };
         let response = run.ask(version, "some", request).await.unwrap();
         let batched = response.results_by_transaction.iter().flat_map(|result| &result.topic_results);
-        let results = batched.chain(&response.results_by_topic_v3_and_below).flat_map(|topic| &topic.results_by_partition);
-        assert_eq!(results.map(|result| result.partition_error_code).collect::<Vec<_>>(), expected, "version {version}");
+        let results = batched
+            .chain(&response.results_by_topic_v3_and_below)
+            .flat_map(|topic| &topic.results_by_partition);
+        assert_eq!(
+            results.map(|result| result.partition_error_code).collect::<Vec<_>>(),
+            expected,
+            "version {version}"
+        );
     }
 }

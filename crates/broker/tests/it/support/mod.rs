@@ -53,6 +53,7 @@ impl Node {
             ("group.initial.rebalance.delay.ms", "0"),
             ("group.min.session.timeout.ms", "100"),
             ("offsets.topic.num.partitions", "2"),
+            ("transaction.state.log.num.partitions", "2"),
             ("internal.journal.file.bytes", "1048576"),
             ("internal.reserve.bytes", "65536"),
         ];

@@ -112,7 +112,7 @@ impl Rig {
         }
     }
 
-    pub fn settle(&mut self) {
+    pub fn finish_all(&mut self) {
         self.write_all();
         while self.markers.is_some() {
             self.finish_markers();

@@ -38,7 +38,7 @@ fn reply(rig: &Rig, slot: Slot) -> Option<Outcome> {
 /// Sends a request, and ends all that it starts.
 fn ask(rig: &mut Rig, request: Request) -> Outcome {
     let slot = rig.send(request);
-    rig.settle();
+    rig.finish_all();
     reply(rig, slot).unwrap()
 }
 
@@ -203,7 +203,7 @@ fn a_transaction_times_out_from_its_start_and_its_producer_can_recover() {
     rig.pass(Duration::from_millis(1));
     rig.reject();
     rig.pass(Duration::from_secs(1));
-    rig.settle();
+    rig.finish_all();
     assert_eq!(state(&rig), Some(State::CompleteAbort));
     for request in [end(first, true, 1), end(first, true, 2), add(first, 0)] {
         assert_eq!(ask(&mut rig, request), Err(ErrorCode::ProducerFenced));
@@ -217,7 +217,7 @@ fn a_clock_that_is_behind_does_not_prolong_a_timeout() {
     rig.wall.0 -= 500_000;
     rig.fail_over(0, true);
     rig.pass(TIMEOUT);
-    rig.settle();
+    rig.finish_all();
     assert_eq!(state(&rig), Some(State::CompleteAbort));
 }
 
@@ -245,10 +245,10 @@ fn only_an_id_without_an_open_transaction_expires() {
     rig.send(end(first, true, 1));
     rig.commit();
     rig.pass(EXPIRATION * 2);
-    rig.settle();
+    rig.finish_all();
     assert_eq!(state(&rig), Some(State::CompleteCommit));
     rig.pass(EXPIRATION);
-    rig.settle();
+    rig.finish_all();
     assert_eq!((rig.coordinator.id_count(), rig.coordinator.next_deadline()), (0, None));
     rig.fail_over(0, true);
     assert_eq!(ask(&mut rig, add(first, 0)), Err(ErrorCode::InvalidProducerIdMapping));
