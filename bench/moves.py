@@ -47,13 +47,13 @@ def fill(cluster: Contender, mb: int) -> None:
     topic = NewTopic(TOPIC, PARTITIONS, replica_assignment=[[1]] * PARTITIONS, config={"min.insync.replicas": "1"})
     cluster.admin.create_topics([topic])[TOPIC].result(STALLED_S)
     producer, value = Producer({"bootstrap.servers": cluster.bootstrap}), os.urandom(RECORD)
-    errors: list[object] = []
+    outcomes: set[object] = set()
     for number in range(mb * MB // RECORD):
-        producer.produce(TOPIC, value, partition=number % PARTITIONS, on_delivery=lambda error, _: error and errors.append(error))
+        producer.produce(TOPIC, value, partition=number % PARTITIONS, on_delivery=lambda error, _: outcomes.add(error and str(error)))
         if number % 5000 == 4999:
             producer.flush(STALLED_S)
-    if producer.flush(STALLED_S) or errors:
-        raise SystemExit(f"{cluster.name}: records were not acknowledged: {errors[:1]}")
+    if producer.flush(STALLED_S) or outcomes != {None}:
+        raise SystemExit(f"{cluster.name}: records were not acknowledged: {outcomes}")
 
 
 def move(cluster: Contender, target: int) -> float:
