@@ -37,12 +37,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
     plan.ids_expire = rng.chance(0.3);
     plan.may_lack_level = tape.world.brokers.iter().any(|host| host.config.contains_key(LEVEL_MAX));
     let settings = settings(rng, plan.ids_expire, is_offsets_async || !plan.sync);
-    for broker in &mut tape.world.brokers {
-        broker.config.extend(settings.clone());
-        if let Some(replicas) = broker.config.get("offsets.topic.replication.factor").cloned() {
-            broker.config.insert("transaction.state.log.replication.factor".to_owned(), replicas);
-        }
-    }
+    tape.world.brokers.iter_mut().for_each(|broker| broker.config.extend(settings.clone()));
     let is_fault =
         |timed: &Timed| !operator::is_change(timed.fault.kind()) && timed.fault.kind() != "reconfigure";
     if tape.focus.is_none() && tape.faults.iter().any(is_fault) {
@@ -58,6 +53,9 @@ fn settings(rng: &Stream, ids_expire: bool, may_lose_markers: bool) -> BTreeMap<
     let mut settings = BTreeMap::new();
     let mut set = |name: &str, value: u64| settings.insert(name.to_owned(), value.to_string());
     set("transaction.state.log.num.partitions", rng.range(1..4));
+    if rng.chance(0.5) {
+        set("internal.producer.first.epoch", rng.range(32_762..32_767));
+    }
     if ids_expire {
         set("transactional.id.expiration.ms", rng.range(3_000..20_000));
     }

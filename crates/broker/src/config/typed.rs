@@ -166,6 +166,7 @@ pub struct Producers {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transactions {
     pub max_timeout: Duration,
+    pub first_epoch: i16,
     pub id_expiration: Duration,
     pub topic_num_partitions: i32,
     pub topic_replication_factor: i16,
@@ -367,6 +368,7 @@ impl ValidValues<'_> {
         Transactions {
             max_timeout: self.millis("transaction.max.timeout.ms"),
             id_expiration: self.millis("transactional.id.expiration.ms"),
+            first_epoch: self.short("internal.producer.first.epoch"),
             topic_num_partitions: self.int("transaction.state.log.num.partitions"),
             topic_replication_factor: self.short("transaction.state.log.replication.factor"),
             topic_min_isr: self.int("transaction.state.log.min.isr"),

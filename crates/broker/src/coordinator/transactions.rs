@@ -12,13 +12,10 @@ use norn_core::{
     },
     Millis,
 };
-use norn_env::{
-    clock::{self, Duration, Instant},
-    rand,
-};
+use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::{
     batch::{self, BatchHeader, BatchOptions},
-    types::{Offset, PartitionIndex, ProducerEpoch},
+    types::{Offset, PartitionIndex},
     ErrorCode,
 };
 use tracing::{debug, error, info};
@@ -69,11 +66,7 @@ impl Machine for TxnMachine {
     type Response = Response;
 
     fn loader(context: &Arc<TxnContext>, seat: &Seat) -> TxnLoader {
-        let mut config = context.config;
-        if norn_env::buggify!("a producer begins near its last epoch", 0.8) {
-            config.first_epoch = ProducerEpoch(i16::MAX - 1 - rand::below(6) as i16);
-        }
-        let core = Loader::new(config, seat.epoch);
+        let core = Loader::new(context.config, seat.epoch);
         TxnLoader { core, index: seat.index, metrics: context.metrics.clone(), blocked: None }
     }
 

@@ -8,6 +8,7 @@ use norn_core::{
     txn::TxnConfig,
 };
 use norn_env::{clock::Duration, task::Shutdown};
+use norn_protocol::types::ProducerEpoch;
 use tokio::sync::watch;
 
 use crate::{
@@ -37,7 +38,11 @@ pub(super) fn start(
     let producer_ids = Arc::new(ProducerIds::start(controller.clone()));
     let (timeout_max, id_expiration) = (config.transactions.max_timeout, config.transactions.id_expiration);
     let context = Arc::new(TxnContext {
-        config: TxnConfig { timeout_max, id_expiration, ..TxnConfig::default() },
+        config: TxnConfig {
+            timeout_max,
+            id_expiration,
+            first_epoch: ProducerEpoch(config.transactions.first_epoch),
+        },
         controller: controller.clone(),
         producer_ids: producer_ids.clone(),
         metrics: metrics.clone(),

@@ -394,7 +394,7 @@ const PRODUCERS: [ConfigDef; 3] = [
 ];
 
 /// For tests and the simulator, which need small files, frequent snapshots and older builds.
-const INTERNAL: [ConfigDef; 4] = [
+const INTERNAL: [ConfigDef; 5] = [
     nullable(
         "internal.feature.level.max",
         Short,
@@ -416,6 +416,14 @@ const INTERNAL: [ConfigDef; 4] = [
         "50000",
         Allowed::AtLeast(1),
         "Number of metadata commands between two snapshots.",
+    )
+    .hidden(),
+    with_default(
+        "internal.producer.first.epoch",
+        Short,
+        "0",
+        Allowed::Between(0, i16::MAX as i64 - 1),
+        "Epoch of a new transactional id, so that a test reaches the last one.",
     )
     .hidden(),
     with_default(

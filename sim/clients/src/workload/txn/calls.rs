@@ -13,7 +13,9 @@ use uuid::Uuid;
 use crate::check::{Span, TopicPartition};
 use crate::client::Connection;
 use crate::workload::actor::Actor;
-use crate::workload::errors::{passes, REQUEST_TIMED_OUT, UNSUPPORTED_VERSION};
+use crate::workload::errors::{
+    passes, REQUEST_TIMED_OUT, TRANSACTIONAL_ID_AUTHORIZATION_FAILED, UNSUPPORTED_VERSION,
+};
 
 /// The attempts of a request that is repeated until it gets a final answer.
 pub const ALWAYS: u32 = u32::MAX;
@@ -144,7 +146,9 @@ async fn find_coordinator(actor: &mut Actor, (key_type, key): (i8, &str)) -> Res
     };
     match error {
         0 => Ok(host.parse().ok().zip(u16::try_from(port).ok()).map(|(ip, port)| SocketAddr::new(ip, port))),
-        UNSUPPORTED_VERSION => Err(refusal(actor, FindCoordinatorRequest::KEY, error)),
+        UNSUPPORTED_VERSION | TRANSACTIONAL_ID_AUTHORIZATION_FAILED => {
+            Err(refusal(actor, FindCoordinatorRequest::KEY, UNSUPPORTED_VERSION))
+        }
         _ => Ok(None),
     }
 }
