@@ -436,7 +436,7 @@ const INTERNAL: [ConfigDef; 5] = [
     .hidden(),
 ];
 
-const AREAS: [&[ConfigDef]; 15] = [
+const AREAS: [&[ConfigDef]; 16] = [
     &NODE,
     &quorum::TIMEOUTS,
     &SESSIONS,
