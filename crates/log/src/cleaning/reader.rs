@@ -71,7 +71,9 @@ impl<'a> SegmentReader<'a> {
         let (file, first, start) = (self.segment.file(), self.expected, self.log.start);
         let mut scanner = BatchScanner::new(file, self.position, first, self.segment.size(), CHUNK_LONG);
         let io = || RewriteError::io(file.path());
-        if first < start && scanner.resync(self.segment.next_offset()).await.map_err(io())? {
+        // The file may just end early.
+        let is_corrupt = first < start && scanner.next(Check::Crc).await.map_err(io())? == Next::Corrupt;
+        if is_corrupt && scanner.resync(self.segment.next_offset()).await.map_err(io())? {
             if let Next::Batch { position, header } = scanner.next(Check::Header).await.map_err(io())? {
                 if header.base_offset <= start {
                     (self.position, self.expected) = (position, header.base_offset);

@@ -257,6 +257,9 @@ fn corruption_ends_a_pass_unless_its_records_are_deleted() {
         log.delete_before(Offset(7)).await.unwrap();
         clean(&mut log, |_| true).await;
         assert_eq!(offsets_from(&log, 7, 500).await, Vec::from_iter(7..63));
+        write_raw(&root, &files(&root, ".log").await[0], vec![]).await;
+        let ended = rewrite(&log.view(), 0, &|_| true).await;
+        assert!(matches!(ended, Err(RewriteError::Corrupt { offset: Offset(7) })));
     });
 }
 
