@@ -42,7 +42,6 @@ pub(crate) struct TxnContext {
 /// A loaded transaction coordinator, with its part of the metrics.
 pub(crate) struct TxnMachine {
     pub core: Coordinator,
-    metrics: Arc<Metrics>,
     ids: GaugeShare,
     open: GaugeShare,
 }
@@ -100,7 +99,7 @@ impl Machine for TxnMachine {
         let core = core.finish_loading(clock::now(), Millis(clock::wall_ms()));
         let ids = GaugeShare::of(&metrics.txn_coordinators.ids, core.id_count());
         let open = GaugeShare::of(&metrics.txn_coordinators.open, core.open_count());
-        TxnMachine { core, metrics, ids, open }
+        TxnMachine { core, ids, open }
     }
 
     fn handle(&mut self, event: Event, seat: &Seat, _: &Image, actions: &mut Vec<Action>) {

@@ -162,10 +162,14 @@ fn end_version_1(
     if txn.state == State::Ongoing {
         prepare(txn, is_commit, false, wall);
         Ok(Verdict::Changed)
-    } else if txn.state.is_commit() == Some(is_commit) {
-        Ok(Verdict::Unchanged)
-    } else {
+    } else if txn.state.is_commit() != Some(is_commit) {
         Err(ErrorCode::InvalidTxnState)
+    } else if txn.state.is_prepared() {
+        Ok(Verdict::AwaitsMarkers)
+    } else {
+        // The request may be for a later transaction, which only a newer coordinator knows. A write proves that there is none.
+        txn.updated_at = wall;
+        Ok(Verdict::Changed)
     }
 }
 

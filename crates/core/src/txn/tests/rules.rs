@@ -146,6 +146,17 @@ fn in_version_1_an_end_can_be_repeated_but_not_reversed() {
 }
 
 #[test]
+fn in_version_1_a_replaced_coordinator_takes_no_end_for_a_repetition() {
+    let (mut rig, first) = ongoing(0);
+    rig.send(end(first, true, 1));
+    rig.commit();
+    let slot = rig.send(end(first, true, 1));
+    rig.finish_markers();
+    rig.fail_over(0, true);
+    assert_eq!(reply(&rig, slot), Some(Err(ErrorCode::NotCoordinator)));
+}
+
+#[test]
 fn in_version_2_a_late_end_does_not_end_the_next_transaction() {
     let (mut rig, first) = ongoing(0);
     let next = ask(&mut rig, end(first, true, 2)).unwrap();
