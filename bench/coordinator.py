@@ -13,7 +13,7 @@ from pathlib import Path
 
 import contenders
 from beside_kafka import MB, STALLED_S
-from broker import ROOT
+from broker import BINARY, ROOT
 from confluent_kafka.admin import NewTopic
 from contenders import Contender
 
@@ -80,6 +80,7 @@ def main() -> None:
     parser.add_argument("--commits", type=int, default=10_000_000, help="committed offsets before the kill")
     parser.add_argument("--partitions", type=int, default=1000)
     parser.add_argument("--runs", type=int, default=3, help="each has a new cluster")
+    parser.add_argument("--binary", type=Path, default=BINARY)
     parser.add_argument("--data", type=Path, default=ROOT / "target/bench", help="where the brokers keep their data")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
@@ -88,7 +89,8 @@ def main() -> None:
     for name in ["kafka"] * bool(options.kafka) + ["sync"] * options.runs:
         with tempfile.TemporaryDirectory(dir=options.data) as folder:
             directory = Path(folder) / name
-            with contenders.kafka(options.kafka, 3, directory) if name == "kafka" else contenders.norn(name, 3, directory) as cluster:
+            norn = contenders.norn(name, 3, directory, binary=options.binary)
+            with contenders.kafka(options.kafka, 3, directory) if name == "kafka" else norn as cluster:
                 print(measure(cluster, directory, options.partitions, options.commits // options.partitions), flush=True)
 
 

@@ -29,7 +29,7 @@ def create(servers, topic, replicas=(1,), **config):
 def produce(servers, topic, pairs, **config):
     """Writes keys and values in batches of up to seven. Returns (offset, key, value) of each."""
     reports = []
-    producer = confluent_kafka.Producer({"bootstrap.servers": servers, "batch.num.messages": 7, "enable.idempotence": True, **QUICK, **config})
+    producer = confluent_kafka.Producer({"bootstrap.servers": servers, "batch.num.messages": 7, "max.in.flight": 1, **QUICK, **config})
     for key, value in pairs:
         producer.produce(topic, value, key, partition=0, on_delivery=lambda error, message: reports.append(error or message.offset()))
     assert producer.flush(60) == 0
@@ -107,7 +107,8 @@ def compacted(node):
         for record in produce(servers, "gaps", [(codec, "kept"), *rounds(20), (f"last-{codec}", "kept")], **{"compression.type": codec})
     ]
     deletions = [(key, None) for key, _ in rounds(1)]
-    written["tail"] = produce(servers, "tail", [("first", "kept"), *rounds(20), *deletions])
+    # The last batches of an idempotent producer stay without records, so this log ends with several empty ones.
+    written["tail"] = produce(servers, "tail", [("first", "kept"), *rounds(20), *deletions], **{"enable.idempotence": True})
     written["nothing"] = produce(servers, "nothing", rounds(20) + deletions)
     left = {topic: survivors(records) for topic, records in written.items()}
     for topic, records in left.items():
@@ -240,7 +241,7 @@ def test_a_deleted_key_does_not_return_with_a_replica_that_was_away(nodes):
     wait_until_healthy(servers)
 
 
-@pytest.mark.parametrize("harm", ["flipped", "removed"])
+@pytest.mark.parametrize("harm", ["flipped", pytest.param("removed", marks=pytest.mark.full)])
 def test_a_replica_gets_a_damaged_compacted_segment_back_from_the_others(nodes, harm):
     servers, damaged = bootstrap(nodes), nodes[2]
     create(servers, harm, (1, 2, 3))
