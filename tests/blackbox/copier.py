@@ -27,6 +27,8 @@ def retrying(call, *args):
 class Copier:
     def __init__(self, bootstrap, source, target, instance):
         common = {"bootstrap.servers": bootstrap, "reconnect.backoff.max.ms": 200, "retry.backoff.max.ms": 200}
+        # The first node that is asked may not know a new topic yet.
+        common["topic.metadata.refresh.interval.ms"] = 5000
         self.target = target
         self.batch = []
         self.generation = None

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from broker import JAVA_JAR, admin_of, norn
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import NewTopic
 from voters import bootstrap, three_voters
 
@@ -19,7 +19,7 @@ STALLED_S = 180
 # Records that are sent and not yet in the output. The limit keeps the backlog short on a slow machine.
 BACKLOG_MAX = 500
 SETTINGS = {"min.insync.replicas": 2, "transaction.state.log.num.partitions": 2, "log.cleaner.backoff.ms": 500}
-CLIENT = {"log_level": 0, "reconnect.backoff.max.ms": 200, "retry.backoff.max.ms": 200}
+CLIENT = {"log_level": 0, "reconnect.backoff.max.ms": 200, "retry.backoff.max.ms": 200, "topic.metadata.refresh.interval.ms": 5000}
 
 
 class Streams:
@@ -72,9 +72,9 @@ class Output:
     """What a read_committed consumer gets from the start of the output: the values by key, each a list of numbers."""
 
     def __init__(self, addresses):
-        settings = {"group.id": "reader", "isolation.level": "read_committed", "enable.auto.commit": False, "enable.partition.eof": True}
+        settings = {"group.id": "reader", "isolation.level": "read_committed", "enable.auto.commit": False}
         self.consumer = Consumer({"bootstrap.servers": addresses, "auto.offset.reset": "error", **settings, **CLIENT})
-        self.consumer.assign([TopicPartition("output", partition, OFFSET_BEGINNING) for partition in range(PARTITIONS)])
+        self.consumer.assign([TopicPartition("output", partition, 0) for partition in range(PARTITIONS)])
         self.values = collections.defaultdict(list)
         self.numbers = set()
 
@@ -155,7 +155,7 @@ def exactly_once(application, instances, directory):
         pipeline.catch_up("the first output")
         yield nodes, pipeline
         pipeline.catch_up("the last output", sends=False)
-        # A consumer that comes later gets the aborted transactions from the index alone, and must read the same.
+        # A consumer that comes later gets the aborted transactions from what the nodes have recovered, and must read the same.
         first, pipeline.output = pipeline.output, stack.enter_context(contextlib.closing(Output(addresses)))
         pipeline.run_until("a second reader", lambda: len(pipeline.output.numbers) >= pipeline.sent, sends=False)
         assert first.numbers == set(range(pipeline.sent))

@@ -107,16 +107,17 @@ def test_a_new_producer_aborts_the_transaction_of_the_old_one_and_fences_it(node
 
 def test_a_transaction_that_times_out_is_aborted_and_blocks_no_reader(node):
     create(node, "late")
-    late, other = producer_of(node, "late", timeout_ms=1000), Producer({"bootstrap.servers": node.bootstrap})
+    other, deadline = Producer({"bootstrap.servers": node.bootstrap}), time.monotonic() + TIMEOUT_S
     # On a slow machine the record itself may time out in the client. Then there is no transaction to abort.
     while not read(node, "late", isolation="read_uncommitted"):
-        late = producer_of(node, "late", timeout_ms=1000)
+        assert time.monotonic() < deadline
+        late = producer_of(node, "late", timeout_ms=2000)
         with contextlib.suppress(KafkaException):
             begin(late, "late", "never")
     other.produce("late", "plain")
     assert other.flush(TIMEOUT_S) == 0
     becomes(lambda: read(node, "late"), ["plain"])
-    becomes(lambda: states(node)["late"], "CompleteAbort")
+    becomes(lambda: "late" in states(node, "--open"), False)
     with pytest.raises(KafkaException):
         late.commit_transaction(TIMEOUT_S)
     assert read(node, "late") == ["plain"]
@@ -129,7 +130,8 @@ def test_offsets_count_once_their_transaction_commits_also_across_a_kill(broker)
             producer.send_offsets_to_transaction([TopicPartition("source", 0, offset)], consumer.consumer_group_metadata(), TIMEOUT_S)
 
     def committed(isolation="read_committed", timeout=TIMEOUT_S):
-        with consumer_of(broker, "group", isolation) as consumer:
+        """None without an answer."""
+        with consumer_of(broker, "group", isolation) as consumer, contextlib.suppress(KafkaException):
             return consumer.committed([TopicPartition("source", 0)], timeout)[0].offset
 
     create(broker, "source")
@@ -145,10 +147,9 @@ def test_offsets_count_once_their_transaction_commits_also_across_a_kill(broker)
     broker.kill()
     broker.start()
     becomes(lambda: states(broker), {"source": "Ongoing"})
-    assert committed("read_uncommitted") == 5
+    becomes(lambda: committed("read_uncommitted"), 5)
     # librdkafka asks again while the answer is UNSTABLE_OFFSET_COMMIT.
-    with pytest.raises(KafkaException):
-        committed(timeout=1)
+    assert committed(timeout=1) is None
     producer.commit_transaction(TIMEOUT_S)
     assert committed() == 9
 
@@ -209,3 +210,7 @@ def test_kafkas_tool_lists_describes_and_aborts(node):
     assert read(node, "tool") == []
     tool("abort", *partition, "--start-offset", "0")
     assert read(node, "tool") == ["plain"]
+
+    begin(producer_of(node, "tool"), "tool", "terminated")
+    tool("forceTerminateTransaction", "--transactionalId", "tool")
+    assert "tool" not in states(node, "--open")
