@@ -46,13 +46,15 @@ class Relay:
             with suppress(OSError):
                 sink.shutdown(socket.SHUT_RDWR)
 
+    def established(self):
+        return [(near, far) for near, far in list(self.pairs) if far.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1) == b"\x01"]
+
     def abandon(self):
         """Ends each connection for the node that has opened it. The other end is in `abandoned` until its node closes it."""
-        for near, far in list(self.pairs):
-            if far.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1) == b"\x01":  # established
-                self.abandoned.add(far)
-                with suppress(OSError):
-                    near.shutdown(socket.SHUT_RDWR)
+        for near, far in self.established():
+            self.abandoned.add(far)
+            with suppress(OSError):
+                near.shutdown(socket.SHUT_RDWR)
 
     def close(self):
         for end in [self.server, *(end for pair in self.pairs for end in pair)]:

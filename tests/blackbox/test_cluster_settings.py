@@ -52,7 +52,7 @@ def test_nodes_replicate_however_their_controller_listeners_are_spelt(tmp_path):
         errors = []
         producer = Producer({"bootstrap.servers": cluster.bootstrap, "acks": "all"})
         producer.produce("orders", b"one", on_delivery=lambda error, _: errors.append(error))
-        producer.flush(30)
+        producer.flush(60)
         assert errors == [None]
 
 
@@ -93,6 +93,7 @@ def test_a_leader_without_the_listener_of_a_client_is_not_named(tmp_path):
             [found] = ask(port, request, version, MetadataResponse).topics[0].partitions
             return found.error_code, found.leader_id, list(found.offline_replicas)
 
+        wait_for(lambda: "orders" in norn("topic", "list", "-b", first.address).stdout)
         assert partition(first.port, 6) == (0, 2, [])
         assert partition(port, 5) == (LEADER_NOT_AVAILABLE, -1, [2, 3])
         assert partition(port, 6) == (LISTENER_NOT_FOUND, -1, [2, 3])

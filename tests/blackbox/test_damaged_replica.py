@@ -4,11 +4,10 @@ import os
 import pathlib
 import random
 import shutil
-import urllib.request
 from contextlib import suppress
 
 import pytest
-from broker import FULL, Broker, admin_of, wait_until_healthy
+from broker import FULL, Broker, admin_of, get, wait_until_healthy
 from confluent_kafka import ElectionType, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import NewTopic
 from damage import HARMS, SCOPES, damage
@@ -85,6 +84,15 @@ def records(node, partition):
     return b""
 
 
+def copy_open_log(log, to):
+    """Its broker may remove a file, such as an old producer snapshot, after the directory has been listed."""
+    to.mkdir()
+    for path in log.iterdir():
+        if path.suffix != ".tmp":
+            with suppress(FileNotFoundError):
+                shutil.copy2(path, to)
+
+
 def assert_nothing_lost(cluster, acked, nodes):
     reader = Reader(cluster.bootstrap, TOPIC)
     reader.catch_up()
@@ -105,7 +113,7 @@ def test_random_damage_under_load_loses_nothing(cluster, tmp_path, flush_mode):
         node = cluster.nodes[partition]
         log, older = node.data / "data" / f"{TOPIC}-{partition}", tmp_path / "older"
         shutil.rmtree(older, ignore_errors=True)
-        shutil.copytree(log, older, ignore=shutil.ignore_patterns("*.tmp"))
+        copy_open_log(log, older)
         wait_for(lambda enough=len(load.acked) + 300: len(load.acked) > enough)
         if rng.random() < 0.5:
             stop(node)
@@ -154,8 +162,7 @@ def test_the_only_eligible_replica_stays_offline_until_another_is_elected(cluste
     shutil.rmtree(first.data / "data" / f"{TOPIC}-0")
     start(first, second)
     wait_for(lambda: "--election-type unclean" in (first.data / "log").read_text())
-    with urllib.request.urlopen(f"http://{first.http}/healthz") as health:
-        assert "offline" in health.read().decode()
+    wait_for(lambda: "offline" in get(first.http, "/healthz")[1])
 
     def second_leads():
         elect(second, ElectionType.UNCLEAN, 0)
@@ -188,7 +195,7 @@ def test_an_older_copy_on_the_last_leader_gets_the_records_after_a_deletion(clus
     first, second, _ = cluster.nodes
     log = first.data / "data" / f"{TOPIC}-0"
     fill(cluster.bootstrap, 1)
-    shutil.copytree(log, tmp_path / "older", ignore=shutil.ignore_patterns("*.tmp"))
+    copy_open_log(log, tmp_path / "older")
     log_start = max(fill(cluster.bootstrap, 2))[1] - 100
     admin = admin_of(cluster.bootstrap)
     for deleted in admin.delete_records([TopicPartition(TOPIC, 0, log_start)]).values():

@@ -23,7 +23,7 @@ def preload(tmp_path_factory):
 def assert_replicates(brokers):
     create(brokers[0], "t", [1, 2, 3], **{"min.insync.replicas": "3"})
     produce(brokers[0], "t", [10])
-    assert in_sync(brokers[0], "t") == {1, 2, 3}
+    wait_until(lambda: in_sync(brokers[0], "t") == {1, 2, 3}, brokers[0])
 
 
 def test_a_cluster_forms_though_lookups_take_longer_than_a_connection_may(tmp_path, preload):
@@ -116,4 +116,4 @@ def test_a_log_takes_one_descriptor_however_long_its_index_is(tmp_path):
             with suppress(FileNotFoundError):
                 return [fd for fd in pathlib.Path(f"/proc/{broker.process.pid}/fd").iterdir() if fd.readlink().suffix == ".index"]
 
-        wait_until(lambda: open_indexes() == [], broker, 10)
+        wait_until(lambda: open_indexes() == [], broker)

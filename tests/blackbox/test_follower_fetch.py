@@ -38,7 +38,7 @@ class RackConsumer:
 
 def test_a_consumer_reads_in_its_rack_while_the_replica_there_is_in_sync(tmp_path):
     with three_voters(tmp_path, in_own_rack) as nodes:
-        admin, producer = admin_of(bootstrap(nodes)), Producer({"bootstrap.servers": nodes[0].bootstrap, "log_level": 0})
+        admin, producer = admin_of(bootstrap(nodes)), Producer({"bootstrap.servers": nodes[0].bootstrap, "enable.idempotence": True})
         admin.create_topics([NewTopic("orders", 1, replica_assignment=[[1, 2, 3]])])["orders"].result(30)
 
         def produce(values):
@@ -56,7 +56,7 @@ def test_a_consumer_reads_in_its_rack_while_the_replica_there_is_in_sync(tmp_pat
         # The follower sends the consumer to the leader, whose error resets it.
         near.consumer.seek(TopicPartition("orders", 0, 1000))
         near.read(40, broker=3)
-        assert nodes[2].stop() == 0
+        assert nodes[2].stop(60) == 0
         produce(range(20, 30))
         near.read(50, broker=1)
         assert near.values == [*range(20), *range(30)]

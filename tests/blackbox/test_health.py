@@ -1,5 +1,6 @@
 """What the nodes of a cluster tell their operator, what an isolated node does, and what a planned change of leader keeps."""
 
+import os
 import signal
 import socket
 import struct
@@ -64,8 +65,8 @@ def assert_told(node, text, gauge, value=1, asked=None):
     """The node tells of a trouble in all four places. `asked` is the node that `norn cluster health` connects to."""
     wait_for(lambda: text in get(node.http, "/healthz")[1] and node.metric(f"norn_{gauge}") >= value)
     wait_for(lambda: any("WARN" in line and text in line for line in (node.data / "log").read_text().splitlines()))
-    health = norn("cluster", "health", "-b", (asked or node).address)
-    assert health.returncode != 0 and text in health.stderr, health
+    # The command omits a node that does not answer within 3 s.
+    wait_for(lambda: (health := norn("cluster", "health", "-b", (asked or node).address)).returncode != 0 and text in health.stderr)
 
 
 def assert_all_is_well(cluster):
@@ -139,11 +140,14 @@ def test_an_isolated_coordinator_sends_its_members_away(tmp_path):
         create(cluster, "orders", [1, 2, 3])
         assert read(cluster.nodes[0], "orders") == []
 
-        def coordinators():
-            return [node for node in cluster.nodes if heartbeat_error(node) == KafkaError.UNKNOWN_MEMBER_ID]
+        coordinators = []
 
-        wait_for(coordinators)
-        (isolated,) = coordinators()
+        def has_one_coordinator():
+            coordinators[:] = [node for node in cluster.nodes if heartbeat_error(node) == KafkaError.UNKNOWN_MEMBER_ID]
+            return len(coordinators) == 1
+
+        wait_for(has_one_coordinator)
+        (isolated,) = coordinators
         cluster.is_silent = lambda nodes, _: isolated.id in nodes
         wait_for(lambda: heartbeat_error(isolated) == KafkaError.NOT_COORDINATOR)
 
@@ -167,6 +171,7 @@ def test_a_node_is_stoppable_only_while_the_others_can_do_without_it(tmp_path):
         create(cluster, "orders", [1, 2, 3])
         wait_for(lambda: get(first.http, "/stoppablez") == (200, "stoppable\n"))
         third.process.send_signal(signal.SIGSTOP)
+        os.waitpid(third.process.pid, os.WUNTRACED)
         assert get(first.http, "/stoppablez")[0] == 503, "it is neither fenced nor out of the ISR yet"
         third.process.send_signal(signal.SIGCONT)
         third.stop()

@@ -1,14 +1,14 @@
 """`norn metadata recover` with real processes: one survivor, several, former voters that return, and new nodes."""
 
 import json
+import os
 import shutil
 import signal
 import subprocess
-import time
 
 import pytest
 from broker import Broker, admin_of, norn, wait_until_healthy
-from cluster import free_port
+from cluster import free_port, wait_for
 from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
 from kafka import KafkaAdminClient, TopicPartition
@@ -78,21 +78,16 @@ def start(*nodes):
         node.wait_until_answered(60)
 
 
-def until(condition, timeout=60):
-    deadline = time.monotonic() + timeout
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
-
-
 def create(node, name, replicas, config=None):
     admin, topic = admin_of(node.bootstrap), NewTopic(name, 1, replica_assignment=[replicas], config=config or {})
     admin.create_topics([topic], operation_timeout=50, request_timeout=55)[name].result()
 
 
 def partition(node, topic):
-    admin = admin_of(node.bootstrap)
-    return admin.list_topics(timeout=30).topics[topic].partitions[0]
+    """The client may ask any broker, and one of them may not know the topic yet."""
+    admin, topics = admin_of(node.bootstrap), {}
+    wait_for(lambda: topics.update(admin.list_topics(timeout=30).topics) or topic in topics)
+    return topics[topic].partitions[0]
 
 
 def producer_of(*nodes):
@@ -141,9 +136,10 @@ def test_one_survivor_goes_on_and_former_voters_return_only_as_learners(new_node
     admin, moved = KafkaAdminClient(bootstrap_servers=two.bootstrap), TopicPartition("moved", 0)
     assert admin.alter_partition_reassignments({moved: [2]}) == {moved: None}
     admin.close()
-    until(lambda: partition(two, "moved").replicas == [2])
+    wait_for(lambda: partition(two, "moved").replicas == [2])
     two.kill()
     three.process.send_signal(signal.SIGSTOP)
+    os.waitpid(three.process.pid, os.WUNTRACED)
 
     before = one.metadata_files()
     plan = one.recovered("--dry-run")
@@ -157,7 +153,7 @@ def test_one_survivor_goes_on_and_former_voters_return_only_as_learners(new_node
     assert "nothing to do" in one.recovered() and one.metadata_files() == recovered
     assert all(record["partition"]["leaderEpoch"] >= JUMP for record in image(one, "PartitionRecord"))
     start(one)
-    assert (partition(one, "orders").leader, partition(one, "audit").leader) == (1, -1)
+    wait_for(lambda: (partition(one, "orders").leader, partition(one, "audit").leader) == (1, -1))
 
     # Together they are a majority of their log. Once told, they stay away also while the survivor is down.
     two.launch()
@@ -172,7 +168,7 @@ def test_one_survivor_goes_on_and_former_voters_return_only_as_learners(new_node
     shutil.rmtree(three.data)
     start(*nodes)
     # The survivor never learned of this move, and node 2 has the only copy.
-    until(lambda: [path.name.split(".")[0] for path in two.data.glob("*-stray")] == ["moved-0"])
+    wait_for(lambda: [path.name.split(".")[0] for path in two.data.glob("*-stray")] == ["moved-0"])
     command(one, "topic", "delete", "moved")
     for node in (two, three):
         command(one, "node", "add", str(node.id))
@@ -221,7 +217,7 @@ def test_a_learner_with_the_newest_metadata_keeps_the_records_of_another_survivo
     five = new_node(5, **{SERVERS: learner_at})
     start(one, five)
     assert consume(four, "orders", 20) == list(range(20))
-    until(lambda: sorted(partition(four, "orders").isrs) == [1, 4])
+    wait_for(lambda: sorted(partition(four, "orders").isrs) == [1, 4])
     admin, gone = KafkaAdminClient(bootstrap_servers=four.bootstrap), TopicPartition("gone", 0)
     assert admin.alter_partition_reassignments({gone: [5]}) == {gone: None}
     admin.elect_leaders(1, {"gone": [0]})
@@ -229,7 +225,7 @@ def test_a_learner_with_the_newest_metadata_keeps_the_records_of_another_survivo
     for words in (("add", "1"), ("add", "5"), ("remove", "2"), ("remove", "3")):
         command(four, "node", *words)
     wait_until_healthy(four.bootstrap)
-    assert sorted(partition(four, "wide").replicas) == [1, 4, 5]
+    wait_for(lambda: sorted(partition(four, "wide").replicas) == [1, 4, 5])
     # The defaults of the three founders, although only node 1 still lists them.
     command(five, "topic", "create", "later")
     assert len(partition(five, "later").replicas) == 3

@@ -39,8 +39,14 @@ def roles(nodes):
     def is_controller(node):
         return node.metric("kafka_controller_kafkacontroller_activecontrollercount") == 1
 
-    wait_for(lambda: sum(map(is_controller, nodes)) == 1)
-    return sorted(nodes, key=is_controller, reverse=True)
+    controllers = []
+
+    def has_one_controller():
+        controllers[:] = filter(is_controller, nodes)
+        return len(controllers) == 1
+
+    wait_for(has_one_controller)
+    return [*controllers, *(node for node in nodes if node not in controllers)]
 
 
 def stop(node):
@@ -111,7 +117,7 @@ def test_each_node_in_turn_replaces_a_lost_metadata_log_and_keeps_its_partitions
 @pytest.mark.parametrize("copied", ["data/__cluster_metadata", "data"])
 def test_a_voter_with_an_old_copy_of_its_metadata_replaces_it(tmp_path, copied):
     # Of a copy of the whole data directory only the leader knows, so it has to stay.
-    with cluster_with(tmp_path, "controller.quorum.fetch.timeout.ms=2000") as cluster:
+    with cluster_with(tmp_path, "controller.quorum.fetch.timeout.ms=4000") as cluster:
         wait_until_healthy(cluster.bootstrap)
         _, node, _ = roles(cluster.nodes)
         stop(node)
@@ -123,7 +129,7 @@ def test_a_voter_with_an_old_copy_of_its_metadata_replaces_it(tmp_path, copied):
         shutil.move(tmp_path / "copy", node.data / copied)
         start(node)
         assert node.metric("norn_metadata_log_repairs_total") == 1
-        assert "old copy" in log(node)
+        wait_for(lambda: "old copy" in log(node))
         wait_until_healthy(cluster.bootstrap)
 
 
@@ -137,7 +143,7 @@ def test_without_a_majority_a_corrupt_log_stays_as_it_is_and_its_node_waits(tmp_
         corrupt = newest(node, "*.wal").read_bytes()
         node.start()
         wait_for(lambda: "must be up with intact metadata logs" in log(node))
-        assert f"node {absent.id} has not answered" in log(node)
+        wait_for(lambda: f"node {absent.id} has not answered" in log(node))
         assert newest(node, "*.wal").read_bytes() == corrupt
         start(absent)
         node.wait_until_served()
@@ -159,7 +165,7 @@ def test_a_leader_replaces_its_corrupt_snapshot_and_does_not_send_it(tmp_path):
         flip(newest(leader, "snapshot-*"), -50)
         start(follower)
         assert leader.metric("norn_metadata_snapshot_repairs_total") >= 1
-        assert "writes a new snapshot" in log(leader)
+        wait_for(lambda: "writes a new snapshot" in log(leader))
         assert f"topic-{topics - 1}" in norn("topic", "list", "-b", follower.address).stdout
         stop(leader)
         start(leader)

@@ -14,7 +14,9 @@ SECONDS = 60
 
 
 def partitions(admin, topic):
-    return list(admin.list_topics(timeout=SECONDS).topics[topic].partitions.values())
+    """Empty if the broker that answers does not know the topic yet."""
+    found = admin.list_topics(timeout=SECONDS).topics.get(topic)
+    return list(found.partitions.values()) if found else []
 
 
 def produce(address, topic, partition=0):
@@ -45,13 +47,12 @@ def test_topics_and_groups_begin_while_a_node_is_stopped(tmp_path):
         assert third.process.wait(SECONDS) == 0
         admin = admin_of(first.address)
         admin.create_topics([NewTopic("skewed", 8, replica_assignment=[[1]] * 8)])["skewed"].result(SECONDS)
-        assert sorted(admin.list_topics(timeout=SECONDS).brokers) == [1, 2]
+        wait_for(lambda: sorted(admin.list_topics(timeout=SECONDS).brokers) == [1, 2])
         assert admin.list_consumer_groups().result(SECONDS).errors == []
         assert norn("group", "list", "-b", first.address).returncode == 0
         admin.create_topics([NewTopic("orders", 4, 3)])["orders"].result(SECONDS)
         admin.create_partitions([NewPartitions("orders", 6)])["orders"].result(SECONDS)
-        wait_for(lambda: len(partitions(admin, "orders")) == 6)
-        assert Counter(partition.leader for partition in partitions(admin, "orders")) == {1: 3, 2: 3}
+        wait_for(lambda: Counter(partition.leader for partition in partitions(admin, "orders")) == {1: 3, 2: 3})
         assert produce(first.address, "orders", 5) == produce(first.address, "automatic") == 0
         consumer = Consumer({"bootstrap.servers": first.address, "group.id": "first", "log_level": 0})
         wait_for(lambda: commits(consumer, TopicPartition("orders", 5, 1)))

@@ -9,7 +9,7 @@ import threading
 from contextlib import contextmanager
 
 import pytest
-from broker import FULL, NORN, admin_of, norn, wait_until_healthy
+from broker import FULL, IS_OPTIMISED, NORN, admin_of, norn, wait_until_healthy
 from cluster import wait_for
 from confluent_kafka import Consumer, KafkaError, Producer
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
@@ -68,12 +68,12 @@ def listed(through, column):
     return {int(row[0]): row[heading.index(column)] for row in rows if row[0].isdigit()}
 
 
-def throttle(through, rate):
-    """Limits the copies of all moves, or with None lifts the limit."""
+def throttle(through, rate, nodes=None):
+    """Limits the copies of all moves, or with None lifts the limit. `nodes` are the brokers, if not all nodes are."""
     operation = AlterConfigOpType.SET if rate else AlterConfigOpType.DELETE
     entry = ConfigEntry("reassignment.rate", rate and str(rate), incremental_operation=operation)
     admin = admin_of(through.bootstrap)
-    for each in listed(through, "STATE"):
+    for each in nodes or listed(through, "STATE"):
         [altered] = admin.incremental_alter_configs([ConfigResource("broker", str(each), incremental_configs=[entry])]).values()
         altered.result(SECONDS)
 
@@ -104,8 +104,9 @@ class Group:
         wait_for(lambda: sorted(self.shares.values()) == [1, 2])
 
     def committed(self, error, _):
-        """Other errors of a commit belong to the first rebalance, or to the broker that is killed."""
-        if error and error.code() == KafkaError.COORDINATOR_LOAD_IN_PROGRESS:
+        """Other errors of a commit belong to the first rebalance, or to the broker that is killed. A commit waits 2 s for a coordinator
+        that loads, which only the full tests may rely on: the others share their machine."""
+        if FULL and error and error.code() == KafkaError.COORDINATOR_LOAD_IN_PROGRESS:
             self.errors.append(error)
 
     def consume(self, member, topic):
@@ -180,7 +181,9 @@ def test_two_nodes_join_two_leave_and_the_last_founder_is_killed_under_load(five
             assert f"node {number(each)} is removed" in run(each, f"node remove {number(each)}")
             assert each.process.wait(SECONDS) == 0, each.log()
         load.await_ack()
-        print(f"longest pause of a partition before the kill: {max(load.take_gaps().values()):.3f} s")
+        pause = max(load.take_gaps().values())
+        print(f"longest pause of a partition before the kill: {pause:.3f} s")
+        assert pause < (0.5 if FULL and IS_OPTIMISED else 30)
         assert listed(three, "QUORUM") == {3: "voter", 4: "voter", 5: "voter"}
         wait_until_healthy(three.bootstrap)
         three.kill()
@@ -224,7 +227,7 @@ def test_a_removal_is_refused_cancelled_and_repeated_and_a_balance_fills_a_new_n
         assert "left" in removal.stdout.readline()
         run(two, "node remove 3 --cancel")
         assert removal.wait(SECONDS) == 1 and "was cancelled" in removal.stdout.read()
-    assert listed(one, "REPLICAS") == {1: "3", 2: "3", 3: "3", 4: "0"}
+    wait_for(lambda: listed(one, "REPLICAS") == {1: "3", 2: "3", 3: "3", 4: "0"})
     with begun(one, "node remove 3"):
         wait_for(lambda: is_moving(one, "ballast"))
     assert listed(one, "STATE")[3] == "active,leaving"
@@ -248,7 +251,7 @@ def test_a_removal_is_refused_cancelled_and_repeated_and_a_balance_fills_a_new_n
     four.kill()
     run(one, "node remove 4")
     start(five)
-    assert five.stop() == 0
+    assert five.stop(SECONDS) == 0
     assert unregister(one, 5)[0] == 0
     assert listed(one, "REPLICAS") == {1: "3", 2: "3", 3: "3"}
     wait_until_healthy(one.bootstrap)

@@ -70,6 +70,8 @@ def poll(consumer):
 
 def conversions(broker, direction):
     name = f"kafka_server_brokertopicmetrics_{direction}messageconversions_total "
+    # Metrics are served a moment after clients.
+    wait_for(lambda: get(f"127.0.0.1:{broker.http}", "/metrics")[0] == 200)
     lines = get(f"127.0.0.1:{broker.http}", "/metrics")[1].splitlines()
     return next(int(line.removeprefix(name)) for line in lines if line.startswith(name))
 

@@ -76,9 +76,10 @@ def test_a_batch_of_any_allowed_length_is_replicated(brokers):
 
 def test_connections_that_the_other_node_has_lost_are_closed(brokers):
     for broker in brokers:
+        # Raft and replication, from two nodes.
+        wait_until(lambda: len(broker.relay.established()) >= 4, broker)
         broker.relay.abandon()
-    assert all(len(broker.relay.abandoned) >= 4 for broker in brokers), "Raft and replication, from two nodes"
-    wait_until(lambda: not any(broker.relay.abandoned for broker in brokers), brokers[0], 40)
+    wait_until(lambda: not any(far in broker.relay.abandoned for broker in brokers for _, far in broker.relay.established()), brokers[0])
 
 
 def test_concurrent_calls_to_a_new_controller_share_a_connection(brokers):

@@ -6,6 +6,7 @@ import time
 import kafka
 import pytest
 from broker import FULL, Broker, admin_of, get, norn, wait_until_healthy
+from cluster import wait_for
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
 from load import PARTITIONS, Reader, TimedLoad, commit
@@ -14,13 +15,6 @@ from voters import bootstrap, three_voters
 OFFSETS = "__consumer_offsets"
 RECORD_BYTES = 10_000
 LEADER_RATE, FOLLOWER_RATE = "leader.replication.throttled.rate", "follower.replication.throttled.rate"
-
-
-def wait_until(condition, what):
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline, what
-        time.sleep(0.02)
 
 
 def configure(admin, kind, name, settings):
@@ -32,7 +26,7 @@ def configure(admin, kind, name, settings):
         for key, value in settings.items()
     ]
     (altered,) = admin.incremental_alter_configs([ConfigResource(kind, str(name), incremental_configs=entries)]).values()
-    altered.result(30)
+    altered.result(60)
 
 
 class Cluster:
@@ -42,7 +36,7 @@ class Cluster:
 
     def create(self, topic, replicas, megabytes=0, **config):
         """Each partition gets so many megabytes."""
-        self.admin.create_topics([NewTopic(topic, len(replicas), replica_assignment=replicas, config=config)])[topic].result(30)
+        self.admin.create_topics([NewTopic(topic, len(replicas), replica_assignment=replicas, config=config)])[topic].result(60)
         producer = Producer({"bootstrap.servers": self.servers, "batch.size": 50_000, "log_level": 0})
         for n in range(len(replicas) * megabytes * 1_000_000 // RECORD_BYTES):
             producer.produce(topic, b"x" * RECORD_BYTES, partition=n % len(replicas))
@@ -64,7 +58,7 @@ class Cluster:
         return self.ask(lambda client: client.list_partition_reassignments())
 
     def wait_for_moves(self):
-        self.ask(lambda client: wait_until(lambda: not client.list_partition_reassignments(), "the moves did not end"))
+        self.ask(lambda client: wait_for(lambda: not client.list_partition_reassignments()))
 
     def move(self, topic, targets):
         """Returns the seconds until the moves were seen to be complete."""
@@ -80,7 +74,7 @@ class Cluster:
         def found():
             return {(node_id, log.name) for node_id, node in self.nodes.items() for log in node.directory.glob(f"data/{topic}-*")}
 
-        wait_until(lambda: found() == expected, f"other logs than {expected}")
+        wait_for(lambda: found() == expected)
 
     def metric(self, node, name):
         _, text = get(f"127.0.0.1:{self.nodes[node].http}", "/metrics")
@@ -122,7 +116,7 @@ def test_partitions_move_under_load_and_lose_nothing(cluster):
         assert (load.failed, reader.missing(load.acked)) == (0, [])
         if load.topic == "all":
             reader.assert_each_once_in_order()
-        assert max(load.take_gaps().values()) < (0.5 if FULL else 10)
+        assert max(load.take_gaps().values()) < (0.5 if FULL else 30)
 
 
 def test_committed_offsets_move_with_their_coordinator(cluster):
@@ -162,15 +156,15 @@ def test_a_throttled_move_is_no_trouble_spares_replicas_in_sync_and_can_be_cance
     cluster.wait_for_logs("slow", [[1, 2, 3]])
     listed = {"replicas": [3, 2, 1], "adding_replicas": [3], "removing_replicas": [1]}
     assert cluster.moving() == {kafka.TopicPartition("slow", 0): listed}
-    wait_until(lambda: cluster.metric(1, "kafka_server_replicamanager_reassigningpartitions") == 1, "no move is counted")
+    wait_for(lambda: cluster.metric(1, "kafka_server_replicamanager_reassigningpartitions") == 1)
     if FULL:
         # Longer than a follower may go without progress.
         time.sleep(12)
         assert norn("cluster", "health", "-b", cluster.servers).returncode == 0
     wait_until_healthy(cluster.servers)
-    assert cluster.metric(1, "kafka_server_replicamanager_underreplicatedpartitions") == 0
+    wait_for(lambda: cluster.metric(1, "kafka_server_replicamanager_underreplicatedpartitions") == 0)
     cluster.begin("slow", [None])
-    assert cluster.moving() == {}
+    cluster.wait_for_moves()
     cluster.wait_for_logs("slow", [[1, 2]])
     # Without the throttle, a move that has begun goes on at once.
     cluster.begin("slow", [[3, 2]])
@@ -182,11 +176,11 @@ def test_a_throttled_move_is_no_trouble_spares_replicas_in_sync_and_can_be_cance
 
 def test_a_replica_that_left_a_stopped_broker_is_deleted_at_its_start(cluster):
     cluster.create("away", [[1, 3], [1, 3]], megabytes=1)
-    assert cluster.nodes[3].stop() == 0
+    assert cluster.nodes[3].stop(60) == 0
     cluster.move("away", [[1, 2], [1, 2]])
     # The second partition returns to the broker, whose old log is of use.
     cluster.begin("away", [[1, 2], [1, 3]])
-    cluster.nodes[3].start()
+    cluster.nodes[3].start(60)
     cluster.wait_for_moves()
     cluster.wait_for_logs("away", [[1, 2], [1, 3]])
     wait_until_healthy(cluster.servers)

@@ -30,6 +30,8 @@ def install(node, build):
 
 
 def level(node):
+    # Metrics are served a moment after clients.
+    wait_for(lambda: get(f"127.0.0.1:{node.http}", "/metrics")[0] == 200)
     return int(re.search(r"^norn_feature_level (\d+)", get(f"127.0.0.1:{node.http}", "/metrics")[1], re.M).group(1))
 
 

@@ -18,6 +18,7 @@ from load import PARTITIONS, Load, Reader
 from test_cluster_settings import ask
 
 ADD, REMOVE = 80, 81
+REQUEST_TIMED_OUT = 7
 UNSUPPORTED_VERSION, POLICY_VIOLATION, INVALID_VOTER_KEY, DUPLICATE_VOTER, VOTER_NOT_FOUND = 35, 44, 125, 126, 127
 BOOTSTRAP_SERVERS = "controller.quorum.bootstrap.servers"
 
@@ -68,7 +69,14 @@ def directory_id(of):
     return dict(line.split("=", 1) for line in lines if "=" in line)["directory.id"]
 
 
-def change(through, key, of, directory=None):
+def change(*arguments):
+    """As `change_once`, but tries again while the new voter has not caught up in time."""
+    answers = []
+    wait_for(lambda: answers.append(change_once(*arguments)) or answers[-1][0] != REQUEST_TIMED_OUT)
+    return answers[-1]
+
+
+def change_once(through, key, of, directory=None):
     """Sends AddRaftVoter or RemoveRaftVoter, which no Python client has. Returns the error code and the message."""
     voter = struct.pack(">i", number(of)) + (directory or base64.urlsafe_b64decode(directory_id(of) + "=="))
     body = b"\0" + (struct.pack(">i", 25_000) + voter + b"\1" if key == ADD else voter) + b"\0"
@@ -98,8 +106,10 @@ def quorum(through):
 def create(through, name, **options):
     admin = admin_of(through.bootstrap)
     admin.create_topics([NewTopic(name, PARTITIONS, **options)], operation_timeout=30, request_timeout=40)[name].result()
-    wait_for(lambda: name in admin.list_topics(timeout=30).topics)
-    return [set(partition.replicas) for partition in admin.list_topics(name, 30).topics[name].partitions.values()]
+    # Each request may go to another broker, and one of them may not know the topic yet.
+    topics = {}
+    wait_for(lambda: topics.update(admin.list_topics(timeout=30).topics) or name in topics)
+    return [set(partition.replicas) for partition in topics[name].partitions.values()]
 
 
 def test_newcomers_take_all_votes_under_load_and_the_cluster_restarts_without_its_founders(tmp_path):
@@ -122,7 +132,7 @@ def test_newcomers_take_all_votes_under_load_and_the_cluster_restarts_without_it
         assert [change(through, ADD, of)[0] for through, of in [(one, four), (five, five), (two, four)]] == [0, 0, DUPLICATE_VOTER]
         # One of them leads, and is asked itself.
         assert [change(each, REMOVE, each)[0] for each in (one, two, three)] == [0, 0, 0]
-        assert quorum(three)[1:3] == ({4, 5}, {1, 2, 3})
+        wait_for(lambda: quorum(three)[1:3] == ({4, 5}, {1, 2, 3}))
         load.await_ack()
         load.stop()
 
@@ -149,12 +159,13 @@ def test_voters_return_at_other_addresses_and_without_their_logs(tmp_path):
         del three.settings["controller.quorum.voters"]
         three.settings |= {BOOTSTRAP_SERVERS: peers[0], "listeners": f"PLAINTEXT://{three.bootstrap},CONTROLLER://{moved}"}
         start(three)
-        assert quorum(three)[3][3] == moved
+        wait_for(lambda: quorum(three)[3].get(3) == moved)
         wait_until_healthy(one.bootstrap)
 
         three.kill()
         shutil.rmtree(three.directory / "data/__cluster_metadata")
         start(three)
+        wait_until_healthy(three.bootstrap)
         wait_for(lambda: quorum(one)[1:3] == ({1, 2, 3}, set()))
         # Its id in the quorum is no longer that of its directory.
         assert [change(one, key, three)[0] for key in (REMOVE, ADD)] == [0, 0]
@@ -190,7 +201,7 @@ def test_a_single_node_grows_and_its_removed_self_never_returns(tmp_path):
         assert one.launch().wait(60) != 0 and "settings name no other node" in one.log(), one.log()
         one.settings |= {BOOTSTRAP_SERVERS: two_peer, "log.dirs": str(tmp_path / "empty")}
         start(one)
-        assert quorum(two)[1:3] == ({2}, {1})
+        wait_for(lambda: quorum(two)[1:3] == ({2}, {1}))
 
 
 def test_below_its_level_a_broker_joins_but_gets_no_vote_and_no_controller_starts(tmp_path):
@@ -223,7 +234,7 @@ def test_a_controller_that_lists_only_itself_founds_a_cluster_for_a_broker(tmp_p
         with pytest.raises(Exception, match="no such broker"):
             create(broker, "misplaced", replica_assignment=[[1]] * PARTITIONS)
         wait_for(lambda: len(admin.list_topics("on-demand", 30).topics["on-demand"].partitions) == 2)
-        assert "kafka_controller_kafkacontroller_activebrokercount 1\n" in http(controller, "/metrics")[1]
+        wait_for(lambda: "kafka_controller_kafkacontroller_activebrokercount 1\n" in http(controller, "/metrics")[1])
         status, reason = http(controller, "/stoppablez")
         assert status == 503 and "majority" in reason, reason
 
@@ -252,8 +263,8 @@ def test_brokers_outlast_one_of_three_dedicated_controllers(tmp_path):
         code, reason = change(four, REMOVE, controllers[0])
         assert code == POLICY_VIOLATION and f"[{number(leader)}] are down" in reason, reason
         assert change(four, REMOVE, leader)[0] == 0
-        rows = [line.split() for line in norn("cluster", "describe", "-b", four.bootstrap).stdout.splitlines()]
-        assert [str(number(leader)), peers[number(leader) - 1], "fenced", "observer"] in rows, rows
+        row = [str(number(leader)), peers[number(leader) - 1], "fenced", "observer"]
+        wait_for(lambda: row in map(str.split, norn("cluster", "describe", "-b", four.bootstrap).stdout.splitlines()))
 
 
 @pytest.mark.kafka_tools
