@@ -153,6 +153,10 @@ impl Entry {
             Ok(first) => self.commit(*change, first, ctx),
             Err(error) => {
                 change.replies.iter().for_each(|(slot, _)| ctx.reply(*slot, Err(of_append(error))));
+                // The request that waits for this abort would order it again at once.
+                if let Some(init) = self.waiting.pop_front_if(|_| change.note == Some(Note::Fenced)) {
+                    ctx.reply(init.slot, Err(of_append(error)));
+                }
                 if self.due <= ctx.now {
                     self.due = ctx.now + if self.is_ongoing() { ABORT_PAUSE } else { EXPIRY_PAUSE };
                 }

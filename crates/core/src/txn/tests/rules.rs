@@ -194,6 +194,15 @@ fn a_new_producer_aborts_and_fences_the_old_one() {
 }
 
 #[test]
+fn a_rejected_abort_fails_the_new_producer_and_is_not_repeated() {
+    let (mut rig, _) = ongoing(0);
+    let slot = rig.send(init(None));
+    rig.reject();
+    assert_eq!(reply(&rig, slot), Some(Err(ErrorCode::CoordinatorNotAvailable)));
+    assert!(rig.appends.is_empty());
+}
+
+#[test]
 fn a_producer_that_repeats_its_request_for_an_epoch_gets_the_same_one_after_a_failover() {
     for (epoch, next) in [(0, producer(1, 1)), (LAST_EPOCH.0, producer(2, 0))] {
         let (mut rig, first) = ongoing(epoch);
