@@ -53,6 +53,9 @@ impl Verifications {
         let header = request.batch.header;
         let mut call = None;
         if !self.waiting.has(header.producer_id) {
+            if claim.verified.is_some_and(|verified| producers.overtakes_first(&header, verified)) {
+                return Some((request, Some(ErrorCode::OutOfOrderSequenceNumber)));
+            }
             if producers.admits(&header, claim.verified)
                 || producers.check(&header, next_offset) != Verdict::New
             {

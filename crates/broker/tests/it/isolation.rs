@@ -282,6 +282,23 @@ fn batches_that_no_marker_would_end_are_rejected() {
 }
 
 #[test]
+fn the_second_batch_of_a_new_producer_does_not_overtake_its_first() {
+    run(|dir| async move {
+        let (node, mut producer) = start(&dir).await;
+        let first = producer.next(true);
+        producer.sequence = 1;
+        let second = producer.next(true);
+        assert_eq!(producer.send(ADDS, second.clone()).await, Some(ErrorCode::OutOfOrderSequenceNumber));
+        for request in [first, second] {
+            assert_eq!(producer.send(ADDS, request).await, None);
+        }
+        producer.end(ADDS, true).await;
+        assert_eq!(offsets(&fetch(&mut producer.client, committed(0, 0)).await), [0, 1, 2]);
+        node.stop().await;
+    });
+}
+
+#[test]
 fn batches_that_wait_for_a_verification_keep_their_order() {
     run(|dir| async move {
         let (node, mut producer) = start(&dir).await;

@@ -7,7 +7,7 @@ use norn_protocol::types::{Offset, ProducerId};
 
 use super::key_map::KeyMap;
 use super::producers::LiveProducers;
-use crate::producer::Aborted;
+use crate::producer::{Aborted, AbortedByProducer};
 
 /// A batch with a valid CRC whose records cannot be decoded or compressed again.
 #[derive(Debug, thiserror::Error)]
@@ -24,7 +24,7 @@ pub struct Mapper {
     pub(super) dirty: Range<Offset>,
     pub(super) seed: u64,
     pub(super) producers: LiveProducers,
-    aborted: Aborted,
+    aborted: AbortedByProducer,
 }
 
 impl Mapper {
@@ -36,7 +36,7 @@ impl Mapper {
         producers: impl IntoIterator<Item = ProducerId>,
         aborted: Aborted,
     ) -> Mapper {
-        Mapper { map, dirty, seed, producers: LiveProducers::new(producers), aborted }
+        Mapper { map, dirty, seed, producers: LiveProducers::new(producers), aborted: aborted.by_producer() }
     }
 
     /// Whether the mapper needs batches from this range of offsets.

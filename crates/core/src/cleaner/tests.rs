@@ -89,8 +89,8 @@ impl Log {
     fn records(&self) -> Vec<Record> {
         let is_read = |batch: &&Batch| {
             let header = batch.header;
-            let is_aborted =
-                header.is_transactional() && self.aborted.contains(header.producer_id, header.base_offset);
+            let is_aborted = header.is_transactional()
+                && self.aborted.by_producer().contains(header.producer_id, header.base_offset);
             !(header.is_control() || is_aborted)
         };
         self.batches.iter().filter(is_read).flat_map(|batch| decode_records(&batch.bytes).unwrap()).collect()

@@ -44,9 +44,12 @@ impl Aborted {
             .filter(move |aborted| aborted.first < to)
     }
 
-    /// Whether the producer's transactional batch at `offset` is aborted.
-    pub fn contains(&self, producer_id: ProducerId, offset: Offset) -> bool {
-        self.overlapping(offset, offset.plus(1)).any(|aborted| aborted.producer_id == producer_id)
+    /// An index for questions about single batches. [`Aborted::overlapping`] would pass all aborts that have happened during a long
+    /// transaction, for each batch of that time.
+    pub fn by_producer(&self) -> AbortedByProducer {
+        let mut sorted: Vec<_> = self.iter().map(|it| (it.producer_id, it.marker, it.first)).collect();
+        sorted.sort_unstable();
+        AbortedByProducer(sorted)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &AbortedTransaction> {
@@ -58,5 +61,17 @@ impl Aborted {
         while self.0.front().is_some_and(|oldest| oldest.marker < offset) {
             self.0.pop_front();
         }
+    }
+}
+
+/// The producer id, the marker's offset and the first offset of each aborted transaction, in rising order.
+#[derive(Debug)]
+pub struct AbortedByProducer(Vec<(ProducerId, Offset, Offset)>);
+
+impl AbortedByProducer {
+    /// Whether the producer's transactional batch at `offset` is aborted.
+    pub fn contains(&self, producer_id: ProducerId, offset: Offset) -> bool {
+        let next = self.0.partition_point(|(id, marker, _)| (*id, *marker) < (producer_id, offset));
+        self.0.get(next).is_some_and(|(id, _, first)| *id == producer_id && *first <= offset)
     }
 }

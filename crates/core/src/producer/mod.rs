@@ -19,7 +19,7 @@ mod transaction_tests;
 mod transactions;
 mod verification;
 
-pub use aborted::{Aborted, AbortedTransaction};
+pub use aborted::{Aborted, AbortedByProducer, AbortedTransaction};
 pub(crate) use entry::{BatchSpan, ProducerEntry};
 pub use markers::{Cause, Ending, MarkerVerdict, Markers};
 pub use rejections::Rejections;

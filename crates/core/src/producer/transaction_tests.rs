@@ -96,6 +96,39 @@ fn a_verification_holds_until_a_marker_may_have_ended_its_transaction() {
 }
 
 #[test]
+fn a_transaction_with_its_own_epoch_begins_with_sequence_0() {
+    let mut table = ProducerTable::new();
+    let adds = Verified { since: table.end(), coordinator_epoch: LeaderEpoch(2), bumps_epoch: true };
+    let overtakes =
+        |table: &ProducerTable, epoch, sequence| table.overtakes_first(&batch(1, epoch, sequence), adds);
+    assert_eq!([overtakes(&table, 3, 0), overtakes(&table, 3, 1)], [false, true]);
+    assert!(!table.overtakes_first(&batch(1, 3, 1), Verified { bumps_epoch: false, ..adds }));
+    // A batch of an earlier epoch is fenced instead.
+    end(&mut table, marker(1, 3, false));
+    assert_eq!([overtakes(&table, 2, 1), overtakes(&table, 3, 1)], [false, true]);
+    write(&mut table, batch(1, 3, 0));
+    assert!(!overtakes(&table, 3, 1));
+}
+
+#[test]
+fn many_aborts_during_a_long_transaction_are_each_found_without_a_scan() {
+    const ABORTS: i32 = 50_000;
+    let mut table = ProducerTable::new();
+    let long = write(&mut table, batch(1, 0, 0));
+    let mut batches = vec![(long, false)];
+    for sequence in 0..2 * ABORTS {
+        let is_commit = sequence % 2 == 0;
+        batches.push((write(&mut table, batch(2, 0, sequence)), !is_commit));
+        end(&mut table, marker(2, 0, is_commit));
+    }
+    end(&mut table, marker(1, 0, true));
+    let aborted = table.transactions().aborted().by_producer();
+    for (batch, is_aborted) in batches {
+        assert_eq!(aborted.contains(batch.producer_id, batch.base_offset), is_aborted);
+    }
+}
+
+#[test]
 fn the_batches_of_a_producer_wait_in_order_and_within_a_bound() {
     let mut waiting = Unverified::default();
     let accepted = (0..1000).take_while(|n| waiting.push(ProducerId(1), *n).is_ok()).count();
@@ -164,7 +197,10 @@ fn a_corrupt_marker_leaves_its_transaction_in_doubt_and_not_the_next() {
     let table = ProducerTable::decode(&table.encode()).unwrap();
     let transactions = table.transactions();
     assert_eq!(Vec::from_iter(transactions.in_doubt()), [Unread { from: Offset(0), at: Offset(1) }]);
-    assert_eq!([0, 2].map(|at| transactions.aborted().contains(ProducerId(1), Offset(at))), [false, true]);
+    assert_eq!(
+        [0, 2].map(|at| transactions.aborted().by_producer().contains(ProducerId(1), Offset(at))),
+        [false, true]
+    );
     assert_eq!(transactions.stable_before_repair(Offset(1)), Some(Offset(0)));
     assert!(transactions.needs_replay(&[corrupt], false));
     assert!(ProducerTable::new().transactions().needs_replay(&[first], false));
@@ -258,7 +294,7 @@ proptest! {
             let committed: Vec<usize> = (from..to).filter(is_data).filter(is_committed).collect();
             prop_assert_eq!(consume(&log, &table, from, to), committed);
             for at in (0..stable).filter(is_data) {
-                let is_aborted = table.transactions().aborted().contains(log[at].0.producer_id, Offset(at as i64));
+                let is_aborted = table.transactions().aborted().by_producer().contains(log[at].0.producer_id, Offset(at as i64));
                 prop_assert_eq!(is_aborted, !is_committed(&at));
             }
         }

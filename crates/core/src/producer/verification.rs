@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use norn_protocol::batch::BatchHeader;
-use norn_protocol::types::{LeaderEpoch, Offset, ProducerId};
+use norn_protocol::types::{LeaderEpoch, Offset, ProducerId, Sequence};
 use norn_protocol::ErrorCode;
 
 use super::table::{ProducerTable, Verdict};
@@ -37,6 +37,15 @@ impl ProducerTable {
             _ if self.admits(batch, Some(verified)) => Verdict::New,
             _ => Verdict::Rejected(ErrorCode::ConcurrentTransactions),
         }
+    }
+
+    /// Whether a batch has overtaken the first of its transaction, which may be on its way to an earlier leader. That one could never
+    /// follow it. An unknown producer may begin with any sequence, but a transaction with its own epoch begins with 0.
+    pub fn overtakes_first(&self, batch: &BatchHeader, verified: Verified) -> bool {
+        let entry = self.producers.get(&batch.producer_id);
+        let is_unknown =
+            entry.is_none_or(|entry| entry.has_no_sequence() && entry.epoch <= batch.producer_epoch);
+        verified.bumps_epoch && batch.base_sequence > Sequence(0) && is_unknown
     }
 
     /// Whether a new transactional batch may be appended: it continues an open transaction, or `verified` still holds.
