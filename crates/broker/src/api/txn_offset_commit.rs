@@ -99,6 +99,10 @@ async fn verify(
     controller: &Controller,
     replicas: &Replicas,
 ) -> Result<(CoordinatorHandle, Transaction), ErrorCode> {
+    // Only OffsetCommit accepts this id, for old consumers.
+    if request.group_id.0.is_empty() {
+        return Err(ErrorCode::InvalidGroupId);
+    }
     let image = controller.image();
     let topic = image.topic_by_name(OFFSETS_TOPIC).ok_or(ErrorCode::CoordinatorNotAvailable)?;
     let partition = partition_for(request.group_id.0.as_str(), topic.partition_count());

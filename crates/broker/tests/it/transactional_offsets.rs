@@ -187,6 +187,8 @@ fn offsets_outside_of_a_transaction_and_those_of_zombies_are_rejected() {
         assert_eq!(producer.send(3, producer.offsets(1)).await, Some(ErrorCode::InvalidTxnState));
         assert_eq!(producer.send(4, producer.offsets(1)).await, Some(ErrorCode::TransactionAbortable));
         producer.add_offsets().await;
+        let of_no_group = producer.offsets(2).with_group_id(GroupId::default());
+        assert_eq!(producer.send(3, of_no_group).await, Some(ErrorCode::InvalidGroupId));
         let of_no_member = producer.offsets(2).with_generation_id(3).with_member_id(str_bytes("gone"));
         assert_eq!(producer.send(3, of_no_member).await, Some(ErrorCode::IllegalGeneration));
         assert_eq!(producer.fetch(true).await, Some(-1));
