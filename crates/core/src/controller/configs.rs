@@ -14,8 +14,9 @@ use super::reassignment::complete_ready;
 use super::replication::{clear_eligible, FLUSH_MODE, MIN_INSYNC_REPLICAS};
 use super::ControllerConfig;
 use crate::metadata::{
-    bears_on_sync_intervals, check_sync_intervals, list, ConfigDef, ConfigLayers, ConfigMap, ConfigResource,
-    ConfigTable, ConfigType, FeatureLevel, Image, Record, TopicConfig, UpdateMode, TOPIC_CONFIGS,
+    bears_on_sync_intervals, check_sync_intervals, list, ConfigDef, ConfigError, ConfigLayers, ConfigMap,
+    ConfigResource, ConfigTable, ConfigType, FeatureLevel, Image, Record, TopicConfig, UpdateMode,
+    TOPIC_CONFIGS,
 };
 use crate::throttle::{FOLLOWER_RATE, LEADER_RATE, MOVE_RATE, UNLIMITED};
 use serde::{Deserialize, Serialize};
@@ -188,12 +189,13 @@ fn broker_changes(
         ConfigLayers { topic: &none, broker, cluster: image.cluster_configs(), file: &config.static_configs };
     let changes = without_early_rates(image, changes(table, present, &inherited, &edits)?)?;
     let changes = without_early_cleaner(image, table, changes)?;
-    if changes.iter().any(|change| bears_on_sync_intervals(&change.name)) {
+    let bears_on_topics = |name: &str| bears_on_sync_intervals(name) || name.ends_with(".compaction.lag.ms");
+    if changes.iter().any(|change| bears_on_topics(&change.name)) {
         let next = changed(present, &changes);
         match node {
             Some(_) => {
                 let after = ConfigLayers { broker: &next, ..inherited };
-                check_all_sync_intervals(image, &inherited, &after)?;
+                check_all_topics(image, &inherited, &after)?;
             }
             // A broker's own values stay above those of the cluster.
             None => {
@@ -201,7 +203,7 @@ fn broker_changes(
                 for broker in std::iter::once(&none).chain(own) {
                     let before = ConfigLayers { broker, ..inherited };
                     let after = ConfigLayers { cluster: &next, ..before };
-                    check_all_sync_intervals(image, &before, &after)?;
+                    check_all_topics(image, &before, &after)?;
                 }
             }
         }
@@ -261,20 +263,29 @@ pub fn replacing(present: &ConfigMap, wanted: &[(String, Option<String>)]) -> Ve
     set.chain(delete).collect()
 }
 
-/// Rejects a change of broker settings under which a present or future topic would lose its flush interval.
-fn check_all_sync_intervals(
+/// Rejects a change of broker settings under which a present or future topic would lose its flush interval, or be frozen.
+fn check_all_topics(
     image: &Image,
     before: &ConfigLayers<'_>,
     after: &ConfigLayers<'_>,
 ) -> Result<(), ControllerError> {
-    check_sync_intervals(before, after)?;
+    check_topic(before, after)?;
     for topic in image.topics() {
         let before = ConfigLayers { topic: &topic.configs, ..*before };
         let after = ConfigLayers { topic: &topic.configs, ..*after };
-        let checked = check_sync_intervals(&before, &after);
+        let checked = check_topic(&before, &after);
         checked.map_err(|source| ControllerError::ConfigOfTopic { topic: topic.name.to_string(), source })?;
     }
     Ok(())
+}
+
+/// Settings that are invalid already must not prevent a change, which may be a step of their correction.
+fn check_topic(before: &ConfigLayers<'_>, after: &ConfigLayers<'_>) -> Result<(), ConfigError> {
+    check_sync_intervals(before, after)?;
+    match TopicConfig::resolve(after) {
+        Err(cause) if TopicConfig::resolve(before).is_ok() => Err(cause),
+        _ => Ok(()),
+    }
 }
 
 /// The settings after `changes`.
