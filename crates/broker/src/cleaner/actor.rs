@@ -35,6 +35,15 @@ const CHECKS_AT_ONCE: usize = 256;
 
 type Id = (TopicId, i32);
 
+/// Why a log is checked.
+#[derive(Clone, Copy, PartialEq)]
+enum Occasion {
+    /// All are, once in `log.cleaner.backoff.ms`.
+    Interval,
+    /// It has changed, or may have since it became due.
+    Change,
+}
+
 /// A log whose latest pass has failed.
 struct Failed {
     reason: String,
@@ -75,7 +84,7 @@ impl Cleaner {
                 for id in woken {
                     let found = self.node.setup.partitions.borrow().resolve(None, id.0, id.1);
                     if let Ok(partition) = found {
-                        self.check(&partition).await;
+                        self.check(&partition, Occasion::Change).await;
                     }
                 }
             }
@@ -124,17 +133,19 @@ impl Cleaner {
         let own: Vec<_> = table.iter().filter(|it| (it.dir(), it.is_internal()) == id).cloned().collect();
         for some in own.chunks(CHECKS_AT_ONCE) {
             for partition in some {
-                self.check(partition).await;
+                self.check(partition, Occasion::Interval).await;
             }
             tokio::task::yield_now().await;
         }
     }
 
     /// Updates the schedule and the metrics for a log. Returns the job if a pass is due.
-    async fn check(&mut self, partition: &Arc<Partition>) -> Option<Job> {
+    async fn check(&mut self, partition: &Arc<Partition>, occasion: Occasion) -> Option<Job> {
         let (id, log) = ((partition.topic_id(), partition.index()), log_id(partition));
         self.due.remove(&id);
-        let Some(job) = Job::check(partition).await else {
+        // Records with old timestamps are overdue when they arrive. Each roll causes a check, which must not cause the next roll.
+        let rolls_for_lag = occasion == Occasion::Interval && !self.failed.contains_key(&id);
+        let Some(job) = Job::check(partition, rolls_for_lag).await else {
             let status = status_without_job(partition);
             self.node.setup.metrics.cleaner.update(self.id, |all| match status {
                 Some(status) => _ = all.logs.insert(log, status),
@@ -169,12 +180,10 @@ impl Cleaner {
     /// Runs a pass over the log as it is now, if one is still due.
     async fn clean(&mut self, partition: &Arc<Partition>, backoff: Duration) {
         let (id, log, began) = ((partition.topic_id(), partition.index()), log_id(partition), clock::now());
-        let Some(mut job) = self.check(partition).await else { return };
+        let Some(mut job) = self.check(partition, Occasion::Change).await else { return };
         self.due.remove(&id);
         let Some(plan) = job.survey.plan.take() else { return };
-        let result = job.run(plan, &self.node).await;
-        drop(job);
-        match result {
+        match job.run(plan, &self.node).await {
             Ok(report) => {
                 self.count(&log, &report, clock::now() - began);
                 if self.failed.remove(&id).is_some() {

@@ -38,9 +38,10 @@ fn deadline() -> Instant {
 
 impl Job {
     /// Checks the log, and closes its active segment if that has to be cleaned. `None` if the log is not cleaned now.
-    pub async fn check(partition: &Arc<Partition>) -> Option<Job> {
+    pub async fn check(partition: &Arc<Partition>, rolls_for_lag: bool) -> Option<Job> {
         let job = Job::survey(partition).await?;
-        if !(job.survey.should_roll || partition.is_internal() && slows_down_loads(&job.view.log)) {
+        let should_roll = job.survey.should_roll || rolls_for_lag && job.survey.is_active_overdue;
+        if !(should_roll || partition.is_internal() && slows_down_loads(&job.view.log)) {
             return Some(job);
         }
         partition.ask_for_cleaner(|reply| CleanerRequest::Roll { reply }, deadline()).await?;
@@ -62,32 +63,39 @@ impl Job {
     }
 
     /// Runs a pass. It ends with the partition's task, so that the files of a deleted topic are closed.
-    pub async fn run(&self, plan: Plan, node: &Node) -> Result<Report, PassError> {
+    pub async fn run(self, plan: Plan, node: &Node) -> Result<Report, PassError> {
+        let partition = self.partition.clone();
         select! {
-            () = self.partition.stopped() => Err(PassError::Cancelled),
+            () = partition.stopped() => Err(PassError::Cancelled),
             report = self.clean(plan, node) => report,
         }
     }
 
-    async fn clean(&self, plan: Plan, node: &Node) -> Result<Report, PassError> {
-        let (view, end) = (self.view.log.clone(), plan.end);
-        let begun =
-            self.partition.ask_for_cleaner(|reply| CleanerRequest::Begin { view, end, reply }, deadline());
+    async fn clean(self, plan: Plan, node: &Node) -> Result<Report, PassError> {
+        let aborted = self.view.aborted.clone();
+        let (partition, log) = self.into_log();
+        let (view, end) = (log.clone(), plan.end);
+        let begun = partition.ask_for_cleaner(|reply| CleanerRequest::Begin { view, end, reply }, deadline());
         let PassStart { producers, config } =
             begun.await.ok_or(PassError::Cancelled)?.ok_or(PassError::Full)?;
         let settings = node.settings();
         let share = settings.map_bytes / node.dirs;
         let resources = Resources {
             producers,
-            aborted: self.view.aborted.clone(),
+            aborted,
             config,
-            map_bytes: if self.partition.is_internal() { share.min(INTERNAL_MAP_BYTES) } else { share },
+            map_bytes: if partition.is_internal() { share.min(INTERNAL_MAP_BYTES) } else { share },
             load_factor: settings.load_factor,
             io_bytes: settings.io_bytes,
             // A pass frees space, so it may take a part of what producers have to leave.
             min_free_bytes: node.setup.min_free_bytes / 4 * 3,
         };
-        pass::run(&self.target, plan, resources, &mut PassHost { partition: &self.partition, node }).await
+        pass::run(log, plan, resources, &mut PassHost { partition: &partition, node }).await
+    }
+
+    /// Drops all other views, which would keep the files open that the pass replaces.
+    fn into_log(self) -> (Arc<Partition>, LogView) {
+        (self.partition, self.target.log)
     }
 }
 

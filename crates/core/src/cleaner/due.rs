@@ -62,8 +62,10 @@ pub struct LogFacts<'a> {
 pub struct Survey {
     /// What is due.
     pub plan: Option<Plan>,
-    /// The active segment has records that are due.
+    /// The active segment has records that another replica needs cleaned.
     pub should_roll: bool,
+    /// The active segment has records beyond the maximum lag, and no earlier segment keeps a pass from them.
+    pub is_active_overdue: bool,
     /// The share of `dirty_bytes` in the bytes that a pass would rewrite.
     pub dirty_ratio: f64,
     /// Bytes above the cleaned offset that a pass may clean.
@@ -122,7 +124,8 @@ pub fn survey(log: &LogFacts<'_>, rules: &Rules, now: Millis) -> Survey {
     let noted = log.passed.last().map_or(Offset::ZERO, |(offset, _)| *offset);
     let mut survey = Survey {
         plan: None,
-        should_roll: is_wanted && log.active.base < log.wanted || delay(log.first_active_timestamp) > 0,
+        should_roll: is_wanted && log.active.base < log.wanted,
+        is_active_overdue: uncleanable.is_empty() && delay(log.first_active_timestamp) > 0,
         dirty_ratio: dirty_bytes as f64 / total.max(1) as f64,
         dirty_bytes,
         uncleanable_bytes: bytes(uncleanable) + log.active.bytes,
@@ -210,10 +213,13 @@ mod tests {
 
     #[test]
     fn the_active_segment_rolls_for_the_maximum_lag_and_for_other_replicas() {
-        let rolls = |log, max_lag_ms| survey(&log, &Rules { max_lag_ms, ..RULES }, NOW).should_roll;
+        let found = |log, max_lag_ms| survey(&log, &Rules { max_lag_ms, ..RULES }, NOW);
         let idle = LogFacts { first_active_timestamp: Some(Millis(410)), ..log(40) };
-        assert_eq!([590, 589].map(|lag| rolls(idle, lag)), [false, true]);
-        let wanted = [40, 45, 55].map(|wanted| rolls(LogFacts { wanted: Offset(wanted), ..idle }, i64::MAX));
+        assert_eq!([590, 589].map(|lag| found(idle, lag).is_active_overdue), [false, true]);
+        let held_back = LogFacts { first_active_timestamp: Some(Millis(410)), stable: Offset(35), ..log(30) };
+        assert!(!found(held_back, 589).is_active_overdue);
+        let wanted = [40, 45, 55]
+            .map(|wanted| found(LogFacts { wanted: Offset(wanted), ..idle }, i64::MAX).should_roll);
         assert_eq!(wanted, [false, true, false]);
     }
 

@@ -12,6 +12,9 @@ use crate::config::LogConfig;
 use crate::partition::view::LogView;
 use crate::segment::{Segment, OFFSETS_MAX};
 
+/// Of the names of temporary files.
+const PREFIX: &str = "cleaned-";
+
 /// A segment that is being written, and is not part of its log yet.
 pub struct CleanedSegment {
     temporary: TemporaryFile,
@@ -29,7 +32,7 @@ impl CleanedSegment {
         config: &LogConfig,
         min_free: u64,
     ) -> Result<CleanedSegment, RewriteError> {
-        let temporary = TemporaryFile::create(input, "cleaned-", min_free).await?;
+        let temporary = TemporaryFile::create(input, PREFIX, min_free).await?;
         let (disk, file) = (input.disk().clone(), temporary.file().clone());
         let written = Segment::created(disk, file, input.base(), config.index_interval_bytes);
         Ok(CleanedSegment { temporary, written, inputs: vec![input.clone()], first_ts: None })
@@ -91,5 +94,10 @@ impl CleanedSegment {
     /// Removes the file of a segment that will not be finished.
     pub async fn discard(self) {
         self.temporary.remove().await;
+    }
+
+    /// Removes the file of a finished segment that has not replaced this input. Its step is void from then on.
+    pub async fn remove_abandoned(input: &Segment) {
+        let _left_to_the_next_start = TemporaryFile::remove_all(input, PREFIX).await;
     }
 }

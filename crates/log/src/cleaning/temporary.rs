@@ -28,15 +28,22 @@ impl TemporaryFile {
         min_free: u64,
     ) -> Result<TemporaryFile, RewriteError> {
         let (disk, dir) = (beside.disk().clone(), beside.dir());
+        TemporaryFile::remove_all(beside, prefix).await?;
+        let path = format!("{dir}/{prefix}{:020}{TEMPORARY_SUFFIX}", norn_env::rand::u64());
+        let file = disk.open_file(&path, Open::CreateNew).await.map_err(RewriteError::io(&path))?;
+        Ok(TemporaryFile { disk, file, len: 0, synced_len: 0, min_free })
+    }
+
+    /// Removes the files of one kind beside a segment.
+    pub async fn remove_all(beside: &Segment, prefix: &str) -> Result<(), RewriteError> {
+        let (disk, dir) = (beside.disk(), beside.dir());
         for entry in disk.list(dir).await.map_err(RewriteError::io(dir))? {
             if entry.name.starts_with(prefix) && entry.name.ends_with(TEMPORARY_SUFFIX) {
                 let removed = none_if_missing(disk.remove(&format!("{dir}/{}", entry.name)).await);
                 removed.map_err(RewriteError::io(dir))?;
             }
         }
-        let path = format!("{dir}/{prefix}{:020}{TEMPORARY_SUFFIX}", norn_env::rand::u64());
-        let file = disk.open_file(&path, Open::CreateNew).await.map_err(RewriteError::io(&path))?;
-        Ok(TemporaryFile { disk, file, len: 0, synced_len: 0, min_free })
+        Ok(())
     }
 
     pub fn file(&self) -> &File {

@@ -15,7 +15,7 @@ use norn_protocol::{
     types::{Offset, ProducerId},
 };
 
-use super::{error::PassError, survey::Target};
+use super::error::PassError;
 
 /// What a pass needs besides its log.
 #[derive(Debug)]
@@ -57,17 +57,18 @@ pub(crate) struct Report {
 }
 
 /// Executes a plan of [`survey`](super::survey()). The future may be dropped at any time.
+///
+/// The caller must keep no copy of the view: a replaced segment takes space on the disk for as long as its file is open.
 pub(crate) async fn run(
-    target: &Target,
+    log: LogView,
     plan: Plan,
     resources: Resources,
     host: &mut impl Host,
 ) -> Result<Report, PassError> {
-    let log = &target.log;
     let report = Report { cleaned: log.cleaning.cleaned, ..Report::default() };
     let mut pass = Pass { log, resources, host, report };
     match plan.work {
-        Work::Note(passed) => pass.apply(CleaningStep::note(log, passed)).await?,
+        Work::Note(passed) => pass.apply(CleaningStep::note(&pass.log, passed)).await?,
         Work::Clean { first_dirty, dirty_end, horizon } => {
             pass.clean(first_dirty..dirty_end, plan.end, horizon).await?
         }
@@ -76,29 +77,28 @@ pub(crate) async fn run(
 }
 
 struct Pass<'a, H> {
-    log: &'a LogView,
+    /// Without the segments that are replaced already.
+    log: LogView,
     resources: Resources,
     host: &'a mut H,
     report: Report,
 }
 
-impl<'a, H: Host> Pass<'a, H> {
+impl<H: Host> Pass<'_, H> {
     async fn clean(&mut self, dirty: Range<Offset>, reach: Offset, horizon: Offset) -> Result<(), PassError> {
-        let log = self.log;
         let mapper = self.map(dirty.clone()).await?;
         let cleaned = mapper.end();
         if cleaned < dirty.end {
             norn_env::sometimes!("cleaner fills its key map");
         }
         self.report.map_utilization = mapper.utilization();
-        self.apply(CleaningStep::flush(log)).await?;
-        self.apply(CleaningStep::begin(log, reach)).await?;
+        self.apply(CleaningStep::flush(&self.log)).await?;
+        self.apply(CleaningStep::begin(&self.log, reach)).await?;
         norn_env::sometimes!("cleaner begins");
 
         let mut filter = Filter::new(mapper, horizon);
-        let mut inputs = &log.segments[..log.segments.partition_point(|segment| segment.base() < cleaned)];
-        while !inputs.is_empty() {
-            filter = self.replace_next(&mut inputs, filter).await?;
+        while self.log.segments[0].base() < cleaned {
+            filter = self.replace_next(cleaned, filter).await?;
         }
         let filtered = filter.filtered();
         if filtered.records_expired > 0 {
@@ -107,7 +107,7 @@ impl<'a, H: Host> Pass<'a, H> {
         // Freeing a large map takes milliseconds.
         task::blocking("free the key map", move || drop(filter)).await;
         norn_env::sometimes!("cleaner writes its checkpoint");
-        self.apply(CleaningStep::finish(log, cleaned, filtered.first_removable)).await?;
+        self.apply(CleaningStep::finish(&self.log, cleaned, filtered.first_removable)).await?;
         let report = &mut self.report;
         (report.records_read, report.records_removed) = (filtered.records_read, filtered.records_removed);
         report.cleaned = cleaned;
@@ -116,7 +116,7 @@ impl<'a, H: Host> Pass<'a, H> {
 
     /// Reads the keys of the dirty offsets, until the map is full.
     async fn map(&mut self, dirty: Range<Offset>) -> Result<Mapper, PassError> {
-        let log = self.log;
+        let log = self.log.clone();
         let Resources { map_bytes, load_factor, io_bytes, .. } = self.resources;
         let (producers, aborted) =
             (std::mem::take(&mut self.resources.producers), self.resources.aborted.clone());
@@ -127,7 +127,7 @@ impl<'a, H: Host> Pass<'a, H> {
         };
         let mut mapper = task::blocking("allocate the key map", allocate).await;
         for segment in log.segments.iter() {
-            let mut reader = SegmentReader::new(log, segment, io_bytes);
+            let mut reader = SegmentReader::new(&log, segment, io_bytes);
             while mapper.needs(reader.remaining()) {
                 let Some(batches) = self.read(&mut reader).await? else { break };
                 mapper = task::blocking("map keys", move || mapper.visit(&batches).map(|()| mapper)).await?;
@@ -136,39 +136,44 @@ impl<'a, H: Host> Pass<'a, H> {
         Ok(mapper)
     }
 
-    /// Replaces the first of the inputs, together with as many more as fit in one segment, and takes them from `inputs`.
-    async fn replace_next(
-        &mut self,
-        inputs: &mut &'a [Arc<Segment>],
-        filter: Filter,
-    ) -> Result<Filter, PassError> {
+    /// Replaces the first segment, together with as many more that begin below `end` as fit in one.
+    async fn replace_next(&mut self, end: Offset, filter: Filter) -> Result<Filter, PassError> {
+        let segments = self.log.segments.clone();
+        let count = segments.partition_point(|segment| segment.base() < end);
+        let mut inputs = &segments[..count];
         let (config, min_free) = (&self.resources.config, self.resources.min_free_bytes);
-        let mut output = CleanedSegment::create(&inputs[0], config, min_free).await?;
-        let filter = match self.fill(&mut output, inputs, filter).await {
+        let mut output = CleanedSegment::create(&segments[0], config, min_free).await?;
+        let filter = match self.fill(&mut output, &mut inputs, filter).await {
             Ok(filter) => filter,
             Err(error) => {
                 output.discard().await;
                 return Err(error);
             }
         };
-        let swap = output.finish(self.log).await?;
+        let swap = output.finish(&self.log).await?;
         norn_env::sometimes!("cleaner has synced a segment");
         if let Some(delay) = norn_env::fail_point!("cleaner pauses before a swap") {
             clock::sleep(delay).await;
         }
-        self.apply(swap).await?;
-        Ok(filter)
+        let applied = self.apply(swap).await;
+        if applied.is_err() {
+            // The topic may no longer be compacted, so that no later pass would remove the file.
+            CleanedSegment::remove_abandoned(&segments[0]).await;
+        }
+        self.log.segments = segments[count - inputs.len()..].into();
+        applied.map(|()| filter)
     }
 
     async fn fill(
         &mut self,
         output: &mut CleanedSegment,
-        inputs: &mut &'a [Arc<Segment>],
+        inputs: &mut &[Arc<Segment>],
         mut filter: Filter,
     ) -> Result<Filter, PassError> {
+        let log = self.log.clone();
         while let [input, rest @ ..] = *inputs {
             *inputs = rest;
-            let mut reader = SegmentReader::new(self.log, input, self.resources.io_bytes);
+            let mut reader = SegmentReader::new(&log, input, self.resources.io_bytes);
             while let Some(batches) = self.read(&mut reader).await? {
                 let clean = move || filter.clean(batches).map(|kept| (filter, kept));
                 let kept;

@@ -1,13 +1,17 @@
 //! Passes over a log on real files, with crashes between their steps.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{
+    collections::BTreeMap,
+    path::Path,
+    sync::{Arc, Weak},
+};
 
 use bytes::Bytes;
 use norn_core::{cleaner::Rules, producer::Aborted, Millis};
 use norn_env::{disk::Disk, seeded::Stream, task::Handle};
 use norn_log::{
     dir::{DirConfig, DirExit, JournalConfig, LogDir},
-    Applied, CleaningStep, LogConfig, LogId, PartitionLog, SegmentReader,
+    Applied, CleaningStep, LogConfig, LogId, PartitionLog, Segment, SegmentReader,
 };
 use norn_protocol::{
     batch::{build_batch, decode_records, Batch, BatchOptions, Record},
@@ -25,11 +29,19 @@ struct Replica {
     log: PartitionLog,
     directory: Handle<DirExit>,
     steps_left: u64,
+    /// Those of the log before the latest step.
+    segments: Vec<Weak<Segment>>,
 }
 
 impl Host for Replica {
     async fn apply(&mut self, step: CleaningStep) -> Option<Applied> {
         self.steps_left = self.steps_left.checked_sub(1)?;
+        let current = self.log.view().segments;
+        for open in self.segments.iter().filter_map(Weak::upgrade) {
+            let is_current = current.iter().any(|segment| Arc::ptr_eq(segment, &open));
+            assert!(is_current, "the replaced segment {} still takes space", open.base());
+        }
+        self.segments = current.iter().map(Arc::downgrade).collect();
         Some(self.log.apply_cleaning(step).await.unwrap())
     }
 
@@ -44,7 +56,7 @@ impl Replica {
         let id = LogId { topic: "t".into(), partition: 0, topic_id: TopicId(uuid::Uuid::from_u128(7)) };
         let config = LogConfig { segment_bytes: 600, ..LogConfig::default() };
         let (log, _) = dir.open_log(id, config, &mut |_| {}).await.unwrap();
-        Replica { log, directory, steps_left }
+        Replica { log, directory, steps_left, segments: vec![] }
     }
 
     async fn produce(&mut self, random: &Stream, epoch: i32, table: &mut Table) {
@@ -78,7 +90,7 @@ impl Replica {
                 io_bytes: 300,
                 min_free_bytes: 0,
             };
-            run(&target, plan, resources, self).await?;
+            run(target.log, plan, resources, self).await?;
         }
     }
 
