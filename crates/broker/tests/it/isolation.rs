@@ -188,7 +188,7 @@ async fn latest(client: &mut Client, isolation_level: i8) -> i64 {
 }
 
 /// Changes the segment of a stopped broker, and removes the snapshots that describe it.
-#[allow(clippy::disallowed_methods, reason = "damages the real disk")]
+#[allow(clippy::disallowed_methods, reason = "corrupts a real file")]
 fn change_segment(dir: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     let segment = dir.join("t-0/00000000000000000000.log");
     let mut bytes = std::fs::read(&segment).unwrap();

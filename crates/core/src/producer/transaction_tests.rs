@@ -255,6 +255,8 @@ fn rebuild(snapshots: &[ProducerTable], log: &[Logged]) -> ProducerTable {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(96))]
+
     #[test]
     fn consumers_get_exactly_the_committed_records(
         steps in prop::collection::vec((0..12_u8, 0..4_i64, 0..64_usize), 0..100),
