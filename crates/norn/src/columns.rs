@@ -1,5 +1,8 @@
 //! Output for people and for `awk`: tables with aligned columns, two blanks between them, and no empty cells.
 
+/// A longer cell does not widen its column. Clients choose ids of up to 32,767 bytes, and one of them must not pad all rows.
+const WIDTH_MAX: usize = 256;
+
 /// A number with its noun: "1 partition", "2 partitions".
 pub fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
@@ -31,6 +34,7 @@ impl std::fmt::Display for Columns {
                 .iter()
                 .filter_map(|row| row.get(column))
                 .map(|cell| cell.chars().count())
+                .filter(|width| *width <= WIDTH_MAX)
                 .max()
                 .unwrap_or(0)
         };
@@ -56,5 +60,12 @@ mod tests {
         columns.row(["a-long-name".to_owned(), "7".to_owned()]);
         columns.row(["é".to_owned(), String::new()]);
         assert_eq!(columns.to_string(), "TOPIC        LAG\na-long-name  7\né            -\n");
+    }
+
+    #[test]
+    fn a_very_long_cell_is_complete_and_pads_no_other_row() {
+        let (mut columns, long) = (Columns::new(&["ID", "STATE"]), "x".repeat(100_000));
+        columns.row([long.clone(), "Empty".to_owned()]);
+        assert_eq!(columns.to_string(), format!("ID  STATE\n{long}  Empty\n"));
     }
 }
