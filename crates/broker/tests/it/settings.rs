@@ -212,7 +212,7 @@ fn an_unsupported_setting_can_only_be_set_to_its_default() {
         };
         assert_eq!(value("broker.id").as_deref(), Some("1"));
         assert_eq!(value("advertised.listeners"), Some(format!("PLAINTEXT://{}", node.addr)));
-        assert_eq!(value("log.cleaner.enable").as_deref(), Some("true"));
+        assert_eq!(value("socket.send.buffer.bytes").as_deref(), Some("-1"));
         assert_eq!(value("ssl.keystore.location"), None);
         node.stop().await;
     });
