@@ -49,40 +49,62 @@ pub(super) async fn read_over_gaps(
     mut offset: Offset,
     extent: Extent,
 ) -> Result<Option<Batches>, ReadError> {
-    let Extent { end, limit, max_bytes, at_least_one_batch } = extent;
     let mut last_empty = None;
     for _ in 0..READS_MAX {
-        if offset >= end {
+        if offset >= extent.end {
             break;
         }
-        if !log.has_empty_batches(offset) {
-            return Ok(log.locate(offset, max_bytes, limit, at_least_one_batch).await?.map(in_file));
-        }
-        let wanted = max_bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX);
-        let Some(range) = log.locate(offset, wanted, limit, true).await? else { return Ok(None) };
-        if range.len > wanted {
-            // It is one batch, and not an empty one.
-            return Ok(extent.admits(0, range.len).then(|| in_file(range)));
-        }
-        let path = range.file.path();
-        let read = range.file.read_at(range.pos, range.len as usize).await;
-        let bytes = read.map_err(|source| ReadError::Io { path: path.to_owned(), source })?;
-        match without_empty(&bytes, offset, extent) {
-            Found::Records(batches) => {
-                return Ok((!batches.is_empty()).then_some((Part::Bytes(batches), offset)))
-            }
-            Found::Empty { last, next } => (last_empty, offset) = (Some(last), next),
-            Found::Corrupt if log.is_truncated() => return Err(ReadError::Truncated),
-            Found::Corrupt => {
-                let (file, position) = (path.to_owned(), range.pos);
-                return Err(ReadError::Corrupt { file, position, first: offset, next: offset.plus(1) });
-            }
+        match read_once(log, offset, extent).await {
+            Ok(Read::Batches(batches)) => return Ok(batches),
+            Ok(Read::Gap { last, next }) => (last_empty, offset) = (Some(last), next),
+            // The consumer gets the error at the offset that is corrupt, and not at one before it.
+            Err(ReadError::Corrupt { .. }) if last_empty.is_some() => break,
+            Err(error) => return Err(error),
         }
     }
     norn_env::sometimes!("consumer gets an empty batch at the end of a log");
     Ok(last_empty
         .filter(|batch| extent.admits(0, batch.len() as u64))
         .map(|batch| (Part::Bytes(batch), offset)))
+}
+
+/// The outcome of one read.
+enum Read {
+    Batches(Option<Batches>),
+    /// The last of some empty batches, and the offset after it.
+    Gap {
+        last: Bytes,
+        next: Offset,
+    },
+}
+
+async fn read_once(log: &LogView, offset: Offset, extent: Extent) -> Result<Read, ReadError> {
+    let Extent { limit, max_bytes, at_least_one_batch, .. } = extent;
+    if !log.has_empty_batches(offset) {
+        return Ok(Read::Batches(
+            log.locate(offset, max_bytes, limit, at_least_one_batch).await?.map(in_file),
+        ));
+    }
+    let wanted = max_bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX);
+    let Some(range) = log.locate(offset, wanted, limit, true).await? else { return Ok(Read::Batches(None)) };
+    if range.len > wanted {
+        // It is one batch, and not an empty one.
+        return Ok(Read::Batches(extent.admits(0, range.len).then(|| in_file(range))));
+    }
+    let path = range.file.path();
+    let read = range.file.read_at(range.pos, range.len as usize).await;
+    let bytes = read.map_err(|source| ReadError::Io { path: path.to_owned(), source })?;
+    match without_empty(&bytes, offset, extent) {
+        Found::Records(batches) => {
+            Ok(Read::Batches((!batches.is_empty()).then_some((Part::Bytes(batches), offset))))
+        }
+        Found::Empty { last, next } => Ok(Read::Gap { last, next }),
+        Found::Corrupt if log.is_truncated() => Err(ReadError::Truncated),
+        Found::Corrupt => {
+            let (file, position) = (path.to_owned(), range.pos);
+            Err(ReadError::Corrupt { file, position, first: offset, next: offset.plus(1) })
+        }
+    }
 }
 
 /// What some stored batches have for a consumer.
