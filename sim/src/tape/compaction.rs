@@ -38,8 +38,8 @@ fn settings(rng: &Stream) -> BTreeMap<String, String> {
     let mut settings = BTreeMap::new();
     let mut set = |name: &str, value: String| settings.insert(format!("log.cleaner.{name}"), value);
     set("backoff.ms", rng.range(400..3_000).to_string());
-    if rng.chance(0.4) {
-        set("dedupe.buffer.size", (1_u64 << rng.range(9..12)).to_string());
+    if rng.chance(0.3) {
+        set("dedupe.buffer.size", (1_u64 << rng.range(10..12)).to_string());
     }
     if rng.chance(0.2) {
         set("io.max.bytes.per.second", (1_u64 << rng.range(16..19)).to_string());

@@ -11,6 +11,8 @@ use crate::client::VersionChoice;
 pub const COMPACTED_TOPIC: &str = "k0";
 /// The longest pause of a producer whose last batch is cleaned before it sends the next.
 const DORMANT_MS: u64 = 20_000;
+/// Larger records would close a segment, and so cause a pass, every few batches.
+const PADDING_MAX: u64 = 100;
 
 impl TopicPlan {
     pub fn is_compacted(&self) -> bool {
@@ -24,17 +26,23 @@ impl Plan {
         self.topics.iter().any(|topic| topic.name == name && topic.is_compacted())
     }
 
-    /// Adds the compacted topic, with a busy producer and some dormant ones. Some of the other clients use it too.
+    /// Adds the compacted topic, with a busy producer and some dormant ones. Some of the other clients use it too. All of them
+    /// pause longer, so that the world costs little more.
     pub fn add_compacted_topic(&mut self, rng: &Stream) {
         let index = self.topics.len();
         self.topics.push(topic(rng, self.default_sync));
         let mut has_reader = false;
         for client in &mut self.clients {
+            client.think_ms += client.think_ms / 2;
             // An old producer has no headers, which identify tombstones.
             let is_new = !matches!(client.style.versions, VersionChoice::Old(_));
             match &mut client.role {
-                Role::Idempotent { topics, .. } if rng.chance(0.3) => topics.push(index),
-                Role::Plain { topics, .. } if is_new && rng.chance(0.6) => topics.push(index),
+                Role::Idempotent { topics, padding_max: ..=PADDING_MAX, .. } if rng.chance(0.3) => {
+                    topics.push(index)
+                }
+                Role::Plain { topics, padding_max: ..=PADDING_MAX, .. } if is_new && rng.chance(0.6) => {
+                    topics.push(index)
+                }
                 Role::Consumer { topics, seeks, .. } if !has_reader || rng.chance(0.5) => {
                     // A reader that keeps up meets no gap.
                     (has_reader, *seeks) = (true, true);
@@ -69,7 +77,7 @@ fn topic(rng: &Stream, default_sync: bool) -> TopicPlan {
         _ => TrimPlan::Never,
     };
     set("cleanup.policy", if trim == TrimPlan::Never { "compact" } else { "compact,delete" }.to_owned());
-    set("internal.segment.bytes", rng.range(1_500..6_000).to_string());
+    set("internal.segment.bytes", rng.range(2_000..7_000).to_string());
     set("min.cleanable.dirty.ratio", rng.pick(&["0", "0", "0.1", "0.5"]).to_string());
     let delete_retention_ms = if rng.chance(0.9) { rng.range(300..3_000) } else { 86_400_000 };
     set("delete.retention.ms", delete_retention_ms.to_string());
