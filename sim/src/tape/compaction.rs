@@ -38,10 +38,10 @@ fn settings(rng: &Stream) -> BTreeMap<String, String> {
     let mut settings = BTreeMap::new();
     let mut set = |name: &str, value: String| settings.insert(format!("log.cleaner.{name}"), value);
     set("backoff.ms", rng.range(400..3_000).to_string());
+    // With both limits, a cleaner would never catch up.
     if rng.chance(0.3) {
         set("dedupe.buffer.size", (1_u64 << rng.range(10..12)).to_string());
-    }
-    if rng.chance(0.2) {
+    } else if rng.chance(0.25) {
         set("io.max.bytes.per.second", (1_u64 << rng.range(16..19)).to_string());
     }
     if rng.chance(0.6) {
