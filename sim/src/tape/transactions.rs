@@ -29,7 +29,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
     if tape.clients.idle_partitions > 0 || !rng.chance(SHARES[usize::from(tape.focus.is_some())]) {
         return;
     }
-    tape.clients.clients.iter_mut().for_each(|client| client.think_ms += client.think_ms / 2);
+    tape.clients.clients.iter_mut().for_each(|client| client.think_ms *= 2);
     let is_offsets_async = !tape.clients.offsets_sync;
     let plan = tape.clients.add_transactions(rng);
     plan.sync = !rng.chance(ASYNC);

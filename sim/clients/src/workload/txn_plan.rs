@@ -65,10 +65,10 @@ impl TxnPlan {
     pub fn draw(rng: &Stream) -> (Self, Vec<TxnRole>) {
         let mut configs = BTreeMap::new();
         let mut set = |name: &str, value: String| configs.insert(name.to_owned(), value);
-        if rng.chance(0.5) {
+        if rng.chance(0.4) {
             set("cleanup.policy", "compact".to_owned());
             set("min.cleanable.dirty.ratio", "0".to_owned());
-            set("internal.segment.bytes", rng.range(1_000..4_000).to_string());
+            set("internal.segment.bytes", rng.range(1_500..5_000).to_string());
         } else if rng.chance(0.5) {
             set("internal.segment.bytes", rng.range(1_000..8_000).to_string());
         }
