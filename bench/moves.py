@@ -1,19 +1,13 @@
 #!/usr/bin/env python3
 """How fast Norn and a warm Apache Kafka move replicas without a throttle, in one run. See BENCHMARKS.md."""
 
-import argparse
 import contextlib
 import os
-import signal
-import sys
-import tempfile
 import time
-from pathlib import Path
 
 import contenders
 import kafka
 from beside_kafka import MB, STALLED_S, cell
-from broker import ROOT
 from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
 from contenders import Contender
@@ -26,21 +20,17 @@ TARGETS = (2, 3, 1, 2)
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--kafka", type=Path, required=True, metavar="LIBS", help="the directory with Apache Kafka's jars")
+    parser = contenders.parser(__doc__)
     parser.add_argument("--mb", type=int, default=2000, help="the size of the topic")
-    parser.add_argument("--data", type=Path, default=ROOT / "target/bench", help="where the brokers keep their data")
     options = parser.parse_args()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    options.data.mkdir(parents=True, exist_ok=True)
     print("| | move, s | peak memory of a node, MB |\n| --- | --- | --- |")
-    for name in ("kafka", "async", "sync"):
-        with tempfile.TemporaryDirectory(dir=options.data) as folder:
-            directory = Path(folder) / name
-            with contenders.kafka(options.kafka, 3, directory) if name == "kafka" else contenders.norn(name, 3, directory) as cluster:
-                fill(cluster, options.mb)
-                seconds = [move(cluster, target) for target in TARGETS]
-                print(f"| {cluster.name} | {cell(seconds[1:])} | {cluster.peak_mb():.0f} |", flush=True)
+    contenders.in_turn(options, 3, {}, lambda cluster: measure(cluster, options.mb))
+
+
+def measure(cluster: Contender, mb: int) -> list[str]:
+    fill(cluster, mb)
+    seconds = [move(cluster, target) for target in TARGETS]
+    return [cell(seconds[1:]), f"{cluster.peak_mb():.0f}"]
 
 
 def fill(cluster: Contender, mb: int) -> None:
