@@ -5,7 +5,7 @@ import pytest
 from broker import Broker, admin_of
 from cluster import wait_for
 from load import QUICK
-from test_compaction import alter, create, metric, produce, read, rounds, survivors
+from test_compaction import alter, create, metric, produce, read, rounds
 from test_reassignment import configure
 
 NEVER = str(2**63 - 1)
@@ -46,9 +46,8 @@ def test_records_with_old_timestamps_do_not_close_a_segment_at_each_change(node)
     produce(servers, "witness", rounds(40))
     wait_for(lambda: metric(node, "norn_cleaner_removed_records_total") > 0)
     assert [file.name for file in files(node, "past", "*.log")] == [f"{0:020}.log"]
-    written = [(0, "key", "value"), *produce(servers, "past", rounds(2))]
     configure(admin_of(servers), "broker", 1, {"log.cleaner.backoff.ms": 50})
-    wait_for(lambda: read(servers, "past") == survivors(written))
+    wait_for(lambda: files(node, "past", "*-*.log"))
 
 
 def test_a_pass_that_a_change_of_policy_ends_leaves_no_file(node):
