@@ -27,6 +27,8 @@ type Table = BTreeMap<Bytes, Bytes>;
 /// The only replica of a partition, which crashes after a number of steps.
 struct Replica {
     log: PartitionLog,
+    /// The directory closes when this is dropped.
+    _dir: LogDir,
     directory: Handle<DirExit>,
     steps_left: u64,
     /// Those of the log before the latest step.
@@ -56,7 +58,7 @@ impl Replica {
         let id = LogId { topic: "t".into(), partition: 0, topic_id: TopicId(uuid::Uuid::from_u128(7)) };
         let config = LogConfig { segment_bytes: 600, ..LogConfig::default() };
         let (log, _) = dir.open_log(id, config, &mut |_| {}).await.unwrap();
-        Replica { log, directory, steps_left, segments: vec![] }
+        Replica { log, _dir: dir, directory, steps_left, segments: vec![] }
     }
 
     async fn produce(&mut self, random: &Stream, epoch: i32, table: &mut Table) {
