@@ -46,7 +46,7 @@ pub enum TxnEvent {
     CommitSent { txn: u64, at: Duration },
     /// The commit got a definite answer. Without this event, either outcome is right.
     CommitDone { txn: u64, is_committed: bool, at: Duration },
-    /// A transaction got this error, although it was in time and had no rival. `span` begins with the producer's last success.
+    /// A transaction got this error, although it was in time and had no rival. A fault within `span` may explain it.
     Failed { txn: u64, client: u32, error: i16, span: Span },
     /// A `read_committed` reader moved over `offsets`, and got these records. `last_base` is the base offset of the last batch.
     Read {

@@ -17,6 +17,7 @@ use crate::check::{Event, Lookup, TopicPartition, TxnEvent, TxnRecord};
 use crate::client::{Compression, ProduceAnswer, Sequenced, TxnBatch};
 use crate::workload::actor::Actor;
 use crate::workload::commits::Committer;
+use crate::workload::errors::OUT_OF_ORDER_SEQUENCE;
 use crate::workload::txn_plan::{ProducerPlan, Protocol};
 
 /// The first version of InitProducerId with which a producer asks for its next epoch (KIP-360).
@@ -60,6 +61,8 @@ pub struct Producer {
     sent: Vec<Delayed>,
     /// When it last asked for an epoch or an end, with success.
     succeeded: Duration,
+    /// When it got its epoch, with which its sequences began.
+    renewed: Duration,
 }
 
 impl Producer {
@@ -74,6 +77,7 @@ impl Producer {
             sequences: BTreeMap::new(),
             sent: vec![],
             succeeded: Duration::ZERO,
+            renewed: Duration::ZERO,
         }
     }
 
@@ -125,6 +129,7 @@ impl Producer {
         (self.me.producer_id, self.me.epoch) = (producer_id, epoch);
         (self.needs_epoch, self.has_strays) = (false, false);
         self.sequences.clear();
+        self.renewed = actor.history().now();
     }
 
     /// Begins a transaction. `may_be_exposed`: it may meet a request that the protocol cannot tell from its own.
@@ -307,7 +312,13 @@ impl Producer {
     /// Gives a transaction up after an error.
     pub async fn give_up(&mut self, actor: &mut Actor, txn: &Txn, error: i16) {
         if !self.has_caused(actor, txn, error) {
-            let (client, span) = (actor.cluster.client(), actor.history().since(self.succeeded));
+            // A lost batch shows only with the next one for its partition, which may come many transactions later.
+            let since = if error == OUT_OF_ORDER_SEQUENCE {
+                self.renewed.min(self.succeeded)
+            } else {
+                self.succeeded
+            };
+            let (client, span) = (actor.cluster.client(), actor.history().since(since));
             record(actor, TxnEvent::Failed { txn: txn.number, client, error, span });
         }
         let is_aborted = actor.cluster.rng().chance(0.7) && self.end(actor, txn, false).await.is_ok();
