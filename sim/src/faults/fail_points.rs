@@ -42,7 +42,7 @@ pub const FAIL_POINTS: [FailPoint; 10] = [
 /// Those that only worlds with transactions reach, and so draw.
 pub const OF_TRANSACTIONS: [FailPoint; 2] = [
     FailPoint { name: "marker is late", percents: SOME, count: 20, delay_ms: 1_500 },
-    FailPoint { name: "verification is late", percents: SOME, count: 50, delay_ms: 400 },
+    FailPoint { name: "verification is late", percents: &[90], count: 50, delay_ms: 400 },
 ];
 
 /// A fault at the fail point with this name; `None` if there is no such point.

@@ -93,7 +93,7 @@ fn aimed(rng: &Stream, world: &World, client: usize) -> Vec<Fault> {
         }
         4..8 => {
             let point = rng.pick(&OF_TRANSACTIONS).name;
-            brokers.filter_map(|broker| fail_points::draw(point, rng, broker, 2 * for_ms)).collect()
+            brokers.filter_map(|broker| fail_points::draw(point, rng, broker, 3 * for_ms)).collect()
         }
         8 if rng.chance(0.5) => vec![Fault::ClientCrash { client, down_ms: 2 * for_ms }],
         8 => vec![Fault::ClientPause { client, for_ms: 2 * for_ms }],

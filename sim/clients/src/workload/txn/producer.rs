@@ -85,6 +85,10 @@ impl Producer {
         &self.me.id
     }
 
+    pub fn protocol(&self) -> Protocol {
+        self.protocol
+    }
+
     /// Whether the next bump of its epoch must replace the producer id.
     pub fn is_at_last_epoch(&self) -> bool {
         self.me.epoch == i16::MAX - 1

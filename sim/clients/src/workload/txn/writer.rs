@@ -7,7 +7,7 @@ use super::producer::{Producer, Txn};
 use crate::check::TopicPartition;
 use crate::workload::actor::Actor;
 use crate::workload::errors::UNSUPPORTED_VERSION;
-use crate::workload::txn_plan::{ProducerPlan, TOPICS};
+use crate::workload::txn_plan::{ProducerPlan, Protocol, TOPICS};
 
 /// Writers take a new transactional id this often. A new id may begin near its last epoch, and the former ones can expire.
 const NEW_ID_EVERY: Duration = Duration::from_secs(9);
@@ -36,6 +36,10 @@ impl Ending {
         // Each way to a new epoch has its own code for the last one.
         if producer.is_at_last_epoch() {
             return *rng.pick(&[Self::Commit, Self::Abort, Self::Stall, Self::Renew, Self::Restart]);
+        }
+        // Only in version 1 does no epoch fence a batch that its transaction's marker overtakes.
+        if producer.protocol() == Protocol::V1 && rng.chance(0.25) {
+            return Self::AbortDuringWrite;
         }
         match rng.below(100) {
             0..58 => Self::Commit,
