@@ -19,6 +19,8 @@ pub struct CleanerCheckpoint {
     /// Offsets that all replicas have cleaned up to, rising, and since when in Unix ms.
     pub passed: Vec<(Offset, i64)>,
     pub notes: ReplicaNotes,
+    /// The generations that the last pass has left below the cleaned offset, each with the base offset from which it applies.
+    pub(crate) generations: Vec<(Offset, u64)>,
     /// The log is being emptied, and begins at this offset afterwards. A start completes that.
     pub(crate) restart_at: Option<Offset>,
 }
@@ -43,7 +45,8 @@ impl Default for ReplicaNotes {
 impl CleanerCheckpoint {
     /// The file's text: a version, then lines of a name and numbers.
     pub fn encode(&self) -> Vec<u8> {
-        let CleanerCheckpoint { cleaned, reach, first_removable, passed, notes, restart_at } = self;
+        let CleanerCheckpoint { cleaned, reach, first_removable, passed, notes, generations, restart_at } =
+            self;
         let ReplicaNotes { sparse_end, everywhere, copied_in } = notes;
         let mut text =
             format!("{VERSION}\ncleaned {cleaned} {reach}\nreplicas {sparse_end} {everywhere} {copied_in}\n");
@@ -55,7 +58,16 @@ impl CleanerCheckpoint {
         for (offset, time_ms) in passed {
             let _ = writeln!(text, "passed {offset} {time_ms}");
         }
+        for (base, generation) in generations {
+            let _ = writeln!(text, "generation {base} {generation}");
+        }
         text.into_bytes()
+    }
+
+    /// Whether the last pass has replaced the segment with this base offset and generation.
+    pub(crate) fn has_replaced(&self, base: Offset, generation: u64) -> bool {
+        let from = self.generations.partition_point(|(first, _)| *first <= base);
+        base < self.cleaned && self.generations[..from].last().is_some_and(|(_, left)| generation < *left)
     }
 
     /// Decodes the text of [`CleanerCheckpoint::encode`]; `None` if it is invalid.
@@ -80,6 +92,7 @@ impl CleanerCheckpoint {
                 ["removable", first] => found.first_removable = Some(offset(first)?),
                 ["restart", start] => found.restart_at = Some(offset(start)?),
                 ["passed", up_to, time_ms] => found.passed.push((offset(up_to)?, time_ms.parse().ok()?)),
+                ["generation", base, number] => found.generations.push((offset(base)?, number.parse().ok()?)),
                 _ => return None,
             }
         }
@@ -101,10 +114,15 @@ mod tests {
             first_removable: Some(Offset(3)),
             passed: vec![(Offset(5), 1000), (Offset(8), 900)],
             notes,
+            generations: vec![(Offset(0), 3), (Offset(7), 1)],
             restart_at: Some(Offset(0)),
         };
-        let text = "0\ncleaned 10 20\nreplicas 90 8 4\nremovable 3\nrestart 0\npassed 5 1000\npassed 8 900\n";
+        let text = "0\ncleaned 10 20\nreplicas 90 8 4\nremovable 3\nrestart 0\npassed 5 1000\npassed 8 900\n\
+                    generation 0 3\ngeneration 7 1\n";
         assert_eq!(full.encode(), text.as_bytes());
+        let replaced =
+            [(4, 2), (4, 3), (7, 0), (7, 1), (10, 0)].map(|(base, it)| full.has_replaced(Offset(base), it));
+        assert_eq!(replaced, [true, false, true, false, false]);
         for checkpoint in [full, CleanerCheckpoint::default()] {
             assert_eq!(CleanerCheckpoint::decode(&checkpoint.encode()), Some(checkpoint));
         }

@@ -71,8 +71,13 @@ impl PartitionLog {
             Change::Finish { .. } if self.is_pass_undone => return Ok(Applied::Cancelled),
             Change::Finish { cleaned, first_removable } => {
                 assert!(cleaned <= self.cleaning.reach, "a pass over {} ends within its reach", self.id);
-                self.change_checkpoint(|it| (it.cleaned, it.first_removable) = (cleaned, first_removable))
-                    .await?;
+                let left = self.segments.iter().take_while(|segment| segment.base() < cleaned);
+                let mut generations = Vec::from_iter(left.map(|it| (it.base(), it.name().generation())));
+                generations.dedup_by_key(|(_, generation)| *generation);
+                self.change_checkpoint(|it| {
+                    (it.cleaned, it.first_removable, it.generations) = (cleaned, first_removable, generations)
+                })
+                .await?;
             }
             Change::Note { passed } => self.change_checkpoint(|it| it.passed = passed).await?,
         }

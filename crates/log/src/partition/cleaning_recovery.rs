@@ -70,12 +70,19 @@ impl FoundCleaning {
     }
 
     /// Creates an empty segment after each rewritten one whose successor is missing, so that the lost records count as corrupt.
-    /// Lowers the cleaned offset to the first segment that is not rewritten.
+    /// Lowers the cleaned offset to the first segment that is not rewritten. Fails if a replica has an older copy of a segment.
     pub async fn replace_lost(
         &mut self,
         open: &OpenLog,
         files: &mut Vec<(Offset, u64)>,
     ) -> Result<(), LogError> {
+        // Its keys may have been deleted since, by tombstones that are gone. Without another replica it is better than nothing.
+        let is_old = |(base, len): &(Offset, u64)| {
+            *len > 0 && self.checkpoint.has_replaced(*base, self.name(*base).generation())
+        };
+        if open.is_replicated && files.iter().any(is_old) {
+            return Err(open.lost("a compacted segment is older than the file cleaner-checkpoint says"));
+        }
         for at in (0..files.len()).rev() {
             let Some(end) = self.name(files[at].0).rewritten.map(|rewritten| rewritten.end) else { continue };
             if files.get(at + 1).is_none_or(|(next, _)| *next > end) {
@@ -89,8 +96,12 @@ impl FoundCleaning {
                 files.insert(at + 1, (end, 0));
             }
         }
-        if let Some((first, _)) = files.iter().find(|(base, _)| !self.rewritten.contains_key(base)) {
-            self.checkpoint.cleaned = self.checkpoint.cleaned.min(*first);
+        let plain = files.iter().find(|(base, _)| !self.rewritten.contains_key(base));
+        if let Some((first, _)) = plain.filter(|(first, _)| *first < self.checkpoint.cleaned) {
+            self.checkpoint.cleaned = *first;
+            // Once the segment is repaired, the next start would take it for an older copy.
+            let _saved_by_the_next_pass =
+                checkpoint_file::write(&open.disk, &open.dir, CLEANER_FILE, &self.checkpoint.encode()).await;
         }
         Ok(())
     }

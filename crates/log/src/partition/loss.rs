@@ -29,7 +29,7 @@ impl OpenLog {
         }
     }
 
-    fn lost(&self, what: &'static str) -> LogError {
+    pub(super) fn lost(&self, what: &'static str) -> LogError {
         LogError::RecordsLost { path: format!("{}/{}", self.disk.root().display(), self.dir), what }
     }
 

@@ -218,6 +218,23 @@ fn a_cleaned_log_begins_anew_even_if_a_crash_interrupts_that() {
 }
 
 #[test]
+fn a_replica_with_an_older_copy_of_a_cleaned_segment_has_lost_records() {
+    run(|root| async move {
+        let mut log = filled(&root).await;
+        let mut older = image(&root).await;
+        clean(&mut log, |offset| offset != 3).await;
+        log.close().await.unwrap();
+        older.insert("cleaner-checkpoint".to_owned(), read_raw(&root, "cleaner-checkpoint").await);
+        restore(&root, older).await;
+        let replica = OpenLog { is_replicated: true, ..options(&root, &small(), None) };
+        let opened = PartitionLog::open(replica, &mut |_| {}).await;
+        assert!(matches!(opened, Err(LogError::RecordsLost { .. })));
+        let (alone, _) = open(&root, &small(), None).await;
+        assert_eq!((alone.cleaning().cleaned, alone.end()), (Offset(0), Offset(63)));
+    });
+}
+
+#[test]
 fn retention_removes_cleaned_segments_and_those_without_records_before_them() {
     run(|root| async move {
         let mut log = filled(&root).await;
