@@ -1,13 +1,14 @@
 //! `compaction`, on the disks: after the faults, all replicas have the same last value of each key, and the same keys are deleted in
-//! them. The cleaner then finishes its work. `order`: it keeps the sequence of each producer's last batch, since a new replica learns
-//! producers from batches alone.
+//! them. The cleaner then finishes its work, and keeps markers for `delete.retention.ms`.
+//!
+//! `order`: the cleaner keeps the sequence of each producer's last batch, since a new replica learns producers from batches alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
 use norn_clients::check::{Content, Event, History, TopicPartition};
-use norn_clients::workload::TopicPlan;
+use norn_clients::workload::{txn_plan, TopicPlan};
 use norn_core::metadata::FeatureLevel;
 use norn_env::clock;
 use norn_log::LogId;
@@ -17,6 +18,7 @@ use super::stored::{self, StoredLog};
 use super::BrokerHost;
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
+use crate::tape::Tape;
 
 /// What the clients know of one partition.
 #[derive(Default)]
@@ -29,7 +31,7 @@ struct Observed {
 
 /// Waits until the compacted logs on all disks are right and clean, and reports the first that is not.
 pub async fn check(
-    topics: &[TopicPlan],
+    tape: &Tape,
     brokers: &[BrokerHost],
     history: &History,
     fault_log: &FaultLog,
@@ -38,14 +40,15 @@ pub async fn check(
     loop {
         let finding = stored::partitions(brokers).iter().find_map(|((name, _), replicas)| {
             let (topic, partition) = LogId::parse_dir_name(name)?;
-            let plan = topics.iter().find(|plan| plan.name == topic && plan.is_compacted());
+            let plan = tape.clients.topics.iter().find(|plan| plan.name == topic && plan.is_compacted());
             let is_cleaned = replicas.iter().any(|(_, log)| log.cleaned_end > 0);
             // A corrupt batch hides its keys, and stops the cleaner.
             if fault_log.has_flipped(topic, partition) || plan.is_none() && !is_cleaned {
                 return None;
             }
             let observed = observed.get(&TopicPartition::new(&topic.into(), partition));
-            let finding = judge(plan, replicas, observed.unwrap_or(&Observed::default()), fault_log)?;
+            let finding = judge(plan, replicas, observed.unwrap_or(&Observed::default()), fault_log)
+                .or_else(|| lost_marker(replicas).filter(|_| keeps_markers(tape, topic, fault_log)))?;
             Some(Finding { detail: format!("{name}: {}", finding.detail), ..finding })
         })?;
         if clock::now() >= deadline {
@@ -99,6 +102,36 @@ fn judge(
         let (checker, detail) =
             forgotten.map(|it| ("order", it)).or_else(|| Some(("compaction", unfinished()?)))?;
         Some(Finding::new(checker, format!("{detail} on {broker}")))
+    })
+}
+
+/// Whether only transactions write to the topic, and none of their markers can be lost or expire within a run.
+fn keeps_markers(tape: &Tape, topic: &str, fault_log: &FaultLog) -> bool {
+    let may_expire =
+        tape.world.brokers.iter().any(|host| host.config.contains_key("log.cleaner.delete.retention.ms"));
+    let has_all =
+        tape.clients.transactions.as_ref().is_some_and(|plan| plan.sync || fault_log.losses.is_empty());
+    txn_plan::TOPICS.contains(&topic) && has_all && !may_expire
+}
+
+/// A transaction has one epoch, so a marker stands between two batches of a producer with different epochs.
+fn lost_marker(replicas: &[(String, StoredLog)]) -> Option<Finding> {
+    replicas.iter().find_map(|(broker, log)| {
+        let mut open = BTreeMap::new();
+        let mut headers =
+            log.batches.iter().map(|(header, _)| header).filter(|header| header.producer_id.0 >= 0);
+        headers.find_map(|header| {
+            let earlier = open.remove(&header.producer_id.0);
+            if header.is_control() {
+                return None;
+            }
+            open.insert(header.producer_id.0, (header.producer_epoch, header.base_offset));
+            let (_, offset) = earlier.filter(|(epoch, _)| *epoch != header.producer_epoch)?;
+            Some(Finding::new(
+                "compaction",
+                format!("the transaction at offset {offset} has no marker on {broker}"),
+            ))
+        })
     })
 }
 

@@ -277,7 +277,7 @@ async fn inspect(
 ) -> Vec<String> {
     let (nodes, brokers) = (&members(hosts), &brokers(hosts));
     findings.extend(replicas::differences(brokers, fault_log).await);
-    findings.extend(compaction::check(&tape.clients.topics, brokers, &workload.history, fault_log).await);
+    findings.extend(compaction::check(tape, brokers, &workload.history, fault_log).await);
     findings.extend(metadata_logs::differences(nodes, fault_log).await);
     let mut baseline = None;
     // Scenarios need healthy brokers.
