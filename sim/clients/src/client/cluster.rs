@@ -62,8 +62,9 @@ pub struct Cluster {
     brokers: BTreeMap<i32, SocketAddr>,
     connections: BTreeMap<SocketAddr, Arc<Connection>>,
     topics: BTreeMap<String, Topic>,
-    /// The newest known leader epoch of each partition, by topic id. A broker that is cut off names former leaders for a while.
-    epochs: BTreeMap<(Uuid, i32), i32>,
+    /// The newest known leader epoch of each partition, by name and id of its topic; old versions have no ids. A broker that is cut off
+    /// names former leaders for a while.
+    epochs: BTreeMap<(String, Uuid, i32), i32>,
     backoff: Duration,
 }
 
@@ -248,7 +249,8 @@ impl Cluster {
         if found.error_code == 0 {
             let mut leaders = BTreeMap::new();
             for part in &found.partitions {
-                let newest = self.epochs.entry((found.topic_id, part.partition_index)).or_insert(-1);
+                let newest =
+                    self.epochs.entry((topic.to_owned(), found.topic_id, part.partition_index)).or_insert(-1);
                 let is_stale = part.leader_epoch < *newest;
                 *newest = part.leader_epoch.max(*newest);
                 leaders.insert(part.partition_index, if is_stale { -1 } else { part.leader_id.0 });
@@ -275,7 +277,7 @@ impl Cluster {
             .for_each(|node| self.learn_broker(node.node_id.0, &node.host, node.port));
         if let Some(known) = self.topics.get_mut(topic) {
             for part in response.responses.iter().flat_map(|topic| &topic.partition_responses) {
-                let newest = self.epochs.entry((known.id, part.index)).or_insert(-1);
+                let newest = self.epochs.entry((topic.to_owned(), known.id, part.index)).or_insert(-1);
                 if part.current_leader.leader_epoch > *newest {
                     *newest = part.current_leader.leader_epoch;
                     known.leaders.insert(part.index, part.current_leader.leader_id.0);
@@ -311,7 +313,7 @@ impl Cluster {
     /// The newest leader epoch of a partition that a broker has named; -1 if none has.
     pub fn leader_epoch(&self, topic: &str, partition: i32) -> i32 {
         let id = self.topics.get(topic).map(|topic| topic.id).unwrap_or_default();
-        self.epochs.get(&(id, partition)).copied().unwrap_or(-1)
+        self.epochs.get(&(topic.to_owned(), id, partition)).copied().unwrap_or(-1)
     }
 
     /// The connection to a broker. Connects if there is none.
