@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use norn_clients::workload::COMPACTED_TOPIC;
 use norn_env::sim::Stream;
 
 use super::schedule::{self, CALM_MS};
@@ -18,6 +19,8 @@ const AIMED: f64 = 0.7;
 const AIMED_EVERY_MS: u64 = 6_000;
 /// The names of the probes between the steps of a pass have one of these words.
 const PROBES: [&str; 3] = ["cleaned", "cleaner", "cleaning"];
+/// A key map for each data directory that 18 keys fill.
+const SMALLEST_MAP_BYTES: usize = 400;
 
 /// Makes some worlds such.
 pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
@@ -31,6 +34,20 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
     }
     if tape.focus.is_none() && !tape.faults.is_empty() && rng.chance(AIMED) {
         aim(rng, tape);
+    }
+}
+
+/// Lets passes end within the segments of compacted transactions, unless the busy topic would make that expensive.
+pub(super) fn shrink_map_for_transactions(tape: &mut Tape) {
+    let is_compacted =
+        tape.clients.transactions.as_ref().is_some_and(|plan| plan.configs.contains_key("cleanup.policy"));
+    if !is_compacted || tape.clients.is_compacted(COMPACTED_TOPIC) {
+        return;
+    }
+    for broker in &mut tape.world.brokers {
+        let bytes = SMALLEST_MAP_BYTES * broker.dir_count();
+        broker.config.insert("log.cleaner.dedupe.buffer.size".to_owned(), bytes.to_string());
+        broker.config.remove("log.cleaner.io.max.bytes.per.second");
     }
 }
 
