@@ -4,14 +4,16 @@ use std::any::Any;
 use std::time::Duration;
 
 use kafka_protocol::messages::{
-    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, FetchRequest, InitProducerIdRequest,
-    JoinGroupRequest, ProduceRequest, SyncGroupRequest, TxnOffsetCommitRequest,
+    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, CreateTopicsRequest, EndTxnRequest, FetchRequest,
+    InitProducerIdRequest, JoinGroupRequest, ProduceRequest, SyncGroupRequest, TxnOffsetCommitRequest,
 };
 
 /// The epoch of a Fetch that closes its session, or has none (KIP-227).
 const FINAL_EPOCH: i32 = -1;
 /// How long a request may wait for the markers of its producer's previous transaction.
 const MARKERS_WITHIN: Duration = Duration::from_secs(1);
+/// A disk creates only a few logs at once, each with several syncs.
+const LOG_CREATED_WITHIN: Duration = Duration::from_millis(40);
 
 /// The time that the request itself allows the broker to wait. `None` if that depends on other members of a group.
 pub fn of(request: &dyn Any) -> Option<Duration> {
@@ -20,6 +22,13 @@ pub fn of(request: &dyn Any) -> Option<Duration> {
     }
     if is_transactional(request) {
         return Some(MARKERS_WITHIN);
+    }
+    if let Some(create) = request.downcast_ref::<CreateTopicsRequest>() {
+        let partitions: u64 = create.topics.iter().map(|topic| topic.num_partitions.max(1) as u64).sum();
+        let timeout = Duration::from_millis(create.timeout_ms.max(0) as u64);
+        return Some(
+            LOG_CREATED_WITHIN.saturating_mul(partitions.try_into().unwrap_or(u32::MAX)).min(timeout),
+        );
     }
     // One that closes a session has no records to wait for.
     let fetch = request
