@@ -45,6 +45,13 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(PathBuf) -> F + Send + 'static)
     norn_env::testing::run(move || test(path));
 }
 
+/// For the tests that call `change_segment`, which a simulated disk would not see.
+fn run_on_real_disk<F: Future<Output = ()>>(test: impl FnOnce(PathBuf) -> F + Send + 'static) {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().to_owned();
+    norn_env::testing::run_on_real_disk(move || test(path));
+}
+
 /// The producer with the transactional id "p", which writes to the only partition of "t".
 struct Producer {
     client: Client,
@@ -203,7 +210,7 @@ fn change_segment(dir: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 #[test]
 fn read_committed_ends_at_an_open_transaction_and_names_aborted_ones_also_after_a_restart() {
     for version in [VERIFIES, ADDS] {
-        run(move |dir| async move {
+        run_on_real_disk(move |dir| async move {
             let (mut node, mut producer) = start(&dir).await;
             for is_commit in [false, true, false] {
                 producer.begin(version).await;
@@ -357,7 +364,7 @@ fn an_operator_finds_and_aborts_a_transaction_but_cannot_commit_it() {
 
 #[test]
 fn the_leader_aborts_a_transaction_that_no_coordinator_knows() {
-    run(|dir| async move {
+    run_on_real_disk(|dir| async move {
         let (node, mut producer) = start(&dir).await;
         let request = producer.next(false);
         assert_eq!(producer.send(ADDS, request).await, None);
@@ -381,7 +388,7 @@ fn the_leader_aborts_a_transaction_that_no_coordinator_knows() {
 
 #[test]
 fn a_corrupt_marker_makes_only_its_own_transaction_unreadable() {
-    run(|dir| async move {
+    run_on_real_disk(|dir| async move {
         let (mut node, mut producer) = start(&dir).await;
         for is_commit in [true, false, true] {
             producer.begin(VERIFIES).await;
