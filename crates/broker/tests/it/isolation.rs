@@ -14,7 +14,6 @@ use kafka_protocol::messages::{
     InitProducerIdRequest, ListOffsetsRequest, ProduceRequest, ProducerId, TransactionalId,
     WriteTxnMarkersRequest,
 };
-use kafka_protocol::protocol::Request;
 use norn_env::clock;
 use norn_protocol::{
     batch::{BatchIter, BatchOptions},
@@ -27,13 +26,6 @@ use crate::support::{batch, batch_with, fetch_request, produce_request, str_byte
 
 const SETTINGS: &[(&str, &str)] =
     &[("transaction.state.log.num.partitions", "1"), ("transaction.max.timeout.ms", "600000")];
-const TEMPORARY: [ErrorCode; 5] = [
-    ErrorCode::CoordinatorLoadInProgress,
-    ErrorCode::CoordinatorNotAvailable,
-    ErrorCode::NotCoordinator,
-    ErrorCode::ConcurrentTransactions,
-    ErrorCode::NotEnoughReplicas,
-];
 /// The Produce versions of the first and the second protocol.
 const VERIFIES: i16 = 11;
 const ADDS: i16 = 12;
@@ -69,35 +61,18 @@ async fn start(dir: &Path) -> (Node, Producer) {
     let mut producer = Producer { client: node.connect().await, id: ProducerId(-1), epoch: -1, sequence: 0 };
     producer.client.create_topic("t", 1, &[]).await;
     let find = FindCoordinatorRequest::default().with_key_type(1).with_key(str_bytes("p"));
-    assert_eq!(producer.ask(3, &find, |response| response.error_code).await.0, None);
+    assert_eq!(producer.client.ask_patiently(3, &find, |response| response.error_code).await.0, None);
     let init = InitProducerIdRequest::default().with_transactional_id(Some(transactional_id()));
-    let (error, response) =
-        producer.ask(4, &init.with_transaction_timeout_ms(600_000), |it| it.error_code).await;
+    let (error, response) = producer
+        .client
+        .ask_patiently(4, &init.with_transaction_timeout_ms(600_000), |it| it.error_code)
+        .await;
     assert_eq!(error, None);
     (producer.id, producer.epoch) = (response.producer_id, response.producer_epoch);
     (node, producer)
 }
 
 impl Producer {
-    /// Repeats a request while its error is temporary.
-    async fn ask<R: Request>(
-        &mut self,
-        version: i16,
-        request: &R,
-        code: impl Fn(&R::Response) -> i16,
-    ) -> (Option<ErrorCode>, R::Response) {
-        let deadline = clock::now() + TIMEOUT;
-        loop {
-            let response = self.client.ask(version, request).await;
-            let error = ErrorCode::try_from_code(code(&response));
-            if error.is_none_or(|error| !TEMPORARY.contains(&error)) {
-                return (error, response);
-            }
-            assert!(clock::now() < deadline, "{error:?} does not end");
-            clock::sleep(Duration::from_millis(10)).await;
-        }
-    }
-
     fn options(&self, transactional: bool) -> BatchOptions {
         BatchOptions {
             producer_id: types::ProducerId(self.id.0),
@@ -115,8 +90,10 @@ impl Producer {
     }
 
     async fn send(&mut self, version: i16, request: ProduceRequest) -> Option<ErrorCode> {
-        let (error, _) =
-            self.ask(version, &request, |it| it.responses[0].partition_responses[0].error_code).await;
+        let (error, _) = self
+            .client
+            .ask_patiently(version, &request, |it| it.responses[0].partition_responses[0].error_code)
+            .await;
         self.sequence += i32::from(error.is_none());
         error
     }
@@ -132,7 +109,8 @@ impl Producer {
                 .with_v3_and_below_producer_epoch(self.epoch)
                 .with_v3_and_below_topics(vec![topic]);
             let (error, _) = self
-                .ask(3, &add, |it| {
+                .client
+                .ask_patiently(3, &add, |it| {
                     it.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
                 })
                 .await;
@@ -151,7 +129,7 @@ impl Producer {
             .with_producer_epoch(self.epoch)
             .with_committed(is_commit);
         let (error, response) =
-            self.ask(if version < ADDS { 4 } else { 5 }, &request, |it| it.error_code).await;
+            self.client.ask_patiently(if version < ADDS { 4 } else { 5 }, &request, |it| it.error_code).await;
         assert_eq!(error, None);
         if version >= ADDS {
             (self.id, self.epoch, self.sequence) = (response.producer_id, response.producer_epoch, 0);

@@ -9,19 +9,12 @@ use kafka_protocol::messages::{
     AddOffsetsToTxnRequest, EndTxnRequest, FindCoordinatorRequest, GroupId, InitProducerIdRequest,
     OffsetFetchRequest, ProducerId, TransactionalId, TxnOffsetCommitRequest,
 };
-use kafka_protocol::protocol::Request;
 use norn_env::clock;
 use norn_protocol::{client::topic_name, ErrorCode};
 
 use crate::support::{str_bytes, Client, Node, TIMEOUT};
 
 const SETTINGS: &[(&str, &str)] = &[("transaction.state.log.num.partitions", "1")];
-const TEMPORARY: [ErrorCode; 4] = [
-    ErrorCode::CoordinatorLoadInProgress,
-    ErrorCode::CoordinatorNotAvailable,
-    ErrorCode::NotCoordinator,
-    ErrorCode::ConcurrentTransactions,
-];
 
 /// The producer with the transactional id "p", which commits offsets of the group "g" for the topic "t".
 struct Producer {
@@ -44,37 +37,18 @@ async fn start(dir: &Path) -> (Node, Producer) {
     producer.client.create_topic("t", 1, &[]).await;
     for key_type in [0, 1] {
         let find = FindCoordinatorRequest::default().with_key_type(key_type).with_key(str_bytes("any"));
-        assert_eq!(producer.ask(3, &find, |response| response.error_code).await.0, None);
+        assert_eq!(producer.client.ask_patiently(3, &find, |response| response.error_code).await.0, None);
     }
     producer.init().await;
     (node, producer)
 }
 
 impl Producer {
-    /// Repeats a request while its error is temporary.
-    async fn ask<R: Request>(
-        &mut self,
-        version: i16,
-        request: &R,
-        code: impl Fn(&R::Response) -> i16,
-    ) -> (Option<ErrorCode>, R::Response) {
-        let deadline = clock::now() + TIMEOUT;
-        loop {
-            let response = self.client.ask(version, request).await;
-            let error = ErrorCode::try_from_code(code(&response));
-            if error.is_none_or(|error| !TEMPORARY.contains(&error)) {
-                return (error, response);
-            }
-            assert!(clock::now() < deadline, "{error:?} does not end");
-            clock::sleep(Duration::from_millis(10)).await;
-        }
-    }
-
     async fn init(&mut self) {
         let request = InitProducerIdRequest::default()
             .with_transactional_id(Some(transactional_id()))
             .with_transaction_timeout_ms(600_000);
-        let (error, response) = self.ask(4, &request, |response| response.error_code).await;
+        let (error, response) = self.client.ask_patiently(4, &request, |response| response.error_code).await;
         assert_eq!(error, None);
         (self.id, self.epoch) = (response.producer_id, response.producer_epoch);
     }
@@ -85,7 +59,7 @@ impl Producer {
             .with_producer_id(self.id)
             .with_producer_epoch(self.epoch)
             .with_group_id(group());
-        assert_eq!(self.ask(3, &request, |response| response.error_code).await.0, None);
+        assert_eq!(self.client.ask_patiently(3, &request, |response| response.error_code).await.0, None);
     }
 
     fn offsets(&self, offset: i64) -> TxnOffsetCommitRequest {
@@ -102,8 +76,10 @@ impl Producer {
     }
 
     async fn send(&mut self, version: i16, request: TxnOffsetCommitRequest) -> Option<ErrorCode> {
-        let (error, response) =
-            self.ask(version, &request, |response| response.topics[0].partitions[0].error_code).await;
+        let (error, response) = self
+            .client
+            .ask_patiently(version, &request, |response| response.topics[0].partitions[0].error_code)
+            .await;
         assert_eq!(response.topics[0].partitions[1].error_code, ErrorCode::UnknownTopicOrPartition.code());
         error
     }
@@ -114,7 +90,8 @@ impl Producer {
             .with_producer_id(self.id)
             .with_producer_epoch(self.epoch)
             .with_committed(is_commit);
-        let (error, response) = self.ask(version, &request, |response| response.error_code).await;
+        let (error, response) =
+            self.client.ask_patiently(version, &request, |response| response.error_code).await;
         assert_eq!(error, None);
         if version >= 5 {
             (self.id, self.epoch) = (response.producer_id, response.producer_epoch);
@@ -129,7 +106,7 @@ impl Producer {
             .with_group_id(group())
             .with_topics(Some(vec![topic]))
             .with_require_stable(require_stable);
-        let (_, response) = self.ask(7, &request, |response| response.error_code).await;
+        let (_, response) = self.client.ask_patiently(7, &request, |response| response.error_code).await;
         let partition = &response.topics[0].partitions[0];
         (partition.error_code != ErrorCode::UnstableOffsetCommit.code()).then_some(partition.committed_offset)
     }

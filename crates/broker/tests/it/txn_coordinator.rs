@@ -6,18 +6,10 @@ use kafka_protocol::messages::{
     add_partitions_to_txn_request::AddPartitionsToTxnTopic,
     describe_configs_request::DescribeConfigsResource, describe_transactions_response::TransactionState, *,
 };
-use kafka_protocol::protocol::Request;
 use norn_env::clock;
 use norn_protocol::{client::topic_name, ErrorCode};
 
 use crate::support::{str_bytes, Client, Node, TIMEOUT};
-
-const TEMPORARY: [ErrorCode; 4] = [
-    ErrorCode::CoordinatorLoadInProgress,
-    ErrorCode::CoordinatorNotAvailable,
-    ErrorCode::NotCoordinator,
-    ErrorCode::ConcurrentTransactions,
-];
 
 pub fn id(name: &str) -> TransactionalId {
     TransactionalId(str_bytes(name))
@@ -43,32 +35,16 @@ impl Session {
     async fn with_timeout(node: &Node, name: &str, timeout_ms: i32) -> Session {
         let mut session =
             Session { client: node.connect().await, id: id(name), producer_id: ProducerId(-1), epoch: -1 };
-        assert_eq!(session.ask(3, &find_request(name), |response| response.error_code).await.0, None);
+        assert_eq!(
+            session.client.ask_patiently(3, &find_request(name), |response| response.error_code).await.0,
+            None
+        );
         let init = InitProducerIdRequest::default()
             .with_transactional_id(Some(id(name)))
             .with_transaction_timeout_ms(timeout_ms);
-        let (error, response) = session.ask(4, &init, |response| response.error_code).await;
+        let (error, response) = session.client.ask_patiently(4, &init, |response| response.error_code).await;
         assert_eq!(error, None);
         Session { producer_id: response.producer_id, epoch: response.producer_epoch, ..session }
-    }
-
-    /// Repeats a request while its error is temporary.
-    async fn ask<R: Request>(
-        &mut self,
-        version: i16,
-        request: &R,
-        code: impl Fn(&R::Response) -> i16,
-    ) -> (Option<ErrorCode>, R::Response) {
-        let deadline = clock::now() + TIMEOUT;
-        loop {
-            let response = self.client.ask(version, request).await;
-            let error = ErrorCode::try_from_code(code(&response));
-            if error.is_none_or(|error| !TEMPORARY.contains(&error)) {
-                return (error, response);
-            }
-            assert!(clock::now() < deadline, "{error:?} does not end");
-            clock::sleep(Duration::from_millis(10)).await;
-        }
     }
 
     pub fn add_request(&self, topic: &str, partitions: &[i32]) -> AddPartitionsToTxnRequest {
@@ -84,11 +60,12 @@ impl Session {
 
     pub async fn add(&mut self, topic: &str, partitions: &[i32]) -> Option<ErrorCode> {
         let request = self.add_request(topic, partitions);
-        self.ask(3, &request, |response| {
-            response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
-        })
-        .await
-        .0
+        self.client
+            .ask_patiently(3, &request, |response| {
+                response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
+            })
+            .await
+            .0
     }
 
     pub fn end_request(&self, is_commit: bool) -> EndTxnRequest {
@@ -101,7 +78,8 @@ impl Session {
 
     pub async fn end(&mut self, version: i16, is_commit: bool) -> Option<ErrorCode> {
         let request = self.end_request(is_commit);
-        let (error, response) = self.ask(version, &request, |response| response.error_code).await;
+        let (error, response) =
+            self.client.ask_patiently(version, &request, |response| response.error_code).await;
         if version >= 5 && error.is_none() {
             (self.producer_id, self.epoch) = (response.producer_id, response.producer_epoch);
         }
@@ -115,8 +93,10 @@ impl Session {
             clock::now() + TIMEOUT,
         );
         loop {
-            let (_, mut response) =
-                self.ask(0, &request, |response| response.transaction_states[0].error_code).await;
+            let (_, mut response) = self
+                .client
+                .ask_patiently(0, &request, |response| response.transaction_states[0].error_code)
+                .await;
             let described = response.transaction_states.remove(0);
             if described.transaction_state.as_str() == state {
                 return described;
@@ -127,7 +107,7 @@ impl Session {
     }
 
     async fn list(&mut self, request: ListTransactionsRequest) -> Result<Vec<String>, ErrorCode> {
-        let (error, response) = self.ask(2, &request, |response| response.error_code).await;
+        let (error, response) = self.client.ask_patiently(2, &request, |response| response.error_code).await;
         let mut ids: Vec<String> =
             response.transaction_states.iter().map(|state| state.transactional_id.to_string()).collect();
         ids.sort();

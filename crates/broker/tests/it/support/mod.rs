@@ -26,6 +26,7 @@ use norn_env::{
 use norn_protocol::{
     batch::{build_batch, BatchOptions, Record},
     client::{decode_response, encode_request, topic_name},
+    ErrorCode,
 };
 use uuid::Uuid;
 
@@ -149,6 +150,32 @@ impl Client {
         match self.try_ask(version, request).await {
             Ok(response) => response,
             Err(error) => panic!("api {} version {version}: {error}", R::KEY),
+        }
+    }
+
+    /// Repeats a request of a transactional producer while its error is temporary.
+    pub async fn ask_patiently<R: Request>(
+        &mut self,
+        version: i16,
+        request: &R,
+        code: impl Fn(&R::Response) -> i16,
+    ) -> (Option<ErrorCode>, R::Response) {
+        const TEMPORARY: [ErrorCode; 5] = [
+            ErrorCode::CoordinatorLoadInProgress,
+            ErrorCode::CoordinatorNotAvailable,
+            ErrorCode::NotCoordinator,
+            ErrorCode::ConcurrentTransactions,
+            ErrorCode::NotEnoughReplicas,
+        ];
+        let deadline = clock::now() + TIMEOUT;
+        loop {
+            let response = self.ask(version, request).await;
+            let error = ErrorCode::try_from_code(code(&response));
+            if error.is_none_or(|error| !TEMPORARY.contains(&error)) {
+                return (error, response);
+            }
+            assert!(clock::now() < deadline, "{error:?} does not end");
+            clock::sleep(Duration::from_millis(10)).await;
         }
     }
 
