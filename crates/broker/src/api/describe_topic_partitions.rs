@@ -25,7 +25,8 @@ pub(super) async fn handle(
     controller: &Controller,
 ) -> Reply {
     controller.refresh().await;
-    let image = controller.image_for_clients();
+    // No client routes by this answer, and an isolated node's guess of the leader would contradict the ISR.
+    let image = controller.image();
     let start = match page_start(&request) {
         Ok(start) => start,
         Err(error) => return call.ready(&error_response(&request, error)),
