@@ -18,7 +18,7 @@ class Load:
 
     def __init__(self, bootstrap, topic, queue=1000, pause=0, **config):
         self.topic, self.pause, self.acked, self.failed, self.fatal = topic, pause, {}, 0, None
-        self.stopping = threading.Event()
+        self.stopping, self.shifts = threading.Event(), {}
         self.producer = confluent_kafka.Producer(
             {"bootstrap.servers": bootstrap, "linger.ms": 1, "queue.buffering.max.messages": queue, **QUICK,
              "error_cb": self.on_error, **config}
@@ -35,7 +35,11 @@ class Load:
         if error:
             self.failed += 1
         else:
-            self.acked[message.partition(), message.offset()] = int(message.value())
+            partition, n = message.partition(), int(message.value())
+            # An idempotent producer reports no offset for a batch that only the success of a later one has confirmed.
+            if message.offset() is not None:
+                self.shifts[partition] = message.offset() - n
+            self.acked[partition, n + self.shifts.get(partition, 0)] = n
 
     def run(self):
         n = 0
