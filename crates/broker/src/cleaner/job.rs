@@ -19,7 +19,7 @@ use super::{
 };
 use crate::partition::{CleanerRequest, Partition, PassStart, View, INTERNAL_ACTIVE_BYTES};
 
-/// How long a partition may take for a request. Its disk hangs then, and the pass is given up.
+/// How long a partition may take for a request. Its disk hangs then, and the pass ends.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The memory for keys of a pass over an internal topic at most. It runs beside the pass that has the directory's share.
 const INTERNAL_MAP_BYTES: usize = 16 << 20;

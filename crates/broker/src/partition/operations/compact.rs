@@ -23,7 +23,7 @@ pub(in crate::partition) async fn serve_cleaner(
     if !is_ready || state.repairs.is_active() || !state.context.config.cleanup_policy.compact {
         return;
     }
-    // The cleaner may have given up, so that nobody gets the reply.
+    // The cleaner may have timed out, so that nobody gets the reply.
     let served = match request {
         CleanerRequest::Roll { reply } => roll(log, state).await.map(|()| _ = reply.send(())),
         CleanerRequest::Begin { view, end, reply } => match begin_pass(log, state, &view, end).await {
