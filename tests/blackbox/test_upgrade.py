@@ -92,7 +92,7 @@ def test_an_old_founder_keeps_the_level_low_until_it_is_dead_and_exempt(tmp_path
         last.kill()
         wait_for(lambda: "norn cluster upgrade --exempt 3" in upgrade(first)[1])
         assert upgrade(first, "--exempt", "3")[0] == 0
-        wait_for(lambda: level(second) == 3)
+        wait_for(lambda: level(second) == 4)
         last.launch()
         first.wait_for_log("node 3 speaks versions 1 to 1 of the protocol between nodes")
         assert not last.answers()
@@ -100,7 +100,7 @@ def test_an_old_founder_keeps_the_level_low_until_it_is_dead_and_exempt(tmp_path
         install(last, "new")
         last.start(60)
         wait_until_healthy(first.bootstrap)
-        assert level(last) == 3
+        assert level(last) == 4
 
 
 def test_a_single_node_keeps_the_level_of_its_data_until_it_is_raised(tmp_path, old):
@@ -126,4 +126,4 @@ def test_a_single_node_keeps_the_level_of_its_data_until_it_is_raised(tmp_path, 
     assert node.launch().wait(60) == 1
     assert re.search("feature level [23]|upgrade this node|start a newer Norn", node.log()), node.log()
     with Broker(tmp_path / "new") as fresh:
-        assert level(fresh) == 3
+        assert level(fresh) == 4

@@ -34,7 +34,8 @@ const MUST_LACK: &[(&str, &[&str])] = &[
 ];
 
 /// Crates that only these may depend on directly, since they wrap them.
-const ONLY_IN: &[(&str, &[&str])] = &[("madsim", &["norn-env", "norn-sim"]), ("raft", &["norn-quorum"])];
+const ONLY_IN: &[(&str, &[&str])] =
+    &[("madsim", &["norn-env", "norn-sim"]), ("raft", &["norn-quorum"]), ("ring", &["norn-env"])];
 
 /// A package, with its direct dependencies, and all indirect ones except those of tests.
 #[derive(Clone, Debug)]

@@ -20,8 +20,10 @@ impl FeatureLevel {
     pub const NODE_CHANGES: FeatureLevel = FeatureLevel(2);
     /// Logs are compacted, and producers write in transactions.
     pub const EXACTLY_ONCE: FeatureLevel = FeatureLevel(3);
+    /// The metadata holds users, ACLs and quotas.
+    pub const SECURITY: FeatureLevel = FeatureLevel(4);
     /// The highest level that this build knows.
-    pub const HIGHEST: FeatureLevel = FeatureLevel::EXACTLY_ONCE;
+    pub const HIGHEST: FeatureLevel = FeatureLevel::SECURITY;
 
     /// The levels that a node supports whose highest is this one.
     pub fn and_below(self) -> FeatureRange {
