@@ -123,8 +123,8 @@ reference: build-quick tools ## regenerate the pages of settings, APIs and metri
 
 ##@ Real clusters on this machine
 .PHONY: cluster chaos chaos-real outages degraded
-cluster: build ## start three brokers as one cluster, until Ctrl-C
-	exec python3 cluster/cluster.py run
+cluster: build ## start three brokers as one cluster, until Ctrl-C; SECURE=1 adds TLS, logins and ACLs
+	exec python3 $(if $(filter-out 0,$(SECURE)),cluster/secured.py,cluster/cluster.py run)
 
 chaos: build tools ## kill the leader of a cluster, check that no record is lost, and time each step
 	$(VENV)/bin/python cluster/cluster.py story

@@ -30,6 +30,7 @@ class Node:
         self.port = free_port()
         self._voters = voters
         self.settings = [f"listeners=PLAINTEXT://{self.address}"]
+        self.arguments = []
         self.process = None
         self.http = None
 
@@ -42,7 +43,7 @@ class Node:
         settings = [*self.settings, f"log.dirs={','.join(map(str, self.log_dirs))}", "http.port=0"]
         arguments = ["--node-id", str(self.id), "--cluster", self._voters, *(word for value in settings for word in ("--set", value))]
         with open(self.data / "log", "a") as log:
-            self.process = subprocess.Popen([BINARY, "serve", *arguments], stdout=subprocess.PIPE, stderr=log, text=True)
+            self.process = subprocess.Popen([BINARY, "serve", *self.arguments, *arguments], stdout=subprocess.PIPE, stderr=log, text=True)
 
     def wait_until_served(self):
         """A broker says where it serves clients and metrics as soon as it does."""
@@ -52,10 +53,13 @@ class Node:
                 return
         raise SystemExit(f"node {self.id} has ended:\n{(self.data / 'log').read_text()}")
 
+    def metrics_page(self):
+        with urllib.request.urlopen(f"http://{self.http}/metrics", timeout=START_SECONDS) as response:
+            return response.read().decode()
+
     def metric(self, name):
         """The value of a metric without labels."""
-        with urllib.request.urlopen(f"http://{self.http}/metrics", timeout=START_SECONDS) as response:
-            samples = dict(line.split() for line in response.read().decode().splitlines() if not line.startswith("#") and "{" not in line)
+        samples = dict(line.split() for line in self.metrics_page().splitlines() if not line.startswith("#") and "{" not in line)
         return float(samples[name])
 
     def kill(self):

@@ -23,9 +23,9 @@ JAVA_JAR = ROOT / "tests/java/target/norn-java-tests.jar"
 FULL = os.environ.get("NORN_TEST_FULL") == "1"
 
 
-def norn(*args, env=None, timeout=30):
+def norn(*args, env=None, timeout=30, input=None):
     """Runs a command of the binary to its end."""
-    return subprocess.run([NORN, *args], capture_output=True, text=True, timeout=timeout, env={**os.environ, **(env or {})})
+    return subprocess.run([NORN, *args], input=input, capture_output=True, text=True, timeout=timeout, env={**os.environ, **(env or {})})
 
 
 def get(address, path, timeout=30):
