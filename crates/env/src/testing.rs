@@ -32,6 +32,14 @@ pub fn run_on_hanging_disk<F: Future<Output = ()>>(main: impl FnOnce(HangingDisk
     drop(main);
 }
 
+/// The value of this type that the simulator has given to the current world. `None` outside of a simulation.
+pub fn provided<T: std::any::Any + Send + Sync>() -> Option<std::sync::Arc<T>> {
+    #[cfg(madsim)]
+    return crate::sim::provided::get();
+    #[cfg(not(madsim))]
+    None
+}
+
 /// The disk under the running test.
 pub struct HangingDisk(());
 

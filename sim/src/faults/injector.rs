@@ -11,8 +11,9 @@ use norn_env::{clock, sim};
 use super::active::{ActiveFaults, Target};
 use super::bit_flip::Corrupted;
 use super::links::Peers;
-use super::{operator, slow_network, Fault};
+use super::{operator, slow_network, tls, Fault};
 use crate::tape::Timed;
+use crate::world::security::Secured;
 use crate::world::{BrokerHost, Clients, Newest, Presence};
 
 /// A record of the applied faults.
@@ -103,6 +104,7 @@ pub struct FaultInjector {
     /// When all faults end.
     pub(super) end: Instant,
     pub(super) fault_log: Arc<Mutex<FaultLog>>,
+    pub(super) security: Secured,
     active: Arc<Mutex<ActiveFaults>>,
 }
 
@@ -114,7 +116,7 @@ impl FaultInjector {
         end: Instant,
         fault_log: Arc<Mutex<FaultLog>>,
     ) -> Self {
-        Self { brokers, clients, end, fault_log, active: Arc::default() }
+        Self { brokers, clients, end, fault_log, security: Secured::current(), active: Arc::default() }
     }
 
     /// Applies `faults`, whose times count from now, without the changes. Returns when the last one has ended.
@@ -124,7 +126,12 @@ impl FaultInjector {
         for Timed { at_ms, fault } in faults.into_iter().filter(|it| !operator::is_change(it.fault.kind())) {
             clock::sleep_until(start + Duration::from_millis(at_ms)).await;
             let injector = self.clone();
-            running.spawn(format!("fault {}", fault.kind()), async move { injector.inject(fault).await });
+            running.spawn(format!("fault {}", fault.kind()), async move {
+                match fault {
+                    Fault::SecureCluster => injector.secure_cluster().await,
+                    fault => injector.inject(fault).await,
+                }
+            });
         }
         // Tasks are joined only at the end. Joining wakes this task, so that a fault would otherwise influence the
         // schedule depending on the faults after it.
@@ -209,7 +216,7 @@ impl FaultInjector {
     }
 
     /// Applies a fault, and records when it was active.
-    async fn inject(&self, fault: Fault) {
+    pub(super) async fn inject(&self, fault: Fault) {
         let Some(fault) = self.aim(fault).await else { return };
         // A host that is no member has nothing to lose, so its faults excuse nothing. It may join while a link is slow or cut.
         let is_absent = fault.broker().is_some_and(|broker| !self.brokers[broker].is_member());
@@ -283,6 +290,7 @@ impl FaultInjector {
                 self.misresolve(&fault, [*broker, *other, *to], *for_ms).await
             }
             Fault::FailPoint { .. } => self.fail_point(&fault).await,
+            _ if tls::KINDS.contains(&fault.kind()) => self.tls_fault(&fault).await,
             _ => self.apply_to_disk(fault).await,
         }
     }

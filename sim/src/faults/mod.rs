@@ -13,6 +13,7 @@ mod display;
 pub mod fail_points;
 mod files;
 pub mod injector;
+mod kinds;
 mod links;
 pub mod log_damage;
 mod metadata;
@@ -21,6 +22,7 @@ mod process;
 pub mod slow_network;
 #[cfg(test)]
 mod tests;
+pub mod tls;
 pub mod unsynced;
 
 use std::collections::BTreeMap;
@@ -35,6 +37,7 @@ pub use self::files::FileKind;
 pub use self::links::Direction;
 use self::log_damage::{Harm, Scope};
 pub use self::metadata::MetadataHarm;
+use self::tls::{KeyHarm, Stranger};
 
 /// A fault of a tape. Brokers and clients are counted from 0. Faults of clients that the world does not have are
 /// ignored.
@@ -167,62 +170,21 @@ pub enum Fault {
     Balance { cancel_after_ms: u64 },
     /// A rate limits the replicas that moves add. Kafka's rates limit all that are not in sync.
     Throttle { is_kafkas: bool, bytes_per_s: u64, for_ms: u64 },
+    /// All brokers and clients get new certificates, from the same authority or from its successor.
+    TlsRotation { is_new_authority: bool },
+    /// The broker's certificate expires, and its connections are reset. By the end it has loaded a new one.
+    TlsExpiry { broker: usize, for_ms: u64 },
+    /// The broker's key files are half written. `choice` selects how far.
+    TlsFileDamage { broker: usize, harm: KeyHarm, choice: u64, for_ms: u64 },
+    /// Another host begins so many handshakes, and continues none.
+    TlsStall { broker: usize, at_peer_port: bool, count: u64, for_ms: u64 },
+    /// Another host tries a port with wrong credentials.
+    TlsStranger { broker: usize, at_peer_port: bool, stranger: Stranger },
+    /// The world has begun without its security, and gets it in two rolling restarts.
+    SecureCluster,
 }
 
 impl Fault {
-    /// The names of all kinds, for reports.
-    pub const KINDS: [&'static str; 49] = [
-        "kill",
-        "restart",
-        "pause",
-        "graceful-stop",
-        "reconfigure",
-        "power-loss",
-        "disk-slow",
-        "disk-stall",
-        "log-stall",
-        "disk-error",
-        "disk-full",
-        "disk-replace",
-        "bit-flip",
-        "link-slow",
-        "link-loss",
-        "link-cut",
-        "link-reset",
-        "peer-slow",
-        "peer-cut",
-        "peer-reset",
-        "client-crash",
-        "clock-jump",
-        "clock-drift",
-        "write-stall",
-        "file-damage",
-        "bad-start",
-        "metadata-damage",
-        "disk-restore",
-        "accept-error",
-        "client-pause",
-        "at-probe",
-        "peer-misresolved",
-        "segment-loss",
-        "log-damage",
-        "fail-point",
-        "peer-loss",
-        "address-change",
-        "at-unsynced",
-        "peer-throttle",
-        "slow-resolver",
-        "dead-address",
-        "join",
-        "promote",
-        "demote",
-        "remove",
-        "upgrade",
-        "reassign",
-        "balance",
-        "throttle",
-    ];
-
     /// Whether the fault ends at once, and so has no effect.
     pub fn lasts_no_time(&self) -> bool {
         match self {
@@ -281,6 +243,10 @@ impl Fault {
             | Self::DiskRestore { broker, .. }
             | Self::AcceptError { broker, .. }
             | Self::FailPoint { broker, .. }
+            | Self::TlsExpiry { broker, .. }
+            | Self::TlsFileDamage { broker, .. }
+            | Self::TlsStall { broker, .. }
+            | Self::TlsStranger { broker, .. }
             | Self::Join { broker }
             | Self::Promote { broker }
             | Self::Demote { broker }
@@ -293,6 +259,8 @@ impl Fault {
             | Self::Upgrade
             | Self::Reassign { .. }
             | Self::Balance { .. }
+            | Self::TlsRotation { .. }
+            | Self::SecureCluster
             | Self::Throttle { .. } => None,
         }
     }
@@ -307,6 +275,7 @@ impl Fault {
         match self {
             Self::Pause { broker, .. }
             | Self::AcceptError { broker, .. }
+            | Self::TlsExpiry { broker, .. }
             | Self::SlowResolver { broker, .. } => vec![*broker],
             Self::PeerCut { broker, other, .. }
             | Self::PeerSlow { broker, other, .. }
@@ -355,7 +324,8 @@ impl Fault {
             | Self::LinkReset { client, .. } => Some(*client),
             Self::ClientPause { client, .. } => Some(Some(*client)),
             Self::Remove { is_dead: true, .. } | Self::Throttle { is_kafkas: true, .. } => Some(None),
-            _ if operator::is_change(self.kind()) => None,
+            Self::TlsExpiry { .. } => Some(None),
+            _ if operator::is_change(self.kind()) || tls::KINDS.contains(&self.kind()) => None,
             _ => Some(None),
         }
     }
@@ -398,6 +368,9 @@ impl Fault {
             | Self::AddressChange { for_ms, .. }
             | Self::PeerCut { for_ms, .. }
             | Self::Throttle { for_ms, .. }
+            | Self::TlsExpiry { for_ms, .. }
+            | Self::TlsFileDamage { for_ms, .. }
+            | Self::TlsStall { for_ms, .. }
             | Self::LinkCut { for_ms, .. } => *for_ms,
             Self::Restart { .. }
             | Self::BitFlip { .. }
@@ -411,62 +384,10 @@ impl Fault {
             | Self::Remove { .. }
             | Self::Upgrade
             | Self::Reassign { .. }
+            | Self::TlsRotation { .. }
+            | Self::TlsStranger { .. }
+            | Self::SecureCluster
             | Self::Balance { .. } => 0,
-        }
-    }
-
-    /// The name of the fault's kind.
-    pub fn kind(&self) -> &'static str {
-        match self {
-            Self::Kill { .. } => "kill",
-            Self::Restart { .. } => "restart",
-            Self::Pause { .. } => "pause",
-            Self::GracefulStop { .. } => "graceful-stop",
-            Self::Reconfigure { .. } => "reconfigure",
-            Self::PowerLoss { .. } => "power-loss",
-            Self::DiskSlow { .. } => "disk-slow",
-            Self::DiskStall { .. } => "disk-stall",
-            Self::LogStall { .. } => "log-stall",
-            Self::DiskError { .. } => "disk-error",
-            Self::DiskFull { .. } => "disk-full",
-            Self::DiskReplace { .. } => "disk-replace",
-            Self::BitFlip { .. } => "bit-flip",
-            Self::SegmentLoss { .. } => "segment-loss",
-            Self::LogDamage { .. } => "log-damage",
-            Self::LinkSlow { .. } => "link-slow",
-            Self::LinkLoss { .. } => "link-loss",
-            Self::LinkCut { .. } => "link-cut",
-            Self::LinkReset { .. } => "link-reset",
-            Self::PeerSlow { .. } => "peer-slow",
-            Self::PeerLoss { .. } => "peer-loss",
-            Self::AddressChange { .. } => "address-change",
-            Self::PeerCut { .. } => "peer-cut",
-            Self::PeerThrottle { .. } => "peer-throttle",
-            Self::SlowResolver { .. } => "slow-resolver",
-            Self::DeadAddress { .. } => "dead-address",
-            Self::PeerReset { .. } => "peer-reset",
-            Self::PeerMisresolved { .. } => "peer-misresolved",
-            Self::ClientCrash { .. } => "client-crash",
-            Self::ClockJump { .. } => "clock-jump",
-            Self::ClockDrift { .. } => "clock-drift",
-            Self::WriteStall { .. } => "write-stall",
-            Self::FileDamage { .. } => "file-damage",
-            Self::BadStart { .. } => "bad-start",
-            Self::MetadataDamage { .. } => "metadata-damage",
-            Self::DiskRestore { .. } => "disk-restore",
-            Self::AcceptError { .. } => "accept-error",
-            Self::ClientPause { .. } => "client-pause",
-            Self::AtProbe { .. } => "at-probe",
-            Self::AtUnsynced { .. } => "at-unsynced",
-            Self::FailPoint { .. } => "fail-point",
-            Self::Join { .. } => "join",
-            Self::Promote { .. } => "promote",
-            Self::Demote { .. } => "demote",
-            Self::Remove { .. } => "remove",
-            Self::Upgrade => "upgrade",
-            Self::Reassign { .. } => "reassign",
-            Self::Balance { .. } => "balance",
-            Self::Throttle { .. } => "throttle",
         }
     }
 }

@@ -165,7 +165,9 @@ fn may_lose_records(fault: &Fault, leader: NodeId) -> bool {
         Fault::GracefulStop { broker, .. } | Fault::Reconfigure { broker, .. } => {
             *broker as i32 + 1 != leader.0
         }
-        _ if operator::is_change(fault.kind()) => fault.affected_client().is_some(),
+        _ if operator::is_change(fault.kind()) || fault.kind().starts_with("tls-") => {
+            fault.affected_client().is_some()
+        }
         _ => !["link-", "client-", "clock-"].iter().any(|family| fault.kind().starts_with(family)),
     }
 }

@@ -13,7 +13,7 @@ const TAKEN_OVER_WITHIN: Duration = Duration::from_secs(10);
 /// The first unexplained error.
 pub fn unexplained<'a>(errors: &'a [Logged], fault_log: &FaultLog) -> Option<&'a Logged> {
     errors.iter().find(|error| {
-        ![of_a_bad_disk, of_a_flip, of_a_damaged_file, of_damaged_metadata, of_a_lost_marker]
+        ![of_a_bad_disk, of_a_flip, of_a_damaged_file, of_damaged_metadata, of_a_lost_marker, of_spoilt_keys]
             .iter()
             .any(|explains| explains(error, fault_log))
     })
@@ -47,6 +47,10 @@ fn of_damaged_metadata(error: &Logged, fault_log: &FaultLog) -> bool {
     fault_log.damaged_metadata.iter().any(|(node, at)| *node == error.node && *at <= error.at)
         && error.line.contains("the metadata log in")
         && error.line.contains("cannot be used")
+}
+
+fn of_spoilt_keys(error: &Logged, fault_log: &FaultLog) -> bool {
+    fault_log.explains_key_error(&error.line, error.at)
 }
 
 /// A leader ends a transaction by itself only if its topic may have lost the marker.

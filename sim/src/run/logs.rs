@@ -8,7 +8,7 @@ use std::time::Duration;
 use madsim::time::TimeHandle;
 use norn_env::sim::node;
 use tracing::field::{Field, Visit};
-use tracing::{Event, Level, Subscriber};
+use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::filter::{filter_fn, LevelFilter, Targets};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
@@ -16,6 +16,8 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::EnvFilter;
+
+use super::secrets::{self, Search};
 
 /// The most errors that are kept.
 const ERRORS_MAX: usize = 1_000;
@@ -73,14 +75,15 @@ thread_local! {
 
 /// Installs the subscriber of this process. An invalid filter lets all lines through. `records` keeps lines for [`lines`].
 pub fn install(filter: Option<&str>, records: bool) {
-    let errors = filter_fn(|metadata| metadata.is_event() && *metadata.level() == Level::ERROR);
-    let errors = errors.with_max_level_hint(LevelFilter::ERROR);
+    let is_error = |metadata: &Metadata<'_>| metadata.is_event() && *metadata.level() == Level::ERROR;
+    let judged = filter_fn(move |metadata| is_error(metadata) || secrets::reads(metadata));
+    let judged = judged.with_max_level_hint(LevelFilter::DEBUG);
     if filter.is_none() && !records {
         // madsim enters a span at each poll, which is expensive. Only a filter of the whole subscriber disables spans.
-        let _is_second_run = tracing_subscriber::registry().with(Keep).with(errors).try_init();
+        let _is_second_run = tracing_subscriber::registry().with(Keep).with(Search).with(judged).try_init();
         return;
     }
-    let keep = Keep.with_filter(errors);
+    let keep = Keep.and_then(Search).with_filter(judged);
     let printed = filter.map(|filter| {
         // madsim's span would name the node a second time. A later directive of the user replaces this one.
         let with_default = |filter| EnvFilter::try_new(format!("madsim=off,{filter}"));

@@ -4,6 +4,7 @@ mod errors;
 mod heartbeat;
 pub mod logs;
 mod panics;
+pub mod secrets;
 pub mod waits;
 mod watchdog;
 

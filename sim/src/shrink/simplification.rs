@@ -40,6 +40,7 @@ pub enum Simplification {
     Brokers(usize),
     NoReseeds,
     NoBuggify,
+    NoTls,
     UsualLimits,
     /// The network loses and resets nothing by itself.
     ReliableNetwork,
@@ -66,6 +67,7 @@ impl Simplification {
             Self::NoIdlePartitions,
             Self::NoReseeds,
             Self::NoBuggify,
+            Self::NoTls,
             Self::UsualLimits,
             Self::ReliableNetwork,
             Self::RightClocks,
@@ -85,6 +87,7 @@ impl Simplification {
         match self {
             Self::Brokers(count) => keep_brokers(&mut tape, *count),
             Self::NoReseeds => tape.reseeds.clear(),
+            Self::NoTls => tape.world.security.tls = None,
             Self::NoBuggify => tape.world.buggify = false,
             Self::UsualLimits => tape.world.small_limits = false,
             Self::ReliableNetwork => tape.world.net.heal(),
@@ -134,6 +137,7 @@ impl fmt::Display for Simplification {
         match self {
             Self::Brokers(count) => write!(f, "{count} brokers"),
             Self::NoReseeds => f.write_str("the random choices of its seed"),
+            Self::NoTls => f.write_str("no TLS"),
             Self::NoBuggify => f.write_str("no rare branches"),
             Self::ReliableNetwork => f.write_str("a reliable network"),
             Self::RightClocks => f.write_str("right clocks"),

@@ -25,6 +25,7 @@ impl Tape {
             net: net(&stream("tape/net")),
             buggify: stream("tape/buggify").chance(0.7),
             small_limits: false,
+            security: Default::default(),
             phases,
         };
         let shape =
@@ -54,6 +55,7 @@ impl Tape {
         tape.fit_journals();
         super::racks::complete(&mut tape.world.brokers);
         limits::draw(&stream("tape/small-limits"), &mut tape);
+        super::security::draw(&mut tape);
         tape
     }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::schedule::{self, CALM_MS};
 use super::{focus, Reseed, Tape, Timed};
-use crate::faults::Fault;
+use crate::faults::{tls, Fault};
 use crate::probes;
 
 /// The time for which each fault of a fork waits for its probe. The next one begins then.
@@ -98,8 +98,10 @@ fn add_kinds(rng: &Stream, tape: &mut Tape, span_ms: Range<u64>, kinds: &[&str])
     let mut at_ms = span_ms.start + rng.below(MORE_EVERY_MS);
     while at_ms < span_ms.end && !kinds.is_empty() {
         let target = (rng.below(tape.world.brokers.len() as u64) as usize, schedule::lasts_ms(rng));
-        let mut fault =
-            schedule::fault(rng.pick::<&str>(&kinds), rng, &tape.world, tape.clients.client_count(), target);
+        let mut fault = match *rng.pick(&kinds) {
+            kind if tls::KINDS.contains(&kind) => super::tls::fault(kind, rng, &tape.world, target),
+            kind => schedule::fault(kind, rng, &tape.world, tape.clients.client_count(), target),
+        };
         // Each second jump undoes the one before. Many would add up to an hour, and a broker then rightly refuses the clients' timestamps.
         if let Fault::ClockJump { broker, by_ms } = &mut fault {
             if jumped_ms[*broker] != 0 {

@@ -75,5 +75,12 @@ impl Tape {
 
 /// One broker on the default network, without rare branches or small limits.
 fn calm_world(broker: BrokerNode, phases: Phases) -> World {
-    World { brokers: vec![broker], net: NetConfig::default(), buggify: false, small_limits: false, phases }
+    World {
+        brokers: vec![broker],
+        net: NetConfig::default(),
+        buggify: false,
+        small_limits: false,
+        security: Default::default(),
+        phases,
+    }
 }

@@ -14,6 +14,8 @@ mod limits;
 mod quorum;
 mod racks;
 mod schedule;
+mod security;
+mod tls;
 mod transactions;
 mod validation;
 
@@ -29,8 +31,10 @@ pub use fork::{Aim, Fork, More};
 use norn_clients::workload::Plan;
 use norn_env::sim::disk::Latency;
 use norn_env::sim::net::NetConfig;
+pub use security::Security;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+pub use tls::{ClientAuth, Tls};
 
 use crate::faults::Fault;
 
@@ -78,6 +82,8 @@ pub struct World {
     /// Whether some internal limits of the brokers are small. The seed determines which.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub small_limits: bool,
+    #[serde(default, skip_serializing_if = "Security::is_off")]
+    pub security: Security,
     pub phases: Phases,
 }
 
@@ -240,10 +246,11 @@ impl Tape {
         saved.map_err(|source| TapeError::Write { path: path.display().to_string(), source })
     }
 
-    /// The same world with its first broker alone.
+    /// The same world with its first broker alone, and open to all.
     #[cfg(test)]
     pub fn with_one_broker(mut self) -> Tape {
         self.world.brokers.truncate(1);
+        self.world.security = Security::default();
         let config = &mut self.world.brokers[0].config;
         config.remove("controller.quorum.voters");
         if config.remove(changes::ROLES).is_some() {

@@ -7,7 +7,7 @@ use norn_env::sim::Stream;
 use super::{config, BrokerNode, Timed, World};
 use crate::faults::fail_points::{self, FAIL_POINTS};
 use crate::faults::{
-    log_damage, operator, slow_network, Direction, DiskVerb, Fault, FileKind, Mistake, Strike,
+    log_damage, operator, slow_network, tls, Direction, DiskVerb, Fault, FileKind, Mistake, Strike,
 };
 use crate::probes::KNOWN;
 
@@ -51,7 +51,9 @@ pub fn draw(rng: &Stream, world: &World, clients: usize) -> Vec<Timed> {
     let end = world.phases.chaos_ms - CALM_MS;
     let mut faults = vec![];
     while faults.is_empty() {
-        for kind in Fault::KINDS.into_iter().filter(|kind| !operator::is_change(kind)) {
+        for kind in
+            Fault::KINDS.into_iter().filter(|kind| !operator::is_change(kind) && !tls::KINDS.contains(kind))
+        {
             if !rng.chance(probability(kind)) || !world.permits(kind) {
                 continue;
             }
@@ -80,6 +82,7 @@ impl World {
             "disk-restore" => self.brokers.len() > 1 && self.brokers[0].dir_count() > 1,
             "segment-loss" | "log-damage" | "fail-point" | "address-change" => self.brokers.len() > 1,
             kind if operator::is_change(kind) => self.is_changing(),
+            kind if tls::KINDS.contains(&kind) => super::tls::permits(self, kind),
             kind if is_fail_point(kind) || slow_network::KINDS.contains(&kind) => self.brokers.len() > 1,
             kind => self.brokers.len() > 1 || !kind.starts_with("peer-"),
         }

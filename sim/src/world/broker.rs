@@ -104,6 +104,12 @@ pub struct BrokerHost {
 #[error("the broker's settings are rejected: {0}")]
 pub struct ConfigRejected(String);
 
+/// Whether a broker accepts these settings, or why not.
+#[cfg(test)]
+pub(super) fn is_accepted(settings: &BTreeMap<String, String>) -> Result<(), String> {
+    process::config(settings).map(drop).map_err(|rejected| rejected.to_string())
+}
+
 impl BrokerHost {
     /// Creates the host and starts its broker, unless that has yet to join.
     pub fn build(index: usize, spec: BrokerNode) -> Result<Self, ConfigRejected> {

@@ -19,6 +19,7 @@ mod permits;
 mod recovery;
 mod replicas;
 mod retention;
+pub mod security;
 mod slow_disks;
 mod slow_network;
 mod stability;
@@ -41,6 +42,7 @@ use norn_env::sim::disk::Latency;
 use norn_env::sim::{self, world, ClockCtl};
 use norn_env::{clock, task};
 pub use recovery::Aftermath;
+use security::Secured;
 pub use stored::segment_name;
 use tokio::sync::watch;
 
@@ -96,6 +98,7 @@ pub async fn execute(
     if tape.world.small_limits {
         sim::probes::use_small_limits();
     }
+    Secured::install(&tape);
     let mut brokers = vec![];
     for (index, spec) in tape.world.brokers.iter().enumerate() {
         brokers.push(BrokerHost::build(index, spec.clone())?);
@@ -243,7 +246,11 @@ async fn conclude(
         findings.extend(stop_brokers(brokers, &fault_log).await);
     }
     let exits = brokers.iter().flat_map(BrokerHost::exits);
-    findings.extend(exits.filter(|exit| !exit.explained).map(|exit| unexplained(&exit)));
+    let lacks_keys = |exit: &Exit| {
+        !exit.served && exit.error.as_ref().is_some_and(|error| fault_log.explains_key_error(error, exit.at))
+    };
+    findings.extend(exits.filter(|exit| !exit.explained && !lacks_keys(exit)).map(|exit| unexplained(&exit)));
+    findings.extend(Secured::current().leaks());
     Outcome { judged: true, findings, fault_log, context, stats: history.with(Stats::of), terms: None, waits }
 }
 
@@ -298,6 +305,9 @@ async fn inspect(
     }
     if let Some(baseline) = baseline {
         findings.extend(baseline.check(nodes).await);
+    }
+    if findings.is_empty() {
+        findings.extend(security::check::after_faults(tape.seed, nodes, hosts.len() > 1).await);
     }
     if findings.is_empty() {
         findings.extend(slow_network::check(tape.seed, brokers, addresses(brokers)).await);

@@ -1,10 +1,13 @@
 //! Replaces libc's `syscall` in simulation binaries, for the entropy that madsim misses.
 //!
-//! getrandom 0.2 (and so rand 0.8, and raft-rs's election timeouts) calls `syscall(SYS_getrandom)`, but madsim
-//! replaces only libc's `getrandom`. This turns the first into the second. It works on x86_64 and aarch64 Linux,
-//! where a variadic call passes integers as a fixed one does.
+//! getrandom 0.2 (and so ring's keys, and rand 0.8) calls `syscall(SYS_getrandom)`, but madsim replaces only libc's
+//! `getrandom`, with the generator that also orders tasks. Here each node has a stream of its own, so that one handshake
+//! more does not change the order of all tasks. It works on x86_64 and aarch64 Linux, where a variadic call passes
+//! integers as a fixed one does.
 
 use libc::{c_int, c_long, c_void};
+
+use super::{node, try_world};
 
 type SyscallFn = unsafe extern "C" fn(c_long, c_long, c_long, c_long, c_long, c_long, c_long) -> c_long;
 
@@ -22,7 +25,7 @@ fn next_syscall() -> SyscallFn {
     unsafe { std::mem::transmute::<usize, SyscallFn>(next) }
 }
 
-/// libc's `syscall`, except that random bytes come from libc's `getrandom`, which madsim replaces.
+/// libc's `syscall`, except that in a world random bytes come from the stream of the calling node.
 ///
 /// # Safety
 /// As libc's.
@@ -37,7 +40,15 @@ pub unsafe extern "C" fn syscall(
     f: c_long,
 ) -> c_long {
     if number == libc::SYS_getrandom {
-        return libc::getrandom(a as *mut c_void, b as usize, c as u32) as c_long;
+        // The first call of a process asks for no bytes, to learn whether the kernel has it. It must leave no mark on a world.
+        let Some(world) = try_world().filter(|_| b > 0) else {
+            return libc::getrandom(a as *mut c_void, b as usize, c as u32) as c_long;
+        };
+        // The buffer may be uninitialised.
+        std::ptr::write_bytes(a as *mut u8, 0, b as usize);
+        let stream = world.streams().stream(&format!("entropy/{}", node::current()));
+        stream.fill(std::slice::from_raw_parts_mut(a as *mut u8, b as usize));
+        return b;
     }
     next_syscall()(number, a, b, c, d, e, f)
 }

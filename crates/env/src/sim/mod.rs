@@ -15,6 +15,7 @@ pub mod net;
 pub mod node;
 pub mod pending;
 pub mod probes;
+pub mod provided;
 pub mod random;
 pub mod recording;
 mod run;

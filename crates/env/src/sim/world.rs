@@ -16,6 +16,7 @@ use super::disk::DiskSim;
 use super::net::{Net, NetConfig};
 use super::node::{self, Names};
 use super::probes::Probes;
+use super::provided::Provided;
 use super::random::RandomStreams;
 use super::timers::Timers;
 use super::trace::Trace;
@@ -46,6 +47,7 @@ pub struct World {
     pub(crate) timers: Timers,
     pub(crate) waits: Arc<Registry>,
     pub(crate) probes: Probes,
+    pub(crate) provided: Provided,
     pub(crate) clocks: Clocks,
     pub(crate) net: Net,
 }
@@ -59,6 +61,7 @@ impl World {
             spawned: AtomicU64::new(0),
             timers: Timers::new(time.clone(), trace.clone()),
             waits: Arc::default(),
+            provided: Provided::default(),
             probes: Probes::new(options.buggify, seed, streams.stream("buggify")),
             clocks: Clocks::default(),
             net: Net::new(options.net.clone(), streams.stream("network"), time.clone(), trace.clone()),

@@ -12,10 +12,11 @@ use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
 use kafka_protocol::protocol::StrBytes;
 use kafka_protocol::protocol::{Message, Request};
 use norn_env::clock::{self, Instant};
-use norn_env::net::{ReadHalf, Stream, WriteHalf};
+use norn_env::net::{ReadHalf, WriteHalf};
 use norn_env::{select, task};
 use tokio::sync::{mpsc, oneshot};
 
+use super::access::Access;
 use super::allowance;
 use super::error::CallError;
 use super::first_error::{codes, first_error};
@@ -96,7 +97,7 @@ impl Connection {
     ) -> Result<Self, CallError> {
         let deadline = clock::now() + who.request_timeout;
         let known_open = who.history.now();
-        let stream = Stream::connect(addr, deadline).await.map_err(|_| CallError::Lost)?;
+        let stream = Access::of(addr).connect(deadline).await.map_err(|_| CallError::Lost)?;
         let (reader, writer) = stream.split();
         let (outgoing, queue) = mpsc::channel(QUEUE);
         let waiting =

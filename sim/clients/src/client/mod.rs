@@ -2,6 +2,7 @@
 //! reconnect. The client tracks metadata, leaders and coordinators, and records malformed responses and timeouts
 //! itself. The workload decides what to send.
 
+mod access;
 mod allowance;
 mod batch;
 mod cluster;
@@ -17,6 +18,7 @@ mod records;
 mod transactional;
 mod wire;
 
+pub use access::{Access, AccessSource};
 pub use batch::{Compression, Defect, Sequenced};
 pub use cluster::{ClientOptions, Cluster, VersionChoice};
 pub use connection::{Connection, Pending, REQUESTS};

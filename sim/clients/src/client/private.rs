@@ -9,6 +9,7 @@ use norn_env::net::Stream;
 use norn_env::task;
 use serde_json::Value;
 
+use super::access::Access;
 use super::error::CallError;
 use super::wire::next_frame;
 
@@ -19,7 +20,7 @@ const HEADER_LEN: usize = 10;
 
 /// Sends one command over a connection of its own, and returns the answer.
 pub async fn call_private(addr: SocketAddr, command: &Value, deadline: Instant) -> Result<Value, CallError> {
-    let stream = Stream::connect(addr, deadline).await.map_err(|_| CallError::Lost)?;
+    let stream = Access::of(addr).connect(deadline).await.map_err(|_| CallError::Lost)?;
     let exchange = clock::timeout_at(deadline, exchange(stream, frame(command)));
     let answer = task::wait(|| format!("the answer to {command}"), exchange).await;
     answer.unwrap_or(Err(CallError::TimedOut))

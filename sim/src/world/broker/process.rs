@@ -10,6 +10,7 @@ use norn_env::task;
 use tokio::sync::watch;
 
 use super::{ConfigRejected, Exit, Presence, Process, State};
+use crate::world::security::Secured;
 
 /// A part of the error with which a removed node ends.
 const REMOVED: &str = "was removed from its cluster";
@@ -17,7 +18,7 @@ const REMOVED: &str = "was removed from its cluster";
 /// Runs one process of the broker.
 pub(super) async fn run(index: usize, state: Arc<Mutex<State>>, changed: Arc<watch::Sender<u64>>) {
     let (trigger, shutdown) = task::shutdown();
-    let settings = {
+    let mut settings = {
         let mut state = state.lock().expect("no holder panics");
         // The node of a spare host begins with the others.
         if state.process != Process::Running {
@@ -29,6 +30,7 @@ pub(super) async fn run(index: usize, state: Arc<Mutex<State>>, changed: Arc<wat
         state.trigger = Some(trigger);
         state.settings.clone()
     };
+    Secured::current().add_settings(index, &mut settings);
     let shared = state.clone();
     let broker = task::spawn("broker", async move {
         let config = config(&settings).map_err(|error| error.to_string())?;

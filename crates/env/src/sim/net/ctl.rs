@@ -1,5 +1,6 @@
 //! Controls the simulated network.
 
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -32,6 +33,19 @@ pub struct Cut {
     pub since: Duration,
 }
 
+/// Bytes that a process sends.
+pub struct Segment<'a> {
+    /// The number of the connection.
+    pub conn: u64,
+    /// The index of the sender in `ends`.
+    pub side: usize,
+    /// The address that has connected, and the one that has accepted.
+    pub ends: [SocketAddr; 2],
+    pub bytes: &'a [u8],
+}
+
+pub(super) type Tap = Box<dyn FnMut(Segment<'_>) + Send>;
+
 /// Controls the network of a world. Nodes are keys, see [`crate::sim::node`].
 pub struct NetCtl(Arc<World>);
 
@@ -48,6 +62,11 @@ impl NetCtl {
     /// Changes the configuration of the network from now on.
     pub fn configure(&self, change: impl FnOnce(&mut NetConfig)) {
         self.with(|state| change(&mut state.config));
+    }
+
+    /// Shows `tap` all bytes that are sent from now on. It must not use the network.
+    pub fn tap(&self, tap: impl FnMut(Segment<'_>) + Send + 'static) {
+        self.with(|state| state.tap = Some(Box::new(tap)));
     }
 
     /// Sets the latency between any two hosts, one way.

@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
-pub use ctl::{Cut, NetCtl, Stats};
+pub use ctl::{Cut, NetCtl, Segment, Stats};
 use madsim::time::TimeHandle;
 use serde::{Deserialize, Serialize};
 use state::State;

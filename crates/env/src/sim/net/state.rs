@@ -11,7 +11,7 @@ use bytes::{BufMut, Bytes};
 
 use super::conn::{Ack, Conn, Item, Side};
 use super::connect::Listening;
-use super::ctl::Stats;
+use super::ctl::{Segment, Stats, Tap};
 use super::events::Event;
 use super::link::Links;
 use super::{NetConfig, Stream};
@@ -52,6 +52,7 @@ pub(super) struct State {
     /// Numbers for connections, listeners, events and stalls.
     last_id: u64,
     pub(super) stats: Stats,
+    pub(super) tap: Option<Tap>,
     /// To wake when the state is unlocked.
     pub(super) woken: Vec<Waker>,
     /// To drop when the state is unlocked.
@@ -71,6 +72,7 @@ impl State {
             events: BTreeMap::new(),
             last_id: 0,
             stats: Stats::default(),
+            tap: None,
             woken: vec![],
             dropped: vec![],
         };
@@ -165,6 +167,7 @@ impl State {
             self.links.throttled_to(src, dst).map(|rate| (rate / THROTTLED_PIECES_PER_S).max(1) as usize);
         let mut cuts = piece.map_or_else(|| self.cuts(n), |piece| (piece..n).step_by(piece).collect());
         cuts.push(n);
+        let ends = self.conns[&id].ends.each_ref().map(|end| end.addr);
         let mut at = 0;
         for cut in cuts {
             let arrival = self.arrival(id, side, cut - at);
@@ -177,6 +180,9 @@ impl State {
                 }
                 at += piece.len();
                 if !piece.is_empty() {
+                    if let Some(tap) = &mut self.tap {
+                        tap(Segment { conn: id, side, ends, bytes: &piece });
+                    }
                     pipe.flight.push_back((arrival, Item::Data(piece)));
                 }
             }

@@ -1,0 +1,39 @@
+//! How a client reaches a broker: what a real one has in its configuration file. Every connection of a client begins here.
+
+use std::io;
+use std::net::SocketAddr;
+
+use norn_env::clock::{self, Instant};
+use norn_env::net::Stream;
+use norn_env::tls::ClientTls;
+
+/// The settings for one connection.
+#[derive(Clone)]
+pub struct Access {
+    /// The listener that the client uses on the broker's host.
+    pub addr: SocketAddr,
+    pub tls: Option<ClientTls>,
+}
+
+/// Gives the calling client its settings for a broker's address. A simulated world provides one if it is secured.
+pub struct AccessSource(pub Box<dyn Fn(SocketAddr) -> Access + Send + Sync>);
+
+impl Access {
+    /// Plaintext, and no login.
+    pub fn open(addr: SocketAddr) -> Self {
+        Self { addr, tls: None }
+    }
+
+    /// The settings of the calling client for this broker.
+    pub fn of(addr: SocketAddr) -> Self {
+        norn_env::testing::provided::<AccessSource>().map_or(Self::open(addr), |source| (source.0)(addr))
+    }
+
+    /// Connects, and completes the handshake.
+    pub async fn connect(&self, deadline: Instant) -> io::Result<Stream> {
+        let stream = Stream::connect(self.addr, deadline).await?;
+        let Some(tls) = &self.tls else { return Ok(stream) };
+        let host = self.addr.ip().to_string();
+        clock::timeout_at(deadline, Box::pin(stream.connect_tls(tls, &host))).await?
+    }
+}

@@ -1,0 +1,120 @@
+//! Faults of worlds with TLS. Only an expired certificate excuses anything: clients must not notice the others.
+
+mod securing;
+
+use std::time::Duration;
+
+use norn_env::clock;
+use norn_env::sim::{ClockCtl, NetCtl};
+use norn_env::task::Tasks;
+
+use super::injector::{FaultInjector, FaultLog};
+use super::Fault;
+use crate::world::security::{directory, Keys, Visitor};
+pub use crate::world::security::{KeyHarm, Stranger};
+
+pub const KINDS: [&str; 6] =
+    ["tls-rotation", "tls-expiry", "tls-file-damage", "tls-stall", "tls-stranger", "secure-cluster"];
+
+/// How long a certificate that is about to expire stays valid after the broker has loaded it. Certificates count whole seconds.
+pub const EXPIRES_AFTER_MS: u64 = 2_000;
+const POLL_MS: u64 = 50;
+
+impl FaultLog {
+    /// Whether a text names a key file that a fault had spoilt by this time.
+    pub fn explains_key_error(&self, text: &str, at: Duration) -> bool {
+        self.periods.iter().filter(|period| *period.span.start() <= at).any(|period| match period.fault {
+            Fault::TlsExpiry { broker, .. } | Fault::TlsFileDamage { broker, .. } => {
+                text.contains(&directory(broker))
+            }
+            _ => false,
+        })
+    }
+}
+
+impl FaultInjector {
+    /// Applies a fault of one of [`KINDS`], unless the world is still being secured.
+    pub(super) async fn tls_fault(&self, fault: &Fault) {
+        let Some(keys) = self.security.keys.as_ref().filter(|_| self.security.is_complete()) else { return };
+        let visitor = |broker: usize, at_peer_port| Visitor {
+            keys: keys.clone(),
+            host: self.brokers[broker].clone(),
+            at_peer_port,
+        };
+        match *fault {
+            Fault::TlsRotation { is_new_authority } => self.rotate(fault, keys, is_new_authority).await,
+            Fault::TlsExpiry { broker, for_ms } => self.expire(fault, keys, broker, for_ms).await,
+            Fault::TlsFileDamage { broker, harm, choice, for_ms } => {
+                let Some(_claim) = keys.claim() else { return };
+                self.note(fault);
+                keys.damage(broker, harm, choice);
+                self.renew_after(keys, broker, for_ms).await;
+            }
+            Fault::TlsStall { broker, at_peer_port, count, for_ms } => {
+                self.note(fault);
+                let mut stalls = Tasks::new();
+                for number in 0..count {
+                    let stall = visitor(broker, at_peer_port).stall(for_ms + number, self.after_ms(for_ms));
+                    stalls.spawn("stalled handshake", stall);
+                }
+                while stalls.join_next().await.is_some() {}
+            }
+            Fault::TlsStranger { broker, at_peer_port, stranger } => {
+                self.note(fault);
+                let visitor = visitor(broker, at_peer_port);
+                let admitted = clock::timeout_at(self.end, visitor.try_as(stranger, false)).await;
+                self.fault_log.lock().expect("no holder panics").findings.extend(admitted.ok().flatten());
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether a fault that takes this long ends with the others.
+    fn has_time_for(&self, time: Duration) -> bool {
+        clock::now() + time <= self.end
+    }
+
+    async fn rotate(&self, fault: &Fault, keys: &Keys, is_new_authority: bool) {
+        let Some(_claim) = keys.claim().filter(|_| self.has_time_for(3 * keys.tls.reloaded_within())) else {
+            return;
+        };
+        self.note(fault);
+        match is_new_authority {
+            true => keys.replace_authority().await,
+            false => keys.renew_all(),
+        }
+    }
+
+    /// The certificate expires by the broker's own clock. Other clocks find it expired minutes earlier, or later.
+    async fn expire(&self, fault: &Fault, keys: &Keys, broker: usize, for_ms: u64) {
+        let Some(_claim) = keys.claim().filter(|_| self.has_time_for(Duration::from_millis(for_ms))) else {
+            return;
+        };
+        self.note(fault);
+        let (key, reloaded_ms) = (self.brokers[broker].key, keys.tls.reloaded_within().as_millis() as u64);
+        let valid_ms = (reloaded_ms + EXPIRES_AFTER_MS).min(for_ms);
+        // The last second of a certificate is still valid.
+        let last_ms = clock::wall_ms() + ClockCtl::current().error_ms(key) + valid_ms as i64 - 1_000;
+        keys.let_expire(broker, last_ms);
+        self.wait_ms(valid_ms).await;
+        NetCtl::current().reset_connections(key, None);
+        self.wait_ms(for_ms.saturating_sub(valid_ms + reloaded_ms)).await;
+        keys.renew(broker);
+        self.wait_ms(reloaded_ms).await;
+    }
+
+    /// Repairs a broker's files after some time. If they keep a process from starting, the operator repairs them at once.
+    async fn renew_after(&self, keys: &Keys, broker: usize, for_ms: u64) {
+        let (host, until) = (&self.brokers[broker], self.after_ms(for_ms));
+        let exits = host.exits().len();
+        let is_refused = || host.exits()[exits..].iter().any(|exit| !exit.served);
+        while clock::now() < until && !is_refused() {
+            self.wait_ms(POLL_MS).await;
+        }
+        keys.renew(broker);
+        if is_refused() {
+            host.keep_stopped();
+            host.allow_start();
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! `secure-cluster`: an operator secures a running cluster with two rolling restarts, as the manual says.
+
+use crate::faults::injector::FaultInjector;
+use crate::faults::Fault;
+use crate::world::security::Stage;
+
+const POLL_MS: u64 = 100;
+/// How often the operator looks whether a node serves, before the next one is restarted regardless. Other faults may hold it down.
+const POLLS_MAX: u32 = 40;
+/// How long a node then has to catch up.
+const CATCHES_UP_MS: u64 = 500;
+
+impl FaultInjector {
+    /// Each step is a fault of its own, with its own excuses. What is left when the faults end follows without a pause.
+    pub(in crate::faults) async fn secure_cluster(&self) {
+        if self.security.stage() != Stage::Open {
+            return;
+        }
+        self.note(&Fault::SecureCluster);
+        self.roll(Stage::Mixed).await;
+        self.security.move_clients();
+        for broker in 0..self.brokers.len() {
+            self.inject(Fault::LinkReset { broker, client: None }).await;
+        }
+        self.wait_ms(CATCHES_UP_MS).await;
+        self.roll(Stage::Secured).await;
+        self.security.complete();
+    }
+
+    /// Returns when no process of an earlier stage is left.
+    async fn roll(&self, stage: Stage) {
+        self.security.enter(stage);
+        let former = Vec::from_iter(self.brokers.iter().map(|host| host.incarnation()));
+        for (host, former) in self.brokers.iter().zip(former) {
+            let is_left = || host.is_running() && host.incarnation() == former;
+            if is_left() {
+                self.inject(Fault::GracefulStop { broker: host.index, down_ms: POLL_MS }).await;
+            }
+            // Another fault has asked it to stop, and kills it if it does not.
+            if is_left() && host.is_member() {
+                host.ended().await;
+            }
+            for _ in 0..POLLS_MAX {
+                if !host.is_member() || host.monitor().is_some() {
+                    break;
+                }
+                self.wait_ms(POLL_MS).await;
+            }
+            self.wait_ms(if host.is_member() { CATCHES_UP_MS } else { 0 }).await;
+        }
+    }
+}

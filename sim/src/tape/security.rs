@@ -1,0 +1,35 @@
+//! What protects the ports of a world. The brokers' settings follow from it when their processes start, so one field turns it off.
+
+use norn_env::sim::Stream;
+use serde::{Deserialize, Serialize};
+
+use super::tls::{self, Tls};
+use super::Tape;
+use crate::faults::Fault;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Security {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<Tls>,
+}
+
+impl Security {
+    /// Whether all ports are open to anyone.
+    pub fn is_off(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl Tape {
+    /// Whether the world begins without its security, and gets it among the faults.
+    pub fn is_secured_later(&self) -> bool {
+        self.world.security.tls.is_some() && self.faults.iter().any(|it| it.fault == Fault::SecureCluster)
+    }
+}
+
+/// Secures some worlds.
+pub(super) fn draw(tape: &mut Tape) {
+    let seed = tape.seed;
+    let stream = |name: &str| Stream::detached(seed, name);
+    tls::draw(&stream("tape/tls"), tape);
+}

@@ -1,0 +1,117 @@
+//! Worlds with TLS on all ports, and the faults that need it.
+
+use std::time::Duration;
+
+use norn_env::sim::Stream;
+use serde::{Deserialize, Serialize};
+
+use super::schedule::{self, CALM_MS};
+use super::{Tape, Timed, World};
+use crate::faults::tls::{self, KeyHarm, Stranger};
+use crate::faults::{operator, Fault};
+
+/// The share of the worlds that have TLS.
+const WITH_TLS: f64 = 0.1;
+/// The share of those that begin without it, if they have so many founders at most. More are not restarted twice in time.
+const SECURED_LATER: f64 = 0.35;
+const FOUNDERS_MAX: usize = 5;
+/// The probability that such a world has a kind of fault, and the mean time between two of that kind.
+const KIND_ENABLED: f64 = 0.7;
+const EVERY_MS: u64 = 15_000;
+/// How long a broker may need to read and decode its files.
+const LOADED_WITHIN_MS: u64 = 500;
+
+/// TLS on the ports for clients and for nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tls {
+    /// `ssl.client.auth` of the clients' port.
+    pub client_auth: ClientAuth,
+    /// Whether the brokers speak only TLS 1.2, whose handshake takes a round trip more.
+    pub is_old_version: bool,
+    /// Whether each node has a subject of its own, and `peer.principals` names all. Otherwise they share one.
+    pub names_peers: bool,
+    /// The interval at which a broker reads its files.
+    pub reload_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ClientAuth {
+    None,
+    /// Half of the clients have a certificate.
+    Requested,
+    Required,
+}
+
+impl Tls {
+    /// The time after which a running broker uses the files that were written.
+    pub fn reloaded_within(&self) -> Duration {
+        Duration::from_millis(self.reload_ms + LOADED_WITHIN_MS)
+    }
+}
+
+/// Gives some worlds TLS, and its faults if they have any others.
+pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
+    if !rng.chance(WITH_TLS) {
+        return;
+    }
+    tape.world.security.tls = Some(Tls {
+        client_auth: *rng.pick(&[ClientAuth::None, ClientAuth::Requested, ClientAuth::Required]),
+        is_old_version: rng.chance(0.2),
+        names_peers: rng.chance(0.5),
+        reload_ms: if rng.chance(0.2) { 5_000 } else { rng.range(200..2_000) },
+    });
+    if tape.faults.iter().all(|timed| operator::is_change(timed.fault.kind())) {
+        return;
+    }
+    let world = &tape.world;
+    let founders = world.brokers.iter().filter(|host| !host.is_newcomer()).count();
+    if founders <= FOUNDERS_MAX && rng.chance(SECURED_LATER) {
+        tape.faults.push(Timed { at_ms: rng.range(500..20_000), fault: Fault::SecureCluster });
+    }
+    for kind in tls::KINDS.into_iter().filter(|kind| permits(world, kind) && rng.chance(KIND_ENABLED)) {
+        let mut at_ms = rng.range(500..2 * EVERY_MS);
+        while at_ms < world.phases.chaos_ms.saturating_sub(CALM_MS) {
+            let target = (rng.below(world.brokers.len() as u64) as usize, schedule::lasts_ms(rng));
+            tape.faults.push(Timed { at_ms, fault: fault(kind, rng, world, target) });
+            at_ms += rng.range(EVERY_MS / 10..2 * EVERY_MS);
+        }
+    }
+    tape.faults.sort_by_key(|timed| timed.at_ms);
+}
+
+/// Whether a fault of one of [`tls::KINDS`] can be added to the world at any time.
+pub(super) fn permits(world: &World, kind: &str) -> bool {
+    world.security.tls.is_some() && kind != Fault::SecureCluster.kind()
+}
+
+/// A fault of a kind that the world [`permits`].
+pub(super) fn fault(kind: &str, rng: &Stream, world: &World, (broker, for_ms): (usize, u64)) -> Fault {
+    let reloaded_ms = world.security.tls.as_ref().map_or(0, |tls| tls.reloaded_within().as_millis() as u64);
+    let at_peer_port = world.brokers.len() > 1 && rng.chance(0.7);
+    match kind {
+        "tls-rotation" => Fault::TlsRotation { is_new_authority: rng.chance(0.7) },
+        "tls-expiry" => Fault::TlsExpiry { broker, for_ms: 2 * reloaded_ms + tls::EXPIRES_AFTER_MS + for_ms },
+        "tls-file-damage" => {
+            let (harm, choice) = (*rng.pick(&KeyHarm::ALL), rng.u64());
+            Fault::TlsFileDamage { broker, harm, choice, for_ms: reloaded_ms + for_ms }
+        }
+        "tls-stall" => Fault::TlsStall { broker, at_peer_port, count: rng.range(1..16), for_ms },
+        "tls-stranger" => Fault::TlsStranger { broker, at_peer_port, stranger: *rng.pick(&Stranger::ALL) },
+        other => unreachable!("{other} is not drawn on its own"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tenth_of_the_worlds_have_tls_and_some_of_them_get_it_later() {
+        let tapes = Vec::from_iter((0..1_000).map(Tape::draw).filter(|it| it.world.security.tls.is_some()));
+        assert!((70..130).contains(&tapes.len()), "{}", tapes.len());
+        let later = tapes.iter().filter(|tape| tape.is_secured_later()).count();
+        assert!((10..tapes.len() / 2).contains(&later), "{later}");
+        assert!(tapes.into_iter().all(|tape| !tape.without_faults().is_secured_later()));
+    }
+}

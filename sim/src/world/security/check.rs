@@ -1,0 +1,91 @@
+//! What a healed world with TLS must withstand: a new authority, a reset of all connections, strangers, and handshakes that never end.
+
+use std::time::Duration;
+
+use norn_env::clock;
+use norn_env::sim::{NetCtl, Stream};
+use norn_env::task::Tasks;
+
+use super::visitor::{Stranger, Visitor};
+use super::Secured;
+use crate::report::Finding;
+use crate::world::idle::Busy;
+use crate::world::BrokerHost;
+
+/// A handshake has 10 s.
+const STALL_ENDS_WITHIN: Duration = Duration::from_secs(15);
+const CONNECTED_WITHIN: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the cluster is left alone afterwards.
+const RECOVERS_FOR: Duration = Duration::from_secs(2);
+
+/// Checks the members of a world, if it has TLS. `is_cluster` says whether they have peer ports.
+pub async fn after_faults(seed: u64, nodes: &[BrokerHost], is_cluster: bool) -> Option<Finding> {
+    let (keys, rng) = (Secured::current().keys?, Stream::detached(seed, "tls-check"));
+    tracing::info!(target: "norn_sim::tls", "the checks of TLS begin");
+    let ports = |host: &BrokerHost| {
+        let open =
+            [(false, host.is_broker()), (true, is_cluster)].into_iter().filter(|(_, is_open)| *is_open);
+        Vec::from_iter(open.map(|(at_peer_port, _)| Visitor {
+            keys: keys.clone(),
+            host: host.clone(),
+            at_peer_port,
+        }))
+    };
+    let visitors = Vec::from_iter(nodes.iter().flat_map(ports));
+    let mut stalls = Tasks::new();
+    for visitor in &visitors {
+        let (name, until) = (visitor.port_name(), clock::now() + STALL_ENDS_WITHIN);
+        let stall = visitor.clone().stall(rng.u64(), until);
+        stalls.spawn("stalled handshake", async move { (!stall.await).then_some(name) });
+    }
+    keys.replace_authority().await;
+    while let Some((_, ended)) = stalls.join_next().await {
+        if let Ok(Some(port)) = ended {
+            return Some(Finding::new(
+                "bounded",
+                format!("{port} keeps a stalled handshake for {STALL_ENDS_WITHIN:?}"),
+            ));
+        }
+    }
+    if let Some(finding) = reconnect(nodes).await {
+        return Some(finding);
+    }
+    for visitor in &visitors {
+        if let Some(finding) = admission(visitor).await {
+            return Some(finding);
+        }
+    }
+    clock::sleep(RECOVERS_FOR).await;
+    None
+}
+
+/// Open connections outlive their certificates, so only new ones show whether the nodes dial with the new keys.
+async fn reconnect(nodes: &[BrokerHost]) -> Option<Finding> {
+    nodes.iter().for_each(|host| NetCtl::current().reset_connections(host.key, None));
+    let deadline = clock::now() + CONNECTED_WITHIN;
+    clock::sleep(POLL_INTERVAL).await;
+    let mut closed = Busy::now(|table| {
+        table.name == "connections to open" && nodes.iter().any(|host| host.key == table.node)
+    });
+    while !closed.is_empty() && clock::now() < deadline {
+        clock::sleep(POLL_INTERVAL).await;
+        closed.look_again();
+    }
+    let detail = format!("the nodes do not connect again within {CONNECTED_WITHIN:?} with a new authority");
+    (!closed.is_empty()).then(|| Finding::new("liveness", detail))
+}
+
+/// A port that admitted nobody would pass the strangers' tests.
+async fn admission(visitor: &Visitor) -> Option<Finding> {
+    if !visitor.admits_node().await {
+        let detail = format!("{} does not work with the keys of a new authority", visitor.port_name());
+        return Some(Finding::new("liveness", detail));
+    }
+    for stranger in Stranger::ALL {
+        if let Some(finding) = visitor.try_as(stranger, true).await {
+            return Some(finding);
+        }
+    }
+    None
+}
