@@ -8,8 +8,10 @@
 
 pub mod budget;
 pub mod clock;
+pub mod crypto;
 pub mod descriptors;
 pub mod disk;
+pub mod files;
 pub mod net;
 pub mod pending;
 pub mod probe;
@@ -19,6 +21,7 @@ pub mod select;
 mod supervise;
 pub mod task;
 pub mod testing;
+pub mod tls;
 pub mod wait_report;
 #[cfg(not(madsim))]
 pub mod watchdog;

@@ -40,6 +40,26 @@ pub fn provided<T: std::any::Any + Send + Sync>() -> Option<std::sync::Arc<T>> {
     None
 }
 
+/// Creates or replaces a file for [`files::read`](crate::files::read), in one step.
+pub fn write_file(path: &std::path::Path, content: &[u8]) {
+    #[cfg(madsim)]
+    crate::sim::world().files.write(path, content);
+    #[cfg(not(madsim))]
+    {
+        let temporary = path.with_extension("new");
+        let written = std::fs::write(&temporary, content).and_then(|()| std::fs::rename(&temporary, path));
+        written.expect("the test has a directory for the file");
+    }
+}
+
+/// Removes a file of [`write_file`].
+pub fn remove_file(path: &std::path::Path) {
+    #[cfg(madsim)]
+    crate::sim::world().files.remove(path);
+    #[cfg(not(madsim))]
+    std::fs::remove_file(path).expect("the test has written the file");
+}
+
 /// The disk under the running test.
 pub struct HangingDisk(());
 

@@ -1,15 +1,18 @@
-//! TCP: the operating system's in production, and a simulated one with all its faults.
+//! TCP, with or without TLS: the operating system's in production, and a simulated one with all its faults.
 //!
-//! No call needs a flush. A read returns the bytes that have arrived, split anywhere. A write waits until the peer
-//! has space. Connecting has a deadline; callers of reads and writes set their own.
+//! Only [`Io`] needs a flush. A read returns the bytes that have arrived, split anywhere. A write waits until the peer
+//! has space. Connecting has a deadline; callers of handshakes, reads and writes set their own.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
+use futures::future::BoxFuture;
+use rustls::{ClientConnection, Connection, ServerConnection};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::clock::Instant;
@@ -18,16 +21,22 @@ use crate::disk;
 #[cfg(madsim)]
 use crate::sim::net::socket as back;
 use crate::task::{idle, wait};
+use crate::tls::{self, CertificateDer, ClientTls, HandshakeError, ServerTls};
 mod dial;
 #[cfg(not(madsim))]
 mod real;
+mod records;
 mod resolver;
 #[cfg(not(madsim))]
 use real as back;
+pub use records::TLS_BUFFER_BYTES;
+use records::{Decrypter, Encrypter, Session};
 pub(crate) use resolver::Resolver;
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod tls_tests;
 
 /// Space that a read reserves if the buffer has none.
 const READ_RESERVE_BYTES: usize = 16 * 1024;
@@ -74,7 +83,7 @@ impl Listener {
         let (stream, peer) =
             idle(|| format!("a connection to {}", self.local_addr()), self.0.accept()).await?;
         stream.check_share(self.1)?;
-        Ok((Stream(stream), peer))
+        Ok((Stream::plain(stream), peer))
     }
 
     /// The address of the listener, with its port.
@@ -90,13 +99,22 @@ impl Listener {
 }
 
 /// A connection.
-pub struct Stream(back::Stream);
+pub struct Stream(Transport);
+
+enum Transport {
+    Plain(back::Stream),
+    Tls { reader: ReadHalf, writer: WriteHalf, local: SocketAddr },
+}
 
 impl Stream {
+    fn plain(stream: back::Stream) -> Stream {
+        Stream(Transport::Plain(stream))
+    }
+
     /// Connects. `ConnectionRefused` if no process listens there, `TimedOut` if there was no response by `deadline`.
     pub async fn connect(addr: SocketAddr, deadline: Instant) -> io::Result<Self> {
         let connect = crate::clock::timeout_at(deadline, back::Stream::connect(addr));
-        wait(|| format!("connect to {addr}"), connect).await?.map(Self)
+        wait(|| format!("connect to {addr}"), connect).await?.map(Self::plain)
     }
 
     /// Resolves the host, which may be a name or an IP address, and connects to the first of its addresses that accepts.
@@ -112,23 +130,102 @@ impl Stream {
         Ok(stream)
     }
 
+    /// Makes the server's side of a TLS handshake. An error of TLS itself is a [`HandshakeError`]. A client that closes the
+    /// connection without a byte gives `UnexpectedEof`.
+    pub async fn accept_tls(self, tls: &ServerTls) -> io::Result<Stream> {
+        let local = self.local_addr();
+        let (mut reader, mut writer) = self.split();
+        accept_tls_after(BytesMut::new(), &mut reader, &mut writer, tls).await?;
+        Ok(Stream(Transport::Tls { reader, writer, local }))
+    }
+
+    /// Makes the client's side of a TLS handshake with `host`, a name or an IP address. With TLS 1.3, only the first read tells
+    /// whether the server has accepted this end's certificate.
+    pub async fn connect_tls(self, tls: &ClientTls, host: &str) -> io::Result<Stream> {
+        let name =
+            tls::server_name(host).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+        let connection = ClientConnection::new(tls.0.clone(), name).map_err(HandshakeError::Protocol)?;
+        let local = self.local_addr();
+        let (mut reader, mut writer) = self.split();
+        secure(Connection::Client(connection), BytesMut::new(), &mut reader, &mut writer).await?;
+        Ok(Stream(Transport::Tls { reader, writer, local }))
+    }
+
+    /// Whether a TLS handshake was made.
+    pub fn is_tls(&self) -> bool {
+        matches!(self.0, Transport::Tls { .. })
+    }
+
+    /// See [`ReadHalf::peer_certificates`].
+    pub fn peer_certificates(&self) -> &[CertificateDer<'static>] {
+        match &self.0 {
+            Transport::Plain(_) => &[],
+            Transport::Tls { reader, .. } => reader.peer_certificates(),
+        }
+    }
+
+    /// Both directions behind tokio's traits.
+    pub fn into_io(self) -> Io {
+        let (reader, writer) = self.split();
+        Io::new(Bytes::new(), reader, writer)
+    }
+
     /// Splits the connection into its two directions. It closes when both are dropped. Dropping the write half alone
     /// ends its direction, as [`WriteHalf::shutdown`] does.
     pub fn split(self) -> (ReadHalf, WriteHalf) {
         let peer = self.peer_addr();
-        let (reader, writer) = self.0.split();
-        (ReadHalf { half: reader, peer }, WriteHalf { half: writer, peer })
+        match self.0 {
+            Transport::Plain(stream) => {
+                let (reader, writer) = stream.split();
+                (ReadHalf { half: reader, peer, tls: None }, WriteHalf { half: writer, peer, tls: None })
+            }
+            Transport::Tls { reader, writer, .. } => (reader, writer),
+        }
     }
 
     /// The peer's address.
     pub fn peer_addr(&self) -> SocketAddr {
-        self.0.peer_addr()
+        match &self.0 {
+            Transport::Plain(stream) => stream.peer_addr(),
+            Transport::Tls { reader, .. } => reader.peer,
+        }
     }
 
     /// Our own address.
     pub fn local_addr(&self) -> SocketAddr {
-        self.0.local_addr()
+        match &self.0 {
+            Transport::Plain(stream) => stream.local_addr(),
+            Transport::Tls { local, .. } => *local,
+        }
     }
+}
+
+/// As [`Stream::accept_tls`], for a connection whose `first` bytes were read to see what it speaks.
+pub async fn accept_tls_after(
+    first: BytesMut,
+    reader: &mut ReadHalf,
+    writer: &mut WriteHalf,
+    tls: &ServerTls,
+) -> io::Result<()> {
+    let connection = ServerConnection::new(tls.0.clone()).map_err(HandshakeError::Protocol)?;
+    secure(Connection::Server(connection), first, reader, writer).await
+}
+
+/// The future is boxed, so that it adds nothing to the size of a connection's task.
+fn secure<'a>(
+    connection: Connection,
+    first: BytesMut,
+    reader: &'a mut ReadHalf,
+    writer: &'a mut WriteHalf,
+) -> BoxFuture<'a, io::Result<()>> {
+    assert!(reader.tls.is_none(), "a connection has one handshake");
+    let (session, peer) = (Session::new(connection), reader.peer);
+    Box::pin(async move {
+        let handshake = records::handshake(session, first, &mut reader.half, &mut writer.half);
+        let (decrypter, encrypter) = wait(|| format!("the TLS handshake with {peer}"), handshake).await?;
+        (reader.tls, writer.tls) = (Some(Box::new(decrypter)), Some(encrypter));
+        Ok(())
+    })
 }
 
 /// Both directions behind tokio's traits, which are the same in both builds and need no runtime: for protocols that are not
@@ -158,7 +255,11 @@ impl AsyncRead for Io {
             buf.put_slice(&self.first.split_to(len));
             return Poll::Ready(Ok(()));
         }
-        self.reader.half.poll_read(cx, buf)
+        let ReadHalf { half, tls, .. } = &mut self.reader;
+        match tls {
+            None => half.poll_read(cx, buf),
+            Some(tls) => tls.poll_read(half, buf, cx).map_ok(drop),
+        }
     }
 }
 
@@ -172,19 +273,28 @@ impl AsyncWrite for Io {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.writer.half.poll_write(cx, bufs)
+        let WriteHalf { half, tls, .. } = &mut self.writer;
+        match tls {
+            None => half.poll_write(cx, bufs),
+            Some(tls) => tls.poll_write(half, bufs, cx),
+        }
     }
 
     fn is_write_vectored(&self) -> bool {
         true
     }
 
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let WriteHalf { half, tls, .. } = &mut self.writer;
+        tls.as_ref().map_or(Poll::Ready(Ok(())), |tls| tls.poll_flush(half, cx))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.writer.half.poll_shutdown(cx)
+        let WriteHalf { half, tls, .. } = &mut self.writer;
+        match tls {
+            None => half.poll_shutdown(cx),
+            Some(tls) => tls.poll_shutdown(half, cx),
+        }
     }
 }
 
@@ -192,6 +302,7 @@ impl AsyncWrite for Io {
 pub struct ReadHalf {
     half: back::ReadHalf,
     peer: SocketAddr,
+    tls: Option<Box<Decrypter>>,
 }
 
 impl ReadHalf {
@@ -201,7 +312,17 @@ impl ReadHalf {
         if buf.len() == buf.capacity() {
             buf.reserve(READ_RESERVE_BYTES);
         }
-        idle(|| format!("bytes from {}", self.peer), self.half.read_buf(buf)).await
+        let ReadHalf { half, peer, tls } = self;
+        let what = || format!("bytes from {peer}");
+        let Some(tls) = tls else { return idle(what, half.read_buf(buf)).await };
+        let spare = buf.capacity() - buf.len();
+        let mut out = buf.limit(spare);
+        idle(what, poll_fn(|cx| tls.poll_read(half, &mut out, cx))).await
+    }
+
+    /// The peer's verified certificate, and then those of its issuers. Empty if it has presented none.
+    pub fn peer_certificates(&self) -> &[CertificateDer<'static>] {
+        self.tls.as_ref().map(|tls| tls.peer_certificates.as_slice()).unwrap_or_default()
     }
 }
 
@@ -209,26 +330,56 @@ impl ReadHalf {
 pub struct WriteHalf {
     half: back::WriteHalf,
     peer: SocketAddr,
+    tls: Option<Encrypter>,
 }
 
 impl WriteHalf {
     /// Sends all of `bufs` with gathered writes, and removes what the kernel has taken. After an error, or if the
-    /// future is dropped, `bufs` has the rest.
+    /// future is dropped, `bufs` has the rest: it is empty only if all is sent.
     pub async fn write_all(&mut self, bufs: &mut VecDeque<Bytes>) -> io::Result<()> {
-        wait(|| format!("{} to take bytes", self.peer), self.half.write_all(bufs)).await
+        let WriteHalf { half, peer, tls } = self;
+        let what = || format!("{peer} to take bytes");
+        match tls {
+            None => wait(what, half.write_all(bufs)).await,
+            Some(tls) => wait(what, tls.write_all(half, bufs)).await,
+        }
     }
 
-    /// Sends `len` bytes of `file` from `pos`, in production with sendfile(2). The disk's threads first read what the
+    /// Sends `len` bytes of `file` from `pos`, in production and without TLS by sendfile(2). The disk's threads first read what the
     /// page cache does not have, so that the executor never waits for the disk. `UnexpectedEof` if the file is
     /// shorter. After any error a part of the range may have been sent.
     pub async fn send_file(&mut self, file: &disk::File, pos: u64, len: u64) -> io::Result<()> {
-        let send = self.half.send_file(file, pos, len);
-        wait(|| format!("send {len} bytes of {} at {pos} to {}", file.path(), self.peer), send).await
+        let WriteHalf { half, peer, tls } = self;
+        let what = || format!("send {len} bytes of {} at {pos} to {peer}", file.path());
+        match tls {
+            None => wait(what, half.send_file(file, pos, len)).await,
+            Some(tls) => wait(what, tls.send_file(half, file, pos, len)).await,
+        }
+    }
+
+    /// Whether bytes are encrypted. Then a write holds up to [`TLS_BUFFER_BYTES`] of them in memory, also of a file.
+    pub fn is_tls(&self) -> bool {
+        self.tls.is_some()
     }
 
     /// Ends this direction: the peer reads everything that was written, then the end of file. The other direction
     /// remains open.
     pub async fn shutdown(&mut self) -> io::Result<()> {
-        self.half.shutdown().await
+        let WriteHalf { half, peer, tls } = self;
+        match tls {
+            None => half.shutdown().await,
+            Some(tls) => {
+                wait(|| format!("{peer} to take the end of TLS"), poll_fn(|cx| tls.poll_shutdown(half, cx)))
+                    .await
+            }
+        }
+    }
+}
+
+impl Drop for WriteHalf {
+    fn drop(&mut self) {
+        if let Some(tls) = &self.tls {
+            tls.close(&mut self.half);
+        }
     }
 }

@@ -10,6 +10,7 @@
 mod alarm;
 pub mod clock;
 pub mod disk;
+mod files;
 pub mod interpose;
 pub mod net;
 pub mod node;

@@ -13,6 +13,7 @@ use madsim::time::TimeHandle;
 
 use super::clock::Clocks;
 use super::disk::DiskSim;
+use super::files::Files;
 use super::net::{Net, NetConfig};
 use super::node::{self, Names};
 use super::probes::Probes;
@@ -50,6 +51,7 @@ pub struct World {
     pub(crate) provided: Provided,
     pub(crate) clocks: Clocks,
     pub(crate) net: Net,
+    pub(crate) files: Files,
 }
 
 impl World {
@@ -64,6 +66,7 @@ impl World {
             provided: Provided::default(),
             probes: Probes::new(options.buggify, seed, streams.stream("buggify")),
             clocks: Clocks::default(),
+            files: Files::default(),
             net: Net::new(options.net.clone(), streams.stream("network"), time.clone(), trace.clone()),
             time,
             streams,

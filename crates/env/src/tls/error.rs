@@ -1,0 +1,133 @@
+//! The errors of TLS, in sentences for operators.
+
+use std::io;
+
+use rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
+
+/// Why keys or choices cannot be used.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum TlsError {
+    #[error("there is no valid {0} in the PEM text")]
+    Pem(&'static str),
+    #[error("there is no private key with a certificate")]
+    NoIdentity,
+    #[error("the private key does not match the certificate: use the key for which it was issued, and put it first in the chain")]
+    KeyMismatch,
+    #[error("the private key is not supported: use RSA with 2048 to 4096 bits, ECDSA on P-256 or P-384, or Ed25519")]
+    UnsupportedKey,
+    #[error("there is no usable certificate to trust")]
+    NoRoots,
+    #[error("the revocation list cannot be used ({0}): it must be a complete list of version 2, with a CRL number")]
+    RevocationList(String),
+    #[error("none of the cipher suites belongs to an enabled protocol")]
+    NoCipherSuite,
+    #[error("{0:?} is neither a host name nor an IP address")]
+    HostName(String),
+    #[error("{}", explain("the", .0))]
+    Certificate(Error),
+}
+
+/// Why a handshake has failed, or a connection has ended later. As an [`io::Error`] it has the kind `InvalidData`.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum HandshakeError {
+    #[error("the peer speaks plaintext, but this port needs TLS: set security.protocol to SSL or SASL_SSL")]
+    PlaintextClient,
+    #[error("the peer does not answer with TLS: check that its listener is SSL or SASL_SSL")]
+    PlaintextServer,
+    #[error("the peer closed the connection during the TLS handshake: it may not trust the certificate that it got")]
+    Abandoned,
+    #[error("{}", explain("the peer's", .0))]
+    Protocol(Error),
+}
+
+impl From<HandshakeError> for io::Error {
+    fn from(error: HandshakeError) -> io::Error {
+        io::Error::new(io::ErrorKind::InvalidData, error)
+    }
+}
+
+impl HandshakeError {
+    /// The error of TLS in `error`, if it is one.
+    pub fn of(error: &io::Error) -> Option<&HandshakeError> {
+        error.get_ref()?.downcast_ref()
+    }
+}
+
+/// `rustls` passes some errors of `webpki` on without their type.
+fn is_named(error: &CertificateError, name: &str) -> bool {
+    matches!(error, CertificateError::Other(other) if format!("{other:?}").contains(name))
+}
+
+/// Whether the peer's own certificate is that of an authority, as `openssl req -x509` writes them.
+pub(super) fn is_authority_as_peer(error: &CertificateError) -> bool {
+    is_named(error, "CaUsedAsEndEntity")
+}
+
+/// One line. `whose` names the owner of the certificate.
+fn explain(whose: &str, error: &Error) -> String {
+    let text = match error {
+        Error::InvalidCertificate(error) => format!("{whose} certificate {}", of_certificate(error)),
+        Error::NoCertificatesPresented => {
+            "the peer presented no certificate, but one is required: give it a key store, from an authority that this end trusts"
+                .to_owned()
+        }
+        Error::AlertReceived(alert) => format!("the peer ended TLS with the alert {alert:?}{}", of_alert(*alert)),
+        Error::PeerIncompatible(
+            PeerIncompatible::NoCipherSuitesInCommon | PeerIncompatible::NoSignatureSchemesInCommon,
+        ) => "there is no cipher suite in common with the peer that fits the key: compare ssl.cipher.suites".to_owned(),
+        Error::PeerIncompatible(reason) => {
+            format!("the peer's TLS is incompatible ({reason:?}): compare ssl.enabled.protocols and ssl.cipher.suites")
+        }
+        other => format!("TLS failed: {other}"),
+    };
+    // Names in a certificate are the peer's text.
+    text.replace(char::is_control, "?")
+}
+
+fn of_certificate(error: &CertificateError) -> String {
+    use CertificateError as E;
+    let cause = match error {
+        E::Expired | E::ExpiredContext { .. } => "has expired, or that of an issuer has: renew it, or correct the clock",
+        E::NotValidYet | E::NotValidYetContext { .. } => "is not valid yet: correct the clock",
+        E::Revoked => "is revoked",
+        E::UnknownIssuer | E::BadSignature => {
+            "is not from a trusted authority: add its authority to the trust store, and intermediate certificates to the key store"
+        }
+        E::NotValidForNameContext { expected, presented } => {
+            let names = if presented.is_empty() { "none".to_owned() } else { presented.join(", ") };
+            return format!(
+                "is not valid for the host {}: its subject alternative names (SAN) are {names}, and the CN does not count. Reissue it \
+                 with that host as a SAN, or set ssl.endpoint.identification.algorithm to an empty value",
+                expected.to_str()
+            );
+        }
+        E::InvalidPurpose | E::InvalidPurposeContext { .. } => {
+            "has the wrong extended key usage: a server needs serverAuth, a client clientAuth, and a node of a cluster both"
+        }
+        E::UnsupportedSignatureAlgorithmContext { .. } | E::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            "is signed with an unsupported algorithm, such as SHA-1 or DSA: reissue it with SHA-256, and RSA or ECDSA"
+        }
+        _ if is_named(error, "UnsupportedCertVersion") => {
+            "is of X.509 version 1: reissue it as version 3, by giving it an extension such as subjectAltName (openssl x509 -extfile)"
+        }
+        _ if is_authority_as_peer(error) => {
+            "is that of an authority: reissue it with basicConstraints=CA:FALSE, or add this very certificate to the trust store"
+        }
+        other => return format!("is invalid: {other}"),
+    };
+    cause.to_owned()
+}
+
+fn of_alert(alert: AlertDescription) -> &'static str {
+    use AlertDescription as A;
+    match alert {
+        A::CertificateRequired => ": it requires a certificate, so set ssl.keystore.location",
+        A::UnknownCA | A::BadCertificate | A::CertificateUnknown | A::DecryptError | A::UnsupportedCertificate => {
+            ": it does not accept the certificate of this end. Check its trust store, and the host names in the certificate"
+        }
+        A::CertificateExpired => ": the certificate of this end has expired by the peer's clock",
+        A::CertificateRevoked => ": the certificate of this end is revoked",
+        A::ProtocolVersion | A::HandshakeFailure => ": compare ssl.enabled.protocols and ssl.cipher.suites",
+        _ => "",
+    }
+}

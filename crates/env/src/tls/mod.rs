@@ -1,0 +1,116 @@
+//! What the two ends of a TLS connection present and trust. [`Stream`](crate::net::Stream) makes the connections.
+//!
+//! Sessions are never resumed, since that would skip the checks of certificates.
+
+mod error;
+mod options;
+mod suites;
+mod verifier;
+
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::fmt;
+use std::sync::Arc;
+
+use rustls::client::danger::ServerCertVerifier;
+use rustls::client::Resumption;
+use rustls::pki_types::ServerName;
+pub use rustls::pki_types::{pem::PemObject, CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::NoServerSessionStorage;
+use rustls::{ClientConfig, ServerConfig};
+
+use crate::crypto::WallClock;
+pub use error::{HandshakeError, TlsError};
+pub use options::{certificates_of_pem, ClientAuth, Identity, TlsOptions};
+pub use suites::{cipher_suites, PROTOCOLS};
+use verifier::{ClientVerifier, ServerVerifier};
+
+/// The most bytes of its peer that an unfinished handshake holds.
+pub const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
+
+/// The content types of the records with which a peer may begin.
+pub(crate) const ALERT: u8 = 21;
+pub(crate) const HANDSHAKE: u8 = 22;
+
+/// Whether these first bytes of a connection are those of a TLS client: a handshake record of the major version 3.
+pub fn starts_handshake(first_bytes: &[u8]) -> bool {
+    first_bytes.starts_with(&[HANDSHAKE, 3])
+}
+
+impl TlsOptions {
+    /// Checks that a peer with the same options accepts this identity, both from a client and from a server. With a `host`, the
+    /// certificate must be valid for that name.
+    pub fn check_own_identity(&self, host: Option<&str>) -> Result<(), TlsError> {
+        let chain = self.identity.as_ref().and_then(|identity| identity.chain.split_first());
+        let (own, issuers) = chain.ok_or(TlsError::NoIdentity)?;
+        let now = WallClock::now();
+        let as_client =
+            ClientVerifier::new(self, ClientAuth::Required)?.verify_client_cert(own, issuers, now);
+        as_client.map_err(TlsError::Certificate)?;
+        let name = server_name(host.unwrap_or("localhost"))?;
+        let verifier = ServerVerifier::new(self, host.is_some())?;
+        verifier.verify_server_cert(own, issuers, &name, &[], now).map(drop).map_err(TlsError::Certificate)
+    }
+}
+
+pub(crate) fn server_name(host: &str) -> Result<ServerName<'static>, TlsError> {
+    ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
+        .map_err(|_| TlsError::HostName(host.to_owned()))
+}
+
+/// The accepting end. Cheap to clone.
+#[derive(Clone)]
+pub struct ServerTls(pub(crate) Arc<ServerConfig>);
+
+impl ServerTls {
+    pub fn new(options: &TlsOptions, client_auth: ClientAuth) -> Result<ServerTls, TlsError> {
+        let key = options.identity.as_ref().ok_or(TlsError::NoIdentity)?.certified()?;
+        let (provider, versions) = suites::select(options);
+        let builder = ServerConfig::builder_with_details(provider, Arc::new(WallClock));
+        let builder = builder.with_protocol_versions(&versions).map_err(|_| TlsError::NoCipherSuite)?;
+        let builder = match client_auth {
+            ClientAuth::None => builder.with_no_client_auth(),
+            _ => builder.with_client_cert_verifier(Arc::new(ClientVerifier::new(options, client_auth)?)),
+        };
+        let mut config = builder.with_cert_resolver(key);
+        config.ignore_client_order = true;
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok(ServerTls(Arc::new(config)))
+    }
+}
+
+/// The connecting end. Cheap to clone.
+#[derive(Clone)]
+pub struct ClientTls(pub(crate) Arc<ClientConfig>);
+
+impl ClientTls {
+    /// Unless it `verifies_host`, the client accepts a trusted certificate for any name.
+    pub fn new(options: &TlsOptions, verifies_host: bool) -> Result<ClientTls, TlsError> {
+        let (provider, versions) = suites::select(options);
+        let builder = ClientConfig::builder_with_details(provider, Arc::new(WallClock));
+        let builder = builder.with_protocol_versions(&versions).map_err(|_| TlsError::NoCipherSuite)?;
+        let verifier = Arc::new(ServerVerifier::new(options, verifies_host)?);
+        let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
+        let mut config = match &options.identity {
+            Some(identity) => builder.with_client_cert_resolver(identity.certified()?),
+            None => builder.with_no_client_auth(),
+        };
+        config.resumption = Resumption::disabled();
+        Ok(ClientTls(Arc::new(config)))
+    }
+}
+
+impl fmt::Debug for ServerTls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ServerTls")
+    }
+}
+
+impl fmt::Debug for ClientTls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ClientTls")
+    }
+}

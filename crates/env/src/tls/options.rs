@@ -1,0 +1,81 @@
+//! The keys, the trust and the choices of one end of a connection.
+
+use std::fmt;
+use std::sync::Arc;
+
+use rustls::pki_types::{pem::PemObject, CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+
+use super::error::TlsError;
+use crate::crypto;
+
+/// A private key with its certificates.
+pub struct Identity {
+    /// The own certificate, and then those of its issuers.
+    pub chain: Vec<CertificateDer<'static>>,
+    pub key: PrivateKeyDer<'static>,
+}
+
+impl Identity {
+    /// Reads PEM without a password.
+    pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<Identity, TlsError> {
+        let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| TlsError::Pem("private key"))?;
+        Ok(Identity { chain: certificates_of_pem(chain)?, key })
+    }
+
+    /// Checks that the key can sign, and belongs to the first certificate.
+    pub fn check(&self) -> Result<(), TlsError> {
+        self.certified().map(drop)
+    }
+
+    pub(super) fn certified(&self) -> Result<Arc<SingleCertAndKey>, TlsError> {
+        match CertifiedKey::from_der(self.chain.clone(), self.key.clone_key(), &crypto::provider()) {
+            Ok(key) => Ok(Arc::new(SingleCertAndKey::from(key))),
+            Err(rustls::Error::InconsistentKeys(_)) => Err(TlsError::KeyMismatch),
+            Err(rustls::Error::NoCertificatesPresented) => Err(TlsError::NoIdentity),
+            Err(error @ rustls::Error::InvalidCertificate(_)) => Err(TlsError::Certificate(error)),
+            Err(_) => Err(TlsError::UnsupportedKey),
+        }
+    }
+}
+
+impl Clone for Identity {
+    fn clone(&self) -> Identity {
+        Identity { chain: self.chain.clone(), key: self.key.clone_key() }
+    }
+}
+
+impl fmt::Debug for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Identity").field("certificates", &self.chain.len()).finish_non_exhaustive()
+    }
+}
+
+/// The certificates in a PEM text, at least one.
+pub fn certificates_of_pem(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    all.ok().filter(|all| !all.is_empty()).ok_or(TlsError::Pem("certificate"))
+}
+
+/// The keys and choices of one end.
+#[derive(Clone, Debug, Default)]
+pub struct TlsOptions {
+    /// A server needs one.
+    pub identity: Option<Identity>,
+    /// The trusted authorities. A peer whose own certificate is among them is trusted too, as in Java.
+    pub roots: Vec<CertificateDer<'static>>,
+    /// An authority without a list has revoked nothing.
+    pub crls: Vec<CertificateRevocationListDer<'static>>,
+    /// Those of [`PROTOCOLS`](super::PROTOCOLS) to use; empty for all.
+    pub protocols: Vec<String>,
+    /// Those of [`cipher_suites`](super::cipher_suites) to use, the preferred one first; empty for all.
+    pub cipher_suites: Vec<String>,
+}
+
+/// Whether a server asks its clients for certificates. One that is presented must be valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientAuth {
+    None,
+    Requested,
+    Required,
+}

@@ -1,0 +1,48 @@
+//! The versions and cipher suites of TLS, under Java's names.
+
+use std::sync::Arc;
+
+use rustls::crypto::CryptoProvider;
+use rustls::version::{TLS12, TLS13};
+use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
+
+use super::options::TlsOptions;
+use crate::crypto;
+
+/// The supported versions.
+pub const PROTOCOLS: [&str; 2] = ["TLSv1.2", "TLSv1.3"];
+
+/// The supported cipher suites, the preferred one first.
+pub fn cipher_suites() -> Vec<String> {
+    preferred().iter().map(name).collect()
+}
+
+/// AES-128 comes first, since it needs the least CPU time.
+fn preferred() -> Vec<SupportedCipherSuite> {
+    let mut suites = crypto::provider().cipher_suites;
+    suites.sort_by_key(|suite| !name(suite).contains("AES_128"));
+    suites
+}
+
+fn name(suite: &SupportedCipherSuite) -> String {
+    suite.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_")
+}
+
+/// A provider with the chosen suites, and the chosen versions that have one of these. Unknown names select nothing.
+pub(super) fn select(options: &TlsOptions) -> (Arc<CryptoProvider>, Vec<&'static SupportedProtocolVersion>) {
+    let all = preferred();
+    let named = |wanted: &String| all.iter().find(|suite| name(suite) == *wanted).copied();
+    let cipher_suites: Vec<SupportedCipherSuite> = match options.cipher_suites.is_empty() {
+        true => all.clone(),
+        false => options.cipher_suites.iter().filter_map(named).collect(),
+    };
+    let mut versions = vec![];
+    for (protocol, version) in PROTOCOLS.into_iter().zip([&TLS12, &TLS13]) {
+        let is_chosen =
+            options.protocols.is_empty() || options.protocols.iter().any(|chosen| chosen == protocol);
+        if is_chosen && cipher_suites.iter().any(|suite| suite.version() == version) {
+            versions.push(version);
+        }
+    }
+    (Arc::new(CryptoProvider { cipher_suites, ..crypto::provider() }), versions)
+}
