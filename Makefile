@@ -38,9 +38,12 @@ demo: build-sim ## put two deadlocks back; see the simulator find, replay, shrin
 	@sim/demo.sh $(DEADLOCKS)
 
 ##@ Build
-.PHONY: build build-quick build-sim build-drive build-old
+.PHONY: build build-quick build-sim build-drive build-old package
 build: ## build the fully optimised broker: target/release/norn
 	$(STAMP) $(CARGO) build --release --locked -p norn
+
+package: build ## pack it as a tarball and a .deb, in target/package
+	deploy/package.sh target/release/norn target/package
 
 build-quick: ## build the broker without optimisation: target/debug/norn
 	$(STAMP) $(CARGO) build $(BROKER) --bin norn --test watchdog

@@ -19,6 +19,8 @@ need 'clippy (rustup component add clippy)' clippy-driver --version
 need 'gcc (Debian: build-essential)' gcc --version
 need 'git' git --version
 need 'patch' patch --version
+need 'dpkg-deb (Debian: dpkg)' dpkg-deb --version
+need 'openssl' openssl version
 need 'Python 3.11 or later with venv (Debian: python3-venv)' python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))'
 need 'a JDK, 17 or later (Debian: default-jdk-headless)' has_jdk
 need 'Maven (Debian: maven)' command -v mvn
