@@ -14,7 +14,7 @@ import tempfile
 import time
 import uuid
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import contenders
@@ -104,10 +104,10 @@ def one_round(cluster: Contender, inputs: dict[int, Path], pace: int, seconds: i
     yield "end to end, p99, ms", percentiles[98]
 
 
-def throughput(cluster: Contender, topic: str, size: int, path: Path) -> Figures:
-    """kcat fails if a record is not acknowledged, and does not end before it has read all."""
+def throughput(cluster: Contender, topic: str, size: int, path: Path, client: Sequence[str] = ()) -> Figures:
+    """kcat fails if a record is not acknowledged, and does not end before it has read all. `client` has further settings for it."""
     count = path.stat().st_size // (size + 1)
-    kcat = ["kcat", "-q", "-b", cluster.bootstrap, "-t", topic, "-p", "0"]
+    kcat = ["kcat", "-q", "-b", cluster.bootstrap, "-t", topic, "-p", "0", *(f"-X{setting}" for setting in client)]
     # The measurement must not include the wait for the first leader.
     subprocess.run([*kcat, "-P"], input=b"first", check=True, timeout=STALLED_S)
     commands = {

@@ -84,7 +84,7 @@ def in_turn(options: argparse.Namespace, nodes: int, settings: dict[str, str], m
 
 
 def write_settings(nodes: int, directory: Path, own: dict[str, str]) -> tuple[str, list[Path]]:
-    """Returns the clients' addresses, and a file for each node."""
+    """Returns the clients' addresses, and a file for each node. `listeners` in `own` are added to the usual ones."""
     directory.mkdir(parents=True)
     with contextlib.ExitStack() as probes:
         ports = [probes.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(2 * nodes)]
@@ -95,7 +95,6 @@ def write_settings(nodes: int, directory: Path, own: dict[str, str]) -> tuple[st
             "process.roles": "broker,controller",
             "node.id": node,
             "controller.quorum.voters": ",".join(f"{voter}@{address}" for voter, address in enumerate(peers, 1)),
-            "listeners": f"PLAINTEXT://{client},CONTROLLER://{peer}",
             "controller.listener.names": "CONTROLLER",
             "log.dirs": directory / str(node),
             "min.insync.replicas": min(nodes, 2),
@@ -103,6 +102,7 @@ def write_settings(nodes: int, directory: Path, own: dict[str, str]) -> tuple[st
             # Otherwise Kafka keeps the files of deleted topics for a minute, and writes them to the disk during other runs.
             "log.segment.delete.delay.ms": 0,
             **own,
+            "listeners": ",".join(filter(None, [f"PLAINTEXT://{client},CONTROLLER://{peer}", own.get("listeners")])),
         }
         files.append(directory / f"{node}.properties")
         files[-1].write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
