@@ -40,6 +40,7 @@ mod producer_ids;
 mod queue;
 mod replication;
 mod rpc;
+pub mod security;
 mod server;
 mod transactions;
 

@@ -18,6 +18,7 @@ mod recover;
 #[cfg(not(madsim))]
 mod serve;
 pub mod settings;
+pub mod stores;
 pub mod topic;
 pub mod transaction;
 mod troubles;

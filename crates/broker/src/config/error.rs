@@ -10,6 +10,9 @@ pub enum ConfigError {
     /// Neither Norn nor Kafka 4 has this setting.
     #[error("{at}: unknown setting {name}{}", Hint(nearest))]
     Unknown { at: Source, name: String, nearest: Option<String> },
+    /// An unknown name, which is not shown since it may be a part of the secret above it.
+    #[error("{at}: this line follows {secret}, and is no setting; if it continues that value, end the line above with a backslash")]
+    AfterSecret { at: Source, secret: String },
     /// The setting of a topic, instead of the broker's default for all topics.
     #[error("{at}: {name} is a setting of topics; the default for all topics is {broker_name}")]
     TopicSetting { at: Source, name: String, broker_name: String },

@@ -13,7 +13,9 @@ mod error;
 mod findings;
 mod identity;
 mod listener;
+mod oauth;
 mod quorum;
+mod secret;
 mod source;
 mod table;
 mod typed;
@@ -26,6 +28,7 @@ pub use error::{ConfigError, Warning};
 
 pub use listener::{Endpoint, Listener};
 pub use quorum::Quorum;
+pub use secret::{is_secret, Secret};
 pub use source::{env_of_property, property_of_env, Layer, Source};
 pub use table::{setting, settings, BROKER_CONFIGS};
 pub use typed::{Config, Groups, Network, Offsets, Producers, QuorumTimeouts, Storage, Topics, Transactions};

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// Later variants take precedence.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
     /// Set by the program itself. Everything that an operator sets takes precedence.
     Default,
@@ -49,12 +49,25 @@ impl fmt::Display for Source {
     }
 }
 
+impl fmt::Debug for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
 /// One setting from one source, before validation.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Layer {
     pub source: Source,
     pub key: String,
     pub value: String,
+}
+
+/// Without the value, which may be a secret.
+impl fmt::Debug for Layer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Layer").field("source", &self.source).field("key", &self.key).finish_non_exhaustive()
+    }
 }
 
 impl Layer {

@@ -10,9 +10,11 @@ use super::error::{ConfigError, Warning};
 use super::identity::{has_role, node_id};
 use super::listener::Listener;
 use super::quorum::{self, Quorum};
+use super::secret::Redaction;
 use super::source::Layer;
 use super::values::Values;
 use super::{cluster, consistency};
+use crate::security::keys::Platform;
 
 /// The default `http.port` of a dedicated controller. Kafka's files run one beside a broker, on the same machine.
 const CONTROLLER_HTTP_PORT: &str = "9645";
@@ -42,6 +44,7 @@ pub struct Config {
     pub offsets: Offsets,
     pub producers: Producers,
     pub transactions: Transactions,
+    pub(crate) platform: Platform,
     pub(super) values: Values,
 }
 
@@ -178,6 +181,7 @@ impl Config {
     /// Combines `layers`. Their order only matters within the same rank, where later ones take precedence. Returns the
     /// configuration with warnings, or all errors.
     pub fn from_layers(layers: Vec<Layer>) -> Result<(Config, Vec<Warning>), Vec<ConfigError>> {
+        let redaction = Redaction::of(&layers);
         let (mut values, mut warnings, mut errors) = Values::from_layers(layers);
         quorum::set_defaults(&mut values);
         if !has_role(&values, "broker") {
@@ -196,6 +200,7 @@ impl Config {
         };
         cluster::check(&values, quorum.as_ref(), &mut warnings, &mut errors);
         consistency::check(&values, &mut warnings, &mut errors);
+        redaction.apply(&mut errors, &mut warnings);
         if errors.is_empty() {
             Ok((Config::build(values, listeners, quorum), warnings))
         } else {
@@ -205,7 +210,18 @@ impl Config {
 
     /// This configuration with dynamic changes on top. They were validated when they were set, so invalid ones are ignored.
     pub fn overridden<'a>(&self, changes: impl Iterator<Item = (&'a str, &'a str)>) -> Config {
-        Config::build(self.values.overridden(changes), self.listeners.clone(), self.quorum.clone())
+        let changed =
+            Config::build(self.values.overridden(changes), self.listeners.clone(), self.quorum.clone());
+        Config { platform: self.platform, ..changed }
+    }
+
+    /// Adds decoders for more formats of key stores, and the system's trusted certificates.
+    pub fn set_platform(&mut self, platform: Platform) {
+        self.platform = platform;
+    }
+
+    pub fn platform(&self) -> Platform {
+        self.platform
     }
 
     /// The untyped values by name.
@@ -319,6 +335,7 @@ impl Config {
                 trust_compressed_batches: values.flag("trust.compressed.batches"),
             },
             transactions: v.transactions(),
+            platform: Platform::default(),
             values,
         }
     }

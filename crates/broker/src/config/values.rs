@@ -14,10 +14,17 @@ use super::unsupported::{self, removed, same_value, unsupported};
 const SIMILARITY_MIN: f64 = 0.6;
 
 /// A value in one of the layers.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Stated {
     pub value: String,
     pub source: Source,
+}
+
+/// Without the value, which may be a secret.
+impl std::fmt::Debug for Stated {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Stated").field("source", &self.source).finish_non_exhaustive()
+    }
 }
 
 /// Valid values by name. A setting without a value has its default.

@@ -82,6 +82,7 @@ impl Monitor {
         }
         reasons.extend(self.metrics.txn_coordinators.troubles());
         reasons.extend(self.metrics.cleaner.trouble());
+        reasons.extend(self.metrics.jwks.troubles());
         reasons.extend(descriptors::shortage().map(|shortage| shortage.to_string()));
         reasons.extend(self.board.report().troubles.iter().map(|trouble| trouble.text.clone()));
         reasons.extend(self.protocol_warning.clone());

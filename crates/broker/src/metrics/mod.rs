@@ -3,6 +3,7 @@
 
 mod cleaner;
 mod conversions;
+mod jwks;
 mod replication;
 mod transactions;
 mod txn_coordinators;
@@ -25,6 +26,7 @@ use prometheus_client::{
 use cleaner::CleanerMetrics;
 pub(crate) use cleaner::{CleanerId, LastPass, LogStatus};
 use conversions::ConversionMetrics;
+pub(crate) use jwks::JwksMetrics;
 use replication::ReplicationMetrics;
 use transactions::TransactionMetrics;
 pub(crate) use txn_coordinators::{GaugeShare, TxnCoordinatorMetrics};
@@ -59,6 +61,7 @@ pub(crate) struct Metrics {
     compacted_bytes: Gauge<i64, AtomicI64>,
     replication: ReplicationMetrics,
     pub cleaner: CleanerMetrics,
+    pub jwks: JwksMetrics,
     pub conversions: ConversionMetrics,
     pub transactions: TransactionMetrics,
     pub txn_coordinators: TxnCoordinatorMetrics,
@@ -104,6 +107,7 @@ impl Metrics {
             compacted_bytes: Gauge::default(),
             replication: ReplicationMetrics::default(),
             cleaner: CleanerMetrics::default(),
+            jwks: JwksMetrics::default(),
             conversions: ConversionMetrics::default(),
             transactions: TransactionMetrics::default(),
             txn_coordinators: TxnCoordinatorMetrics::default(),
@@ -159,6 +163,7 @@ impl Metrics {
         self.register_disks(r);
         self.replication.register(r);
         self.cleaner.register(r);
+        self.jwks.register(r);
         self.conversions.register(r);
         self.transactions.register(r);
         self.txn_coordinators.register(r);

@@ -116,6 +116,7 @@ fn load(args: &ServeArgs) -> Result<(Config, Vec<Warning>), Vec<String>> {
     let (mut config, warnings) = Config::from_layers(layers)
         .map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>())?;
     config.set_host_name(&host::name());
+    config.set_platform(crate::stores::PLATFORM);
     Ok((config, warnings))
 }
 
@@ -129,7 +130,7 @@ fn layers(args: &ServeArgs) -> Result<Vec<Layer>, SettingsError> {
     let voters = args.cluster.as_ref().map(|voters| format!("controller.quorum.voters={voters}"));
     let set: Vec<String> = node_id.into_iter().chain(voters).chain(args.set.iter().cloned()).collect();
     layers.extend(settings::from_arguments(&set)?);
-    Ok(layers)
+    settings::resolve_placeholders(layers)
 }
 
 fn file_layers(path: &Path) -> Result<Vec<Layer>, SettingsError> {

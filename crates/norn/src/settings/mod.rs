@@ -3,13 +3,16 @@
 
 mod kubernetes;
 mod properties;
+pub mod providers;
 #[cfg(test)]
 mod tests;
 mod toml_file;
 
 use std::ffi::OsString;
+use std::path::Path;
 
 use norn_broker::config::{property_of_env, Layer, Source};
+use providers::{ProviderError, Surroundings};
 
 /// One setting in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +42,8 @@ pub enum SettingsError {
     EnvNotUtf8 { var: String },
     #[error("--set {arg}: use --set key=value, such as --set num.partitions=3")]
     Set { arg: String },
+    #[error(transparent)]
+    Provider(#[from] ProviderError),
 }
 
 /// The format of a configuration file.
@@ -64,7 +69,9 @@ impl Format {
                 || (!line.starts_with(['#', '!'])
                     && value.is_some_and(|value| value.starts_with(['"', '\''])))
         };
-        if text.lines().any(is_toml) {
+        // A line that continues a value may have quotes, as those of `sasl.jaas.config` do.
+        let mut with_previous = text.lines().zip(std::iter::once("").chain(text.lines()));
+        if with_previous.any(|(line, previous)| !previous.ends_with('\\') && is_toml(line)) {
             Format::Toml
         } else {
             Format::Properties
@@ -127,8 +134,28 @@ fn is_setting(var: &str) -> bool {
 /// The settings in `--set key=value` arguments.
 pub fn from_arguments(sets: &[String]) -> Result<Vec<Layer>, SettingsError> {
     let layer = |arg: &String| {
-        let (key, value) = arg.split_once('=').ok_or_else(|| SettingsError::Set { arg: arg.clone() })?;
+        // What follows another separator may be a secret.
+        let name = || arg.split([':', ' ']).next().unwrap_or_default().to_owned();
+        let (key, value) = arg.split_once('=').ok_or_else(|| SettingsError::Set { arg: name() })?;
         Ok(Layer::new(Source::Flag { arg: arg.clone() }, key.trim(), value))
     };
     sets.iter().map(layer).collect()
+}
+
+/// `layers` with the placeholders of `config.providers` replaced from this machine's files and this process's environment.
+pub fn resolve_placeholders(layers: Vec<Layer>) -> Result<Vec<Layer>, SettingsError> {
+    Ok(providers::resolve(layers, &Machine)?)
+}
+
+struct Machine;
+
+#[allow(clippy::disallowed_methods, reason = "the simulation passes its settings to the broker")]
+impl Surroundings for Machine {
+    fn file(&self, path: &Path) -> std::io::Result<String> {
+        std::fs::read_to_string(path)
+    }
+
+    fn variable(&self, name: &str) -> Option<String> {
+        std::env::var(name).ok()
+    }
 }

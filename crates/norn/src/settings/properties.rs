@@ -1,6 +1,8 @@
 //! Parses Java's properties format by the rules of `java.util.Properties.load`: comments, three separators, continued lines
 //! and escapes. The text is UTF-8, while Java reads Latin-1. They are equal for ASCII.
 
+use norn_broker::config::is_secret;
+
 use super::{Entry, SyntaxError};
 
 /// Returns all settings in their order, including duplicates.
@@ -55,8 +57,15 @@ fn entry(line: usize, logical: &str) -> Result<Entry, SyntaxError> {
     let (key, rest) = logical.split_at(key_end(logical));
     let value = rest.trim_start_matches(is_blank);
     let value = value.strip_prefix(['=', ':']).unwrap_or(value).trim_start_matches(is_blank);
-    let unescape = |text| unescape(text).map_err(|reason| SyntaxError { line, reason });
-    Ok(Entry { line, key: unescape(key)?, value: unescape(value)? })
+    let key = unescape(key).map_err(|reason| SyntaxError { line, reason })?;
+    let value = unescape(value).map_err(|reason| match is_secret(&key) {
+        true => SyntaxError {
+            line,
+            reason: format!("{key} has a malformed \\u escape; write a backslash as \\\\"),
+        },
+        false => SyntaxError { line, reason },
+    })?;
+    Ok(Entry { line, key, value })
 }
 
 /// The end of the key, which is the first separator that is not escaped.

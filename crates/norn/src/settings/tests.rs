@@ -97,6 +97,7 @@ fn the_format_is_detected_by_extension_or_content() {
     assert_eq!(Format::of("conf", "# x\nlog.dirs=/a\nlisteners=PLAINTEXT://:9092"), Format::Properties);
     assert_eq!(Format::of("conf", "log.dirs = \"/a\""), Format::Toml);
     assert_eq!(Format::of("conf", "[log]\n"), Format::Toml);
+    assert_eq!(Format::of("conf", "sasl.jaas.config=M required \\\r\n  username=\"a\";"), Format::Properties);
 }
 
 #[test]

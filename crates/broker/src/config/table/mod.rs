@@ -2,6 +2,7 @@
 //! says otherwise. Kafka's other settings are in `unsupported`.
 
 mod cleaner;
+mod keys;
 mod log;
 mod quorum;
 mod throttles;
@@ -436,7 +437,7 @@ const INTERNAL: [ConfigDef; 5] = [
     .hidden(),
 ];
 
-const AREAS: [&[ConfigDef]; 16] = [
+const AREAS: &[&[ConfigDef]] = &[
     &NODE,
     &quorum::TIMEOUTS,
     &SESSIONS,
@@ -452,6 +453,9 @@ const AREAS: [&[ConfigDef]; 16] = [
     &OFFSETS,
     &PRODUCERS,
     &transactions::TRANSACTIONS,
+    &keys::OAUTH,
+    &keys::HTTP_TLS,
+    &keys::PROVIDERS,
     &INTERNAL,
 ];
 

@@ -1,0 +1,54 @@
+//! The `sasl.oauthbearer.*` settings of a listener that accepts OAUTHBEARER.
+
+use std::time::Duration;
+
+use super::error::ConfigError;
+use super::findings::invalid;
+use super::values::Values;
+use crate::security::oauth::{Endpoint, Expected, OauthSettings};
+
+const URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
+const ISSUER: &str = "sasl.oauthbearer.expected.issuer";
+const AUDIENCE: &str = "sasl.oauthbearer.expected.audience";
+
+/// Unlike in Kafka, issuer and audience are required: a provider may sign the tokens of other services and tenants with the same keys.
+pub(super) fn settings(values: &Values, listener: &str) -> Result<OauthSettings, Box<ConfigError>> {
+    let values = &values.of_mechanism(listener, "OAUTHBEARER");
+    let missing = |name: &str, what: &str| {
+        Box::new(invalid(values, name, format!("{what}, since listener {listener} has OAUTHBEARER")))
+    };
+    let text = |name: &str, what: &str| {
+        values
+            .value(name)
+            .filter(|value| !value.is_empty())
+            .map(str::to_owned)
+            .ok_or_else(|| missing(name, what))
+    };
+    let number = |name: &str| values.number(name).expect("a validated numeric setting with a default");
+    let millis = |name: &str| Duration::from_millis(number(name).unsigned_abs());
+    let endpoint = values.value(URL).and_then(Endpoint::parse).ok_or_else(|| {
+        missing(URL, "the https:, http: or file: URL of the keys that sign tokens, without a user (unsigned tokens are never accepted)")
+    })?;
+    let audiences = values.list(AUDIENCE);
+    if audiences.is_empty() {
+        return Err(missing(
+            AUDIENCE,
+            "a list of the names that tokens for this cluster have in their claim aud",
+        ));
+    }
+    Ok(OauthSettings {
+        listener: listener.to_owned(),
+        expected: Expected {
+            issuer: text(ISSUER, "the claim iss of the provider's tokens")?,
+            audiences,
+            subject_claim: text("sasl.oauthbearer.sub.claim.name", "the name of a claim")?,
+            scope_claim: text("sasl.oauthbearer.scope.claim.name", "the name of a claim")?,
+            clock_skew_ms: number("sasl.oauthbearer.clock.skew.seconds") * 1000,
+        },
+        endpoint,
+        trust_store: None,
+        refresh_interval: millis("sasl.oauthbearer.jwks.endpoint.refresh.ms"),
+        retry_backoff: millis("sasl.oauthbearer.jwks.endpoint.retry.backoff.ms"),
+        retry_backoff_max: millis("sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms"),
+    })
+}

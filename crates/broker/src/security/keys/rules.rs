@@ -1,0 +1,234 @@
+//! `ssl.principal.mapping.rules` (KIP-371): turns the subject of a certificate into a user's name.
+//!
+//! A rule is `DEFAULT` or `RULE:pattern/replacement/`, optionally followed by `L` or `U`. The first rule whose pattern matches the whole
+//! subject applies, as Java's `String.replaceAll`.
+
+use regex_lite::{CaptureLocations, Regex};
+
+const SYNTAX: &str = "a list of DEFAULT and RULE:pattern/replacement/, which may end with L or U, such as RULE:^CN=([^,]*).*$/$1/L";
+
+/// The rules in their order.
+#[derive(Clone, Debug)]
+pub struct PrincipalRules {
+    text: String,
+    rules: Vec<Rule>,
+}
+
+#[derive(Clone, Debug)]
+enum Rule {
+    Default,
+    Replace { whole: Regex, pattern: Regex, replacement: Vec<Piece>, case: Case },
+}
+
+#[derive(Clone, Debug)]
+enum Piece {
+    Literal(char),
+    Group(usize),
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Case {
+    Same,
+    Lower,
+    Upper,
+}
+
+impl PrincipalRules {
+    /// The error is the end of a sentence that starts with "must be".
+    pub fn parse(text: &str) -> Result<PrincipalRules, String> {
+        let is_separator = |c: char| c == ',' || c.is_whitespace();
+        let mut rules = Vec::new();
+        let mut rest = text.trim_start_matches(is_separator);
+        while !rest.is_empty() {
+            let (rule, after) = match rest.strip_prefix("DEFAULT") {
+                Some(after) => (Rule::Default, after),
+                None => Rule::parse(rest)?,
+            };
+            if !matches!(after.trim_start().chars().next(), None | Some(',')) {
+                return Err(SYNTAX.to_owned());
+            }
+            rules.push(rule);
+            rest = after.trim_start_matches(is_separator);
+        }
+        match rules.is_empty() {
+            true => Err(SYNTAX.to_owned()),
+            false => Ok(PrincipalRules { text: text.to_owned(), rules }),
+        }
+    }
+
+    /// The name for `subject`; `None` if no rule applies.
+    pub fn name(&self, subject: &str) -> Option<String> {
+        self.rules.iter().find_map(|rule| rule.apply(subject))
+    }
+}
+
+impl Default for PrincipalRules {
+    fn default() -> PrincipalRules {
+        PrincipalRules { text: "DEFAULT".to_owned(), rules: vec![Rule::Default] }
+    }
+}
+
+impl PartialEq for PrincipalRules {
+    fn eq(&self, other: &PrincipalRules) -> bool {
+        self.text == other.text
+    }
+}
+
+impl Eq for PrincipalRules {}
+
+impl Rule {
+    /// The rule at the start of `text`, and the text after it.
+    fn parse(text: &str) -> Result<(Rule, &str), String> {
+        let (source, rest) = text.strip_prefix("RULE:").and_then(until_slash).ok_or(SYNTAX)?;
+        let (replacement, rest) = until_slash(rest).ok_or(SYNTAX)?;
+        let (case, rest) = match rest.split_at_checked(1) {
+            Some(("L", rest)) => (Case::Lower, rest),
+            Some(("U", rest)) => (Case::Upper, rest),
+            _ => (Case::Same, rest),
+        };
+        let compile = |pattern: &str| {
+            Regex::new(pattern).map_err(|error| {
+                format!(
+                    "rules with regular expressions without look-around, back references and \\p classes; {source:?} is none: {error}"
+                )
+            })
+        };
+        let translated = without_word_boundaries(source);
+        let (pattern, whole) = (compile(&translated)?, compile(&format!(r"\A(?:{translated})\z"))?);
+        let replacement = pieces(replacement, &pattern).ok_or_else(|| {
+            format!("rules in whose replacements each $ names a group, unlike in {replacement:?}")
+        })?;
+        Ok((Rule::Replace { whole, pattern, replacement, case }, rest))
+    }
+
+    fn apply(&self, subject: &str) -> Option<String> {
+        let Rule::Replace { whole, pattern, replacement, case } = self else {
+            return Some(subject.to_owned());
+        };
+        let name = whole.is_match(subject).then(|| replace_all(subject, pattern, replacement))?;
+        Some(match case {
+            Case::Same => name,
+            Case::Lower => name.to_lowercase(),
+            Case::Upper => name.to_uppercase(),
+        })
+    }
+}
+
+/// Splits `text` at its first slash that is not escaped.
+fn until_slash(text: &str) -> Option<(&str, &str)> {
+    let mut is_escaped = false;
+    text.split_once(|c: char| {
+        let is_end = c == '/' && !is_escaped;
+        is_escaped = c == '\\' && !is_escaped;
+        is_end
+    })
+}
+
+/// `\<` and `\>` are plain characters in Java, but boundaries of words here.
+fn without_word_boundaries(pattern: &str) -> String {
+    let (mut out, mut is_escaped) = (String::with_capacity(pattern.len()), false);
+    for c in pattern.chars() {
+        if is_escaped && matches!(c, '<' | '>') {
+            out.pop();
+        }
+        out.push(c);
+        is_escaped = c == '\\' && !is_escaped;
+    }
+    out
+}
+
+/// Parses a replacement with `$1`, `${name}` and escapes. As in Kafka, a number that no group has stands for itself.
+fn pieces(replacement: &str, pattern: &Regex) -> Option<Vec<Piece>> {
+    let digit = |text: &str| text.chars().next()?.to_digit(10).map(|digit| digit as usize);
+    let mut pieces = Vec::new();
+    let mut chars = replacement.chars();
+    while let Some(c) = chars.next() {
+        let rest = chars.as_str();
+        pieces.push(match c {
+            '\\' => Piece::Literal(chars.next()?),
+            '$' if rest.starts_with('{') => {
+                let (name, after) = rest[1..].split_once('}')?;
+                chars = after.chars();
+                Piece::Group(pattern.capture_names().position(|known| known == Some(name))?)
+            }
+            '$' if digit(rest)? < pattern.captures_len() => {
+                // The longest number that is a group.
+                let mut group = 0;
+                while let Some(longer) = digit(chars.as_str()).map(|digit| group * 10 + digit) {
+                    if longer >= pattern.captures_len() {
+                        break;
+                    }
+                    group = longer;
+                    chars.next();
+                }
+                Piece::Group(group)
+            }
+            _ => Piece::Literal(c),
+        });
+    }
+    Some(pieces)
+}
+
+/// Java's `replaceAll`. Unlike Rust's, it also replaces an empty match that directly follows another match.
+fn replace_all(subject: &str, pattern: &Regex, replacement: &[Piece]) -> String {
+    let mut groups: CaptureLocations = pattern.capture_locations();
+    let (mut out, mut copied, mut from) = (String::new(), 0, 0);
+    while let Some(found) = pattern.captures_read_at(&mut groups, subject, from) {
+        out.push_str(&subject[copied..found.start()]);
+        for piece in replacement {
+            match *piece {
+                Piece::Literal(c) => out.push(c),
+                Piece::Group(group) => out.extend(groups.get(group).map(|(start, end)| &subject[start..end])),
+            }
+        }
+        (copied, from) = (found.end(), found.end());
+        if found.is_empty() {
+            let Some(next) = subject[from..].chars().next() else { break };
+            from += next.len_utf8();
+        }
+    }
+    out + &subject[copied..]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DUKE: &str = "CN=Duke,OU=Service Users,O=A\\, B/C,C=US";
+
+    #[test]
+    fn the_first_rule_that_matches_the_whole_subject_names_the_user() {
+        for (rules, name) in [
+            ("DEFAULT", Some(DUKE)),
+            ("RULE:^CN=(.*?),OU=Service Users.*$/$1/", Some("Duke")),
+            ("RULE:CN=Duke/part/, RULE:^CN=(.*?),OU=(.*?),.*$/$1@$2/L,DEFAULT", Some("duke@service users")),
+            ("RULE:^OU=.*$/x/ ,\n RULE:^.*[Cc][Nn]=([a-zA-Z0-9.]*).*$/$1/U", Some("DUKE")),
+            ("RULE:^.*,O=A\\\\, B\\/(.),.*$/a\\/$1\\$/", Some("a/C$")),
+            ("RULE:^CN=(?<user>[^,]+).*$/${user}_x/", Some("Duke_x")),
+            ("RULE:^CN=([^,]+).*$/$10$2/", Some("Duke0$2")),
+            ("RULE:.*/x/", Some("xx")),
+            ("RULE:^CN=(.*?)/$1/", Some(&DUKE[3..])),
+            ("RULE:^CN=\\<?(Duke).*/$1/,", Some("Duke")),
+            ("RULE:^CN=other$/x/", None),
+        ] {
+            assert_eq!(PrincipalRules::parse(rules).unwrap().name(DUKE).as_deref(), name, "{rules}");
+        }
+    }
+
+    #[test]
+    fn a_malformed_rule_is_an_error() {
+        for rules in
+            ["", "default", "DEFAULTS", "RULE:a", "RULE:a/b", "RULE:a/b/X", "RULE:a/b/ DEFAULT", "rule:a/b/"]
+        {
+            assert_eq!(PrincipalRules::parse(rules).unwrap_err(), SYNTAX, "{rules}");
+        }
+        for (rules, reason) in [
+            ("RULE:(?=a)a/b/", "look-around"),
+            ("RULE:a)|(b/c/", "is none"),
+            ("RULE:(a)/$x/", "names a group"),
+            ("RULE:(a)/${x}/", "names a group"),
+        ] {
+            assert!(PrincipalRules::parse(rules).unwrap_err().contains(reason), "{rules}");
+        }
+    }
+}

@@ -1,0 +1,4 @@
+//! Security: who is at the other end of a connection, and what they may do.
+
+pub mod keys;
+pub mod oauth;

@@ -1,0 +1,160 @@
+//! Fetches a JWKS from a file, or with HTTP or HTTPS. Redirects are not followed: only the operator says where keys come from.
+
+use std::fmt;
+use std::io;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use http::{header, Request, StatusCode, Uri};
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper_util::rt::TokioIo;
+use norn_env::clock::{self, Duration};
+use norn_env::net::Stream;
+use norn_env::tls::{ClientTls, TlsOptions};
+use norn_env::{files, task};
+
+use crate::security::keys::{Platform, StoreError, TrustStore};
+
+/// For connecting, the request and the response together.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// A key with its certificate has some two kilobytes.
+const DOCUMENT_BYTES_MAX: usize = 1 << 20;
+
+/// `sasl.oauthbearer.jwks.endpoint.url`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Endpoint {
+    File(PathBuf),
+    Http { uri: Uri, host: String, port: u16, has_tls: bool },
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FetchError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Trust(#[from] StoreError),
+    #[error("this machine trusts no certificate authority; install ca-certificates, or set SSL_CERT_FILE")]
+    NoRoots,
+    #[error("there was no answer within {TIMEOUT:?}")]
+    TimedOut,
+    #[error("the answer has the status {0}")]
+    Status(StatusCode),
+    #[error("the answer is a redirect ({0}); use the URL to which it leads")]
+    Redirect(StatusCode),
+}
+
+impl Endpoint {
+    /// `None` unless it is a URL with the scheme `https`, `http` or `file`, and without a user.
+    pub fn parse(url: &str) -> Option<Endpoint> {
+        let (scheme, rest) = url.split_once(':')?;
+        let (has_tls, default_port) = match scheme.to_ascii_lowercase().as_str() {
+            "https" => (true, 443),
+            "http" => (false, 80),
+            "file" => {
+                let path = rest.strip_prefix("//localhost/").map(|path| format!("/{path}"));
+                let path = percent_decoded(path.as_deref().or(rest.strip_prefix("//")).unwrap_or(rest))?;
+                return (!path.is_empty()).then(|| Endpoint::File(path.into()));
+            }
+            _ => return None,
+        };
+        let uri: Uri = url.parse().ok()?;
+        let authority = uri.authority().filter(|authority| !authority.as_str().contains('@'))?;
+        let port = match authority.as_str().strip_prefix(authority.host())? {
+            "" => default_port,
+            port => port.strip_prefix(':')?.parse().ok()?,
+        };
+        let host = authority.host().trim_matches(['[', ']']).to_owned();
+        (!host.is_empty()).then_some(Endpoint::Http { uri, host, port, has_tls })
+    }
+
+    /// The document. HTTPS trusts `trust_store`, or else the system's certificates.
+    pub(super) async fn fetch(
+        &self,
+        trust_store: Option<&TrustStore>,
+        platform: Platform,
+    ) -> Result<Bytes, FetchError> {
+        let (uri, host, port, has_tls) = match self {
+            Endpoint::File(path) => return Ok(files::read(path).await?),
+            Endpoint::Http { uri, host, port, has_tls } => (uri, host, *port, *has_tls),
+        };
+        let tls = match has_tls {
+            true => Some(client_tls(trust_store, platform).await?),
+            false => None,
+        };
+        let deadline = clock::now() + TIMEOUT;
+        let fetch = async {
+            let stream = Stream::connect_to(host, port, deadline).await?;
+            match &tls {
+                Some(tls) => get(stream.connect_tls(tls, host).await?, uri).await,
+                None => get(stream, uri).await,
+            }
+        };
+        let fetch = task::wait(|| format!("the keys at {self}"), fetch);
+        clock::timeout_at(deadline, fetch).await.map_err(|_| FetchError::TimedOut)?
+    }
+}
+
+/// Without the query, which may have a secret.
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Endpoint::File(path) => write!(f, "{}", path.display()),
+            Endpoint::Http { uri, .. } => f.write_str(uri.to_string().split('?').next().unwrap_or_default()),
+        }
+    }
+}
+
+fn percent_decoded(text: &str) -> Option<String> {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next()?.as_bytes().to_vec();
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(2)?;
+        bytes.push(u8::from_str_radix(digits, 16).ok()?);
+        bytes.extend(rest.bytes());
+    }
+    String::from_utf8(bytes).ok()
+}
+
+/// Reads the trusted certificates for each fetch, so that a change needs no restart.
+async fn client_tls(trust_store: Option<&TrustStore>, platform: Platform) -> Result<ClientTls, FetchError> {
+    let roots = match trust_store {
+        Some(store) => store.load(platform).await?,
+        None => task::blocking("read the system's certificates", move || platform.system_roots()).await,
+    };
+    if roots.is_empty() {
+        return Err(FetchError::NoRoots);
+    }
+    Ok(ClientTls::new(&TlsOptions { roots, ..TlsOptions::default() }, true).map_err(io::Error::other)?)
+}
+
+async fn get(stream: Stream, uri: &Uri) -> Result<Bytes, FetchError> {
+    let request = Request::get(uri.path_and_query().map_or("/", |target| target.as_str()))
+        .header(header::HOST, uri.authority().map_or("", |authority| authority.as_str()))
+        .header(header::ACCEPT, "application/json")
+        .header(header::USER_AGENT, "norn")
+        .header(header::CONNECTION, "close")
+        .body(Empty::<Bytes>::new())
+        .map_err(io::Error::other)?;
+    let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream.into_io()));
+    let (mut sender, connection) = handshake.await.map_err(io::Error::other)?;
+    let exchange = async {
+        let response = sender.send_request(request).await.map_err(io::Error::other)?;
+        match response.status() {
+            StatusCode::OK => {
+                let body = Limited::new(response.into_body(), DOCUMENT_BYTES_MAX).collect().await;
+                Ok(body.map_err(io::Error::other)?.to_bytes())
+            }
+            status if status.is_redirection() => Err(FetchError::Redirect(status)),
+            status => Err(FetchError::Status(status)),
+        }
+    };
+    let transfer = async {
+        // The exchange gets the errors of the connection, and may still have a body to read when the connection ends.
+        let _ended = connection.await;
+        std::future::pending::<Result<Bytes, FetchError>>().await
+    };
+    norn_env::select! {
+        document = exchange => document,
+        never = transfer => never,
+    }
+}

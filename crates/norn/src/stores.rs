@@ -1,0 +1,85 @@
+//! The decoders for key stores that need ciphers: PKCS12, and encrypted keys in PEM. The broker decodes the other formats itself.
+
+use norn_broker::security::keys::{Cause, Decoders, Entries, Platform};
+use norn_env::tls::{CertificateDer, PrivateKeyDer};
+use p12_keystore::error::Error;
+use p12_keystore::{Pkcs12Archive, PrivateKeyBag};
+use pkcs8::der::asn1::{Any, ObjectIdentifier};
+use pkcs8::der::{self, Encode, Tag, TagNumber};
+
+/// What this program adds to a broker or a client.
+pub const PLATFORM: Platform = Platform::new(&DECODERS);
+
+static DECODERS: Decoders = Decoders { pkcs12, encrypted_key, system_roots };
+
+const DATA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.7.1");
+const SHROUDED_KEY_BAG: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.12.10.1.2");
+const PKCS12_VERSION: u8 = 3;
+
+const REWRITE_STORE: &str = "openssl pkcs12 -legacy -in FILE -out NEW.pem";
+
+fn pkcs12(content: &[u8], password: Option<&str>) -> Result<Entries, Cause> {
+    let unsupported = |what| Cause::Unsupported { what, command: REWRITE_STORE };
+    let archive = Pkcs12Archive::from_pkcs12(content, password.unwrap_or_default());
+    let Pkcs12Archive { keys, mut certs, .. } = archive.map_err(|error| match error {
+        _ if password.is_none() && is_wrong_password(&error) => Cause::NoPassword,
+        Error::MacError(_) => Cause::WrongPassword,
+        _ if is_wrong_password(&error) => {
+            unsupported("a PKCS12 store with a wrong password for one of its parts")
+        }
+        // The length of BER, which ends with a marker.
+        Error::DerError(_) if content.get(1) == Some(&0x80) => unsupported("PKCS12 in BER"),
+        Error::DerError(_) | Error::X509Error(_) => Cause::Corrupt("it is not valid PKCS12"),
+        _ => unsupported("the encryption of this PKCS12 store"),
+    })?;
+    certs.sort_by_key(|bag| bag.local_key_id.is_none());
+    let mut entries = Entries { keys: keys.iter().map(private_key).collect(), ..Entries::default() };
+    for bag in certs {
+        let certificate = CertificateDer::from(bag.cert.as_der().to_vec());
+        // Only `keytool` marks certificates as trusted. A store without keys has no other purpose.
+        if bag.trusted || bag.local_key_id.is_some() || keys.is_empty() {
+            entries.trusted.push(certificate.clone());
+        }
+        entries.certificates.push(certificate);
+    }
+    Ok(entries)
+}
+
+/// Decrypts the key as the only entry of a PKCS12 store. That decoder limits the work of the key derivation, and also knows
+/// PBE-SHA1-3DES, with which keys for Kafka on older JDKs are encrypted.
+fn encrypted_key(info: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, Cause> {
+    let corrupt = || Cause::Corrupt("its key is malformed");
+    match Pkcs12Archive::from_pkcs12(&store_of(info).map_err(|_| corrupt())?, password) {
+        Ok(archive) => archive.keys.first().map(private_key).ok_or_else(corrupt),
+        Err(error) if is_wrong_password(&error) => Err(Cause::WrongKeyPassword),
+        Err(_) => Err(Cause::Unsupported {
+            what: "the encryption of this key",
+            command: "openssl pkcs8 -topk8 -provider legacy -provider default -in FILE -out NEW.key",
+        }),
+    }
+}
+
+/// A PKCS12 store (RFC 7292) without a MAC, which has this `EncryptedPrivateKeyInfo`.
+fn store_of(info: &[u8]) -> der::Result<Vec<u8>> {
+    let wrap = |tag: Tag, content: Vec<u8>| Any::new(tag, content)?.to_der();
+    let typed = |kind: ObjectIdentifier, content: Vec<u8>| {
+        let explicit = wrap(Tag::ContextSpecific { constructed: true, number: TagNumber(0) }, content)?;
+        wrap(Tag::Sequence, [kind.to_der()?, explicit].concat())
+    };
+    let list_as_data = |only: Vec<u8>| typed(DATA, wrap(Tag::OctetString, wrap(Tag::Sequence, only)?)?);
+    let safes = list_as_data(list_as_data(typed(SHROUDED_KEY_BAG, info.to_vec())?)?)?;
+    wrap(Tag::Sequence, [PKCS12_VERSION.to_der()?, safes].concat())
+}
+
+fn is_wrong_password(error: &Error) -> bool {
+    matches!(error, Error::MacError(_) | Error::Pkcs5Error(_) | Error::UnpadError | Error::InvalidPrivateKey)
+}
+
+fn private_key(bag: &PrivateKeyBag) -> PrivateKeyDer<'static> {
+    PrivateKeyDer::Pkcs8(bag.key.as_der().to_vec().into())
+}
+
+/// Honours `SSL_CERT_FILE` and `SSL_CERT_DIR`. Unreadable files are skipped, as by OpenSSL.
+fn system_roots() -> Vec<CertificateDer<'static>> {
+    rustls_native_certs::load_native_certs().certs
+}
