@@ -19,6 +19,8 @@ pub enum BrokerError {
          To run without encryption and authentication, set {listener}:PLAINTEXT there"
     )]
     PeerProtocol { listener: String, protocol: String },
+    #[error("the JAAS file {path} (sasl.jaas.file, or -Djava.security.auth.login.config in KAFKA_OPTS) cannot be used: {reason}")]
+    JaasFile { path: String, reason: String },
     #[error("log.dirs: {dir} cannot be used: {source}")]
     Disk { dir: String, source: io::Error },
     #[error(transparent)]
@@ -65,6 +67,7 @@ impl BrokerError {
         matches!(
             self,
             BrokerError::PeerProtocol { .. }
+                | BrokerError::JaasFile { .. }
                 | BrokerError::Quorum(QuorumError::MembershipEnded | QuorumError::Outdated { .. })
         )
     }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use norn_broker::{StoredMetadata, StoredMetadataError};
 use norn_core::controller::Response;
 use norn_core::metadata::{
-    Broker, ConfigResource, Endpoint, NodeChanges, Partition, PartitionChange, Record,
+    Broker, ConfigResource, CredentialId, Endpoint, NodeChanges, Partition, PartitionChange, Record,
 };
 use norn_env::disk::Disk;
 use norn_protocol::types::{format_uuid, LeaderEpoch, NodeId};
@@ -120,6 +120,9 @@ fn data(record: &Record) -> Value {
             };
             json!({ "resourceType": kind, "resourceName": resource, "name": name, "value": value })
         }
+        Record::Credential { id, credential } => credential_without_keys(id, credential.iterations),
+        Record::RemoveCredential { user, mechanism } => json!({ "name": user, "mechanism": mechanism.name() }),
+        Record::CredentialCount { created } => json!({ "created": created }),
         Record::ProducerIds { node, broker_epoch, next } => {
             json!({ "brokerId": node, "brokerEpoch": broker_epoch, "nextProducerId": next })
         }
@@ -142,6 +145,10 @@ fn node_changes(NodeChanges { departures, balance, balances, moves }: &NodeChang
         json!({ "topicId": topic.to_string(), "partitionId": index, "target": target })
     });
     json!({ "departures": departures, "balance": balance, "balances": balances, "moves": Vec::from_iter(moves) })
+}
+
+fn credential_without_keys(CredentialId { user, mechanism, serial }: &CredentialId, iterations: u32) -> Value {
+    json!({ "name": user, "mechanism": mechanism.name(), "serial": serial, "iterations": iterations })
 }
 
 fn registration(broker: &Broker) -> Value {

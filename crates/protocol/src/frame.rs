@@ -95,6 +95,16 @@ impl FrameReader {
         Some((total - SIZE_LEN, &self.buf[SIZE_LEN..]))
     }
 
+    /// The length of the incomplete frame with its prefix, as soon as that shows it to exceed the buffer of a small one.
+    pub fn large_len(&self) -> Option<usize> {
+        self.awaited().filter(|total| *total > CHUNK)
+    }
+
+    /// The received bytes from the size prefix of the next frame on.
+    pub fn unread(&self) -> &[u8] {
+        &self.buf
+    }
+
     /// Received bytes that belong to no returned frame.
     pub fn received(&self) -> usize {
         self.buf.len()

@@ -23,7 +23,7 @@ pub(super) async fn handle(
     {
         return call.ready(&ApiVersionsResponse::default().with_error_code(ErrorCode::InvalidRequest.code()));
     }
-    let mut response = supported();
+    let mut response = supported(config.protocol_of(&call.client.listener).has_sasl());
     if call.version >= 3 {
         let level = controller.image().feature_level();
         add_features(&mut response, &features(config.feature_level_max, level), call.version);
@@ -34,14 +34,15 @@ pub(super) async fn handle(
 }
 
 /// The response to an ApiVersions request in an unsupported version.
-pub(super) fn unsupported_version(correlation: i32) -> Reply {
-    let body = supported().with_error_code(ErrorCode::UnsupportedVersion.code());
+pub(super) fn unsupported_version(correlation: i32, has_sasl: bool) -> Reply {
+    let body = supported(has_sasl).with_error_code(ErrorCode::UnsupportedVersion.code());
     Reply::Ready(Responder { key: ApiKey::ApiVersions, version: 0, correlation }.respond(&body))
 }
 
-fn supported() -> ApiVersionsResponse {
+/// `has_sasl` says whether the client's listener has SASL.
+fn supported(has_sasl: bool) -> ApiVersionsResponse {
     // Clients that find SaslHandshake missing name the cause themselves. The others send it anyway, and get its error.
-    let advertised = HANDLED.iter().filter(|key| **key != ApiKey::SaslHandshake);
+    let advertised = HANDLED.iter().filter(|key| has_sasl || !matches!(key, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate));
     let keys = advertised.filter_map(|key| versions::range(*key)).map(|range| {
         ApiVersion::default()
             .with_api_key(range.key as i16)

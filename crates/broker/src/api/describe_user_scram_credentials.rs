@@ -1,25 +1,38 @@
-//! DescribeUserScramCredentials (key 50): Norn has no credentials, so the response contains an error for each user.
+//! DescribeUserScramCredentials (key 50, KIP-554): the mechanisms and iterations of users, never their keys.
 
 use kafka_protocol::messages::{
-    describe_user_scram_credentials_response::DescribeUserScramCredentialsResult,
+    describe_user_scram_credentials_response::{CredentialInfo, DescribeUserScramCredentialsResult},
     DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
 };
-use norn_core::admin::described_users;
+use norn_core::{admin::described_users, metadata::ScramMechanism};
 
 use super::{strings::str_bytes, Call, Yielder};
-use crate::server::Reply;
+use crate::{controller::Controller, server::Reply};
 
-pub(super) async fn handle(call: Call, request: DescribeUserScramCredentialsRequest) -> Reply {
+pub(super) async fn handle(
+    call: Call,
+    request: DescribeUserScramCredentialsRequest,
+    controller: &Controller,
+) -> Reply {
+    let image = controller.catch_up().await;
     let (mut results, mut yielder) = (vec![], Yielder::default());
-    for (user, error) in described_users(request.users.iter().flatten().map(|user| user.name.as_str())) {
+    let named: Vec<&str> = request.users.iter().flatten().map(|user| user.name.as_str()).collect();
+    for (user, described) in described_users(image.users(), named.into_iter()) {
         yielder.tick().await;
-        results.push(
-            DescribeUserScramCredentialsResult::default()
-                .with_user(str_bytes(user))
-                .with_error_code(error.code().code())
-                .with_error_message(Some(str_bytes(&error.to_string()))),
-        );
+        let result = DescribeUserScramCredentialsResult::default().with_user(str_bytes(user));
+        results.push(match described {
+            Ok(credentials) => {
+                result.with_error_message(None).with_credential_infos(credentials.into_iter().map(info).collect())
+            }
+            Err(error) => {
+                result.with_error_code(error.code().code()).with_error_message(Some(str_bytes(&error.to_string())))
+            }
+        });
     }
     let response = DescribeUserScramCredentialsResponse::default().with_error_message(None);
     call.ready(&response.with_results(results))
+}
+
+fn info((mechanism, iterations): (ScramMechanism, u32)) -> CredentialInfo {
+    CredentialInfo::default().with_mechanism(mechanism.code()).with_iterations(iterations as i32)
 }

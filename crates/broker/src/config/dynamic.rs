@@ -53,7 +53,7 @@ mod tests {
         for (name, op, value) in [
             ("num.io.threads", ConfigOp::Set, "9"),
             ("ssl.cipher.suites", ConfigOp::Append, "A"),
-            ("sasl.enabled.mechanisms", ConfigOp::Subtract, "GSSAPI"),
+            ("sasl.kerberos.principal.to.local.rules", ConfigOp::Subtract, "DEFAULT"),
         ] {
             let error = effective_edits(vec![edit(name, op, Some(value))]).unwrap_err();
             assert!(matches!(&error, ControllerError::Unsupported { .. }), "{error}");

@@ -199,6 +199,7 @@ impl Config {
             }
         };
         cluster::check(&values, quorum.as_ref(), &mut warnings, &mut errors);
+        super::sasl::check(&values, &listeners, &mut warnings, &mut errors);
         consistency::check(&values, &mut warnings, &mut errors);
         redaction.apply(&mut errors, &mut warnings);
         if errors.is_empty() {

@@ -91,10 +91,14 @@ impl Survivor {
             }
             let later = running.iter().map(|(_, recovery)| *recovery).filter(|it| *it > now.recovery());
             let heard_of = later.fold(now.heard_of, u32::max);
-            reports
-                .iter_mut()
-                .filter(|report| report.node == now.node)
-                .for_each(|own| own.heard_of = heard_of);
+            let last = |report: &Report| report.metadata.as_ref().map(|copy| (copy.last_term, copy.last_index));
+            for own in reports.iter_mut().filter(|report| report.node == now.node) {
+                own.heard_of = heard_of;
+                // A report from a file lacks the users.
+                if own.log_id == now.log_id && last(own) == last(now) {
+                    own.metadata.clone_from(&now.metadata);
+                }
+            }
             let plan = Plan::new(&reports, is_forced)?;
             if plan.is_done(now) {
                 return Ok(plan);
@@ -167,7 +171,7 @@ impl Survivor {
                 let config = QuorumConfig { dir, ..QuorumConfig::new(report.node.0 as u64, id) };
                 let (last, chunks) =
                     ((founding.last_term, founding.last_index), founding.state.snapshot(CHUNK_BYTES));
-                recovery::begin_log(&config, first.disk(), last, chunks).await?;
+                recovery::begin_log(&config, &first.disk().clone().private(), last, chunks).await?;
             }
             let former = first.switch_metadata_log(id, founding.is_some()).await?;
             let former_log = former.map(|name| first.disk().root().join(name).display().to_string());

@@ -196,6 +196,11 @@ impl Metrics {
         r.register("norn_log_losses", losses, self.log_losses.clone());
     }
 
+    /// Adds the metrics of a component that starts later.
+    pub(crate) fn register_with(&self, register: impl FnOnce(&mut Registry)) {
+        register(&mut self.registry.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+
     /// Adds metrics that are read when they are requested.
     pub(crate) fn register_collector(&self, collector: impl Collector) {
         let mut registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);

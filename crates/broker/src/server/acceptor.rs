@@ -12,7 +12,7 @@ use norn_quorum::Status;
 use tracing::{debug, info, warn};
 
 use super::{connection, connection_limits::OpenConnections};
-use crate::api::Context;
+use crate::{api::Context, security::pending::LoginSlot};
 
 /// Pause after a failed accept. It usually means that no file descriptor is free, so an immediate retry would fail too.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -64,7 +64,7 @@ impl Acceptor {
     /// Accepts connections until shutdown, then lets them send their pending responses.
     async fn run(self, ctx: Arc<Context>, open: OpenConnections, mut shutdown: Shutdown) {
         let mut connections: Tasks<()> = Tasks::new();
-        let mut failures = AcceptFailures::default();
+        let (mut failures, mut crowding) = (AcceptFailures::default(), None);
         loop {
             let accepted = select! {
                 _ = shutdown.signaled() => break,
@@ -81,28 +81,33 @@ impl Acceptor {
             let (stream, peer) = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
+                    ctx.logins.displace_stalled();
                     failures.log(&error);
                     clock::sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
             };
             let limits = ctx.effective_config.connection_limits(&ctx.controller.image());
-            match open.admit(peer.ip(), limits) {
-                Ok(permit) => {
-                    debug!(%peer, "connection accepted");
-                    let (listener, ctx, shutdown) = (self.name.clone(), ctx.clone(), shutdown.clone());
-                    let open = open.clone();
-                    connections.spawn(format!("connection {peer}"), async move {
-                        ctx.metrics.connections(open.count());
-                        connection::serve(stream, peer, listener, &ctx, shutdown).await;
-                        drop(permit);
-                        ctx.metrics.connections(open.count());
-                    });
-                }
+            let permit = match open.admit(peer.ip(), limits) {
+                Ok(permit) => permit,
                 Err(setting) => {
-                    warn!(%peer, "connection rejected: the limit {setting} is reached")
+                    warn!(%peer, "connection rejected: the limit {setting} is reached");
+                    ctx.logins.displace_stalled();
+                    continue;
                 }
-            }
+            };
+            let slot = select! {
+                slot = self.login_slot(&ctx, &mut crowding) => slot,
+                _ = shutdown.signaled() => break,
+            };
+            debug!(%peer, "connection accepted");
+            let (listener, ctx, shutdown, open) = (self.name.clone(), ctx.clone(), shutdown.clone(), open.clone());
+            connections.spawn(format!("connection {peer}"), async move {
+                ctx.metrics.connections(open.count());
+                connection::serve(stream, listener, slot, &ctx, shutdown).await;
+                drop(permit);
+                ctx.metrics.connections(open.count());
+            });
         }
         drop(self.listener);
         let deadline = clock::now() + DRAIN_TIMEOUT;
@@ -110,6 +115,19 @@ impl Acceptor {
         let _ =
             task::wait(|| "the end of its connections".into(), clock::timeout_at(deadline, drained)).await;
         connections.abort_all();
+    }
+
+    /// Waits until a new connection may begin its login; `None` if it needs none. `logged_at` is the time of the last warning.
+    async fn login_slot(&self, ctx: &Context, logged_at: &mut Option<Instant>) -> Option<LoginSlot> {
+        let pending = &ctx.logins.of(&self.name)?.pending;
+        if pending.is_full() && logged_at.is_none_or(|at| clock::now() >= at + LOG_INTERVAL) {
+            *logged_at = Some(clock::now());
+            warn!(
+                listener = &*self.name,
+                "too many connections have not logged in: new ones wait, and displace those that make no progress"
+            );
+        }
+        Some(pending.enter().await)
     }
 
     /// Closes each new connection while the metadata log hangs. This broker cannot learn who has taken over its partitions, and would

@@ -6,15 +6,17 @@
 //!
 //! The connection ends when
 //! - the peer closes it or sends a malformed request,
+//! - its login fails, its session expires, or its user is deleted,
 //! - it is idle for `connections.max.idle.ms`,
 //! - its peer sends a large request too slowly while others wait for the memory, or
 //! - the broker shuts down.
 //!
 //! Pending responses are still sent, within [`DRAIN_TIMEOUT`].
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures::future::OptionFuture;
 use norn_env::{
     budget::Permit,
     clock::{self, Instant},
@@ -22,17 +24,22 @@ use norn_env::{
     rand, select,
     task::{self, Shutdown},
 };
-use norn_protocol::frame::FrameReader;
+use norn_protocol::frame::{FrameError, FrameReader};
 use tokio::sync::{mpsc, watch};
 use tracing::{debug, info};
 
 use super::{
     admission::{Admission, LargeRequest, REQUEST_TIMEOUT},
-    replies::{send_replies, QueuedReply, Reply, SendEnd},
+    login::{self, Admitted, Incoming},
+    replies::{send_replies, QueuedReply, Reply, Response, SendEnd},
 };
 use crate::{
     api::{self, Client, Context, FrameMemory},
     budgets::charged,
+    security::{
+        pending::LoginSlot,
+        sasl::{Authenticator, Verdict},
+    },
 };
 
 /// Peers that are too slow while others wait are disconnected at random times within this period, since the memory of the
@@ -48,20 +55,31 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The idle timeout if `connections.max.idle.ms` is -1: longer than any process runs.
 const NEVER: Duration = Duration::from_secs(10 * 365 * 86_400);
 
-/// Serves one connection until it ends.
+/// Serves one connection until it ends. On a secured listener it has a `slot` until it has logged in.
 pub(super) async fn serve(
     stream: Stream,
-    peer: SocketAddr,
     listener: Arc<str>,
+    slot: Option<LoginSlot>,
     ctx: &Context,
-    shutdown: Shutdown,
+    mut shutdown: Shutdown,
 ) {
-    let idle_timeout = ctx.config.network.connections_max_idle.unwrap_or(NEVER);
-    let (rd, wr) = stream.split();
+    let admitted = select! {
+        admitted = login::admit(stream, listener, slot, ctx) => admitted,
+        _ = task::idle(|| "the shutdown signal".into(), shutdown.signaled()) => None,
+    };
+    if let Some(admitted) = admitted {
+        // The state of all handlers is large, and only allocated for a connection that may use them.
+        Box::pin(serve_requests(admitted, ctx, shutdown)).await;
+    }
+}
+
+async fn serve_requests(admitted: Admitted, ctx: &Context, shutdown: Shutdown) {
+    let Admitted { incoming, wr, client, _open } = admitted;
+    let (peer, idle_timeout) = (client.peer, ctx.config.network.connections_max_idle.unwrap_or(NEVER));
     let (tx, rx) = mpsc::channel(ctx.config.network.queued_max_requests);
-    let client = Arc::new(Client::new(peer, listener, ctx.fetch_session_slots.clone()));
     let (sent, last_sent) = watch::channel(clock::now());
-    let reading = read_requests(rd, tx, last_sent, &client, ctx, shutdown);
+    let deleted = OptionFuture::from(incoming.sasl.as_ref().map(|sasl| sasl.until_deleted()));
+    let reading = read_requests(incoming, tx, last_sent, &client, ctx, shutdown);
     let mut sending = std::pin::pin!(send_replies(wr, rx, idle_timeout, ctx.budgets.responses(), sent));
     let read_end = select! {
         end = &mut sending => {
@@ -72,6 +90,7 @@ pub(super) async fn serve(
             }
             return;
         }
+        Some(()) = deleted => ReadEnd::UserDeleted,
         end = reading => end,
     };
     if read_end.concerns_operator() {
@@ -93,6 +112,14 @@ enum ReadEnd {
     ClosedWithinRequest { received: usize },
     #[error("{0}")]
     Malformed(String),
+    #[error("the peer speaks TLS")]
+    SpeaksTls,
+    #[error("it has not renewed its session in time (connections.max.reauth.ms, or the expiry of its token)")]
+    SessionExpired,
+    #[error("the renewal of its session has failed")]
+    RenewalFailed,
+    #[error("its user's credential was deleted")]
+    UserDeleted,
     #[error("idle for connections.max.idle.ms")]
     Idle,
     #[error(
@@ -116,28 +143,27 @@ enum ReadEnd {
 impl ReadEnd {
     /// Whether the client or the settings need attention.
     fn concerns_operator(&self) -> bool {
-        use ReadEnd::{ClosedWithinRequest, Malformed, NoMemory, TooSlow};
-        matches!(self, Malformed(_) | TooSlow { .. } | NoMemory { .. } | ClosedWithinRequest { .. })
+        use ReadEnd::{ClosedWithinRequest, Malformed, NoMemory, SessionExpired, TooSlow, UserDeleted};
+        matches!(self, Malformed(_) | SessionExpired | UserDeleted | TooSlow { .. } | NoMemory { .. } | ClosedWithinRequest { .. })
     }
 }
 
 /// Reads requests and calls their handlers. `last_sent` is when the last response left. When it returns, the closed queue ends the
 /// sending side as well.
 async fn read_requests(
-    mut rd: ReadHalf,
+    Incoming { mut rd, mut frames, mut sasl }: Incoming,
     queue: mpsc::Sender<QueuedReply>,
     last_sent: watch::Receiver<Instant>,
     client: &Arc<Client>,
     ctx: &Context,
     mut shutdown: Shutdown,
 ) -> ReadEnd {
-    let mut frames = FrameReader::new(ctx.config.network.socket_request_max_bytes);
     let admission = Admission::new();
     let mut large_request: Option<LargeRequest> = None;
     let mut used_at = clock::now();
     loop {
         let frame = match frames.next() {
-            Err(error) => return ReadEnd::Malformed(error.to_string()),
+            Err(error) => return malformed(error, &frames, client, ctx),
             Ok(Some(frame)) => frame,
             Ok(None) => {
                 if large_request.is_none() {
@@ -162,24 +188,56 @@ async fn read_requests(
         };
         let timer = ctx.metrics.request_started(frame.get(..2));
         let (permit, frame, memory) = admit(frame, large_request.take(), &admission, ctx).await;
-        let handled = api::dispatch(frame, memory, client, ctx);
-        let reply = task::unless_named(|| "the handler of a request".into(), handled).await;
-        let response = match &reply {
-            Reply::Ready(response) => {
-                Some(admission.admit_response(response.memory(), ctx.budgets.responses()).await)
+        let (reply, end) = handle(frame, memory, sasl.as_deref_mut(), client, ctx).await;
+        if let Some(reply) = reply {
+            let response = match &reply {
+                Reply::Ready(response) => {
+                    Some(admission.admit_response(response.memory(), ctx.budgets.responses()).await)
+                }
+                _ => None,
+            };
+            if queue.send(QueuedReply { reply, timer, _in_flight: permit, response }).await.is_err() {
+                return ReadEnd::SenderEnded;
             }
-            _ => None,
-        };
-        let close_reason = match &reply {
-            Reply::Close(reason) => Some(reason.clone()),
-            _ => None,
-        };
-        if queue.send(QueuedReply { reply, timer, _in_flight: permit, response }).await.is_err() {
-            return ReadEnd::SenderEnded;
         }
-        if let Some(reason) = close_reason {
-            return ReadEnd::Malformed(reason);
+        if let Some(end) = end {
+            return end;
         }
+    }
+}
+
+/// Calls the handler of a request, unless the request renews the session or comes after its end. Returns the reply, and the
+/// reason if no more requests are read.
+async fn handle(
+    frame: Bytes,
+    memory: FrameMemory,
+    sasl: Option<&mut Authenticator>,
+    client: &Arc<Client>,
+    ctx: &Context,
+) -> (Option<Reply>, Option<ReadEnd>) {
+    let ready = |answer| Reply::Ready(Response::bytes(answer));
+    if let Some(sasl) = sasl {
+        match sasl.take(&frame, None).await {
+            Verdict::Serve => {}
+            Verdict::Answer(answer) => return (Some(ready(answer)), None),
+            Verdict::Fail(answer) => return (answer.map(ready), Some(ReadEnd::RenewalFailed)),
+            Verdict::Expire => return (None, Some(ReadEnd::SessionExpired)),
+        }
+    }
+    let handled = api::dispatch(frame, memory, client, ctx);
+    let reply = task::unless_named(|| "the handler of a request".into(), handled).await;
+    let end = match &reply {
+        Reply::Close(reason) => Some(ReadEnd::Malformed(reason.clone())),
+        _ => None,
+    };
+    (Some(reply), end)
+}
+
+/// Why a frame cannot be read. A client that begins with TLS on a listener without it gets a message of its own.
+fn malformed(error: FrameError, frames: &FrameReader, client: &Client, ctx: &Context) -> ReadEnd {
+    match ctx.tls.explain_malformed(&client.listener, client.peer, frames.unread()) {
+        true => ReadEnd::SpeaksTls,
+        false => ReadEnd::Malformed(error.to_string()),
     }
 }
 

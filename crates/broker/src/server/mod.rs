@@ -6,6 +6,7 @@ mod admission;
 mod connection;
 mod connection_limits;
 pub(crate) mod listeners;
+mod login;
 mod replies;
 
 pub(crate) use acceptor::{run_all, Acceptor};

@@ -177,6 +177,18 @@ pub(super) async fn send_replies(
     }
 }
 
+/// Sends one reply of a connection that has no queue yet.
+pub(super) async fn send_one(wr: &mut WriteHalf, reply: Reply, timeout: Duration) -> Result<(), SendEnd> {
+    let Some(response) = resolve(reply).await.map_err(SendEnd::Closed)? else { return Ok(()) };
+    let mut buffer = WriteBuffer::default();
+    for part in response.0.map_err(SendEnd::Closed)? {
+        if let Part::Bytes(bytes) = part {
+            buffer.push(bytes);
+        }
+    }
+    flush(wr, &mut buffer, timeout).await
+}
+
 /// Adds the replies that are already complete, so that they are sent with the first one. Returns the first incomplete reply.
 fn add_ready_replies(
     queue: &mut mpsc::Receiver<QueuedReply>,

@@ -1,8 +1,10 @@
-//! SCRAM credentials (DescribeUserScramCredentials, KIP-554), of which there are none: Kafka's `ScramImage.describe`.
+//! Descriptions of SCRAM credentials (DescribeUserScramCredentials, KIP-554): Kafka's `ScramImage.describe`.
 
 use std::collections::BTreeMap;
 
 use norn_protocol::ErrorCode;
+
+use crate::metadata::{ScramMechanism, Users};
 
 /// Why a user's credentials are not described, in Kafka's words.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -23,15 +25,27 @@ impl UserError {
     }
 }
 
-/// The answer to each user that is named, by name.
+/// A user's mechanisms, each with its iterations.
+type Described = Result<Vec<(ScramMechanism, u32)>, UserError>;
+
+/// The answer to each user that is named, by name. Naming none means all.
 pub fn described_users<'a>(
+    users: &'a Users,
     named: impl Iterator<Item = &'a str>,
-) -> impl Iterator<Item = (&'a str, UserError)> {
+) -> impl Iterator<Item = (&'a str, Described)> {
     let mut times: BTreeMap<&str, usize> = BTreeMap::new();
     named.for_each(|name| *times.entry(name).or_default() += 1);
-    times.into_iter().map(|(name, times)| match times {
-        1 => (name, UserError::Unknown(name.to_owned())),
-        _ => (name, UserError::Repeated(name.to_owned())),
+    if times.is_empty() {
+        times = users.iter().map(|(name, ..)| (name, 1)).collect();
+    }
+    times.into_iter().map(move |(name, times)| {
+        let iterations = |mechanism| Some((mechanism, users.credential(name, mechanism)?.iterations));
+        let found: Vec<_> = ScramMechanism::ALL.into_iter().filter_map(iterations).collect();
+        match times {
+            1 if found.is_empty() => (name, Err(UserError::Unknown(name.to_owned()))),
+            1 => (name, Ok(found)),
+            _ => (name, Err(UserError::Repeated(name.to_owned()))),
+        }
     })
 }
 
@@ -41,9 +55,10 @@ mod tests {
 
     #[test]
     fn each_user_is_answered_once() {
-        let users: Vec<_> = described_users(["b", "a", "b"].into_iter()).collect();
-        assert_eq!(users, [("a", UserError::Unknown("a".into())), ("b", UserError::Repeated("b".into()))]);
-        assert_eq!(users[0].1.code(), ErrorCode::ResourceNotFound);
-        assert_eq!(users[1].1.code(), ErrorCode::DuplicateResource);
+        let none = Users::default();
+        let users: Vec<_> = described_users(&none, ["b", "a", "b"].into_iter()).collect();
+        let (unknown, repeated) = (UserError::Unknown("a".into()), UserError::Repeated("b".into()));
+        assert_eq!([unknown.code(), repeated.code()], [ErrorCode::ResourceNotFound, ErrorCode::DuplicateResource]);
+        assert_eq!(users, [("a", Err(unknown)), ("b", Err(repeated))]);
     }
 }

@@ -86,7 +86,7 @@ pub(super) fn check_configs(
 }
 
 /// A change that makes the image smaller is always allowed.
-fn check_image(image: &Image, added: usize) -> Result<(), ControllerError> {
+pub(super) fn check_image(image: &Image, added: usize) -> Result<(), ControllerError> {
     match added > 0 && image.bytes().saturating_add(added) > IMAGE_BYTES_MAX {
         true => Err(ControllerError::ImageFull { bytes: image.bytes(), added }),
         false => Ok(()),

@@ -16,6 +16,7 @@ use super::levels::Upgrade;
 use super::nodes::NodeRequest;
 use super::reassignment::PartitionMove;
 use super::topics::{CreatableTopic, PartitionsToCreate};
+use super::users::UserRequest;
 use crate::metadata::{Endpoint, FeatureRange, FlushMode, PartitionEpoch, RequestId, State};
 
 /// The most topics or resources that one request may name: its outcome is one record.
@@ -100,6 +101,7 @@ impl Request {
             Request::CreatePartitions { topics, .. } => {
                 topics.iter().map(|topic| topic.total.max(1) as usize).sum()
             }
+            Request::ChangeUsers(request) => request.items(),
             Request::DeleteTopics { ids } => ids.len(),
             Request::AlterConfigs { resources, .. } => match resources.iter().all(ResourceEdits::is_of_topic)
             {
@@ -219,6 +221,8 @@ pub enum Request {
         resources: Vec<ResourceEdits>,
         validate_only: bool,
     },
+    /// New, changed or deleted credentials. The sender has derived their keys.
+    ChangeUsers(UserRequest),
     /// A block of producer ids for a broker to give out.
     AllocateProducerIds {
         node: NodeId,

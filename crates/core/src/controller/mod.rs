@@ -23,6 +23,7 @@ mod sessions;
 #[cfg(test)]
 mod tests;
 mod topics;
+mod users;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -42,6 +43,7 @@ pub use nodes::{NodeError, NodeRequest};
 pub use reassignment::{PartitionMove, ReassignmentError};
 pub use sessions::SESSION_TICK;
 pub use topics::{CreatableTopic, PartitionsToCreate, PARTITIONS_MAX};
+pub use users::{check_user_name, CredentialError, UserChange, UserRequest};
 
 use crate::metadata::{ConfigLayers, ConfigMap, ConfigTable, Image, Known, Record, State};
 use draft::Draft;
@@ -319,6 +321,7 @@ impl Request {
         match self {
             Request::CreateTopics { topics, .. } => topics.len(),
             Request::CreatePartitions { topics, .. } => topics.len(),
+            Request::ChangeUsers(request) => request.items(),
             Request::DeleteTopics { ids } => ids.len(),
             Request::AlterConfigs { resources, .. } => resources.len(),
             Request::AssignDirectories { replicas, .. } => replicas.len(),
@@ -363,6 +366,7 @@ fn decide(
         }
         Request::DeleteTopics { ids } => Ok(topics::delete_topics(config, draft, &ids)),
         Request::AlterConfigs { resources, .. } => Ok(configs::alter_configs(config, draft, &resources)),
+        Request::ChangeUsers(request) => users::decide(draft, request),
         Request::AllocateProducerIds { node, broker_epoch, count } => {
             producer_ids::allocate(draft, node, broker_epoch, count)
         }

@@ -60,6 +60,9 @@ impl Image {
             }
             Record::RemoveTopic { id } => self.remove_topic(*id).map(drop).ok_or("there is no such topic"),
             Record::Config { resource, name, value } => self.set_config(*resource, name, value.as_deref()),
+            Record::Credential { id, credential } => self.set_credential(id, credential),
+            Record::RemoveCredential { user, mechanism } => self.remove_credential(user, *mechanism),
+            Record::CredentialCount { created } => self.count_credentials(*created),
             Record::ProducerIds { next, .. } if *next < self.next_producer_id => {
                 Err("producer ids are given out twice")
             }

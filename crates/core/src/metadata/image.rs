@@ -17,6 +17,7 @@ use super::level::FeatureLevel;
 use super::node_changes::NodeChanges;
 use super::partition::Partition;
 use super::size;
+use super::users::Users;
 
 /// A topic.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -91,6 +92,7 @@ pub struct Image {
     pub(super) topics: OrdMap<TopicId, Arc<Topic>>,
     pub(super) broker_configs: OrdMap<NodeId, Arc<ConfigMap>>,
     pub(super) cluster_configs: Arc<ConfigMap>,
+    pub(super) users: Users,
     pub(super) next_producer_id: ProducerId,
     pub(super) node_changes: Arc<NodeChanges>,
     /// The newest epoch of a registration, of whatever broker.
@@ -287,6 +289,7 @@ impl Image {
         let topics = self.topics.values().map(|topic| size::topic(topic)).sum::<usize>();
         let of_brokers = self.broker_configs.values().map(|configs| size::configs(configs)).sum::<usize>();
         self.bytes = brokers + topics + of_brokers + size::configs(&self.cluster_configs);
+        self.bytes += self.users.bytes();
         self.replicas = OrdMap::new();
         self.in_directories = OrdMap::new();
         self.partition_totals = PartitionTotals::default();

@@ -25,6 +25,7 @@ mod sync_intervals;
 mod tests;
 mod topic_config;
 mod topic_config_table;
+mod users;
 
 pub use apply::ApplyError;
 pub use broker::{Broker, Endpoint, FeatureRange};
@@ -53,3 +54,4 @@ pub(crate) use sync_intervals::{
 };
 pub use topic_config::{CleanupPolicy, FlushMode, TimestampSource, TopicConfig};
 pub use topic_config_table::TOPIC_CONFIGS;
+pub use users::{CredentialId, ScramCredential, ScramMechanism, Users};

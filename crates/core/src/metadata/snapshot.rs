@@ -111,6 +111,7 @@ fn records_of(state: State) -> impl Iterator<Item = Record> + Send {
         .chain([level, producer_ids])
         .chain(brokers)
         .chain(node_changes)
+        .chain(image.users().records())
         .chain(topics.into_iter().flat_map(records_of_topic))
         .chain(of_brokers)
         .chain(requests.into_iter().flat_map(|(node, window)| outcomes(node, window)))

@@ -88,7 +88,8 @@ impl Report {
     }
 }
 
-/// A state as the chunks of its snapshot, in base64.
+/// A state as the chunks of its snapshot, in base64. It lacks the users, whose keys stay in the data directory: the node that
+/// founds the new quorum takes them from its own log.
 mod snapshot_text {
     use base64::engine::general_purpose::STANDARD;
     use base64::Engine;
@@ -99,7 +100,7 @@ mod snapshot_text {
     const CHUNK_BYTES: usize = 256 << 10;
 
     pub fn serialize<S: Serializer>(state: &State, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(state.snapshot(CHUNK_BYTES).map(|chunk| STANDARD.encode(chunk)))
+        serializer.collect_seq(state.without_users().snapshot(CHUNK_BYTES).map(|chunk| STANDARD.encode(chunk)))
     }
 
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<State, D::Error> {

@@ -117,6 +117,15 @@ impl Disk {
         Ok(Disk { back: back::Disk::open(root)?, root_sync: Arc::default(), cache_note: None })
     }
 
+    /// The same directory. The files that this handle opens for writing are readable by their owner alone (mode 0600).
+    pub fn private(self) -> Disk {
+        Disk {
+            #[cfg(not(madsim))]
+            back: self.back.private(),
+            ..self
+        }
+    }
+
     /// Names a file in the root that tells the next process that the page cache still has all unsynced writes. A failed sync drops
     /// such writes. So [`File::sync_data`] empties this file before it returns an error, as far as the disk still allows that.
     pub fn with_cache_note(self, path: &'static str) -> Disk {

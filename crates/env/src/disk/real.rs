@@ -5,7 +5,7 @@ use std::fs::{self, OpenOptions, TryLockError};
 use std::future::Future;
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -35,7 +35,24 @@ const DESCRIPTOR_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 300 }
 const DESCRIPTOR_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Clone)]
-pub(super) struct Disk(Arc<Shared>);
+pub(super) struct Disk(Arc<Shared>, Readers);
+
+/// Who may read the files that a handle writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Readers {
+    /// Those whom the umask allows.
+    Usual,
+    Owner,
+}
+
+impl Readers {
+    fn mode(self) -> u32 {
+        match self {
+            Readers::Usual => 0o666,
+            Readers::Owner => 0o600,
+        }
+    }
+}
 
 struct Shared {
     root: PathBuf,
@@ -96,12 +113,17 @@ pub(super) struct DirLock {
 impl Disk {
     pub(super) fn open(root: &Path) -> io::Result<Disk> {
         fs::create_dir_all(root).map_err(|error| obstacle(root).unwrap_or(error))?;
-        Ok(Disk(Arc::new(Shared {
+        let shared = Shared {
             root: root.to_owned(),
             pool: Pool::new(),
             only_blocking_reads: AtomicBool::new(false),
             out_of_descriptors: AtomicBool::new(false),
-        })))
+        };
+        Ok(Disk(Arc::new(shared), Readers::Usual))
+    }
+
+    pub(super) fn private(self) -> Disk {
+        Disk(self.0, Readers::Owner)
     }
 
     pub(super) fn root(&self) -> &Path {
@@ -126,11 +148,11 @@ impl Disk {
     }
 
     pub(super) async fn open_file(&self, path: &str, how: Open) -> io::Result<File> {
-        let full = self.0.root.join(path);
+        let (full, readers) = (self.0.root.join(path), self.1);
         let file = self
             .run_opening(Lane::Meta, move || {
                 let mut options = OpenOptions::new();
-                options.read(true);
+                options.read(true).mode(readers.mode());
                 match how {
                     Open::Read => &mut options,
                     Open::Write => options.write(true),
@@ -138,6 +160,10 @@ impl Disk {
                     Open::CreateNew => options.write(true).create_new(true),
                 };
                 let file = options.open(&full)?;
+                if how != Open::Read && readers == Readers::Owner {
+                    // The file may be older than this rule. Some file systems have no modes, and must work too.
+                    let _ = file.set_permissions(fs::Permissions::from_mode(readers.mode()));
+                }
                 // Only an open for reading succeeds on a directory.
                 if how == Open::Read && file.metadata()?.is_dir() {
                     return Err(io::Error::from_raw_os_error(libc::EISDIR));

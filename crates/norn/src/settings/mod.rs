@@ -1,6 +1,7 @@
 //! Reads settings from a configuration file, `NORN_*` variables and `--set`. `norn_broker::config` validates and combines
 //! them.
 
+pub mod kafka_opts;
 mod kubernetes;
 mod properties;
 pub mod providers;

@@ -1,6 +1,6 @@
 //! As [`super::requests`], for the APIs that only administration tools use.
 
-use super::requests::{of, structs, BOOL, I16, I32, I32S, I64, I8, STR, UUID};
+use super::requests::{of, structs, BOOL, BYTES, I16, I32, I32S, I64, I8, STR, UUID};
 use super::{Field, Kind};
 use crate::ApiKey;
 
@@ -16,6 +16,7 @@ pub(super) static TABLE: &[(ApiKey, &[Field])] = &[
     (ApiKey::ListPartitionReassignments, LIST_PARTITION_REASSIGNMENTS),
     (ApiKey::DescribeClientQuotas, DESCRIBE_CLIENT_QUOTAS),
     (ApiKey::DescribeUserScramCredentials, DESCRIBE_USER_SCRAM_CREDENTIALS),
+    (ApiKey::AlterUserScramCredentials, ALTER_USER_SCRAM_CREDENTIALS),
     (ApiKey::DescribeQuorum, DESCRIBE_QUORUM),
     (ApiKey::UpdateFeatures, UPDATE_FEATURES),
     (ApiKey::DescribeProducers, TOPIC_PARTITIONS),
@@ -98,6 +99,20 @@ static DESCRIBE_CLIENT_QUOTAS: &[Field] = &[
 
 static DESCRIBE_USER_SCRAM_CREDENTIALS: &[Field] = &[
     structs(&[STR]), // users: name
+];
+
+static ALTER_USER_SCRAM_CREDENTIALS: &[Field] = &[
+    structs(&[
+        STR, // deletions: name
+        I8,  // mechanism
+    ]),
+    structs(&[
+        STR,   // upsertions: name
+        I8,    // mechanism
+        I32,   // iterations
+        BYTES, // salt
+        BYTES, // salted_password
+    ]),
 ];
 
 static DESCRIBE_QUORUM: &[Field] = &[structs(&[

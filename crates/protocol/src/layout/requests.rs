@@ -36,7 +36,7 @@ pub(super) const I32: Field = of(Kind::Fixed(4));
 pub(super) const I64: Field = of(Kind::Fixed(8));
 pub(super) const UUID: Field = of(Kind::Fixed(16));
 pub(super) const STR: Field = of(Kind::Str);
-const BYTES: Field = of(Kind::Bytes);
+pub(super) const BYTES: Field = of(Kind::Bytes);
 pub(super) const I32S: Field = of(Kind::List(&Kind::Fixed(4)));
 const STRS: Field = of(Kind::List(&Kind::Str));
 
@@ -71,6 +71,7 @@ pub(super) static TABLE: &[(ApiKey, &[Field])] = &[
     (ApiKey::InitProducerId, INIT_PRODUCER_ID),
     (ApiKey::OffsetForLeaderEpoch, OFFSET_FOR_LEADER_EPOCH),
     (ApiKey::DescribeConfigs, DESCRIBE_CONFIGS),
+    (ApiKey::SaslAuthenticate, SASL_AUTHENTICATE),
     (ApiKey::CreatePartitions, CREATE_PARTITIONS),
     (ApiKey::DeleteGroups, DELETE_GROUPS),
     (ApiKey::AlterConfigs, ALTER_CONFIGS),
@@ -81,6 +82,10 @@ pub(super) static TABLE: &[(ApiKey, &[Field])] = &[
 
 static SASL_HANDSHAKE: &[Field] = &[
     STR, // mechanism
+];
+
+static SASL_AUTHENTICATE: &[Field] = &[
+    BYTES, // auth_bytes
 ];
 
 static PRODUCE: &[Field] = &[

@@ -5,6 +5,7 @@ mod cleaner;
 mod keys;
 mod log;
 mod quorum;
+mod sasl;
 mod throttles;
 mod transactions;
 
@@ -445,6 +446,7 @@ const AREAS: &[&[ConfigDef]] = &[
     &throttles::RATES,
     &LISTENERS,
     &NETWORK,
+    &sasl::SASL,
     &TOPICS,
     &log::STORAGE,
     &log::LOG,

@@ -28,7 +28,6 @@ const OWN_VALUES: &[(&str, Option<&str>)] = &[
     ("metadata.log.max.snapshot.interval.ms", Some("0")),
     ("metric.reporters", Some("")),
     ("principal.builder.class", None),
-    ("sasl.enabled.mechanisms", Some("")),
     ("socket.receive.buffer.bytes", Some("-1")),
     ("socket.send.buffer.bytes", Some("-1")),
 ];

@@ -38,12 +38,8 @@ const SASL: UnsupportedGroup = UnsupportedGroup {
     reason: "Norn does not authenticate clients yet",
     is_error: true,
     names: &[
-        ("connection.failed.authentication.delay.ms", Int, Some("100")),
-        ("connections.max.reauth.ms", Long, Some("0")),
         ("delegation.token.secret.key", Password, None),
         ("sasl.client.callback.handler.class", Class, None),
-        ("sasl.enabled.mechanisms", List, Some("GSSAPI")),
-        ("sasl.jaas.config", Password, None),
         ("sasl.kerberos.kinit.cmd", String, Some("/usr/bin/kinit")),
         ("sasl.kerberos.min.time.before.relogin", Long, Some("60000")),
         ("sasl.kerberos.principal.to.local.rules", List, Some("DEFAULT")),
@@ -60,8 +56,6 @@ const SASL: UnsupportedGroup = UnsupportedGroup {
         ("sasl.login.refresh.window.jitter", Double, Some("0.05")),
         ("sasl.login.retry.backoff.max.ms", Long, Some("10000")),
         ("sasl.login.retry.backoff.ms", Long, Some("100")),
-        ("sasl.mechanism.controller.protocol", String, Some("GSSAPI")),
-        ("sasl.mechanism.inter.broker.protocol", String, Some("GSSAPI")),
         ("sasl.oauthbearer.assertion.algorithm", String, Some("RS256")),
         ("sasl.oauthbearer.assertion.claim.aud", String, None),
         ("sasl.oauthbearer.assertion.claim.exp.seconds", Int, Some("300")),
@@ -96,8 +90,6 @@ const SASL: UnsupportedGroup = UnsupportedGroup {
         ("sasl.oauthbearer.scope.claim.name", String, Some("scope")),
         ("sasl.oauthbearer.sub.claim.name", String, Some("sub")),
         ("sasl.oauthbearer.token.endpoint.url", String, None),
-        ("sasl.server.callback.handler.class", Class, None),
-        ("sasl.server.max.receive.size", Int, Some("524288")),
     ],
 };
 

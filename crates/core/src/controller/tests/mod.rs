@@ -20,6 +20,7 @@ mod responses;
 mod retries;
 mod sessions;
 mod topics;
+mod users;
 
 use std::collections::BTreeMap;
 

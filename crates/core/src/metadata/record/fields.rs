@@ -10,6 +10,7 @@ use super::super::partition::{PartitionChange, PartitionEpoch};
 use super::encoding::{put_fields, take_fields};
 use super::node_fields::{NodeChangesFields, UnregisterBrokerFields};
 use super::partition_fields::{PartitionFields, PartitionReplicasFields};
+use super::user_fields::{CredentialCountFields, CredentialFields, RemoveCredentialFields};
 use super::values::{
     ascending, bytes, endpoint, endpoint_fields, endpoints, epoch, listener_fields, number, topic, uuid,
     uuids, uuids_as_bytes, EndpointFields, ListenerFields,
@@ -62,6 +63,9 @@ kinds! {
     23, 1, "PartitionReplicasRecord" => PartitionReplicasFields for Record::PartitionReplicas { .. },
     40, 1, "NodeChangesRecord" => NodeChangesFields for Record::NodeChanges(_),
     41, 1, "UnregisterBrokerRecord" => UnregisterBrokerFields for Record::UnregisterBroker { .. },
+    60, 1, "UserScramCredentialRecord" => CredentialFields for Record::Credential { .. },
+    61, 1, "RemoveUserScramCredentialRecord" => RemoveCredentialFields for Record::RemoveCredential { .. },
+    62, 1, "UserScramCredentialCountRecord" => CredentialCountFields for Record::CredentialCount { .. },
     100, 1, "SnapshotHeaderRecord" => SnapshotHeaderFields for Record::SnapshotHeader { .. },
     101, 1, "SnapshotFooterRecord" => SnapshotFooterFields for Record::SnapshotFooter { .. },
 }

@@ -8,6 +8,7 @@ mod encoding;
 mod fields;
 mod node_fields;
 mod partition_fields;
+mod user_fields;
 mod values;
 
 use bytes::Bytes;
@@ -19,6 +20,7 @@ use uuid::Uuid;
 use super::broker::Broker;
 use super::node_changes::NodeChanges;
 use super::partition::{Partition, PartitionChange};
+use super::users::{CredentialId, ScramCredential, ScramMechanism};
 
 pub(crate) use encoding::put_record;
 pub(super) use encoding::records;
@@ -57,6 +59,12 @@ pub enum Record {
     RemoveTopic { id: TopicId },
     /// A setting has this value; `None`: it is not set.
     Config { resource: ConfigResource, name: String, value: Option<String> },
+    /// A user has this credential, in place of an earlier one of the same mechanism.
+    Credential { id: CredentialId, credential: ScramCredential },
+    /// A user's credential of this mechanism is gone.
+    RemoveCredential { user: String, mechanism: ScramMechanism },
+    /// The cluster has had so many credentials. It tells of the deleted ones, which a snapshot lacks.
+    CredentialCount { created: u64 },
     /// Producer ids below `next` belong to brokers; the newest block to this one.
     ProducerIds { node: NodeId, broker_epoch: BrokerEpoch, next: ProducerId },
     /// A request was carried out by the batch that ends with this record, and has this encoded

@@ -1,0 +1,328 @@
+//! The settings of SASL: for each listener its mechanisms and the users of PLAIN, and the cluster's first user.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use norn_core::controller::check_user_name;
+use norn_core::metadata::ScramMechanism;
+
+use super::error::{ConfigError, Warning};
+use super::findings::{invalid, note, unsupported};
+use super::jaas::{self, LoginModule};
+use super::listener::Listener;
+use super::oauth::{self, OauthSettings};
+use super::secret::Secret;
+use super::values::Values;
+
+const MECHANISMS: &str = "sasl.enabled.mechanisms";
+const JAAS_CONFIG: &str = "sasl.jaas.config";
+const HANDLER: &str = "sasl.server.callback.handler.class";
+const FIRST_USER: &str = "sasl.bootstrap.user";
+const FIRST_PASSWORD: &str = "sasl.bootstrap.password";
+/// The setting that names the JAAS file.
+pub const JAAS_FILE: &str = "sasl.jaas.file";
+
+/// The package of Kafka's built-in classes, which the names below continue.
+const PACKAGE: &str = "org.apache.kafka.common.security.";
+const PLAIN_MODULE: &str = "plain.PlainLoginModule";
+const OTHER_MODULES: [&str; 2] = ["scram.ScramLoginModule", "oauthbearer.OAuthBearerLoginModule"];
+
+/// A mechanism of SASL that Norn implements.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mechanism {
+    Plain,
+    Scram(ScramMechanism),
+    OAuthBearer,
+}
+
+impl Mechanism {
+    pub const ALL: [Mechanism; 4] = [
+        Mechanism::Plain,
+        Mechanism::Scram(ScramMechanism::Sha256),
+        Mechanism::Scram(ScramMechanism::Sha512),
+        Mechanism::OAuthBearer,
+    ];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Mechanism::Plain => "PLAIN",
+            Mechanism::Scram(mechanism) => mechanism.name(),
+            Mechanism::OAuthBearer => "OAUTHBEARER",
+        }
+    }
+
+    /// Kafka's callback handlers that do what Norn does.
+    fn handlers(self) -> &'static [&'static str] {
+        match self {
+            Mechanism::Plain => &["plain.internals.PlainServerCallbackHandler"],
+            Mechanism::Scram(_) => &["scram.internals.ScramServerCallbackHandler"],
+            Mechanism::OAuthBearer => &[
+                "oauthbearer.OAuthBearerValidatorCallbackHandler",
+                "oauthbearer.secured.OAuthBearerValidatorCallbackHandler",
+            ],
+        }
+    }
+}
+
+/// Passwords by user.
+pub type PlainUsers = BTreeMap<String, Secret>;
+
+/// The rules of the exchange on one listener.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SaslRules {
+    /// `sasl.enabled.mechanisms`, each with its `connections.max.reauth.ms`.
+    pub mechanisms: Vec<(Mechanism, Option<Duration>)>,
+    /// `sasl.server.max.receive.size`.
+    pub request_bytes_max: usize,
+}
+
+impl SaslRules {
+    /// The mechanism of this name, if it is enabled.
+    pub fn enabled(&self, name: &str) -> Option<(Mechanism, Option<Duration>)> {
+        self.mechanisms.iter().copied().find(|(mechanism, _)| mechanism.name() == name)
+    }
+}
+
+/// The settings of one listener with SASL.
+#[derive(Clone, Debug)]
+pub(crate) struct SaslListener {
+    pub rules: SaslRules,
+    /// `connection.failed.authentication.delay.ms`.
+    pub failure_delay: Duration,
+    /// The users in `sasl.jaas.config`; `None` if those of the JAAS file apply.
+    pub plain_users: Option<PlainUsers>,
+    /// `None` without OAUTHBEARER.
+    pub oauth: Option<OauthSettings>,
+}
+
+/// The settings of SASL that all listeners share.
+#[derive(Clone, Debug)]
+pub(crate) struct SaslNode {
+    pub jaas_file: Option<PathBuf>,
+    /// Name and password.
+    pub first_user: Option<(String, Secret)>,
+    /// For the TLS handshake and the login together.
+    pub login_timeout: Duration,
+    /// For each listener.
+    pub pending_logins_max: usize,
+}
+
+pub(crate) fn node(values: &Values) -> SaslNode {
+    let first_user = text(values, FIRST_USER).zip(text(values, FIRST_PASSWORD));
+    SaslNode {
+        jaas_file: text(values, JAAS_FILE).map(PathBuf::from),
+        first_user: first_user.map(|(user, password)| (user.to_owned(), Secret::new(password))),
+        login_timeout: Duration::from_millis(unsigned(values, "internal.login.timeout.ms")),
+        pending_logins_max: unsigned(values, "internal.login.connections.max") as usize,
+    }
+}
+
+/// The settings of a listener; `None` if it has no SASL.
+pub(crate) fn listener(values: &Values, name: &str) -> Result<Option<SaslListener>, Box<ConfigError>> {
+    if !values.protocol_of(name).is_some_and(|protocol| protocol.has_sasl()) {
+        return Ok(None);
+    }
+    let own = values.of_listener(name);
+    let (mut mechanisms, mut plain_users, mut tokens) = (vec![], None, None);
+    for mechanism in enabled(&own, name)? {
+        let of_mechanism = values.of_mechanism(name, mechanism.name());
+        check_handler(&of_mechanism, mechanism)?;
+        let users = inline_users(&of_mechanism)?;
+        match mechanism {
+            Mechanism::Plain => plain_users = users,
+            Mechanism::Scram(_) => {}
+            Mechanism::OAuthBearer => tokens = Some(oauth::settings(values, name)?),
+        }
+        let lifetime_ms = unsigned(&of_mechanism, "connections.max.reauth.ms");
+        mechanisms.push((mechanism, (lifetime_ms > 0).then(|| Duration::from_millis(lifetime_ms))));
+    }
+    Ok(Some(SaslListener {
+        rules: SaslRules { mechanisms, request_bytes_max: unsigned(&own, "sasl.server.max.receive.size") as usize },
+        failure_delay: Duration::from_millis(unsigned(&own, "connection.failed.authentication.delay.ms")),
+        plain_users,
+        oauth: tokens,
+    }))
+}
+
+/// Checks the settings of each listener, and those of the first user.
+pub(super) fn check(
+    values: &Values,
+    listeners: &[Listener],
+    warnings: &mut Vec<Warning>,
+    errors: &mut Vec<ConfigError>,
+) {
+    for Listener { name, .. } in listeners {
+        errors.extend(listener(values, name).err().map(|error| *error));
+    }
+    let has_sasl = |listener: &Listener| values.protocol_of(&listener.name).is_some_and(|it| it.has_sasl());
+    if !listeners.is_empty() && !listeners.iter().any(has_sasl) {
+        let is_meant = |name: &&str| text(values, name).is_some_and(|value| value != "GSSAPI");
+        let meant = [MECHANISMS, JAAS_CONFIG].into_iter().filter(is_meant);
+        let text = "no client has to log in, since no listener has the protocol SASL_SSL or SASL_PLAINTEXT";
+        warnings.extend(meant.map(|name| note(values, name, text)));
+    }
+    if text(values, JAAS_FILE).is_some() && text(values, JAAS_CONFIG).is_some() {
+        let text = "the JAAS file applies instead; state it as listener.name.NAME.MECHANISM.sasl.jaas.config";
+        warnings.push(note(values, JAAS_CONFIG, text));
+    }
+    match (text(values, FIRST_USER), text(values, FIRST_PASSWORD)) {
+        (Some(_), None) => errors.push(invalid(values, FIRST_USER, "set together with sasl.bootstrap.password")),
+        (None, Some(_)) => errors.push(invalid(values, FIRST_PASSWORD, "set together with sasl.bootstrap.user")),
+        (Some(user), _) if check_user_name(user).is_err() => {
+            errors.push(invalid(values, FIRST_USER, "a name of at most 1024 bytes"));
+        }
+        _ => {}
+    }
+}
+
+/// A value that is not empty.
+fn text<'a>(values: &'a Values, name: &str) -> Option<&'a str> {
+    values.value(name).filter(|value| !value.is_empty())
+}
+
+/// A number; 0 if it is negative.
+fn unsigned(values: &Values, name: &str) -> u64 {
+    values.number(name).and_then(|number| u64::try_from(number).ok()).unwrap_or(0)
+}
+
+fn enabled(values: &Values, listener: &str) -> Result<Vec<Mechanism>, Box<ConfigError>> {
+    let error = || {
+        let allowed = format!(
+            "a list of PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER, since listener {listener} uses SASL; Norn has no Kerberos"
+        );
+        Box::new(invalid(values, MECHANISMS, allowed))
+    };
+    let mut enabled = vec![];
+    for name in values.list(MECHANISMS) {
+        let mechanism = Mechanism::ALL.into_iter().find(|known| known.name().eq_ignore_ascii_case(&name));
+        let mechanism = mechanism.ok_or_else(error)?;
+        if !enabled.contains(&mechanism) {
+            enabled.push(mechanism);
+        }
+    }
+    (!enabled.is_empty()).then_some(enabled).ok_or_else(error)
+}
+
+fn check_handler(values: &Values, mechanism: Mechanism) -> Result<(), Box<ConfigError>> {
+    let is_built_in = |class: &str| class.strip_prefix(PACKAGE).is_some_and(|it| mechanism.handlers().contains(&it));
+    if text(values, HANDLER).is_none_or(is_built_in) {
+        return Ok(());
+    }
+    let reason = format!("Norn runs no Java classes; remove the setting to use the built-in check of {}", mechanism.name());
+    Err(Box::new(unsupported(values, HANDLER, reason)))
+}
+
+/// The users in a mechanism's `sasl.jaas.config`. As in Kafka, a value without the listener's prefix does not replace the JAAS file.
+fn inline_users(values: &Values) -> Result<Option<PlainUsers>, Box<ConfigError>> {
+    let file_applies = text(values, JAAS_FILE).is_some() && values.stated_name(JAAS_CONFIG) == JAAS_CONFIG;
+    let Some(config) = text(values, JAAS_CONFIG).filter(|_| !file_applies) else { return Ok(None) };
+    let modules = jaas::parse_modules(config).map_err(|error| {
+        let allowed = format!("a login module such as {PACKAGE}{PLAIN_MODULE} required user_NAME=\"PASSWORD\"; but {error}");
+        Box::new(invalid(values, JAAS_CONFIG, allowed))
+    })?;
+    users_of(&modules).map(Some).map_err(|reason| Box::new(unsupported(values, JAAS_CONFIG, reason)))
+}
+
+/// The users of PLAIN that a JAAS file has for a listener; `None` if it has no section for it. The error is a sentence.
+pub(crate) fn users_in_file(content: &[u8], listener: &str) -> Result<Option<PlainUsers>, String> {
+    let content = std::str::from_utf8(content).map_err(|_| "it is not UTF-8")?;
+    let sections = jaas::parse_file(content).map_err(|error| error.to_string())?;
+    let own = sections.get(&format!("{}.KafkaServer", listener.to_ascii_lowercase()));
+    let Some(modules) = own.or_else(|| sections.get("KafkaServer")) else { return Ok(None) };
+    let users = users_of(modules)?;
+    // Taken literally, the name of the property would be the password.
+    match users.iter().find(|(_, password)| password.expose().contains("${")) {
+        Some((user, _)) => Err(format!(
+            "the password of {user:?} names a system property of Java; use sasl.jaas.config with config.providers instead"
+        )),
+        None => Ok(Some(users)),
+    }
+}
+
+/// The options `user_NAME` of PLAIN's modules. The first module with a name decides.
+fn users_of(modules: &[LoginModule]) -> Result<PlainUsers, String> {
+    let mut users = PlainUsers::new();
+    for LoginModule { class, options } in modules.iter().rev() {
+        match class.strip_prefix(PACKAGE) {
+            Some(PLAIN_MODULE) => {
+                let user = |(name, password): (&String, &Secret)| {
+                    Some((name.strip_prefix("user_")?.to_owned(), password.clone()))
+                };
+                users.extend(options.iter().filter_map(user));
+            }
+            Some(other) if OTHER_MODULES.contains(&other) => {}
+            // It only logs in Kafka's brokers themselves, unless GSSAPI is enabled.
+            _ if class == "com.sun.security.auth.module.Krb5LoginModule" => {}
+            _ => return Err(format!("Norn runs no Java classes, and {class:?} is none of Kafka's login modules")),
+        }
+    }
+    Ok(users)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Config, Layer, Source};
+    use super::*;
+
+    const PLAIN: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required";
+
+    /// The settings of the listener IN, or the errors.
+    fn load(lines: &[&str]) -> Result<SaslListener, String> {
+        let base = ["listeners=IN://127.0.0.1:1", "listener.security.protocol.map=IN:SASL_PLAINTEXT"];
+        let layer = |line: &&str| {
+            let (key, value) = line.split_once('=').unwrap();
+            Layer::new(Source::Flag { arg: String::new() }, key, value)
+        };
+        let loaded = Config::from_layers(base.iter().chain(lines).map(layer).collect());
+        let (config, _) = loaded.map_err(|errors| errors[0].to_string())?;
+        Ok(listener(config.values(), "IN").unwrap().unwrap())
+    }
+
+    fn names(users: Option<PlainUsers>) -> Option<Vec<String>> {
+        users.map(|users| users.into_keys().collect())
+    }
+
+    #[test]
+    fn the_longest_prefix_decides() {
+        let settings = load(&[
+            "sasl.enabled.mechanisms=GSSAPI",
+            "listener.name.in.sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512",
+            "connections.max.reauth.ms=5000",
+            "listener.name.in.scram-sha-512.connections.max.reauth.ms=0",
+            &format!("sasl.jaas.config={PLAIN} user_other=\"1\";"),
+            &format!("listener.name.in.plain.sasl.jaas.config={PLAIN} username=\"b\" user_a=\"1\";"),
+        ]);
+        let SaslListener { rules, plain_users, .. } = settings.unwrap();
+        let scram = Mechanism::Scram(ScramMechanism::Sha512);
+        assert_eq!(rules.mechanisms, [(Mechanism::Plain, Some(Duration::from_secs(5))), (scram, None)]);
+        assert_eq!(names(plain_users), Some(vec!["a".to_owned()]));
+    }
+
+    #[test]
+    fn what_cannot_be_honoured_fails_the_start_without_showing_a_password() {
+        let plain = "sasl.enabled.mechanisms=PLAIN";
+        for (line, expected) in [
+            ("sasl.enabled.mechanisms=PLAIN,GSSAPI", "no Kerberos"),
+            ("sasl.enabled.mechanisms=", "listener IN uses SASL"),
+            ("listener.name.in.plain.sasl.server.callback.handler.class=x.Ldap", "no Java classes"),
+            ("listener.name.in.plain.sasl.jaas.config=x.Ldap required a=\"s3cret\";", "\"x.Ldap\" is none"),
+            ("listener.name.in.plain.sasl.jaas.config=x.Ldap required a=\"s3cret\"", "lacks a ;"),
+            ("sasl.bootstrap.password=s3cret", "sasl.bootstrap.user"),
+            ("sasl.bootstrap.user=a", "sasl.bootstrap.password"),
+        ] {
+            let error = load(&[plain, line]).unwrap_err();
+            assert!(error.contains(expected) && !error.contains("s3cret"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_listeners_own_section_of_the_file_comes_first() {
+        let file = format!("KafkaServer {{ {PLAIN} user_a=1; }}; in.KafkaServer {{ {PLAIN} user_b=2; }};");
+        let users = |listener| names(users_in_file(file.as_bytes(), listener).unwrap()).unwrap();
+        assert_eq!([users("OUT"), users("IN")], [["a"], ["b"]]);
+        assert_eq!(users_in_file(b"KafkaClient { x.Y required; };", "IN"), Ok(None));
+        let property = format!("KafkaServer {{ {PLAIN} user_a=\"${{password}}\"; }};");
+        assert!(users_in_file(property.as_bytes(), "IN").unwrap_err().contains("system property"));
+    }
+}

@@ -1,0 +1,280 @@
+//! Bounds the connections of one port that have not yet shown who they are: their number, their memory and their time.
+//!
+//! Anybody can open such a connection, so it uses none of the memory that admitted clients share. A full port closes the
+//! connection that has made no progress for longest. Those that never log in therefore cannot keep a valid client out.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    future::Future,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use norn_env::{
+    budget::{Budget, Permit},
+    clock::{self, Duration, Instant},
+    pending::PendingWork,
+    select, task,
+};
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::sync::Notify;
+
+/// How long a connection may make no progress before a new one can displace it. Meanwhile new ones wait in the backlog.
+/// Without this, more valid clients than there are slots would displace each other for ever.
+const GRACE: Duration = Duration::from_millis(500);
+
+/// The memory for requests that exceed a connection's small buffer.
+const LARGE_REQUEST_BYTES_MAX: usize = 16 << 20;
+
+/// Why a connection is closed before its login.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Evicted {
+    #[error("it has not logged in within {0:?}")]
+    TimedOut(Duration),
+    #[error("it has not logged in, and newer connections need its place")]
+    Displaced,
+}
+
+/// The connections of one port that have not logged in. Clones share them.
+#[derive(Clone)]
+pub(crate) struct PendingLogins(Arc<Shared>);
+
+struct Shared {
+    connections_max: usize,
+    timeout: Duration,
+    table: Mutex<Table>,
+    /// A displaced connection has left the table at once, but holds its permit until its buffer is freed.
+    memory: Budget,
+    /// Notified when a slot is freed, or its connection can be displaced again.
+    changed: Notify,
+    gauge: Gauge,
+    shown: PendingWork,
+}
+
+#[derive(Default)]
+struct Table {
+    next_id: u64,
+    entries: BTreeMap<u64, Entry>,
+    /// The connections that wait for their peers, by the time of their last progress.
+    waiting: BTreeSet<(Instant, u64)>,
+    /// The connections with a large request, by its length. Among equal ones the oldest is last.
+    large: BTreeSet<(usize, Reverse<u64>)>,
+    large_bytes: usize,
+}
+
+struct Entry {
+    progress_at: Instant,
+    large_bytes: usize,
+    displaced: Arc<Notify>,
+}
+
+impl Table {
+    fn remove(&mut self, id: u64) -> Option<Entry> {
+        self.set_large(id, 0);
+        let entry = self.entries.remove(&id)?;
+        self.waiting.remove(&(entry.progress_at, id));
+        Some(entry)
+    }
+
+    fn displace(&mut self, id: u64) {
+        if let Some(entry) = self.remove(id) {
+            entry.displaced.notify_one();
+        }
+    }
+
+    /// Displaces the connection that has waited longest, if its grace has ended.
+    fn displace_stalled(&mut self, now: Instant) -> bool {
+        let stalled = self.waiting.first().filter(|(progress_at, _)| now >= *progress_at + GRACE).copied();
+        stalled.inspect(|(_, id)| self.displace(*id)).is_some()
+    }
+
+    /// Notes that a connection waits for its peer from now on, or with `None` that the broker works for it.
+    fn set_waiting(&mut self, id: u64, since: Option<Instant>) {
+        let Some(entry) = self.entries.get_mut(&id) else { return };
+        self.waiting.remove(&(entry.progress_at, id));
+        if let Some(since) = since {
+            entry.progress_at = since;
+            self.waiting.insert((since, id));
+        }
+    }
+
+    fn set_large(&mut self, id: u64, bytes: usize) {
+        let Some(entry) = self.entries.get_mut(&id) else { return };
+        let before = std::mem::replace(&mut entry.large_bytes, bytes);
+        self.large.remove(&(before, Reverse(id)));
+        self.large_bytes = self.large_bytes - before + bytes;
+        if bytes > 0 {
+            self.large.insert((bytes, Reverse(id)));
+        }
+    }
+}
+
+impl PendingLogins {
+    /// Each of the connections has `timeout` to log in. `gauge` gets their number.
+    pub fn new(connections_max: usize, timeout: Duration, gauge: Gauge) -> Self {
+        PendingLogins(Arc::new(Shared {
+            connections_max,
+            timeout,
+            table: Mutex::default(),
+            memory: Budget::new("the memory for requests before a login", LARGE_REQUEST_BYTES_MAX as u64),
+            changed: Notify::new(),
+            gauge,
+            shown: PendingWork::of("pending logins"),
+        }))
+    }
+
+    /// Waits for a slot for a connection that was just accepted, at most for the timeout of the others. Only one task may call it.
+    pub async fn enter(&self) -> LoginSlot {
+        loop {
+            let now = clock::now();
+            let entered = self.change(|table| {
+                if table.entries.len() >= self.0.connections_max && !table.displace_stalled(now) {
+                    return Err(table.waiting.first().map_or(now, |(progress_at, _)| *progress_at) + GRACE);
+                }
+                let (id, displaced) = (table.next_id, Arc::new(Notify::new()));
+                table.next_id += 1;
+                table.entries.insert(id, Entry { progress_at: now, large_bytes: 0, displaced: displaced.clone() });
+                table.waiting.insert((now, id));
+                Ok((id, displaced))
+            });
+            match entered {
+                Ok((id, displaced)) => {
+                    return LoginSlot { pending: self.clone(), id, deadline: now + self.0.timeout, displaced };
+                }
+                Err(grace_ends) => {
+                    let changed = clock::timeout_at(grace_ends, self.0.changed.notified());
+                    let _ = task::wait(|| "a slot for a login".into(), changed).await;
+                }
+            }
+        }
+    }
+
+    /// Whether a new connection has to wait for a slot, or displaces another.
+    pub fn is_full(&self) -> bool {
+        self.change(|table| table.entries.len() >= self.0.connections_max)
+    }
+
+    /// Closes all connections that make no progress, since another limit keeps new ones out.
+    pub fn displace_stalled(&self) {
+        let now = clock::now();
+        self.change(|table| while table.displace_stalled(now) {});
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
+        let mut table = self.0.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let output = change(&mut table);
+        self.0.gauge.set(table.entries.len() as i64);
+        self.0.shown.show(|| [("connections", table.entries.len())]);
+        output
+    }
+}
+
+/// Counts one connection as pending until it is dropped.
+pub(crate) struct LoginSlot {
+    pending: PendingLogins,
+    id: u64,
+    deadline: Instant,
+    displaced: Arc<Notify>,
+}
+
+impl LoginSlot {
+    /// Runs the handshake and the login, until the deadline or until the connection is displaced.
+    pub async fn guard<F: Future>(&self, login: F) -> Result<F::Output, Evicted> {
+        select! {
+            () = self.displaced.notified() => Err(Evicted::Displaced),
+            output = clock::timeout_at(self.deadline, login) => output.map_err(|_| Evicted::TimedOut(self.pending.0.timeout)),
+        }
+    }
+
+    /// Notes that the peer has completed a step. The caller bounds the number of steps.
+    pub fn progress(&self) {
+        self.pending.change(|table| {
+            table.set_large(self.id, 0);
+            table.set_waiting(self.id, Some(clock::now()));
+        });
+    }
+
+    /// Runs a part of the login for which the broker is responsible. Meanwhile no new connection displaces this one.
+    pub async fn working<F: Future>(&self, work: F) -> F::Output {
+        self.pending.change(|table| table.set_waiting(self.id, None));
+        let output = work.await;
+        self.pending.change(|table| table.set_waiting(self.id, Some(clock::now())));
+        self.pending.0.changed.notify_one();
+        output
+    }
+
+    /// Reserves the memory for a large request, until the next [`progress`](Self::progress). If too little is left, the
+    /// connections with the largest requests are displaced, which may include this one. Valid logins are small.
+    pub async fn reserve(&self, bytes: usize) -> Permit {
+        self.pending.change(|table| {
+            table.set_large(self.id, bytes);
+            while let Some(&(_, Reverse(id))) = table.large.last().filter(|_| table.large_bytes > LARGE_REQUEST_BYTES_MAX) {
+                table.displace(id);
+            }
+        });
+        self.pending.0.memory.acquire(bytes).await
+    }
+}
+
+impl Drop for LoginSlot {
+    fn drop(&mut self) {
+        self.pending.change(|table| table.remove(self.id));
+        self.pending.0.changed.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use futures::FutureExt;
+
+    use super::*;
+
+    const LONG: Duration = Duration::from_secs(600);
+
+    fn is_displaced(slot: &LoginSlot) -> bool {
+        slot.guard(pending::<()>()).now_or_never() == Some(Err(Evicted::Displaced))
+    }
+
+    #[test]
+    fn a_full_port_displaces_the_connection_without_progress_after_its_grace() {
+        norn_env::testing::run(|| async {
+            let (gauge, began) = (Gauge::default(), clock::now());
+            let logins = PendingLogins::new(3, LONG, gauge.clone());
+            let (checked, talking, silent) = (logins.enter().await, logins.enter().await, logins.enter().await);
+            let mut check = Box::pin(checked.working(pending::<()>()));
+            assert!(futures::poll!(&mut check).is_pending());
+            clock::sleep(Duration::from_millis(2)).await;
+            talking.progress();
+            let new = logins.enter().await;
+            assert!(clock::now() >= began + GRACE);
+            assert_eq!([&checked, &talking, &silent, &new].map(is_displaced), [false, false, true, false]);
+            drop((silent, new));
+            assert_eq!(gauge.get(), 2);
+        });
+    }
+
+    #[test]
+    fn the_largest_request_gives_way_and_its_memory_is_reused_only_once_it_is_freed() {
+        norn_env::testing::run(|| async {
+            let logins = PendingLogins::new(3, LONG, Gauge::default());
+            let (large, small) = (logins.enter().await, logins.enter().await);
+            let memory = large.reserve(LARGE_REQUEST_BYTES_MAX).await;
+            let mut reserved = Box::pin(small.reserve(10_000));
+            assert!(futures::poll!(&mut reserved).is_pending());
+            assert_eq!([&large, &small].map(is_displaced), [true, false]);
+            drop(memory);
+            assert_eq!(reserved.await.amount(), 10_000);
+        });
+    }
+
+    #[test]
+    fn a_login_has_a_deadline() {
+        norn_env::testing::run(|| async {
+            let timeout = Duration::from_millis(10);
+            let slot = PendingLogins::new(1, timeout, Gauge::default()).enter().await;
+            assert_eq!(slot.guard(pending::<()>()).await, Err(Evicted::TimedOut(timeout)));
+        });
+    }
+}

@@ -1,0 +1,131 @@
+//! Runs the state machine of one connection: makes its checks, delays its failures, and reports its logins.
+
+use std::{future::Future, net::SocketAddr, sync::Arc};
+
+use bytes::Bytes;
+use norn_core::acl::Principal;
+use norn_env::{
+    clock::{self, Instant},
+    task,
+};
+
+use super::{
+    exchange::Failure,
+    logins::{ListenerLogins, Sasl},
+    metrics::Disconnect,
+    state::{Login, Step},
+};
+use crate::security::{audit::Audit, pending::LoginSlot};
+
+/// What a connection does with a request. Each answer is a whole frame.
+pub(crate) enum Verdict {
+    /// It passes the request to its handler.
+    Serve,
+    Answer(Bytes),
+    /// It sends the answer, and closes.
+    Fail(Option<Bytes>),
+    /// It closes, since its session has expired.
+    Expire,
+}
+
+/// The SASL of one connection, which owns it.
+pub(crate) struct Authenticator {
+    login: Login,
+    listener: Arc<ListenerLogins>,
+    sasl: Arc<Sasl>,
+    audit: Arc<Audit>,
+    peer: SocketAddr,
+    began: Instant,
+}
+
+impl Authenticator {
+    /// `None` if the listener has no SASL.
+    pub fn new(listener: &Arc<ListenerLogins>, peer: SocketAddr, audit: &Arc<Audit>) -> Option<Self> {
+        let (sasl, listener, audit) = (listener.sasl.clone()?, listener.clone(), audit.clone());
+        Some(Authenticator { login: Login::new(sasl.rules.clone()), listener, sasl, audit, peer, began: clock::now() })
+    }
+
+    /// `sasl.server.max.receive.size`.
+    pub fn request_bytes_max(&self) -> usize {
+        self.sasl.rules.request_bytes_max
+    }
+
+    /// Who has logged in; `None` before that.
+    pub fn principal(&self) -> Option<Principal> {
+        self.login.session().map(|session| Principal::user(&session.user))
+    }
+
+    /// Ends when the stored credential of the present session is deleted. Pending for ever if there is none.
+    pub fn until_deleted(&self) -> impl Future<Output = ()> + Send + 'static {
+        let id = self.login.session().and_then(|session| session.credential.clone());
+        let (deleted, listener) = (id.map(|id| self.listener.until_deleted(id)), self.listener.clone());
+        async move {
+            let Some(deleted) = deleted else { return std::future::pending().await };
+            deleted.await;
+            listener.count_disconnect(Disconnect::UserDeleted);
+        }
+    }
+
+    /// Decides on the connection's next frame. It has a `slot` until its first login.
+    pub async fn take(&mut self, frame: &Bytes, slot: Option<&LoginSlot>) -> Verdict {
+        let is_renewal = self.login.session().is_some();
+        let mut step = self.login.request(frame, clock::now() - self.began);
+        loop {
+            match step {
+                Step::Serve => return Verdict::Serve,
+                Step::Check(check) => {
+                    let checked = Box::pin(self.sasl.verifier.check(check));
+                    let checked = match slot {
+                        Some(slot) => slot.working(checked).await,
+                        None => checked.await,
+                    };
+                    step = self.login.checked(checked, clock::now() - self.began);
+                }
+                Step::Answer(answer) => return Verdict::Answer(answer),
+                Step::Accept(answer) => {
+                    self.report_success(is_renewal);
+                    return Verdict::Answer(answer);
+                }
+                Step::Reject { failure, answer, closes } => {
+                    self.report_failure(&failure);
+                    task::wait(|| "the delay of a failed login".into(), clock::sleep(self.sasl.failure_delay)).await;
+                    return match answer {
+                        Some(answer) if !closes => Verdict::Answer(answer),
+                        answer => Verdict::Fail(answer),
+                    };
+                }
+                Step::Close(answer) => return Verdict::Fail(answer),
+                Step::Expire => {
+                    self.listener.metrics.expired.inc();
+                    return Verdict::Expire;
+                }
+            }
+        }
+    }
+
+    /// Reports a failure outside the exchange, such as a frame that is too large.
+    pub fn report_malformed(&self, reason: String) {
+        self.report_failure(&Failure::new(None, reason));
+    }
+
+    fn report_success(&self, is_renewal: bool) {
+        if is_renewal {
+            self.listener.metrics.renewals.inc();
+        } else if let Some(principal) = self.principal() {
+            self.listener.count_login(true);
+            self.audit.login(self.peer, &self.listener.name, self.mechanism(), &principal);
+        }
+    }
+
+    fn report_failure(&self, Failure { user, reason, .. }: &Failure) {
+        match self.login.session() {
+            Some(_) => _ = self.listener.metrics.failed_renewals.inc(),
+            None => self.listener.count_login(false),
+        }
+        self.audit.login_failed(self.peer, &self.listener.name, self.mechanism(), user.as_deref(), reason);
+    }
+
+    fn mechanism(&self) -> &'static str {
+        self.login.mechanism().map_or("SASL", |mechanism| mechanism.name())
+    }
+}

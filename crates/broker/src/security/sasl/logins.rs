@@ -1,0 +1,161 @@
+//! What the connections of each secured listener share: its settings, its users, and the bounds before a login.
+
+use std::{collections::BTreeMap, future::Future, path::Path, sync::Arc, time::Duration};
+
+use norn_core::metadata::{CredentialId, Users};
+use norn_env::{
+    budget::Budget,
+    files,
+    task::{self, Handle},
+};
+use tokio::sync::watch;
+use tracing::warn;
+
+use super::{
+    metrics::{Disconnect, ListenerMetrics, LoginMetrics},
+    verifier::Verifier,
+};
+use crate::{
+    config::{
+        sasl::{self, PlainUsers, SaslListener, SaslRules},
+        Config,
+    },
+    controller::Controller,
+    error::BrokerError,
+    metrics::Metrics,
+    security::{oauth::Validator, pending::PendingLogins},
+};
+
+/// The listeners with TLS or SASL. Dropping it ends its tasks.
+pub(crate) struct Logins {
+    listeners: BTreeMap<String, Arc<ListenerLogins>>,
+    _tasks: Vec<Handle<()>>,
+}
+
+/// One listener with TLS or SASL.
+pub(crate) struct ListenerLogins {
+    pub pending: PendingLogins,
+    pub(super) name: String,
+    pub(super) metrics: ListenerMetrics,
+    /// `None` with TLS alone.
+    pub(super) sasl: Option<Arc<Sasl>>,
+    /// Its receivers are woken only by deletions.
+    users: watch::Receiver<Users>,
+}
+
+/// The SASL of one listener.
+pub(super) struct Sasl {
+    pub rules: Arc<SaslRules>,
+    pub failure_delay: Duration,
+    pub verifier: Verifier,
+}
+
+/// The settings of the listeners with SASL, with the users of the JAAS file.
+pub(crate) struct LoginSettings(BTreeMap<String, SaslListener>);
+
+impl Logins {
+    /// Reads the JAAS file, if a listener needs it.
+    pub async fn load(config: &Config) -> Result<LoginSettings, BrokerError> {
+        let (mut listeners, file) = (BTreeMap::new(), sasl::node(config.values()).jaas_file);
+        for listener in &config.listeners {
+            let settings = sasl::listener(config.values(), &listener.name).expect("the settings are validated");
+            let Some(mut settings) = settings else { continue };
+            let needs_users = settings.rules.enabled("PLAIN").is_some() && settings.plain_users.is_none();
+            if let Some(path) = file.as_deref().filter(|_| needs_users) {
+                settings.plain_users = read_users(path, &listener.name).await?;
+            }
+            listeners.insert(listener.name.clone(), settings);
+        }
+        Ok(LoginSettings(listeners))
+    }
+
+    pub fn start(config: &Config, mut settings: LoginSettings, controller: &Controller, metrics: &Metrics) -> Logins {
+        let (node, families) = (sasl::node(config.values()), LoginMetrics::default());
+        metrics.register_with(|registry| families.register(registry));
+        // Half of the threads remain for the clients that have logged in.
+        let hashing = Budget::new("the threads that check passwords", (task::threads() as u64 / 2).max(1));
+        let (deletions, users) = watch::channel(controller.image().users().clone());
+        let (mut listeners, mut tasks) = (BTreeMap::new(), vec![]);
+        if !settings.0.is_empty() {
+            tasks.push(task::spawn("deleted users", publish_deletions(controller.clone(), deletions)));
+        }
+        for name in config.listeners.iter().map(|listener| &listener.name) {
+            let (sasl, mut timeout) = (settings.0.remove(name), node.login_timeout);
+            if sasl.is_none() && !config.protocol_of(name).has_tls() {
+                continue;
+            }
+            let sasl = sasl.map(|SaslListener { rules, failure_delay, plain_users, oauth }| {
+                timeout += failure_delay;
+                let tokens = oauth.map(|settings| {
+                    let (validator, refresher) = Validator::new(settings, config.platform());
+                    tasks.push(task::spawn("keys of tokens", refresher.run()));
+                    validator
+                });
+                let users = plain_users.unwrap_or_default();
+                let verifier = Verifier::new(controller.clone(), &users, tokens, hashing.clone());
+                Arc::new(Sasl { rules: Arc::new(rules), failure_delay, verifier })
+            });
+            let metrics = families.of(name);
+            let pending = PendingLogins::new(node.pending_logins_max, timeout, metrics.pending.clone());
+            let listener = ListenerLogins { pending, name: name.clone(), metrics, sasl, users: users.clone() };
+            listeners.insert(name.clone(), Arc::new(listener));
+        }
+        Logins { listeners, _tasks: tasks }
+    }
+
+    /// `None` for a listener without TLS and SASL.
+    pub fn of(&self, listener: &str) -> Option<&Arc<ListenerLogins>> {
+        self.listeners.get(listener)
+    }
+
+    /// Closes the connections of all listeners that make no progress in their logins.
+    pub fn displace_stalled(&self) {
+        self.listeners.values().for_each(|listener| listener.pending.displace_stalled());
+    }
+}
+
+impl ListenerLogins {
+    /// Counts a connection that has completed its handshake and its login, or has failed in one of them.
+    pub fn count_login(&self, succeeded: bool) {
+        let counter = if succeeded { &self.metrics.logins } else { &self.metrics.failed_logins };
+        counter.inc();
+    }
+
+    pub fn count_disconnect(&self, reason: Disconnect) {
+        self.metrics.disconnects[reason as usize].inc();
+    }
+
+    /// Ends when this credential is deleted.
+    pub(super) fn until_deleted(&self, id: CredentialId) -> impl Future<Output = ()> + Send + 'static {
+        let mut users = self.users.clone();
+        async move {
+            let deleted = users.wait_for(|users| users.is_deleted(&id));
+            let is_deleted = task::idle(|| "the deletion of the connection's user".into(), deleted).await.is_ok();
+            if !is_deleted {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+}
+
+async fn read_users(path: &Path, listener: &str) -> Result<Option<PlainUsers>, BrokerError> {
+    let failed = |reason: String| BrokerError::JaasFile { path: path.display().to_string(), reason };
+    let content = files::read(path).await.map_err(|error| failed(error.to_string()))?;
+    let users = sasl::users_in_file(&content, listener).map_err(failed)?;
+    if users.is_none() {
+        warn!(listener, "the JAAS file {} has no section KafkaServer: PLAIN admits only stored users", path.display());
+    }
+    Ok(users)
+}
+
+/// Keeps the users current, and wakes the connections only if one was deleted.
+async fn publish_deletions(controller: Controller, published: watch::Sender<Users>) {
+    let mut images = controller.images();
+    loop {
+        let users = images.borrow_and_update().users().clone();
+        published.send_if_modified(|known| std::mem::replace(known, users).deleted() != known.deleted());
+        if task::idle(|| "the next image".into(), images.changed()).await.is_err() {
+            return;
+        }
+    }
+}

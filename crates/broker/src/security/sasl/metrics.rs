@@ -1,0 +1,88 @@
+//! Counts logins, and the connections that are closed for lack of one. The counters have Kafka's names where it has them.
+
+use prometheus_client::{
+    encoding::EncodeLabelSet,
+    metrics::{counter::Counter, family::Family, gauge::Gauge},
+    registry::Registry,
+};
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct ListenerLabel {
+    listener: String,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct ReasonLabels {
+    listener: String,
+    reason: &'static str,
+}
+
+/// Why the broker closes a connection whose login has not failed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Disconnect {
+    TimedOut,
+    Displaced,
+    UserDeleted,
+}
+
+/// The labels of [`Disconnect`], in its order.
+const REASONS: [&str; 3] = ["timeout", "displaced", "user_deleted"];
+
+/// The metrics of all listeners.
+#[derive(Default)]
+pub(super) struct LoginMetrics {
+    logins: Family<ListenerLabel, Counter>,
+    failed_logins: Family<ListenerLabel, Counter>,
+    renewals: Family<ListenerLabel, Counter>,
+    failed_renewals: Family<ListenerLabel, Counter>,
+    expired: Family<ListenerLabel, Counter>,
+    disconnects: Family<ReasonLabels, Counter>,
+    pending: Family<ListenerLabel, Gauge>,
+}
+
+/// The metrics of one listener.
+pub(super) struct ListenerMetrics {
+    pub logins: Counter,
+    pub failed_logins: Counter,
+    pub renewals: Counter,
+    pub failed_renewals: Counter,
+    pub expired: Counter,
+    pub disconnects: [Counter; 3],
+    pub pending: Gauge,
+}
+
+impl LoginMetrics {
+    pub fn register(&self, registry: &mut Registry) {
+        for (name, help, family) in [
+            ("successful_authentication", "Connections that have logged in with TLS or SASL", &self.logins),
+            ("failed_authentication", "Connections whose TLS handshake or login has failed", &self.failed_logins),
+            ("successful_reauthentication", "Sessions of SASL that were renewed", &self.renewals),
+            ("failed_reauthentication", "Renewals of such sessions that have failed", &self.failed_renewals),
+            ("expired_connections_killed", "Connections closed for a request after their session's end", &self.expired),
+        ] {
+            registry.register(format!("kafka_server_socketservermetrics_{name}"), help, family.clone());
+        }
+        let help = "Connections closed because their login was late, newer ones needed their place, or their user was deleted";
+        registry.register("norn_login_disconnects", help, self.disconnects.clone());
+        registry.register("norn_pending_logins", "Connections in their TLS handshake or login", self.pending.clone());
+    }
+
+    /// Creates the series of a listener, at 0.
+    pub fn of(&self, listener: &str) -> ListenerMetrics {
+        let label = ListenerLabel { listener: listener.to_owned() };
+        let counter = |family: &Family<ListenerLabel, Counter>| family.get_or_create(&label).clone();
+        let disconnects = REASONS.map(|reason| {
+            self.disconnects.get_or_create(&ReasonLabels { listener: listener.to_owned(), reason }).clone()
+        });
+        let pending = self.pending.get_or_create(&label).clone();
+        ListenerMetrics {
+            logins: counter(&self.logins),
+            failed_logins: counter(&self.failed_logins),
+            renewals: counter(&self.renewals),
+            failed_renewals: counter(&self.failed_renewals),
+            expired: counter(&self.expired),
+            disconnects,
+            pending,
+        }
+    }
+}

@@ -1,0 +1,1 @@
+//! The state machine, against a client of its own.

@@ -1,0 +1,190 @@
+//! A connection before its first request: the TLS handshake, and the login with SASL.
+//!
+//! Until then the peer is anybody. It gets one response at a time, and its time and memory are those of its [`LoginSlot`].
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use norn_core::acl::Principal;
+use norn_env::{
+    budget::Permit,
+    net::{ReadHalf, Stream, WriteHalf},
+    tls::starts_handshake,
+};
+use norn_protocol::frame::{FrameError, FrameReader};
+use tracing::debug;
+
+use super::replies::{send_one, Reply, Response, SendEnd};
+use crate::{
+    api::{self, Client, Context, FrameMemory},
+    security::{
+        pending::{Evicted, LoginSlot},
+        sasl::{Authenticator, Disconnect, ListenerLogins, Verdict},
+        tls::{Accepted, OpenConnection},
+    },
+};
+
+/// The longest wait for the peer to read a response. The deadline of the login is usually earlier.
+const SEND_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The side of a connection from which requests come.
+pub(super) struct Incoming {
+    pub rd: ReadHalf,
+    /// It may contain requests that have arrived together with the login.
+    pub frames: FrameReader,
+    /// `None` on a listener without SASL.
+    pub sasl: Option<Box<Authenticator>>,
+}
+
+/// A connection whose requests may be served.
+pub(super) struct Admitted {
+    pub incoming: Incoming,
+    pub wr: WriteHalf,
+    pub client: Arc<Client>,
+    pub _open: OpenConnection,
+}
+
+/// Why a connection ends before its login. Failures are reported where they are found.
+#[derive(Debug, thiserror::Error)]
+enum LoginEnd {
+    #[error("its TLS handshake or its login has failed")]
+    Failed,
+    #[error("the peer closed it")]
+    Closed,
+    #[error(transparent)]
+    Evicted(#[from] Evicted),
+    #[error(transparent)]
+    Send(#[from] SendEnd),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+}
+
+/// Takes a new connection through what its listener requires. Only a listener without TLS and SASL gives it no `slot`.
+pub(super) async fn admit(
+    stream: Stream,
+    listener: Arc<str>,
+    slot: Option<LoginSlot>,
+    ctx: &Context,
+) -> Option<Admitted> {
+    let (peer, logins) = (stream.peer_addr(), ctx.logins.of(&listener));
+    let admitted = match logins.zip(slot.as_ref()) {
+        None => open(stream, listener, None, ctx).await,
+        Some(secured @ (logins, slot)) => {
+            let opened = slot.guard(Box::pin(open(stream, listener, Some(secured), ctx))).await;
+            opened.unwrap_or_else(|evicted| {
+                logins.count_disconnect(match evicted {
+                    Evicted::TimedOut(_) => Disconnect::TimedOut,
+                    Evicted::Displaced => Disconnect::Displaced,
+                });
+                Err(evicted.into())
+            })
+        }
+    };
+    admitted.inspect_err(|end| debug!(%peer, "connection closed before its login: {end}")).ok()
+}
+
+async fn open(
+    stream: Stream,
+    listener: Arc<str>,
+    secured: Option<(&Arc<ListenerLogins>, &LoginSlot)>,
+    ctx: &Context,
+) -> Result<Admitted, LoginEnd> {
+    let peer = stream.peer_addr();
+    let Ok(Accepted { stream, user, open }) = ctx.tls.accept(&listener, stream).await else {
+        secured.inspect(|(logins, _)| logins.count_login(false));
+        return Err(LoginEnd::Failed);
+    };
+    let client = Arc::new(Client::new(peer, listener, ctx.fetch_session_slots.clone()));
+    let (mut rd, mut wr) = stream.split();
+    let (mut frames, mut sasl) = (FrameReader::new(0), None);
+    if let Some((logins, slot)) = secured {
+        slot.progress();
+        sasl = Authenticator::new(logins, peer, &ctx.audit).map(Box::new);
+        if let Some(sasl) = &mut sasl {
+            frames.set_max(sasl.request_bytes_max());
+            let exchange = Exchange { rd: &mut rd, frames: &mut frames, sasl, slot, peer, listener: &client.listener, ctx };
+            client.set_principal(exchange.run(&mut wr).await?);
+        } else {
+            logins.count_login(true);
+            if let Some(principal) = user.as_deref().map(Principal::user) {
+                ctx.audit.login(peer, &client.listener, "SSL", &principal);
+                client.set_principal(principal);
+            }
+        }
+    }
+    frames.set_max(ctx.config.network.socket_request_max_bytes);
+    Ok(Admitted { incoming: Incoming { rd, frames, sasl }, wr, client, _open: open })
+}
+
+/// The requests and responses of a first login.
+struct Exchange<'a> {
+    rd: &'a mut ReadHalf,
+    frames: &'a mut FrameReader,
+    sasl: &'a mut Authenticator,
+    slot: &'a LoginSlot,
+    peer: SocketAddr,
+    listener: &'a Arc<str>,
+    ctx: &'a Context,
+}
+
+impl Exchange<'_> {
+    async fn run(mut self, wr: &mut WriteHalf) -> Result<Principal, LoginEnd> {
+        loop {
+            let (frame, memory) = self.next_frame().await?;
+            let verdict = self.sasl.take(&frame, Some(self.slot)).await;
+            let (timer, reply) = match verdict {
+                Verdict::Serve => (Some(self.ctx.metrics.request_started(frame.get(..2))), self.serve(frame).await),
+                Verdict::Answer(answer) => (None, Reply::Ready(Response::bytes(answer))),
+                Verdict::Fail(Some(answer)) => {
+                    send_one(wr, Reply::Ready(Response::bytes(answer)), SEND_TIMEOUT).await?;
+                    return Err(LoginEnd::Failed);
+                }
+                Verdict::Fail(None) | Verdict::Expire => return Err(LoginEnd::Failed),
+            };
+            send_one(wr, reply, SEND_TIMEOUT).await?;
+            timer.into_iter().for_each(|timer| timer.done());
+            drop(memory);
+            self.slot.progress();
+            if let Some(principal) = self.sasl.principal() {
+                return Ok(principal);
+            }
+        }
+    }
+
+    /// Answers ApiVersions. Its client is not that of the connection, which must never act as an anonymous one.
+    async fn serve(&self, frame: Bytes) -> Reply {
+        let ctx = self.ctx;
+        let client = Arc::new(Client::new(self.peer, self.listener.clone(), ctx.fetch_session_slots.clone()));
+        Box::pin(api::dispatch(frame, FrameMemory::Buffer, &client, ctx)).await
+    }
+
+    /// The next frame. A large one comes with the permit for its memory.
+    async fn next_frame(&mut self) -> Result<(Bytes, Option<Permit>), LoginEnd> {
+        let mut memory = None;
+        loop {
+            match self.frames.next() {
+                Ok(Some(frame)) => return Ok((frame, memory)),
+                Ok(None) => {}
+                Err(error) => {
+                    self.sasl.report_malformed(explain(error, self.frames.unread()));
+                    return Err(LoginEnd::Failed);
+                }
+            }
+            if let Some(len) = self.frames.large_len().filter(|_| memory.is_none()) {
+                memory = Some(self.slot.reserve(len).await);
+            }
+            if self.rd.read_buf(self.frames.buf()).await? == 0 {
+                return Err(LoginEnd::Closed);
+            }
+        }
+    }
+}
+
+/// Why a frame that begins with these bytes is rejected.
+fn explain(error: FrameError, bytes: &[u8]) -> String {
+    match error {
+        _ if starts_handshake(bytes) => "the client speaks TLS, and the listener does not; check its security.protocol".into(),
+        FrameError::TooLarge { size, max } => format!("a request of {size} bytes exceeds sasl.server.max.receive.size ({max})"),
+        FrameError::Negative(_) => error.to_string(),
+    }
+}

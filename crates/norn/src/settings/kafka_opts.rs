@@ -1,0 +1,32 @@
+//! Finds the JAAS file in `KAFKA_OPTS`, the variable with which Kafka's scripts pass options to Java.
+
+use norn_broker::config::{sasl::JAAS_FILE, Layer, Source};
+
+const VARIABLE: &str = "KAFKA_OPTS";
+const OPTION: &str = "-Djava.security.auth.login.config=";
+
+/// The setting for the JAAS file that the variable names, unless one of the `layers` names another.
+pub fn jaas_file(layers: &[Layer]) -> Option<Layer> {
+    let options = std::env::var(VARIABLE).ok().filter(|_| layers.iter().all(|layer| layer.key != JAAS_FILE))?;
+    Some(Layer::new(Source::Env { var: VARIABLE.to_owned() }, JAAS_FILE, path_in(&options)?))
+}
+
+/// As in Java, the last option counts. It may begin with a second `=`, and may be a URL.
+fn path_in(options: &str) -> Option<&str> {
+    let value = options.split_whitespace().rev().find_map(|option| option.strip_prefix(OPTION))?;
+    let value = value.trim_start_matches('=').trim_matches(['"', '\'']);
+    Some(value.strip_prefix("file://").or_else(|| value.strip_prefix("file:")).unwrap_or(value))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_option_names_the_file() {
+        for value in ["/etc/jaas.conf", "=/etc/jaas.conf", "file:/etc/jaas.conf", "file:///etc/jaas.conf"] {
+            assert_eq!(path_in(&format!("{OPTION}/old -Xmx1G {OPTION}{value} -Dx=y")), Some("/etc/jaas.conf"));
+        }
+        assert_eq!(path_in("-Xmx1G"), None);
+    }
+}
