@@ -1,0 +1,138 @@
+//! How the port for other nodes is protected, and which settings it cannot honour.
+//!
+//! Nodes admit each other by certificates. SASL cannot serve here, since its credentials are in the metadata, for which a node needs the
+//! port first. Records use this port too, so it also stands for Kafka's listener between brokers.
+
+use std::collections::BTreeSet;
+
+use norn_env::tls::ClientAuth;
+
+use super::error::ConfigError;
+use super::findings::{invalid, unsupported};
+use super::listener::{Listener, SecurityProtocol};
+use super::quorum::Quorum;
+use super::tls::{TlsSettings, KEY_STORE, TRUST_STORE};
+use super::values::Values;
+use crate::security::keys::PrincipalRules;
+
+const PRINCIPALS: &str = "peer.principals";
+const OPTIONAL: &str = "peer.tls.optional";
+const PROTOCOL_MAP: &str = "listener.security.protocol.map";
+const BROKER_LISTENER: &str = "inter.broker.listener.name";
+const BROKER_PROTOCOL: &str = "security.inter.broker.protocol";
+
+/// Who counts as a node of this cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PeerRules {
+    /// Subjects, or the names to which the mapping rules turn them.
+    users: BTreeSet<String>,
+    admits_own_subject: bool,
+    /// The host at which other nodes dial this one, if they check it.
+    pub host: Option<String>,
+    /// `peer.tls.optional`.
+    pub is_optional: bool,
+}
+
+impl PeerRules {
+    /// Whether a trusted certificate with this subject is that of a node. Clients often have theirs from the same authority.
+    pub fn admits(&self, subject: &str, own_subject: &str, rules: &PrincipalRules) -> bool {
+        (self.admits_own_subject && subject == own_subject && !subject.is_empty())
+            || self.users.contains(subject)
+            || rules.name(subject).is_some_and(|name| self.users.contains(&name))
+    }
+}
+
+/// The settings of a port with TLS, and `None` for one in plaintext.
+///
+/// # Errors
+/// If the port would have less protection than the settings ask for.
+pub(crate) fn peer_tls(
+    values: &Values,
+    quorum: &Quorum,
+    listeners: &[Listener],
+) -> Result<Option<(TlsSettings, PeerRules)>, Box<ConfigError>> {
+    let Listener { name, advertised, .. } = &quorum.listener;
+    if quorum.unsupported_protocol.is_some() && !asks_for_security(values, listeners) {
+        // Releases without TLS ran with these settings. The start decides by the node's data.
+        return Ok(None);
+    }
+    let protocol = values.protocol_of(name).unwrap_or(SecurityProtocol::Plaintext);
+    if !protocol.has_tls() {
+        return check_without_tls(values, name, protocol).map(|()| None);
+    }
+    let own = values.of_listener(name);
+    let missing = |setting| {
+        let allowed = format!("set, since listener {name} uses {protocol}, and nodes admit each other by their certificates");
+        Box::new(invalid(&own, setting, allowed))
+    };
+    let mut settings = TlsSettings::of(&own)?.ok_or_else(|| missing(KEY_STORE))?;
+    if settings.trust_store.is_none() {
+        return Err(missing(TRUST_STORE));
+    }
+    settings.client_auth = ClientAuth::Required;
+    let stated = stated_principals(values);
+    let listed = stated.or(values.value("super.users")).unwrap_or_default();
+    let rules = PeerRules {
+        users: entries(listed).filter_map(user_of).map(str::to_owned).collect(),
+        admits_own_subject: stated.is_none(),
+        host: Some(advertised.host.clone()).filter(|host| settings.verifies_host && !host.is_empty()),
+        is_optional: values.flag(OPTIONAL),
+    };
+    Ok(Some((settings, rules)))
+}
+
+fn check_without_tls(values: &Values, listener: &str, protocol: SecurityProtocol) -> Result<(), Box<ConfigError>> {
+    let of_listener = values.value(BROKER_LISTENER).and_then(|name| values.protocol_of(name));
+    let is_secured = |protocol: Option<SecurityProtocol>| protocol.is_some_and(|it| it != SecurityProtocol::Plaintext);
+    let (setting, why) = if protocol.has_sasl() {
+        (PROTOCOL_MAP, "nodes do not log in with SASL")
+    } else if is_secured(of_listener) {
+        (BROKER_LISTENER, "brokers replicate through the listener for other nodes")
+    } else if is_secured(values.value(BROKER_PROTOCOL).and_then(SecurityProtocol::parse)) {
+        (BROKER_PROTOCOL, "brokers replicate through the listener for other nodes")
+    } else if stated_principals(values).is_some() {
+        (PRINCIPALS, "it needs TLS")
+    } else if values.flag(OPTIONAL) {
+        (OPTIONAL, "it needs TLS")
+    } else {
+        return Ok(());
+    };
+    let reason = format!(
+        "{why}, and listener {listener} uses {protocol}. For a cluster, set {listener}:SSL in {PROTOCOL_MAP}, with a key store and a \
+         trust store"
+    );
+    Err(Box::new(unsupported(values, setting, reason)))
+}
+
+/// Whether anything but the protocol of the listener for other nodes asks for encryption, logins or ACLs.
+pub(crate) fn asks_for_security(values: &Values, listeners: &[Listener]) -> bool {
+    let is_secured = |listener: &Listener| values.protocol_of(&listener.name) != Some(SecurityProtocol::Plaintext);
+    listeners.iter().any(is_secured) || values.changes_any(&["ssl.", "sasl.", "security.", "authorizer.", "peer."])
+}
+
+/// Whether the settings were written for a cluster of Norn, so that the node must not do without the port.
+pub(crate) fn expects_peers(values: &Values) -> bool {
+    values.changes_any(&["peer."])
+}
+
+/// Validates the values that need no other setting.
+pub(super) fn check(values: &Values, errors: &mut Vec<ConfigError>) {
+    if stated_principals(values).is_some_and(|stated| entries(stated).any(|entry| user_of(entry).is_none())) {
+        errors.push(invalid(values, PRINCIPALS, "a list such as User:CN=node-1;User:CN=node-2, separated by semicolons"));
+    }
+    if values.value(BROKER_PROTOCOL).and_then(SecurityProtocol::parse).is_none() {
+        errors.push(invalid(values, BROKER_PROTOCOL, "one of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL"));
+    }
+}
+
+fn stated_principals(values: &Values) -> Option<&str> {
+    values.value(PRINCIPALS).filter(|stated| !stated.is_empty())
+}
+
+fn entries(list: &str) -> impl Iterator<Item = &str> {
+    list.split(';').map(str::trim).filter(|entry| !entry.is_empty())
+}
+
+fn user_of(principal: &str) -> Option<&str> {
+    principal.strip_prefix("User:").filter(|name| !name.is_empty())
+}

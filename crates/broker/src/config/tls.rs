@@ -1,0 +1,190 @@
+//! The `ssl.*` settings of one listener.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use norn_env::tls::{self, ClientAuth};
+
+use super::error::{ConfigError, Warning};
+use super::findings::{invalid, note, unsupported};
+use super::listener::{Listener, SecurityProtocol};
+use super::values::Values;
+use crate::security::keys::{KeyStore, PrincipalRules, SettingError, TrustStore};
+
+pub(super) const KEY_STORE: &str = "ssl.keystore.location";
+pub(super) const TRUST_STORE: &str = "ssl.truststore.location";
+const CLIENT_AUTH: &str = "ssl.client.auth";
+const PROTOCOLS: &str = "ssl.enabled.protocols";
+const CIPHER_SUITES: &str = "ssl.cipher.suites";
+const RULES: &str = "ssl.principal.mapping.rules";
+const IDENTIFICATION: &str = "ssl.endpoint.identification.algorithm";
+
+/// The settings that select an implementation in Java, each with the values that mean a built-in one.
+const BUILT_IN: [(&str, &[&str]); 7] = [
+    ("ssl.protocol", &["TLS", "TLSv1.2", "TLSv1.3", "TLSv1.1", "TLSv1", "SSL"]),
+    ("ssl.provider", &["SunJSSE"]),
+    ("security.providers", &[]),
+    ("ssl.engine.factory.class", &["org.apache.kafka.common.security.ssl.DefaultSslEngineFactory"]),
+    ("ssl.keymanager.algorithm", &["SunX509", "NewSunX509", "PKIX"]),
+    ("ssl.trustmanager.algorithm", &["PKIX", "SunPKIX", "SunX509", "X509", "X.509"]),
+    ("ssl.secure.random.implementation", &["SHA1PRNG", "DRBG", "NativePRNG", "NativePRNGBlocking", "NativePRNGNonBlocking"]),
+];
+
+/// Where a listener's keys are, and what it asks of its peers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TlsSettings {
+    pub(crate) key_store: KeyStore,
+    pub(crate) trust_store: Option<TrustStore>,
+    pub(crate) revocation_lists: Option<PathBuf>,
+    pub(crate) client_auth: ClientAuth,
+    pub(crate) protocols: Vec<String>,
+    pub(crate) cipher_suites: Vec<String>,
+    /// Whether a dial checks the host name in the certificate.
+    pub(crate) verifies_host: bool,
+    pub(crate) rules: PrincipalRules,
+    pub(crate) allows_subject_changes: bool,
+    pub(crate) allows_name_changes: bool,
+    pub(crate) reload_interval: Duration,
+}
+
+impl TlsSettings {
+    /// Reads the `ssl.*` settings in `values`. `None` without a key store.
+    pub fn of(values: &Values) -> Result<Option<TlsSettings>, Box<ConfigError>> {
+        let get = |name: &str| values.value(name).map(str::to_owned);
+        let of_store = |error: SettingError| Box::new(invalid(values, error.name, error.allowed));
+        let key_store = KeyStore::from_settings(get).map_err(of_store)?;
+        let trust_store = TrustStore::from_settings(get).map_err(of_store)?;
+        let rules = PrincipalRules::parse(values.value(RULES).unwrap_or_default());
+        let rules = rules.map_err(|allowed| invalid(values, RULES, allowed))?;
+        let protocols = supported(values, PROTOCOLS, &tls::PROTOCOLS.map(str::to_owned))?;
+        let cipher_suites = supported(values, CIPHER_SUITES, &tls::cipher_suites())?;
+        let (client_auth, verifies_host) = (client_auth(values)?, verifies_host(values)?);
+        check_built_in(values)?;
+        let interval_ms = values.number("internal.ssl.reload.interval.ms").unwrap_or_default();
+        Ok(key_store.map(|key_store| TlsSettings {
+            key_store,
+            trust_store,
+            revocation_lists: get("ssl.crl.location").filter(|path| !path.is_empty()).map(PathBuf::from),
+            client_auth,
+            protocols,
+            cipher_suites,
+            verifies_host,
+            rules,
+            allows_subject_changes: values.flag("ssl.allow.dn.changes"),
+            allows_name_changes: values.flag("ssl.allow.san.changes"),
+            reload_interval: Duration::from_millis(interval_ms.unsigned_abs()),
+        }))
+    }
+
+    /// The settings of a listener for clients. `None` if it has no TLS.
+    pub(crate) fn of_listener(values: &Values, listener: &str) -> Result<Option<TlsSettings>, Box<ConfigError>> {
+        let Some(protocol) = values.protocol_of(listener).filter(|protocol| protocol.has_tls()) else {
+            return Ok(None);
+        };
+        let values = values.of_listener(listener);
+        let Some(mut settings) = TlsSettings::of(&values)? else {
+            let allowed = format!("set, since listener {listener} uses {protocol}");
+            return Err(Box::new(invalid(&values, KEY_STORE, allowed)));
+        };
+        if ignores_client_auth(&values, protocol) {
+            settings.client_auth = ClientAuth::None;
+        }
+        Ok(Some(settings))
+    }
+}
+
+/// KIP-684: clients of a SASL_SSL listener need certificates only if a setting for that very listener says so.
+fn ignores_client_auth(values: &Values, protocol: SecurityProtocol) -> bool {
+    protocol.has_sasl()
+        && values.stated_name(CLIENT_AUTH) == CLIENT_AUTH
+        && client_auth(values).is_ok_and(|auth| auth != ClientAuth::None)
+}
+
+fn client_auth(values: &Values) -> Result<ClientAuth, Box<ConfigError>> {
+    match values.value(CLIENT_AUTH).unwrap_or_default().to_ascii_lowercase().as_str() {
+        "none" => Ok(ClientAuth::None),
+        "requested" => Ok(ClientAuth::Requested),
+        "required" => Ok(ClientAuth::Required),
+        _ => Err(Box::new(invalid(values, CLIENT_AUTH, "one of required, requested, none"))),
+    }
+}
+
+fn verifies_host(values: &Values) -> Result<bool, Box<ConfigError>> {
+    match values.value(IDENTIFICATION).unwrap_or_default().to_ascii_lowercase().as_str() {
+        "https" => Ok(true),
+        "" => Ok(false),
+        _ => Err(Box::new(invalid(values, IDENTIFICATION, "https, or empty"))),
+    }
+}
+
+/// The entries of a list that are `known`. Leaving the others out is safe, unless none remains.
+fn supported(values: &Values, name: &str, known: &[String]) -> Result<Vec<String>, Box<ConfigError>> {
+    let stated = values.list(name);
+    let find = |entry: &String| known.iter().find(|known| known.eq_ignore_ascii_case(entry)).cloned();
+    let supported: Vec<String> = stated.iter().filter_map(find).collect();
+    if supported.is_empty() && !stated.is_empty() {
+        return Err(Box::new(invalid(values, name, format!("a list with at least one of {}", known.join(", ")))));
+    }
+    Ok(supported)
+}
+
+fn check_built_in(values: &Values) -> Result<(), Box<ConfigError>> {
+    for (name, built_in) in BUILT_IN {
+        let value = values.value(name).unwrap_or_default();
+        if !value.is_empty() && !built_in.iter().any(|known| known.eq_ignore_ascii_case(value)) {
+            let reason = "Norn has only its own implementation of TLS; remove the setting to start with that";
+            return Err(Box::new(unsupported(values, name, reason)));
+        }
+    }
+    Ok(())
+}
+
+/// Validates the settings of all listeners for clients. `of_peers` is the listener for other nodes, if that is opened.
+pub(super) fn check(
+    values: &Values,
+    listeners: &[Listener],
+    of_peers: Option<&Listener>,
+    warnings: &mut Vec<Warning>,
+    errors: &mut Vec<ConfigError>,
+) {
+    let mut found = Vec::from_iter(TlsSettings::of(values).err());
+    let mut notes = vec![];
+    for Listener { name, .. } in listeners {
+        match TlsSettings::of_listener(values, name) {
+            Ok(Some(settings)) => notes.extend(notes_of(values, name, &settings)),
+            Ok(None) => {}
+            Err(error) => found.push(error),
+        }
+    }
+    let has_tls = |listener: &Listener| values.protocol_of(&listener.name).is_some_and(SecurityProtocol::has_tls);
+    if !listeners.iter().chain(of_peers).any(has_tls) && values.value(KEY_STORE).is_some_and(|path| !path.is_empty()) {
+        notes.push(note(values, KEY_STORE, "no open listener uses it, since none has the protocol SSL or SASL_SSL"));
+    }
+    // Listeners share most settings, and so most findings.
+    for error in found {
+        if !errors.contains(&error) {
+            errors.push(*error);
+        }
+    }
+    for note in notes {
+        if !warnings.contains(&note) {
+            warnings.push(note);
+        }
+    }
+}
+
+/// What a listener does otherwise than its settings suggest.
+fn notes_of(values: &Values, listener: &str, settings: &TlsSettings) -> Vec<Warning> {
+    let (values, mut notes) = (values.of_listener(listener), vec![]);
+    for (name, used) in [(PROTOCOLS, &settings.protocols), (CIPHER_SUITES, &settings.cipher_suites)] {
+        if used.len() < values.list(name).len() {
+            notes.push(note(&values, name, format!("only {} can be used", used.join(", "))));
+        }
+    }
+    if values.protocol_of(listener).is_some_and(|protocol| ignores_client_auth(&values, protocol)) {
+        let prefix = format!("listener.name.{}", listener.to_ascii_lowercase());
+        let text = format!("as in Kafka, listener {listener} ignores it, since it uses SASL; {prefix}.{CLIENT_AUTH} would count");
+        notes.push(note(&values, CLIENT_AUTH, text));
+    }
+    notes
+}

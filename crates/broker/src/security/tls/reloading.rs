@@ -1,0 +1,189 @@
+//! Keeps the newest valid keys of one listener.
+//!
+//! The files are compared by content, since a swapped symbolic link changes no date. A valid set serves all later handshakes, dials too.
+//! An invalid one is reported, and the former one stays. Open connections are not affected.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use norn_env::tls::ServerTls;
+use norn_env::{clock, task};
+use tracing::{error, info, warn};
+
+use super::keyset::{Contents, KeySet, KeysError};
+use crate::config::{PeerRules, TlsSettings};
+use crate::security::keys::{date, Platform};
+
+/// The log warns this long before a certificate expires, or in the last fifth of its life if that is shorter.
+const EXPIRY_WARNING_MS: i64 = 14 * 86_400_000;
+
+/// The keys of one listener. Clones share them, and [`ReloadingTls::keep_current`] is their only writer.
+#[derive(Clone)]
+pub struct ReloadingTls {
+    source: Arc<Source>,
+    state: Arc<Mutex<State>>,
+}
+
+struct Source {
+    listener: String,
+    settings: TlsSettings,
+    peers: Option<PeerRules>,
+    platform: Platform,
+}
+
+struct State {
+    keys: Arc<KeySet>,
+    /// Why the files' present content is not in use.
+    failure: Option<KeysError>,
+    reloads: u64,
+    /// What the log has said about the expiry of `keys`.
+    logged: Expiry,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Expiry {
+    Far,
+    Near,
+    Past,
+}
+
+impl Source {
+    async fn decode(self: &Arc<Self>, contents: Contents) -> Result<KeySet, KeysError> {
+        let source = self.clone();
+        let decode = move || KeySet::decode(contents, &source.settings, source.peers.as_ref(), source.platform);
+        task::blocking("decode the keys of a listener", decode).await
+    }
+
+    fn log_loaded(&self, keys: &KeySet) {
+        let (listener, file, certificate) = (&self.listener, &self.settings.key_store, &keys.certificate);
+        let until = date(certificate.not_after_ms);
+        info!("listener {listener} uses the certificate of {:?} in {file}, which is valid until {until}", certificate.subject);
+        if certificate.alt_names.is_empty() && self.peers.is_none() {
+            warn!(
+                "{file}: the certificate has no subject alternative name (SAN), so many clients that check host names refuse listener \
+                 {listener}. Reissue it with a subjectAltName for each advertised host"
+            );
+        }
+    }
+}
+
+impl ReloadingTls {
+    /// Loads the keys of the listener with this name.
+    pub async fn load(listener: &str, settings: TlsSettings, platform: Platform) -> Result<ReloadingTls, KeysError> {
+        ReloadingTls::load_with(listener, settings, None, platform).await
+    }
+
+    pub(super) async fn load_with(
+        listener: &str,
+        settings: TlsSettings,
+        peers: Option<PeerRules>,
+        platform: Platform,
+    ) -> Result<ReloadingTls, KeysError> {
+        let source = Arc::new(Source { listener: listener.to_owned(), settings, peers, platform });
+        let keys = Arc::new(source.decode(Contents::read(&source.settings).await?).await?);
+        source.log_loaded(&keys);
+        let state = State { keys, failure: None, reloads: 0, logged: Expiry::Far };
+        Ok(ReloadingTls { source, state: Arc::new(Mutex::new(state)) })
+    }
+
+    // Locked only to copy or replace a value, never across an await.
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn settings(&self) -> &TlsSettings {
+        &self.source.settings
+    }
+
+    pub(super) fn current(&self) -> Arc<KeySet> {
+        self.state().keys.clone()
+    }
+
+    /// What the next accepted connection presents and trusts.
+    pub fn server(&self) -> ServerTls {
+        self.current().server.clone()
+    }
+
+    /// Reloads the files whenever they change. Runs until it is dropped.
+    pub async fn keep_current(self) {
+        loop {
+            self.log_expiry();
+            let pause = clock::sleep(self.source.settings.reload_interval);
+            task::idle(|| "the next read of the keys".into(), pause).await;
+            self.reload().await;
+        }
+    }
+
+    pub(super) async fn reload(&self) {
+        let (listener, changed) = (&self.source.listener, self.changed().await);
+        let mut state = self.state();
+        match changed {
+            Ok(None) => {
+                if state.failure.take().is_some() {
+                    info!("the files of listener {listener} are those that it uses again");
+                }
+            }
+            Ok(Some(keys)) => {
+                norn_env::sometimes!("keys are reloaded");
+                self.source.log_loaded(&keys);
+                let reloads = state.reloads + 1;
+                *state = State { keys: Arc::new(keys), failure: None, reloads, logged: Expiry::Far };
+            }
+            Err(failure) if state.failure.as_ref() == Some(&failure) => {}
+            Err(failure) => {
+                warn!("listener {listener} keeps its former keys: {failure}");
+                state.failure = Some(failure);
+            }
+        }
+    }
+
+    /// The files' keys, unless they are in use. Invalid ones are tried each time, since a certificate may become valid.
+    async fn changed(&self) -> Result<Option<KeySet>, KeysError> {
+        let (contents, current) = (Contents::read(self.settings()).await?, self.current());
+        if contents == current.contents {
+            return Ok(None);
+        }
+        let keys = self.source.decode(contents).await?;
+        keys.may_follow(&current, self.settings())?;
+        Ok(Some(keys))
+    }
+
+    fn expiry(&self) -> Expiry {
+        let keys = self.current();
+        let (from, until) = (keys.certificate.not_before_ms, keys.certificate.not_after_ms);
+        match until - clock::wall_ms() {
+            ..0 => Expiry::Past,
+            left if left < EXPIRY_WARNING_MS.min((until - from) / 5) => Expiry::Near,
+            _ => Expiry::Far,
+        }
+    }
+
+    fn expiry_text(&self, verb: &str) -> String {
+        let (listener, file) = (&self.source.listener, &self.settings().key_store);
+        let until = date(self.current().certificate.not_after_ms);
+        format!("the certificate of listener {listener} {verb} on {until}: put a new one into {file}")
+    }
+
+    fn log_expiry(&self) {
+        let expiry = self.expiry();
+        let logged = std::mem::replace(&mut self.state().logged, expiry);
+        match expiry {
+            Expiry::Near if expiry > logged => warn!("{}", self.expiry_text("expires")),
+            Expiry::Past if expiry > logged => error!("{}", self.expiry_text("expired")),
+            _ => {}
+        }
+    }
+
+    /// What health reports: an expired certificate, and files that cannot be used.
+    pub fn troubles(&self) -> Vec<String> {
+        let (listener, failure) = (&self.source.listener, self.state().failure.clone());
+        let expired = (self.expiry() == Expiry::Past).then(|| self.expiry_text("expired"));
+        let failure = failure.map(|failure| format!("listener {listener} keeps its former keys: {failure}"));
+        expired.into_iter().chain(failure).collect()
+    }
+
+    /// The number of reloads, and whether the last attempt has failed.
+    pub(super) fn reloads(&self) -> (u64, bool) {
+        let state = self.state();
+        (state.reloads, state.failure.is_some())
+    }
+}
