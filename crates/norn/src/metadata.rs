@@ -121,7 +121,9 @@ fn data(record: &Record) -> Value {
             json!({ "resourceType": kind, "resourceName": resource, "name": name, "value": value })
         }
         Record::Credential { id, credential } => credential_without_keys(id, credential.iterations),
-        Record::RemoveCredential { user, mechanism } => json!({ "name": user, "mechanism": mechanism.name() }),
+        Record::RemoveCredential { user, mechanism } => {
+            json!({ "name": user, "mechanism": mechanism.name() })
+        }
         Record::CredentialCount { created } => json!({ "created": created }),
         Record::ProducerIds { node, broker_epoch, next } => {
             json!({ "brokerId": node, "brokerEpoch": broker_epoch, "nextProducerId": next })
@@ -147,7 +149,10 @@ fn node_changes(NodeChanges { departures, balance, balances, moves }: &NodeChang
     json!({ "departures": departures, "balance": balance, "balances": balances, "moves": Vec::from_iter(moves) })
 }
 
-fn credential_without_keys(CredentialId { user, mechanism, serial }: &CredentialId, iterations: u32) -> Value {
+fn credential_without_keys(
+    CredentialId { user, mechanism, serial }: &CredentialId,
+    iterations: u32,
+) -> Value {
     json!({ "name": user, "mechanism": mechanism.name(), "serial": serial, "iterations": iterations })
 }
 

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use kafka_protocol::messages::{
     alter_user_scram_credentials_request::ScramCredentialUpsertion,
-    alter_user_scram_credentials_response::AlterUserScramCredentialsResult,
-    AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
+    alter_user_scram_credentials_response::AlterUserScramCredentialsResult, AlterUserScramCredentialsRequest,
+    AlterUserScramCredentialsResponse,
 };
 use norn_core::{
     controller::{CredentialError, Failure, Request, UserChange, UserRequest},
@@ -38,7 +38,8 @@ pub(super) async fn handle(
             Err(error) => results.push(result(user, Err(error.into()))),
         }
     }
-    let (responder, client, deadline) = (call.responder(), call.client.clone(), call.received + REQUEST_TIMEOUT);
+    let (responder, client, deadline) =
+        (call.responder(), call.client.clone(), call.received + REQUEST_TIMEOUT);
     let (controller, audit) = (controller.clone(), audit.clone());
     // A pending reply is also sent to a client that deletes its own user.
     Reply::Pending(Box::pin(async move {
@@ -58,11 +59,17 @@ pub(super) async fn handle(
 }
 
 /// The valid change of each user, or its first error.
-async fn by_user(request: &AlterUserScramCredentialsRequest) -> BTreeMap<&str, Result<UserChange, CredentialError>> {
+async fn by_user(
+    request: &AlterUserScramCredentialsRequest,
+) -> BTreeMap<&str, Result<UserChange, CredentialError>> {
     let (mut changes, mut yielder) = (BTreeMap::new(), Yielder::default());
     for deletion in &request.deletions {
         yielder.tick().await;
-        add(&mut changes, deletion.name.as_str(), mechanism(deletion.mechanism).map(|mechanism| (mechanism, None)));
+        add(
+            &mut changes,
+            deletion.name.as_str(),
+            mechanism(deletion.mechanism).map(|mechanism| (mechanism, None)),
+        );
     }
     for upsertion in &request.upsertions {
         yielder.tick().await;
@@ -76,7 +83,8 @@ fn add<'a>(
     user: &'a str,
     edit: Result<Edit, CredentialError>,
 ) {
-    let entry = changes.entry(user).or_insert_with(|| Ok(UserChange { user: user.to_owned(), credentials: vec![] }));
+    let entry =
+        changes.entry(user).or_insert_with(|| Ok(UserChange { user: user.to_owned(), credentials: vec![] }));
     let Ok(change) = entry else { return };
     let added = edit.and_then(|edit| {
         change.credentials.push(edit);
@@ -97,7 +105,8 @@ fn derive(upsertion: &ScramCredentialUpsertion) -> Result<Edit, CredentialError>
         return Err(CredentialError::KeyLength);
     }
     let iterations = u32::try_from(upsertion.iterations).unwrap_or(0);
-    let credential = scram::credential_of_salted(mechanism, &upsertion.salted_password, &upsertion.salt, iterations);
+    let credential =
+        scram::credential_of_salted(mechanism, &upsertion.salted_password, &upsertion.salt, iterations);
     Ok((mechanism, Some(credential)))
 }
 

@@ -42,7 +42,9 @@ pub(super) fn unsupported_version(correlation: i32, has_sasl: bool) -> Reply {
 /// `has_sasl` says whether the client's listener has SASL.
 fn supported(has_sasl: bool) -> ApiVersionsResponse {
     // Clients that find SaslHandshake missing name the cause themselves. The others send it anyway, and get its error.
-    let advertised = HANDLED.iter().filter(|key| has_sasl || !matches!(key, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate));
+    let advertised = HANDLED
+        .iter()
+        .filter(|key| has_sasl || !matches!(key, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate));
     let keys = advertised.filter_map(|key| versions::range(*key)).map(|range| {
         ApiVersion::default()
             .with_api_key(range.key as i16)

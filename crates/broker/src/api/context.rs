@@ -15,6 +15,7 @@ use crate::{
     metrics::Metrics,
     nodes::Meter,
     producer_ids::ProducerIds,
+    security::sasl::Logins,
 };
 
 /// All connections share one. A handler clones the `Arc` of a component that its pending response needs.
@@ -38,6 +39,7 @@ pub(crate) struct Context {
     pub budgets: Budgets,
 
     // Only acceptors and connections use the rest.
+    pub logins: Logins,
     /// The slots for the fetch sessions of all connections.
     pub fetch_session_slots: Budget,
     pub metrics: Arc<Metrics>,

@@ -21,12 +21,12 @@ pub(super) async fn handle(
         yielder.tick().await;
         let result = DescribeUserScramCredentialsResult::default().with_user(str_bytes(user));
         results.push(match described {
-            Ok(credentials) => {
-                result.with_error_message(None).with_credential_infos(credentials.into_iter().map(info).collect())
-            }
-            Err(error) => {
-                result.with_error_code(error.code().code()).with_error_message(Some(str_bytes(&error.to_string())))
-            }
+            Ok(credentials) => result
+                .with_error_message(None)
+                .with_credential_infos(credentials.into_iter().map(info).collect()),
+            Err(error) => result
+                .with_error_code(error.code().code())
+                .with_error_message(Some(str_bytes(&error.to_string()))),
         });
     }
     let response = DescribeUserScramCredentialsResponse::default().with_error_message(None);

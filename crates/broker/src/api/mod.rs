@@ -15,6 +15,7 @@ mod alter_configs;
 mod alter_partition_reassignments;
 mod alter_replica_log_dirs;
 mod alter_resources;
+mod alter_user_scram_credentials;
 mod api_versions;
 mod call;
 mod client;
@@ -65,6 +66,7 @@ mod private;
 mod produce;
 mod remove_raft_voter;
 mod replicas;
+mod sasl_authenticate;
 mod sasl_handshake;
 mod strings;
 mod sync_group;
@@ -161,6 +163,7 @@ handlers! {
     AlterConfigs => alter_configs(controller),
     AlterReplicaLogDirs => alter_replica_log_dirs(replicas, data_dirs),
     DescribeLogDirs => describe_log_dirs(replicas, data_dirs),
+    SaslAuthenticate => sasl_authenticate(),
     CreatePartitions => create_partitions(controller, topic_creator),
     DeleteGroups => delete_groups(coordinators),
     ElectLeaders => elect_leaders(controller),
@@ -169,7 +172,8 @@ handlers! {
     ListPartitionReassignments => list_partition_reassignments(controller),
     OffsetDelete => offset_delete(coordinators, controller),
     DescribeClientQuotas => describe_client_quotas(),
-    DescribeUserScramCredentials => describe_user_scram_credentials(),
+    DescribeUserScramCredentials => describe_user_scram_credentials(controller),
+    AlterUserScramCredentials => alter_user_scram_credentials(controller, audit),
     DescribeQuorum => describe_quorum(controller, data_dirs, config),
     UpdateFeatures => update_features(controller, config),
     DescribeCluster => describe_cluster(controller, cluster_id),
@@ -201,7 +205,8 @@ pub(crate) async fn dispatch(
         Ok(range) if HANDLED.contains(&range.key) => range.key,
         Ok(range) => return Reply::Close(format!("{:?} is not supported", range.key)),
         Err(RequestError::Version { key: ApiKey::ApiVersions, .. }) => {
-            return api_versions::unsupported_version(head.correlation)
+            let has_sasl = ctx.config.protocol_of(&client.listener).has_sasl();
+            return api_versions::unsupported_version(head.correlation, has_sasl);
         }
         Err(error) => return Reply::Close(error.to_string()),
     };

@@ -9,6 +9,8 @@ use crate::server::Reply;
 pub(super) async fn handle(call: Call, _: SaslAuthenticateRequest) -> Reply {
     let response = SaslAuthenticateResponse::default()
         .with_error_code(ErrorCode::IllegalSaslState.code())
-        .with_error_message(Some(str_bytes("SaslAuthenticate request received after successful authentication")));
+        .with_error_message(Some(str_bytes(
+            "SaslAuthenticate request received after successful authentication",
+        )));
     call.ready(&response)
 }

@@ -193,7 +193,10 @@ mod tests {
     #[test]
     fn an_error_names_its_line_and_quotes_nothing() {
         for (text, error) in [
-            ("S {\n A required user_a=\"secret\"\n};", "line 3 lacks a ; after the options of a login module"),
+            (
+                "S {\n A required user_a=\"secret\"\n};",
+                "line 3 lacks a ; after the options of a login module",
+            ),
             ("S {\n A required user_a=\"secret;\n};", "line 2 lacks a closing quote"),
             ("S { A required secret; };", "line 1 lacks a = after the name of an option"),
             ("S { A required; }", "line 1 lacks a ; after the } of a section"),

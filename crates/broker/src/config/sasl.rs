@@ -11,9 +11,10 @@ use super::error::{ConfigError, Warning};
 use super::findings::{invalid, note, unsupported};
 use super::jaas::{self, LoginModule};
 use super::listener::Listener;
-use super::oauth::{self, OauthSettings};
+use super::oauth;
 use super::secret::Secret;
 use super::values::Values;
+use crate::security::oauth::OauthSettings;
 
 const MECHANISMS: &str = "sasl.enabled.mechanisms";
 const JAAS_CONFIG: &str = "sasl.jaas.config";
@@ -138,7 +139,10 @@ pub(crate) fn listener(values: &Values, name: &str) -> Result<Option<SaslListene
         mechanisms.push((mechanism, (lifetime_ms > 0).then(|| Duration::from_millis(lifetime_ms))));
     }
     Ok(Some(SaslListener {
-        rules: SaslRules { mechanisms, request_bytes_max: unsigned(&own, "sasl.server.max.receive.size") as usize },
+        rules: SaslRules {
+            mechanisms,
+            request_bytes_max: unsigned(&own, "sasl.server.max.receive.size") as usize,
+        },
         failure_delay: Duration::from_millis(unsigned(&own, "connection.failed.authentication.delay.ms")),
         plain_users,
         oauth: tokens,
@@ -167,8 +171,12 @@ pub(super) fn check(
         warnings.push(note(values, JAAS_CONFIG, text));
     }
     match (text(values, FIRST_USER), text(values, FIRST_PASSWORD)) {
-        (Some(_), None) => errors.push(invalid(values, FIRST_USER, "set together with sasl.bootstrap.password")),
-        (None, Some(_)) => errors.push(invalid(values, FIRST_PASSWORD, "set together with sasl.bootstrap.user")),
+        (Some(_), None) => {
+            errors.push(invalid(values, FIRST_USER, "set together with sasl.bootstrap.password"))
+        }
+        (None, Some(_)) => {
+            errors.push(invalid(values, FIRST_PASSWORD, "set together with sasl.bootstrap.user"))
+        }
         (Some(user), _) if check_user_name(user).is_err() => {
             errors.push(invalid(values, FIRST_USER, "a name of at most 1024 bytes"));
         }
@@ -205,11 +213,15 @@ fn enabled(values: &Values, listener: &str) -> Result<Vec<Mechanism>, Box<Config
 }
 
 fn check_handler(values: &Values, mechanism: Mechanism) -> Result<(), Box<ConfigError>> {
-    let is_built_in = |class: &str| class.strip_prefix(PACKAGE).is_some_and(|it| mechanism.handlers().contains(&it));
+    let is_built_in =
+        |class: &str| class.strip_prefix(PACKAGE).is_some_and(|it| mechanism.handlers().contains(&it));
     if text(values, HANDLER).is_none_or(is_built_in) {
         return Ok(());
     }
-    let reason = format!("Norn runs no Java classes; remove the setting to use the built-in check of {}", mechanism.name());
+    let reason = format!(
+        "Norn runs no Java classes; remove the setting to use the built-in check of {}",
+        mechanism.name()
+    );
     Err(Box::new(unsupported(values, HANDLER, reason)))
 }
 
@@ -218,7 +230,9 @@ fn inline_users(values: &Values) -> Result<Option<PlainUsers>, Box<ConfigError>>
     let file_applies = text(values, JAAS_FILE).is_some() && values.stated_name(JAAS_CONFIG) == JAAS_CONFIG;
     let Some(config) = text(values, JAAS_CONFIG).filter(|_| !file_applies) else { return Ok(None) };
     let modules = jaas::parse_modules(config).map_err(|error| {
-        let allowed = format!("a login module such as {PACKAGE}{PLAIN_MODULE} required user_NAME=\"PASSWORD\"; but {error}");
+        let allowed = format!(
+            "a login module such as {PACKAGE}{PLAIN_MODULE} required user_NAME=\"PASSWORD\"; but {error}"
+        );
         Box::new(invalid(values, JAAS_CONFIG, allowed))
     })?;
     users_of(&modules).map(Some).map_err(|reason| Box::new(unsupported(values, JAAS_CONFIG, reason)))
@@ -254,7 +268,11 @@ fn users_of(modules: &[LoginModule]) -> Result<PlainUsers, String> {
             Some(other) if OTHER_MODULES.contains(&other) => {}
             // It only logs in Kafka's brokers themselves, unless GSSAPI is enabled.
             _ if class == "com.sun.security.auth.module.Krb5LoginModule" => {}
-            _ => return Err(format!("Norn runs no Java classes, and {class:?} is none of Kafka's login modules")),
+            _ => {
+                return Err(format!(
+                    "Norn runs no Java classes, and {class:?} is none of Kafka's login modules"
+                ))
+            }
         }
     }
     Ok(users)

@@ -157,7 +157,8 @@ impl QuorumStart<'_> {
     ) -> Result<CurrentQuorum, BrokerError> {
         let QuorumStart { config, incarnation, logs, reports, progress } = *self;
         let (machine, published) = MetadataMachine::new(config.feature_level_max);
-        let opening = MetadataLog::open(quorum_config(config, dirs, logs), dirs[0].disk().clone().private(), machine);
+        let opening =
+            MetadataLog::open(quorum_config(config, dirs, logs), dirs[0].disk().clone().private(), machine);
         let mut log = progress.step(StartStep::RecoverMetadata, opening).await?;
         let joined = match config.quorum.as_ref().zip(peer_port.take()) {
             None => {

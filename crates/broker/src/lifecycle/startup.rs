@@ -3,7 +3,7 @@
 //! 1. Bind the ports, but refuse connections.
 //! 2. Open the data directories, recover the metadata, and join the quorum.
 //! 3. Register this broker. The controller fences it until it can serve.
-//! 4. Open the partitions.
+//! 4. Open the partitions, and create the first user.
 //! 5. Listen, and let the controller unfence this broker and elect it for its partitions.
 //! 6. Accept connections.
 //!
@@ -45,6 +45,7 @@ use crate::{
     },
     peers::PeerContext,
     replication::{run_senders, Connections, Identity, Links, Receiver},
+    security::sasl::Logins,
     server::{self, listeners},
     transactions::HangingTransactions,
 };
@@ -93,6 +94,7 @@ async fn start_in_order(
     let ports = listeners::bind(&mut config.listeners)?;
     let peer_port =
         config.quorum.as_mut().map(|quorum| listeners::bind_port(&mut quorum.listener)).transpose()?;
+    let logins = Logins::load(&config).await?;
     let mut dirs = open_dirs(&config, &progress).await?;
     let (membership, logs) = membership::join(&mut config, peer_port, &mut dirs, &progress).await?;
     let controller = membership.controller.clone();
@@ -107,24 +109,19 @@ async fn start_in_order(
     let opened = wait_until_all_open(controller.images(), controller.node(), partitions.table.clone());
     progress.step_or_stop(StartStep::OpenPartitions, opened).await;
 
+    let mut logins = Logins::start(&config, logins, &controller, &partitions.metrics);
+    progress.step_or_stop(StartStep::Unfence, logins.ensure_first_user(&config, &controller)).await;
     let (stop_serving, stopping) = task::shutdown();
     let (coordinators, coordination) =
         coordination::start(&config, &controller, &partitions.table, &partitions.metrics, &stopping);
-    let ctx = Arc::new(context(config, &dirs, controller, &partitions, coordination, stopping));
+    let ctx = Arc::new(context(config, &dirs, controller, &partitions, coordination, logins, stopping));
     let (servers, listening) = match listeners::listen(&ctx.config.listeners, ports) {
         Ok(servers) => (servers, Ok(())),
         Err(error) => (vec![], Err(error)),
     };
     let listeners = servers.iter().map(|server| (server.name().to_owned(), server.local_addr())).collect();
     if listening.is_ok() {
-        norn_env::observe!(crate::Observation::Listening(ctx.controller.broker_epoch()));
-        membership.can_serve.send_replace(true);
-        progress.step_or_stop(StartStep::Unfence, wait_until_unfenced(&ctx.controller, &ctx.replicas)).await;
-        // A client that is served also finds the broker ready.
-        progress.step.send_replace(StartStep::Done);
-        norn_env::sometimes!("broker started");
-        let node = ctx.controller.node();
-        info!(%node, cluster = ctx.cluster_id, "broker started in {:?}", clock::now() - began);
+        begin_serving(&ctx, &membership, &progress, began).await;
     }
     let oversight = start_oversight(&ctx, &membership, &partitions);
     let servers = Component::new("listeners", stop_serving, server::run_all(servers, ctx));
@@ -142,6 +139,18 @@ async fn start_in_order(
         shutdown: progress.shutdown,
     };
     Ok((broker, listening))
+}
+
+/// Lets the controller unfence a broker that listens, and waits until it leads its partitions.
+async fn begin_serving(ctx: &Context, membership: &Membership, progress: &Progress, began: clock::Instant) {
+    norn_env::observe!(crate::Observation::Listening(ctx.controller.broker_epoch()));
+    membership.can_serve.send_replace(true);
+    progress.step_or_stop(StartStep::Unfence, wait_until_unfenced(&ctx.controller, &ctx.replicas)).await;
+    // A client that is served also finds the broker ready.
+    progress.step.send_replace(StartStep::Done);
+    norn_env::sometimes!("broker started");
+    let node = ctx.controller.node();
+    info!(%node, cluster = ctx.cluster_id, "broker started in {:?}", clock::now() - began);
 }
 
 /// The partition manager, and the state that it shares with request handlers.
@@ -285,6 +294,7 @@ fn context(
     controller: Controller,
     partitions: &Partitions,
     coordination: Coordination,
+    logins: Logins,
     stopping: Shutdown,
 ) -> Context {
     let paths = dirs.dirs.iter().map(|dir| dir.disk().root().display().to_string());
@@ -312,6 +322,7 @@ fn context(
         metrics: partitions.metrics.clone(),
         metadata_dir_stalls: partitions.metadata_dir_stalls.clone(),
         budgets,
+        logins,
         fetch_session_slots: Budget::of_pending_work(
             "fetch sessions",
             config.network.fetch_session_slots as u64,

@@ -91,7 +91,8 @@ impl Survivor {
             }
             let later = running.iter().map(|(_, recovery)| *recovery).filter(|it| *it > now.recovery());
             let heard_of = later.fold(now.heard_of, u32::max);
-            let last = |report: &Report| report.metadata.as_ref().map(|copy| (copy.last_term, copy.last_index));
+            let last =
+                |report: &Report| report.metadata.as_ref().map(|copy| (copy.last_term, copy.last_index));
             for own in reports.iter_mut().filter(|report| report.node == now.node) {
                 own.heard_of = heard_of;
                 // A report from a file lacks the users.

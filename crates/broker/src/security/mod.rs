@@ -2,3 +2,5 @@
 
 pub mod keys;
 pub mod oauth;
+pub(crate) mod pending;
+pub mod sasl;

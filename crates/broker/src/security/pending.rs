@@ -133,13 +133,20 @@ impl PendingLogins {
                 }
                 let (id, displaced) = (table.next_id, Arc::new(Notify::new()));
                 table.next_id += 1;
-                table.entries.insert(id, Entry { progress_at: now, large_bytes: 0, displaced: displaced.clone() });
+                table
+                    .entries
+                    .insert(id, Entry { progress_at: now, large_bytes: 0, displaced: displaced.clone() });
                 table.waiting.insert((now, id));
                 Ok((id, displaced))
             });
             match entered {
                 Ok((id, displaced)) => {
-                    return LoginSlot { pending: self.clone(), id, deadline: now + self.0.timeout, displaced };
+                    return LoginSlot {
+                        pending: self.clone(),
+                        id,
+                        deadline: now + self.0.timeout,
+                        displaced,
+                    };
                 }
                 Err(grace_ends) => {
                     let changed = clock::timeout_at(grace_ends, self.0.changed.notified());
@@ -208,7 +215,9 @@ impl LoginSlot {
     pub async fn reserve(&self, bytes: usize) -> Permit {
         self.pending.change(|table| {
             table.set_large(self.id, bytes);
-            while let Some(&(_, Reverse(id))) = table.large.last().filter(|_| table.large_bytes > LARGE_REQUEST_BYTES_MAX) {
+            while let Some(&(_, Reverse(id))) =
+                table.large.last().filter(|_| table.large_bytes > LARGE_REQUEST_BYTES_MAX)
+            {
                 table.displace(id);
             }
         });
@@ -242,7 +251,8 @@ mod tests {
         norn_env::testing::run(|| async {
             let (gauge, began) = (Gauge::default(), clock::now());
             let logins = PendingLogins::new(3, LONG, gauge.clone());
-            let (checked, talking, silent) = (logins.enter().await, logins.enter().await, logins.enter().await);
+            let (checked, talking, silent) =
+                (logins.enter().await, logins.enter().await, logins.enter().await);
             let mut check = Box::pin(checked.working(pending::<()>()));
             assert!(futures::poll!(&mut check).is_pending());
             clock::sleep(Duration::from_millis(2)).await;

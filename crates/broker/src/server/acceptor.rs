@@ -101,7 +101,8 @@ impl Acceptor {
                 _ = shutdown.signaled() => break,
             };
             debug!(%peer, "connection accepted");
-            let (listener, ctx, shutdown, open) = (self.name.clone(), ctx.clone(), shutdown.clone(), open.clone());
+            let (listener, ctx, shutdown, open) =
+                (self.name.clone(), ctx.clone(), shutdown.clone(), open.clone());
             connections.spawn(format!("connection {peer}"), async move {
                 ctx.metrics.connections(open.count());
                 connection::serve(stream, listener, slot, &ctx, shutdown).await;

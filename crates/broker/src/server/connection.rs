@@ -114,7 +114,9 @@ enum ReadEnd {
     Malformed(String),
     #[error("the peer speaks TLS")]
     SpeaksTls,
-    #[error("it has not renewed its session in time (connections.max.reauth.ms, or the expiry of its token)")]
+    #[error(
+        "it has not renewed its session in time (connections.max.reauth.ms, or the expiry of its token)"
+    )]
     SessionExpired,
     #[error("the renewal of its session has failed")]
     RenewalFailed,
@@ -144,7 +146,15 @@ impl ReadEnd {
     /// Whether the client or the settings need attention.
     fn concerns_operator(&self) -> bool {
         use ReadEnd::{ClosedWithinRequest, Malformed, NoMemory, SessionExpired, TooSlow, UserDeleted};
-        matches!(self, Malformed(_) | SessionExpired | UserDeleted | TooSlow { .. } | NoMemory { .. } | ClosedWithinRequest { .. })
+        matches!(
+            self,
+            Malformed(_)
+                | SessionExpired
+                | UserDeleted
+                | TooSlow { .. }
+                | NoMemory { .. }
+                | ClosedWithinRequest { .. }
+        )
     }
 }
 

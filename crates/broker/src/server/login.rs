@@ -102,7 +102,15 @@ async fn open(
         sasl = Authenticator::new(logins, peer, &ctx.audit).map(Box::new);
         if let Some(sasl) = &mut sasl {
             frames.set_max(sasl.request_bytes_max());
-            let exchange = Exchange { rd: &mut rd, frames: &mut frames, sasl, slot, peer, listener: &client.listener, ctx };
+            let exchange = Exchange {
+                rd: &mut rd,
+                frames: &mut frames,
+                sasl,
+                slot,
+                peer,
+                listener: &client.listener,
+                ctx,
+            };
             client.set_principal(exchange.run(&mut wr).await?);
         } else {
             logins.count_login(true);
@@ -133,7 +141,9 @@ impl Exchange<'_> {
             let (frame, memory) = self.next_frame().await?;
             let verdict = self.sasl.take(&frame, Some(self.slot)).await;
             let (timer, reply) = match verdict {
-                Verdict::Serve => (Some(self.ctx.metrics.request_started(frame.get(..2))), self.serve(frame).await),
+                Verdict::Serve => {
+                    (Some(self.ctx.metrics.request_started(frame.get(..2))), self.serve(frame).await)
+                }
                 Verdict::Answer(answer) => (None, Reply::Ready(Response::bytes(answer))),
                 Verdict::Fail(Some(answer)) => {
                     send_one(wr, Reply::Ready(Response::bytes(answer)), SEND_TIMEOUT).await?;
@@ -183,8 +193,12 @@ impl Exchange<'_> {
 /// Why a frame that begins with these bytes is rejected.
 fn explain(error: FrameError, bytes: &[u8]) -> String {
     match error {
-        _ if starts_handshake(bytes) => "the client speaks TLS, and the listener does not; check its security.protocol".into(),
-        FrameError::TooLarge { size, max } => format!("a request of {size} bytes exceeds sasl.server.max.receive.size ({max})"),
+        _ if starts_handshake(bytes) => {
+            "the client speaks TLS, and the listener does not; check its security.protocol".into()
+        }
+        FrameError::TooLarge { size, max } => {
+            format!("a request of {size} bytes exceeds sasl.server.max.receive.size ({max})")
+        }
         FrameError::Negative(_) => error.to_string(),
     }
 }

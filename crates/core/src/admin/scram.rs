@@ -58,7 +58,10 @@ mod tests {
         let none = Users::default();
         let users: Vec<_> = described_users(&none, ["b", "a", "b"].into_iter()).collect();
         let (unknown, repeated) = (UserError::Unknown("a".into()), UserError::Repeated("b".into()));
-        assert_eq!([unknown.code(), repeated.code()], [ErrorCode::ResourceNotFound, ErrorCode::DuplicateResource]);
+        assert_eq!(
+            [unknown.code(), repeated.code()],
+            [ErrorCode::ResourceNotFound, ErrorCode::DuplicateResource]
+        );
         assert_eq!(users, [("a", Err(unknown)), ("b", Err(repeated))]);
     }
 }

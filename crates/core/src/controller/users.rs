@@ -50,7 +50,9 @@ pub enum CredentialError {
     Repeated,
     #[error("Attempt to delete a user credential that does not exist")]
     Unknown,
-    #[error("The cluster has {CREDENTIALS_MAX} credentials, which is the most. Delete users that are not needed.")]
+    #[error(
+        "The cluster has {CREDENTIALS_MAX} credentials, which is the most. Delete users that are not needed."
+    )]
     Full,
     #[error("The cluster has had users before.")]
     NotFirst,
@@ -123,11 +125,15 @@ fn check_credential(mechanism: ScramMechanism, credential: &ScramCredential) -> 
 pub(super) fn decide(draft: &mut Draft<'_>, request: UserRequest) -> Result<Response, ControllerError> {
     draft.image().require_level(FeatureLevel::SECURITY, "Storing users")?;
     Ok(match request {
-        UserRequest::Alter(changes) => Response::Items(changes.into_iter().map(|change| alter(draft, change)).collect()),
+        UserRequest::Alter(changes) => {
+            Response::Items(changes.into_iter().map(|change| alter(draft, change)).collect())
+        }
         UserRequest::CreateFirst(_) if draft.image().users().created() > 0 => {
             Response::Failed(CredentialError::NotFirst.into())
         }
-        UserRequest::CreateFirst(change) => alter(draft, change).map_or_else(Response::Failed, |()| Response::Done),
+        UserRequest::CreateFirst(change) => {
+            alter(draft, change).map_or_else(Response::Failed, |()| Response::Done)
+        }
     })
 }
 
@@ -152,7 +158,8 @@ fn records(image: &Image, UserChange { user, credentials }: UserChange) -> Resul
             (None, Some(credential)) => {
                 added += 1;
                 added_bytes += credential.bytes(&user);
-                let id = CredentialId { user: user.clone(), mechanism, serial: users.created() + added as u64 };
+                let id =
+                    CredentialId { user: user.clone(), mechanism, serial: users.created() + added as u64 };
                 Record::Credential { id, credential }
             }
         });

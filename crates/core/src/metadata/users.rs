@@ -132,9 +132,10 @@ impl Users {
     /// The records of a snapshot. There are none without users, since a lower feature level does not know them.
     pub(super) fn records(&self) -> impl Iterator<Item = Record> + Send {
         let count = (self.created > 0).then_some(Record::CredentialCount { created: self.created });
-        let credentials = self.credentials.clone().into_iter().map(|((user, mechanism), (serial, credential))| {
-            Record::Credential { id: CredentialId { user, mechanism, serial }, credential }
-        });
+        let credentials =
+            self.credentials.clone().into_iter().map(|((user, mechanism), (serial, credential))| {
+                Record::Credential { id: CredentialId { user, mechanism, serial }, credential }
+            });
         count.into_iter().chain(credentials)
     }
 
@@ -158,12 +159,17 @@ impl Image {
             return Err("the credential has another serial number");
         }
         self.users.created = self.users.created.max(id.serial);
-        let before = self.users.credentials.insert((id.user.clone(), id.mechanism), (id.serial, credential.clone()));
+        let before =
+            self.users.credentials.insert((id.user.clone(), id.mechanism), (id.serial, credential.clone()));
         self.resized(before.map_or(0, |(_, before)| before.bytes(&id.user)), credential.bytes(&id.user));
         Ok(())
     }
 
-    pub(super) fn remove_credential(&mut self, user: &str, mechanism: ScramMechanism) -> Result<(), &'static str> {
+    pub(super) fn remove_credential(
+        &mut self,
+        user: &str,
+        mechanism: ScramMechanism,
+    ) -> Result<(), &'static str> {
         let removed = self.users.credentials.remove(&(user.to_owned(), mechanism));
         let (_, credential) = removed.ok_or("there is no such credential")?;
         self.resized(credential.bytes(user), 0);

@@ -100,7 +100,8 @@ mod snapshot_text {
     const CHUNK_BYTES: usize = 256 << 10;
 
     pub fn serialize<S: Serializer>(state: &State, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(state.without_users().snapshot(CHUNK_BYTES).map(|chunk| STANDARD.encode(chunk)))
+        serializer
+            .collect_seq(state.without_users().snapshot(CHUNK_BYTES).map(|chunk| STANDARD.encode(chunk)))
     }
 
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<State, D::Error> {

@@ -7,7 +7,8 @@ const OPTION: &str = "-Djava.security.auth.login.config=";
 
 /// The setting for the JAAS file that the variable names, unless one of the `layers` names another.
 pub fn jaas_file(layers: &[Layer]) -> Option<Layer> {
-    let options = std::env::var(VARIABLE).ok().filter(|_| layers.iter().all(|layer| layer.key != JAAS_FILE))?;
+    let options =
+        std::env::var(VARIABLE).ok().filter(|_| layers.iter().all(|layer| layer.key != JAAS_FILE))?;
     Some(Layer::new(Source::Env { var: VARIABLE.to_owned() }, JAAS_FILE, path_in(&options)?))
 }
 
@@ -25,7 +26,10 @@ mod tests {
     #[test]
     fn the_last_option_names_the_file() {
         for value in ["/etc/jaas.conf", "=/etc/jaas.conf", "file:/etc/jaas.conf", "file:///etc/jaas.conf"] {
-            assert_eq!(path_in(&format!("{OPTION}/old -Xmx1G {OPTION}{value} -Dx=y")), Some("/etc/jaas.conf"));
+            assert_eq!(
+                path_in(&format!("{OPTION}/old -Xmx1G {OPTION}{value} -Dx=y")),
+                Some("/etc/jaas.conf")
+            );
         }
         assert_eq!(path_in("-Xmx1G"), None);
     }

@@ -42,7 +42,14 @@ impl Authenticator {
     /// `None` if the listener has no SASL.
     pub fn new(listener: &Arc<ListenerLogins>, peer: SocketAddr, audit: &Arc<Audit>) -> Option<Self> {
         let (sasl, listener, audit) = (listener.sasl.clone()?, listener.clone(), audit.clone());
-        Some(Authenticator { login: Login::new(sasl.rules.clone()), listener, sasl, audit, peer, began: clock::now() })
+        Some(Authenticator {
+            login: Login::new(sasl.rules.clone()),
+            listener,
+            sasl,
+            audit,
+            peer,
+            began: clock::now(),
+        })
     }
 
     /// `sasl.server.max.receive.size`.
@@ -88,7 +95,11 @@ impl Authenticator {
                 }
                 Step::Reject { failure, answer, closes } => {
                     self.report_failure(&failure);
-                    task::wait(|| "the delay of a failed login".into(), clock::sleep(self.sasl.failure_delay)).await;
+                    task::wait(
+                        || "the delay of a failed login".into(),
+                        clock::sleep(self.sasl.failure_delay),
+                    )
+                    .await;
                     return match answer {
                         Some(answer) if !closes => Verdict::Answer(answer),
                         answer => Verdict::Fail(answer),

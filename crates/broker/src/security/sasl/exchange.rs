@@ -87,9 +87,8 @@ impl Exchange {
     /// Takes a message of the client.
     pub fn message(self, message: &[u8]) -> Outcome {
         match self {
-            Exchange::FirstMessage(mechanism) => {
-                begin(mechanism, message).unwrap_or_else(|what| Outcome::Failure(Failure::malformed(None, what)))
-            }
+            Exchange::FirstMessage(mechanism) => begin(mechanism, message)
+                .unwrap_or_else(|what| Outcome::Failure(Failure::malformed(None, what))),
             Exchange::Proof(mechanism, challenge, id) => prove(mechanism, &challenge, id, message),
             _ => unreachable!("a check is answered before the next message is read"),
         }
@@ -98,12 +97,16 @@ impl Exchange {
     /// Takes the answer to the check that the exchange has asked for.
     pub fn checked(self, checked: Checked) -> Outcome {
         match (self, checked) {
-            (Exchange::PasswordCheck { .. }, Checked::Verified(Ok(identity))) => Outcome::Success(identity, vec![]),
+            (Exchange::PasswordCheck { .. }, Checked::Verified(Ok(identity))) => {
+                Outcome::Success(identity, vec![])
+            }
             (Exchange::PasswordCheck { user }, Checked::Verified(Err(reason))) => {
                 let message = "Authentication failed: Invalid username or password".to_owned();
                 Outcome::Failure(Failure { user: Some(user), reason, message })
             }
-            (Exchange::TokenCheck { acts_as }, Checked::Verified(verified)) => token_checked(acts_as, verified),
+            (Exchange::TokenCheck { acts_as }, Checked::Verified(verified)) => {
+                token_checked(acts_as, verified)
+            }
             (Exchange::Credential(mechanism, first), Checked::Credential { id, credential, nonce }) => {
                 let challenge = Box::new(Challenge::new(mechanism, first, credential, &nonce));
                 let message = challenge.message.clone().into_bytes();
@@ -132,13 +135,20 @@ fn begin(mechanism: Mechanism, message: &[u8]) -> Result<Outcome, &'static str> 
     })
 }
 
-fn prove(mechanism: ScramMechanism, challenge: &Challenge, id: Option<CredentialId>, message: &[u8]) -> Outcome {
+fn prove(
+    mechanism: ScramMechanism,
+    challenge: &Challenge,
+    id: Option<CredentialId>,
+    message: &[u8],
+) -> Outcome {
     let user = challenge.first.user.clone();
     let reason = match (challenge.verify(message), id) {
         (Ok(signature), credential @ Some(_)) => {
             return Outcome::Success(Identity { user, credential, valid_for: None }, signature.into_bytes());
         }
-        (Err(ProofError::Malformed(what)), _) => return Outcome::Failure(Failure::malformed(Some(user), what)),
+        (Err(ProofError::Malformed(what)), _) => {
+            return Outcome::Failure(Failure::malformed(Some(user), what))
+        }
         (Err(ProofError::Wrong), Some(_)) => "wrong password",
         (_, None) => "the user has no credential of this mechanism",
     };
@@ -151,9 +161,9 @@ fn prove(mechanism: ScramMechanism, challenge: &Challenge, id: Option<Credential
 
 fn token_checked(acts_as: Option<String>, verified: Result<Identity, String>) -> Outcome {
     match verified {
-        Ok(identity) if acts_as.is_some_and(|other| other != identity.user) => {
-            Outcome::Failure(Failure::malformed(Some(identity.user), "the authorization id is not the token's subject"))
-        }
+        Ok(identity) if acts_as.is_some_and(|other| other != identity.user) => Outcome::Failure(
+            Failure::malformed(Some(identity.user), "the authorization id is not the token's subject"),
+        ),
         Ok(identity) => Outcome::Success(identity, vec![]),
         Err(reason) => {
             let message = oauthbearer::INVALID_TOKEN.to_owned();

@@ -19,7 +19,7 @@ use crate::{
 
 /// Returns when this node's image has the first user, or shows that there were users before. Below the feature level for users it
 /// returns at once, with a task that waits for that level.
-pub(crate) async fn ensure(config: &Config, controller: &Controller) -> Option<Handle<()>> {
+pub(super) async fn ensure(config: &Config, controller: &Controller) -> Option<Handle<()>> {
     let (user, password) = sasl::node(config.values()).first_user?;
     let Err(too_low) = controller.image().require_level(FeatureLevel::SECURITY, "sasl.bootstrap.user") else {
         create(controller, user, password).await;
@@ -48,7 +48,8 @@ async fn create(controller: &Controller, user: String, password: Secret) {
     });
     let derive = move || {
         salts.map(|(mechanism, salt)| {
-            let credential = scram::credential_of(mechanism, password.expose(), &salt, ScramCredential::ITERATIONS_MIN);
+            let credential =
+                scram::credential_of(mechanism, password.expose(), &salt, ScramCredential::ITERATIONS_MIN);
             (mechanism, Some(credential))
         })
     };
@@ -57,6 +58,8 @@ async fn create(controller: &Controller, user: String, password: Secret) {
     match controller.request_until_answered(Request::ChangeUsers(request)).await {
         Ok(_) => info!(?user, "created the cluster's first user"),
         Err(error) if controller.image().users().created() > 0 => debug!("another node was first: {error}"),
-        Err(error) => warn!(?user, "could not create the cluster's first user; the next start tries again: {error}"),
+        Err(error) => {
+            warn!(?user, "could not create the cluster's first user; the next start tries again: {error}")
+        }
     }
 }

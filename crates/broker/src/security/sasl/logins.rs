@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use super::{
+    first_user,
     metrics::{Disconnect, ListenerMetrics, LoginMetrics},
     verifier::Verifier,
 };
@@ -29,7 +30,7 @@ use crate::{
 /// The listeners with TLS or SASL. Dropping it ends its tasks.
 pub(crate) struct Logins {
     listeners: BTreeMap<String, Arc<ListenerLogins>>,
-    _tasks: Vec<Handle<()>>,
+    tasks: Vec<Handle<()>>,
 }
 
 /// One listener with TLS or SASL.
@@ -58,7 +59,8 @@ impl Logins {
     pub async fn load(config: &Config) -> Result<LoginSettings, BrokerError> {
         let (mut listeners, file) = (BTreeMap::new(), sasl::node(config.values()).jaas_file);
         for listener in &config.listeners {
-            let settings = sasl::listener(config.values(), &listener.name).expect("the settings are validated");
+            let settings =
+                sasl::listener(config.values(), &listener.name).expect("the settings are validated");
             let Some(mut settings) = settings else { continue };
             let needs_users = settings.rules.enabled("PLAIN").is_some() && settings.plain_users.is_none();
             if let Some(path) = file.as_deref().filter(|_| needs_users) {
@@ -69,7 +71,12 @@ impl Logins {
         Ok(LoginSettings(listeners))
     }
 
-    pub fn start(config: &Config, mut settings: LoginSettings, controller: &Controller, metrics: &Metrics) -> Logins {
+    pub fn start(
+        config: &Config,
+        mut settings: LoginSettings,
+        controller: &Controller,
+        metrics: &Metrics,
+    ) -> Logins {
         let (node, families) = (sasl::node(config.values()), LoginMetrics::default());
         metrics.register_with(|registry| families.register(registry));
         // Half of the threads remain for the clients that have logged in.
@@ -88,7 +95,7 @@ impl Logins {
                 timeout += failure_delay;
                 let tokens = oauth.map(|settings| {
                     let (validator, refresher) = Validator::new(settings, config.platform());
-                    tasks.push(task::spawn("keys of tokens", refresher.run()));
+                    tasks.push(task::spawn("keys of tokens", refresher.reporting_to(&metrics.jwks).run()));
                     validator
                 });
                 let users = plain_users.unwrap_or_default();
@@ -97,10 +104,17 @@ impl Logins {
             });
             let metrics = families.of(name);
             let pending = PendingLogins::new(node.pending_logins_max, timeout, metrics.pending.clone());
-            let listener = ListenerLogins { pending, name: name.clone(), metrics, sasl, users: users.clone() };
+            let listener =
+                ListenerLogins { pending, name: name.clone(), metrics, sasl, users: users.clone() };
             listeners.insert(name.clone(), Arc::new(listener));
         }
-        Logins { listeners, _tasks: tasks }
+        Logins { listeners, tasks }
+    }
+
+    /// Creates the user of `sasl.bootstrap.user`, unless the cluster has had users.
+    pub async fn ensure_first_user(&mut self, config: &Config, controller: &Controller) {
+        let later = first_user::ensure(config, controller).await;
+        self.tasks.extend(later);
     }
 
     /// `None` for a listener without TLS and SASL.
@@ -130,7 +144,8 @@ impl ListenerLogins {
         let mut users = self.users.clone();
         async move {
             let deleted = users.wait_for(|users| users.is_deleted(&id));
-            let is_deleted = task::idle(|| "the deletion of the connection's user".into(), deleted).await.is_ok();
+            let is_deleted =
+                task::idle(|| "the deletion of the connection's user".into(), deleted).await.is_ok();
             if !is_deleted {
                 std::future::pending::<()>().await;
             }
@@ -143,7 +158,11 @@ async fn read_users(path: &Path, listener: &str) -> Result<Option<PlainUsers>, B
     let content = files::read(path).await.map_err(|error| failed(error.to_string()))?;
     let users = sasl::users_in_file(&content, listener).map_err(failed)?;
     if users.is_none() {
-        warn!(listener, "the JAAS file {} has no section KafkaServer: PLAIN admits only stored users", path.display());
+        warn!(
+            listener,
+            "the JAAS file {} has no section KafkaServer: PLAIN admits only stored users",
+            path.display()
+        );
     }
     Ok(users)
 }

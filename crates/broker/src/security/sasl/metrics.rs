@@ -55,16 +55,28 @@ impl LoginMetrics {
     pub fn register(&self, registry: &mut Registry) {
         for (name, help, family) in [
             ("successful_authentication", "Connections that have logged in with TLS or SASL", &self.logins),
-            ("failed_authentication", "Connections whose TLS handshake or login has failed", &self.failed_logins),
+            (
+                "failed_authentication",
+                "Connections whose TLS handshake or login has failed",
+                &self.failed_logins,
+            ),
             ("successful_reauthentication", "Sessions of SASL that were renewed", &self.renewals),
             ("failed_reauthentication", "Renewals of such sessions that have failed", &self.failed_renewals),
-            ("expired_connections_killed", "Connections closed for a request after their session's end", &self.expired),
+            (
+                "expired_connections_killed",
+                "Connections closed for a request after their session's end",
+                &self.expired,
+            ),
         ] {
             registry.register(format!("kafka_server_socketservermetrics_{name}"), help, family.clone());
         }
         let help = "Connections closed because their login was late, newer ones needed their place, or their user was deleted";
         registry.register("norn_login_disconnects", help, self.disconnects.clone());
-        registry.register("norn_pending_logins", "Connections in their TLS handshake or login", self.pending.clone());
+        registry.register(
+            "norn_pending_logins",
+            "Connections in their TLS handshake or login",
+            self.pending.clone(),
+        );
     }
 
     /// Creates the series of a listener, at 0.

@@ -12,7 +12,7 @@
 
 mod authenticator;
 mod exchange;
-pub(crate) mod first_user;
+mod first_user;
 mod logins;
 mod metrics;
 mod oauthbearer;
@@ -25,6 +25,6 @@ mod verifier;
 
 pub(crate) use authenticator::{Authenticator, Verdict};
 pub use exchange::{Check, Checked, Failure, Identity};
-pub(crate) use logins::{ListenerLogins, LoginSettings, Logins};
+pub(crate) use logins::{ListenerLogins, Logins};
 pub(crate) use metrics::Disconnect;
 pub use state::{Login, Session, Step};

@@ -37,7 +37,12 @@ pub fn credential_of_salted(
 }
 
 /// The credential for a password. It takes milliseconds.
-pub fn credential_of(mechanism: ScramMechanism, password: &str, salt: &[u8], iterations: u32) -> ScramCredential {
+pub fn credential_of(
+    mechanism: ScramMechanism,
+    password: &str,
+    salt: &[u8],
+    iterations: u32,
+) -> ScramCredential {
     let rounds = NonZeroU32::new(iterations).unwrap_or(NonZeroU32::MIN);
     let salted_password = hash(mechanism).pbkdf2(password.as_bytes(), salt, rounds);
     credential_of_salted(mechanism, &salted_password, salt, iterations)
@@ -69,7 +74,8 @@ impl ClientFirst {
         let (acts_as, bare) = gs2_header(message)?;
         let mut attributes = bare.split(',');
         let user = unescape(attribute(attributes.next(), "n=").ok_or("it names no user")?)?;
-        let nonce = attribute(attributes.next(), "r=").filter(|it| it.bytes().all(|byte| byte.is_ascii_graphic()));
+        let nonce =
+            attribute(attributes.next(), "r=").filter(|it| it.bytes().all(|byte| byte.is_ascii_graphic()));
         let nonce = nonce.ok_or("it has no nonce")?.to_owned();
         if attributes.any(|extension| extension.eq_ignore_ascii_case("tokenauth=true")) {
             return Err("Norn has no delegation tokens");
@@ -100,9 +106,15 @@ pub(super) enum ProofError {
 }
 
 impl Challenge {
-    pub fn new(mechanism: ScramMechanism, first: ClientFirst, credential: ScramCredential, nonce: &str) -> Self {
+    pub fn new(
+        mechanism: ScramMechanism,
+        first: ClientFirst,
+        credential: ScramCredential,
+        nonce: &str,
+    ) -> Self {
         let nonce = format!("{}{nonce}", first.nonce);
-        let message = format!("r={nonce},s={},i={}", STANDARD.encode(&credential.salt), credential.iterations);
+        let message =
+            format!("r={nonce},s={},i={}", STANDARD.encode(&credential.salt), credential.iterations);
         Challenge { hash: hash(mechanism), first, credential, nonce, message }
     }
 
@@ -111,8 +123,11 @@ impl Challenge {
         let (signed, proof) = self.parse_final(message).map_err(ProofError::Malformed)?;
         let signed = format!("{},{},{signed}", self.first.bare, self.message);
         let signature = self.hash.hmac(&self.credential.stored_key, signed.as_bytes());
-        let client_key: Vec<u8> = proof.iter().zip(&signature).map(|(proof, signature)| proof ^ signature).collect();
-        if proof.len() != signature.len() || !equal(&self.hash.digest(&client_key), &self.credential.stored_key) {
+        let client_key: Vec<u8> =
+            proof.iter().zip(&signature).map(|(proof, signature)| proof ^ signature).collect();
+        if proof.len() != signature.len()
+            || !equal(&self.hash.digest(&client_key), &self.credential.stored_key)
+        {
             return Err(ProofError::Wrong);
         }
         Ok(format!("v={}", STANDARD.encode(self.hash.hmac(&self.credential.server_key, signed.as_bytes()))))
@@ -152,7 +167,9 @@ pub(super) fn gs2_header(message: &str) -> Result<(Option<String>, &str), &'stat
     let header = rest.and_then(|rest| rest.split_once(','));
     match header.ok_or("it has no header, or asks for channel binding")? {
         ("", rest) => Ok((None, rest)),
-        (acts_as, rest) => Ok((Some(unescape(attribute(Some(acts_as), "a=").ok_or("its header is malformed")?)?), rest)),
+        (acts_as, rest) => {
+            Ok((Some(unescape(attribute(Some(acts_as), "a=").ok_or("its header is malformed")?)?), rest))
+        }
     }
 }
 

@@ -9,7 +9,8 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use kafka_protocol::{
     messages::{
-        ApiKey, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
+        ApiKey, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
+        SaslHandshakeResponse,
     },
     protocol::{Encodable, Request, StrBytes},
 };
@@ -68,7 +69,9 @@ pub struct Login {
 
 enum Phase {
     /// No handshake has arrived yet.
-    Greeting { api_versions: u8 },
+    Greeting {
+        api_versions: u8,
+    },
     Exchanging(Exchange),
     /// The client has to acknowledge a refusal, and then gets this error message.
     Refused(String),
@@ -93,7 +96,13 @@ struct Asked {
 
 impl Login {
     pub fn new(rules: Arc<SaslRules>) -> Login {
-        Login { rules, phase: Phase::Greeting { api_versions: 0 }, selected: None, asked: None, session: None }
+        Login {
+            rules,
+            phase: Phase::Greeting { api_versions: 0 },
+            selected: None,
+            asked: None,
+            session: None,
+        }
     }
 
     /// `None` before the first login.
@@ -110,7 +119,9 @@ impl Login {
     pub fn request(&mut self, frame: &Bytes, now: Duration) -> Step {
         match std::mem::replace(&mut self.phase, Phase::Ended) {
             Phase::Serving => self.in_session(frame, now),
-            Phase::Greeting { api_versions } if is(frame, ApiKey::ApiVersions) && api_versions < API_VERSIONS_MAX => {
+            Phase::Greeting { api_versions }
+                if is(frame, ApiKey::ApiVersions) && api_versions < API_VERSIONS_MAX =>
+            {
                 self.phase = Phase::Greeting { api_versions: api_versions + 1 };
                 Step::Serve
             }
@@ -119,7 +130,9 @@ impl Login {
                 Ok(message) => self.exchange(exchange, &message, now),
                 Err(reason) => violation(reason),
             },
-            Phase::Refused(message) => Step::Close(self.message(frame).ok().and_then(|_| self.error(message))),
+            Phase::Refused(message) => {
+                Step::Close(self.message(frame).ok().and_then(|_| self.error(message)))
+            }
             Phase::Ended => Step::Close(None),
         }
     }
@@ -158,7 +171,10 @@ impl Login {
             .with_mechanisms(names.iter().map(|name| StrBytes::from_static_str(name)).collect());
         let Some((mechanism, lifetime_max)) = self.rules.enabled(request.mechanism.as_str()) else {
             let wanted: String = request.mechanism.chars().take(40).collect();
-            let reason = format!("the client asks for the mechanism {wanted:?}, and the listener has {}", names.join(", "));
+            let reason = format!(
+                "the client asks for the mechanism {wanted:?}, and the listener has {}",
+                names.join(", ")
+            );
             let answer = asked.answer(&response.with_error_code(ErrorCode::UnsupportedSaslMechanism.code()));
             return Step::Reject { failure: Failure::new(None, reason), answer: Some(answer), closes: true };
         };
@@ -186,7 +202,9 @@ impl Login {
         if !is(frame, key) {
             let sent = frame.first_chunk().and_then(|key| ApiKey::try_from(i16::from_be_bytes(*key)).ok());
             let sent = sent.map_or("an unknown request".to_owned(), |sent| format!("{sent:?}"));
-            return Err(format!("the client has sent {sent} instead of {key:?}; check its security.protocol"));
+            return Err(format!(
+                "the client has sent {sent} instead of {key:?}; check its security.protocol"
+            ));
         }
         // The decoder's own text might quote a password.
         let malformed = |error: RequestError| match error {
@@ -201,7 +219,10 @@ impl Login {
     fn exchange(&mut self, exchange: Exchange, message: &[u8], now: Duration) -> Step {
         match &self.session {
             Some(session) if Some(session.mechanism) != self.mechanism() => {
-                let reason = format!("a session of {} cannot be renewed with another mechanism", session.mechanism.name());
+                let reason = format!(
+                    "a session of {} cannot be renewed with another mechanism",
+                    session.mechanism.name()
+                );
                 self.reject(Failure::new(Some(session.user.clone()), reason))
             }
             _ => self.proceed(exchange.message(message), now),
@@ -229,9 +250,11 @@ impl Login {
 
     fn accept(&mut self, identity: Identity, message: Vec<u8>, now: Duration) -> Step {
         let Identity { user, credential, valid_for } = identity;
-        let Selected { mechanism, lifetime_max, .. } = self.selected.expect("an exchange follows a handshake");
+        let Selected { mechanism, lifetime_max, .. } =
+            self.selected.expect("an exchange follows a handshake");
         if self.session.as_ref().is_some_and(|session| session.user != user) {
-            return self.reject(Failure::new(Some(user), "a session cannot be renewed as another user".to_owned()));
+            return self
+                .reject(Failure::new(Some(user), "a session cannot be renewed as another user".to_owned()));
         }
         let lifetime = valid_for.into_iter().chain(lifetime_max).min();
         let expires_at = lifetime.map(|lifetime| now.saturating_add(lifetime));

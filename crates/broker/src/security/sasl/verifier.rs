@@ -35,14 +35,21 @@ pub(super) struct Verifier {
 }
 
 impl Verifier {
-    pub fn new(controller: Controller, users: &PlainUsers, tokens: Option<Validator>, hashing: Budget) -> Self {
+    pub fn new(
+        controller: Controller,
+        users: &PlainUsers,
+        tokens: Option<Validator>,
+        hashing: Budget,
+    ) -> Self {
         let jaas_users = users.iter().map(|(user, password)| (user.clone(), digest(password))).collect();
         Verifier { controller, jaas_users, tokens, hashing }
     }
 
     pub async fn check(&self, check: Check) -> Checked {
         match check {
-            Check::Password { user, password } => Checked::Verified(self.check_password(user, password).await),
+            Check::Password { user, password } => {
+                Checked::Verified(self.check_password(user, password).await)
+            }
             Check::Token(token) => Checked::Verified(self.check_token(&token).await),
             Check::Credential { user, mechanism } => {
                 let (id, credential) = look_up(&*self.controller.catch_up().await, &user, mechanism);
@@ -82,7 +89,11 @@ impl Verifier {
         let validator = self.tokens.as_ref().expect("a listener with OAUTHBEARER has a validator");
         let token = validator.validate(token.expose()).await.map_err(|error| error.to_string())?;
         let left_ms = u64::try_from(token.expires_ms.saturating_sub(clock::wall_ms())).unwrap_or(0);
-        Ok(Identity { user: token.subject, credential: None, valid_for: Some(Duration::from_millis(left_ms)) })
+        Ok(Identity {
+            user: token.subject,
+            credential: None,
+            valid_for: Some(Duration::from_millis(left_ms)),
+        })
     }
 }
 
@@ -92,7 +103,8 @@ fn digest(password: &Secret) -> Vec<u8> {
 
 /// The user's credential with its id, or a false one. All nodes know the cluster's id, and a client before its login does not.
 fn look_up(image: &Image, user: &str, mechanism: ScramMechanism) -> (Option<CredentialId>, ScramCredential) {
-    let stand_in = scram::false_credential(mechanism, image.cluster_id().unwrap_or_default().as_bytes(), user);
+    let stand_in =
+        scram::false_credential(mechanism, image.cluster_id().unwrap_or_default().as_bytes(), user);
     let users = image.users();
     (users.id(user, mechanism), users.credential(user, mechanism).cloned().unwrap_or(stand_in))
 }

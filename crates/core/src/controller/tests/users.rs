@@ -18,7 +18,8 @@ fn credential(mechanism: ScramMechanism, byte: u8) -> ScramCredential {
 
 /// Sets keys of these bytes; `None` deletes.
 fn change(user: &str, keys: &[(ScramMechanism, Option<u8>)]) -> UserChange {
-    let keys = keys.iter().map(|&(mechanism, byte)| (mechanism, byte.map(|byte| credential(mechanism, byte))));
+    let keys =
+        keys.iter().map(|&(mechanism, byte)| (mechanism, byte.map(|byte| credential(mechanism, byte))));
     UserChange { user: user.to_owned(), credentials: keys.collect() }
 }
 
@@ -50,7 +51,8 @@ fn users_wait_for_their_feature_level() {
 #[test]
 fn an_invalid_change_leaves_all_credentials_of_its_user() {
     let mut cluster = at_level(FeatureLevel::SECURITY);
-    let with = |credential| UserChange { user: "a".to_owned(), credentials: vec![(Sha256, Some(credential))] };
+    let with =
+        |credential| UserChange { user: "a".to_owned(), credentials: vec![(Sha256, Some(credential))] };
     let valid = || credential(Sha256, 1);
     for (change, error) in [
         (change("", &[(Sha256, Some(1))]), CredentialError::NoName),

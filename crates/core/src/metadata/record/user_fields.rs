@@ -25,7 +25,9 @@ pub(super) struct CredentialFields {
 
 impl From<&Record> for CredentialFields {
     fn from(record: &Record) -> Self {
-        let Record::Credential { id, credential } = record else { unreachable!("{} has other fields", record.name()) };
+        let Record::Credential { id, credential } = record else {
+            unreachable!("{} has other fields", record.name())
+        };
         let ScramCredential { salt, stored_key, server_key, iterations } = credential.clone();
         let (user, mechanism, serial) = (id.user.clone(), id.mechanism.code().into(), id.serial);
         CredentialFields { user, mechanism, serial, salt, stored_key, server_key, iterations }
@@ -77,7 +79,9 @@ pub(super) struct CredentialCountFields {
 
 impl From<&Record> for CredentialCountFields {
     fn from(record: &Record) -> Self {
-        let Record::CredentialCount { created } = record else { unreachable!("{} has other fields", record.name()) };
+        let Record::CredentialCount { created } = record else {
+            unreachable!("{} has other fields", record.name())
+        };
         CredentialCountFields { created: *created }
     }
 }
