@@ -3,6 +3,7 @@
 //! Each module takes events (an `Event`, a request, a committed record) and the time from its caller. It returns decisions (an
 //! `Action`, an error code, a response). No module knows the log or the network: callers pass in what it needs of them.
 
+pub mod acl;
 pub mod admin;
 pub mod admission;
 pub mod cleaner;
@@ -12,7 +13,6 @@ pub mod group;
 pub mod health;
 pub mod metadata;
 pub mod nodes;
-pub mod operations;
 pub mod producer;
 mod record_format;
 pub mod record_rules;

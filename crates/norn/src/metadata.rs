@@ -97,6 +97,7 @@ fn data(record: &Record) -> Value {
         }
         Record::UnregisterBroker { node } => json!({ "brokerId": node }),
         Record::NodeChanges(changes) => node_changes(changes),
+        Record::Acl { acl, is_removed } => json!({ "acl": acl.to_string(), "removed": is_removed }),
         Record::Topic { id, name } => json!({ "topicId": id.to_string(), "name": &**name }),
         Record::Partition { topic, index, partition }
         | Record::PartitionReplicas { topic, index, partition } => {

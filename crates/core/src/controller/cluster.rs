@@ -4,6 +4,7 @@
 use norn_protocol::types::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use uuid::Uuid;
 
+use super::acls;
 use super::bounds;
 use super::draft::Draft;
 use super::error::ControllerError;
@@ -48,6 +49,7 @@ pub(super) fn register(draft: &mut Draft<'_>, asked: Registration) -> Result<Res
         return Err(ControllerError::StaleRegistration { node: asked.node });
     }
     bounds::check_registration(&asked)?;
+    acls::check_registration(image, &asked)?;
     if image.is_stopping(asked.node) {
         return Err(NodeError::Leaving { node: asked.node }.into());
     }

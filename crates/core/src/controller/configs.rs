@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use norn_protocol::types::NodeId;
 use norn_protocol::ErrorCode;
 
+use super::acls::check_mode_change;
 use super::bounds;
 use super::draft::Draft;
 use super::error::ControllerError;
@@ -13,6 +14,7 @@ use super::message::{Failure, Response};
 use super::reassignment::complete_ready;
 use super::replication::{clear_eligible, FLUSH_MODE, MIN_INSYNC_REPLICAS};
 use super::ControllerConfig;
+use crate::acl::MODE_SETTING;
 use crate::metadata::{
     bears_on_sync_intervals, check_sync_intervals, list, ConfigDef, ConfigError, ConfigLayers, ConfigMap,
     ConfigResource, ConfigTable, ConfigType, FeatureLevel, Image, Record, TopicConfig, UpdateMode,
@@ -189,6 +191,9 @@ fn broker_changes(
         ConfigLayers { topic: &none, broker, cluster: image.cluster_configs(), file: &config.static_configs };
     let changes = without_early_rates(image, changes(table, present, &inherited, &edits)?)?;
     let changes = without_early_cleaner(image, table, changes)?;
+    if changes.iter().any(|change| change.name == MODE_SETTING) {
+        check_mode_change(image, node)?;
+    }
     let bears_on_topics = |name: &str| bears_on_sync_intervals(name) || name.ends_with(".compaction.lag.ms");
     if changes.iter().any(|change| bears_on_topics(&change.name)) {
         let next = changed(present, &changes);
@@ -250,7 +255,8 @@ fn without_early_cleaner(
     }
 }
 
-/// The edits that turn the settings `present` into exactly `wanted` (AlterConfigs).
+/// The edits that turn the settings `present` into exactly `wanted` (AlterConfigs). The mode of the authorizers changes only by name,
+/// since that needs a further permission.
 pub fn replacing(present: &ConfigMap, wanted: &[(String, Option<String>)]) -> Vec<ConfigEdit> {
     let set = wanted.iter().map(|(name, value)| ConfigEdit {
         name: name.clone(),
@@ -258,7 +264,7 @@ pub fn replacing(present: &ConfigMap, wanted: &[(String, Option<String>)]) -> Ve
         value: value.clone(),
     });
     let kept: BTreeSet<&str> = wanted.iter().map(|(name, _)| name.as_str()).collect();
-    let others = present.keys().filter(|name| !kept.contains(name.as_str()));
+    let others = present.keys().filter(|name| !kept.contains(name.as_str()) && *name != MODE_SETTING);
     let delete = others.map(|name| ConfigEdit { name: name.clone(), op: ConfigOp::Delete, value: None });
     set.chain(delete).collect()
 }

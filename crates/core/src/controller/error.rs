@@ -5,6 +5,7 @@ use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, Top
 use norn_protocol::ErrorCode;
 use uuid::Uuid;
 
+use super::acls::AclError;
 use super::bounds::{CONFIG_VALUE_BYTES_MAX, IMAGE_BYTES_MAX};
 use super::internal::INTERNAL_TOPICS_SETTING;
 use super::levels::UpgradeError;
@@ -136,6 +137,8 @@ pub enum ControllerError {
     #[error(transparent)]
     Reassignment(#[from] ReassignmentError),
     #[error(transparent)]
+    Acl(#[from] AclError),
+    #[error(transparent)]
     Node(#[from] NodeError),
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -188,6 +191,7 @@ impl ControllerError {
             E::NoSuccessor | E::EligibleLeadersNotAvailable => ErrorCode::EligibleLeadersNotAvailable,
             E::Reassignment(error) => error.code(),
             E::Node(error) => error.code(),
+            E::Acl(error) => error.code(),
             E::ElectionNotNeeded => ErrorCode::ElectionNotNeeded,
             E::PreferredLeaderNotAvailable => ErrorCode::PreferredLeaderNotAvailable,
             E::ProducerIdsExhausted => ErrorCode::UnknownServerError,

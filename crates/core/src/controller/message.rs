@@ -17,6 +17,7 @@ use super::nodes::NodeRequest;
 use super::reassignment::PartitionMove;
 use super::topics::{CreatableTopic, PartitionsToCreate};
 use super::users::UserRequest;
+use crate::acl::Acl;
 use crate::metadata::{Endpoint, FeatureRange, FlushMode, PartitionEpoch, RequestId, State};
 
 /// The most topics or resources that one request may name: its outcome is one record.
@@ -111,6 +112,7 @@ impl Request {
             Request::AssignDirectories { replicas, .. } => replicas.len(),
             Request::ElectLeaders { partitions, .. } => partitions.len(),
             Request::Reassign { moves, .. } => moves.len(),
+            Request::CreateAcls { acls } | Request::DeleteAcls { acls } => acls.len(),
             Request::FormCluster { .. }
             | Request::Upgrade(_)
             | Request::AllocateProducerIds { .. }
@@ -274,6 +276,13 @@ pub enum Request {
     },
     /// A step of a node's removal, or of a balance.
     ChangeNodes(NodeRequest),
+    CreateAcls {
+        acls: Vec<Acl>,
+    },
+    /// The sender has found these ACLs with the filters of a client.
+    DeleteAcls {
+        acls: Vec<Acl>,
+    },
     /// Changes nothing. Its answer proves that all earlier requests are committed.
     Barrier,
 }
@@ -305,6 +314,9 @@ pub struct Registration {
     /// Set if the machine has rebooted without a clean shutdown of the broker, so that unsynced records may be lost. The value
     /// is the `flush.mode` of the broker's own settings.
     pub lost_unsynced: Option<FlushMode>,
+    /// Whether it serves clients without an authorizer. False below the feature level of ACLs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_authorizer: bool,
 }
 
 impl Registration {

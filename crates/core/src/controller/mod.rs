@@ -4,6 +4,7 @@
 //! entry of the metadata log. It decides against the *speculative* image: the committed one plus its own batches in flight.
 //! It builds that image when it is elected and drops it when it is deposed; everything pending is then answered as unknown.
 
+mod acls;
 mod bounds;
 mod cluster;
 mod configs;
@@ -28,6 +29,7 @@ mod users;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+pub use acls::AclError;
 pub use bounds::{CONFIG_VALUE_BYTES_MAX, IMAGE_BYTES_MAX};
 pub use configs::{replacing, ConfigEdit, ConfigOp, ConfigTarget, ResourceEdits, Wanted};
 pub use elections::Election;
@@ -327,6 +329,7 @@ impl Request {
             Request::AssignDirectories { replicas, .. } => replicas.len(),
             Request::ElectLeaders { partitions, .. } => partitions.len(),
             Request::Reassign { moves, .. } => moves.len(),
+            Request::CreateAcls { acls } | Request::DeleteAcls { acls } => acls.len(),
             _ => 1,
         }
     }
@@ -390,6 +393,8 @@ fn decide(
             Ok(reassignment::reassign(draft, &moves, may_change_factor))
         }
         Request::ChangeNodes(request) => nodes::decide(draft, request),
+        Request::CreateAcls { acls } => acls::create(draft, acls),
+        Request::DeleteAcls { acls } => acls::delete(draft, acls),
         Request::Barrier => draft.write(&[Record::NoOp]).map(|()| Response::Done),
     };
     decided.unwrap_or_else(|error| Response::Failed(error.into()))

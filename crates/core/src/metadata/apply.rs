@@ -49,6 +49,8 @@ impl Image {
                 self.node_changes = Arc::new(changes.clone());
                 Ok(())
             }
+            Record::Acl { acl, is_removed: false } => self.add_acl(acl),
+            Record::Acl { acl, is_removed: true } => self.remove_acl(acl),
             Record::Topic { id, name } => self.insert_new(Topic::new(name.clone(), *id, ConfigMap::new())),
             Record::Partition { topic, index, partition } => self.add_partition(*topic, *index, partition),
             Record::PartitionChange { topic, index, change } => self.change_partition(*topic, *index, change),

@@ -18,6 +18,7 @@ use super::node_changes::NodeChanges;
 use super::partition::Partition;
 use super::size;
 use super::users::Users;
+use crate::acl::Acls;
 
 /// A topic.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -95,6 +96,7 @@ pub struct Image {
     pub(super) users: Users,
     pub(super) next_producer_id: ProducerId,
     pub(super) node_changes: Arc<NodeChanges>,
+    pub(super) acls: Arc<Acls>,
     /// The newest epoch of a registration, of whatever broker.
     pub(super) last_broker_epoch: BrokerEpoch,
     /// The size of the image that its bound limits; see [`size`].
@@ -290,6 +292,7 @@ impl Image {
         let of_brokers = self.broker_configs.values().map(|configs| size::configs(configs)).sum::<usize>();
         self.bytes = brokers + topics + of_brokers + size::configs(&self.cluster_configs);
         self.bytes += self.users.bytes();
+        self.bytes += self.acls.iter().map(|acl| acl.bytes()).sum::<usize>();
         self.replicas = OrdMap::new();
         self.in_directories = OrdMap::new();
         self.partition_totals = PartitionTotals::default();

@@ -4,6 +4,7 @@
 //! [`Image`] that is published and the window that makes retries safe. Records state facts: what they say was decided by the
 //! [`controller`](crate::controller), against an image that contains all batches before.
 
+mod acls;
 mod apply;
 mod broker;
 mod config_def;

@@ -99,6 +99,8 @@ fn records_of(state: State) -> impl Iterator<Item = Record> + Send {
     // A cluster that has never changed its nodes may be at a level without this record.
     let node_changes = Some(image.node_changes()).filter(|changes| **changes != NodeChanges::default());
     let node_changes = node_changes.cloned().map(Record::NodeChanges);
+    let acls: Vec<_> = image.acls().iter().cloned().collect();
+    let acls = acls.into_iter().map(|acl| Record::Acl { acl: (*acl).clone(), is_removed: false });
     let topics: Vec<Arc<Topic>> = image.topics().cloned().collect();
     let of_brokers: Vec<(NodeId, Arc<ConfigMap>)> =
         image.broker_configs.iter().map(|(node, configs)| (*node, configs.clone())).collect();
@@ -112,6 +114,7 @@ fn records_of(state: State) -> impl Iterator<Item = Record> + Send {
         .chain(brokers)
         .chain(node_changes)
         .chain(image.users().records())
+        .chain(acls)
         .chain(topics.into_iter().flat_map(records_of_topic))
         .chain(of_brokers)
         .chain(requests.into_iter().flat_map(|(node, window)| outcomes(node, window)))

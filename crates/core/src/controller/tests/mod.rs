@@ -1,5 +1,6 @@
 //! What the controller decides.
 
+mod acls;
 mod batches;
 mod bounds;
 mod cluster;

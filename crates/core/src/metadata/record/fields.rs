@@ -7,6 +7,7 @@ use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, Pro
 
 use super::super::broker::{Broker, FeatureRange};
 use super::super::partition::{PartitionChange, PartitionEpoch};
+use super::acl_fields::AclFields;
 use super::encoding::{put_fields, take_fields};
 use super::node_fields::{NodeChangesFields, UnregisterBrokerFields};
 use super::partition_fields::{PartitionFields, PartitionReplicasFields};
@@ -63,6 +64,7 @@ kinds! {
     23, 1, "PartitionReplicasRecord" => PartitionReplicasFields for Record::PartitionReplicas { .. },
     40, 1, "NodeChangesRecord" => NodeChangesFields for Record::NodeChanges(_),
     41, 1, "UnregisterBrokerRecord" => UnregisterBrokerFields for Record::UnregisterBroker { .. },
+    42, 1, "AccessControlEntryRecord" => AclFields for Record::Acl { .. },
     60, 1, "UserScramCredentialRecord" => CredentialFields for Record::Credential { .. },
     61, 1, "RemoveUserScramCredentialRecord" => RemoveCredentialFields for Record::RemoveCredential { .. },
     62, 1, "UserScramCredentialCountRecord" => CredentialCountFields for Record::CredentialCount { .. },

@@ -4,6 +4,7 @@
 //! image and decides nothing, so that two builds of a rolling upgrade never read one entry differently. A snapshot consists
 //! of the same records.
 
+mod acl_fields;
 mod encoding;
 mod fields;
 mod node_fields;
@@ -21,6 +22,7 @@ use super::broker::Broker;
 use super::node_changes::NodeChanges;
 use super::partition::{Partition, PartitionChange};
 use super::users::{CredentialId, ScramCredential, ScramMechanism};
+use crate::acl::Acl;
 
 pub(crate) use encoding::put_record;
 pub(super) use encoding::records;
@@ -45,6 +47,8 @@ pub enum Record {
     UnregisterBroker { node: NodeId },
     /// These removals and this balance are under way, and no others.
     NodeChanges(NodeChanges),
+    /// An ACL exists from here on, or no longer.
+    Acl { acl: Acl, is_removed: bool },
     /// A topic exists, without partitions yet.
     Topic { id: TopicId, name: TopicName },
     /// The topic's next partition exists.

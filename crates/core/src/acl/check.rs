@@ -1,0 +1,90 @@
+//! The messages of `norn acl check`, which travel as JSON under Norn's private API key.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::binding::Acl;
+use super::kinds::{Operation, ResourceType};
+use super::policy::{Decision, Mode};
+
+/// A command about ACLs.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(tag = "command", rename_all = "snake_case")]
+pub enum Command {
+    CheckAcl(Question),
+}
+
+/// Whether a principal at an address may perform an operation on a resource.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Question {
+    pub principal: String,
+    pub host: IpAddr,
+    pub operation: Operation,
+    pub resource_type: ResourceType,
+    pub name: String,
+}
+
+/// The answer to a command. A failure has the form of [`nodes::Answer`](crate::nodes::Answer) instead.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Answer {
+    Checked(Explanation),
+}
+
+/// What the asked broker decides, and why.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Explanation {
+    /// The decision of the ACLs, whatever the mode is.
+    pub allowed: bool,
+    pub reason: Reason,
+    pub mode: Mode,
+}
+
+/// The reason of a [`Decision`], or that the broker makes none.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Reason {
+    NoAuthorizer,
+    SuperUser,
+    Acl(Acl),
+    NoAclForResource,
+    NoMatchingAcl,
+}
+
+impl From<Decision<'_>> for Reason {
+    fn from(decision: Decision<'_>) -> Reason {
+        match decision {
+            Decision::SuperUser => Reason::SuperUser,
+            Decision::Acl(acl) => Reason::Acl(acl.clone()),
+            Decision::NoAclForResource { .. } => Reason::NoAclForResource,
+            Decision::NoMatchingAcl => Reason::NoMatchingAcl,
+        }
+    }
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Reason::NoAuthorizer => f.write_str("the broker has no authorizer (authorizer.class.name)"),
+            Reason::SuperUser => f.write_str("the principal is in super.users"),
+            Reason::Acl(acl) => write!(f, "the ACL {acl}"),
+            Reason::NoAclForResource => {
+                f.write_str("the resource has no ACL, so allow.everyone.if.no.acl.found decides")
+            }
+            Reason::NoMatchingAcl => f.write_str("the resource has ACLs, and none of them allows this"),
+        }
+    }
+}
+
+impl fmt::Display for Explanation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", if self.allowed { "allowed" } else { "denied" }, self.reason)?;
+        match (self.allowed, self.mode) {
+            (false, Mode::Audit) => f.write_str("; with authorizer.mode=audit the denial is only logged"),
+            _ => Ok(()),
+        }
+    }
+}

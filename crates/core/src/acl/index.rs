@@ -1,0 +1,152 @@
+//! All ACLs of a cluster, indexed so that a decision reads only those of its resource and principal.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+
+use super::binding::{Acl, Resource, WILDCARD};
+use super::filter::Filter;
+use super::kinds::{PatternType, ResourceType};
+
+/// The most ACLs of a cluster. Each takes about 400 bytes of memory on each node, and one response may list them all.
+pub const ACLS_MAX: usize = 100_000;
+
+/// A set of ACLs. A clone shares all but the changed parts with its original.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Acls {
+    by_name: BTreeMap<(ResourceType, PatternType), Lists>,
+    by_principal: Lists,
+    len: usize,
+}
+
+impl Acls {
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub fn contains(&self, acl: &Acl) -> bool {
+        self.of_principal(&acl.principal).binary_search_by(|listed| (**listed).cmp(acl)).is_ok()
+    }
+
+    /// All ACLs, in their order.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<Acl>> {
+        self.by_principal.0.values().flat_map(|list| list.iter())
+    }
+
+    /// The ACLs that the filter selects. Only a filter without a name and a principal reads them all.
+    pub fn select(&self, filter: &Filter<'_>) -> Vec<Arc<Acl>> {
+        let is_selected = |acl: &&Arc<Acl>| filter.selects(acl);
+        match (filter.name, filter.principal) {
+            (Some(name), principal) => {
+                let lists = ResourceType::VALUES.iter().flat_map(|kind| self.covering(Resource { kind: *kind, name }));
+                let lists = lists.map(|list| principal.map_or(list, |principal| with_principal(list, principal)));
+                lists.flatten().filter(is_selected).cloned().collect()
+            }
+            (None, Some(principal)) => self.of_principal(principal).iter().filter(is_selected).cloned().collect(),
+            (None, None) => self.iter().filter(is_selected).cloned().collect(),
+        }
+    }
+
+    /// Returns whether the ACL is new.
+    pub(crate) fn insert(&mut self, acl: &Acl) -> bool {
+        if self.contains(acl) {
+            return false;
+        }
+        let shared = Arc::new(acl.clone());
+        self.by_name.entry((acl.resource_type, acl.pattern)).or_default().insert(&acl.name, &shared);
+        self.by_principal.insert(&acl.principal, &shared);
+        self.len += 1;
+        true
+    }
+
+    /// Returns whether the ACL existed.
+    pub(crate) fn remove(&mut self, acl: &Acl) -> bool {
+        if !self.contains(acl) {
+            return false;
+        }
+        self.by_name.entry((acl.resource_type, acl.pattern)).or_default().remove(&acl.name, acl);
+        self.by_name.retain(|_, lists| !lists.0.is_empty());
+        self.by_principal.remove(&acl.principal, acl);
+        self.len -= 1;
+        true
+    }
+
+    pub(super) fn of_principal(&self, principal: &str) -> &[Arc<Acl>] {
+        self.by_principal.get(principal).unwrap_or_default()
+    }
+
+    /// The ACLs of each pattern that includes the resource: its name, its prefixes from the longest on, and the wildcard.
+    pub(super) fn covering<'a: 'n, 'n>(
+        &'a self,
+        resource: Resource<'n>,
+    ) -> impl Iterator<Item = &'a [Arc<Acl>]> + 'n {
+        let literal = self.by_name.get(&(resource.kind, PatternType::Literal));
+        let exact = literal.filter(|_| resource.name != WILDCARD).and_then(|lists| lists.get(resource.name));
+        let prefixed = self.by_name.get(&(resource.kind, PatternType::Prefixed));
+        let prefixes = Prefixes { lists: prefixed, rest: resource.name.as_bytes() };
+        exact.into_iter().chain(prefixes).chain(literal.and_then(|lists| lists.get(WILDCARD)))
+    }
+}
+
+/// The part of a sorted list that names this principal.
+pub(super) fn with_principal<'a>(list: &'a [Arc<Acl>], principal: &str) -> &'a [Arc<Acl>] {
+    let list = &list[list.partition_point(|acl| acl.principal.as_str() < principal)..];
+    &list[..list.partition_point(|acl| acl.principal == principal)]
+}
+
+/// Sorted lists of ACLs, none of which is empty. The keys are bytes, since a common prefix of two texts may end within a character.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+struct Lists(OrdMap<Arc<[u8]>, Arc<List>>);
+
+type List = Vec<Arc<Acl>>;
+
+impl Lists {
+    fn get(&self, key: &str) -> Option<&[Arc<Acl>]> {
+        self.0.get(key.as_bytes()).map(|list| list.as_slice())
+    }
+
+    fn insert(&mut self, key: &str, acl: &Arc<Acl>) {
+        let list = Arc::make_mut(self.0.entry(Arc::from(key.as_bytes())).or_default());
+        let at = list.partition_point(|listed| listed < acl);
+        list.insert(at, acl.clone());
+    }
+
+    fn remove(&mut self, key: &str, acl: &Acl) {
+        let Some(list) = self.0.get_mut(key.as_bytes()).map(Arc::make_mut) else { return };
+        if let Ok(at) = list.binary_search_by(|listed| (**listed).cmp(acl)) {
+            list.remove(at);
+        }
+        if list.is_empty() {
+            self.0.remove(key.as_bytes());
+        }
+    }
+}
+
+/// The lists whose keys are prefixes of `rest`, longest first.
+struct Prefixes<'a, 'n> {
+    lists: Option<&'a Lists>,
+    rest: &'n [u8],
+}
+
+impl<'a> Iterator for Prefixes<'a, '_> {
+    type Item = &'a [Arc<Acl>];
+
+    fn next(&mut self) -> Option<Self::Item> {
+        while !self.rest.is_empty() {
+            let (key, list) = self.lists?.0.get_prev(self.rest)?;
+            let common = key.iter().zip(self.rest).take_while(|(one, other)| one == other).count();
+            if common == key.len() {
+                self.rest = &self.rest[..common.saturating_sub(1)];
+                return Some(list.as_slice());
+            }
+            // A key that is no prefix may hide shorter ones that are (KAFKA-14265).
+            self.rest = &self.rest[..common];
+        }
+        None
+    }
+}

@@ -1,0 +1,89 @@
+//! Creates and deletes ACLs (Kafka's `AclControlManager`), and guards the mode of the authorizers.
+
+use std::collections::BTreeSet;
+
+use norn_protocol::types::NodeId;
+use norn_protocol::ErrorCode;
+
+use super::bounds;
+use super::draft::Draft;
+use super::error::ControllerError;
+use super::message::{Failure, Registration, Response};
+use crate::acl::{Acl, InvalidAcl, Mode, ACLS_MAX, MODE_SETTING};
+use crate::metadata::{FeatureLevel, Image, Record};
+
+/// Why the controller rejects a request that concerns ACLs.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum AclError {
+    #[error(transparent)]
+    Invalid(#[from] InvalidAcl),
+    #[error(
+        "The cluster has {present} ACLs and would get {added} more; the most is {ACLS_MAX}. Replace ACLs of single names with \
+         prefixed ones."
+    )]
+    TooMany { present: usize, added: usize },
+    #[error("There is no such ACL.")]
+    NotFound,
+    #[error("{MODE_SETTING} can be set only for all brokers together.")]
+    ModeOfOneBroker,
+    #[error("the cluster enforces ACLs ({MODE_SETTING}=enforce), so broker {node} needs authorizer.class.name")]
+    NoAuthorizer { node: NodeId },
+}
+
+impl AclError {
+    pub(super) fn code(&self) -> ErrorCode {
+        match self {
+            AclError::Invalid(_) | AclError::ModeOfOneBroker => ErrorCode::InvalidRequest,
+            AclError::TooMany { .. } => ErrorCode::PolicyViolation,
+            AclError::NotFound => ErrorCode::ResourceNotFound,
+            AclError::NoAuthorizer { .. } => ErrorCode::InvalidRegistration,
+        }
+    }
+}
+
+/// Adds the ACLs that do not exist yet, all or none: a grant must not take effect without the denial that comes with it.
+pub(super) fn create(draft: &mut Draft<'_>, acls: Vec<Acl>) -> Result<Response, ControllerError> {
+    let image = draft.image();
+    image.require_level(FeatureLevel::SECURITY, "Storing ACLs")?;
+    acls.iter().try_for_each(Acl::validate).map_err(AclError::from)?;
+    let new: BTreeSet<Acl> = acls.into_iter().filter(|acl| !image.acls().contains(acl)).collect();
+    let (present, added) = (image.acls().len(), new.len());
+    if present + added > ACLS_MAX {
+        return Err(AclError::TooMany { present, added }.into());
+    }
+    bounds::check_image(image, new.iter().map(Acl::bytes).sum())?;
+    let records: Vec<Record> = new.into_iter().map(|acl| Record::Acl { acl, is_removed: false }).collect();
+    draft.write(&records)?;
+    Ok(Response::Done)
+}
+
+/// Removes the ACLs together. The result of each says whether it existed.
+pub(super) fn delete(draft: &mut Draft<'_>, acls: Vec<Acl>) -> Result<Response, ControllerError> {
+    let mut existing = BTreeSet::new();
+    let mut results: Vec<Result<(), Failure>> = Vec::with_capacity(acls.len());
+    for acl in acls {
+        if draft.image().acls().contains(&acl) {
+            existing.insert(acl);
+            results.push(Ok(()));
+        } else {
+            results.push(Err(ControllerError::from(AclError::NotFound).into()));
+        }
+    }
+    let records: Vec<Record> = existing.into_iter().map(|acl| Record::Acl { acl, is_removed: true }).collect();
+    draft.write(&records)?;
+    Ok(Response::Items(results))
+}
+
+/// Checks a change of the mode for one broker, or for all where `node` is `None`.
+pub(super) fn check_mode_change(image: &Image, node: Option<NodeId>) -> Result<(), ControllerError> {
+    image.require_level(FeatureLevel::SECURITY, "Changing authorizer.mode")?;
+    node.map_or(Ok(()), |_| Err(AclError::ModeOfOneBroker.into()))
+}
+
+/// Rejects a broker that would let every client in, once the operator has told the cluster to enforce its ACLs.
+pub(super) fn check_registration(image: &Image, asked: &Registration) -> Result<(), ControllerError> {
+    match asked.lacks_authorizer && image.authorizer_mode() == Some(Mode::Enforce) {
+        true => Err(AclError::NoAuthorizer { node: asked.node }.into()),
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,97 @@
+//! ACLs in the metadata, and the mode of the authorizers.
+
+use super::*;
+use crate::acl::{Acl, Operation, PatternType, Permission, ResourceType, ACLS_MAX, MODE_SETTING};
+use crate::metadata::FeatureLevel;
+
+fn acl(name: &str) -> Acl {
+    Acl {
+        principal: format!("User:{name}"),
+        resource_type: ResourceType::Topic,
+        pattern: PatternType::Literal,
+        name: name.to_owned(),
+        host: "*".to_owned(),
+        operation: Operation::Read,
+        permission: Permission::Allow,
+    }
+}
+
+fn at_level(level: FeatureLevel) -> Cluster {
+    static WITH_MODE: ConfigTable = ConfigTable {
+        what: "broker",
+        defs: &[
+            ConfigDef::new(MODE_SETTING, ConfigType::String, Some("enforce"), "").update(UpdateMode::Dynamic)
+        ],
+    };
+    let mut cluster = Cluster::with(ControllerConfig { broker_configs: &WITH_MODE, ..settings() });
+    cluster.ask(Request::FormCluster { cluster_id: "c".to_owned(), feature_level: level.0 });
+    cluster
+}
+
+fn joining(node: i32, lacks_authorizer: bool) -> Request {
+    let features = FeatureLevel::HIGHEST.and_below();
+    Request::RegisterBroker(Registration { features, lacks_authorizer, ..registration(node, node as u128, &[]) })
+}
+
+fn altering(target: ConfigTarget, wanted: Wanted) -> Request {
+    Request::AlterConfigs { resources: vec![ResourceEdits { target, wanted }], validate_only: false }
+}
+
+fn enforcing(target: ConfigTarget) -> Request {
+    altering(target, Wanted::Exactly(vec![(MODE_SETTING.to_owned(), Some("enforce".to_owned()))]))
+}
+
+/// The error of the request, or of each of its items.
+fn codes(response: Response) -> Vec<Option<ErrorCode>> {
+    match response {
+        Response::Items(items) => items.into_iter().map(|item| item.err().map(|failure| failure.code)).collect(),
+        Response::Failed(failure) => vec![Some(failure.code)],
+        _ => vec![None],
+    }
+}
+
+#[test]
+fn acls_are_a_set_that_a_snapshot_restores() {
+    let mut cluster = at_level(FeatureLevel::SECURITY);
+    let empty = cluster.image().bytes();
+    for _ in 0..2 {
+        assert_eq!(cluster.ask(Request::CreateAcls { acls: vec![acl("a"), acl("b"), acl("a")] }), Response::Done);
+    }
+    assert_eq!(cluster.image().acls().len(), 2);
+    assert_eq!(State::restore(cluster.state.snapshot(64)).unwrap(), cluster.state);
+    let deleted = cluster.ask(Request::DeleteAcls { acls: vec![acl("a"), acl("c"), acl("b"), acl("a")] });
+    assert_eq!(codes(deleted), [None, Some(ErrorCode::ResourceNotFound), None, None]);
+    assert!(cluster.image().acls().is_empty());
+    assert_eq!(cluster.image().bytes(), empty);
+}
+
+#[test]
+fn a_request_beyond_the_bound_creates_nothing() {
+    let mut state = at_level(FeatureLevel::SECURITY).state;
+    let records = (1..ACLS_MAX).map(|n| Record::Acl { acl: acl(&format!("{n:06}")), is_removed: false }).collect();
+    state.apply(100, &Batch { records }).unwrap();
+    let mut create = |acls| crate::controller::acls::create(&mut Draft::new(&mut state), acls).map_err(|e| e.code());
+    assert_eq!(create(vec![acl("a"), acl("b")]), Err(ErrorCode::PolicyViolation));
+    assert_eq!(create(vec![acl("b"), acl("000001")]), Ok(Response::Done));
+    assert_eq!(state.image().acls().len(), ACLS_MAX);
+}
+
+#[test]
+fn nothing_is_stored_below_the_level() {
+    let mut cluster = at_level(FeatureLevel::EXACTLY_ONCE);
+    for request in [Request::CreateAcls { acls: vec![acl("a")] }, enforcing(ConfigTarget::ClusterDefault)] {
+        assert_eq!(codes(cluster.ask(request)), [Some(ErrorCode::UnsupportedVersion)]);
+    }
+}
+
+#[test]
+fn a_cluster_that_enforces_admits_no_broker_without_an_authorizer() {
+    let mut cluster = at_level(FeatureLevel::SECURITY);
+    cluster.start(joining(1, true));
+    assert_eq!(codes(cluster.ask(enforcing(ConfigTarget::Broker(NodeId(1))))), [Some(ErrorCode::InvalidRequest)]);
+    assert_eq!(codes(cluster.ask(enforcing(ConfigTarget::ClusterDefault))), [None]);
+    // A replacement of all settings that does not name the mode keeps it.
+    assert_eq!(codes(cluster.ask(altering(ConfigTarget::ClusterDefault, Wanted::Exactly(vec![])))), [None]);
+    assert_eq!(codes(cluster.ask(joining(2, true))), [Some(ErrorCode::InvalidRegistration)]);
+    cluster.start(joining(2, false));
+}
