@@ -17,6 +17,7 @@ use kafka_protocol::messages::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
 };
 use norn_core::{
+    acl::{Operation, Resource},
     metadata::Image,
     txn::{Request, TopicPartition},
 };
@@ -24,6 +25,7 @@ use norn_env::clock::Instant;
 use norn_protocol::{types::PartitionIndex, ErrorCode};
 
 use super::{
+    access::{Denied, Need},
     group::COORDINATOR_TIMEOUT,
     strings::shared_str,
     txn::{ask_coordinator, code_of, producer},
@@ -41,6 +43,9 @@ pub(super) async fn handle(
 ) -> Reply {
     let (responder, response) = (call.responder(), AddPartitionsToTxnResponse::default());
     if call.version >= BATCHED_SINCE {
+        if let Err(error) = call.access.check(Operation::ClusterAction, Resource::CLUSTER).await {
+            return call.ready(&response.with_error_code(error.code()));
+        }
         let (transactions, deadline) = (transactions.clone(), call.received + COORDINATOR_TIMEOUT);
         return Reply::Pending(Box::pin(async move {
             let (mut results, mut yielder) = (vec![], Yielder::default());
@@ -55,7 +60,14 @@ pub(super) async fn handle(
         }));
     }
     let topics = request.v3_and_below_topics;
-    let partitions = match existing(&transactions.controller.image(), &topics) {
+    let id = Resource::transactional_id(&request.v3_and_below_transactional_id);
+    if let Err(error) = call.access.check(Operation::Write, id).await {
+        return call
+            .ready(&response.with_results_by_topic_v3_and_below(results(&topics, |_, _| error.code())));
+    }
+    let denied =
+        call.access.denied(&topics, |it| Need::new(Operation::Write, Resource::topic(&it.name))).await;
+    let partitions = match existing(&transactions.controller.image(), &topics, &denied) {
         Ok(partitions) => partitions,
         Err(results) => return call.ready(&response.with_results_by_topic_v3_and_below(results)),
     };
@@ -73,7 +85,7 @@ async fn add_or_verify(
     asked: &AddPartitionsToTxnTransaction,
     deadline: Instant,
 ) -> Vec<TopicResult> {
-    let partitions = match existing(&transactions.controller.image(), &asked.topics) {
+    let partitions = match existing(&transactions.controller.image(), &asked.topics, &Denied::default()) {
         Ok(partitions) => partitions,
         Err(results) => return results,
     };
@@ -101,16 +113,21 @@ async fn ask(transactions: &TxnCoordinators, id: Arc<str>, request: Request, dea
     }
 }
 
-/// The partitions of a request, each once. If any does not exist, none is added, and the error has the results.
-fn existing(image: &Image, topics: &[Topic]) -> Result<Vec<TopicPartition>, Vec<TopicResult>> {
+/// The partitions of a request, each once. If any is denied or does not exist, none is added, and the error has the results.
+fn existing(
+    image: &Image,
+    topics: &[Topic],
+    denied: &Denied,
+) -> Result<Vec<TopicPartition>, Vec<TopicResult>> {
     let exists =
         |name: &str, index| image.topic_by_name(name).is_some_and(|topic| topic.partition(index).is_some());
     let mut partitions = BTreeSet::new();
     for topic in topics {
         let name = shared_str(&topic.name);
         for index in topic.partitions.iter().copied().map(PartitionIndex) {
-            if !exists(&name, index) {
+            if denied.contains(&name) || !exists(&name, index) {
                 return Err(results(topics, |name, index| match exists(name, index) {
+                    _ if denied.contains(name) => ErrorCode::TopicAuthorizationFailed.code(),
                     true => ErrorCode::OperationNotAttempted.code(),
                     false => ErrorCode::UnknownTopicOrPartition.code(),
                 }));

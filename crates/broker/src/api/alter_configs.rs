@@ -14,9 +14,14 @@ use super::{
     strings::str_bytes,
     Call,
 };
-use crate::{controller::Controller, server::Reply};
+use crate::{controller::Controller, security::authorizer::Authorizer, server::Reply};
 
-pub(super) async fn handle(call: Call, request: AlterConfigsRequest, controller: &Controller) -> Reply {
+pub(super) async fn handle(
+    call: Call,
+    request: AlterConfigsRequest,
+    controller: &Controller,
+    authorizer: &Authorizer,
+) -> Reply {
     let resource = |resource: &AlterConfigsResource| {
         let string = |text: &StrBytes| text.as_str().to_owned();
         let configs = resource.configs.iter();
@@ -29,7 +34,7 @@ pub(super) async fn handle(call: Call, request: AlterConfigsRequest, controller:
         }
     };
     let resources = request.resources.iter().map(resource).collect();
-    let results = alter_resources(&call, controller, resources, request.validate_only).await;
+    let results = alter_resources(&call, controller, authorizer, resources, request.validate_only).await;
     let responses = request.resources.into_iter().zip(results).map(|(resource, result)| {
         AlterConfigsResourceResponse::default()
             .with_resource_type(resource.resource_type)

@@ -2,18 +2,33 @@
 
 use std::collections::BTreeSet;
 
-use norn_core::controller::{ConfigTarget, Failure, Request, ResourceEdits, Wanted};
+use norn_core::{
+    acl::{self, Operation, MODE_SETTING},
+    controller::{ConfigOp, ConfigTarget, Failure, Request, ResourceEdits, Wanted},
+};
 use norn_protocol::{types::NodeId, ErrorCode};
 
 use super::{
+    access::{failure, Need},
+    acl_fields::no_authorizer,
     item_results::{duplicates, ItemResults},
     Call, Yielder, REQUEST_TIMEOUT,
 };
-use crate::controller::Controller;
+use crate::{controller::Controller, security::authorizer::Authorizer};
 
 /// Resource types of Kafka's `ConfigResource.Type`.
 pub(super) const TOPIC: i8 = 2;
 pub(super) const BROKER: i8 = 4;
+pub(super) const GROUP: i8 = 32;
+
+/// The resource whose ACLs guard the settings of this type and name.
+pub(super) fn acl_resource(kind: i8, name: &str) -> acl::Resource<'_> {
+    match kind {
+        TOPIC => acl::Resource::topic(name),
+        GROUP => acl::Resource::group(name),
+        _ => acl::Resource::CLUSTER,
+    }
+}
 
 /// The changes for one topic or broker.
 pub(super) struct Resource {
@@ -28,12 +43,13 @@ pub(super) struct Resource {
 pub(super) async fn alter_resources(
     call: &Call,
     controller: &Controller,
+    authorizer: &Authorizer,
     resources: Vec<Resource>,
     validate_only: bool,
 ) -> Vec<Result<(), Failure>> {
     let key = |resource: &Resource| (resource.kind, resource.name.clone());
     let duplicates: BTreeSet<(i8, String)> = duplicates(resources.iter().map(key));
-    let mut checked: Vec<Result<i8, Failure>> = Vec::with_capacity(resources.len());
+    let mut checked: Vec<Result<(i8, Option<String>), Failure>> = Vec::with_capacity(resources.len());
     let mut edits = vec![];
     let mut yielder = Yielder::default();
     for resource in resources {
@@ -41,11 +57,13 @@ pub(super) async fn alter_resources(
         checked.push(if duplicates.contains(&key(&resource)) {
             let message = "Each resource must appear at most once.".to_owned();
             Err(Failure { code: ErrorCode::InvalidRequest, message })
+        } else if let Err(denial) = resource.authorize(call, authorizer).await {
+            Err(denial)
         } else {
-            let kind = resource.kind;
+            let (kind, mode_change) = (resource.kind, resource.mode_change());
             resource.into_edits().map(|resource_edits| {
                 edits.push(resource_edits);
-                kind
+                (kind, mode_change)
             })
         });
     }
@@ -55,7 +73,13 @@ pub(super) async fn alter_resources(
     let request = Request::AlterConfigs { resources: edits, validate_only };
     let response = controller.request(request, call.received + REQUEST_TIMEOUT).await;
     let mut results = ItemResults::from(response);
-    let mut result = |kind| results.next().map_err(|failure: Failure| of_resource(kind, failure));
+    let mut result = |(kind, mode_change): (i8, Option<String>)| {
+        let result: Result<(), Failure> = results.next();
+        if let Some(what) = mode_change.filter(|_| !validate_only) {
+            call.audit_change(&authorizer.audit, result.as_ref().err(), &what);
+        }
+        result.map_err(|failure| of_resource(kind, failure))
+    };
     checked.into_iter().map(|checked| checked.and_then(&mut result)).collect()
 }
 
@@ -68,6 +92,39 @@ fn of_resource(kind: i8, failure: Failure) -> Failure {
 }
 
 impl Resource {
+    /// The mode decides whether ACLs apply at all, so its change needs the permission that a change of them needs.
+    async fn authorize(&self, call: &Call, authorizer: &Authorizer) -> Result<(), Failure> {
+        let need = Need::new(Operation::AlterConfigs, acl_resource(self.kind, &self.name));
+        if self.mode_change().is_none() {
+            return call.access.require(need).await.map_err(failure);
+        }
+        if !authorizer.is_on() {
+            return Err(no_authorizer());
+        }
+        call.access.require(need.strict()).await.map_err(failure)?;
+        call.access
+            .require(Need::new(Operation::Alter, acl::Resource::CLUSTER).strict())
+            .await
+            .map_err(failure)
+    }
+
+    /// What the changes do to the mode of the authorizers, in words for the audit log.
+    fn mode_change(&self) -> Option<String> {
+        let value = match self.changes.as_ref().ok().filter(|_| self.kind == BROKER)? {
+            Wanted::Edited(edits) => {
+                let edit = edits.iter().find(|edit| edit.name == MODE_SETTING)?;
+                edit.value.as_ref().filter(|_| edit.op != ConfigOp::Delete)
+            }
+            Wanted::Exactly(all) => all.iter().find(|(name, _)| name == MODE_SETTING)?.1.as_ref(),
+        };
+        Some(
+            value.map_or_else(
+                || format!("deleted {MODE_SETTING}"),
+                |value| format!("set {MODE_SETTING}={value}"),
+            ),
+        )
+    }
+
     fn into_edits(self) -> Result<ResourceEdits, Failure> {
         let wanted = self.changes?;
         let target = match (self.kind, self.name.as_str()) {

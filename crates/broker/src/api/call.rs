@@ -6,14 +6,18 @@ use kafka_protocol::{
     messages::ApiKey,
     protocol::{Encodable, HeaderVersion, Request},
 };
+use norn_core::controller::Failure;
 use norn_env::{
     budget::Permit,
     clock::{Duration, Instant},
 };
-use norn_protocol::{request::RequestHead, response};
+use norn_protocol::{request::RequestHead, response, ErrorCode};
 
-use super::Client;
-use crate::server::{Reply, Response};
+use super::{Access, Client};
+use crate::{
+    security::audit::Audit,
+    server::{Reply, Response},
+};
 
 /// One request, and the client that sent it.
 pub(crate) struct Call {
@@ -21,6 +25,7 @@ pub(crate) struct Call {
     pub version: i16,
     pub head: RequestHead,
     pub client: Arc<Client>,
+    pub access: Access,
     pub received: Instant,
     pub memory: FrameMemory,
 }
@@ -39,6 +44,22 @@ impl Call {
     /// Encodes the response later, when the request is already dropped.
     pub fn responder(&self) -> Responder {
         Responder { key: self.key, version: self.version, correlation: self.head.correlation }
+    }
+
+    /// Writes a change of this client to the audit log, unless `failure` says that it has not taken effect.
+    pub fn audit_change(&self, audit: &Audit, failure: Option<&Failure>, what: &str) {
+        let (principal, peer) = (self.client.principal(), self.client.peer);
+        match failure.map(|failure| failure.code) {
+            None => audit.change(principal, peer, what),
+            Some(ErrorCode::RequestTimedOut | ErrorCode::NotController) => {
+                audit.change(
+                    principal,
+                    peer,
+                    &format!("without an answer of the controller, may have {what}"),
+                );
+            }
+            Some(_) => {}
+        }
     }
 
     /// The instant by which a request with this `timeout_ms` must be answered. Negative values count as zero.

@@ -2,9 +2,10 @@
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
 };
 
+use norn_core::acl::Principal;
 use norn_env::budget::Budget;
 
 use super::fetch::sessions::FetchSessions;
@@ -14,6 +15,8 @@ pub(crate) struct Client {
     pub peer: SocketAddr,
     /// The name of the listener that accepted the connection. Responses contain the brokers' endpoints for this listener.
     pub listener: Arc<str>,
+    principal: OnceLock<Principal>,
+    anonymous: Principal,
     /// Only the Fetch responses of this connection lock it. They are made one after another.
     pub fetch_sessions: Mutex<FetchSessions>,
 }
@@ -21,6 +24,23 @@ pub(crate) struct Client {
 impl Client {
     /// `session_slots` limits the fetch sessions of all connections together.
     pub fn new(peer: SocketAddr, listener: Arc<str>, session_slots: Budget) -> Self {
-        Client { peer, listener, fetch_sessions: Mutex::new(FetchSessions::new(session_slots)) }
+        let fetch_sessions = Mutex::new(FetchSessions::new(session_slots));
+        Client {
+            peer,
+            listener,
+            principal: OnceLock::new(),
+            anonymous: Principal::anonymous(),
+            fetch_sessions,
+        }
+    }
+
+    /// Anonymous until the client has authenticated.
+    pub fn principal(&self) -> &Principal {
+        self.principal.get().unwrap_or(&self.anonymous)
+    }
+
+    /// The first principal stays for the life of the connection: its fetch sessions hold grants.
+    pub fn set_principal(&self, principal: Principal) {
+        self.principal.get_or_init(|| principal);
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     metrics::Metrics,
     nodes::Meter,
     producer_ids::ProducerIds,
-    security::sasl::Logins,
+    security::{audit::Audit, authorizer::Authorizer, sasl::Logins},
 };
 
 /// All connections share one. A handler clones the `Arc` of a component that its pending response needs.
@@ -35,6 +35,8 @@ pub(crate) struct Context {
     pub data_dirs: Arc<DataDirs>,
     pub meter: Arc<Meter>,
     pub producer_ids: Arc<ProducerIds>,
+    pub authorizer: Arc<Authorizer>,
+    pub audit: Arc<Audit>,
     /// The memory for requests and responses.
     pub budgets: Budgets,
 

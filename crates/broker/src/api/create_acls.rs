@@ -1,16 +1,75 @@
-//! CreateAcls (key 30): returns an error for each ACL, as a Kafka broker without an authorizer does.
+//! CreateAcls (key 30). The valid ACLs of a request take effect together. One that exists counts as created.
 
 use kafka_protocol::messages::{
-    create_acls_response::AclCreationResult, CreateAclsRequest, CreateAclsResponse,
+    create_acls_request::AclCreation, create_acls_response::AclCreationResult, CreateAclsRequest,
+    CreateAclsResponse,
 };
-use norn_protocol::ErrorCode;
+use norn_core::{
+    acl::{Acl, InvalidAcl, Operation, PatternType, Permission, ResourceType},
+    controller::{ControllerError, Failure, Request, ITEMS_MAX},
+};
 
-use super::{describe_acls::NO_AUTHORIZER, strings::str_bytes, Call};
-use crate::server::Reply;
+use super::{
+    acl_fields::{invalid, known, no_authorizer},
+    strings::str_bytes,
+    Call, Yielder, REQUEST_TIMEOUT,
+};
+use crate::{security::authorizer::Authorizer, server::Reply};
 
-pub(super) async fn handle(call: Call, request: CreateAclsRequest) -> Reply {
-    let result = AclCreationResult::default()
-        .with_error_code(ErrorCode::SecurityDisabled.code())
-        .with_error_message(Some(str_bytes(NO_AUTHORIZER)));
-    call.ready(&CreateAclsResponse::default().with_results(vec![result; request.creations.len()]))
+pub(super) async fn handle(call: Call, request: CreateAclsRequest, authorizer: &Authorizer) -> Reply {
+    let count = request.creations.len();
+    let results = match count {
+        _ if !authorizer.is_on() => vec![result(Some(&no_authorizer())); count],
+        ..=ITEMS_MAX => create(&call, &request.creations, authorizer).await,
+        items => vec![result(Some(&ControllerError::TooManyItems { items }.into())); count],
+    };
+    call.ready(&CreateAclsResponse::default().with_results(results))
+}
+
+async fn create(call: &Call, creations: &[AclCreation], authorizer: &Authorizer) -> Vec<AclCreationResult> {
+    let (mut read, mut yielder) = (Vec::with_capacity(creations.len()), Yielder::default());
+    for creation in creations {
+        yielder.tick().await;
+        read.push(acl_of(creation));
+    }
+    let acls: Vec<Acl> = read.iter().flatten().cloned().collect();
+    let failure = match acls.is_empty() {
+        true => None,
+        false => {
+            let created =
+                authorizer.controller.request(Request::CreateAcls { acls }, call.received + REQUEST_TIMEOUT);
+            created.await.err().map(Failure::from)
+        }
+    };
+    let mut results = Vec::with_capacity(read.len());
+    for acl in read {
+        yielder.tick().await;
+        results.push(match acl {
+            Ok(acl) => {
+                call.audit_change(&authorizer.audit, failure.as_ref(), &format!("created the ACL {acl}"));
+                result(failure.as_ref())
+            }
+            Err(error) => result(Some(&invalid(error))),
+        });
+    }
+    results
+}
+
+fn acl_of(creation: &AclCreation) -> Result<Acl, InvalidAcl> {
+    let acl = Acl {
+        resource_type: known("resourceType", creation.resource_type, ResourceType::from_code)?,
+        pattern: known("patternType", creation.resource_pattern_type, PatternType::from_code)?,
+        name: creation.resource_name.as_str().to_owned(),
+        principal: creation.principal.as_str().to_owned(),
+        host: creation.host.as_str().to_owned(),
+        operation: known("operation", creation.operation, Operation::from_code)?,
+        permission: known("permissionType", creation.permission_type, Permission::from_code)?,
+    };
+    acl.validate().map(|()| acl)
+}
+
+fn result(failure: Option<&Failure>) -> AclCreationResult {
+    AclCreationResult::default()
+        .with_error_code(failure.map_or(0, |failure| failure.code.code()))
+        .with_error_message(failure.map(|failure| str_bytes(&failure.message)))
 }

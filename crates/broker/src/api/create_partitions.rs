@@ -5,10 +5,14 @@ use kafka_protocol::messages::{
     create_partitions_response::CreatePartitionsTopicResult,
     CreatePartitionsRequest, CreatePartitionsResponse,
 };
-use norn_core::controller::{Failure, PartitionsToCreate, Request};
+use norn_core::{
+    acl::{Operation, Resource},
+    controller::{Failure, PartitionsToCreate, Request},
+};
 use norn_protocol::{types::NodeId, ErrorCode};
 
 use super::{
+    access::{failure, Need},
     item_results::{duplicates, ItemResults},
     strings::str_bytes,
     topics::{open_deadline, warn_if_limited},
@@ -24,15 +28,23 @@ pub(super) async fn handle(
 ) -> Reply {
     let deadline = call.deadline(request.timeout_ms);
     let duplicates = duplicates(request.topics.iter().map(|topic| topic.name.as_str()));
+    let denied = call
+        .access
+        .denied(&request.topics, |it| Need::new(Operation::Alter, Resource::topic(&it.name)))
+        .await;
     let mut topics = Vec::with_capacity(request.topics.len());
     let mut yielder = Yielder::default();
     for topic in request.topics.iter().filter(|topic| !duplicates.contains(topic.name.as_str())) {
         yielder.tick().await;
-        topics.push(partitions_to_create(topic));
+        topics.extend((!denied.contains(&topic.name)).then(|| partitions_to_create(topic)));
     }
-    let create = Request::CreatePartitions { topics, validate_only: request.validate_only };
-    let response = controller.request_with(creator.log_capacity(), create, deadline).await;
-    let mut item_results = ItemResults::from(response);
+    let mut item_results = match topics.is_empty() {
+        true => ItemResults::Each(vec![].into_iter()),
+        false => {
+            let create = Request::CreatePartitions { topics, validate_only: request.validate_only };
+            ItemResults::from(controller.request_with(creator.log_capacity(), create, deadline).await)
+        }
+    };
     let results: Vec<Result<(), Failure>> = request
         .topics
         .iter()
@@ -41,6 +53,7 @@ pub(super) async fn handle(
                 let message = "Duplicate topic in request.".to_owned();
                 Err(Failure { code: ErrorCode::InvalidRequest, message })
             }
+            false if denied.contains(&topic.name) => Err(failure(ErrorCode::TopicAuthorizationFailed)),
             false => item_results.next(),
         })
         .collect();

@@ -6,6 +6,7 @@ use kafka_protocol::messages::{
     CreateTopicsRequest, CreateTopicsResponse,
 };
 use norn_core::{
+    acl::{Operation, Resource},
     controller::{self, CreatedTopic, Failure},
     metadata::{ConfigMap, Image, TOPIC_CONFIGS},
 };
@@ -16,6 +17,7 @@ use norn_protocol::{
 };
 
 use super::{
+    access::{Alternative, Need},
     item_results::{duplicates, ItemResults},
     strings::str_bytes,
     topics::{new_topic_id, open_deadline, CreateOptions},
@@ -35,11 +37,12 @@ pub(super) async fn handle(
 ) -> Reply {
     let deadline = call.deadline(request.timeout_ms);
     let duplicates = duplicates(request.topics.iter().map(|topic| topic.name.as_str()));
+    let denied = call.access.denied(&request.topics, need).await;
     let mut topics = Vec::with_capacity(request.topics.len());
     let mut yielder = Yielder::default();
     for topic in request.topics.iter().filter(|topic| !duplicates.contains(topic.name.as_str())) {
         yielder.tick().await;
-        topics.push(creatable(topic));
+        topics.extend((!denied.contains(&topic.name)).then(|| creatable(topic)));
     }
     let options = CreateOptions { validate_only: request.validate_only, protect_internal: true, deadline };
     let mut item_results = ItemResults::from(creator.create_topics(topics, options).await);
@@ -52,6 +55,10 @@ pub(super) async fn handle(
                     format!("Create topics request from client contains multiple entries for {name}");
                 Err(Failure { code: ErrorCode::InvalidRequest, message })
             }
+            false if denied.contains(name) => Err(Failure {
+                code: ErrorCode::TopicAuthorizationFailed,
+                message: "Authorization failed.".to_owned(),
+            }),
             false => item_results.next(),
         });
     }
@@ -68,19 +75,38 @@ pub(super) async fn handle(
     let respond = |(topic, result): (&CreatableTopic, Result<CreatedTopic, Failure>)| {
         let response = CreatableTopicResult::default().with_name(topic.name.clone());
         match result {
-            Ok(topic) => created_response(effective_config, &image, response, topic),
-            Err(failure) => response
-                .with_error_code(failure.code.code())
-                .with_error_message(Some(str_bytes(&failure.message)))
-                .with_num_partitions(-1)
-                .with_replication_factor(-1)
-                .with_configs(Some(vec![])),
+            Ok(created) if call.access.permits(Operation::DescribeConfigs, Resource::topic(&topic.name)) => {
+                created_response(effective_config, &image, response, created)
+            }
+            Ok(created) => without_configs(response, &created),
+            Err(failure) => failed(response, &failure),
         }
     };
     task::compute(request.topics.len() > TOPICS_AT_ONCE, || {
         let responses = request.topics.iter().zip(results).map(respond);
         call.ready(&CreateTopicsResponse::default().with_topics(responses.collect()))
     })
+}
+
+fn need(topic: &CreatableTopic) -> Need<'_> {
+    Need::new(Operation::Create, Resource::topic(&topic.name)).or(Alternative::OnCluster(Operation::Create))
+}
+
+fn failed(response: CreatableTopicResult, failure: &Failure) -> CreatableTopicResult {
+    response
+        .with_error_code(failure.code.code())
+        .with_error_message(Some(str_bytes(&failure.message)))
+        .with_num_partitions(-1)
+        .with_replication_factor(-1)
+        .with_configs(Some(vec![]))
+}
+
+/// The response for a client that may create the topic, but not see its settings.
+fn without_configs(response: CreatableTopicResult, topic: &CreatedTopic) -> CreatableTopicResult {
+    response
+        .with_error_message(None)
+        .with_topic_id(topic.id.0)
+        .with_topic_config_error_code(ErrorCode::TopicAuthorizationFailed.code())
 }
 
 fn creatable(topic: &CreatableTopic) -> controller::CreatableTopic {

@@ -3,7 +3,10 @@
 use kafka_protocol::messages::{
     delete_groups_response::DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
 };
-use norn_core::group::{Event, Response};
+use norn_core::{
+    acl::{Operation, Resource},
+    group::{Event, Response},
+};
 use norn_protocol::ErrorCode;
 
 use super::{error_code, group::COORDINATOR_TIMEOUT, strings::shared_str, Call, Yielder};
@@ -19,7 +22,8 @@ pub(super) async fn handle(call: Call, request: DeleteGroupsRequest, coordinator
     for name in request.groups_names {
         yielder.tick().await;
         let group_id = shared_str(&name.0);
-        let response = match coordinators.of(&group_id) {
+        let allowed = call.access.check(Operation::Delete, Resource::group(&group_id)).await;
+        let response = match allowed.and_then(|()| coordinators.of(&group_id)) {
             Ok(coordinator) => {
                 coordinator.submit(deadline, |slot| Event::DeleteGroup { slot, group_id }).await
             }

@@ -4,17 +4,22 @@ use kafka_protocol::messages::{
     delete_records_response::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult},
     DeleteRecordsRequest, DeleteRecordsResponse,
 };
+use norn_core::acl::{Operation, Resource};
 use norn_env::clock;
 use norn_protocol::{
     types::{Offset, TopicId},
     ErrorCode,
 };
 
-use super::{partition_lookup::PartitionLookup, Call, Replicas};
+use super::{access::Need, partition_lookup::PartitionLookup, Call, Replicas};
 use crate::server::Reply;
 
 pub(super) async fn handle(call: Call, request: DeleteRecordsRequest, replicas: &Replicas) -> Reply {
     let deadline = call.deadline_of_replicas(request.timeout_ms);
+    let denied = call
+        .access
+        .denied(&request.topics, |it| Need::new(Operation::Delete, Resource::topic(&it.name)))
+        .await;
     let lookup = PartitionLookup::new(replicas);
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
@@ -22,6 +27,7 @@ pub(super) async fn handle(call: Call, request: DeleteRecordsRequest, replicas: 
         for requested in topic.partitions {
             let index = requested.partition_index;
             let submitted = match lookup.resolve(Some(topic.name.as_str()), TopicId::NONE, index) {
+                _ if denied.contains(&topic.name) => Err(ErrorCode::TopicAuthorizationFailed),
                 Ok(partition) if partition.is_internal() => Err(ErrorCode::InvalidTopicException),
                 Ok(partition) => partition.delete_records(Offset(requested.offset), deadline).await,
                 Err(error) => Err(error),

@@ -9,13 +9,19 @@ use kafka_protocol::messages::{
     delete_topics_response::DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse, TopicName,
 };
 use norn_core::{
+    acl::{Operation, Resource},
     controller::{Failure, Request},
-    metadata::Topic,
+    metadata::{Image, Topic},
 };
 use norn_env::clock::Instant;
 use norn_protocol::{types::TopicId, ErrorCode};
 
-use super::{item_results::ItemResults, strings::str_bytes, Call};
+use super::{
+    access::{failure, Alternative, Need},
+    item_results::ItemResults,
+    strings::str_bytes,
+    Call, Yielder,
+};
 use crate::{config::Config, controller::Controller, server::Reply};
 
 /// From this version on, clients know the error TOPIC_DELETION_DISABLED.
@@ -40,7 +46,9 @@ pub(super) async fn handle(
         Ok(image) => image,
         Err(error) => return call.ready(&all_failed(keys, &error.into())),
     };
+    let (keys, denied) = authorize(&call, &image, keys).await;
     let (keys, mut responses) = validate(keys, |name| image.topic_by_name(name).map(|topic| topic.id));
+    responses.extend(denied);
     let topics: Vec<Option<Arc<Topic>>> = keys
         .iter()
         .map(|(name, id)| match name {
@@ -82,6 +90,45 @@ pub(super) async fn handle(
         });
     }
     call.ready(&DeleteTopicsResponse::default().with_responses(responses))
+}
+
+/// Returns the keys that may go on, and an error response for each other one. As in Kafka, only a client that may describe a topic
+/// learns that it is missing, or which name its id has.
+async fn authorize(
+    call: &Call,
+    image: &Image,
+    keys: Vec<TopicKey>,
+) -> (Vec<TopicKey>, Vec<DeletableTopicResult>) {
+    let (mut allowed, mut denied, mut yielder) = (vec![], BTreeMap::new(), Yielder::default());
+    for (name, id) in keys {
+        yielder.tick().await;
+        let existing = name.as_ref().map_or_else(|| image.topic(id), |name| image.topic_by_name(name));
+        let existing = existing.map(|topic| &*topic.name);
+        let mut checked = Ok(());
+        if let Some(name) = &name {
+            checked = call.access.require(need(Operation::Describe, name)).await;
+        }
+        if let (Ok(()), Some(name)) = (checked, existing) {
+            checked = call.access.require(need(Operation::Delete, name)).await;
+        }
+        let Err(error) = checked else {
+            allowed.push((name, id));
+            continue;
+        };
+        let described =
+            existing.filter(|name| call.access.permits(Operation::Describe, Resource::topic(name)));
+        let response = DeletableTopicResult::default()
+            .with_name(name.clone().or(described.map(|name| TopicName(str_bytes(name)))))
+            .with_topic_id(id.0)
+            .with_error_code(error.code())
+            .with_error_message(Some(str_bytes(&failure(error).message)));
+        denied.insert((name, id), response);
+    }
+    (allowed, denied.into_values().collect())
+}
+
+fn need(operation: Operation, topic: &str) -> Need<'_> {
+    Need::new(operation, Resource::topic(topic)).or(Alternative::OnCluster(Operation::Delete))
 }
 
 fn all_failed(keys: Vec<TopicKey>, failure: &Failure) -> DeleteTopicsResponse {

@@ -7,10 +7,13 @@ use kafka_protocol::messages::{
     describe_cluster_response::DescribeClusterBroker, BrokerId, DescribeClusterRequest,
     DescribeClusterResponse,
 };
-use norn_core::{health::Subject, operations};
+use norn_core::{
+    acl::{Operation, Resource},
+    health::Subject,
+};
 use norn_protocol::ErrorCode;
 
-use super::{strings::str_bytes, Call};
+use super::{access::failure, strings::str_bytes, Call};
 use crate::{controller::Controller, server::Reply, CONTROLLERS_TAG, TROUBLES_TAG};
 
 /// Endpoint types. Only brokers can be described, as controllers have no listener for clients.
@@ -38,6 +41,13 @@ pub(super) async fn handle(
             .with_endpoint_type(BROKERS);
         return call.ready(&response);
     }
+    // As in Kafka, each client may see the brokers. Troubles name topics and paths.
+    if request.unknown_tagged_fields.contains_key(&TROUBLES_TAG) {
+        if let Err(error) = call.access.check(Operation::Describe, Resource::CLUSTER).await {
+            let response = DescribeClusterResponse::default().with_error_code(error.code());
+            return call.ready(&response.with_error_message(Some(str_bytes(&failure(error).message))));
+        }
+    }
     let image = controller.image();
     let included = image.brokers().filter(|broker| !broker.fenced || request.include_fenced_brokers);
     let brokers = included.filter_map(|broker| {
@@ -57,10 +67,9 @@ pub(super) async fn handle(
             .with_controller_id(BrokerId(controller.node().0))
             .with_brokers(brokers.collect())
             .with_unknown_tagged_fields(troubles(&request, controller))
-            .with_cluster_authorized_operations(operations::if_asked(
-                request.include_cluster_authorized_operations,
-                operations::CLUSTER,
-            )),
+            .with_cluster_authorized_operations(
+                call.access.operations(request.include_cluster_authorized_operations, Resource::CLUSTER),
+            ),
     )
 }
 

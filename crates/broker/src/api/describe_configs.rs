@@ -9,12 +9,16 @@ use kafka_protocol::messages::{
     },
     DescribeConfigsRequest, DescribeConfigsResponse,
 };
-use norn_core::metadata::{ConfigSource, SetAt, TOPIC_CONFIGS};
+use norn_core::{
+    acl::Operation,
+    metadata::{ConfigSource, SetAt, TOPIC_CONFIGS},
+};
 use norn_env::task;
 use norn_protocol::ErrorCode;
 
 use super::{
-    alter_resources::{BROKER, TOPIC},
+    access::failure,
+    alter_resources::{acl_resource, BROKER, GROUP, TOPIC},
     strings::str_bytes,
     Call, Yielder,
 };
@@ -28,7 +32,6 @@ use crate::{
 /// Types of resources (Kafka's `ConfigResource.Type`).
 const BROKER_LOGGER: i8 = 8;
 const CLIENT_METRICS: i8 = 16;
-const GROUP: i8 = 32;
 
 pub(super) async fn handle(
     call: Call,
@@ -51,7 +54,12 @@ pub(super) async fn handle(
         let result = DescribeConfigsResult::default()
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name.clone());
-        results.push(match settings_of(controller, config, effective_config, resource) {
+        let guarded = acl_resource(resource.resource_type, &resource.resource_name);
+        let settings = match call.access.check(Operation::DescribeConfigs, guarded).await {
+            Ok(()) => settings_of(controller, config, effective_config, resource),
+            Err(error) => Err((error, failure(error).message)),
+        };
+        results.push(match settings {
             Ok(settings) => {
                 let is_requested = |name: &str| keys.is_empty() || keys.contains(name);
                 let requested = settings.into_iter().filter(|setting| is_requested(setting.name));

@@ -6,7 +6,10 @@ use kafka_protocol::messages::{
     describe_groups_response::{DescribedGroup, DescribedGroupMember},
     DescribeGroupsRequest, DescribeGroupsResponse, GroupId,
 };
-use norn_core::{group::DescribedGroup as Described, operations};
+use norn_core::{
+    acl::{Resource, OPERATIONS_NOT_ASKED},
+    group::DescribedGroup as Described,
+};
 use norn_protocol::ErrorCode;
 
 use super::{
@@ -26,17 +29,19 @@ pub(super) async fn handle(
 ) -> Reply {
     let (responder, coordinators, deadline) =
         (call.responder(), coordinators.clone(), call.received + COORDINATOR_TIMEOUT);
+    let access = call.access.clone();
     Reply::Pending(Box::pin(async move {
         let ids = request.groups.iter().map(|group| shared_str(&group.0)).collect();
         let results =
-            query_groups(&coordinators, deadline, ids, |state, group| state.describe_group(group)).await;
+            query_groups(&access, &coordinators, deadline, ids, |state, group| state.describe_group(group))
+                .await;
         let (mut groups, mut yielder) = (Vec::with_capacity(results.len()), Yielder::default());
         for (group, result) in results {
             yielder.tick().await;
             let response = DescribedGroup::default()
                 .with_group_id(GroupId(str_bytes(&group)))
-                .with_authorized_operations(operations::NOT_ASKED);
-            let allowed = operations::if_asked(request.include_authorized_operations, operations::GROUP);
+                .with_authorized_operations(OPERATIONS_NOT_ASKED);
+            let allowed = access.operations(request.include_authorized_operations, Resource::group(&group));
             groups.push(match result {
                 Ok(Some(group)) => fill(response.with_authorized_operations(allowed), group),
                 Ok(None) if responder.version >= NOT_FOUND_SINCE => {

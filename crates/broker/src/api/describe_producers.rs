@@ -8,11 +8,15 @@ use kafka_protocol::messages::{
     describe_producers_response::{PartitionResponse, ProducerState, TopicResponse},
     DescribeProducersRequest, DescribeProducersResponse, ProducerId,
 };
+use norn_core::acl::{Operation, Resource};
 use norn_env::clock::{self, Instant};
 use norn_protocol::{layout::ELEMENTS_MAX, topic, types::TopicId, ErrorCode};
 
 use super::{
-    partition_lookup::PartitionLookup, strings::str_bytes, Call, Replicas, Yielder, REQUEST_TIMEOUT,
+    access::{failure, Denied, Need},
+    partition_lookup::PartitionLookup,
+    strings::str_bytes,
+    Call, Replicas, Yielder, REQUEST_TIMEOUT,
 };
 use crate::{partition::Partition, server::Reply};
 
@@ -20,12 +24,14 @@ use crate::{partition::Partition, server::Reply};
 const PRODUCERS_MAX: usize = ELEMENTS_MAX;
 
 pub(super) async fn handle(call: Call, request: DescribeProducersRequest, replicas: &Arc<Replicas>) -> Reply {
+    let denied =
+        call.access.denied(&request.topics, |it| Need::new(Operation::Read, Resource::topic(&it.name))).await;
     let (responder, replicas) = (call.responder(), replicas.clone());
     Reply::Pending(Box::pin(async move {
         // The time begins when the connection's earlier responses are complete.
         let deadline = clock::now() + REQUEST_TIMEOUT;
         let mut description =
-            Description { replicas, deadline, producers_left: PRODUCERS_MAX, seen: BTreeSet::new() };
+            Description { replicas, denied, deadline, producers_left: PRODUCERS_MAX, seen: BTreeSet::new() };
         let (mut topics, mut yielder) = (Vec::with_capacity(request.topics.len()), Yielder::default());
         for topic in request.topics {
             topics.push(description.topic(topic, &mut yielder).await);
@@ -37,6 +43,7 @@ pub(super) async fn handle(call: Call, request: DescribeProducersRequest, replic
 /// The state of one request.
 struct Description {
     replicas: Arc<Replicas>,
+    denied: Denied,
     deadline: Instant,
     /// How many more producers the response may contain.
     producers_left: usize,
@@ -49,6 +56,10 @@ impl Description {
         let name = request.name.as_str();
         let topic_error = match topic::validate(name) {
             Err(error) => Some((ErrorCode::InvalidTopicException, error.to_string())),
+            Ok(()) if self.denied.contains(name) => {
+                let denial = failure(ErrorCode::TopicAuthorizationFailed);
+                Some((denial.code, denial.message))
+            }
             Ok(()) if self.replicas.controller.image().topic_by_name(name).is_none() => {
                 let message = "This server does not host this topic-partition.".to_owned();
                 Some((ErrorCode::UnknownTopicOrPartition, message))

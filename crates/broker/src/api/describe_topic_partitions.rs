@@ -10,9 +10,9 @@ use kafka_protocol::messages::{
     BrokerId, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, TopicName,
 };
 use norn_core::{
+    acl::{Operation, Resource},
     admin::Pager,
     metadata::{Partition, Topic},
-    operations,
 };
 use norn_protocol::{topic, types::PartitionIndex, ErrorCode};
 
@@ -32,16 +32,23 @@ pub(super) async fn handle(
         Err(error) => return call.ready(&error_response(&request, error)),
     };
     let view = ListenerView { image: &image, listener: &call.client.listener };
+    let operations = |name: &str| call.access.operations(true, Resource::topic(name));
     let first = start.as_ref().map_or_else(String::new, |(name, _)| name.clone());
     let mut pager = Pager::new(start, request.response_partition_limit);
     let (mut topics, mut yielder) = (vec![], Yielder::default());
     if request.topics.is_empty() {
         for topic in image.topics_by_name_from(&first) {
             yielder.tick().await;
+            if !call.access.permits(Operation::Describe, Resource::topic(&topic.name)) {
+                continue;
+            }
             if !pager.begin(&topic.name) {
                 break;
             }
-            topics.push(existing_topic(topic, &mut pager, view));
+            topics.push(
+                existing_topic(topic, &mut pager, view)
+                    .with_topic_authorized_operations(operations(&topic.name)),
+            );
         }
     } else {
         let names: BTreeSet<&str> = request.topics.iter().map(|topic| topic.name.as_str()).collect();
@@ -50,9 +57,13 @@ pub(super) async fn handle(
             if !pager.begin(name) {
                 break;
             }
-            topics.push(match image.topic_by_name(name) {
-                Some(topic) => existing_topic(topic, &mut pager, view),
-                None => unknown_topic(name),
+            let allowed = call.access.check(Operation::Describe, Resource::topic(name)).await;
+            topics.push(match (allowed, image.topic_by_name(name)) {
+                (Err(error), _) => failed_topic(name, error),
+                (Ok(()), Some(topic)) => {
+                    existing_topic(topic, &mut pager, view).with_topic_authorized_operations(operations(name))
+                }
+                (Ok(()), None) => unknown_topic(name).with_topic_authorized_operations(operations(name)),
             });
         }
     }
@@ -92,10 +103,13 @@ fn unknown_topic(name: &str) -> DescribeTopicPartitionsResponseTopic {
         Ok(()) => ErrorCode::UnknownTopicOrPartition,
         Err(_) => ErrorCode::InvalidTopicException,
     };
+    failed_topic(name, error)
+}
+
+fn failed_topic(name: &str, error: ErrorCode) -> DescribeTopicPartitionsResponseTopic {
     DescribeTopicPartitionsResponseTopic::default()
         .with_name(Some(TopicName(str_bytes(name))))
         .with_error_code(error.code())
-        .with_topic_authorized_operations(operations::TOPIC)
 }
 
 fn existing_topic(
@@ -111,7 +125,6 @@ fn existing_topic(
         .with_topic_id(topic.id.0)
         .with_is_internal(topic.is_internal())
         .with_partitions(partitions.collect())
-        .with_topic_authorized_operations(operations::TOPIC)
 }
 
 fn partition(

@@ -9,14 +9,17 @@ use kafka_protocol::messages::{
     describe_transactions_response::{TopicData, TransactionState},
     DescribeTransactionsRequest, DescribeTransactionsResponse, ProducerId, TopicName,
 };
-use norn_core::txn::Transaction;
+use norn_core::{
+    acl::{Operation, Resource},
+    txn::Transaction,
+};
 use norn_env::clock::Instant;
 use norn_protocol::ErrorCode;
 
 use super::{
     group::COORDINATOR_TIMEOUT,
     strings::{shared_str, str_bytes},
-    Call, Yielder,
+    Access, Call, Yielder,
 };
 use crate::{
     coordinator::{await_response, TxnCoordinators, TxnMachine},
@@ -30,6 +33,7 @@ pub(super) async fn handle(
 ) -> Reply {
     let (responder, transactions, deadline) =
         (call.responder(), transactions.clone(), call.received + COORDINATOR_TIMEOUT);
+    let access = call.access.clone();
     Reply::Pending(Box::pin(async move {
         let (mut states, mut seen, mut yielder) = (vec![], BTreeSet::new(), Yielder::default());
         for id in request.transactional_ids {
@@ -37,8 +41,8 @@ pub(super) async fn handle(
             // Repetitions would multiply a long description.
             let name = shared_str(&id);
             if seen.insert(name.clone()) {
-                let state = match find(&transactions, name, deadline).await {
-                    Ok(txn) => described(&txn),
+                let state = match find(&access, &transactions, name, deadline).await {
+                    Ok(txn) => described(&access, &txn),
                     Err(error) => TransactionState::default().with_error_code(error.code()),
                 };
                 states.push(state.with_transactional_id(id));
@@ -49,10 +53,12 @@ pub(super) async fn handle(
 }
 
 async fn find(
+    access: &Access,
     transactions: &TxnCoordinators,
     id: Arc<str>,
     deadline: Instant,
 ) -> Result<Transaction, ErrorCode> {
+    access.check(Operation::Describe, Resource::transactional_id(&id)).await?;
     if id.is_empty() {
         return Err(ErrorCode::InvalidRequest);
     }
@@ -62,11 +68,12 @@ async fn find(
     await_response(response, deadline).await??.ok_or(ErrorCode::TransactionalIdNotFound)
 }
 
-fn described(txn: &Transaction) -> TransactionState {
+fn described(access: &Access, txn: &Transaction) -> TransactionState {
     let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
     for (topic, index) in txn.partitions.iter() {
         topics.entry(topic).or_default().push(index.0);
     }
+    topics.retain(|name, _| access.permits(Operation::Describe, Resource::topic(name)));
     let topic = |(name, indexes)| {
         TopicData::default().with_topic(TopicName(str_bytes(name))).with_partitions(indexes)
     };

@@ -6,11 +6,20 @@ use kafka_protocol::messages::{
     find_coordinator_response::Coordinator, BrokerId, FindCoordinatorRequest, FindCoordinatorResponse,
 };
 use kafka_protocol::protocol::StrBytes;
-use norn_core::{controller::Failure, group, metadata::Image, txn::TRANSACTION_STATE_TOPIC};
+use norn_core::{
+    acl::{Operation, Resource},
+    controller::Failure,
+    group,
+    metadata::Image,
+    txn::TRANSACTION_STATE_TOPIC,
+};
 use norn_env::clock::Duration;
 use norn_protocol::{types::NodeId, ErrorCode};
 
-use super::{Call, TopicCreator, Yielder};
+use super::{
+    access::{self, Denied, Need},
+    Call, TopicCreator, Yielder,
+};
 use crate::{controller::Controller, coordinator::OFFSETS_TOPIC, server::Reply, transactions::require_level};
 
 const KEY_GROUP: i8 = 0;
@@ -30,10 +39,19 @@ pub(super) async fn handle(
     creator: &TopicCreator,
 ) -> Reply {
     let keys = if call.version >= 4 { request.coordinator_keys.clone() } else { vec![request.key.clone()] };
-    let topic = prepare_topic(&call, request.key_type, controller, creator).await;
+    let (denied, denial) = denied_keys(&call, request.key_type, &keys).await;
+    // A client without any permission must not create the topic.
+    let topic = match !keys.is_empty() && keys.iter().all(|key| denied.contains(key)) {
+        true => Err(denial.clone()),
+        false => prepare_topic(&call, request.key_type, controller, creator).await,
+    };
     controller.await_elections().await;
     let topic = topic.map(|name| (controller.image_for_clients(), name));
-    let coordinators = coordinators(keys, topic, &call.client.listener).await;
+    let mut coordinators = coordinators(keys, topic, &call.client.listener).await;
+    let message = StrBytes::from_string(denial.message);
+    for coordinator in coordinators.iter_mut().filter(|coordinator| denied.contains(&coordinator.key)) {
+        *coordinator = not_found(coordinator.key.clone(), denial.code.code(), &message);
+    }
     if call.version >= 4 {
         return call.ready(&FindCoordinatorResponse::default().with_coordinators(coordinators));
     }
@@ -47,6 +65,20 @@ pub(super) async fn handle(
             .with_port(coordinator.port),
         None => response.with_error_code(ErrorCode::InvalidRequest.code()),
     })
+}
+
+/// The keys that the client may not describe, and their error.
+async fn denied_keys(call: &Call, key_type: i8, keys: &[StrBytes]) -> (Denied, Failure) {
+    if key_type == KEY_TRANSACTION {
+        let denied =
+            call.access.denied(keys, |id| Need::new(Operation::Describe, Resource::transactional_id(id)));
+        (denied.await, access::failure(ErrorCode::TransactionalIdAuthorizationFailed))
+    } else {
+        // Each other type is an error for all clients.
+        let groups = if key_type == KEY_GROUP { keys } else { &[] };
+        let denied = call.access.denied(groups, |id| Need::new(Operation::Describe, Resource::group(id)));
+        (denied.await, access::failure(ErrorCode::GroupAuthorizationFailed))
+    }
 }
 
 /// The name of the topic for this kind of key, once it exists. The connection reads no further request until then.
@@ -114,20 +146,21 @@ async fn coordinators(
     for key in keys {
         yielder.tick().await;
         let found = topic.as_ref().ok().and_then(|(image, name)| coordinator_of(&key, image, name, listener));
-        let coordinator = Coordinator::default().with_key(key);
         coordinators.push(match found {
-            Some((node, host, port)) => coordinator
+            Some((node, host, port)) => Coordinator::default()
+                .with_key(key)
                 .with_node_id(BrokerId(node.0))
                 .with_host(StrBytes::from_string(host.to_owned()))
                 .with_port(i32::from(port)),
-            None => coordinator
-                .with_error_code(code)
-                .with_error_message(Some(message.clone()))
-                .with_node_id(BrokerId(-1))
-                .with_port(-1),
+            None => not_found(key, code, &message),
         });
     }
     coordinators
+}
+
+fn not_found(key: StrBytes, code: i16, message: &StrBytes) -> Coordinator {
+    let failed = Coordinator::default().with_error_code(code).with_error_message(Some(message.clone()));
+    failed.with_key(key).with_node_id(BrokerId(-1)).with_port(-1)
 }
 
 #[cfg(test)]

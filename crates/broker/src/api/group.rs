@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use norn_core::{
+    acl::{Operation, Resource},
     group::{Coordinator, Event, OffsetsResponse, Response, Slot},
     metadata::Image,
 };
@@ -14,7 +15,7 @@ use norn_env::{
 use norn_protocol::{types::PartitionIndex, ErrorCode};
 use tokio::sync::oneshot;
 
-use super::{error_code, strings::shared_str, Call, Yielder, REQUEST_TIMEOUT};
+use super::{access::Denied, error_code, strings::shared_str, Access, Call, Yielder, REQUEST_TIMEOUT};
 use crate::{
     coordinator::{await_response, Coordinators},
     server::{self, Reply},
@@ -130,9 +131,15 @@ pub(super) struct PartitionResults {
     by_topic: BTreeMap<Arc<str>, BTreeMap<PartitionIndex, Option<ErrorCode>>>,
     /// The error of a chunk to which the coordinator did not respond.
     pub chunk_error: Option<ErrorCode>,
+    /// Topics that the coordinator did not get, since the client may not read them.
+    denied: Denied,
 }
 
 impl PartitionResults {
+    pub fn without(denied: Denied) -> PartitionResults {
+        PartitionResults { denied, ..PartitionResults::default() }
+    }
+
     pub async fn add(&mut self, response: OffsetsResponse) {
         let mut yielder = Yielder::default();
         for (topic, outcomes) in response.topics {
@@ -153,12 +160,13 @@ impl PartitionResults {
         partitions: impl Iterator<Item = i32>,
         yielder: &mut Yielder,
     ) -> Vec<(i32, i16)> {
-        let existing = image.topic_by_name(topic);
+        let (existing, is_denied) = (image.topic_by_name(topic), self.denied.contains(topic));
         let mut codes = Vec::with_capacity(partitions.size_hint().0);
         for index in partitions {
             yielder.tick().await;
             let partition = PartitionIndex(index);
             let error = match existing.and_then(|topic| topic.partition(partition)) {
+                _ if is_denied => Some(ErrorCode::TopicAuthorizationFailed),
                 Some(_) => self.error(topic, partition),
                 None => Some(ErrorCode::UnknownTopicOrPartition),
             };
@@ -173,8 +181,9 @@ impl PartitionResults {
     }
 }
 
-/// Queries the coordinator of each group, one after another.
+/// Queries the coordinator of each group that the client may describe, one after another.
 pub(super) async fn query_groups<T: Send + 'static>(
+    access: &Access,
     coordinators: &Coordinators,
     deadline: Instant,
     groups: Vec<Arc<str>>,
@@ -184,7 +193,8 @@ pub(super) async fn query_groups<T: Send + 'static>(
     let mut yielder = Yielder::default();
     for group in groups {
         yielder.tick().await;
-        let result = match coordinators.of(&group) {
+        let allowed = access.check(Operation::Describe, Resource::group(&group)).await;
+        let result = match allowed.and_then(|()| coordinators.of(&group)) {
             Ok(coordinator) => {
                 let (query, group) = (query.clone(), group.clone());
                 match coordinator.query(deadline, move |state| query(state, &group)).await {

@@ -13,12 +13,13 @@ use super::{
     strings::str_bytes,
     Call,
 };
-use crate::{controller::Controller, server::Reply};
+use crate::{controller::Controller, security::authorizer::Authorizer, server::Reply};
 
 pub(super) async fn handle(
     call: Call,
     request: IncrementalAlterConfigsRequest,
     controller: &Controller,
+    authorizer: &Authorizer,
 ) -> Reply {
     let resource = |resource: &AlterConfigsResource| Resource {
         kind: resource.resource_type,
@@ -26,7 +27,7 @@ pub(super) async fn handle(
         changes: edits(resource).map(Wanted::Edited),
     };
     let resources = request.resources.iter().map(resource).collect();
-    let results = alter_resources(&call, controller, resources, request.validate_only).await;
+    let results = alter_resources(&call, controller, authorizer, resources, request.validate_only).await;
     let responses = request.resources.into_iter().zip(results).map(|(resource, result)| {
         AlterConfigsResourceResponse::default()
             .with_resource_type(resource.resource_type)

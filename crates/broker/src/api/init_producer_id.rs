@@ -2,11 +2,15 @@
 //! transactional one gets the next epoch of its transactional id, which fences earlier producers and aborts their transaction.
 
 use kafka_protocol::messages::{InitProducerIdRequest, InitProducerIdResponse, ProducerId};
-use norn_core::txn::{Producer, Request};
+use norn_core::{
+    acl::{Operation, Resource},
+    txn::{Producer, Request},
+};
 use norn_env::clock::Duration;
 use norn_protocol::{types::ProducerEpoch, ErrorCode};
 
 use super::{
+    access::{Alternative, Need},
     txn::{ask_coordinator, code_of, producer, NO_PRODUCER},
     Call,
 };
@@ -29,6 +33,13 @@ pub(super) async fn handle(
             .with_error_code(code_of(&outcome, responder.version >= FENCED_SINCE));
         responder.respond(&response.with_producer_id(ProducerId(id.0)).with_producer_epoch(epoch.0))
     };
+    let need = match &request.transactional_id {
+        Some(id) => Need::new(Operation::Write, Resource::transactional_id(id)),
+        None => Need::new(Operation::IdempotentWrite, Resource::CLUSTER).or(Alternative::WriteAnyTopic),
+    };
+    if let Err(error) = call.access.require(need).await {
+        return Reply::Ready(encode(Err(error)));
+    }
     if (request.producer_id.0 == -1) != (request.producer_epoch == -1) {
         return Reply::Ready(encode(Err(ErrorCode::InvalidRequest)));
     }

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use kafka_protocol::messages::{
     list_groups_response::ListedGroup, GroupId, ListGroupsRequest, ListGroupsResponse,
 };
-use norn_core::group::{Coordinator, ListedGroup as Listed, StateFilter};
+use norn_core::{
+    acl::{Operation, Resource},
+    group::{Coordinator, ListedGroup as Listed, StateFilter},
+};
 use norn_env::clock::Instant;
 use norn_protocol::ErrorCode;
 
@@ -28,6 +31,7 @@ pub(super) async fn handle(
 ) -> Reply {
     let (responder, coordinators, deadline) =
         (call.responder(), coordinators.clone(), call.received + COORDINATOR_TIMEOUT);
+    let access = call.access.clone();
     Reply::Pending(Box::pin(async move {
         let mut yielder = Yielder::default();
         let mut includes_classic = request.types_filter.is_empty();
@@ -56,8 +60,12 @@ pub(super) async fn handle(
             failed.get_or_insert(ErrorCode::CoordinatorLoadInProgress);
         }
         let mut listed = Vec::with_capacity(groups.len());
+        let sees_all = access.permits(Operation::Describe, Resource::CLUSTER);
         for group in groups {
             yielder.tick().await;
+            if !sees_all && !access.permits(Operation::Describe, Resource::group(&group.group_id)) {
+                continue;
+            }
             let response = ListedGroup::default()
                 .with_group_id(GroupId(str_bytes(&group.group_id)))
                 .with_protocol_type(str_bytes(&group.protocol_type))

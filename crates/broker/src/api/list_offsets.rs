@@ -8,7 +8,10 @@ use kafka_protocol::messages::{
     list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse},
     ListOffsetsRequest, ListOffsetsResponse,
 };
-use norn_core::replica::{check_epoch, Bounds};
+use norn_core::{
+    acl::{Operation, Resource},
+    replica::{check_epoch, Bounds},
+};
 use norn_env::{
     clock::{self, Duration, Instant},
     task,
@@ -19,7 +22,11 @@ use norn_protocol::{
     ErrorCode,
 };
 
-use super::{partition_lookup::PartitionLookup, Call, Replicas, Yielder, READ_COMMITTED, REQUEST_TIMEOUT};
+use super::{
+    access::{Denied, Need},
+    partition_lookup::PartitionLookup,
+    Call, Replicas, Yielder, READ_COMMITTED, REQUEST_TIMEOUT,
+};
 use crate::{
     budgets::Budgets,
     partition::{Partition, ReadySet, View},
@@ -46,6 +53,10 @@ pub(super) async fn handle(
     replicas: &Arc<Replicas>,
     budgets: &Budgets,
 ) -> Reply {
+    let denied = call
+        .access
+        .denied(&request.topics, |it| Need::new(Operation::Describe, Resource::topic(&it.name)))
+        .await;
     let (responder, replicas, decoding) = (call.responder(), replicas.clone(), budgets.decoding().clone());
     Reply::Pending(Box::pin(async move {
         // The time begins when the connection's earlier responses are complete. An earlier Fetch of the connection may have
@@ -53,6 +64,7 @@ pub(super) async fn handle(
         let now = clock::now();
         let lookup = Lookup {
             partitions: PartitionLookup::new(&replicas),
+            denied,
             decoding,
             deadline: now + REQUEST_TIMEOUT,
             commit_deadline: now + COMMIT_TIMEOUT,
@@ -65,6 +77,7 @@ pub(super) async fn handle(
 /// The resources for the lookups of one request.
 struct Lookup {
     partitions: PartitionLookup,
+    denied: Denied,
     decoding: Decoding,
     deadline: Instant,
     commit_deadline: Instant,
@@ -112,6 +125,7 @@ impl Lookup {
         version: i16,
     ) -> ListOffsetsPartitionResponse {
         let found = match self.partitions.resolve(Some(topic), TopicId::NONE, requested.partition_index) {
+            _ if self.denied.contains(topic) => Err(ErrorCode::TopicAuthorizationFailed),
             Ok(_) if version < supported_since(requested.timestamp) => Err(ErrorCode::UnsupportedVersion),
             Ok(partition) => self.find(&partition, requested).await,
             Err(error) => Err(error),
@@ -269,6 +283,7 @@ mod tests {
             let request = ListOffsetsRequest::default().with_topics(vec![topic]);
             let lookup = Lookup {
                 partitions: PartitionLookup::default(),
+                denied: Denied::default(),
                 decoding: Decoding::default(),
                 deadline: clock::now() + REQUEST_TIMEOUT,
                 commit_deadline: clock::now() + COMMIT_TIMEOUT,

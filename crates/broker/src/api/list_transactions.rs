@@ -8,6 +8,7 @@ use kafka_protocol::messages::{
     ProducerId, TransactionalId,
 };
 use norn_core::{
+    acl::{Operation, Resource},
     txn::{State, Transaction},
     Millis,
 };
@@ -15,7 +16,7 @@ use norn_env::clock::{self, Instant};
 use norn_protocol::ErrorCode;
 use regex_lite::{Regex, RegexBuilder};
 
-use super::{group::COORDINATOR_TIMEOUT, strings::str_bytes, Call, Yielder};
+use super::{group::COORDINATOR_TIMEOUT, strings::str_bytes, Access, Call, Yielder};
 use crate::{
     coordinator::{await_response, CoordinatorHandle, TxnCoordinators, TxnMachine},
     server::Reply,
@@ -34,10 +35,11 @@ pub(super) async fn handle(
 ) -> Reply {
     let (responder, transactions, deadline) =
         (call.responder(), transactions.clone(), call.received + COORDINATOR_TIMEOUT);
+    let access = call.access.clone();
     Reply::Pending(Box::pin(async move {
         let unknown = request.state_filters.iter().filter(|name| !State::is_name(name)).cloned().collect();
         let response = ListTransactionsResponse::default().with_unknown_state_filters(unknown);
-        responder.respond(&match list_all(&transactions, &request, deadline).await {
+        responder.respond(&match list_all(&transactions, &request, access, deadline).await {
             Ok(listed) => response.with_transaction_states(listed),
             Err(error) => response.with_error_code(error.code()),
         })
@@ -47,9 +49,10 @@ pub(super) async fn handle(
 async fn list_all(
     transactions: &TxnCoordinators,
     request: &ListTransactionsRequest,
+    access: Access,
     deadline: Instant,
 ) -> Result<Vec<TransactionState>, ErrorCode> {
-    let (filter, mut listed) = (Filter::of(request)?, vec![]);
+    let (filter, mut listed) = (Filter::of(request, access)?, vec![]);
     for coordinator in transactions.coordinators.all() {
         match list(&coordinator, &filter, deadline).await {
             Ok(of_one) => listed.extend(of_one),
@@ -99,10 +102,11 @@ struct Filter {
     producer_ids: BTreeSet<i64>,
     started_before: Option<Millis>,
     pattern: Option<Regex>,
+    access: Access,
 }
 
 impl Filter {
-    fn of(request: &ListTransactionsRequest) -> Result<Filter, ErrorCode> {
+    fn of(request: &ListTransactionsRequest, access: Access) -> Result<Filter, ErrorCode> {
         let names = &request.state_filters;
         let is_wanted =
             |state: &State| names.is_empty() || names.iter().any(|name| name.as_str() == state.name());
@@ -114,6 +118,7 @@ impl Filter {
             started_before: duration_ms
                 .map(|duration_ms| Millis(clock::wall_ms().saturating_sub(duration_ms))),
             pattern: pattern.map(whole_match).transpose()?,
+            access,
         })
     }
 
@@ -122,6 +127,7 @@ impl Filter {
             && (self.producer_ids.is_empty() || self.producer_ids.contains(&txn.producer.id.0))
             && self.started_before.is_none_or(|limit| txn.started_at < limit)
             && self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(id))
+            && self.access.permits(Operation::Describe, Resource::transactional_id(id))
     }
 }
 

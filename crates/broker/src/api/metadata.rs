@@ -11,13 +11,19 @@ use kafka_protocol::messages::{
     BrokerId, MetadataRequest, MetadataResponse, TopicName,
 };
 use norn_core::{
+    acl::{Operation, Resource},
     metadata::{Image, Partition, Topic},
-    operations,
 };
 use norn_env::clock::Duration;
 use norn_protocol::{topic, types::TopicId, ErrorCode};
 
-use super::{error_code, listener_view::ListenerView, strings::str_bytes, Call, TopicCreator, Yielder};
+use super::{
+    access::{Alternative, Need},
+    error_code,
+    listener_view::ListenerView,
+    strings::str_bytes,
+    Call, TopicCreator, Yielder,
+};
 use crate::{config::Config, controller::Controller, server::Reply};
 
 /// How long the creation of missing topics may take. Then the client gets LEADER_NOT_AVAILABLE, and retries.
@@ -48,42 +54,39 @@ pub(super) async fn handle(
     let requested = if all { vec![] } else { requested_topics(&request) };
     let may_create = config.topics.auto_create && (call.version < 4 || request.allow_auto_topic_creation);
     controller.await_elections().await;
-    let mut image = controller.image_for_clients();
+    let (denied, missing) = check_names(&call, controller, &requested, may_create).await;
     let mut failed: BTreeMap<String, ErrorCode> = BTreeMap::new();
-    if may_create {
-        let missing: Vec<String> = requested
-            .iter()
-            .filter_map(|key| match key {
-                TopicKey::Name(name)
-                    if topic::validate(name).is_ok() && image.topic_by_name(name).is_none() =>
-                {
-                    Some(name.clone())
-                }
-                _ => None,
-            })
-            .collect();
-        if !missing.is_empty() {
-            failed = creator.auto_create(missing, call.received + CREATE_TIMEOUT).await.into_iter().collect();
-            image = controller.image_for_clients();
-        }
+    if !missing.is_empty() {
+        failed = creator.auto_create(missing, call.received + CREATE_TIMEOUT).await.into_iter().collect();
     }
+    let image = controller.image_for_clients();
     let view = ListenerView { image: &image, listener: &call.client.listener };
+    let with_operations = |topic: MetadataResponseTopic| {
+        let Some(name) = topic.name.as_ref().filter(|_| topic.error_code != ErrorCode::UnknownTopicId.code())
+        else {
+            return topic;
+        };
+        let operations =
+            call.access.operations(request.include_topic_authorized_operations, Resource::topic(name));
+        topic.with_topic_authorized_operations(operations)
+    };
     let (mut topics, mut yielder) = (vec![], Yielder::default());
     if all {
         for topic in image.topics_by_name() {
             yielder.tick().await;
-            topics.push(existing_topic(topic, view, call.version));
+            if call.access.permits(Operation::Describe, Resource::topic(&topic.name)) {
+                topics.push(with_operations(existing_topic(topic, view, call.version)));
+            }
         }
     }
     for key in requested {
         yielder.tick().await;
-        topics.push(topic_response(key, view, &failed, call.version));
+        topics.push(match is_denied(&call, &image, &denied, &key).await {
+            true => keyed_error(key, ErrorCode::TopicAuthorizationFailed, call.version),
+            false => with_operations(topic_response(key, view, &failed, call.version)),
+        });
     }
-    let of_topic = operations::if_asked(request.include_topic_authorized_operations, operations::TOPIC);
-    for topic in topics.iter_mut().filter(|topic| topic.error_code != ErrorCode::UnknownTopicId.code()) {
-        topic.topic_authorized_operations = of_topic;
-    }
-    let of_cluster = operations::if_asked(request.include_cluster_authorized_operations, operations::CLUSTER);
+    let of_cluster = call.access.operations(request.include_cluster_authorized_operations, Resource::CLUSTER);
     call.ready(
         &MetadataResponse::default()
             .with_brokers(brokers(controller, &image, &call.client.listener))
@@ -92,6 +95,51 @@ pub(super) async fn handle(
             .with_topics(topics)
             .with_cluster_authorized_operations(of_cluster),
     )
+}
+
+/// The requested names that are denied, and the topics to create. A missing topic is denied if it would be created, but not by this
+/// client.
+async fn check_names(
+    call: &Call,
+    controller: &Controller,
+    requested: &[TopicKey],
+    may_create: bool,
+) -> (BTreeSet<String>, Vec<String>) {
+    let (mut denied, mut missing, mut yielder) = (BTreeSet::new(), vec![], Yielder::default());
+    for key in requested {
+        yielder.tick().await;
+        let TopicKey::Name(name) = key else { continue };
+        let is_missing = || controller.image().topic_by_name(name).is_none();
+        if call.access.check(Operation::Describe, Resource::topic(name)).await.is_err() {
+            denied.insert(name.clone());
+        } else if may_create && is_missing() {
+            let create = Need::new(Operation::Create, Resource::topic(name))
+                .or(Alternative::OnCluster(Operation::Create));
+            // Only the current image shows that the topic is missing, and not just new.
+            if !call.access.is_granted_now(create).await && !is_missing() {
+                continue;
+            }
+            match call.access.require(create).await {
+                Ok(()) if topic::validate(name).is_ok() => missing.push(name.clone()),
+                Ok(()) => {}
+                Err(_) => _ = denied.insert(name.clone()),
+            }
+        }
+    }
+    (denied, missing)
+}
+
+/// An id is checked by the image that the response describes.
+async fn is_denied(call: &Call, image: &Image, denied: &BTreeSet<String>, key: &TopicKey) -> bool {
+    match key {
+        TopicKey::Name(name) => denied.contains(name),
+        TopicKey::Id(id) => match image.topic(*id) {
+            Some(topic) => {
+                call.access.check(Operation::Describe, Resource::topic(&topic.name)).await.is_err()
+            }
+            None => false,
+        },
+    }
 }
 
 /// The brokers that clients may use, with their endpoints for clients of the listener. As in Kafka, brokers without this listener
@@ -138,20 +186,24 @@ fn topic_response(
     if let Some(topic) = existing {
         return existing_topic(topic, view, version);
     }
-    let response = MetadataResponseTopic::default();
+    let error = match &key {
+        TopicKey::Name(name) => match failed.get(name) {
+            Some(error) => *error,
+            None if topic::validate(name).is_err() => ErrorCode::InvalidTopicException,
+            None => ErrorCode::UnknownTopicOrPartition,
+        },
+        TopicKey::Id(_) => ErrorCode::UnknownTopicId,
+    };
+    keyed_error(key, error, version)
+}
+
+/// An error that contains no more about the topic than the request does.
+fn keyed_error(key: TopicKey, error: ErrorCode, version: i16) -> MetadataResponseTopic {
+    let response = MetadataResponseTopic::default().with_error_code(error.code());
     match key {
-        TopicKey::Name(name) => {
-            let error = match failed.get(&name) {
-                Some(error) => *error,
-                None if topic::validate(&name).is_err() => ErrorCode::InvalidTopicException,
-                None => ErrorCode::UnknownTopicOrPartition,
-            };
-            response.with_name(Some(TopicName(str_bytes(&name)))).with_error_code(error.code())
-        }
+        TopicKey::Name(name) => response.with_name(Some(TopicName(str_bytes(&name)))),
         TopicKey::Id(id) => {
-            let name = (version < NULL_NAME_SINCE).then(TopicName::default);
-            let response = response.with_name(name).with_topic_id(id.0);
-            response.with_error_code(ErrorCode::UnknownTopicId.code())
+            response.with_name((version < NULL_NAME_SINCE).then(TopicName::default)).with_topic_id(id.0)
         }
     }
 }

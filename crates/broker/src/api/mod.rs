@@ -2,12 +2,14 @@
 //!
 //! [`dispatch`] parses a request's header, checks its version, and calls the handler. The table below is the only list of
 //! handlers, so ApiVersions advertises exactly the APIs that are served. A handler receives only the components that the table
-//! names for it.
+//! names for it. The table also says what each API needs of the ACLs, so that none can be added without a rule.
 //!
 //! A handler runs on its connection's task until the request is in the queues of its owners: partitions, group
 //! coordinators, or the controller. The returned [`Reply`] only waits for their responses. A handler never holds a lock
 //! across an await and never accesses the disk.
 
+mod access;
+mod acl_fields;
 mod add_offsets_to_txn;
 mod add_partitions_to_txn;
 mod add_raft_voter;
@@ -66,6 +68,7 @@ mod private;
 mod produce;
 mod remove_raft_voter;
 mod replicas;
+mod rules;
 mod sasl_authenticate;
 mod sasl_handshake;
 mod strings;
@@ -83,6 +86,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kafka_protocol::messages::ApiKey;
+use norn_core::acl::Operation;
 use norn_env::{
     budget::Budget,
     clock::{self, Duration},
@@ -93,6 +97,7 @@ use norn_protocol::{
     ErrorCode,
 };
 
+pub(crate) use access::Access;
 pub(crate) use call::{Call, FrameMemory, Responder};
 pub(crate) use client::Client;
 pub(crate) use context::Context;
@@ -108,21 +113,34 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
 /// The isolation level with which Fetch and ListOffsets end at the last stable offset.
 const READ_COMMITTED: i8 = 1;
 
-/// Declares the handlers, each with the fields of [`Context`] that it receives, and decodes their requests. Only Produce has its
-/// own decoder (`norn_protocol::produce`).
+/// Decodes the request of a call. Only Produce has its own decoder (`norn_protocol::produce`).
+macro_rules! decode {
+    (Produce, $call:ident) => {
+        $call.head.decode_produce().map_err(|error| Reply::Close(error.to_string()))
+    };
+    ($key:ident, $call:ident) => {
+        $call.decode()
+    };
+}
+
+/// Declares the handlers, each with the fields of [`Context`] that it receives, and with the [`rules`] that authorize its requests.
 macro_rules! handlers {
-    ($($key:ident => $module:ident($($component:ident),*),)*) => {
+    ($($key:ident => $module:ident($($component:ident),*) needs $($rule:ident $(($operation:ident))?)and+,)*) => {
         /// The APIs that have a handler, sorted by key.
-        pub(crate) const HANDLED: &[ApiKey] = &[ApiKey::Produce, $(ApiKey::$key),*];
+        pub(crate) const HANDLED: &[ApiKey] = &[$(ApiKey::$key),*];
 
         /// The same, each with its name for metrics.
-        pub(crate) const API_NAMES: &[(ApiKey, &str)] = &[(ApiKey::Produce, "Produce"), $((ApiKey::$key, stringify!($key))),*];
+        pub(crate) const API_NAMES: &[(ApiKey, &str)] = &[$((ApiKey::$key, stringify!($key))),*];
 
         async fn handle(call: Call, ctx: &Context) -> Reply {
             match call.key {
-                ApiKey::Produce => produce::handle(call, &ctx.replicas, &ctx.budgets, &ctx.config).await,
-                $(ApiKey::$key => match call.decode() {
-                    Ok(request) => $module::handle(call, request, $(&ctx.$component),*).await,
+                $(ApiKey::$key => match decode!($key, call) {
+                    Ok(request) => {
+                        $(if let Some(denial) = rules::$rule(&call, &request $(, Operation::$operation)?).await {
+                            return denial;
+                        })+
+                        $module::handle(call, request, $(&ctx.$component),*).await
+                    }
                     Err(close) => close,
                 },)*
                 other => Reply::Close(format!("no handler for {other:?}")),
@@ -132,59 +150,60 @@ macro_rules! handlers {
 }
 
 handlers! {
-    Fetch => fetch(replicas, config, budgets),
-    ListOffsets => list_offsets(replicas, budgets),
-    Metadata => metadata(controller, topic_creator, config, cluster_id),
-    OffsetCommit => offset_commit(coordinators, controller),
-    OffsetFetch => offset_fetch(coordinators, controller),
-    FindCoordinator => find_coordinator(controller, topic_creator),
-    JoinGroup => join_group(coordinators, config),
-    Heartbeat => heartbeat(coordinators),
-    LeaveGroup => leave_group(coordinators),
-    SyncGroup => sync_group(coordinators, config),
-    DescribeGroups => describe_groups(coordinators),
-    ListGroups => list_groups(coordinators),
-    SaslHandshake => sasl_handshake(),
-    ApiVersions => api_versions(controller, config),
-    CreateTopics => create_topics(controller, topic_creator, effective_config),
-    DeleteTopics => delete_topics(controller, config),
-    DeleteRecords => delete_records(replicas),
-    InitProducerId => init_producer_id(producer_ids, transactions),
-    OffsetForLeaderEpoch => offset_for_leader_epoch(replicas),
-    AddPartitionsToTxn => add_partitions_to_txn(transactions),
-    AddOffsetsToTxn => add_offsets_to_txn(transactions, controller, topic_creator),
-    EndTxn => end_txn(transactions),
-    WriteTxnMarkers => write_txn_markers(replicas, coordinators),
-    TxnOffsetCommit => txn_offset_commit(coordinators, controller, replicas),
-    DescribeAcls => describe_acls(),
-    CreateAcls => create_acls(),
-    DeleteAcls => delete_acls(),
-    DescribeConfigs => describe_configs(controller, config, effective_config),
-    AlterConfigs => alter_configs(controller),
-    AlterReplicaLogDirs => alter_replica_log_dirs(replicas, data_dirs),
-    DescribeLogDirs => describe_log_dirs(replicas, data_dirs),
-    SaslAuthenticate => sasl_authenticate(),
-    CreatePartitions => create_partitions(controller, topic_creator),
-    DeleteGroups => delete_groups(coordinators),
-    ElectLeaders => elect_leaders(controller),
-    IncrementalAlterConfigs => incremental_alter_configs(controller),
-    AlterPartitionReassignments => alter_partition_reassignments(controller),
-    ListPartitionReassignments => list_partition_reassignments(controller),
-    OffsetDelete => offset_delete(coordinators, controller),
-    DescribeClientQuotas => describe_client_quotas(),
-    DescribeUserScramCredentials => describe_user_scram_credentials(controller),
-    AlterUserScramCredentials => alter_user_scram_credentials(controller, audit),
-    DescribeQuorum => describe_quorum(controller, data_dirs, config),
-    UpdateFeatures => update_features(controller, config),
-    DescribeCluster => describe_cluster(controller, cluster_id),
-    DescribeProducers => describe_producers(replicas),
-    UnregisterBroker => unregister_broker(controller),
-    DescribeTransactions => describe_transactions(transactions),
-    ListTransactions => list_transactions(transactions),
-    ListConfigResources => list_config_resources(controller),
-    DescribeTopicPartitions => describe_topic_partitions(controller),
-    AddRaftVoter => add_raft_voter(controller, cluster_id),
-    RemoveRaftVoter => remove_raft_voter(controller, cluster_id),
+    Produce => produce(replicas, budgets, config) needs items,
+    Fetch => fetch(replicas, config, budgets) needs items,
+    ListOffsets => list_offsets(replicas, budgets) needs items,
+    Metadata => metadata(controller, topic_creator, config, cluster_id) needs items,
+    OffsetCommit => offset_commit(coordinators, controller) needs group(Read) and items,
+    OffsetFetch => offset_fetch(coordinators, controller) needs items,
+    FindCoordinator => find_coordinator(controller, topic_creator) needs items,
+    JoinGroup => join_group(coordinators, config) needs group(Read),
+    Heartbeat => heartbeat(coordinators) needs group(Read),
+    LeaveGroup => leave_group(coordinators) needs group(Read),
+    SyncGroup => sync_group(coordinators, config) needs group(Read),
+    DescribeGroups => describe_groups(coordinators) needs items,
+    ListGroups => list_groups(coordinators) needs items,
+    SaslHandshake => sasl_handshake() needs nothing,
+    ApiVersions => api_versions(controller, config) needs nothing,
+    CreateTopics => create_topics(controller, topic_creator, effective_config) needs items,
+    DeleteTopics => delete_topics(controller, config) needs items,
+    DeleteRecords => delete_records(replicas) needs items,
+    InitProducerId => init_producer_id(producer_ids, transactions) needs items,
+    OffsetForLeaderEpoch => offset_for_leader_epoch(replicas) needs items,
+    AddPartitionsToTxn => add_partitions_to_txn(transactions) needs items,
+    AddOffsetsToTxn => add_offsets_to_txn(transactions, controller, topic_creator) needs transaction(Write) and group(Read),
+    EndTxn => end_txn(transactions) needs transaction(Write),
+    WriteTxnMarkers => write_txn_markers(replicas, coordinators) needs items,
+    TxnOffsetCommit => txn_offset_commit(coordinators, controller, replicas) needs transaction(Write) and group(Read) and items,
+    DescribeAcls => describe_acls(authorizer) needs cluster(Describe),
+    CreateAcls => create_acls(authorizer) needs security(Alter),
+    DeleteAcls => delete_acls(authorizer) needs security(Alter),
+    DescribeConfigs => describe_configs(controller, config, effective_config) needs items,
+    AlterConfigs => alter_configs(controller, authorizer) needs items,
+    AlterReplicaLogDirs => alter_replica_log_dirs(replicas, data_dirs) needs cluster(Alter),
+    DescribeLogDirs => describe_log_dirs(replicas, data_dirs) needs cluster(Describe),
+    SaslAuthenticate => sasl_authenticate() needs nothing,
+    CreatePartitions => create_partitions(controller, topic_creator) needs items,
+    DeleteGroups => delete_groups(coordinators) needs items,
+    ElectLeaders => elect_leaders(controller) needs cluster(Alter),
+    IncrementalAlterConfigs => incremental_alter_configs(controller, authorizer) needs items,
+    AlterPartitionReassignments => alter_partition_reassignments(controller) needs cluster(Alter),
+    ListPartitionReassignments => list_partition_reassignments(controller) needs cluster(Describe),
+    OffsetDelete => offset_delete(coordinators, controller) needs group(Delete) and items,
+    DescribeClientQuotas => describe_client_quotas() needs cluster(DescribeConfigs),
+    DescribeUserScramCredentials => describe_user_scram_credentials(controller) needs cluster(Describe),
+    AlterUserScramCredentials => alter_user_scram_credentials(controller, audit) needs security(Alter),
+    DescribeQuorum => describe_quorum(controller, data_dirs, config) needs cluster(Describe),
+    UpdateFeatures => update_features(controller, config) needs cluster(Alter),
+    DescribeCluster => describe_cluster(controller, cluster_id) needs items,
+    DescribeProducers => describe_producers(replicas) needs items,
+    UnregisterBroker => unregister_broker(controller) needs cluster(Alter),
+    DescribeTransactions => describe_transactions(transactions) needs items,
+    ListTransactions => list_transactions(transactions) needs items,
+    ListConfigResources => list_config_resources(controller) needs cluster(DescribeConfigs),
+    DescribeTopicPartitions => describe_topic_partitions(controller) needs items,
+    AddRaftVoter => add_raft_voter(controller, cluster_id) needs cluster(Alter),
+    RemoveRaftVoter => remove_raft_voter(controller, cluster_id) needs cluster(Alter),
 }
 
 /// Parses one request and calls its handler. Returns when the request is in the queues of its owners.
@@ -195,7 +214,7 @@ pub(crate) async fn dispatch(
     ctx: &Context,
 ) -> Reply {
     if norn_protocol::private::is_request(&frame) {
-        return private::handle(&frame, client, ctx);
+        return private::handle(&frame, client, ctx).await;
     }
     let head = match RequestHead::parse(frame) {
         Ok(head) => head,
@@ -211,8 +230,9 @@ pub(crate) async fn dispatch(
         Err(error) => return Reply::Close(error.to_string()),
     };
     let received = clock::now();
+    let access = Access::new(&ctx.authorizer, client.principal(), client.peer, &head);
     let client = client.clone();
-    handle(Call { key, version: head.version, head, client, received, memory }, ctx).await
+    handle(Call { key, version: head.version, head, client, access, received, memory }, ctx).await
 }
 
 /// The budget from which a large request gets its memory: that of a log directory for a Produce, or else the common one.

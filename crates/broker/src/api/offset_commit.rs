@@ -6,6 +6,7 @@ use kafka_protocol::messages::{
     OffsetCommitRequest, OffsetCommitResponse,
 };
 use norn_core::{
+    acl::{Operation, Resource},
     group::{CommitRequest, Event, PartitionCommit, Response, TopicCommits},
     metadata::Image,
 };
@@ -16,7 +17,10 @@ use norn_protocol::{
 };
 use tokio::sync::oneshot;
 
-use super::{group, strings, Call, Responder, Yielder};
+use super::{
+    access::{Denied, Need},
+    group, strings, Call, Responder, Yielder,
+};
 use crate::{
     controller::Controller,
     coordinator::{await_response, Coordinators},
@@ -33,9 +37,11 @@ pub(super) async fn handle(
     controller: &Controller,
 ) -> Reply {
     let (responder, deadline) = (call.responder(), call.received + group::COORDINATOR_TIMEOUT);
+    let denied =
+        call.access.denied(&request.topics, |it| Need::new(Operation::Read, Resource::topic(&it.name))).await;
     coordinators.await_loaded(request.group_id.0.as_str()).await;
     let image = controller.image();
-    let chunks = chunks(&request, &image).await;
+    let chunks = chunks(&request, &image, &denied).await;
     let commit = CommitRequest {
         group_id: strings::shared_str(&request.group_id.0),
         generation: request.generation_id_or_member_epoch,
@@ -54,16 +60,17 @@ pub(super) async fn handle(
     let events = chunks.into_iter().map(event).collect();
     let submitted = group::submit_chunks(&call, coordinators, &commit.group_id, events).await;
     Reply::Pending(Box::pin(async move {
-        encode(responder, &request, &image, results(submitted, deadline).await).await
+        encode(responder, &request, &image, results(submitted, denied, deadline).await).await
     }))
 }
 
 /// Waits for the coordinator's responses to all chunks.
 pub(super) async fn results(
     submitted: Vec<Result<oneshot::Receiver<Response>, ErrorCode>>,
+    denied: Denied,
     deadline: Instant,
 ) -> group::PartitionResults {
-    let mut results = group::PartitionResults::default();
+    let mut results = group::PartitionResults::without(denied);
     for response in submitted {
         let response = match response {
             Ok(response) => await_response(response, deadline).await,
@@ -78,14 +85,19 @@ pub(super) async fn results(
     results
 }
 
-/// The commits for existing partitions. A request without topics gives one empty chunk, with which the coordinator validates
+/// The commits for existing partitions of permitted topics. A request without topics gives one empty chunk, with which the coordinator validates
 /// the member.
-pub(super) async fn chunks(request: &OffsetCommitRequest, image: &Image) -> Vec<Vec<TopicCommits>> {
+pub(super) async fn chunks(
+    request: &OffsetCommitRequest,
+    image: &Image,
+    denied: &Denied,
+) -> Vec<Vec<TopicCommits>> {
     let mut chunks = group::Chunks::default();
     let mut yielder = Yielder::default();
     for requested in &request.topics {
         yielder.tick().await;
-        let Some(topic) = image.topic_by_name(requested.name.as_str()) else { continue };
+        let topic = image.topic_by_name(requested.name.as_str());
+        let Some(topic) = topic.filter(|topic| !denied.contains(&topic.name)) else { continue };
         let name = strings::shared_str(&requested.name.0);
         chunks.start_topic();
         for requested in &requested.partitions {
@@ -155,7 +167,7 @@ mod tests {
             let partitions = vec![OffsetCommitRequestPartition::default()];
             let topics = vec![OffsetCommitRequestTopic::default().with_partitions(partitions); 1000];
             let (request, image) = (OffsetCommitRequest::default().with_topics(topics), Image::default());
-            assert!(chunks(&request, &image).now_or_never().is_none());
+            assert!(chunks(&request, &image, &Denied::default()).now_or_never().is_none());
             let responder = Responder { key: ApiKey::OffsetCommit, version: 8, correlation: 1 };
             let encoded = encode(responder, &request, &image, group::PartitionResults::default());
             assert!(encoded.now_or_never().is_none());

@@ -7,12 +7,16 @@ use kafka_protocol::messages::{
     OffsetDeleteRequest, OffsetDeleteResponse,
 };
 use norn_core::{
+    acl::{Operation, Resource},
     group::{DeleteOffsetsRequest, Event, Response},
     metadata::Image,
 };
 use norn_protocol::{types::PartitionIndex, ErrorCode};
 
-use super::{group, strings, Call, Responder, Yielder};
+use super::{
+    access::{Denied, Need},
+    group, strings, Call, Responder, Yielder,
+};
 use crate::{
     controller::Controller,
     coordinator::{await_response, Coordinators},
@@ -26,16 +30,18 @@ pub(super) async fn handle(
     controller: &Controller,
 ) -> Reply {
     let (responder, deadline) = (call.responder(), call.received + group::COORDINATOR_TIMEOUT);
+    let denied =
+        call.access.denied(&request.topics, |it| Need::new(Operation::Read, Resource::topic(&it.name))).await;
     let image = controller.image();
     let group_id = strings::shared_str(&request.group_id.0);
     let event = |topics| {
         let request = DeleteOffsetsRequest { group_id: group_id.clone(), topics };
         move |slot| Event::DeleteOffsets { slot, request }
     };
-    let events = chunks(&request, &image).await.into_iter().map(event).collect();
+    let events = chunks(&request, &image, &denied).await.into_iter().map(event).collect();
     let submitted = group::submit_chunks(&call, coordinators, &group_id, events).await;
     Reply::Pending(Box::pin(async move {
-        let mut results = group::PartitionResults::default();
+        let mut results = group::PartitionResults::without(denied);
         for response in submitted {
             let response = match response {
                 Ok(response) => await_response(response, deadline).await,
@@ -57,12 +63,17 @@ pub(super) async fn handle(
     }))
 }
 
-/// The existing partitions of the request. Without any there is one empty chunk, since the coordinator still checks the group.
-async fn chunks(request: &OffsetDeleteRequest, image: &Image) -> Vec<Vec<(Arc<str>, Vec<PartitionIndex>)>> {
+/// The existing partitions of permitted topics. Without any there is one empty chunk, since the coordinator still checks the group.
+async fn chunks(
+    request: &OffsetDeleteRequest,
+    image: &Image,
+    denied: &Denied,
+) -> Vec<Vec<(Arc<str>, Vec<PartitionIndex>)>> {
     let (mut chunks, mut yielder) = (group::Chunks::default(), Yielder::default());
     for requested in &request.topics {
         yielder.tick().await;
-        let Some(topic) = image.topic_by_name(requested.name.as_str()) else { continue };
+        let topic = image.topic_by_name(requested.name.as_str());
+        let Some(topic) = topic.filter(|topic| !denied.contains(&topic.name)) else { continue };
         let name = strings::shared_str(&requested.name.0);
         chunks.start_topic();
         for requested in &requested.partitions {

@@ -14,7 +14,10 @@ use kafka_protocol::messages::{
     },
     OffsetFetchRequest, OffsetFetchResponse, TopicName,
 };
-use norn_core::group::{Coordinator, FetchedOffset, FetchedPart, FetchedTopic};
+use norn_core::{
+    acl::{Operation, Resource},
+    group::{Coordinator, FetchedOffset, FetchedPart, FetchedTopic},
+};
 use norn_env::clock::{self, Instant};
 use norn_protocol::{
     types::{LeaderEpoch, Offset, PartitionIndex},
@@ -26,7 +29,7 @@ use super::{
     error_code,
     group::{CHUNK_PARTITIONS_MAX, COORDINATOR_TIMEOUT},
     strings::{shared_str, str_bytes},
-    Call, Responder, Yielder,
+    Access, Call, Responder, Yielder,
 };
 use crate::{
     controller::Controller,
@@ -43,6 +46,7 @@ pub(super) async fn handle(
     controller: &Controller,
 ) -> Reply {
     let (responder, coordinators, controller) = (call.responder(), coordinators.clone(), controller.clone());
+    let access = call.access.clone();
     if call.version < 8 {
         let remaining = match &request.topics {
             Some(topics) => Remaining::Named(chunks(topics.iter().map(of_topic).collect()).await),
@@ -52,7 +56,7 @@ pub(super) async fn handle(
             // The query starts once the earlier requests of the connection are answered: a commit among them counts.
             let (group_id, deadline) = (shared_str(&request.group_id.0), clock::now() + COORDINATOR_TIMEOUT);
             let query = GroupQuery::new(&coordinators, &controller, group_id, deadline, remaining);
-            match query.run(request.require_stable).await {
+            match query.run(&access, request.require_stable).await {
                 Ok(topics) => respond(responder, topics, 0).await,
                 Err(error) => respond(responder, without_offsets(&request).await, error.code()).await,
             }
@@ -79,7 +83,7 @@ pub(super) async fn handle(
             let query =
                 GroupQuery::new(&coordinators, &controller, shared_str(&group_id.0), deadline, remaining);
             let response = OffsetFetchResponseGroup::default().with_group_id(group_id);
-            groups.push(match query.run(require_stable).await {
+            groups.push(match query.run(&access, require_stable).await {
                 Ok(topics) => response.with_topics(group_topics(topics).await),
                 Err(error) => response.with_error_code(error.code()),
             });
@@ -199,7 +203,9 @@ impl GroupQuery {
     }
 
     /// Queries one chunk after the other.
-    async fn run(mut self, require_stable: bool) -> Result<Vec<FetchedTopic>, ErrorCode> {
+    async fn run(mut self, access: &Access, require_stable: bool) -> Result<Vec<FetchedTopic>, ErrorCode> {
+        access.check(Operation::Describe, Resource::group(&self.group_id)).await?;
+        let is_named = matches!(self.remaining, Remaining::Named(_));
         let mut topics: Vec<FetchedTopic> = vec![];
         while let Some(response) = self.send_next(require_stable).await {
             let chunk = await_response(response?, self.deadline).await??;
@@ -207,7 +213,15 @@ impl GroupQuery {
                 *ended = chunk.last.is_none();
                 *after = chunk.last;
             }
-            for topic in chunk.topics {
+            for mut topic in chunk.topics {
+                let resource = Resource::topic(&topic.topic);
+                if !is_named {
+                    if !access.permits(Operation::Describe, resource) {
+                        continue;
+                    }
+                } else if let Err(error) = access.check(Operation::Describe, resource).await {
+                    topic.partitions.iter_mut().for_each(|it| *it = no_offset(it.partition, Some(error)));
+                }
                 match topics.last_mut() {
                     // Two chunks may contain partitions of the same topic.
                     Some(last) if last.topic == topic.topic => last.partitions.extend(topic.partitions),
@@ -219,21 +233,24 @@ impl GroupQuery {
     }
 }
 
-/// The requested partitions without offsets, for a response with an error.
-async fn without_offsets(request: &OffsetFetchRequest) -> Vec<FetchedTopic> {
-    let none = |index: &i32| FetchedOffset {
-        partition: PartitionIndex(*index),
+fn no_offset(partition: PartitionIndex, error: Option<ErrorCode>) -> FetchedOffset {
+    FetchedOffset {
+        partition,
         offset: Offset::NONE,
         leader_epoch: LeaderEpoch::NONE,
         metadata: Arc::from(""),
-        error: None,
-    };
+        error,
+    }
+}
+
+/// The requested partitions without offsets, for a response with an error.
+async fn without_offsets(request: &OffsetFetchRequest) -> Vec<FetchedTopic> {
     let (mut topics, mut yielder) = (vec![], Yielder::default());
     for topic in request.topics.iter().flatten() {
         let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
         for index in &topic.partition_indexes {
             yielder.tick().await;
-            partitions.push(none(index));
+            partitions.push(no_offset(PartitionIndex(*index), None));
         }
         topics.push(FetchedTopic { topic: shared_str(&topic.name.0), partitions });
     }

@@ -5,22 +5,35 @@ use kafka_protocol::messages::{
     offset_for_leader_epoch_response::{EpochEndOffset, OffsetForLeaderTopicResult},
     OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
 };
-use norn_core::replica::check_epoch;
+use norn_core::{
+    acl::{Operation, Resource},
+    replica::check_epoch,
+};
 use norn_protocol::{
     types::{LeaderEpoch, Offset, TopicId},
     ErrorCode,
 };
 
-use super::{partition_lookup::PartitionLookup, Call, Replicas, Yielder};
+use super::{
+    access::{Alternative, Denied, Need},
+    partition_lookup::PartitionLookup,
+    Call, Replicas, Yielder,
+};
 use crate::server::Reply;
 
 pub(super) async fn handle(call: Call, request: OffsetForLeaderEpochRequest, replicas: &Replicas) -> Reply {
+    let denied = call.access.denied(&request.topics, |it| {
+        Need::new(Operation::Describe, Resource::topic(&it.topic))
+            .or(Alternative::OnCluster(Operation::ClusterAction))
+    });
+    let denied = denied.await;
     let (responder, lookup) = (call.responder(), PartitionLookup::new(replicas));
-    Reply::Pending(Box::pin(async move { responder.respond(&end_offsets(&lookup, request).await) }))
+    Reply::Pending(Box::pin(async move { responder.respond(&end_offsets(&lookup, &denied, request).await) }))
 }
 
 async fn end_offsets(
     lookup: &PartitionLookup,
+    denied: &Denied,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
     let mut yielder = Yielder::default();
@@ -29,7 +42,12 @@ async fn end_offsets(
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for requested in topic.partitions {
             yielder.tick().await;
-            partitions.push(end_offset(lookup, topic.topic.as_str(), &requested));
+            partitions.push(match denied.contains(&topic.topic) {
+                true => EpochEndOffset::default()
+                    .with_partition(requested.partition)
+                    .with_error_code(ErrorCode::TopicAuthorizationFailed.code()),
+                false => end_offset(lookup, topic.topic.as_str(), &requested),
+            });
         }
         let result = OffsetForLeaderTopicResult::default().with_topic(topic.topic);
         topics.push(result.with_partitions(partitions));
@@ -81,9 +99,9 @@ mod tests {
             let partitions = vec![OffsetForLeaderPartition::default(); 1000];
             let topic = OffsetForLeaderTopic::default().with_partitions(partitions);
             let request = OffsetForLeaderEpochRequest::default().with_topics(vec![topic]);
-            let lookup = PartitionLookup::default();
-            assert!(end_offsets(&lookup, request.clone()).now_or_never().is_none());
-            assert_eq!(end_offsets(&lookup, request).await.topics[0].partitions.len(), 1000);
+            let (lookup, denied) = (PartitionLookup::default(), Denied::default());
+            assert!(end_offsets(&lookup, &denied, request.clone()).now_or_never().is_none());
+            assert_eq!(end_offsets(&lookup, &denied, request).await.topics[0].partitions.len(), 1000);
         });
     }
 }

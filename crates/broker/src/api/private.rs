@@ -1,7 +1,8 @@
-//! Norn's private API (key 30000): the commands for nodes, as JSON.
+//! Norn's private API (key 30000): the commands for nodes and `norn acl check`, as JSON.
 
 use bytes::Bytes;
 use norn_core::{
+    acl::{self, Operation, Principal, Resource},
     controller::Failure,
     nodes::{Answer, Command, DefaultFactor},
     txn::TRANSACTION_STATE_TOPIC,
@@ -9,7 +10,7 @@ use norn_core::{
 use norn_env::clock::{self, Duration};
 use norn_protocol::{private, ErrorCode};
 
-use super::{Client, Context};
+use super::{access::failure, Access, Client, Context};
 use crate::{
     config::Config,
     coordinator::OFFSETS_TOPIC,
@@ -21,8 +22,32 @@ use crate::{
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Far more than any command needs. Bounds the memory for parsing, and the error that quotes the request.
 const COMMAND_BYTES_MAX: usize = 1024;
+/// The same for a check of ACLs, which contains a principal and the name of a resource.
+const CHECK_BYTES_MAX: usize = 16 << 10;
 
-pub(super) fn handle(frame: &Bytes, client: &Client, ctx: &Context) -> Reply {
+enum AnyCommand {
+    Nodes(Command),
+    Acl(acl::Command),
+}
+
+impl AnyCommand {
+    /// The operation on the cluster that the command needs.
+    fn operation(&self) -> Operation {
+        match self {
+            AnyCommand::Acl(acl::Command::CheckAcl(_))
+            | AnyCommand::Nodes(Command::List {} | Command::PlanBalance {}) => Operation::Describe,
+            AnyCommand::Nodes(
+                Command::Add { .. }
+                | Command::Remove { .. }
+                | Command::CancelRemoval { .. }
+                | Command::Balance {}
+                | Command::CancelBalance {},
+            ) => Operation::Alter,
+        }
+    }
+}
+
+pub(super) async fn handle(frame: &Bytes, client: &Client, ctx: &Context) -> Reply {
     let head = match private::parse_request(frame) {
         Ok(head) => head,
         Err(error) => return Reply::Close(error.to_string()),
@@ -31,13 +56,28 @@ pub(super) fn handle(frame: &Bytes, client: &Client, ctx: &Context) -> Reply {
     let command = match parse(&head.body) {
         Ok(command) => command,
         Err(reason) => {
-            let message = format!("this broker does not understand the command: {reason}");
-            return Reply::Ready(respond(
-                correlation,
-                Err(Failure { code: ErrorCode::InvalidRequest, message }),
-            ));
+            return invalid(correlation, format!("this broker does not understand the command: {reason}"))
         }
     };
+    let access = Access::new(&ctx.authorizer, client.principal(), client.peer, &head);
+    if let Err(error) = access.check(command.operation(), Resource::CLUSTER).await {
+        let Failure { code, message } = failure(error);
+        let message = format!("{message} The command needs {} on the cluster.", command.operation());
+        return Reply::Ready(respond(correlation, Err(Failure { code, message })));
+    }
+    match command {
+        AnyCommand::Nodes(command) => execute_for_nodes(correlation, command, client, ctx),
+        AnyCommand::Acl(acl::Command::CheckAcl(question)) => match Principal::parse(&question.principal) {
+            Some(principal) => {
+                let explanation = ctx.authorizer.explain(&principal, &question).await;
+                Reply::Ready(encode(correlation, &acl::Answer::Checked(explanation)))
+            }
+            None => invalid(correlation, "a principal has the form User:NAME".to_owned()),
+        },
+    }
+}
+
+fn execute_for_nodes(correlation: i32, command: Command, client: &Client, ctx: &Context) -> Reply {
     let (controller, meter, listener) = (ctx.controller.clone(), ctx.meter.clone(), client.listener.clone());
     let (factors, deadline) = (default_factors(&ctx.config), clock::now() + COMMAND_TIMEOUT);
     Reply::Pending(Box::pin(async move {
@@ -69,15 +109,25 @@ fn default_factors(config: &Config) -> [DefaultFactor; 3] {
     ]
 }
 
-fn parse(body: &[u8]) -> Result<Command, String> {
+fn parse(body: &[u8]) -> Result<AnyCommand, String> {
+    if let Some(Ok(command)) = (body.len() <= CHECK_BYTES_MAX).then(|| serde_json::from_slice(body)) {
+        return Ok(AnyCommand::Acl(command));
+    }
     if body.len() > COMMAND_BYTES_MAX {
         return Err(format!("it is longer than {COMMAND_BYTES_MAX} bytes"));
     }
-    serde_json::from_slice(body).map_err(|error| error.to_string())
+    serde_json::from_slice(body).map(AnyCommand::Nodes).map_err(|error| error.to_string())
+}
+
+fn invalid(correlation: i32, message: String) -> Reply {
+    Reply::Ready(respond(correlation, Err(Failure { code: ErrorCode::InvalidRequest, message })))
 }
 
 fn respond(correlation: i32, outcome: Result<Answer, Failure>) -> Response {
-    let body =
-        serde_json::to_vec(&outcome.unwrap_or_else(Answer::from)).expect("an answer has a form in JSON");
+    encode(correlation, &outcome.unwrap_or_else(Answer::from))
+}
+
+fn encode(correlation: i32, answer: &impl serde::Serialize) -> Response {
+    let body = serde_json::to_vec(answer).expect("an answer has a form in JSON");
     Response::bytes(private::encode_response(correlation, &body))
 }

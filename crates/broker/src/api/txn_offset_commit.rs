@@ -10,6 +10,7 @@ use kafka_protocol::messages::{
     OffsetCommitRequest, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
 use norn_core::{
+    acl::{Operation, Resource},
     group::{partition_for, CommitRequest, Event, Transaction},
     metadata::Image,
     producer::Verified,
@@ -21,7 +22,7 @@ use norn_protocol::{
     ErrorCode,
 };
 
-use super::{group, offset_commit, strings, Call, Replicas, Responder, Yielder};
+use super::{access::Need, group, offset_commit, strings, Call, Replicas, Responder, Yielder};
 use crate::{
     controller::Controller,
     coordinator::{CoordinatorHandle, Coordinators, OFFSETS_TOPIC},
@@ -46,9 +47,11 @@ pub(super) async fn handle(
     replicas: &Replicas,
 ) -> Reply {
     let (responder, deadline) = (call.responder(), call.received + group::COORDINATOR_TIMEOUT);
+    let denied =
+        call.access.denied(&request.topics, |it| Need::new(Operation::Read, Resource::topic(&it.name))).await;
     coordinators.await_loaded(request.group_id.0.as_str()).await;
     let image = controller.image();
-    let chunks = offset_commit::chunks(&plain_offsets(&request).await, &image).await;
+    let chunks = offset_commit::chunks(&plain_offsets(&request).await, &image, &denied).await;
     let mut submitted = Vec::with_capacity(chunks.len());
     if chunks.iter().any(|topics| !topics.is_empty()) {
         match verify(&request, call.version, coordinators, controller, replicas).await {
@@ -63,7 +66,7 @@ pub(super) async fn handle(
         }
     }
     Reply::Pending(Box::pin(async move {
-        let results = offset_commit::results(submitted, deadline).await;
+        let results = offset_commit::results(submitted, denied, deadline).await;
         encode(responder, &request, &image, results).await
     }))
 }

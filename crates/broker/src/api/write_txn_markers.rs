@@ -11,6 +11,7 @@ use kafka_protocol::messages::{
     WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
 use norn_core::{
+    acl::{Operation, Resource},
     metadata::FeatureLevel,
     producer::{Cause, Ending},
     txn::TRANSACTION_STATE_TOPIC,
@@ -23,7 +24,13 @@ use norn_protocol::{
 };
 use tracing::warn;
 
-use super::{error_code, partition_lookup::PartitionLookup, Call, Replicas, Yielder, REQUEST_TIMEOUT};
+use super::{
+    access::{Alternative, Need},
+    error_code,
+    partition_lookup::PartitionLookup,
+    rules::refuse_without,
+    Call, Replicas, Yielder, REQUEST_TIMEOUT,
+};
 use crate::{coordinator::Coordinators, server::Reply, transactions::end_locally};
 
 pub(super) async fn handle(
@@ -32,6 +39,11 @@ pub(super) async fn handle(
     replicas: &Arc<Replicas>,
     coordinators: &Arc<Coordinators>,
 ) -> Reply {
+    let need =
+        Need::new(Operation::Alter, Resource::CLUSTER).or(Alternative::OnCluster(Operation::ClusterAction));
+    if let Some(denial) = refuse_without(&call, &request, need).await {
+        return denial;
+    }
     let (responder, replicas, coordinators) = (call.responder(), replicas.clone(), coordinators.clone());
     Reply::Pending(Box::pin(async move {
         let aborts = Aborts { replicas, coordinators, deadline: clock::now() + REQUEST_TIMEOUT };

@@ -5,6 +5,7 @@
 //! An unknown name is an error. A setting of Kafka 4 that Norn does not support (`unsupported`) is a warning. It is an error if
 //! ignoring it would make the broker less safe than requested.
 
+mod acl;
 mod cluster;
 mod consistency;
 mod describe;
@@ -24,6 +25,7 @@ mod typed;
 mod unsupported;
 mod values;
 
+pub use acl::AclSettings;
 pub use describe::{describe, topic_defaults, Described, Overrides};
 pub use dynamic::effective_edits;
 pub use error::{ConfigError, Warning};

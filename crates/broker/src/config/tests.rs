@@ -183,7 +183,7 @@ fn unsupported_settings_for_security_are_errors() {
         "server.properties:1: listener.name.external.scram-sha-256.sasl.jaas.config = \"(hidden)\": not supported, Norn \
          does not authenticate clients yet; remove the setting to start without it",
     );
-    for name in ["authorizer.class.name", "super.users", "security.providers", "sasl.jaas.config"] {
+    for name in ["authorizer.class.name", "security.providers", "sasl.jaas.config"] {
         let found = errors(vec![flag(name, "x")]);
         assert!(found.len() == 1 && found[0].contains("not supported"), "{found:?}");
     }

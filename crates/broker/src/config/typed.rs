@@ -6,6 +6,7 @@ use std::time::Duration;
 use norn_core::controller::INTERNAL_TOPICS_SETTING;
 use norn_core::metadata::{FeatureLevel, FlushMode};
 
+use super::acl::{self, AclSettings};
 use super::error::{ConfigError, Warning};
 use super::identity::{has_role, node_id};
 use super::listener::Listener;
@@ -44,6 +45,7 @@ pub struct Config {
     pub offsets: Offsets,
     pub producers: Producers,
     pub transactions: Transactions,
+    pub acl: AclSettings,
     pub(crate) platform: Platform,
     pub(super) values: Values,
 }
@@ -201,6 +203,7 @@ impl Config {
         cluster::check(&values, quorum.as_ref(), &mut warnings, &mut errors);
         super::sasl::check(&values, &listeners, &mut warnings, &mut errors);
         consistency::check(&values, &mut warnings, &mut errors);
+        acl::check(&values, &mut warnings, &mut errors);
         redaction.apply(&mut errors, &mut warnings);
         if errors.is_empty() {
             Ok((Config::build(values, listeners, quorum), warnings))
@@ -336,6 +339,7 @@ impl Config {
                 trust_compressed_batches: values.flag("trust.compressed.batches"),
             },
             transactions: v.transactions(),
+            acl: AclSettings::of(&values),
             platform: Platform::default(),
             values,
         }

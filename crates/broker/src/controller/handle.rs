@@ -10,7 +10,7 @@ use norn_core::{
         Failure, LogCapacity, NodeError, Registration, Request, RequestHeader, Response, Upgrade,
         OUTCOMES_MAX,
     },
-    metadata::{Broker, Image, RequestId},
+    metadata::{Broker, FeatureLevel, Image, RequestId},
     nodes::UsageReport,
 };
 use norn_env::{
@@ -28,6 +28,7 @@ use tracing::{debug, warn};
 use uuid::Uuid;
 
 use super::{
+    catch_up::SharedRead,
     request::{Remote, RequestError, RequestSender, ATTEMPT_TIMEOUT, RETRY_PAUSE},
     unanswered::Unanswered,
 };
@@ -71,6 +72,7 @@ struct Inner {
     health: Arc<Board>,
     transactions: LocalService,
     verifications: Budget,
+    shared_read: SharedRead,
 }
 
 impl Controller {
@@ -100,7 +102,9 @@ impl Controller {
                 return Err(RequestError::Failed(NodeError::Leaving { node }.into()));
             }
             registration.previous_epoch = image.borrow().broker(node).map(|broker| broker.epoch);
-            let request = Request::RegisterBroker(registration.clone());
+            let lacks_authorizer =
+                registration.lacks_authorizer && image.borrow().has_level(FeatureLevel::SECURITY);
+            let request = Request::RegisterBroker(Registration { lacks_authorizer, ..registration.clone() });
             match sender.request(None, None, request, clock::now() + ATTEMPT_TIMEOUT).await {
                 Ok(Response::BrokerRegistered { epoch }) => break epoch,
                 Ok(other) => return Err(RequestError::unexpected(&other)),
@@ -132,6 +136,7 @@ impl Controller {
             health: Arc::default(),
             transactions: LocalService::default(),
             verifications: Budget::of_pending_work("verifications at other nodes", VERIFICATIONS_MAX),
+            shared_read: SharedRead::default(),
         };
         Ok(Controller { inner: Arc::new(inner) })
     }
@@ -280,6 +285,16 @@ impl Controller {
     /// missing.
     pub async fn refresh(&self) {
         let _ = self.current_image(clock::now() + REFRESH_TIMEOUT).await;
+    }
+
+    /// Like [`refresh`](Self::refresh), for waits that any client can cause: they share their reads. Without a known leader of the
+    /// quorum it returns the latest image at once.
+    pub async fn catch_up(&self) -> Arc<Image> {
+        if self.inner.sender.remote.is_some() && self.quorum().leader.is_some() {
+            let deadline = clock::now() + REFRESH_TIMEOUT;
+            self.inner.shared_read.join(deadline, async { self.current_image(deadline).await.is_ok() }).await;
+        }
+        self.image()
     }
 
     /// Waits until other brokers lead their partitions of new topics, but no longer than a second.

@@ -138,5 +138,6 @@ fn registration(
         logs_max: descriptors.map(|left| u32::try_from(left).unwrap_or(u32::MAX)),
         min_insync_replicas: config.topics.min_insync_replicas,
         lost_unsynced: dirs.iter().any(|dir| dir.report().lost_unsynced).then_some(config.storage.flush_mode),
+        lacks_authorizer: config.is_broker() && !config.acl.enabled,
     }
 }

@@ -45,7 +45,7 @@ use crate::{
     },
     peers::PeerContext,
     replication::{run_senders, Connections, Identity, Links, Receiver},
-    security::sasl::Logins,
+    security::{audit::Audit, authorizer::Authorizer, sasl::Logins},
     server::{self, listeners},
     transactions::HangingTransactions,
 };
@@ -302,6 +302,10 @@ fn context(
     partitions.metrics.register_collector(controller.metadata_repairs());
     partitions.metrics.register_collector(budgets.clone());
     partitions.metrics.register_collector(ClusterMetrics::new(&controller));
+    let audit = Arc::new(Audit::default());
+    let authorizer =
+        Arc::new(Authorizer::new(&config.acl, config.is_broker(), controller.clone(), audit.clone()));
+    partitions.metrics.register_collector(authorizer.metrics());
     let replicas = Replicas {
         tables: partitions.table.clone(),
         controller: controller.clone(),
@@ -318,6 +322,8 @@ fn context(
         meter: Arc::new(Meter::new(&config, partitions.table.clone(), data_dirs.clone())),
         data_dirs,
         producer_ids: coordination.producer_ids,
+        authorizer,
+        audit,
         controller,
         metrics: partitions.metrics.clone(),
         metadata_dir_stalls: partitions.metadata_dir_stalls.clone(),

@@ -1,5 +1,7 @@
 //! Security: who is at the other end of a connection, and what they may do.
 
+pub(crate) mod audit;
+pub(crate) mod authorizer;
 pub mod keys;
 pub mod oauth;
 pub(crate) mod pending;

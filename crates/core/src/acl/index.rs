@@ -43,11 +43,16 @@ impl Acls {
         let is_selected = |acl: &&Arc<Acl>| filter.selects(acl);
         match (filter.name, filter.principal) {
             (Some(name), principal) => {
-                let lists = ResourceType::VALUES.iter().flat_map(|kind| self.covering(Resource { kind: *kind, name }));
-                let lists = lists.map(|list| principal.map_or(list, |principal| with_principal(list, principal)));
+                let lists = ResourceType::VALUES
+                    .iter()
+                    .flat_map(|kind| self.covering(Resource { kind: *kind, name }));
+                let lists =
+                    lists.map(|list| principal.map_or(list, |principal| with_principal(list, principal)));
                 lists.flatten().filter(is_selected).cloned().collect()
             }
-            (None, Some(principal)) => self.of_principal(principal).iter().filter(is_selected).cloned().collect(),
+            (None, Some(principal)) => {
+                self.of_principal(principal).iter().filter(is_selected).cloned().collect()
+            }
             (None, None) => self.iter().filter(is_selected).cloned().collect(),
         }
     }

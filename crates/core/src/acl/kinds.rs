@@ -112,7 +112,9 @@ impl ResourceType {
     pub fn operations(self) -> &'static [Operation] {
         use Operation::*;
         match self {
-            ResourceType::Topic => &[Read, Write, Create, Delete, Alter, Describe, DescribeConfigs, AlterConfigs],
+            ResourceType::Topic => {
+                &[Read, Write, Create, Delete, Alter, Describe, DescribeConfigs, AlterConfigs]
+            }
             ResourceType::Group => &[Read, Delete, Describe, DescribeConfigs, AlterConfigs],
             ResourceType::Cluster => {
                 &[Create, Alter, Describe, ClusterAction, DescribeConfigs, AlterConfigs, IdempotentWrite]
@@ -130,7 +132,9 @@ impl ResourceType {
             ResourceType::Group => ErrorCode::GroupAuthorizationFailed,
             ResourceType::Cluster => ErrorCode::ClusterAuthorizationFailed,
             ResourceType::TransactionalId => ErrorCode::TransactionalIdAuthorizationFailed,
-            ResourceType::DelegationToken | ResourceType::User => ErrorCode::DelegationTokenAuthorizationFailed,
+            ResourceType::DelegationToken | ResourceType::User => {
+                ErrorCode::DelegationTokenAuthorizationFailed
+            }
         }
     }
 }

@@ -71,7 +71,9 @@ pub enum Decision<'a> {
     /// The permission of this ACL applies.
     Acl(&'a Acl),
     /// The resource has no ACL of any principal, so the policy's default applies.
-    NoAclForResource { is_allowed: bool },
+    NoAclForResource {
+        is_allowed: bool,
+    },
     /// The resource has ACLs, and none of them concerns this operation of this caller.
     NoMatchingAcl,
 }
@@ -139,11 +141,16 @@ impl Policy {
 fn includes_all_of(acl: &Acl, other: &Acl) -> bool {
     let is_wildcard = |acl: &Acl| acl.pattern == PatternType::Literal && acl.name == WILDCARD;
     is_wildcard(acl)
-        || !is_wildcard(other) && (acl.pattern == PatternType::Prefixed || other.pattern == PatternType::Literal)
+        || !is_wildcard(other)
+            && (acl.pattern == PatternType::Prefixed || other.pattern == PatternType::Literal)
 }
 
 /// The ACLs in a list of the index that concern this operation of the caller.
-fn concerning<'a>(list: &'a [Arc<Acl>], caller: Caller<'_>, operation: Operation) -> impl Iterator<Item = &'a Acl> + use<'a> {
+fn concerning<'a>(
+    list: &'a [Arc<Acl>],
+    caller: Caller<'_>,
+    operation: Operation,
+) -> impl Iterator<Item = &'a Acl> {
     let (own, address) = (with_principal(list, caller.principal.as_str()), caller.address);
     let named = own.iter().chain(with_principal(list, ANY_USER)).map(|acl| &**acl);
     named.filter(move |acl| acl.concerns(operation, address))

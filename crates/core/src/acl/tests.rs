@@ -13,7 +13,13 @@ use Permission::{Allow, Deny};
 
 const ADDRESS: &str = "10.0.0.1";
 
-fn on_topic(permission: Permission, user: &str, operation: Operation, pattern: PatternType, name: &str) -> Acl {
+fn on_topic(
+    permission: Permission,
+    user: &str,
+    operation: Operation,
+    pattern: PatternType,
+    name: &str,
+) -> Acl {
     let (principal, name, host) = (format!("User:{user}"), name.to_owned(), WILDCARD.to_owned());
     Acl { principal, resource_type: ResourceType::Topic, pattern, name, host, operation, permission }
 }

@@ -26,7 +26,9 @@ pub enum AclError {
     NotFound,
     #[error("{MODE_SETTING} can be set only for all brokers together.")]
     ModeOfOneBroker,
-    #[error("the cluster enforces ACLs ({MODE_SETTING}=enforce), so broker {node} needs authorizer.class.name")]
+    #[error(
+        "the cluster enforces ACLs ({MODE_SETTING}=enforce), so broker {node} needs authorizer.class.name"
+    )]
     NoAuthorizer { node: NodeId },
 }
 
@@ -69,7 +71,8 @@ pub(super) fn delete(draft: &mut Draft<'_>, acls: Vec<Acl>) -> Result<Response, 
             results.push(Err(ControllerError::from(AclError::NotFound).into()));
         }
     }
-    let records: Vec<Record> = existing.into_iter().map(|acl| Record::Acl { acl, is_removed: true }).collect();
+    let records: Vec<Record> =
+        existing.into_iter().map(|acl| Record::Acl { acl, is_removed: true }).collect();
     draft.write(&records)?;
     Ok(Response::Items(results))
 }

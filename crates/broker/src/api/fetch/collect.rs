@@ -22,6 +22,7 @@ use norn_protocol::{
 };
 
 use super::{
+    access,
     racks::send_back,
     read::{copied_bytes, read, record_bytes},
     sessions::lock,
@@ -107,15 +108,8 @@ impl Collector {
         let bytes_left =
             if self.copied < COPIED_BYTES_MAX { limits.max_bytes.saturating_sub(self.bytes) } else { 0 };
         let request = subscription.request;
-        let redirect = active.rack.as_ref().and_then(|rack| rack.redirect(replicas, &subscription));
-        let is_redirect = redirect.is_some();
-        let (mut read, available) = match redirect {
-            Some(redirect) => (redirect, 0),
-            None => self.read(replicas, limits, &subscription, bytes_left).await,
-        };
-        if active.rack.is_some() {
-            send_back(&mut read, replicas, &subscription);
-        }
+        let (read, available, is_redirect) =
+            self.answer(replicas, active, limits, (slot, &subscription), bytes_left).await;
         round.must_respond |= is_redirect;
         round.available_bytes = round.available_bytes.saturating_add(available);
         let read_bytes = record_bytes(&read);
@@ -152,6 +146,34 @@ impl Collector {
         if !active.incremental || changed || is_redirect || read_bytes > 0 || read.error.is_some() {
             self.partitions.insert(slot, (subscription.key, read));
         }
+    }
+
+    /// The answer for one partition, with the available bytes, and whether it sends the client to a follower.
+    async fn answer(
+        &mut self,
+        replicas: &Replicas,
+        active: &ActiveSession,
+        limits: Limits,
+        (slot, subscription): (u32, &Subscription),
+        bytes_left: u64,
+    ) -> (FetchedPartition<File>, u64, bool) {
+        match access::check(&active.access, replicas, subscription).await {
+            Ok(true) => lock(&active.session).subscriptions.set_granted(slot),
+            Ok(false) => {}
+            Err(error) => {
+                return (FetchedPartition::failed(PartitionIndex(subscription.key.index), error), 0, false)
+            }
+        }
+        let redirect = active.rack.as_ref().and_then(|rack| rack.redirect(replicas, subscription));
+        let is_redirect = redirect.is_some();
+        let (mut read, available) = match redirect {
+            Some(redirect) => (redirect, 0),
+            None => self.read(replicas, limits, subscription, bytes_left).await,
+        };
+        if active.rack.is_some() {
+            send_back(&mut read, replicas, subscription);
+        }
+        (read, available, is_redirect)
     }
 
     /// Reads one partition, as [`read_partition`]. A disk that hangs must not keep the records of other disks from the client.

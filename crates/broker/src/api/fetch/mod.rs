@@ -1,6 +1,7 @@
 //! Fetch (key 1): long polls with `min_bytes`, `max_bytes` and `max_wait_ms`, and fetch sessions
 //! (KIP-227). A long poll waits until a partition publishes a change; it never polls in a loop.
 
+mod access;
 mod collect;
 mod gaps;
 mod isolation;
@@ -11,6 +12,7 @@ pub(super) mod sessions;
 mod subscription;
 
 use std::collections::BTreeSet;
+use std::future::Future;
 use std::sync::{Arc, Mutex};
 
 use kafka_protocol::messages::{
@@ -39,7 +41,9 @@ use self::{
     sessions::{lock, FetchSession},
     subscription::{PartitionKey, PartitionRequest, Subscriptions},
 };
-use super::{new_leader::client_endpoint, Call, Client, Replicas, Responder, Yielder, READ_COMMITTED};
+use super::{
+    new_leader::client_endpoint, Access, Call, Client, Replicas, Responder, Yielder, READ_COMMITTED,
+};
 use crate::{
     budgets::Budgets,
     config::Config,
@@ -77,13 +81,13 @@ pub(super) async fn handle(
     };
     let converter = Converter::of(call.version, budgets);
     let rack = Rack::of(&request, &call.client.listener, config);
-    let (replicas, client) = (replicas.clone(), call.client.clone());
+    let (replicas, client, access) = (replicas.clone(), call.client.clone(), call.access.clone());
     // The session is read here and not on arrival: a connection makes its responses one after another, so two requests of
     // one session never change it at the same time.
     Reply::Pending(Box::pin(async move {
         match active_session(&replicas, responder.version, &client, &request).await {
             Ok(active) => {
-                let active = ActiveSession { rack, ..active };
+                let active = ActiveSession { rack, access, ..active };
                 let collector = match converter {
                     None => long_poll(&replicas, &active, limits).await,
                     // Boxed, so that the futures of all other requests stay small.
@@ -118,6 +122,7 @@ struct ActiveSession {
     incremental: bool,
     /// That of the consumer, if it may be sent to another replica.
     rack: Option<Rack>,
+    access: Access,
 }
 
 async fn active_session(
@@ -149,7 +154,7 @@ async fn active_session(
         Arc::new(Mutex::new(FetchSession::for_one_request(subscriptions)))
     };
     let id = lock(&session).id;
-    Ok(ActiveSession { session, id, incremental: false, rack: None })
+    Ok(ActiveSession { session, id, incremental: false, rack: None, access: Access::default() })
 }
 
 /// Applies an incremental request to its session.
@@ -192,7 +197,7 @@ async fn update_session(
         lock(&client.fetch_sessions).close(id);
         return Err(ErrorCode::FetchSessionIdNotFound);
     }
-    Ok(ActiveSession { session, id, incremental: true, rack: None })
+    Ok(ActiveSession { session, id, incremental: true, rack: None, access: Access::default() })
 }
 
 fn requested_partitions(request: &FetchRequest, version: i16) -> Vec<(PartitionKey, PartitionRequest)> {
@@ -224,12 +229,15 @@ async fn long_poll(replicas: &Replicas, active: &ActiveSession, limits: Limits) 
     let mut collector = Collector::default();
     let mut yielder = Yielder::default();
     loop {
+        let rules = active.access.rules();
+        lock(&active.session).subscriptions.follow(rules.clone());
         let enough = collector.collect(replicas, active, limits).await;
         if enough || clock::now() >= limits.deadline {
             break;
         }
         let has_unresolved = lock(&active.session).subscriptions.has_unresolved();
-        if !wakeup.wait(has_unresolved, limits.deadline).await {
+        let rules_changed = active.access.rules_changed(rules.as_ref());
+        if !wakeup.wait(has_unresolved, rules_changed, limits.deadline).await {
             break;
         }
         let unresolved = lock(&active.session).subscriptions.update_table_while_waiting(replicas.table());
@@ -249,13 +257,19 @@ struct Wakeup {
 }
 
 impl Wakeup {
-    /// Waits for a change of a subscribed partition and, if `or_table`, for a new partition table. Returns false at the
-    /// deadline, and when the broker stops.
-    async fn wait(&mut self, or_table: bool, deadline: Instant) -> bool {
+    /// Waits for a change of a subscribed partition or of the ACLs and, if `or_table`, for a new partition table. Returns false at
+    /// the deadline, and when the broker stops.
+    async fn wait(
+        &mut self,
+        or_table: bool,
+        rules_changed: impl Future<Output = ()>,
+        deadline: Instant,
+    ) -> bool {
         let (ready, table) = (&self.ready, &mut self.table);
         let changed = async {
             select! {
                 _ = ready.changed() => {}
+                () = rules_changed => {}
                 // After an error there will be no new table.
                 Ok(()) = table.changed(), if or_table => {}
             }

@@ -16,7 +16,10 @@ use norn_protocol::{
     ErrorCode,
 };
 
-use crate::partition::{Partition, PartitionTable, ReadySet};
+use crate::{
+    api::access::Rules,
+    partition::{Partition, PartitionTable, ReadySet},
+};
 
 /// A partition as the client names it: by topic name up to version 12, by topic id from 13 on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,9 +53,21 @@ pub(crate) struct Subscription {
     pub reported: Option<ReportedState>,
     /// The topic's name, if the client names topics by id and the topic has existed.
     name: Option<Arc<str>>,
+    /// Whether the client may read the topic, by the rules that the subscriptions follow.
+    pub is_granted: bool,
 }
 
 impl Subscription {
+    /// The name of the topic, if the client or the partition table has stated it.
+    pub fn topic_name(&self) -> Option<&Arc<str>> {
+        self.partition
+            .as_ref()
+            .ok()
+            .map(|partition| partition.topic())
+            .or(self.key.name.as_ref())
+            .or(self.name.as_ref())
+    }
+
     /// Whether the client has received this error since it last changed its request.
     pub fn has_reported(&self, error: ErrorCode) -> bool {
         self.reported.is_some_and(|reported| reported.error == Some(error))
@@ -82,6 +97,7 @@ pub(crate) struct Subscriptions {
     pending: BTreeSet<u32>,
     /// The slot with which the next response starts, so that a busy partition does not starve those after it.
     cursor: u32,
+    rules: Option<Rules>,
 }
 
 impl Subscriptions {
@@ -95,6 +111,7 @@ impl Subscriptions {
             ready: Arc::default(),
             pending: BTreeSet::new(),
             cursor: 0,
+            rules: None,
         }
     }
 
@@ -116,6 +133,21 @@ impl Subscriptions {
         }
     }
 
+    /// After a change of the ACLs, each partition is authorized again, also one without new records.
+    pub fn follow(&mut self, rules: Option<Rules>) {
+        if self.rules != rules {
+            self.rules = rules;
+            self.slots.values_mut().for_each(|subscription| subscription.is_granted = false);
+            self.pending.extend(self.slots.keys());
+        }
+    }
+
+    pub fn set_granted(&mut self, slot: u32) {
+        if let Some(subscription) = self.slots.get_mut(&slot) {
+            subscription.is_granted = true;
+        }
+    }
+
     /// Subscribes to a partition, or changes its request.
     pub fn set(&mut self, key: PartitionKey, request: PartitionRequest) {
         if let Some(slot) = self.by_key.get(&key) {
@@ -134,7 +166,10 @@ impl Subscriptions {
         self.next_slot += 1;
         self.by_key.insert(key.clone(), slot);
         let partition = Err(ErrorCode::UnknownTopicOrPartition);
-        self.slots.insert(slot, Subscription { key, request, partition, reported: None, name: None });
+        self.slots.insert(
+            slot,
+            Subscription { key, request, partition, reported: None, name: None, is_granted: false },
+        );
         self.resolve(slot);
         self.pending.insert(slot);
     }

@@ -5,6 +5,7 @@
 //!
 //! As in Kafka 4, Produce does not create topics, and closes the connection after an error with `acks=0`.
 
+mod access;
 mod legacy;
 mod new_leaders;
 mod rejection;
@@ -25,7 +26,7 @@ use norn_env::{
 use norn_protocol::{
     batch::{message_set::is_message_set, produced_batch, Batch, BatchError, CLIENT_BUFFER_MAX},
     compression::Compression,
-    produce::TopicRef,
+    produce::{ProduceRequest, TopicRef},
     types::TopicId,
     ErrorCode,
 };
@@ -53,14 +54,11 @@ const STORAGE_ERROR_SINCE: i16 = 4;
 
 pub(super) async fn handle(
     call: Call,
+    request: ProduceRequest,
     replicas: &Arc<Replicas>,
     budgets: &Budgets,
     config: &Config,
 ) -> Reply {
-    let request = match call.head.decode_produce() {
-        Ok(request) => request,
-        Err(error) => return Reply::Close(error.to_string()),
-    };
     let acks = Acks::try_from(request.acks);
     let open_deadline = call.deadline(request.timeout_ms);
     let deadline = match acks {
@@ -68,17 +66,23 @@ pub(super) async fn handle(
         _ => call.deadline(request.timeout_ms).max(call.received + REQUEST_TIMEOUT),
     };
     let transactional_id = request.transactional_id.as_ref().map(|id| id.as_str());
+    let may_transact = access::check_transaction(&call.access, transactional_id).await;
     let appender = Appender { call: &call, budgets, config, replicas, transactional_id, deadline };
     let mut table = replicas.table();
     let (mut yielder, mut record_errors_left) = (Yielder::default(), RECORD_ERRORS_MAX);
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
+        yielder.tick().await;
+        let allowed = match may_transact {
+            Ok(()) => access::check_topic(&call.access, &replicas.controller, &topic.topic).await,
+            denied => denied,
+        };
         let (name, id) = topic.topic.name_or_id();
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for data in topic.partitions {
             yielder.tick().await;
             let index = data.index.0;
-            let found = match acks {
+            let found = match allowed.and(acks) {
                 Err(error) => Err(error),
                 Ok(acks) => match resolve(replicas, &mut table, name, id, index, open_deadline).await {
                     Ok(partition) => Ok((partition, acks)),

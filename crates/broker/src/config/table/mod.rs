@@ -1,6 +1,7 @@
 //! The table of settings, grouped by area. Names and defaults are those of Kafka 4, unless the documentation of a setting
 //! says otherwise. Kafka's other settings are in `unsupported`.
 
+mod acl;
 mod cleaner;
 mod keys;
 mod log;
@@ -446,6 +447,7 @@ const AREAS: &[&[ConfigDef]] = &[
     &throttles::RATES,
     &LISTENERS,
     &NETWORK,
+    &acl::AUTHORIZER,
     &sasl::SASL,
     &TOPICS,
     &log::STORAGE,

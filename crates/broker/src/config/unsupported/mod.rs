@@ -41,10 +41,9 @@ const THREAD_POOLS: &[&str] = &[
     "num.network.threads",
 ];
 
-/// Settings that Kafka's DescribeConfigs does not list: internal ones, those of its authorizer, and quotas that can only be
+/// Settings that Kafka's DescribeConfigs does not list: internal ones, and quotas that can only be
 /// set dynamically.
 const NOT_DESCRIBED: &[&str] = &[
-    "allow.everyone.if.no.acl.found",
     "controller.performance.always.log.threshold.ms",
     "controller.performance.sample.period.ms",
     "group.consumer.regex.refresh.interval.ms",
@@ -62,7 +61,6 @@ const NOT_DESCRIBED: &[&str] = &[
     "server.max.startup.time.ms",
     "share.coordinator.cold.partition.snapshot.interval.ms",
     "share.coordinator.state.topic.prune.interval.ms",
-    "super.users",
     "unclean.leader.election.interval.ms",
     "unstable.api.versions.enable",
     "unstable.feature.versions.enable",

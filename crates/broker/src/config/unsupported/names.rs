@@ -96,16 +96,11 @@ const SASL: UnsupportedGroup = UnsupportedGroup {
 const AUTHORIZATION: UnsupportedGroup = UnsupportedGroup {
     reason: "Norn does not authorize requests yet",
     is_error: true,
-    names: &[
-        ("allow.everyone.if.no.acl.found", Boolean, Some("false")),
-        ("authorizer.class.name", String, Some("")),
-        (
-            "principal.builder.class",
-            Class,
-            Some("org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder"),
-        ),
-        ("super.users", String, None),
-    ],
+    names: &[(
+        "principal.builder.class",
+        Class,
+        Some("org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder"),
+    )],
 };
 
 const SECURITY: UnsupportedGroup = UnsupportedGroup {

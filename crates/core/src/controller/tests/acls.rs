@@ -30,7 +30,11 @@ fn at_level(level: FeatureLevel) -> Cluster {
 
 fn joining(node: i32, lacks_authorizer: bool) -> Request {
     let features = FeatureLevel::HIGHEST.and_below();
-    Request::RegisterBroker(Registration { features, lacks_authorizer, ..registration(node, node as u128, &[]) })
+    Request::RegisterBroker(Registration {
+        features,
+        lacks_authorizer,
+        ..registration(node, node as u128, &[])
+    })
 }
 
 fn altering(target: ConfigTarget, wanted: Wanted) -> Request {
@@ -44,7 +48,9 @@ fn enforcing(target: ConfigTarget) -> Request {
 /// The error of the request, or of each of its items.
 fn codes(response: Response) -> Vec<Option<ErrorCode>> {
     match response {
-        Response::Items(items) => items.into_iter().map(|item| item.err().map(|failure| failure.code)).collect(),
+        Response::Items(items) => {
+            items.into_iter().map(|item| item.err().map(|failure| failure.code)).collect()
+        }
         Response::Failed(failure) => vec![Some(failure.code)],
         _ => vec![None],
     }
@@ -55,7 +61,10 @@ fn acls_are_a_set_that_a_snapshot_restores() {
     let mut cluster = at_level(FeatureLevel::SECURITY);
     let empty = cluster.image().bytes();
     for _ in 0..2 {
-        assert_eq!(cluster.ask(Request::CreateAcls { acls: vec![acl("a"), acl("b"), acl("a")] }), Response::Done);
+        assert_eq!(
+            cluster.ask(Request::CreateAcls { acls: vec![acl("a"), acl("b"), acl("a")] }),
+            Response::Done
+        );
     }
     assert_eq!(cluster.image().acls().len(), 2);
     assert_eq!(State::restore(cluster.state.snapshot(64)).unwrap(), cluster.state);
@@ -68,9 +77,11 @@ fn acls_are_a_set_that_a_snapshot_restores() {
 #[test]
 fn a_request_beyond_the_bound_creates_nothing() {
     let mut state = at_level(FeatureLevel::SECURITY).state;
-    let records = (1..ACLS_MAX).map(|n| Record::Acl { acl: acl(&format!("{n:06}")), is_removed: false }).collect();
+    let records =
+        (1..ACLS_MAX).map(|n| Record::Acl { acl: acl(&format!("{n:06}")), is_removed: false }).collect();
     state.apply(100, &Batch { records }).unwrap();
-    let mut create = |acls| crate::controller::acls::create(&mut Draft::new(&mut state), acls).map_err(|e| e.code());
+    let mut create =
+        |acls| crate::controller::acls::create(&mut Draft::new(&mut state), acls).map_err(|e| e.code());
     assert_eq!(create(vec![acl("a"), acl("b")]), Err(ErrorCode::PolicyViolation));
     assert_eq!(create(vec![acl("b"), acl("000001")]), Ok(Response::Done));
     assert_eq!(state.image().acls().len(), ACLS_MAX);
@@ -88,7 +99,10 @@ fn nothing_is_stored_below_the_level() {
 fn a_cluster_that_enforces_admits_no_broker_without_an_authorizer() {
     let mut cluster = at_level(FeatureLevel::SECURITY);
     cluster.start(joining(1, true));
-    assert_eq!(codes(cluster.ask(enforcing(ConfigTarget::Broker(NodeId(1))))), [Some(ErrorCode::InvalidRequest)]);
+    assert_eq!(
+        codes(cluster.ask(enforcing(ConfigTarget::Broker(NodeId(1))))),
+        [Some(ErrorCode::InvalidRequest)]
+    );
     assert_eq!(codes(cluster.ask(enforcing(ConfigTarget::ClusterDefault))), [None]);
     // A replacement of all settings that does not name the mode keeps it.
     assert_eq!(codes(cluster.ask(altering(ConfigTarget::ClusterDefault, Wanted::Exactly(vec![])))), [None]);

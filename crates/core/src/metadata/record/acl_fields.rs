@@ -26,7 +26,9 @@ pub(super) struct AclFields {
 
 impl From<&Record> for AclFields {
     fn from(record: &Record) -> Self {
-        let Record::Acl { acl, is_removed } = record else { unreachable!("{} has other fields", record.name()) };
+        let Record::Acl { acl, is_removed } = record else {
+            unreachable!("{} has other fields", record.name())
+        };
         AclFields {
             is_removed: *is_removed,
             resource_type: acl.resource_type.code().into(),

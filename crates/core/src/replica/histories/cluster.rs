@@ -168,6 +168,7 @@ impl Cluster {
             logs_max: None,
             min_insync_replicas: 0,
             lost_unsynced: None,
+            lacks_authorizer: false,
         }
     }
 

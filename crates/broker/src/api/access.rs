@@ -1,0 +1,275 @@
+//! What the client of one request may do.
+//!
+//! Each decision reads the latest image. That may lag behind a grant, and clients treat a denial as final. So before its first
+//! denial of a named resource, a request waits for the current image.
+
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    sync::{
+        atomic::{AtomicBool, Ordering::Relaxed},
+        Arc,
+    },
+};
+
+use kafka_protocol::{messages::ApiKey, protocol::StrBytes};
+use norn_core::{
+    acl::{Acls, Caller, Decision, Mode, Operation, Principal, Resource, ResourceType, OPERATIONS_NOT_ASKED},
+    controller::Failure,
+    metadata::Image,
+};
+use norn_protocol::{request::RequestHead, ErrorCode};
+
+use super::Yielder;
+use crate::security::{audit::Denial, authorizer::Authorizer};
+
+/// The default permits everything, as for a super user or without an authorizer. Clones belong to the same request.
+#[derive(Clone, Default)]
+pub(crate) struct Access(Option<Arc<Restricted>>);
+
+struct Restricted {
+    authorizer: Arc<Authorizer>,
+    principal: Principal,
+    peer: SocketAddr,
+    key: i16,
+    client_id: Option<StrBytes>,
+    has_caught_up: AtomicBool,
+}
+
+/// An operation on a resource that a request needs.
+#[derive(Clone, Copy)]
+pub(super) struct Need<'a> {
+    operation: Operation,
+    resource: Resource<'a>,
+    alternative: Alternative,
+    /// Whether a denial holds in audit mode too.
+    is_strict: bool,
+}
+
+/// A permission that serves in place of the needed one.
+#[derive(Clone, Copy)]
+pub(super) enum Alternative {
+    None,
+    OnCluster(Operation),
+    WriteAnyTopic,
+}
+
+impl<'a> Need<'a> {
+    pub fn new(operation: Operation, resource: Resource<'a>) -> Need<'a> {
+        Need { operation, resource, alternative: Alternative::None, is_strict: false }
+    }
+
+    pub fn or(self, alternative: Alternative) -> Need<'a> {
+        Need { alternative, ..self }
+    }
+
+    /// For changes with which a client could keep its access after audit mode.
+    pub fn strict(self) -> Need<'a> {
+        Need { is_strict: true, ..self }
+    }
+}
+
+/// The names in a request that were denied.
+#[derive(Default)]
+pub(super) struct Denied(BTreeSet<String>);
+
+impl Denied {
+    pub fn contains(&self, name: &str) -> bool {
+        self.0.contains(name)
+    }
+}
+
+/// The ACLs and the mode of one image. While they are equal, so are all decisions.
+#[derive(Clone, Debug)]
+pub(crate) struct Rules {
+    acls: Arc<Acls>,
+    mode: Option<Mode>,
+}
+
+impl PartialEq for Rules {
+    fn eq(&self, other: &Rules) -> bool {
+        Arc::ptr_eq(&self.acls, &other.acls) && self.mode == other.mode
+    }
+}
+
+impl Access {
+    pub(super) fn new(
+        authorizer: &Arc<Authorizer>,
+        principal: &Principal,
+        peer: SocketAddr,
+        head: &RequestHead,
+    ) -> Access {
+        Access(authorizer.restricts(principal).then(|| {
+            Arc::new(Restricted {
+                authorizer: authorizer.clone(),
+                principal: principal.clone(),
+                peer,
+                key: head.key,
+                client_id: head.client_id.clone(),
+                has_caught_up: AtomicBool::new(false),
+            })
+        }))
+    }
+
+    /// Whether anything can be denied.
+    pub(super) fn is_restricted(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Decides on a resource that the client has named, and logs a denial.
+    pub(super) async fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ErrorCode> {
+        self.require(Need::new(operation, resource)).await
+    }
+
+    /// As [`check`](Self::check).
+    pub(super) async fn require(&self, need: Need<'_>) -> Result<(), ErrorCode> {
+        match &self.0 {
+            // Boxed, so that the futures of all other requests stay small.
+            Some(restricted) if !restricted.is_granted(need) => Box::pin(restricted.deny(need)).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the ACLs grant this, without a line in the log. If they do not, the image has caught up as for a denial.
+    pub(super) async fn is_granted_now(&self, need: Need<'_>) -> bool {
+        match &self.0 {
+            Some(restricted) if !restricted.is_granted(need) => {
+                restricted.is_granted_in(&*Box::pin(restricted.image_for_denial(need)).await, need)
+            }
+            _ => true,
+        }
+    }
+
+    /// Checks what each of the items needs, and returns the names of those that are denied.
+    pub(super) async fn denied<T: Sync>(&self, items: &[T], need: fn(&T) -> Need<'_>) -> Denied {
+        let (mut denied, mut yielder) = (Denied::default(), Yielder::default());
+        if self.is_restricted() {
+            for item in items {
+                yielder.tick().await;
+                let need = need(item);
+                if !denied.contains(need.resource.name) && self.require(need).await.is_err() {
+                    denied.0.insert(need.resource.name.to_owned());
+                }
+            }
+        }
+        denied
+    }
+
+    /// Decides at once and without a line in the log, for listings and for optional parts of a response.
+    pub(super) fn permits(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.0.as_ref().is_none_or(|restricted| {
+            let image = restricted.authorizer.controller.image();
+            restricted.decide(&image, operation, resource).is_allowed() || !restricted.is_enforced(&image)
+        })
+    }
+
+    /// The authorized operations in a response (KIP-430), if the client has asked for them.
+    pub(super) fn operations(&self, is_asked: bool, resource: Resource<'_>) -> i32 {
+        if !is_asked {
+            OPERATIONS_NOT_ASKED
+        } else if resource.kind == ResourceType::Cluster && !self.permits(Operation::Describe, resource) {
+            0
+        } else {
+            resource.kind.operation_bits(|operation| self.permits(operation, resource))
+        }
+    }
+
+    /// `None` if nothing can be denied.
+    pub(super) fn rules(&self) -> Option<Rules> {
+        let authorizer = &self.0.as_ref()?.authorizer;
+        let image = authorizer.controller.image();
+        Some(Rules { acls: image.acls().clone(), mode: authorizer.mode(&image) })
+    }
+
+    /// Waits until there are other rules than these.
+    pub(super) async fn rules_changed(&self, rules: Option<&Rules>) {
+        if let Some(restricted) = &self.0 {
+            let mut images = restricted.authorizer.controller.images();
+            loop {
+                images.mark_unchanged();
+                if self.rules().as_ref() != rules {
+                    return;
+                }
+                if images.changed().await.is_err() {
+                    break;
+                }
+            }
+        }
+        std::future::pending().await
+    }
+}
+
+impl Restricted {
+    fn caller(&self) -> Caller<'_> {
+        Caller { principal: &self.principal, address: self.peer.ip() }
+    }
+
+    fn decide<'a>(&self, image: &'a Image, operation: Operation, resource: Resource<'_>) -> Decision<'a> {
+        self.authorizer.policy.decide(image.acls(), self.caller(), operation, resource)
+    }
+
+    fn is_enforced(&self, image: &Image) -> bool {
+        self.authorizer.mode(image) == Some(Mode::Enforce)
+    }
+
+    fn is_granted(&self, need: Need<'_>) -> bool {
+        self.is_granted_in(&self.authorizer.controller.image(), need)
+    }
+
+    fn is_granted_in(&self, image: &Image, need: Need<'_>) -> bool {
+        self.decide(image, need.operation, need.resource).is_allowed()
+            || match need.alternative {
+                Alternative::None => false,
+                Alternative::OnCluster(operation) => {
+                    self.decide(image, operation, Resource::CLUSTER).is_allowed()
+                }
+                Alternative::WriteAnyTopic => {
+                    self.authorizer.policy.may_write_any_topic(image.acls(), self.caller())
+                }
+            }
+    }
+
+    /// Waits for the current image once in each request. Audit mode must not slow clients down, and does not wait.
+    async fn image_for_denial(&self, need: Need<'_>) -> Arc<Image> {
+        let image = self.authorizer.controller.image();
+        match (need.is_strict || self.is_enforced(&image)) && !self.has_caught_up.swap(true, Relaxed) {
+            true => self.authorizer.controller.catch_up().await,
+            false => image,
+        }
+    }
+
+    /// Denies, unless the current image grants, or the broker only audits.
+    async fn deny(&self, need: Need<'_>) -> Result<(), ErrorCode> {
+        let image = self.image_for_denial(need).await;
+        if self.is_granted_in(&image, need) {
+            return Ok(());
+        }
+        let is_enforced = need.is_strict || self.is_enforced(&image);
+        let api = ApiKey::try_from(self.key).map_or_else(|_| "Norn".to_owned(), |key| format!("{key:?}"));
+        self.authorizer.audit.denial(&Denial {
+            principal: &self.principal,
+            peer: self.peer,
+            client_id: self.client_id.as_deref().unwrap_or_default(),
+            api: &api,
+            operation: need.operation,
+            resource: need.resource,
+            reason: self.decide(&image, need.operation, need.resource).into(),
+            is_enforced,
+        });
+        match is_enforced {
+            true => Err(need.resource.kind.denial()),
+            false => Ok(()),
+        }
+    }
+}
+
+/// A denial with Kafka's message, for responses that have one.
+pub(super) fn failure(code: ErrorCode) -> Failure {
+    let subject = match code {
+        ErrorCode::TopicAuthorizationFailed => "Topic",
+        ErrorCode::GroupAuthorizationFailed => "Group",
+        ErrorCode::TransactionalIdAuthorizationFailed => "Transactional Id",
+        _ => "Cluster",
+    };
+    Failure { code, message: format!("{subject} authorization failed.") }
+}

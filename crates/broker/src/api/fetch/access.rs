@@ -1,0 +1,26 @@
+//! The permission that Fetch needs: READ on the topic, whatever `replica_id` says, since followers do not fetch (CVE-2018-1288).
+
+use norn_core::acl::{Operation, Resource};
+use norn_protocol::ErrorCode;
+
+use super::subscription::Subscription;
+use crate::api::{Access, Replicas};
+
+/// Whether the subscription has a new grant to remember. That of an unknown topic id gets none: it has no partition to read yet.
+pub(super) async fn check(
+    access: &Access,
+    replicas: &Replicas,
+    subscription: &Subscription,
+) -> Result<bool, ErrorCode> {
+    if subscription.is_granted || !access.is_restricted() {
+        return Ok(false);
+    }
+    let name = match subscription.topic_name() {
+        Some(name) => name.clone(),
+        None => match replicas.controller.image().topic(subscription.key.id) {
+            Some(topic) => topic.name.clone(),
+            None => return Ok(false),
+        },
+    };
+    access.check(Operation::Read, Resource::topic(&name)).await.map(|()| true)
+}

@@ -1,0 +1,76 @@
+//! The rules that a row of the table of handlers can name. Each runs before the handler, and returns the response of a denial.
+
+mod refusals;
+
+use kafka_protocol::{messages as m, protocol::Request};
+use norn_core::acl::{Operation, Resource};
+use norn_protocol::ErrorCode;
+
+use super::{access::Need, Call};
+use crate::server::Reply;
+
+/// A request that is denied as a whole.
+pub(super) trait Refusable: Request {
+    fn refusal(&self, version: i16, error: ErrorCode) -> Self::Response;
+}
+
+/// A request about one group.
+pub(super) trait OfGroup: Refusable {
+    fn group_id(&self) -> &str;
+}
+
+/// A request about one transactional id.
+pub(super) trait OfTransaction: Refusable {
+    fn transactional_id(&self) -> &str;
+}
+
+macro_rules! named_by {
+    ($trait:ident, $field:ident: $($request:ident),*) => {$(
+        impl $trait for m::$request {
+            fn $field(&self) -> &str {
+                self.$field.as_str()
+            }
+        }
+    )*};
+}
+
+named_by!(OfGroup, group_id: OffsetCommitRequest, JoinGroupRequest, HeartbeatRequest, LeaveGroupRequest, SyncGroupRequest);
+named_by!(OfGroup, group_id: OffsetDeleteRequest, AddOffsetsToTxnRequest, TxnOffsetCommitRequest);
+named_by!(OfTransaction, transactional_id: AddOffsetsToTxnRequest, EndTxnRequest, TxnOffsetCommitRequest);
+
+/// Every client may send the request.
+pub(super) async fn nothing<R>(_call: &Call, _request: &R) -> Option<Reply> {
+    None
+}
+
+/// The handler decides through [`Call::access`], since the response has a result for each resource, or the rule depends on fields.
+pub(super) async fn items<R>(_call: &Call, _request: &R) -> Option<Reply> {
+    None
+}
+
+pub(super) async fn cluster<R: Refusable>(call: &Call, request: &R, operation: Operation) -> Option<Reply> {
+    refuse_without(call, request, Need::new(operation, Resource::CLUSTER)).await
+}
+
+/// As [`cluster`], also in audit mode.
+pub(super) async fn security<R: Refusable>(call: &Call, request: &R, operation: Operation) -> Option<Reply> {
+    refuse_without(call, request, Need::new(operation, Resource::CLUSTER).strict()).await
+}
+
+pub(super) async fn group<R: OfGroup>(call: &Call, request: &R, operation: Operation) -> Option<Reply> {
+    refuse_without(call, request, Need::new(operation, Resource::group(request.group_id()))).await
+}
+
+pub(super) async fn transaction<R: OfTransaction>(
+    call: &Call,
+    request: &R,
+    operation: Operation,
+) -> Option<Reply> {
+    let resource = Resource::transactional_id(request.transactional_id());
+    refuse_without(call, request, Need::new(operation, resource)).await
+}
+
+pub(super) async fn refuse_without<R: Refusable>(call: &Call, request: &R, need: Need<'_>) -> Option<Reply> {
+    let error = call.access.require(need).await.err()?;
+    Some(call.ready(&request.refusal(call.version, error)))
+}

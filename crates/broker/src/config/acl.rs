@@ -1,0 +1,104 @@
+//! The settings of the authorizer.
+
+use std::collections::BTreeSet;
+
+use norn_core::acl::{Mode, Principal, MODE_SETTING};
+
+use super::error::{ConfigError, Warning};
+use super::findings::{invalid, note, unsupported};
+use super::values::Values;
+
+const CLASS: &str = "authorizer.class.name";
+const SUPER_USERS: &str = "super.users";
+const ALLOW_IF_NO_ACL: &str = "allow.everyone.if.no.acl.found";
+
+const STANDARD_AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+/// The class of Kafka with ZooKeeper, which has the same rules.
+const FORMER_AUTHORIZER: &str = "kafka.security.authorizer.AclAuthorizer";
+
+/// Whether and how this broker authorizes requests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AclSettings {
+    /// Whether `authorizer.class.name` is set.
+    pub enabled: bool,
+    pub super_users: BTreeSet<Principal>,
+    /// `allow.everyone.if.no.acl.found`.
+    pub allow_if_no_acl: bool,
+    /// The mode while none is set for the cluster.
+    pub mode: Mode,
+}
+
+impl AclSettings {
+    pub(super) fn of(values: &Values) -> AclSettings {
+        AclSettings {
+            enabled: !class(values).is_empty(),
+            super_users: super_users(values).filter_map(Principal::parse).collect(),
+            allow_if_no_acl: values.flag(ALLOW_IF_NO_ACL),
+            mode: values.value(MODE_SETTING).map(Mode::of).unwrap_or_default(),
+        }
+    }
+}
+
+fn class(values: &Values) -> &str {
+    values.value(CLASS).unwrap_or_default()
+}
+
+/// Semicolons separate them, since the subject of a certificate contains commas.
+fn super_users(values: &Values) -> impl Iterator<Item = &str> {
+    values.value(SUPER_USERS).unwrap_or_default().split(';').map(str::trim).filter(|user| !user.is_empty())
+}
+
+pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>, errors: &mut Vec<ConfigError>) {
+    let settings = AclSettings::of(values);
+    if !["", STANDARD_AUTHORIZER, FORMER_AUTHORIZER].contains(&class(values)) {
+        errors.push(unsupported(values, CLASS, format!("Norn has only the rules of {STANDARD_AUTHORIZER}")));
+    } else if settings.enabled && settings.super_users.is_empty() && !settings.allow_if_no_acl {
+        let text = format!("{SUPER_USERS} is empty, so nobody can create the first ACL, or repair a lockout");
+        warnings.push(note(values, CLASS, text));
+    }
+    if super_users(values).any(|user| Principal::parse(user).is_none()) {
+        errors.push(invalid(
+            values,
+            SUPER_USERS,
+            "principals with semicolons between them, as in User:alice;User:bob",
+        ));
+    }
+    if values.is_stated(MODE_SETTING) && !settings.enabled {
+        errors.push(invalid(
+            values,
+            MODE_SETTING,
+            format!("set together with {CLASS}={STANDARD_AUTHORIZER}"),
+        ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Config, Layer, Source};
+
+    fn read(settings: &[(&str, &str)]) -> Result<AclSettings, Vec<ConfigError>> {
+        let layer = |(key, value): &(&str, &str)| Layer {
+            key: (*key).to_owned(),
+            value: (*value).to_owned(),
+            source: Source::Dynamic,
+        };
+        Config::from_layers(settings.iter().map(layer).collect()).map(|(config, _)| config.acl)
+    }
+
+    #[test]
+    fn super_users_are_separated_by_semicolons_only() {
+        let read = read(&[(CLASS, STANDARD_AUTHORIZER), (SUPER_USERS, "User:CN=a,O=b; User:c;")]).unwrap();
+        assert!(read.enabled && !read.allow_if_no_acl && read.mode == Mode::Enforce);
+        assert_eq!(read.super_users, BTreeSet::from(["CN=a,O=b", "c"].map(Principal::user)));
+    }
+
+    #[test]
+    fn a_setting_that_cannot_be_honoured_fails_the_start() {
+        for setting in [(CLASS, "com.example.Authorizer"), (SUPER_USERS, "alice"), (MODE_SETTING, "enforce")]
+        {
+            let errors = read(&[setting]).unwrap_err();
+            assert!(errors.len() == 1 && errors[0].to_string().contains(setting.0), "{errors:?}");
+        }
+    }
+}

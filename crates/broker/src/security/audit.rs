@@ -1,0 +1,217 @@
+//! The audit log: logins, denials, and changes of users, ACLs and quotas, as lines of the broker's log with their own target.
+//!
+//! Clients cause these lines, so their number is bounded. Each kind has its own bound: a flood of denials hides no change. Texts of
+//! clients are values of fields, which the log escapes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::{DefaultHasher, Hash, Hasher},
+    net::SocketAddr,
+    sync::{Mutex, PoisonError},
+};
+
+use norn_core::acl::{Operation, Principal, Reason, Resource};
+use norn_env::clock::{self, Duration, Instant};
+use prometheus_client::metrics::counter::Counter;
+use tracing::{info, warn};
+
+const TARGET: &str = "norn_broker::audit";
+
+/// The period to which the bounds on lines apply.
+const WINDOW: Duration = Duration::from_secs(10);
+/// Lines in one window: of logins, of failed logins, and of denials.
+const LINES_MAX: usize = 2000;
+/// One request may change 10,000 ACLs.
+const CHANGES_MAX: usize = 20_000;
+/// Denials of one principal in one window, so that it cannot hide those of others.
+const DENIALS_OF_ONE_MAX: usize = 200;
+/// The longest text of a client in a line, in bytes.
+const TEXT_BYTES_MAX: usize = 1024;
+
+/// The audit log of one node.
+#[derive(Default)]
+pub(crate) struct Audit {
+    logins: Mutex<Window>,
+    failed_logins: Mutex<Window>,
+    denials: Mutex<Window>,
+    changes: Mutex<Window>,
+    pub counts: AuditCounts,
+}
+
+/// All events, also those without a line.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AuditCounts {
+    pub denials: Counter,
+    /// Denials that were only logged.
+    pub audited_denials: Counter,
+    pub changes: Counter,
+    /// Lines beyond a bound. Repeated denials do not count.
+    pub dropped_lines: Counter,
+}
+
+/// An operation that the ACLs do not allow.
+pub(crate) struct Denial<'a> {
+    pub principal: &'a Principal,
+    pub peer: SocketAddr,
+    pub client_id: &'a str,
+    pub api: &'a str,
+    pub operation: Operation,
+    pub resource: Resource<'a>,
+    pub reason: Reason,
+    /// False if the request goes on, in audit mode.
+    pub is_enforced: bool,
+}
+
+impl Audit {
+    /// `mechanism` is that of SASL, or "SSL" for a certificate.
+    pub fn login(&self, peer: SocketAddr, listener: &str, mechanism: &str, principal: &Principal) {
+        if self.admits(&self.logins, "logins", |window| window.add(LINES_MAX)) {
+            let (principal, mechanism) = (clipped(principal.as_str()), clipped(mechanism));
+            info!(target: TARGET, principal, %peer, listener, mechanism, "login");
+        }
+    }
+
+    /// `user` is the name that the client has claimed.
+    pub fn login_failed(
+        &self,
+        peer: SocketAddr,
+        listener: &str,
+        mechanism: &str,
+        user: Option<&str>,
+        reason: &str,
+    ) {
+        if self.admits(&self.failed_logins, "failed logins", |window| window.add(LINES_MAX)) {
+            let (user, mechanism, reason) = (user.map(clipped), clipped(mechanism), clipped(reason));
+            warn!(target: TARGET, user, %peer, listener, mechanism, reason, "login failed");
+        }
+    }
+
+    /// A change that has taken effect. `what` says it in a sentence.
+    pub fn change(&self, principal: &Principal, peer: SocketAddr, what: &str) {
+        self.counts.changes.inc();
+        if self.admits(&self.changes, "changes", |window| window.add(CHANGES_MAX)) {
+            let (principal, change) = (clipped(principal.as_str()), clipped(what));
+            info!(target: TARGET, principal, %peer, change, "security change");
+        }
+    }
+
+    /// Equal denials for one address share a line in each window.
+    pub fn denial(&self, denial: &Denial<'_>) {
+        let Denial { principal, peer, client_id, api, operation, resource, is_enforced, .. } = *denial;
+        let (count, message) = match is_enforced {
+            true => (&self.counts.denials, "denied"),
+            false => (&self.counts.audited_denials, "would be denied"),
+        };
+        count.inc();
+        let (who, what) = (hash(principal), hash((principal, peer.ip(), operation, resource, is_enforced)));
+        if self.admits(&self.denials, "denials", |window| window.add_denial(who, what)) {
+            let reason = denial.reason.to_string();
+            warn!(
+                target: TARGET,
+                principal = clipped(principal.as_str()),
+                operation = operation.name(),
+                resource_type = resource.kind.name(),
+                resource = clipped(resource.name),
+                api,
+                %peer,
+                client_id = clipped(client_id),
+                reason = clipped(&reason),
+                "{message}"
+            );
+        }
+    }
+
+    /// Whether to write a line. The first that exceeds a bound in a window is announced.
+    fn admits(&self, window: &Mutex<Window>, kind: &str, add: impl FnOnce(&mut Window) -> Line) -> bool {
+        let mut window = window.lock().unwrap_or_else(PoisonError::into_inner);
+        window.advance(clock::now());
+        let line = add(&mut window);
+        if line == Line::Dropped {
+            self.counts.dropped_lines.inc();
+            if !std::mem::replace(&mut window.has_dropped, true) {
+                warn!(target: TARGET, "too many {kind}: some are not logged for up to {WINDOW:?}");
+            }
+        }
+        line == Line::Written
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Line {
+    Written,
+    Repeated,
+    Dropped,
+}
+
+/// The lines of one kind since the start of the present window.
+#[derive(Default)]
+struct Window {
+    start: Option<Instant>,
+    lines: usize,
+    has_dropped: bool,
+    /// The hashes of the logged denials, by the hash of their principal.
+    denials: BTreeMap<u64, BTreeSet<u64>>,
+}
+
+impl Window {
+    fn advance(&mut self, now: Instant) {
+        if self.start.is_none_or(|start| now >= start + WINDOW) {
+            *self = Window { start: Some(now), ..Window::default() };
+        }
+    }
+
+    fn add(&mut self, lines_max: usize) -> Line {
+        if self.lines >= lines_max {
+            return Line::Dropped;
+        }
+        self.lines += 1;
+        Line::Written
+    }
+
+    fn add_denial(&mut self, who: u64, what: u64) -> Line {
+        let line = match self.denials.get(&who) {
+            Some(logged) if logged.contains(&what) => Line::Repeated,
+            Some(logged) if logged.len() >= DENIALS_OF_ONE_MAX => Line::Dropped,
+            _ => self.add(LINES_MAX),
+        };
+        if line == Line::Written {
+            self.denials.entry(who).or_default().insert(what);
+        }
+        line
+    }
+}
+
+fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+fn clipped(text: &str) -> &str {
+    &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_principal_neither_repeats_a_denial_nor_hides_those_of_others() {
+        norn_env::testing::run(|| async {
+            let (mut window, start) = (Window::default(), clock::now());
+            window.advance(start);
+            let written = (0..5000).filter(|what| window.add_denial(1, *what) == Line::Written).count();
+            assert_eq!(written, DENIALS_OF_ONE_MAX);
+            assert_eq!([window.add_denial(1, 0), window.add_denial(2, 0)], [Line::Repeated, Line::Written]);
+            let written = (3..5000).filter(|who| window.add_denial(*who, 0) == Line::Written).count();
+            assert_eq!(written + DENIALS_OF_ONE_MAX + 1, LINES_MAX);
+            window.advance(start + WINDOW);
+            assert_eq!(window.add_denial(1, 0), Line::Written);
+        });
+    }
+
+    #[test]
+    fn a_long_text_ends_between_two_characters() {
+        assert_eq!(clipped(&"€".repeat(1000)).len(), TEXT_BYTES_MAX / 3 * 3);
+    }
+}

@@ -1,0 +1,159 @@
+//! The authorizer of a broker: its settings together with the ACLs of its latest image.
+//!
+//! The broker that receives a request decides on it. Other nodes, and the broker's own use of internal topics, need no ACL.
+
+use std::{fmt, sync::Arc};
+
+use norn_core::{
+    acl::{Caller, Explanation, Mode, Policy, Principal, Question, Reason, Resource},
+    metadata::Image,
+};
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, EncodeMetric},
+    metrics::{gauge::ConstGauge, MetricType},
+};
+use tokio::sync::watch;
+use tracing::warn;
+
+use super::audit::{Audit, AuditCounts};
+use crate::{config::AclSettings, controller::Controller};
+
+pub(crate) struct Authorizer {
+    switch: Switch,
+    pub policy: Policy,
+    pub controller: Controller,
+    pub audit: Arc<Audit>,
+}
+
+/// The settings that say, together with an image, whether ACLs apply.
+#[derive(Clone, Copy, Debug)]
+struct Switch {
+    enabled: bool,
+    mode: Mode,
+}
+
+impl Switch {
+    /// `None` without an authorizer. A broker that lacks one when the cluster begins to enforce must not stay open to all.
+    fn mode(self, image: &Image) -> Option<Mode> {
+        match self.enabled {
+            true => Some(image.authorizer_mode().unwrap_or(self.mode)),
+            false => image.authorizer_mode().filter(|mode| *mode == Mode::Enforce),
+        }
+    }
+}
+
+impl Authorizer {
+    /// The image of `controller` is no older than this broker's registration, so it has all earlier ACLs (KAFKA-13649).
+    pub fn new(
+        settings: &AclSettings,
+        is_broker: bool,
+        controller: Controller,
+        audit: Arc<Audit>,
+    ) -> Authorizer {
+        let AclSettings { enabled, super_users, allow_if_no_acl, mode } = settings.clone();
+        let (switch, image) = (Switch { enabled, mode }, controller.image());
+        match switch.mode(&image).filter(|_| is_broker) {
+            Some(Mode::Audit) => warn!("authorizer.mode=audit: denials are only logged, so each client may read and write all topics"),
+            None if is_broker && !image.acls().is_empty() => {
+                warn!("the cluster has ACLs, and this broker ignores them: authorizer.class.name is not set");
+            }
+            _ => {}
+        }
+        Authorizer { switch, policy: Policy { super_users, allow_if_no_acl }, controller, audit }
+    }
+
+    /// What becomes of denials by this image; `None` if there are none.
+    pub fn mode(&self, image: &Image) -> Option<Mode> {
+        self.switch.mode(image)
+    }
+
+    /// Whether this broker authorizes requests.
+    pub fn is_on(&self) -> bool {
+        self.switch.enabled || self.mode(&self.controller.image()).is_some()
+    }
+
+    /// Whether ACLs apply to this principal.
+    pub fn restricts(&self, principal: &Principal) -> bool {
+        self.is_on() && !self.policy.super_users.contains(principal)
+    }
+
+    /// Answers `norn acl check` by the current ACLs.
+    pub async fn explain(&self, principal: &Principal, question: &Question) -> Explanation {
+        let image = self.controller.catch_up().await;
+        let Some(mode) = self.mode(&image) else {
+            return Explanation { allowed: true, reason: Reason::NoAuthorizer, mode: Mode::default() };
+        };
+        let caller = Caller { principal, address: question.host };
+        let resource = Resource { kind: question.resource_type, name: &question.name };
+        let decision = self.policy.decide(image.acls(), caller, question.operation, resource);
+        Explanation { allowed: decision.is_allowed(), reason: decision.into(), mode }
+    }
+
+    pub fn metrics(&self) -> impl Collector {
+        AuthorizerMetrics {
+            switch: self.switch,
+            images: self.controller.images(),
+            counts: self.audit.counts.clone(),
+        }
+    }
+}
+
+struct AuthorizerMetrics {
+    switch: Switch,
+    images: watch::Receiver<Arc<Image>>,
+    counts: AuditCounts,
+}
+
+impl fmt::Debug for AuthorizerMetrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AuthorizerMetrics").finish_non_exhaustive()
+    }
+}
+
+impl Collector for AuthorizerMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
+        let image = self.images.borrow().clone();
+        let is_in = |mode| i64::from(self.switch.mode(&image) == Some(mode));
+        let gauges = [
+            ("norn_acls", "ACLs of the cluster", image.acls().len() as i64),
+            (
+                "norn_authorizer_enforcing",
+                "1 if this broker rejects what the ACLs deny",
+                is_in(Mode::Enforce),
+            ),
+            ("norn_authorizer_auditing", "1 if this broker only logs what the ACLs deny", is_in(Mode::Audit)),
+        ];
+        for (name, help, value) in gauges {
+            ConstGauge::new(value).encode(encoder.encode_descriptor(
+                name,
+                help,
+                None,
+                MetricType::Gauge,
+            )?)?;
+        }
+        let AuditCounts { denials, audited_denials, changes, dropped_lines } = &self.counts;
+        let counters = [
+            ("norn_authorization_denials", "Operations on a resource that were denied", denials),
+            (
+                "norn_authorization_audited_denials",
+                "Operations that only audit mode has let pass",
+                audited_denials,
+            ),
+            (
+                "norn_security_changes",
+                "Changes of users, ACLs, quotas and authorizer.mode through this broker",
+                changes,
+            ),
+            (
+                "norn_audit_dropped_lines",
+                "Lines that the audit log has omitted, since there were too many",
+                dropped_lines,
+            ),
+        ];
+        for (name, help, counter) in counters {
+            counter.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
+        }
+        Ok(())
+    }
+}
