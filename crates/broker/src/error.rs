@@ -5,6 +5,8 @@ use std::io;
 use norn_log::dir::DirError;
 use norn_quorum::QuorumError;
 
+use crate::{config::ConfigError, security::tls::KeysError};
+
 /// Why a broker could not start, or did not end cleanly. The messages are for operators.
 #[derive(Debug, thiserror::Error)]
 pub enum BrokerError {
@@ -15,10 +17,15 @@ pub enum BrokerError {
     #[error("{listener} names a host that is not an IP address of this machine; set listeners to one, or leave it empty for all")]
     BindHost { listener: String },
     #[error(
-        "listener.security.protocol.map: listener {listener} uses {protocol}, and Norn only supports PLAINTEXT yet, also between nodes. \
-         To run without encryption and authentication, set {listener}:PLAINTEXT there"
+        "listener.security.protocol.map: listener {listener} uses {protocol}, but nodes admit each other only by certificates. Set \
+         {listener}:SSL there, with ssl.keystore.location and ssl.truststore.location, or {listener}:PLAINTEXT to run without \
+         encryption and authentication"
     )]
     PeerProtocol { listener: String, protocol: String },
+    #[error(transparent)]
+    Settings(Box<ConfigError>),
+    #[error("the keys of listener {listener} cannot be used: {source}")]
+    Keys { listener: String, source: KeysError },
     #[error("the JAAS file {path} (sasl.jaas.file, or -Djava.security.auth.login.config in KAFKA_OPTS) cannot be used: {reason}")]
     JaasFile { path: String, reason: String },
     #[error("log.dirs: {dir} cannot be used: {source}")]
@@ -67,6 +74,7 @@ impl BrokerError {
         matches!(
             self,
             BrokerError::PeerProtocol { .. }
+                | BrokerError::Settings(_)
                 | BrokerError::JaasFile { .. }
                 | BrokerError::Quorum(QuorumError::MembershipEnded | QuorumError::Outdated { .. })
         )

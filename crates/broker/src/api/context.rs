@@ -15,7 +15,7 @@ use crate::{
     metrics::Metrics,
     nodes::Meter,
     producer_ids::ProducerIds,
-    security::{audit::Audit, authorizer::Authorizer, sasl::Logins},
+    security::{audit::Audit, authorizer::Authorizer, sasl::Logins, tls::NodeTls},
 };
 
 /// All connections share one. A handler clones the `Arc` of a component that its pending response needs.
@@ -44,6 +44,7 @@ pub(crate) struct Context {
     pub logins: Logins,
     /// The slots for the fetch sessions of all connections.
     pub fetch_session_slots: Budget,
+    pub tls: Arc<NodeTls>,
     pub metrics: Arc<Metrics>,
     /// The stalled partitions in the data directory of the metadata log.
     pub metadata_dir_stalls: DirStalls,

@@ -5,7 +5,7 @@ use super::findings::{invalid, note, unsupported};
 use super::identity::{has_role, node_id};
 use super::listener::{self, Listener, NamedEndpoint};
 use super::quorum::{self, Quorum};
-use super::values::Values;
+use super::values::{Stated, Values};
 
 const AT_LEAST_ONE: &str = "a list with at least one listener that is not for controllers";
 
@@ -84,7 +84,7 @@ fn check_none_for_clients(
     Err(vec![invalid(values, "listeners", allowed)])
 }
 
-/// An error if the protocol of a listener is unknown or unsupported.
+/// An error if the protocol of a listener is unknown.
 fn check_protocol(values: &Values, listener: &NamedEndpoint) -> Option<ConfigError> {
     let map_name = "listener.security.protocol.map";
     let Some(map) = values.value(map_name).and_then(listener::parse_protocol_map) else {
@@ -93,12 +93,7 @@ fn check_protocol(values: &Values, listener: &NamedEndpoint) -> Option<ConfigErr
         return Some(invalid(values, map_name, allowed));
     };
     match map.iter().find(|(name, _)| *name == listener.name) {
-        Some((_, protocol)) if protocol == "PLAINTEXT" => None,
-        Some((_, protocol)) => {
-            let reason =
-                format!("listener {} uses {protocol}, and Norn only supports PLAINTEXT yet", listener.name);
-            Some(unsupported(values, "listeners", reason))
-        }
+        Some(_) => None,
         None => {
             let allowed = format!(
                 "a list of names in {map_name}; add {}:PLAINTEXT to that setting, or name the listener PLAINTEXT",
@@ -155,6 +150,27 @@ pub(super) fn check(
         ));
     }
     errors.extend(check_ids(values));
+    errors.extend(check_scopes(values));
+}
+
+/// Settings for a misspelt listener would leave the real one less safe than requested. Nodes that share a file need not have all
+/// listeners of its protocol map.
+fn check_scopes(values: &Values) -> Vec<ConfigError> {
+    let listeners = values.value("listeners").and_then(listener::parse_list).unwrap_or_default();
+    let map = values.value("listener.security.protocol.map").and_then(listener::parse_protocol_map);
+    let mut known = values.list("controller.listener.names");
+    known.extend(listeners.into_iter().map(|listener| listener.name));
+    known.extend(map.unwrap_or_default().into_iter().map(|(name, _)| name));
+    let unknown = values.scoped().filter(|(scope, ..)| !known.iter().any(|name| scope.belongs_to(name)));
+    let error = |(_, name, stated): (_, &str, &Stated)| ConfigError::Unsupported {
+        at: stated.source.clone(),
+        name: name.to_owned(),
+        value: stated.value.clone(),
+        reason:
+            "no listener in listeners or listener.security.protocol.map has this name, or no SASL mechanism"
+                .to_owned(),
+    };
+    unknown.map(error).collect()
 }
 
 fn check_ids(values: &Values) -> Option<ConfigError> {

@@ -41,7 +41,7 @@ mod tests {
             edit("socket.send.buffer.bytes", ConfigOp::Set, Some("102400")),
             edit("socket.send.buffer.bytes", ConfigOp::Set, Some("-1")),
             edit("num.io.threads", ConfigOp::Delete, None),
-            edit("ssl.cipher.suites", ConfigOp::Append, Some("")),
+            edit("kafka.metrics.reporters", ConfigOp::Append, Some("")),
         ];
         assert_eq!(effective_edits(without_effect.to_vec()), Ok(vec![]));
         let supported = edit("log.retention.ms", ConfigOp::Set, Some("5"));
@@ -52,7 +52,7 @@ mod tests {
     fn another_value_of_an_unsupported_setting_is_an_error_with_the_reason() {
         for (name, op, value) in [
             ("num.io.threads", ConfigOp::Set, "9"),
-            ("ssl.cipher.suites", ConfigOp::Append, "A"),
+            ("kafka.metrics.reporters", ConfigOp::Append, "A"),
             ("sasl.kerberos.principal.to.local.rules", ConfigOp::Subtract, "DEFAULT"),
         ] {
             let error = effective_edits(vec![edit(name, op, Some(value))]).unwrap_err();

@@ -14,15 +14,25 @@ fn value_with_source(values: &Values, name: &str) -> Stated {
 
 pub(super) fn invalid(values: &Values, name: &str, allowed: impl Into<String>) -> ConfigError {
     let Stated { value, source } = value_with_source(values, name);
-    ConfigError::Invalid { at: source, name: name.to_owned(), value, allowed: allowed.into() }
+    ConfigError::Invalid {
+        at: source,
+        name: values.stated_name(name).to_owned(),
+        value,
+        allowed: allowed.into(),
+    }
 }
 
 pub(super) fn unsupported(values: &Values, name: &str, reason: impl Into<String>) -> ConfigError {
     let Stated { value, source } = value_with_source(values, name);
-    ConfigError::Unsupported { at: source, name: name.to_owned(), value, reason: reason.into() }
+    ConfigError::Unsupported {
+        at: source,
+        name: values.stated_name(name).to_owned(),
+        value,
+        reason: reason.into(),
+    }
 }
 
 pub(super) fn note(values: &Values, name: &str, note: impl Into<String>) -> Warning {
     let Stated { value, source } = value_with_source(values, name);
-    Warning::Note { at: source, name: name.to_owned(), value, note: note.into() }
+    Warning::Note { at: source, name: values.stated_name(name).to_owned(), value, note: note.into() }
 }

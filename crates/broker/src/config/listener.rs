@@ -71,6 +71,47 @@ pub struct Listener {
     pub advertised: Endpoint,
 }
 
+/// How a listener encrypts and authenticates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SecurityProtocol {
+    Plaintext,
+    Ssl,
+    SaslPlaintext,
+    SaslSsl,
+}
+
+impl SecurityProtocol {
+    /// Kafka's name.
+    pub fn name(self) -> &'static str {
+        match self {
+            SecurityProtocol::Plaintext => "PLAINTEXT",
+            SecurityProtocol::Ssl => "SSL",
+            SecurityProtocol::SaslPlaintext => "SASL_PLAINTEXT",
+            SecurityProtocol::SaslSsl => "SASL_SSL",
+        }
+    }
+
+    /// The protocol with this name, in any case.
+    pub fn parse(name: &str) -> Option<SecurityProtocol> {
+        let all = [Self::Plaintext, Self::Ssl, Self::SaslPlaintext, Self::SaslSsl];
+        all.into_iter().find(|protocol| protocol.name().eq_ignore_ascii_case(name.trim()))
+    }
+
+    pub fn has_tls(self) -> bool {
+        matches!(self, SecurityProtocol::Ssl | SecurityProtocol::SaslSsl)
+    }
+
+    pub fn has_sasl(self) -> bool {
+        matches!(self, SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslSsl)
+    }
+}
+
+impl fmt::Display for SecurityProtocol {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
 /// A parsed `NAME://host:port`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NamedEndpoint {
@@ -119,14 +160,12 @@ fn parse_one(item: &str) -> Option<NamedEndpoint> {
 }
 
 /// Parses `NAME:PROTOCOL,...`, the map from listener names to protocols.
-pub(super) fn parse_protocol_map(value: &str) -> Option<Vec<(String, String)>> {
+pub(super) fn parse_protocol_map(value: &str) -> Option<Vec<(String, SecurityProtocol)>> {
     list(value)
         .into_iter()
         .map(|item| {
             let (name, protocol) = item.split_once(':')?;
-            let protocol = protocol.trim().to_ascii_uppercase();
-            let known = ["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"].contains(&protocol.as_str());
-            known.then(|| (name.trim().to_ascii_uppercase(), protocol))
+            Some((name.trim().to_ascii_uppercase(), SecurityProtocol::parse(protocol)?))
         })
         .collect()
 }

@@ -16,11 +16,14 @@ mod identity;
 pub mod jaas;
 mod listener;
 mod oauth;
+mod peer_port;
 mod quorum;
 pub mod sasl;
+mod scoped;
 mod secret;
 mod source;
 mod table;
+mod tls;
 mod typed;
 mod unsupported;
 mod values;
@@ -30,11 +33,13 @@ pub use describe::{describe, topic_defaults, Described, Overrides};
 pub use dynamic::effective_edits;
 pub use error::{ConfigError, Warning};
 
-pub use listener::{Endpoint, Listener};
+pub use listener::{Endpoint, Listener, SecurityProtocol};
+pub(crate) use peer_port::{asks_for_security, expects_peers, peer_tls, PeerRules};
 pub use quorum::Quorum;
 pub use secret::{is_secret, Secret};
 pub use source::{env_of_property, property_of_env, Layer, Source};
 pub use table::{setting, settings, BROKER_CONFIGS};
+pub use tls::TlsSettings;
 pub use typed::{Config, Groups, Network, Offsets, Producers, QuorumTimeouts, Storage, Topics, Transactions};
 pub use values::{Stated, Values};
 
@@ -42,3 +47,5 @@ pub use values::{Stated, Values};
 mod quorum_tests;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod tls_tests;

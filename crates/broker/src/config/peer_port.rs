@@ -62,7 +62,9 @@ pub(crate) fn peer_tls(
     }
     let own = values.of_listener(name);
     let missing = |setting| {
-        let allowed = format!("set, since listener {name} uses {protocol}, and nodes admit each other by their certificates");
+        let allowed = format!(
+            "set, since listener {name} uses {protocol}, and nodes admit each other by their certificates"
+        );
         Box::new(invalid(&own, setting, allowed))
     };
     let mut settings = TlsSettings::of(&own)?.ok_or_else(|| missing(KEY_STORE))?;
@@ -81,9 +83,14 @@ pub(crate) fn peer_tls(
     Ok(Some((settings, rules)))
 }
 
-fn check_without_tls(values: &Values, listener: &str, protocol: SecurityProtocol) -> Result<(), Box<ConfigError>> {
+fn check_without_tls(
+    values: &Values,
+    listener: &str,
+    protocol: SecurityProtocol,
+) -> Result<(), Box<ConfigError>> {
     let of_listener = values.value(BROKER_LISTENER).and_then(|name| values.protocol_of(name));
-    let is_secured = |protocol: Option<SecurityProtocol>| protocol.is_some_and(|it| it != SecurityProtocol::Plaintext);
+    let is_secured =
+        |protocol: Option<SecurityProtocol>| protocol.is_some_and(|it| it != SecurityProtocol::Plaintext);
     let (setting, why) = if protocol.has_sasl() {
         (PROTOCOL_MAP, "nodes do not log in with SASL")
     } else if is_secured(of_listener) {
@@ -106,8 +113,10 @@ fn check_without_tls(values: &Values, listener: &str, protocol: SecurityProtocol
 
 /// Whether anything but the protocol of the listener for other nodes asks for encryption, logins or ACLs.
 pub(crate) fn asks_for_security(values: &Values, listeners: &[Listener]) -> bool {
-    let is_secured = |listener: &Listener| values.protocol_of(&listener.name) != Some(SecurityProtocol::Plaintext);
-    listeners.iter().any(is_secured) || values.changes_any(&["ssl.", "sasl.", "security.", "authorizer.", "peer."])
+    let is_secured =
+        |listener: &Listener| values.protocol_of(&listener.name) != Some(SecurityProtocol::Plaintext);
+    listeners.iter().any(is_secured)
+        || values.changes_any(&["ssl.", "sasl.", "security.", "authorizer.", "peer."])
 }
 
 /// Whether the settings were written for a cluster of Norn, so that the node must not do without the port.
@@ -118,7 +127,11 @@ pub(crate) fn expects_peers(values: &Values) -> bool {
 /// Validates the values that need no other setting.
 pub(super) fn check(values: &Values, errors: &mut Vec<ConfigError>) {
     if stated_principals(values).is_some_and(|stated| entries(stated).any(|entry| user_of(entry).is_none())) {
-        errors.push(invalid(values, PRINCIPALS, "a list such as User:CN=node-1;User:CN=node-2, separated by semicolons"));
+        errors.push(invalid(
+            values,
+            PRINCIPALS,
+            "a list such as User:CN=node-1;User:CN=node-2, separated by semicolons",
+        ));
     }
     if values.value(BROKER_PROTOCOL).and_then(SecurityProtocol::parse).is_none() {
         errors.push(invalid(values, BROKER_PROTOCOL, "one of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL"));

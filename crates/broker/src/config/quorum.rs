@@ -7,7 +7,7 @@ use norn_core::metadata::list;
 use super::error::ConfigError;
 use super::findings::{invalid, unsupported};
 use super::identity::{has_role, node_id};
-use super::listener::{self, Endpoint, Listener, NamedEndpoint};
+use super::listener::{self, Endpoint, Listener, NamedEndpoint, SecurityProtocol};
 use super::values::Values;
 
 pub(super) const VOTERS: &str = "controller.quorum.voters";
@@ -30,7 +30,7 @@ pub struct Quorum {
     pub listener: Listener,
     /// Whether the settings leave the port of that listener to the system.
     pub takes_any_port: bool,
-    /// The protocol that the settings ask of that listener, unless it is PLAINTEXT. Only a node that has run before starts with one.
+    /// The protocol that the settings ask of that listener, unless it is PLAINTEXT, or has TLS and a key.
     pub unsupported_protocol: Option<String>,
 }
 
@@ -190,7 +190,10 @@ fn of_voter(values: &Values, endpoint: &Endpoint) -> Listener {
 /// Kafka's brokers have no listener for controllers. Such a node takes a free port on the host of its listener for other brokers.
 fn on_any_port(values: &Values) -> Listener {
     let parse = |name: &str| values.value(name).and_then(listener::parse_list).unwrap_or_default();
-    let for_brokers = values.value("inter.broker.listener.name").unwrap_or_default();
+    let for_brokers = values
+        .value("inter.broker.listener.name")
+        .or(values.stated("security.inter.broker.protocol").map(|it| it.value.as_str()))
+        .unwrap_or_default();
     let chosen = parse("listeners").into_iter().min_by_key(|it| !it.name.eq_ignore_ascii_case(for_brokers));
     let advertised =
         chosen.as_ref().and_then(|it| listener::advertised_endpoint(it, &parse("advertised.listeners")));
@@ -207,12 +210,13 @@ fn listener_name(values: &Values) -> String {
     values.list(CONTROLLER_LISTENERS).first().map_or("CONTROLLER", String::as_str).to_ascii_uppercase()
 }
 
-/// The protocol of the listener for controllers, unless it is PLAINTEXT. As in Kafka, that is the default for such a listener.
+/// See [`Quorum::unsupported_protocol`]. As in Kafka, PLAINTEXT is the default of a listener for controllers.
 fn unsupported_protocol(values: &Values, name: &str) -> Option<String> {
-    let map = listener::parse_protocol_map(values.value("listener.security.protocol.map")?)?;
-    map.into_iter()
-        .find(|(listener, protocol)| listener == name && protocol != "PLAINTEXT")
-        .map(|(_, protocol)| protocol)
+    let protocol = values.protocol_of(name).filter(|protocol| *protocol != SecurityProtocol::Plaintext)?;
+    let own = values.of_listener(name);
+    let is_set = |name: &str| own.value(name).is_some_and(|value| !value.is_empty());
+    let has_key = is_set("ssl.keystore.location") || is_set("ssl.keystore.key");
+    (!protocol.has_tls() || !has_key).then(|| protocol.to_string())
 }
 
 fn parse_voter(voter: &str) -> Option<(i32, Endpoint)> {

@@ -6,7 +6,8 @@ use norn_core::metadata::ConfigDef;
 use super::table::setting;
 
 /// The settings that may be limited to a listener, beside those of TLS and SASL.
-const OTHERS: [&str; 3] = ["connection.failed.authentication.delay.ms", "connections.max.reauth.ms", "principal.builder.class"];
+const OTHERS: [&str; 3] =
+    ["connection.failed.authentication.delay.ms", "connections.max.reauth.ms", "principal.builder.class"];
 
 /// Kafka's mechanisms. One that Norn lacks may still have settings in a file.
 const MECHANISMS: [&str; 5] = ["gssapi", "oauthbearer", "plain", "scram-sha-256", "scram-sha-512"];
@@ -36,7 +37,8 @@ pub(super) fn parse(name: &str) -> Option<(Scope, &'static ConfigDef)> {
     let rest = name.strip_prefix("listener.name.")?;
     rest.match_indices('.').find_map(|(at, _)| {
         let inner = &rest[at + 1..];
-        let may_have_scope = inner.starts_with("ssl.") || inner.starts_with("sasl.") || OTHERS.contains(&inner);
+        let may_have_scope =
+            inner.starts_with("ssl.") || inner.starts_with("sasl.") || OTHERS.contains(&inner);
         Some((Scope::of_listener(&rest[..at]), setting(inner).filter(|_| may_have_scope)?))
     })
 }

@@ -168,22 +168,7 @@ fn all_errors_are_reported_at_once() {
 
 #[test]
 fn unsupported_settings_for_security_are_errors() {
-    one_error(
-        "ssl.keystore.location=/k.jks",
-        "server.properties:1: ssl.keystore.location = \"/k.jks\": not supported, Norn has no TLS yet; remove the setting \
-         to start without it",
-    );
-    one_error(
-        "ssl.key.password=hunter2",
-        "server.properties:1: ssl.key.password = \"(hidden)\": not supported, Norn has no TLS yet; remove the setting to \
-         start without it",
-    );
-    one_error(
-        "listener.name.external.scram-sha-256.sasl.jaas.config=x",
-        "server.properties:1: listener.name.external.scram-sha-256.sasl.jaas.config = \"(hidden)\": not supported, Norn \
-         does not authenticate clients yet; remove the setting to start without it",
-    );
-    for name in ["authorizer.class.name", "security.providers", "sasl.jaas.config"] {
+    for name in ["authorizer.class.name", "security.providers", "ssl.keystore.location"] {
         let found = errors(vec![flag(name, "x")]);
         assert!(found.len() == 1 && found[0].contains("not supported"), "{found:?}");
     }
@@ -264,8 +249,7 @@ fn listeners_follow_kafkas_rules() {
     }
     one_error(
         "listeners=SSL://h:1",
-        "server.properties:1: listeners = \"SSL://h:1\": not supported, listener SSL uses SSL, and Norn only supports \
-         PLAINTEXT yet",
+        "built-in: ssl.keystore.location = \"\": must be set, since listener SSL uses SSL",
     );
     one_error(
         "listeners=OUT://h:1",

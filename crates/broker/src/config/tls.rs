@@ -7,7 +7,7 @@ use norn_env::tls::{self, ClientAuth};
 
 use super::error::{ConfigError, Warning};
 use super::findings::{invalid, note, unsupported};
-use super::listener::{Listener, SecurityProtocol};
+use super::listener::{parse_list, Listener, SecurityProtocol};
 use super::values::Values;
 use crate::security::keys::{KeyStore, PrincipalRules, SettingError, TrustStore};
 
@@ -27,7 +27,10 @@ const BUILT_IN: [(&str, &[&str]); 7] = [
     ("ssl.engine.factory.class", &["org.apache.kafka.common.security.ssl.DefaultSslEngineFactory"]),
     ("ssl.keymanager.algorithm", &["SunX509", "NewSunX509", "PKIX"]),
     ("ssl.trustmanager.algorithm", &["PKIX", "SunPKIX", "SunX509", "X509", "X.509"]),
-    ("ssl.secure.random.implementation", &["SHA1PRNG", "DRBG", "NativePRNG", "NativePRNGBlocking", "NativePRNGNonBlocking"]),
+    (
+        "ssl.secure.random.implementation",
+        &["SHA1PRNG", "DRBG", "NativePRNG", "NativePRNGBlocking", "NativePRNGNonBlocking"],
+    ),
 ];
 
 /// Where a listener's keys are, and what it asks of its peers.
@@ -77,7 +80,10 @@ impl TlsSettings {
     }
 
     /// The settings of a listener for clients. `None` if it has no TLS.
-    pub(crate) fn of_listener(values: &Values, listener: &str) -> Result<Option<TlsSettings>, Box<ConfigError>> {
+    pub(crate) fn of_listener(
+        values: &Values,
+        listener: &str,
+    ) -> Result<Option<TlsSettings>, Box<ConfigError>> {
         let Some(protocol) = values.protocol_of(listener).filter(|protocol| protocol.has_tls()) else {
             return Ok(None);
         };
@@ -123,7 +129,11 @@ fn supported(values: &Values, name: &str, known: &[String]) -> Result<Vec<String
     let find = |entry: &String| known.iter().find(|known| known.eq_ignore_ascii_case(entry)).cloned();
     let supported: Vec<String> = stated.iter().filter_map(find).collect();
     if supported.is_empty() && !stated.is_empty() {
-        return Err(Box::new(invalid(values, name, format!("a list with at least one of {}", known.join(", ")))));
+        return Err(Box::new(invalid(
+            values,
+            name,
+            format!("a list with at least one of {}", known.join(", ")),
+        )));
     }
     Ok(supported)
 }
@@ -156,13 +166,25 @@ pub(super) fn check(
             Err(error) => found.push(error),
         }
     }
-    let has_tls = |listener: &Listener| values.protocol_of(&listener.name).is_some_and(SecurityProtocol::has_tls);
-    if !listeners.iter().chain(of_peers).any(has_tls) && values.value(KEY_STORE).is_some_and(|path| !path.is_empty()) {
-        notes.push(note(values, KEY_STORE, "no open listener uses it, since none has the protocol SSL or SASL_SSL"));
+    if let Some(key) = [KEY_STORE, "ssl.keystore.key"]
+        .into_iter()
+        .find(|name| values.value(name).is_some_and(|it| !it.is_empty()))
+    {
+        let protocols = protocols_in_use(values, of_peers);
+        let unused = "no listener has the protocol SSL or SASL_SSL, so nothing is encrypted";
+        if protocols.iter().all(|protocol| *protocol == SecurityProtocol::Plaintext) {
+            found.push(Box::new(unsupported(
+                values,
+                key,
+                format!("{unused}; add such a listener, or remove the setting"),
+            )));
+        } else if !protocols.iter().any(|protocol| protocol.has_tls()) {
+            notes.push(note(values, key, unused));
+        }
     }
     // Listeners share most settings, and so most findings.
     for error in found {
-        if !errors.contains(&error) {
+        if !errors.contains(&*error) {
             errors.push(*error);
         }
     }
@@ -171,6 +193,13 @@ pub(super) fn check(
             warnings.push(note);
         }
     }
+}
+
+/// The protocols of the stated listeners, and of that for other nodes, which need not be stated.
+fn protocols_in_use(values: &Values, of_peers: Option<&Listener>) -> Vec<SecurityProtocol> {
+    let stated = values.value("listeners").and_then(parse_list).unwrap_or_default();
+    let names = stated.iter().map(|listener| &listener.name).chain(of_peers.map(|listener| &listener.name));
+    names.filter_map(|name| values.protocol_of(name)).collect()
 }
 
 /// What a listener does otherwise than its settings suggest.

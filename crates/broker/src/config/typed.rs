@@ -9,12 +9,12 @@ use norn_core::metadata::{FeatureLevel, FlushMode};
 use super::acl::{self, AclSettings};
 use super::error::{ConfigError, Warning};
 use super::identity::{has_role, node_id};
-use super::listener::Listener;
+use super::listener::{Listener, SecurityProtocol};
 use super::quorum::{self, Quorum};
 use super::secret::Redaction;
 use super::source::Layer;
 use super::values::Values;
-use super::{cluster, consistency};
+use super::{cluster, consistency, peer_port, tls};
 use crate::security::keys::Platform;
 
 /// The default `http.port` of a dedicated controller. Kafka's files run one beside a broker, on the same machine.
@@ -202,6 +202,9 @@ impl Config {
         };
         cluster::check(&values, quorum.as_ref(), &mut warnings, &mut errors);
         super::sasl::check(&values, &listeners, &mut warnings, &mut errors);
+        let of_peers = quorum.as_ref().map(|quorum| &quorum.listener);
+        tls::check(&values, &listeners, of_peers, &mut warnings, &mut errors);
+        peer_port::check(&values, &mut errors);
         consistency::check(&values, &mut warnings, &mut errors);
         acl::check(&values, &mut warnings, &mut errors);
         redaction.apply(&mut errors, &mut warnings);
@@ -248,6 +251,20 @@ impl Config {
     /// Whether this node serves clients and has replicas. Otherwise it is a dedicated controller.
     pub fn is_broker(&self) -> bool {
         !self.listeners.is_empty()
+    }
+
+    /// The protocol of the listener with this name.
+    pub fn protocol_of(&self, listener: &str) -> SecurityProtocol {
+        self.values.protocol_of(listener).unwrap_or(SecurityProtocol::Plaintext)
+    }
+
+    /// Whether this node is a broker and a controller, and its settings name no other node.
+    pub(crate) fn is_alone(&self) -> bool {
+        let names_only_itself =
+            |quorum: &Quorum| quorum.bootstrap_servers.is_empty() && quorum.voters.keys().eq([&self.node_id]);
+        self.is_broker()
+            && has_role(&self.values, "controller")
+            && self.quorum.as_ref().is_none_or(names_only_itself)
     }
 
     /// Gives topics the defaults of a cluster with so many founders, unless the settings state more voters. The metadata log names

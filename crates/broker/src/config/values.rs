@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use norn_core::metadata::{list, ConfigDef, ConfigError as CoreError, ConfigMap, Synonym, TOPIC_CONFIGS};
 
 use super::error::{ConfigError, Warning};
+use super::listener::{parse_protocol_map, SecurityProtocol};
+use super::scoped::{self, Scope};
 use super::source::{env_of_property, Layer, Source};
 use super::table::{setting, settings};
 use super::unsupported::{self, removed, same_value, unsupported};
@@ -33,6 +35,10 @@ pub struct Values {
     stated: BTreeMap<&'static str, Stated>,
     /// Those of `stated` that the program has chosen.
     derived: BTreeSet<&'static str>,
+    /// The values for one listener or mechanism, each with the name under which it was stated.
+    scoped: BTreeMap<(Scope, &'static str), (String, Stated)>,
+    /// The names under which values of `stated` were stated, where these have a prefix.
+    pub(super) full_names: BTreeMap<&'static str, String>,
 }
 
 impl Values {
@@ -45,6 +51,9 @@ impl Values {
         for layer in layers {
             match validate(&layer) {
                 Validated::Setting(setting) => warnings.extend(values.insert(setting, layer)),
+                Validated::Scoped(scope, setting) => {
+                    warnings.extend(values.insert_scoped(scope, setting, layer))
+                }
                 Validated::WithoutEffect => {}
                 Validated::Warning(warning) => warnings.push(warning),
                 Validated::Error(error) => errors.push(error),
@@ -65,6 +74,63 @@ impl Values {
         })
     }
 
+    /// As [`Values::insert`], for one listener or mechanism.
+    fn insert_scoped(&mut self, scope: Scope, setting: &'static ConfigDef, layer: Layer) -> Option<Warning> {
+        let (name, used) = (layer.key.clone(), layer.source.clone());
+        let stated = Stated { value: layer.value.trim().to_owned(), source: layer.source };
+        let (_, before) = self.scoped.insert((scope, setting.name), (layer.key, stated))?;
+        (before.source.rank() == used.rank()).then_some(Warning::Repeated {
+            name,
+            first: before.source,
+            used,
+        })
+    }
+
+    /// All values for one listener or mechanism, with their full names.
+    pub(super) fn scoped(&self) -> impl Iterator<Item = (&Scope, &str, &Stated)> {
+        self.scoped.iter().map(|((scope, _), (name, stated))| (scope, name.as_str(), stated))
+    }
+
+    /// These values as they apply to one listener: `listener.name.LISTENER.X` has replaced `X`.
+    pub fn of_listener(&self, listener: &str) -> Values {
+        self.within(&Scope::of_listener(listener))
+    }
+
+    /// The same for one of its SASL mechanisms, with `listener.name.LISTENER.MECHANISM.X` on top.
+    pub fn of_mechanism(&self, listener: &str, mechanism: &str) -> Values {
+        self.of_listener(listener).within(&Scope::of_mechanism(listener, mechanism))
+    }
+
+    fn within(&self, wanted: &Scope) -> Values {
+        let mut values = self.clone();
+        for ((_, name), (full_name, stated)) in self.scoped.iter().filter(|((scope, _), _)| scope == wanted) {
+            values.stated.insert(*name, stated.clone());
+            values.full_names.insert(*name, full_name.clone());
+        }
+        values
+    }
+
+    /// The name under which the value of `name` was stated, with its prefix if it has one.
+    pub fn stated_name<'a>(&'a self, name: &'a str) -> &'a str {
+        self.full_names.get(name).map_or(name, String::as_str)
+    }
+
+    /// The protocol of a listener, if `listener.security.protocol.map` has one for it.
+    pub(super) fn protocol_of(&self, listener: &str) -> Option<SecurityProtocol> {
+        let map = parse_protocol_map(self.value("listener.security.protocol.map")?)?;
+        map.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(listener)).map(|(_, protocol)| protocol)
+    }
+
+    /// Whether a setting with one of these prefixes has another value than its default, for all listeners or for one.
+    pub(super) fn changes_any(&self, prefixes: &[&str]) -> bool {
+        let of_all = self.stated.iter().map(|(name, stated)| (*name, stated));
+        let of_one = self.scoped.iter().map(|((_, name), (_, stated))| (*name, stated));
+        of_all.chain(of_one).any(|(name, stated)| {
+            let default = setting(name).and_then(|setting| setting.default).unwrap_or_default();
+            prefixes.iter().any(|prefix| name.starts_with(prefix)) && !same_value(&stated.value, default)
+        })
+    }
+
     /// Sets a value that the program chooses, unless one is stated.
     pub(super) fn set_default(&mut self, name: &str, value: &str) {
         let setting = setting(name).expect("a setting of the table");
@@ -81,14 +147,14 @@ impl Values {
 
     /// These values with dynamic changes on top.
     pub(super) fn overridden<'a>(&self, changes: impl Iterator<Item = (&'a str, &'a str)>) -> Values {
-        let mut stated = self.stated.clone();
+        let mut values = self.clone();
         for (name, value) in changes {
             if let Some(setting) = setting(name).filter(|setting| setting.check(value).is_ok()) {
                 let value = value.trim().to_owned();
-                stated.insert(setting.name, Stated { value, source: Source::Dynamic });
+                values.stated.insert(setting.name, Stated { value, source: Source::Dynamic });
             }
         }
-        Values { stated, derived: self.derived.clone() }
+        values
     }
 
     /// The stated value of `name`, without defaults and synonyms.
@@ -162,6 +228,8 @@ pub(super) fn synonyms(setting: &'static ConfigDef) -> impl Iterator<Item = Syno
 
 enum Validated {
     Setting(&'static ConfigDef),
+    /// A setting for one listener or mechanism.
+    Scoped(Scope, &'static ConfigDef),
     /// An unsupported setting with Kafka's default.
     WithoutEffect,
     Warning(Warning),
@@ -173,6 +241,12 @@ fn validate(layer: &Layer) -> Validated {
     if let Some(setting) = setting(&name) {
         return match setting.check(&value) {
             Ok(()) => Validated::Setting(setting),
+            Err(error) => Validated::Error(ConfigError::Invalid { at, name, value, allowed: allowed(error) }),
+        };
+    }
+    if let Some((scope, setting)) = scoped::parse(&name) {
+        return match setting.check(&value) {
+            Ok(()) => Validated::Scoped(scope, setting),
             Err(error) => Validated::Error(ConfigError::Invalid { at, name, value, allowed: allowed(error) }),
         };
     }
@@ -232,7 +306,7 @@ fn validate_for_one_listener(at: Source, name: &str, inner: &str, value: String)
         let reason = format!("{}; remove the setting to start without it", unsupported.reason);
         Validated::Error(ConfigError::Unsupported { at, name, value, reason })
     } else {
-        let reason = "Norn does not support settings for a single listener".to_owned();
+        let reason = "only settings of TLS and SASL can be limited to one listener".to_owned();
         Validated::Warning(Warning::Ignored { at, name, value, reason })
     }
 }

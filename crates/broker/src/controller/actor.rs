@@ -349,7 +349,8 @@ impl ControllerActor {
         let probe = async move {
             let answered = match reach {
                 Some((peers, endpoint)) => {
-                    let found = peers.identify(node, &endpoint, clock::now() + PROBE_TIMEOUT).await;
+                    let timeout = peers.transport.with_handshake(PROBE_TIMEOUT);
+                    let found = peers.identify(node, &endpoint, clock::now() + timeout).await;
                     found.is_ok_and(|found| found == incarnation)
                 }
                 None => false,

@@ -37,6 +37,7 @@ use crate::{
     levels,
     peers::{self, JoinedPeers, PeerReport, PeerSetup, PeerTasks, REPORTS_MAX},
     rpc::Clients,
+    security::tls::PeerTransport,
     server::listeners,
 };
 
@@ -66,12 +67,14 @@ pub(crate) async fn recover(
     config: &mut Config,
     incarnation: Uuid,
     peer_port: Option<Port>,
+    transport: &PeerTransport,
     dirs: &mut [LogDir],
     logs: Vec<FoundLogs>,
     progress: &Progress,
 ) -> Result<(StartedController, LogsOnDisk), BrokerError> {
     let reports = mpsc::channel(REPORTS_MAX);
-    let start = QuorumStart { config: &*config, incarnation, logs: &logs, reports: &reports.0, progress };
+    let start =
+        QuorumStart { config: &*config, incarnation, transport, logs: &logs, reports: &reports.0, progress };
     let CurrentQuorum { quorum, quorum_task, peers, published } =
         start.run_or_repair(peer_port, dirs).await?;
     let PublishedMetadata { image, state } = published;
@@ -79,7 +82,7 @@ pub(crate) async fn recover(
     let context = peers.as_ref().map(|peers| peers.context.clone());
     let remote = context.clone().map(|peers| Remote {
         node: NodeId(config.node_id),
-        clients: Clients::new(image.clone()),
+        clients: Clients::new(image.clone(), transport.clone()),
         peers,
         status: quorum.status(),
         image: image.clone(),
@@ -109,6 +112,7 @@ pub(crate) async fn recover(
 struct QuorumStart<'a> {
     config: &'a Config,
     incarnation: Uuid,
+    transport: &'a PeerTransport,
     logs: &'a [FoundLogs],
     reports: &'a mpsc::Sender<PeerReport>,
     progress: &'a Progress,
@@ -143,7 +147,12 @@ impl QuorumStart<'_> {
             cluster_id(dirs),
         );
         let own = Identity { protocol: levels::protocol(config), ..own };
-        progress.step(StartStep::RepairMetadata, peers::renew_log(settings, own, &mut dirs[0], loss)).await?;
+        progress
+            .step(
+                StartStep::RepairMetadata,
+                peers::renew_log(settings, self.transport, own, &mut dirs[0], loss),
+            )
+            .await?;
         let current = self.run(&mut Some(port), dirs).await?;
         current.peers.iter().for_each(|peers| peers.context.repairs.count_replaced_log());
         Ok(current)
@@ -155,7 +164,7 @@ impl QuorumStart<'_> {
         peer_port: &mut Option<Port>,
         dirs: &mut [LogDir],
     ) -> Result<CurrentQuorum, BrokerError> {
-        let QuorumStart { config, incarnation, logs, reports, progress } = *self;
+        let QuorumStart { config, incarnation, transport, logs, reports, progress } = *self;
         let (machine, published) = MetadataMachine::new(config.feature_level_max);
         let opening =
             MetadataLog::open(quorum_config(config, dirs, logs), dirs[0].disk().clone().private(), machine);
@@ -169,8 +178,16 @@ impl QuorumStart<'_> {
                 let (reports, image, cluster_id) =
                     (reports.clone(), published.image.clone(), cluster_id(dirs));
                 let request_timeout = config.quorum_timeouts.request;
-                let setup =
-                    PeerSetup { settings, request_timeout, port, incarnation, cluster_id, reports, image };
+                let setup = PeerSetup {
+                    settings,
+                    request_timeout,
+                    port,
+                    transport,
+                    incarnation,
+                    cluster_id,
+                    reports,
+                    image,
+                };
                 Some(progress.step(StartStep::JoinQuorum, peers::join(setup, &mut log)).await?)
             }
         };

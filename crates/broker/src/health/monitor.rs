@@ -10,7 +10,7 @@ use norn_quorum::Status;
 use tokio::sync::watch;
 
 use super::{Board, Questions};
-use crate::{data_dirs::UnavailableDirs, metrics::Metrics};
+use crate::{data_dirs::UnavailableDirs, metrics::Metrics, security::tls::NodeTls};
 
 /// Reads the metrics and the health of a running broker.
 #[derive(Clone)]
@@ -22,6 +22,7 @@ pub struct Monitor {
     pub(crate) lost: UnavailableDirs,
     /// Set if the settings ask for a protocol between nodes that is not in use.
     pub(crate) protocol_warning: Option<String>,
+    pub(crate) tls: Arc<NodeTls>,
     pub(crate) node: NodeId,
     /// Says whether this node is the controller.
     pub(crate) quorum: watch::Receiver<Status>,
@@ -86,6 +87,7 @@ impl Monitor {
         reasons.extend(descriptors::shortage().map(|shortage| shortage.to_string()));
         reasons.extend(self.board.report().troubles.iter().map(|trouble| trouble.text.clone()));
         reasons.extend(self.protocol_warning.clone());
+        reasons.extend(self.tls.troubles());
         if reasons.is_empty() {
             Ok(())
         } else {

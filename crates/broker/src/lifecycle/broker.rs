@@ -25,6 +25,7 @@ use crate::{
     metrics::Metrics,
     nodes,
     partition::{CloseReport, PartitionTable},
+    security::tls::NodeTls,
 };
 
 /// The components of a running broker, in the order of their start.
@@ -39,6 +40,8 @@ pub struct Broker {
     pub(crate) coordinators: Component<()>,
     pub(crate) servers: Component<()>,
     pub(crate) oversight: Oversight,
+    pub(crate) tls: Arc<NodeTls>,
+    pub(crate) _key_reloads: Tasks<()>,
     pub(crate) shutdown: Shutdown,
 }
 
@@ -77,6 +80,7 @@ impl Broker {
                 images: self.membership.controller.images(),
             },
             protocol_warning: self.membership.protocol_warning.clone(),
+            tls: self.tls.clone(),
             node: self.membership.controller.node(),
             quorum: self.membership.controller.quorum_status(),
             board: self.membership.controller.health().clone(),

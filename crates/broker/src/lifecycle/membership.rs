@@ -26,6 +26,7 @@ use crate::{
     health::{Progress, StartStep},
     levels,
     peers::PeerTasks,
+    security::tls::PeerTransport,
     server::listeners,
 };
 
@@ -52,12 +53,13 @@ pub(crate) struct Membership {
 pub(crate) async fn join(
     config: &mut Config,
     peer_port: Option<Port>,
+    transport: &PeerTransport,
     open: &mut OpenDirs,
     progress: &Progress,
 ) -> Result<(Membership, LogsOnDisk), BrokerError> {
     let mut shutdown = progress.shutdown.clone();
     let joined = select! {
-        joined = register(config, peer_port, open, progress) => joined,
+        joined = register(config, peer_port, transport, open, progress) => joined,
         _ = shutdown.signaled() => Err(BrokerError::StartCancelled),
     };
     if joined.is_err() {
@@ -69,13 +71,15 @@ pub(crate) async fn join(
 async fn register(
     config: &mut Config,
     peer_port: Option<Port>,
+    transport: &PeerTransport,
     open: &mut OpenDirs,
     progress: &Progress,
 ) -> Result<(Membership, LogsOnDisk), BrokerError> {
     peer_protocol::check(config, &open.dirs)?;
     let incarnation = Uuid::from_bytes(rand::uuid_bytes());
     let logs = std::mem::take(&mut open.logs);
-    let (started, logs) = recover(config, incarnation, peer_port, &mut open.dirs, logs, progress).await?;
+    let (started, logs) =
+        recover(config, incarnation, peer_port, transport, &mut open.dirs, logs, progress).await?;
     let StartedController { quorum, quorum_task, sender, controller_task, image, peers } = started;
     if !config.is_broker() {
         let allowed = image.borrow().require_level(FeatureLevel::NODE_CHANGES, "process.roles=controller");

@@ -1,18 +1,19 @@
-//! Settings that ask for encryption or authentication between nodes, which Norn lacks. A new node refuses them. A node that has run
-//! before goes on in plaintext and warns, so that an upgrade does not stop a cluster.
+//! Settings that give the listener for other nodes a secured protocol, but no keys and nothing else of security. A new node refuses
+//! them. A node that has run before goes on in plaintext and warns, so that an upgrade does not stop a cluster.
 
 use norn_log::dir::LogDir;
 use tracing::warn;
 
 use crate::{config::Config, error::BrokerError};
 
-/// The warning for the log and for health, if the settings ask for another protocol than PLAINTEXT.
+/// The warning for the log and for health, if the settings are such.
 pub(crate) fn warning(config: &Config) -> Option<String> {
     let quorum = config.quorum.as_ref()?;
     let (listener, protocol) = (&quorum.listener.name, quorum.unsupported_protocol.as_ref()?);
     Some(format!(
         "listener {listener} is set to {protocol}, but the traffic between nodes is plaintext, without encryption or authentication: \
-         protect its port in another way, and set {listener}:PLAINTEXT in listener.security.protocol.map"
+         give the nodes keys and {listener}:SSL, or protect the port in another way and set {listener}:PLAINTEXT in \
+         listener.security.protocol.map"
     ))
 }
 

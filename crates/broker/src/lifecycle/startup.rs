@@ -1,6 +1,6 @@
 //! The order of a start:
 //!
-//! 1. Bind the ports, but refuse connections.
+//! 1. Load the keys. Bind the ports, but refuse connections.
 //! 2. Open the data directories, recover the metadata, and join the quorum.
 //! 3. Register this broker. The controller fences it until it can serve.
 //! 4. Open the partitions, and create the first user.
@@ -45,7 +45,12 @@ use crate::{
     },
     peers::PeerContext,
     replication::{run_senders, Connections, Identity, Links, Receiver},
-    security::{audit::Audit, authorizer::Authorizer, sasl::Logins},
+    security::{
+        audit::Audit,
+        authorizer::Authorizer,
+        sasl::Logins,
+        tls::{NodeTls, TlsMetrics},
+    },
     server::{self, listeners},
     transactions::HangingTransactions,
 };
@@ -91,12 +96,14 @@ async fn start_in_order(
     progress: Progress,
 ) -> Result<(Broker, Result<(), BrokerError>), BrokerError> {
     let began = clock::now();
+    let (tls, key_reloads) = NodeTls::load(&mut config).await?;
     let ports = listeners::bind(&mut config.listeners)?;
     let peer_port =
         config.quorum.as_mut().map(|quorum| listeners::bind_port(&mut quorum.listener)).transpose()?;
     let logins = Logins::load(&config).await?;
     let mut dirs = open_dirs(&config, &progress).await?;
-    let (membership, logs) = membership::join(&mut config, peer_port, &mut dirs, &progress).await?;
+    let (membership, logs) =
+        membership::join(&mut config, peer_port, &tls.peers, &mut dirs, &progress).await?;
     let controller = membership.controller.clone();
 
     // After a shutdown signal the remaining steps end early. The caller then runs the broker, which closes its open logs.
@@ -114,7 +121,8 @@ async fn start_in_order(
     let (stop_serving, stopping) = task::shutdown();
     let (coordinators, coordination) =
         coordination::start(&config, &controller, &partitions.table, &partitions.metrics, &stopping);
-    let ctx = Arc::new(context(config, &dirs, controller, &partitions, coordination, logins, stopping));
+    let security = (tls.clone(), logins);
+    let ctx = Arc::new(context(config, &dirs, controller, &partitions, coordination, security, stopping));
     let (servers, listening) = match listeners::listen(&ctx.config.listeners, ports) {
         Ok(servers) => (servers, Ok(())),
         Err(error) => (vec![], Err(error)),
@@ -136,6 +144,8 @@ async fn start_in_order(
         coordinators,
         servers,
         oversight,
+        tls,
+        _key_reloads: key_reloads,
         shutdown: progress.shutdown,
     };
     Ok((broker, listening))
@@ -233,6 +243,7 @@ fn start_replication(
         effective_config,
         metrics,
         reachability,
+        transport: peers.transport.clone(),
     };
     peers.set_replication(Receiver::new(connections.clone()));
     task::spawn("replication", run_senders(connections))
@@ -294,7 +305,7 @@ fn context(
     controller: Controller,
     partitions: &Partitions,
     coordination: Coordination,
-    logins: Logins,
+    (tls, logins): (Arc<NodeTls>, Logins),
     stopping: Shutdown,
 ) -> Context {
     let paths = dirs.dirs.iter().map(|dir| dir.disk().root().display().to_string());
@@ -306,6 +317,7 @@ fn context(
     let authorizer =
         Arc::new(Authorizer::new(&config.acl, config.is_broker(), controller.clone(), audit.clone()));
     partitions.metrics.register_collector(authorizer.metrics());
+    partitions.metrics.register_collector(TlsMetrics(tls.clone()));
     let replicas = Replicas {
         tables: partitions.table.clone(),
         controller: controller.clone(),
@@ -329,6 +341,7 @@ fn context(
         metadata_dir_stalls: partitions.metadata_dir_stalls.clone(),
         budgets,
         logins,
+        tls,
         fetch_session_slots: Budget::of_pending_work(
             "fetch sessions",
             config.network.fetch_session_slots as u64,

@@ -30,6 +30,7 @@ use crate::{
     config::Config,
     data_dirs::{self, OpenDirs},
     peers,
+    security::tls::PeerTransport,
 };
 use report::Inventory;
 
@@ -42,6 +43,7 @@ pub struct Survivor {
     inventory: Inventory,
     /// The addresses of other nodes in the settings.
     stated: Vec<Endpoint>,
+    transport: PeerTransport,
 }
 
 /// What [`Survivor::carry_out`] has done.
@@ -58,9 +60,12 @@ impl Survivor {
     /// Also if the node runs.
     pub fn open(config: &Config) -> BoxFuture<'_, Result<Survivor, RecoveryError>> {
         async move {
+            let transport = PeerTransport::load(&mut config.clone()).await?;
             let mut open = OpenDirs::default();
             match report::take_inventory(config, &mut open).await {
-                Ok(inventory) => Ok(Survivor { open, inventory, stated: stated_endpoints(config) }),
+                Ok(inventory) => {
+                    Ok(Survivor { open, inventory, stated: stated_endpoints(config), transport })
+                }
                 Err(error) => {
                     data_dirs::close_unused(&open.dirs).await;
                     Err(error)
@@ -139,7 +144,11 @@ impl Survivor {
             let is_ours = answer.from.cluster_id == cluster_id || theirs.founders() == members.founders();
             is_ours.then_some((answer.from.node, theirs.recovery()))
         };
-        peers::greet_once(hello, own, others).await.into_iter().filter_map(of_cluster).collect()
+        peers::greet_once(&self.transport, hello, own, others)
+            .await
+            .into_iter()
+            .filter_map(of_cluster)
+            .collect()
     }
 
     /// Carries out this node's part of a plan from [`Survivor::plan`]. `None` if nothing was left to do.

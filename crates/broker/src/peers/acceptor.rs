@@ -2,13 +2,17 @@
 
 use std::{fmt::Display, io, net::SocketAddr, sync::Arc};
 
+use bytes::BytesMut;
+use futures::future::OptionFuture;
 use norn_env::{
     clock::{self, Duration},
     descriptors::Share,
-    net::{Io, Listener, Port, Stream},
+    net::{Io, Listener, Port, ReadHalf, Stream, WriteHalf},
     select,
     task::{Shutdown, Tasks},
+    tls::starts_handshake,
 };
+use prometheus_client::metrics::gauge::Gauge;
 use tracing::{debug, warn};
 
 use super::{
@@ -16,10 +20,18 @@ use super::{
     context::PeerContext,
     raft_receiver, snapshot,
 };
-use crate::rpc;
+use crate::{
+    rpc,
+    security::{
+        pending::{LoginSlot, PendingLogins},
+        tls::OpenConnection,
+    },
+};
 
 /// Connections at once. Each node has a few to each other.
 const CONNECTIONS_MAX: usize = 1024;
+/// Of those, the ones that TLS has not admitted yet. New ones displace the stalled among them, so that strangers cannot keep nodes out.
+const HANDSHAKES_MAX: usize = 256;
 /// How long a new connection may take to say what it is for, and how long it waits until this node can serve that.
 const PURPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept, such as for lack of descriptors.
@@ -42,6 +54,11 @@ impl PeerAcceptor {
     /// Runs until shutdown, which ends all connections.
     pub async fn run(self, mut shutdown: Shutdown) {
         let mut connections: Tasks<()> = Tasks::new();
+        let handshakes = self
+            .context
+            .transport
+            .has_tls()
+            .then(|| PendingLogins::new(HANDSHAKES_MAX, PURPOSE_TIMEOUT, Gauge::default()));
         let mut next_warning = clock::now();
         let mut warn_of = |cause: &dyn Display| {
             if clock::now() >= next_warning {
@@ -60,15 +77,17 @@ impl PeerAcceptor {
                 Some(_) = connections.join_next(), if !connections.is_empty() => {}
                 accepted = self.listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
                     Ok((stream, peer)) => {
-                        let context = self.context.clone();
+                        let entered = OptionFuture::from(handshakes.as_ref().map(PendingLogins::enter));
+                        let (slot, context) = (entered.await, self.context.clone());
                         connections.spawn(format!("connection of node {peer}"), async move {
-                            if let Err(error) = serve(stream, peer, &context).await {
+                            if let Err(error) = serve(stream, slot, &context).await {
                                 debug!(%peer, "a connection of another node has ended: {error}");
                             }
                         });
                     }
                     Err(error) => {
                         norn_env::sometimes!("accept of a node fails");
+                        handshakes.iter().for_each(PendingLogins::displace_stalled);
                         warn_of(&error);
                         clock::sleep(ACCEPT_PAUSE).await;
                     }
@@ -78,9 +97,29 @@ impl PeerAcceptor {
     }
 }
 
-async fn serve(stream: Stream, peer: SocketAddr, context: &Arc<PeerContext>) -> io::Result<()> {
-    let (mut reader, writer) = stream.split();
-    let first = clock::timeout_at(clock::now() + PURPOSE_TIMEOUT, read_first(&mut reader)).await??;
+/// Admits a new connection, and returns the bytes that say what it is for.
+async fn admit(
+    (reader, writer): (&mut ReadHalf, &mut WriteHalf),
+    peer: SocketAddr,
+    context: &PeerContext,
+) -> io::Result<(BytesMut, OpenConnection)> {
+    let first = read_first(reader).await?;
+    let open = context.transport.admit(&first, (reader, writer), peer).await?;
+    match starts_handshake(&first) {
+        true => Ok((read_first(reader).await?, open)),
+        false => Ok((first, open)),
+    }
+}
+
+/// Only a port with TLS gives its connections a `slot`.
+async fn serve(stream: Stream, slot: Option<LoginSlot>, context: &Arc<PeerContext>) -> io::Result<()> {
+    let peer = stream.peer_addr();
+    let (mut reader, mut writer) = stream.split();
+    let admitted = admit((&mut reader, &mut writer), peer, context);
+    let (first, _open) = match slot {
+        Some(slot) => slot.guard(admitted).await.map_err(io::Error::other)??,
+        None => clock::timeout_at(clock::now() + PURPOSE_TIMEOUT, admitted).await??,
+    };
     let purpose =
         Purpose::of(&first).ok_or_else(|| io::Error::other("it is of no node of a Norn cluster"))?;
     if purpose == Purpose::Rpc {

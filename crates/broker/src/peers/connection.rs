@@ -6,9 +6,11 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 use norn_env::{
     clock::{self, Duration, Instant},
-    net::{ReadHalf, Stream, WriteHalf},
+    net::{ReadHalf, WriteHalf},
 };
 use norn_protocol::frame::FrameReader;
+
+use crate::security::tls::PeerTransport;
 
 /// The largest frame without records: a message of Raft with one of the longest commands is far below it.
 pub(super) const FRAME_BYTES_MAX: usize = 128 << 20;
@@ -71,12 +73,13 @@ pub(super) fn frames(reader: ReadHalf, writer: WriteHalf) -> (FrameSource, Frame
 
 /// Opens a connection for this purpose.
 pub(crate) async fn open(
+    transport: &PeerTransport,
     host: &str,
     port: u16,
     purpose: Purpose,
     deadline: Instant,
 ) -> io::Result<(FrameSource, FrameSink)> {
-    let (reader, writer) = Stream::connect_to(host, port, deadline).await?.split();
+    let (reader, writer) = transport.dial(host, port, deadline).await?;
     let (source, mut sink) = frames(reader, writer);
     sink.queue.push_back(Bytes::from_static(purpose.first_bytes()));
     Ok((source, sink))

@@ -24,7 +24,10 @@ use super::{
     liveness::Liveness,
     repairs::MetadataRepairs,
 };
-use crate::{controller::RequestSender, nodes::Meter, replication::Receiver, rpc::LocalService};
+use crate::{
+    controller::RequestSender, nodes::Meter, replication::Receiver, rpc::LocalService,
+    security::tls::PeerTransport,
+};
 
 /// Greetings that wait for an answer at most.
 const GREETINGS_MAX: usize = 64;
@@ -54,6 +57,7 @@ pub(super) struct Greeted {
 pub(crate) struct PeerContext {
     /// Where other nodes connect to this one.
     pub endpoint: Endpoint,
+    pub transport: PeerTransport,
     /// Receivers wake only for a new address in a greeting.
     addresses: watch::Sender<Addresses>,
     image: watch::Receiver<Arc<Image>>,
@@ -89,7 +93,7 @@ pub(super) struct Received {
 
 impl PeerContext {
     pub(super) fn new(
-        endpoint: Endpoint,
+        (endpoint, transport): (Endpoint, PeerTransport),
         mut addresses: Addresses,
         image: watch::Receiver<Arc<Image>>,
         hello: Hello,
@@ -104,6 +108,7 @@ impl PeerContext {
         let context = PeerContext {
             levels: Levels::new(&hello.from, image.clone()),
             endpoint,
+            transport,
             addresses: watch::Sender::new(addresses),
             image,
             hello: Mutex::new(hello),
@@ -269,7 +274,7 @@ impl PeerContext {
     /// Asks which process accepts connections at a node's endpoint. The answer of another node is an error: it says
     /// nothing about this one.
     pub async fn identify(&self, node: NodeId, endpoint: &Endpoint, deadline: Instant) -> io::Result<Uuid> {
-        let (answer, ..) = self.greeting().send(endpoint, Purpose::Raft, deadline).await?;
+        let (answer, ..) = self.greeting().send(&self.transport, endpoint, Purpose::Raft, deadline).await?;
         let from = answer.hello.from;
         let is_foreign =
             from.cluster_id.zip(self.node_and_cluster().1).is_some_and(|(theirs, ours)| theirs != ours);

@@ -9,6 +9,7 @@ use norn_quorum::founding::Hello;
 use prost::Message;
 
 use super::connection::{open, FrameSink, FrameSource, Purpose};
+use crate::security::tls::PeerTransport;
 
 /// What the connecting node says.
 #[derive(Clone, Debug)]
@@ -66,11 +67,12 @@ impl Greeting {
     /// Connects to a node for this purpose, and waits for its answer.
     pub async fn send(
         &self,
+        transport: &PeerTransport,
         to: &Endpoint,
         purpose: Purpose,
         deadline: Instant,
     ) -> io::Result<(Answer, FrameSource, FrameSink)> {
-        let (mut source, mut sink) = open(&to.host, to.port, purpose, deadline).await?;
+        let (mut source, mut sink) = open(transport, &to.host, to.port, purpose, deadline).await?;
         sink.push(self.encode());
         sink.flush().await?;
         let answer = Answer::decode(&source.next_by(deadline).await?)?;

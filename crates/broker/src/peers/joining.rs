@@ -193,8 +193,9 @@ impl Joining {
             return;
         }
         let greeting = Greeting { hello, endpoint: self.context.endpoint.clone() };
+        let transport = self.context.transport.clone();
         let asked = async move {
-            let sent = greeting.send(&endpoint, Purpose::Raft, clock::now() + GREETING_TIMEOUT);
+            let sent = greeting.send(&transport, &endpoint, Purpose::Raft, clock::now() + GREETING_TIMEOUT);
             let hello = sent.await.ok().map(|(answer, ..)| answer.hello);
             (to, endpoint, hello)
         };

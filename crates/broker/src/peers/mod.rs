@@ -2,7 +2,7 @@
 //!
 //! Each node has one port for all others (`acceptor`). The first four bytes of a connection say what it is for: Raft's
 //! messages, a snapshot of the metadata, the records of partitions, or gRPC. A connection carries data in one direction, from
-//! the node that has opened it, and answers in the other.
+//! the node that has opened it, and answers in the other. With TLS, the handshake of `security::tls` comes before all that.
 //!
 //! - `joining` decides with the other voters how this node comes into the quorum, and then answers their greetings.
 //! - `addresses` decides where a node is dialed.

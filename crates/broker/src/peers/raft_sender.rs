@@ -108,7 +108,7 @@ async fn greet(
     context: &PeerContext,
 ) -> io::Result<(Uuid, FrameSource, FrameSink)> {
     let (greeting, deadline) = (context.greeting(), clock::now() + GREETING_TIMEOUT);
-    let (answer, source, sink) = greeting.send(endpoint, Purpose::Raft, deadline).await?;
+    let (answer, source, sink) = greeting.send(&context.transport, endpoint, Purpose::Raft, deadline).await?;
     // The other node's reason, which counts only if it is of the same cluster.
     let removal = match answer.hello.accept(&greeting.hello) {
         Err(HelloError::Ended { .. }) => Some(Incoming::MembershipEnded),

@@ -10,6 +10,7 @@ use super::{
     context::{PeerContext, GREETING_TIMEOUT},
     greeting::Greeting,
 };
+use crate::security::tls::PeerTransport;
 
 impl PeerContext {
     /// The number of the recovery that has outdated this node's metadata log, if the answer shows one.
@@ -23,9 +24,15 @@ impl PeerContext {
 }
 
 /// Greets each of `others` once, as a start of the node at `own` would. Returns the answers.
-pub(crate) async fn greet_once(hello: Hello, own: Endpoint, others: Vec<Endpoint>) -> Vec<Hello> {
+pub(crate) async fn greet_once(
+    transport: &PeerTransport,
+    hello: Hello,
+    own: Endpoint,
+    others: Vec<Endpoint>,
+) -> Vec<Hello> {
     let (greeting, deadline) = (Greeting { hello, endpoint: own }, clock::now() + GREETING_TIMEOUT);
-    let questions = Vec::from_iter(others.iter().map(|other| greeting.send(other, Purpose::Raft, deadline)));
+    let questions =
+        Vec::from_iter(others.iter().map(|other| greeting.send(transport, other, Purpose::Raft, deadline)));
     let answers = task::wait(|| "the answers of other nodes".into(), join_all(questions)).await;
     answers.into_iter().flatten().map(|(answer, ..)| answer.hello).collect()
 }

@@ -16,7 +16,7 @@ use norn_quorum::{
 use tracing::{error, warn};
 
 use super::{addresses::Addresses, connection::Purpose, context::GREETING_TIMEOUT, greeting::Greeting};
-use crate::{config, error::BrokerError};
+use crate::{config, error::BrokerError, security::tls::PeerTransport};
 
 /// Pause between two rounds of questions to the voters.
 const ASK_PAUSE: Duration = Duration::from_millis(200);
@@ -29,6 +29,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// `loss` itself, if the other voters are too few.
 pub(crate) async fn renew_log(
     settings: &config::Quorum,
+    transport: &PeerTransport,
     own: Identity,
     dir: &mut LogDir,
     loss: QuorumError,
@@ -40,7 +41,7 @@ pub(crate) async fn renew_log(
         // A new one for each round, so that only voters count that run at the same time.
         let stated = settings.voters.keys().map(|node| *node as u64).collect();
         let mut founding = Founding::new(own.clone(), stated, LogAtStart::Missing);
-        let decided = ask_voters(&mut founding, settings, &mut addresses).await;
+        let decided = ask_voters(&mut founding, settings, transport, &mut addresses).await;
         if decided.contains(&Action::MembershipEnded) {
             return Err(QuorumError::MembershipEnded.into());
         }
@@ -77,6 +78,7 @@ pub(crate) async fn renew_log(
 async fn ask_voters(
     founding: &mut Founding,
     settings: &config::Quorum,
+    transport: &PeerTransport,
     addresses: &mut Addresses,
 ) -> Vec<Action> {
     let mut actions = vec![];
@@ -92,7 +94,7 @@ async fn ask_voters(
         Greeting { hello: founding.hello(), endpoint: Endpoint::from(&settings.listener.advertised) };
     let deadline = clock::now() + GREETING_TIMEOUT;
     let questions: Vec<_> =
-        targets.iter().map(|(_, to)| greeting.send(to, Purpose::Raft, deadline)).collect();
+        targets.iter().map(|(_, to)| greeting.send(transport, to, Purpose::Raft, deadline)).collect();
     let answers = task::wait(|| "the answers of the voters".into(), join_all(questions)).await;
     for ((voter, endpoint), sent) in targets.into_iter().zip(answers) {
         let hello = sent.ok().map(|(answer, ..)| answer.hello);

@@ -23,13 +23,16 @@ use super::{
     joining::{Joined, Joining},
     members::follow_members,
 };
-use crate::{component::Component, config, error::BrokerError, server::listeners};
+use crate::{
+    component::Component, config, error::BrokerError, security::tls::PeerTransport, server::listeners,
+};
 
 /// What this node needs to connect to the other nodes and to identify itself to them.
 pub(crate) struct PeerSetup<'a> {
     pub settings: &'a config::Quorum,
     pub request_timeout: Duration,
     pub port: Port,
+    pub transport: &'a PeerTransport,
     pub incarnation: Uuid,
     /// That of the data directories.
     pub cluster_id: Option<String>,
@@ -67,13 +70,14 @@ pub(crate) async fn join<S: StateMachine>(
     setup: PeerSetup<'_>,
     log: &mut MetadataLog<S>,
 ) -> Result<JoinedPeers, BrokerError> {
-    let PeerSetup { settings, request_timeout, port, incarnation, cluster_id, reports, image } = setup;
+    let PeerSetup { settings, request_timeout, port, transport, incarnation, cluster_id, reports, image } =
+        setup;
     let voters = settings.voters.keys().map(|node| *node as u64).collect();
     let founding = Founding::new(log.identity(incarnation, cluster_id), voters, log.at_start());
     let (port, listener) =
         former_port(settings, &founding.hello()).unwrap_or((port, settings.listener.clone()));
     let (context, received) = PeerContext::new(
-        Endpoint::from(&listener.advertised),
+        (Endpoint::from(&listener.advertised), transport.clone()),
         Addresses::new(settings),
         image,
         founding.hello(),

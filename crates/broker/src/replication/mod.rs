@@ -39,6 +39,7 @@ use tokio::sync::watch;
 
 use crate::{
     effective_config::EffectiveConfig, health::Reachability, metrics::Metrics, partition::PartitionTable,
+    security::tls::PeerTransport,
 };
 
 /// A leader's idle connection sends an empty frame after this time, and a follower's a receipt.
@@ -75,6 +76,7 @@ pub(crate) struct Connections {
     pub effective_config: Arc<EffectiveConfig>,
     pub metrics: Arc<Metrics>,
     pub reachability: Reachability,
+    pub transport: PeerTransport,
 }
 
 impl Identity {

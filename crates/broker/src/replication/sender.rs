@@ -108,7 +108,8 @@ async fn connect(node: NodeId, context: &Connections) -> io::Result<(Identity, F
     let endpoint = image.broker(node).and_then(|broker| broker.replication.clone());
     let endpoint = endpoint.ok_or(io::ErrorKind::NotFound)?;
     let deadline = clock::now() + CONNECT_TIMEOUT;
-    let (mut source, mut sink) = open(&endpoint.host, endpoint.port, Purpose::Replication, deadline).await?;
+    let (mut source, mut sink) =
+        open(&context.transport, &endpoint.host, endpoint.port, Purpose::Replication, deadline).await?;
     sink.push(context.identity.encode());
     sink.flush().await?;
     let follower = context.identity.decode(&source.next_by(deadline).await?)?;

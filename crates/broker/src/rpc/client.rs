@@ -22,7 +22,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
-    net::{Io, Stream},
+    net::Io,
     task::{self, Handle},
 };
 use norn_protocol::types::NodeId;
@@ -42,6 +42,7 @@ use super::{
     LogEndResponse, ReadRecordsRequest, ReadRecordsResponse, AWAIT_LEADERS, FORWARD, LOG_END,
     MESSAGE_BYTES_MAX, MISDIRECTED, READ_RECORDS, TO_CLUSTER, TO_NODE,
 };
+use crate::security::tls::PeerTransport;
 
 /// How long a connection may take to open.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -63,12 +64,13 @@ pub(crate) struct Clients {
     // Locked only to copy or replace a channel, never across an await.
     channels: Arc<Mutex<BTreeMap<NodeId, Opening>>>,
     image: watch::Receiver<Arc<Image>>,
+    transport: PeerTransport,
 }
 
 impl Clients {
     /// `image` has the id of the cluster.
-    pub fn new(image: watch::Receiver<Arc<Image>>) -> Self {
-        Clients { channels: Arc::default(), image }
+    pub fn new(image: watch::Receiver<Arc<Image>>, transport: PeerTransport) -> Self {
+        Clients { channels: Arc::default(), image, transport }
     }
 
     fn channels(&self) -> MutexGuard<'_, BTreeMap<NodeId, Opening>> {
@@ -197,7 +199,8 @@ impl Clients {
             return opening.clone();
         }
         // In a task, since the call that has begun it may end before the others.
-        let connect = Channel::connect(endpoint.clone(), clock::now() + CONNECT_TIMEOUT);
+        let connect =
+            Channel::connect(self.transport.clone(), endpoint.clone(), clock::now() + CONNECT_TIMEOUT);
         let connect = task::spawn(format!("connect for calls to node {node}"), connect);
         let connect =
             connect.map(|ended| ended.unwrap_or_else(|_| Err(Status::unavailable("the broker stops"))));
@@ -274,10 +277,14 @@ struct Channel {
 }
 
 impl Channel {
-    async fn connect(endpoint: Endpoint, deadline: Instant) -> Result<Channel, Status> {
+    async fn connect(
+        transport: PeerTransport,
+        endpoint: Endpoint,
+        deadline: Instant,
+    ) -> Result<Channel, Status> {
         let unavailable = |error: &dyn std::fmt::Display| Status::unavailable(error.to_string());
-        let stream = Stream::connect_to(&endpoint.host, endpoint.port, deadline).await;
-        let (reader, writer) = stream.map_err(|error| unavailable(&error))?.split();
+        let dialed = transport.dial(&endpoint.host, endpoint.port, deadline).await;
+        let (reader, writer) = dialed.map_err(|error| unavailable(&error))?;
         let name = format!("calls to {}:{}", endpoint.host, endpoint.port);
         let mut http = http2::Builder::new(ConnectionTasks::of_caller(name.clone()));
         http.timer(Clock).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);

@@ -6,3 +6,4 @@ pub mod keys;
 pub mod oauth;
 pub(crate) mod pending;
 pub mod sasl;
+pub mod tls;

@@ -9,7 +9,7 @@ use norn_env::{
     budget::{Budget, Permit},
     clock::{self, Instant},
     disk::File,
-    net::WriteHalf,
+    net::{WriteHalf, TLS_BUFFER_BYTES},
     task,
 };
 use norn_protocol::fetch::Part;
@@ -153,6 +153,7 @@ pub(super) async fn send_replies(
         if norn_env::buggify!("replies are slow to leave") {
             clock::sleep(Duration::from_millis(200)).await;
         }
+        let _encrypted = wr.is_tls().then(|| budget.acquire_beyond(encrypted_bytes(&outgoing)));
         for Outgoing { response, timer, memory } in outgoing {
             sent_memory.push(memory);
             let parts = match response.0 {
@@ -175,6 +176,16 @@ pub(super) async fn send_replies(
         sent.send_replace(clock::now());
         sent_memory.clear();
     }
+}
+
+/// The memory that TLS holds while the peer is slow to read these responses. File ranges need it too, since sendfile cannot encrypt.
+fn encrypted_bytes(outgoing: &[Outgoing]) -> usize {
+    let parts = outgoing.iter().flat_map(|one| one.response.0.iter().flatten());
+    let len = |part: &Part<File>| match part {
+        Part::Bytes(bytes) => bytes.len(),
+        Part::File { len, .. } => *len as usize,
+    };
+    parts.map(len).sum::<usize>().min(TLS_BUFFER_BYTES)
 }
 
 /// Sends one reply of a connection that has no queue yet.

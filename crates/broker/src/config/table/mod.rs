@@ -8,6 +8,7 @@ mod log;
 mod quorum;
 mod sasl;
 mod throttles;
+mod tls;
 mod transactions;
 
 use norn_core::controller::INTERNAL_TOPICS_SETTING;
@@ -160,13 +161,14 @@ const LISTENERS: [ConfigDef; 5] = [
         String,
         DEFAULT_PROTOCOL_MAP,
         Allowed::Any,
-        "Protocol of each listener name. Norn only opens PLAINTEXT listeners.",
+        "Protocol of each listener name: PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL.",
     ),
     nullable(
         "inter.broker.listener.name",
         String,
         Allowed::Any,
-        "Listener for connections between brokers. It must exist, but is not used by a cluster of one node.",
+        "Kafka's listener between brokers. Norn replicates through the listener for other nodes, which must use SSL unless this one is \
+         PLAINTEXT.",
     ),
     with_default(
         "http.port",
@@ -448,6 +450,10 @@ const AREAS: &[&[ConfigDef]] = &[
     &LISTENERS,
     &NETWORK,
     &acl::AUTHORIZER,
+    &tls::STORES,
+    &tls::HANDSHAKES,
+    &tls::PEERS,
+    &tls::JAVA,
     &sasl::SASL,
     &TOPICS,
     &log::STORAGE,

@@ -123,12 +123,30 @@ pub(super) const PEERS: [ConfigDef; 3] = [
 
 /// These select Java's implementations. Only the built-in ones are accepted, and they have no effect.
 pub(super) const JAVA: [ConfigDef; 7] = [
-    with_default("ssl.protocol", String, "TLSv1.3", Allowed::Any, "Has no effect: ssl.enabled.protocols chooses the versions."),
+    with_default(
+        "ssl.protocol",
+        String,
+        "TLSv1.3",
+        Allowed::Any,
+        "Has no effect: ssl.enabled.protocols chooses the versions.",
+    ),
     nullable("ssl.provider", String, Allowed::Any, "Only Java's built-in provider is accepted."),
     nullable("security.providers", String, Allowed::Any, "Must be empty, since Norn runs no Java classes."),
     nullable("ssl.engine.factory.class", Class, Allowed::Any, "Only Kafka's built-in class is accepted."),
-    with_default("ssl.keymanager.algorithm", String, "SunX509", Allowed::Any, "Only Java's built-in algorithms are accepted."),
-    with_default("ssl.trustmanager.algorithm", String, "PKIX", Allowed::Any, "Only Java's built-in algorithms are accepted."),
+    with_default(
+        "ssl.keymanager.algorithm",
+        String,
+        "SunX509",
+        Allowed::Any,
+        "Only Java's built-in algorithms are accepted.",
+    ),
+    with_default(
+        "ssl.trustmanager.algorithm",
+        String,
+        "PKIX",
+        Allowed::Any,
+        "Only Java's built-in algorithms are accepted.",
+    ),
     nullable(
         "ssl.secure.random.implementation",
         String,

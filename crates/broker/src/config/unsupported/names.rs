@@ -4,36 +4,6 @@ use norn_core::metadata::ConfigType::{Boolean, Class, Double, Int, List, Long, P
 
 use super::UnsupportedGroup;
 
-const TLS: UnsupportedGroup = UnsupportedGroup {
-    reason: "Norn has no TLS yet",
-    is_error: true,
-    names: &[
-        ("ssl.allow.dn.changes", Boolean, Some("false")),
-        ("ssl.allow.san.changes", Boolean, Some("false")),
-        ("ssl.cipher.suites", List, Some("")),
-        ("ssl.client.auth", String, Some("none")),
-        ("ssl.enabled.protocols", List, Some("TLSv1.2,TLSv1.3")),
-        ("ssl.endpoint.identification.algorithm", String, Some("https")),
-        ("ssl.engine.factory.class", Class, None),
-        ("ssl.key.password", Password, None),
-        ("ssl.keymanager.algorithm", String, Some("SunX509")),
-        ("ssl.keystore.certificate.chain", Password, None),
-        ("ssl.keystore.key", Password, None),
-        ("ssl.keystore.location", String, None),
-        ("ssl.keystore.password", Password, None),
-        ("ssl.keystore.type", String, Some("JKS")),
-        ("ssl.principal.mapping.rules", String, Some("DEFAULT")),
-        ("ssl.protocol", String, Some("TLSv1.3")),
-        ("ssl.provider", String, None),
-        ("ssl.secure.random.implementation", String, None),
-        ("ssl.trustmanager.algorithm", String, Some("PKIX")),
-        ("ssl.truststore.certificates", Password, None),
-        ("ssl.truststore.location", String, None),
-        ("ssl.truststore.password", Password, None),
-        ("ssl.truststore.type", String, Some("JKS")),
-    ],
-};
-
 const SASL: UnsupportedGroup = UnsupportedGroup {
     reason: "Norn does not authenticate clients yet",
     is_error: true,
@@ -101,15 +71,6 @@ const AUTHORIZATION: UnsupportedGroup = UnsupportedGroup {
         Class,
         Some("org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder"),
     )],
-};
-
-const SECURITY: UnsupportedGroup = UnsupportedGroup {
-    reason: "Norn speaks PLAINTEXT only",
-    is_error: true,
-    names: &[
-        ("security.inter.broker.protocol", String, Some("PLAINTEXT")),
-        ("security.providers", String, None),
-    ],
 };
 
 const PLACEHOLDERS: UnsupportedGroup = UnsupportedGroup {
@@ -416,10 +377,8 @@ const REQUESTS: UnsupportedGroup = UnsupportedGroup {
 
 /// All groups.
 pub(in crate::config) const UNSUPPORTED: &[UnsupportedGroup] = &[
-    TLS,
     SASL,
     AUTHORIZATION,
-    SECURITY,
     PLACEHOLDERS,
     TOKENS,
     CLASSES,

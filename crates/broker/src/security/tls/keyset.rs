@@ -29,7 +29,11 @@ pub(super) struct Contents {
 
 impl Contents {
     pub async fn read(settings: &TlsSettings) -> Result<Contents, KeysError> {
-        let mut contents = Contents { key_store: settings.key_store.read().await?, trust_store: None, revocation_lists: None };
+        let mut contents = Contents {
+            key_store: settings.key_store.read().await?,
+            trust_store: None,
+            revocation_lists: None,
+        };
         if let Some(store) = &settings.trust_store {
             contents.trust_store = Some(store.read().await?);
         }
@@ -63,7 +67,8 @@ impl KeySet {
     ) -> Result<KeySet, KeysError> {
         let identity = settings.key_store.decode(&contents.key_store, platform)?;
         let file = settings.key_store.to_string();
-        let certificate = own_certificate(&identity).map_err(|cause| KeysError::Invalid { file: file.clone(), cause })?;
+        let certificate =
+            own_certificate(&identity).map_err(|cause| KeysError::Invalid { file: file.clone(), cause })?;
         let lists = settings.revocation_lists.as_ref().zip(contents.revocation_lists.as_ref());
         let lists = lists.map(|(path, content)| keys::revocation_lists(&path.display().to_string(), content));
         let options = TlsOptions {
@@ -73,14 +78,19 @@ impl KeySet {
             protocols: settings.protocols.clone(),
             cipher_suites: settings.cipher_suites.clone(),
         };
-        let server = ServerTls::new(&options, settings.client_auth).map_err(|error| blame(&error, settings))?;
+        let server =
+            ServerTls::new(&options, settings.client_auth).map_err(|error| blame(&error, settings))?;
         let Some(peers) = peers else { return Ok(KeySet { contents, certificate, server, client: None }) };
-        let client = ClientTls::new(&options, settings.verifies_host).map_err(|error| blame(&error, settings))?;
+        let client =
+            ClientTls::new(&options, settings.verifies_host).map_err(|error| blame(&error, settings))?;
         if let Err(error) = options.check_own_identity(peers.host.as_deref()) {
             return Err(KeysError::NotForPeers { file, cause: error.to_string() });
         }
         if !peers.admits(&certificate.subject, &certificate.subject, &settings.rules) {
-            let cause = format!("its subject {:?} is not in peer.principals: add User: and the subject there", certificate.subject);
+            let cause = format!(
+                "its subject {:?} is not in peer.principals: add User: and the subject there",
+                certificate.subject
+            );
             return Err(KeysError::NotForPeers { file, cause });
         }
         Ok(KeySet { contents, certificate, server, client: Some(client) })
@@ -91,7 +101,10 @@ impl KeySet {
         let (old, new) = (&former.certificate, &self.certificate);
         let missing = old.alt_names.iter().find(|name| !new.alt_names.contains(name));
         let cause = if !settings.allows_subject_changes && old.subject != new.subject {
-            format!("the subject has changed from {:?} to {:?}, and ssl.allow.dn.changes is false", old.subject, new.subject)
+            format!(
+                "the subject has changed from {:?} to {:?}, and ssl.allow.dn.changes is false",
+                old.subject, new.subject
+            )
         } else if let Some(name) = missing.filter(|_| !settings.allows_name_changes) {
             format!("the certificate lacks the former name {name:?}, and ssl.allow.san.changes is false")
         } else {
@@ -108,17 +121,26 @@ fn own_certificate(identity: &Identity) -> Result<Certificate, String> {
     identity.check().map_err(|error| error.to_string())?;
     let (now, subject) = (clock::wall_ms(), &certificate.subject);
     if now > certificate.not_after_ms {
-        return Err(format!("the certificate of {subject:?} expired on {}: renew it", date(certificate.not_after_ms)));
+        return Err(format!(
+            "the certificate of {subject:?} expired on {}: renew it",
+            date(certificate.not_after_ms)
+        ));
     }
     if now < certificate.not_before_ms {
         let from = date(certificate.not_before_ms);
-        return Err(format!("the certificate of {subject:?} is not valid before {from}: check this node's clock"));
+        return Err(format!(
+            "the certificate of {subject:?} is not valid before {from}: check this node's clock"
+        ));
     }
     Ok(certificate)
 }
 
 /// As in Java, the system's authorities stand in for a missing trust store.
-fn roots(contents: &Contents, settings: &TlsSettings, platform: Platform) -> Result<Vec<CertificateDer<'static>>, StoreError> {
+fn roots(
+    contents: &Contents,
+    settings: &TlsSettings,
+    platform: Platform,
+) -> Result<Vec<CertificateDer<'static>>, StoreError> {
     match settings.trust_store.as_ref().zip(contents.trust_store.as_ref()) {
         Some((store, content)) => store.decode(content, platform),
         None if settings.client_auth == ClientAuth::None => Ok(vec![]),

@@ -53,13 +53,31 @@ impl Collector for TlsMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         use MetricType::{Counter, Gauge};
         self.open_connections(&mut encoder)?;
-        let failures = ("norn_tls_handshake_failures", "Connections that TLS has refused, or whose peer spoke the other transport", Counter);
+        let failures = (
+            "norn_tls_handshake_failures",
+            "Connections that TLS has refused, or whose peer spoke the other transport",
+            Counter,
+        );
         self.by_listener(&mut encoder, failures, |activity, _| Some(ConstCounter::new(activity.failures())))?;
-        let expiry = ("norn_tls_certificate_expiry_timestamp_seconds", "When the listener's certificate expires, since 1970", Gauge);
-        self.by_listener(&mut encoder, expiry, |_, keys| Some(ConstGauge::new(keys?.current().certificate.not_after_ms / 1000)))?;
-        let reloads = ("norn_tls_reloads", "Times that the listener has begun to use changed key or trust files", Counter);
+        let expiry = (
+            "norn_tls_certificate_expiry_timestamp_seconds",
+            "When the listener's certificate expires, since 1970",
+            Gauge,
+        );
+        self.by_listener(&mut encoder, expiry, |_, keys| {
+            Some(ConstGauge::new(keys?.current().certificate.not_after_ms / 1000))
+        })?;
+        let reloads = (
+            "norn_tls_reloads",
+            "Times that the listener has begun to use changed key or trust files",
+            Counter,
+        );
         self.by_listener(&mut encoder, reloads, |_, keys| Some(ConstCounter::new(keys?.reloads().0)))?;
-        let failing = ("norn_tls_reload_failing", "1 while the listener's files are invalid, and it keeps its former keys", Gauge);
+        let failing = (
+            "norn_tls_reload_failing",
+            "1 while the listener's files are invalid, and it keeps its former keys",
+            Gauge,
+        );
         self.by_listener(&mut encoder, failing, |_, keys| Some(ConstGauge::new(i64::from(keys?.reloads().1))))
     }
 }

@@ -44,11 +44,17 @@ impl NodeTls {
         let mut listeners = vec![];
         for Listener { name, .. } in &config.listeners {
             let mut keys = None;
-            if let Some(settings) = TlsSettings::of_listener(config.values(), name).map_err(BrokerError::Settings)? {
+            if let Some(settings) =
+                TlsSettings::of_listener(config.values(), name).map_err(BrokerError::Settings)?
+            {
                 let loaded = ReloadingTls::load(name, settings, config.platform()).await;
                 keys = Some(loaded.map_err(|source| BrokerError::Keys { listener: name.clone(), source })?);
             }
-            listeners.push(ClientListener { activity: Activity::new(name), keys, has_sasl: config.protocol_of(name).has_sasl() });
+            listeners.push(ClientListener {
+                activity: Activity::new(name),
+                keys,
+                has_sasl: config.protocol_of(name).has_sasl(),
+            });
         }
         let peers = PeerTransport::load(config).await?;
         let has_peer_port = config.quorum.is_some();
@@ -82,14 +88,18 @@ impl NodeTls {
     /// Makes the handshake of a new connection, if its listener has TLS. The caller sets the deadline. Failures are logged and counted.
     pub async fn accept(&self, listener: &str, stream: Stream) -> io::Result<Accepted> {
         let ClientListener { activity, keys, has_sasl } = self.listener(listener);
-        let Some(keys) = keys else { return Ok(Accepted { stream, user: None, open: activity.opened(false) }) };
+        let Some(keys) = keys else {
+            return Ok(Accepted { stream, user: None, open: activity.opened(false) });
+        };
         let (peer, server) = (stream.peer_addr(), keys.server());
         let accepted = stream.accept_tls(&server).await.and_then(|stream| {
             let user = if *has_sasl { None } else { user_of(&stream, keys.settings())? };
             Ok(Accepted { stream, user, open: activity.opened(true) })
         });
         // A probe of the port closes its connection without a byte.
-        if let Some(error) = accepted.as_ref().err().filter(|error| error.kind() != io::ErrorKind::UnexpectedEof) {
+        if let Some(error) =
+            accepted.as_ref().err().filter(|error| error.kind() != io::ErrorKind::UnexpectedEof)
+        {
             activity.failed(peer, error);
         }
         accepted
@@ -116,6 +126,10 @@ impl NodeTls {
 fn user_of(stream: &Stream, settings: &TlsSettings) -> io::Result<Option<String>> {
     let Some(der) = stream.peer_certificates().first() else { return Ok(None) };
     let subject = Certificate::parse(der).map_err(|error| io::Error::other(error.to_string()))?.subject;
-    let unmapped = || io::Error::other(format!("no rule of ssl.principal.mapping.rules applies to the peer's subject {subject:?}"));
+    let unmapped = || {
+        io::Error::other(format!(
+            "no rule of ssl.principal.mapping.rules applies to the peer's subject {subject:?}"
+        ))
+    };
     settings.rules.name(&subject).map(Some).ok_or_else(unmapped)
 }

@@ -42,9 +42,10 @@ impl PeerTransport {
     pub async fn load(config: &mut Config) -> Result<PeerTransport, BrokerError> {
         let name = config.quorum.as_ref().map(|quorum| quorum.listener.name.clone()).unwrap_or_default();
         let secured = match Secured::load(config).await {
-            Err(error @ (BrokerError::Settings(_) | BrokerError::Keys { source: KeysError::NotForPeers { .. }, .. }))
-                if config.is_alone() && !config::expects_peers(config.values()) =>
-            {
+            Err(
+                error @ (BrokerError::Settings(_)
+                | BrokerError::Keys { source: KeysError::NotForPeers { .. }, .. }),
+            ) if config.is_alone() && !config::expects_peers(config.values()) => {
                 warn!("listener {name} is not opened, so this node is its whole cluster, and no other can join it. {error}");
                 config.quorum = None;
                 None
@@ -120,7 +121,8 @@ impl PeerTransport {
 impl Secured {
     async fn load(config: &Config) -> Result<Option<Secured>, BrokerError> {
         let Some(quorum) = &config.quorum else { return Ok(None) };
-        let tls = config::peer_tls(config.values(), quorum, &config.listeners).map_err(BrokerError::Settings)?;
+        let tls =
+            config::peer_tls(config.values(), quorum, &config.listeners).map_err(BrokerError::Settings)?;
         let Some((settings, rules)) = tls else { return Ok(None) };
         let listener = quorum.listener.name.clone();
         let keys = ReloadingTls::load_with(&listener, settings, Some(rules.clone()), config.platform()).await;
@@ -155,7 +157,10 @@ impl Secured {
     }
 
     fn check_subject(&self, reader: &ReadHalf, own: &KeySet) -> io::Result<()> {
-        let der = reader.peer_certificates().first().ok_or_else(|| io::Error::other("the peer has no certificate"))?;
+        let der = reader
+            .peer_certificates()
+            .first()
+            .ok_or_else(|| io::Error::other("the peer has no certificate"))?;
         let subject = Certificate::parse(der).map_err(|error| io::Error::other(error.to_string()))?.subject;
         if self.rules.admits(&subject, &own.certificate.subject, &self.keys.settings().rules) {
             return Ok(());

@@ -49,14 +49,18 @@ enum Expiry {
 impl Source {
     async fn decode(self: &Arc<Self>, contents: Contents) -> Result<KeySet, KeysError> {
         let source = self.clone();
-        let decode = move || KeySet::decode(contents, &source.settings, source.peers.as_ref(), source.platform);
+        let decode =
+            move || KeySet::decode(contents, &source.settings, source.peers.as_ref(), source.platform);
         task::blocking("decode the keys of a listener", decode).await
     }
 
     fn log_loaded(&self, keys: &KeySet) {
         let (listener, file, certificate) = (&self.listener, &self.settings.key_store, &keys.certificate);
         let until = date(certificate.not_after_ms);
-        info!("listener {listener} uses the certificate of {:?} in {file}, which is valid until {until}", certificate.subject);
+        info!(
+            "listener {listener} uses the certificate of {:?} in {file}, which is valid until {until}",
+            certificate.subject
+        );
         if certificate.alt_names.is_empty() && self.peers.is_none() {
             warn!(
                 "{file}: the certificate has no subject alternative name (SAN), so many clients that check host names refuse listener \
@@ -68,7 +72,11 @@ impl Source {
 
 impl ReloadingTls {
     /// Loads the keys of the listener with this name.
-    pub async fn load(listener: &str, settings: TlsSettings, platform: Platform) -> Result<ReloadingTls, KeysError> {
+    pub async fn load(
+        listener: &str,
+        settings: TlsSettings,
+        platform: Platform,
+    ) -> Result<ReloadingTls, KeysError> {
         ReloadingTls::load_with(listener, settings, None, platform).await
     }
 

@@ -1,0 +1,125 @@
+//! The settings of TLS: those for one listener, and those of the port for other nodes.
+
+use norn_env::tls::ClientAuth;
+
+use super::*;
+use crate::security::keys::PrincipalRules;
+
+const STORES: &str = "ssl.keystore.location=/k ssl.truststore.location=/t";
+const CLUSTER: &str = "controller.quorum.voters=1@a:9093,2@b:9093 controller.listener.names=NODES listeners=IN_SIDE://a:1,NODES://a:9093";
+
+/// The configuration of blank-separated settings with its warnings, or its errors.
+fn parse(settings: &str) -> Result<(Config, String), String> {
+    let layer = |(at, setting): (usize, &str)| {
+        let (name, value) = setting.split_once('=').unwrap();
+        Layer::new(Source::File { path: "file".into(), line: at + 1 }, name, value)
+    };
+    match Config::from_layers(settings.split_whitespace().enumerate().map(layer).collect()) {
+        Ok((config, warnings)) => Ok((config, warnings.iter().map(ToString::to_string).collect())),
+        Err(errors) => Err(errors.iter().map(ToString::to_string).collect()),
+    }
+}
+
+fn of_listener(settings: &str, listener: &str) -> TlsSettings {
+    TlsSettings::of_listener(parse(settings).unwrap().0.values(), listener).unwrap().unwrap()
+}
+
+/// The rules of the port for other nodes, with these protocols of the listener for clients and of that port.
+fn of_peers(clients: &str, nodes: &str, more: &str) -> Result<Option<PeerRules>, String> {
+    let (config, _) =
+        parse(&format!("{CLUSTER} listener.security.protocol.map=IN_SIDE:{clients},NODES:{nodes} {more}"))?;
+    let tls = peer_tls(config.values(), config.quorum.as_ref().unwrap(), &config.listeners);
+    Ok(tls.map_err(|error| error.to_string())?.map(|(_, rules)| rules))
+}
+
+#[test]
+fn a_setting_for_one_listener_takes_precedence_there() {
+    let both = format!(
+        "listeners=IN_SIDE://a:1,SSL://a:2 listener.security.protocol.map=IN_SIDE:SSL,SSL:SSL {STORES}"
+    );
+    // An environment variable turns each underscore into a dot.
+    for name in ["in_side", "IN_SIDE", "in.side"] {
+        let settings =
+            format!("listener.name.{name}.ssl.client.auth=required {both} ssl.client.auth=requested");
+        assert_eq!(of_listener(&settings, "IN_SIDE").client_auth, ClientAuth::Required);
+        assert_eq!(of_listener(&settings, "SSL").client_auth, ClientAuth::Requested);
+    }
+}
+
+#[test]
+fn a_listener_with_sasl_asks_for_certificates_only_by_its_own_setting() {
+    let sasl = format!("listeners=SASL_SSL://a:1 sasl.enabled.mechanisms=SCRAM-SHA-256 {STORES}");
+    let for_all = format!("{sasl} ssl.client.auth=required");
+    assert_eq!(of_listener(&for_all, "SASL_SSL").client_auth, ClientAuth::None);
+    assert!(parse(&for_all).unwrap().1.contains("listener.name.sasl_ssl.ssl.client.auth would count"));
+    let own = format!("{sasl} listener.name.sasl_ssl.ssl.client.auth=required");
+    assert_eq!(of_listener(&own, "SASL_SSL").client_auth, ClientAuth::Required);
+}
+
+#[test]
+fn old_protocols_and_suites_are_left_out_with_a_warning() {
+    let settings = format!(
+        "listeners=SSL://a:1 {STORES} ssl.enabled.protocols=TLSv1.2,TLSv1.1,TLSv1 ssl.secure.random.implementation=SHA1PRNG \
+         ssl.cipher.suites=TLS_RSA_WITH_AES_128_CBC_SHA,TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"
+    );
+    let tls = of_listener(&settings, "SSL");
+    assert_eq!(tls.protocols, ["TLSv1.2"]);
+    assert_eq!(tls.cipher_suites, ["TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"]);
+    assert!(parse(&settings).unwrap().1.contains("only TLSv1.2 can be used"));
+}
+
+#[test]
+fn a_setting_that_cannot_be_honoured_is_an_error() {
+    for (setting, message) in [
+        ("ssl.enabled.protocols=TLSv1.1", "at least one of TLSv1.2, TLSv1.3"),
+        ("ssl.cipher.suites=TLS_RSA_WITH_RC4_128_MD5", "at least one of TLS_AES_128_GCM_SHA256"),
+        (
+            "listener.name.ssl.ssl.client.auth=yes",
+            "listener.name.ssl.ssl.client.auth = \"yes\": must be one of",
+        ),
+        ("listener.name.sls.ssl.client.auth=required", "no listener in listeners"),
+        ("ssl.endpoint.identification.algorithm=ldaps", "https, or empty"),
+        ("ssl.engine.factory.class=my.Factory", "only its own implementation"),
+        ("ssl.principal.mapping.rules=RULE:", "ssl.principal.mapping.rules"),
+        ("peer.principals=CN=a", "a list such as User:CN=node-1"),
+        ("security.inter.broker.protocol=TLS", "one of PLAINTEXT, SSL"),
+        ("listeners=PLAINTEXT://a:1", "nothing is encrypted"),
+    ] {
+        let errors = parse(&format!("listeners=SSL://a:1 {STORES} {setting}")).unwrap_err();
+        assert_eq!(errors.matches(message).count(), 1, "{errors}");
+    }
+}
+
+#[test]
+fn the_port_for_nodes_is_never_less_protected_than_the_settings_ask() {
+    let own_keys = "listener.name.in_side.ssl.keystore.location=/k";
+    for (clients, nodes, more, message) in [
+        ("SSL", "PLAINTEXT", "inter.broker.listener.name=IN_SIDE", "brokers replicate through"),
+        ("SSL", "PLAINTEXT", "security.inter.broker.protocol=SSL", "brokers replicate through"),
+        ("SSL", "PLAINTEXT", "peer.principals=User:a", "it needs TLS"),
+        ("SSL", "PLAINTEXT", "peer.tls.optional=true", "it needs TLS"),
+        ("SSL", "SASL_PLAINTEXT", "", "nodes do not log in with SASL"),
+        ("SSL", "SSL", "", "ssl.keystore.location = \"\": must be set"),
+        ("SSL", "SSL", "ssl.keystore.location=/k", "ssl.truststore.location = \"\": must be set"),
+    ] {
+        let error = of_peers(clients, nodes, &format!("{own_keys} {more}")).unwrap_err();
+        assert!(error.contains(message), "{error}");
+    }
+    assert_eq!(of_peers("SSL", "PLAINTEXT", own_keys), Ok(None));
+    assert_eq!(of_peers("PLAINTEXT", "SSL", ""), Ok(None), "the start decides, by the node's data");
+    assert!(of_peers("PLAINTEXT", "SASL_SSL", STORES).unwrap().is_some());
+}
+
+#[test]
+fn nodes_are_the_listed_principals_or_else_the_super_users_and_the_own_subject() {
+    let rules = PrincipalRules::parse("RULE:^CN=(.*),O=nodes$/$1/,DEFAULT").unwrap();
+    let admitted = |more: &str| {
+        let peers =
+            of_peers("SSL", "SSL", &format!("{STORES} super.users=User:CN=admin {more}")).unwrap().unwrap();
+        ["CN=own", "CN=admin", "CN=two,O=nodes", "CN=client"]
+            .map(|subject| peers.admits(subject, "CN=own", &rules))
+    };
+    assert_eq!(admitted(""), [true, true, false, false]);
+    assert_eq!(admitted("peer.principals=User:two"), [false, false, true, false]);
+    assert_eq!(admitted("peer.principals=User:CN=own;User:CN=two,O=nodes"), [true, false, true, false]);
+}
