@@ -185,8 +185,8 @@ A broker advertises these {len(rows)} APIs of Kafka's protocol in its ApiVersion
 {table(["key", "API", "versions"], rows)}
 Kafka 4 has removed Produce 0 to 2, Fetch 0 to 3, ListOffsets 0 and OffsetCommit 1. Norn serves them for [old clients](../operating/old-clients.md).
 
-The APIs for ACLs, quotas and SCRAM credentials only answer that these features are absent. So does SaslHandshake, which is not
-advertised. A request for any other API closes the connection.
+A listener with [SASL](../security/sasl.md) also advertises SaslHandshake 0 to 1 and SaslAuthenticate 0 to 2. Other listeners answer
+them with ILLEGAL_SASL_STATE. A request for any other API closes the connection.
 """
 
 

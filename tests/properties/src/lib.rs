@@ -13,6 +13,7 @@ mod message_set;
 mod producer_snapshot;
 mod record_batch;
 mod recovery_report;
+mod sasl;
 mod transaction_record;
 
 pub use compaction::compaction;
@@ -25,6 +26,7 @@ pub use message_set::message_set;
 pub use producer_snapshot::producer_snapshot;
 pub use record_batch::record_batch;
 pub use recovery_report::recovery_report;
+pub use sasl::sasl;
 pub use transaction_record::transaction_record;
 
 #[cfg(test)]

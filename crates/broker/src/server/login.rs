@@ -2,7 +2,7 @@
 //!
 //! Until then the peer is anybody. It gets one response at a time, and its time and memory are those of its [`LoginSlot`].
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use norn_core::acl::Principal;
@@ -56,7 +56,7 @@ enum LoginEnd {
     #[error(transparent)]
     Send(#[from] SendEnd),
     #[error(transparent)]
-    Io(#[from] std::io::Error),
+    Io(#[from] io::Error),
 }
 
 /// Takes a new connection through what its listener requires. Only a listener without TLS and SASL gives it no `slot`.
@@ -90,9 +90,14 @@ async fn open(
     ctx: &Context,
 ) -> Result<Admitted, LoginEnd> {
     let peer = stream.peer_addr();
-    let Ok(Accepted { stream, user, open }) = ctx.tls.accept(&listener, stream).await else {
-        secured.inspect(|(logins, _)| logins.count_login(false));
-        return Err(LoginEnd::Failed);
+    let Accepted { stream, user, open } = match (ctx.tls.accept(&listener, stream).await, secured) {
+        (Ok(accepted), _) => accepted,
+        // A probe of the port ends without a byte, and is no failed login.
+        (Err(error), Some((logins, _))) if error.kind() != io::ErrorKind::UnexpectedEof => {
+            logins.count_login(false);
+            return Err(LoginEnd::Failed);
+        }
+        (Err(error), _) => return Err(error.into()),
     };
     let client = Arc::new(Client::new(peer, listener, ctx.fetch_session_slots.clone()));
     let (mut rd, mut wr) = stream.split();

@@ -27,6 +27,8 @@ mod open_file;
 #[cfg(not(madsim))]
 mod pool;
 #[cfg(not(madsim))]
+mod readers;
+#[cfg(not(madsim))]
 mod real;
 
 use early::EarlySync;

@@ -5,7 +5,7 @@ use std::fs::{self, OpenOptions, TryLockError};
 use std::future::Future;
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,6 +16,7 @@ use bytes::Bytes;
 use super::calls::{allocate, pread, pread_nowait, space, touch, write_all};
 use super::open_file::OpenFile;
 use super::pool::{Lane, Pool};
+use super::readers::Readers;
 use super::{DirEntry, Open, Space};
 use crate::{clock, descriptors};
 
@@ -36,23 +37,6 @@ const DESCRIPTOR_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Clone)]
 pub(super) struct Disk(Arc<Shared>, Readers);
-
-/// Who may read the files that a handle writes.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Readers {
-    /// Those whom the umask allows.
-    Usual,
-    Owner,
-}
-
-impl Readers {
-    fn mode(self) -> u32 {
-        match self {
-            Readers::Usual => 0o666,
-            Readers::Owner => 0o600,
-        }
-    }
-}
 
 struct Shared {
     root: PathBuf,
@@ -151,19 +135,7 @@ impl Disk {
         let (full, readers) = (self.0.root.join(path), self.1);
         let file = self
             .run_opening(Lane::Meta, move || {
-                let mut options = OpenOptions::new();
-                options.read(true).mode(readers.mode());
-                match how {
-                    Open::Read => &mut options,
-                    Open::Write => options.write(true),
-                    Open::Create => options.write(true).create(true),
-                    Open::CreateNew => options.write(true).create_new(true),
-                };
-                let file = options.open(&full)?;
-                if how != Open::Read && readers == Readers::Owner {
-                    // The file may be older than this rule. Some file systems have no modes, and must work too.
-                    let _ = file.set_permissions(fs::Permissions::from_mode(readers.mode()));
-                }
+                let file = readers.open(&full, how)?;
                 // Only an open for reading succeeds on a directory.
                 if how == Open::Read && file.metadata()?.is_dir() {
                     return Err(io::Error::from_raw_os_error(libc::EISDIR));

@@ -4,6 +4,7 @@ use kafka_protocol::messages::{
     alter_configs_request::{AlterConfigsResource, AlterableConfig},
     alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic},
     alter_replica_log_dirs_request::{AlterReplicaLogDir, AlterReplicaLogDirTopic},
+    alter_user_scram_credentials_request::ScramCredentialDeletion,
     create_acls_request::AclCreation,
     delete_acls_request::DeleteAclsFilter,
     describe_client_quotas_request::ComponentData,
@@ -167,6 +168,16 @@ async fn nothing_there(run: &mut Run) {
             DescribeClientQuotasRequest::default().with_components(vec![kind("user"), kind("user")]);
         let rejected = run.ask(version, "twice", request).await.unwrap();
         assert_eq!((rejected.error_code, rejected.entries), (INVALID_REQUEST, None), "version {version}");
+    }
+    for version in versions_of(ApiKey::AlterUserScramCredentials) {
+        let deletion = |name, mechanism| {
+            ScramCredentialDeletion::default().with_name(str_bytes(name)).with_mechanism(mechanism)
+        };
+        let request = AlterUserScramCredentialsRequest::default()
+            .with_deletions(vec![deletion("a", 0), deletion("b", 1)]);
+        let altered = run.ask(version, "unknown", request).await.unwrap();
+        let results: Vec<i16> = altered.results.iter().map(|result| result.error_code).collect();
+        assert_eq!(results, [norn_protocol::ErrorCode::UnsupportedSaslMechanism.code(), RESOURCE_NOT_FOUND]);
     }
     for version in versions_of(ApiKey::DescribeUserScramCredentials) {
         let all = DescribeUserScramCredentialsRequest::default().with_users(None);
