@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use super::error::ConfigError;
 use super::findings::invalid;
+use super::jaas;
 use super::values::Values;
+use crate::security::keys::TrustStore;
 use crate::security::oauth::{Endpoint, Expected, OauthSettings};
 
 const URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
+const JAAS_CONFIG: &str = "sasl.jaas.config";
 const ISSUER: &str = "sasl.oauthbearer.expected.issuer";
 const AUDIENCE: &str = "sasl.oauthbearer.expected.audience";
 
@@ -46,9 +49,20 @@ pub(super) fn settings(values: &Values, listener: &str) -> Result<OauthSettings,
             clock_skew_ms: number("sasl.oauthbearer.clock.skew.seconds") * 1000,
         },
         endpoint,
-        trust_store: None,
+        trust_store: trust_store(values)?,
         refresh_interval: millis("sasl.oauthbearer.jwks.endpoint.refresh.ms"),
         retry_backoff: millis("sasl.oauthbearer.jwks.endpoint.retry.backoff.ms"),
         retry_backoff_max: millis("sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms"),
+    })
+}
+
+/// As in Kafka, the options `ssl.truststore.*` of the login module say whom HTTPS to the provider trusts.
+fn trust_store(values: &Values) -> Result<Option<TrustStore>, Box<ConfigError>> {
+    let modules =
+        values.value(JAAS_CONFIG).and_then(|text| jaas::parse_modules(text).ok()).unwrap_or_default();
+    let option =
+        |name: &str| modules.iter().find_map(|module| Some(module.options.get(name)?.expose().to_owned()));
+    TrustStore::from_settings(option).map_err(|error| {
+        Box::new(invalid(values, JAAS_CONFIG, format!("a login module with valid options, but {error}")))
     })
 }

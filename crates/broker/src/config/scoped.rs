@@ -32,6 +32,12 @@ impl Scope {
     }
 }
 
+/// What may be the setting in `listener.name.LISTENER.SETTING`, longest first. A listener's name from the environment may have dots.
+pub(super) fn endings(name: &str) -> impl Iterator<Item = &str> {
+    let rest = name.strip_prefix("listener.name.").unwrap_or_default();
+    rest.match_indices('.').map(move |(at, _)| &rest[at + 1..])
+}
+
 /// The scope and the setting in `name`. `None` unless it names a supported setting that may have a scope.
 pub(super) fn parse(name: &str) -> Option<(Scope, &'static ConfigDef)> {
     let rest = name.strip_prefix("listener.name.")?;

@@ -6,6 +6,7 @@ use std::fmt;
 use norn_core::metadata::ConfigType;
 
 use super::error::{ConfigError, Warning};
+use super::scoped;
 use super::source::{Layer, Source};
 use super::table::setting;
 use super::unsupported::names::UNSUPPORTED;
@@ -39,10 +40,7 @@ fn kind(name: &str) -> Option<ConfigType> {
         let supported = setting(name).map(|setting| setting.kind);
         supported.or_else(|| unsupported.find(|(known, ..)| *known == name).map(|(_, kind, _)| *kind))
     };
-    match name.strip_prefix("listener.name.") {
-        Some(rest) => rest.match_indices('.').find_map(|(at, _)| plain(&rest[at + 1..])),
-        None => plain(name),
-    }
+    plain(name).or_else(|| scoped::endings(name).find_map(plain))
 }
 
 /// Whether `name` is a setting whose value is a password or a key.

@@ -10,7 +10,7 @@ use super::listener::{parse_protocol_map, SecurityProtocol};
 use super::scoped::{self, Scope};
 use super::source::{env_of_property, Layer, Source};
 use super::table::{setting, settings};
-use super::unsupported::{self, removed, same_value, unsupported};
+use super::unsupported::{self, is_built_in, removed, same_value, unsupported};
 
 /// How similar a known name must be (0 to 1) to be suggested instead of an unknown one.
 const SIMILARITY_MIN: f64 = 0.6;
@@ -38,7 +38,7 @@ pub struct Values {
     /// The values for one listener or mechanism, each with the name under which it was stated.
     scoped: BTreeMap<(Scope, &'static str), (String, Stated)>,
     /// The names under which values of `stated` were stated, where these have a prefix.
-    pub(super) full_names: BTreeMap<&'static str, String>,
+    full_names: BTreeMap<&'static str, String>,
 }
 
 impl Values {
@@ -108,6 +108,15 @@ impl Values {
             values.full_names.insert(*name, full_name.clone());
         }
         values
+    }
+
+    /// Gives `name` the stated value of `other`, or else its default.
+    pub(super) fn replace(&mut self, name: &'static str, other: &str) {
+        self.stated.remove(name);
+        if let Some(stated) = self.stated.get(other).cloned() {
+            self.stated.insert(name, stated);
+            self.full_names.insert(name, other.to_owned());
+        }
     }
 
     /// The name under which the value of `name` was stated, with its prefix if it has one.
@@ -250,24 +259,23 @@ fn validate(layer: &Layer) -> Validated {
             Err(error) => Validated::Error(ConfigError::Invalid { at, name, value, allowed: allowed(error) }),
         };
     }
-    if let Some(unsupported) = unsupported(&name) {
-        return if same_value(&value, unsupported.default) {
+    // A setting for security counts the same if it is limited to a listener.
+    let for_security =
+        |inner: &&str| inner.starts_with("sasl.") || unsupported(inner).is_some_and(|found| found.is_error);
+    let plain = scoped::endings(&name).filter(for_security).last().unwrap_or(&name);
+    if let Some(unsupported) = unsupported(plain) {
+        return if same_value(&value, unsupported.default) || is_built_in(plain, &value) {
             Validated::WithoutEffect
         } else if unsupported.is_error {
             let reason = format!("{}; remove the setting to start without it", unsupported.reason);
-            Validated::Error(ConfigError::Unsupported {
-                at,
-                value: without_secret(&name, value),
-                name,
-                reason,
-            })
+            Validated::Error(ConfigError::Unsupported { at, name, value, reason })
         } else {
-            let reason = unsupported.reason.to_owned();
-            Validated::Warning(Warning::Ignored { at, value: without_secret(&name, value), name, reason })
+            Validated::Warning(Warning::Ignored { at, name, value, reason: unsupported.reason.to_owned() })
         };
     }
-    if let Some(inner) = name_for_one_listener(&name) {
-        return validate_for_one_listener(at, &name, inner, value);
+    if scoped::endings(&name).next().is_some() {
+        let reason = "only settings of TLS and SASL can be limited to one listener".to_owned();
+        return Validated::Warning(Warning::Ignored { at, name, value, reason });
     }
     if let Some(reason) = removed(&name) {
         return Validated::Error(ConfigError::Removed { at, name, reason: reason.to_owned() });
@@ -290,34 +298,19 @@ pub(super) fn allowed(error: CoreError) -> String {
     }
 }
 
-/// The part of a name after `listener.name.NAME.`, with which Kafka changes a setting for one listener.
-fn name_for_one_listener(name: &str) -> Option<&str> {
-    let (_, inner) = name.strip_prefix("listener.name.")?.split_once('.')?;
-    Some(inner)
-}
-
-fn validate_for_one_listener(at: Source, name: &str, inner: &str, value: String) -> Validated {
-    // The name may contain a SASL mechanism: listener.name.NAME.scram-sha-256.sasl.jaas.config.
-    let without_mechanism = inner.split_once('.').map_or(inner, |(_, rest)| rest);
-    let found = unsupported(inner).or_else(|| unsupported(without_mechanism));
-    let name = name.to_owned();
-    let value = without_secret(&name, value);
-    if let Some(unsupported) = found.filter(|found| found.is_error) {
-        let reason = format!("{}; remove the setting to start without it", unsupported.reason);
-        Validated::Error(ConfigError::Unsupported { at, name, value, reason })
-    } else {
-        let reason = "only settings of TLS and SASL can be limited to one listener".to_owned();
-        Validated::Warning(Warning::Ignored { at, name, value, reason })
-    }
-}
-
-/// The value for a message, or "(hidden)" if the setting may contain a secret.
-fn without_secret(name: &str, value: String) -> String {
-    let secret = ["password", "passphrase", "secret", "jaas", "keystore.key", "certificate"];
-    if secret.iter().any(|word| name.contains(word)) {
-        "(hidden)".to_owned()
-    } else {
-        value
+/// Turns the warnings about unknown names for one listener into errors. On a node with security, a misspelt one may leave a port open.
+pub(super) fn reject_unknown_for_listeners(warnings: &[Warning], errors: &mut Vec<ConfigError>) {
+    let is_known = |name: &str| setting(name).is_some() || unsupported(name).is_some();
+    for warning in warnings {
+        let Warning::Ignored { at, name, .. } = warning else { continue };
+        let endings: Vec<&str> = scoped::endings(name).collect();
+        if !endings.is_empty() && !endings.iter().any(|ending| is_known(ending)) {
+            let suggestions = endings.iter().filter_map(|ending| Some((nearest(ending)?, *ending)));
+            let best = suggestions.min_by_key(|(known, ending)| strsim::damerau_levenshtein(known, ending));
+            let nearest =
+                best.map(|(known, ending)| format!("{}{known}", &name[..name.len() - ending.len()]));
+            errors.push(ConfigError::Unknown { at: at.clone(), name: name.clone(), nearest });
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 //! make the broker less safe than requested. The names are those of `KafkaConfig` in Kafka 4.3.
 
 pub(super) mod names;
+mod security;
 
 use norn_core::metadata::{list, ConfigType};
 
@@ -27,7 +28,6 @@ const OWN_VALUES: &[(&str, Option<&str>)] = &[
     ("group.coordinator.rebalance.protocols", Some("classic")),
     ("metadata.log.max.snapshot.interval.ms", Some("0")),
     ("metric.reporters", Some("")),
-    ("principal.builder.class", None),
     ("socket.receive.buffer.bytes", Some("-1")),
     ("socket.send.buffer.bytes", Some("-1")),
 ];
@@ -68,7 +68,7 @@ const NOT_DESCRIBED: &[&str] = &[
 
 /// Prefixes of unsupported settings whose names are chosen by the user or by a plug-in: prefix, `is_error`, and reason.
 const PREFIXES: &[(&str, bool, &str)] = &[
-    ("config.providers.", true, "Norn does not replace placeholders in values"),
+    ("config.providers.", true, "only the program `norn` replaces placeholders in values"),
     ("rlmm.config.", false, "Norn has no tiered storage"),
     ("rsm.config.", false, "Norn has no tiered storage"),
 ];
@@ -116,6 +116,11 @@ pub(super) fn unsupported(name: &str) -> Option<Unsupported> {
         let (_, is_error, reason) = PREFIXES.iter().find(|(prefix, ..)| name.starts_with(prefix))?;
         Some(Unsupported { default: "", is_error: *is_error, reason })
     })
+}
+
+/// Whether a value of the unsupported setting `name` is not its default, but asks for nothing that Norn lacks.
+pub(super) fn is_built_in(name: &str, value: &str) -> bool {
+    security::BUILT_IN.iter().any(|(known, values)| *known == name && values.contains(&value))
 }
 
 /// Why Kafka 4 no longer has the setting `name`.

@@ -1,83 +1,8 @@
 //! The unsupported settings, grouped by reason.
 
-use norn_core::metadata::ConfigType::{Boolean, Class, Double, Int, List, Long, Password, Short, String};
+use norn_core::metadata::ConfigType::{Boolean, Class, Double, Int, List, Long, Short, String};
 
-use super::UnsupportedGroup;
-
-const SASL: UnsupportedGroup = UnsupportedGroup {
-    reason: "Norn does not authenticate clients yet",
-    is_error: true,
-    names: &[
-        ("delegation.token.secret.key", Password, None),
-        ("sasl.client.callback.handler.class", Class, None),
-        ("sasl.kerberos.kinit.cmd", String, Some("/usr/bin/kinit")),
-        ("sasl.kerberos.min.time.before.relogin", Long, Some("60000")),
-        ("sasl.kerberos.principal.to.local.rules", List, Some("DEFAULT")),
-        ("sasl.kerberos.service.name", String, None),
-        ("sasl.kerberos.ticket.renew.jitter", Double, Some("0.05")),
-        ("sasl.kerberos.ticket.renew.window.factor", Double, Some("0.8")),
-        ("sasl.login.callback.handler.class", Class, None),
-        ("sasl.login.class", Class, None),
-        ("sasl.login.connect.timeout.ms", Int, None),
-        ("sasl.login.read.timeout.ms", Int, None),
-        ("sasl.login.refresh.buffer.seconds", Short, Some("300")),
-        ("sasl.login.refresh.min.period.seconds", Short, Some("60")),
-        ("sasl.login.refresh.window.factor", Double, Some("0.8")),
-        ("sasl.login.refresh.window.jitter", Double, Some("0.05")),
-        ("sasl.login.retry.backoff.max.ms", Long, Some("10000")),
-        ("sasl.login.retry.backoff.ms", Long, Some("100")),
-        ("sasl.oauthbearer.assertion.algorithm", String, Some("RS256")),
-        ("sasl.oauthbearer.assertion.claim.aud", String, None),
-        ("sasl.oauthbearer.assertion.claim.exp.seconds", Int, Some("300")),
-        ("sasl.oauthbearer.assertion.claim.iss", String, None),
-        ("sasl.oauthbearer.assertion.claim.jti.include", Boolean, Some("false")),
-        ("sasl.oauthbearer.assertion.claim.nbf.seconds", Int, Some("60")),
-        ("sasl.oauthbearer.assertion.claim.sub", String, None),
-        ("sasl.oauthbearer.assertion.file", String, None),
-        ("sasl.oauthbearer.assertion.private.key.file", String, None),
-        ("sasl.oauthbearer.assertion.private.key.passphrase", Password, None),
-        ("sasl.oauthbearer.assertion.template.file", String, None),
-        ("sasl.oauthbearer.client.credentials.client.id", String, None),
-        ("sasl.oauthbearer.client.credentials.client.secret", Password, None),
-        ("sasl.oauthbearer.clock.skew.seconds", Int, Some("30")),
-        ("sasl.oauthbearer.expected.audience", List, Some("")),
-        ("sasl.oauthbearer.expected.issuer", String, None),
-        ("sasl.oauthbearer.jwks.endpoint.refresh.ms", Long, Some("3600000")),
-        ("sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms", Long, Some("10000")),
-        ("sasl.oauthbearer.jwks.endpoint.retry.backoff.ms", Long, Some("100")),
-        ("sasl.oauthbearer.jwks.endpoint.url", String, None),
-        (
-            "sasl.oauthbearer.jwt.retriever.class",
-            Class,
-            Some("org.apache.kafka.common.security.oauthbearer.DefaultJwtRetriever"),
-        ),
-        (
-            "sasl.oauthbearer.jwt.validator.class",
-            Class,
-            Some("org.apache.kafka.common.security.oauthbearer.DefaultJwtValidator"),
-        ),
-        ("sasl.oauthbearer.scope", String, None),
-        ("sasl.oauthbearer.scope.claim.name", String, Some("scope")),
-        ("sasl.oauthbearer.sub.claim.name", String, Some("sub")),
-        ("sasl.oauthbearer.token.endpoint.url", String, None),
-    ],
-};
-
-const AUTHORIZATION: UnsupportedGroup = UnsupportedGroup {
-    reason: "Norn does not authorize requests yet",
-    is_error: true,
-    names: &[(
-        "principal.builder.class",
-        Class,
-        Some("org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder"),
-    )],
-};
-
-const PLACEHOLDERS: UnsupportedGroup = UnsupportedGroup {
-    reason: "Norn does not replace placeholders in values",
-    is_error: true,
-    names: &[("config.providers", List, Some(""))],
-};
+use super::{security, UnsupportedGroup};
 
 const TOKENS: UnsupportedGroup = UnsupportedGroup {
     reason: "Norn has no delegation tokens",
@@ -377,9 +302,10 @@ const REQUESTS: UnsupportedGroup = UnsupportedGroup {
 
 /// All groups.
 pub(in crate::config) const UNSUPPORTED: &[UnsupportedGroup] = &[
-    SASL,
-    AUTHORIZATION,
-    PLACEHOLDERS,
+    security::CLASSES,
+    security::KERBEROS,
+    security::OWN_LOGIN,
+    security::TOKEN_KEY,
     TOKENS,
     CLASSES,
     TRANSACTIONS,
