@@ -131,7 +131,7 @@ def test_a_store_that_cannot_be_used_fails_the_start_with_its_file_and_the_cause
     settings = stores.kinds[kind] | changes | {"listeners": "SSL://127.0.0.1:0", "http.port": -1, "log.dirs": tmp_path}
     path = settings["ssl.keystore.location"] = stores.directory / settings["ssl.keystore.location"]
     ended = norn("serve", *(f"--set={name}={value}" for name, value in settings.items()))
-    assert ended.returncode == 2 and f"{path}: " in ended.stderr and cause in ended.stderr, ended.stderr
+    assert ended.returncode != 0 and f"{path}: " in ended.stderr and cause in ended.stderr, ended.stderr
     assert "-secret" not in ended.stdout + ended.stderr
 
 

@@ -12,6 +12,7 @@ mod describe;
 mod dynamic;
 mod error;
 mod findings;
+mod http;
 mod identity;
 pub mod jaas;
 mod listener;
@@ -28,6 +29,7 @@ mod typed;
 mod unsupported;
 mod values;
 
+pub use self::http::HttpTls;
 pub use acl::AclSettings;
 pub use describe::{describe, topic_defaults, Described, Overrides};
 pub use dynamic::effective_edits;

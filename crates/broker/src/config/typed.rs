@@ -207,6 +207,13 @@ impl Config {
         peer_port::check(&values, &mut errors);
         consistency::check(&values, &mut warnings, &mut errors);
         acl::check(&values, &mut warnings, &mut errors);
+        super::http::check(&values, &mut errors);
+        let is_secured = |listener: &Listener| {
+            values.protocol_of(&listener.name).is_some_and(|it| it.has_tls() || it.has_sasl())
+        };
+        if listeners.iter().any(is_secured) {
+            super::values::reject_unknown_for_listeners(&warnings, &mut errors);
+        }
         redaction.apply(&mut errors, &mut warnings);
         if errors.is_empty() {
             Ok((Config::build(values, listeners, quorum), warnings))

@@ -10,7 +10,11 @@ use norn_quorum::Status;
 use tokio::sync::watch;
 
 use super::{Board, Questions};
-use crate::{data_dirs::UnavailableDirs, metrics::Metrics, security::tls::NodeTls};
+use crate::{
+    data_dirs::UnavailableDirs,
+    metrics::Metrics,
+    security::tls::{NodeTls, ReloadingTls},
+};
 
 /// Reads the metrics and the health of a running broker.
 #[derive(Clone)]
@@ -34,6 +38,11 @@ impl Monitor {
     /// Whether this node is the controller, as far as it knows.
     pub fn is_controller(&self) -> bool {
         self.quorum.borrow().leader == u64::try_from(self.node.0).ok()
+    }
+
+    /// Includes the keys of the program's HTTP port in metrics and health.
+    pub fn report_http_keys(&self, keys: ReloadingTls) {
+        self.tls.http.get_or_init(|| keys);
     }
 
     /// All metrics in Prometheus' text format.

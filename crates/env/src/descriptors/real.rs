@@ -95,11 +95,6 @@ pub(crate) fn check_socket(socket: &impl AsRawFd, share: Share) -> io::Result<()
     check(socket.as_raw_fd(), limit()?, FILES.load(Relaxed), share)
 }
 
-/// Rejects a new connection for metrics or health if its share of descriptors is used up.
-pub fn check_probe(socket: &impl AsRawFd) -> io::Result<()> {
-    check_socket(socket, Share::Probes)
-}
-
 pub(super) fn left(share: Share) -> Option<u64> {
     let limit = limit().ok()?;
     Some(share.of(limit, FILES.load(Relaxed)).saturating_sub(taken(limit, OPEN)?))

@@ -90,12 +90,6 @@ impl Listener {
     pub fn local_addr(&self) -> SocketAddr {
         self.0.local_addr()
     }
-
-    /// The operating system's listener, for servers that exist in production only.
-    #[cfg(not(madsim))]
-    pub fn into_tcp(self) -> tokio::net::TcpListener {
-        self.0.into_tcp()
-    }
 }
 
 /// A connection.

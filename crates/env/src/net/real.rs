@@ -107,10 +107,6 @@ impl Listener {
         Ok((Stream::new(stream, peer)?, peer))
     }
 
-    pub(super) fn into_tcp(self) -> TcpListener {
-        self.inner
-    }
-
     pub(super) fn local_addr(&self) -> SocketAddr {
         self.addr
     }

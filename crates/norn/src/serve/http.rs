@@ -6,20 +6,21 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 
-use axum::extract::State;
+use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{header, StatusCode, Uri};
+use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::Router;
 use norn_broker::StartStep;
 use norn_core::health::Obstacle;
-use norn_env::clock::{self, Instant};
-use norn_env::{descriptors, task, wait_report};
-use tokio::net::{TcpListener, TcpStream};
+use norn_env::descriptors::Share;
+use norn_env::net::Listener;
+use norn_env::{task, wait_report};
 use tokio::sync::watch;
-use tokio_io_timeout::TimeoutStream;
+
+use super::http_listener::{Access, HttpListener, Https};
 
 /// Reads the state of a running broker.
 pub trait Monitor: Send + Sync + 'static {
@@ -62,95 +63,49 @@ pub struct HttpError {
 }
 
 pub struct HttpServer {
-    listener: TcpListener,
-    address: SocketAddr,
+    listener: Listener,
 }
 
 impl HttpServer {
     /// Binds the port. Requests wait until `run`.
     pub async fn bind(address: SocketAddr) -> Result<HttpServer, HttpError> {
-        let failed = |source| HttpError { address, source };
-        let listener = norn_env::net::Listener::bind(address).await.map_err(failed)?;
-        let address = listener.local_addr();
-        Ok(HttpServer { listener: listener.into_tcp(), address })
+        let listener = Listener::bind(address).await.map_err(|source| HttpError { address, source })?;
+        // New connections are closed if the broker needs the remaining file descriptors for its logs.
+        Ok(HttpServer { listener: listener.with_share(Share::Probes) })
     }
 
     /// The bound address. It contains the actual port if the requested one was 0.
     pub fn address(&self) -> SocketAddr {
-        self.address
+        self.listener.local_addr()
     }
 
     /// Serves requests until the process ends.
-    pub async fn run(self, stage: watch::Receiver<Stage>) -> io::Result<()> {
-        axum::serve(LimitedListener { listener: self.listener, logged_at: None }, router(stage)).await
+    pub async fn run(self, stage: watch::Receiver<Stage>, https: Option<Https>) -> io::Result<()> {
+        let service = router(stage).into_make_service_with_connect_info::<Access>();
+        axum::serve(HttpListener::new(self.listener, https), service).await
     }
-}
-
-/// How long a client may be silent, also between two requests. Longer than the interval at which Prometheus asks by default.
-const SILENCE_MAX: Duration = Duration::from_secs(90);
-
-/// Pause after a failed accept.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
-/// The least time between two log messages about failed accepts.
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Closes new connections if the broker needs the remaining file descriptors for its logs.
-struct LimitedListener {
-    listener: TcpListener,
-    logged_at: Option<Instant>,
-}
-
-impl LimitedListener {
-    async fn try_accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
-        let (stream, peer) = self.listener.accept().await?;
-        descriptors::check_probe(&stream)?;
-        Ok((stream, peer))
-    }
-}
-
-impl axum::serve::Listener for LimitedListener {
-    type Io = Pin<Box<TimeoutStream<TcpStream>>>;
-    type Addr = SocketAddr;
-
-    async fn accept(&mut self) -> (Self::Io, SocketAddr) {
-        loop {
-            match self.try_accept().await {
-                Ok((stream, peer)) => return (limited(stream), peer),
-                Err(error) => {
-                    if self.logged_at.is_none_or(|at| clock::now() >= at + LOG_INTERVAL) {
-                        self.logged_at = Some(clock::now());
-                        tracing::warn!(
-                            "could not accept HTTP connections for metrics and health checks: {error}"
-                        );
-                    }
-                    clock::sleep(ACCEPT_PAUSE).await;
-                }
-            }
-        }
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
-    }
-}
-
-/// Ends a connection on which nothing happens for a while: it has a file descriptor that the broker may need.
-fn limited(stream: TcpStream) -> Pin<Box<TimeoutStream<TcpStream>>> {
-    let mut stream = TimeoutStream::new(stream);
-    stream.set_read_timeout(Some(SILENCE_MAX));
-    stream.set_write_timeout(Some(SILENCE_MAX));
-    Box::pin(stream)
 }
 
 fn router(stage: watch::Receiver<Stage>) -> Router {
     Router::new()
         .route("/metrics", get(metrics))
+        .route("/debug/waits", get(waits))
+        // Applies to the routes above.
+        .route_layer(middleware::from_fn(restrict))
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
         .route("/stoppablez", get(stoppablez))
-        .route("/debug/waits", get(waits))
         .with_state(stage)
+}
+
+async fn restrict(ConnectInfo(access): ConnectInfo<Access>, request: Request, next: Next) -> Response {
+    match access {
+        Access::All => next.run(request).await,
+        Access::HealthOnly => {
+            (StatusCode::FORBIDDEN, "this needs a client certificate (http.ssl.client.auth)\n")
+                .into_response()
+        }
+    }
 }
 
 type CurrentStage = State<watch::Receiver<Stage>>;
@@ -237,6 +192,7 @@ async fn stoppablez(State(stage): CurrentStage, uri: Uri) -> Response {
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
 
     use super::*;
 
@@ -268,7 +224,7 @@ mod tests {
         let address = http.address();
         let (progress, step) = watch::channel(StartStep::OpenDirectories);
         let (change, stage) = watch::channel(Stage::Starting(step));
-        let task = tokio::spawn(http.run(stage));
+        let task = tokio::spawn(http.run(stage, None));
         assert_eq!(ask(address, "/healthz").await, (200, "ok\n".to_owned()));
         for (step, reason) in [
             (StartStep::OpenDirectories, "opening the data directories"),

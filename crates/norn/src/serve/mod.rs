@@ -5,6 +5,7 @@
 
 mod host;
 mod http;
+mod http_listener;
 mod log_queue;
 mod logging;
 mod node;

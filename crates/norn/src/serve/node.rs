@@ -4,13 +4,15 @@ use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use norn_broker::config::Config;
+use norn_broker::config::{Config, HttpTls};
+use norn_broker::security::tls::{KeysError, ReloadingTls};
 use norn_broker::{Broker, BrokerError, StartStep};
 use norn_env::task::{self, Shutdown};
 use tokio::sync::watch;
 
 use super::host::{self, ResolveError};
 use super::http::{HttpError, HttpServer, Monitor, Obstacles, Stage};
+use super::http_listener::Https;
 use super::signals::Signals;
 use crate::client::host_port;
 
@@ -25,6 +27,8 @@ pub enum NodeError {
     Resolve(#[from] ResolveError),
     #[error(transparent)]
     Http(#[from] HttpError),
+    #[error("the HTTP port cannot use its keys (http.ssl.*): {0}")]
+    HttpKeys(KeysError),
     #[error(transparent)]
     Broker(#[from] BrokerError),
 }
@@ -39,6 +43,7 @@ pub async fn run(mut config: Config) -> Result<(), NodeError> {
         resolved = host::resolve(&mut config) => resolved?,
         _ = shutdown.signaled() => return Ok(()),
     }
+    let https = load_https(&config).await.map_err(NodeError::HttpKeys)?;
     let http = match http_address(&config) {
         Some(address) => Some(HttpServer::bind(address).await?),
         None => None,
@@ -46,7 +51,7 @@ pub async fn run(mut config: Config) -> Result<(), NodeError> {
     let http_address = http.as_ref().map(HttpServer::address);
     let (progress, step) = watch::channel(StartStep::default());
     let (stages, stage) = watch::channel(Stage::Starting(step));
-    let _http = http.map(|http| task::spawn("http", serve_http(http, stage)));
+    let _http = http.map(|http| task::spawn("http", serve_http(http, stage, https.clone())));
 
     let data: Vec<String> = config.storage.log_dirs.iter().map(|dir| dir.display().to_string()).collect();
     tracing::info!(
@@ -63,9 +68,12 @@ pub async fn run(mut config: Config) -> Result<(), NodeError> {
         started => started?,
     };
     let monitor = Arc::new(broker.monitor());
+    if let Some(https) = &https {
+        monitor.report_http_keys(https.keys.clone());
+    }
     // Before the addresses are printed: a script that waits for them asks for metrics at once.
     stages.send_replace(Stage::Serving(monitor.clone()));
-    print_addresses(&broker, http_address);
+    print_addresses(&broker, http_address, if https.is_some() { "https" } else { "http" });
     let _stages = task::spawn("stages", publish_stop(stages, monitor, shutdown));
     Ok(broker.run().await?)
 }
@@ -96,8 +104,17 @@ fn http_address(config: &Config) -> Option<SocketAddr> {
     config.http_port.map(|port| SocketAddr::new(host, port))
 }
 
+/// The keys of the HTTP port, if it is open and has TLS. Their label in metrics is in lower case, unlike the name of any listener.
+async fn load_https(config: &Config) -> Result<Option<Https>, KeysError> {
+    let settings = HttpTls::of(config.values()).expect("the settings are validated");
+    let Some(HttpTls { tls, needs_certificate }) = settings.filter(|_| config.http_port.is_some()) else {
+        return Ok(None);
+    };
+    Ok(Some(Https { keys: ReloadingTls::load("http", tls, config.platform()).await?, needs_certificate }))
+}
+
 /// Prints the addresses of this node to standard output, for programs that started it.
-fn print_addresses(broker: &Broker, http: Option<SocketAddr>) {
+fn print_addresses(broker: &Broker, http: Option<SocketAddr>, scheme: &str) {
     let mut lines = String::new();
     for (_, address) in broker.listeners() {
         lines.push_str(&format!("kafka {address}\n"));
@@ -106,7 +123,7 @@ fn print_addresses(broker: &Broker, http: Option<SocketAddr>) {
         lines.push_str(&format!("controller {}\n", host_port(&endpoint.host, endpoint.port.into())));
     }
     if let Some(address) = http {
-        tracing::info!("metrics and health on http://{address}");
+        tracing::info!("metrics and health on {scheme}://{address}");
         lines.push_str(&format!("http {address}\n"));
     }
     // On a separate thread, which blocks if nobody reads the output. Errors do not matter then either.
@@ -116,8 +133,10 @@ fn print_addresses(broker: &Broker, http: Option<SocketAddr>) {
     });
 }
 
-async fn serve_http(http: HttpServer, stage: watch::Receiver<Stage>) {
-    if let Err(error) = task::idle(|| "an HTTP connection".into(), http.run(stage)).await {
+async fn serve_http(http: HttpServer, stage: watch::Receiver<Stage>, https: Option<Https>) {
+    let _reloads =
+        https.as_ref().map(|https| task::spawn("keys of the HTTP port", https.keys.clone().keep_current()));
+    if let Err(error) = task::idle(|| "an HTTP connection".into(), http.run(stage, https)).await {
         tracing::error!("the HTTP server ended, metrics and health checks are not available: {error}");
     }
 }

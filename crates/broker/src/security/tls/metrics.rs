@@ -7,7 +7,6 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::{counter::ConstCounter, gauge::ConstGauge, MetricType};
 
-use super::activity::Activity;
 use super::node::NodeTls;
 use super::reloading::ReloadingTls;
 
@@ -20,18 +19,27 @@ impl fmt::Debug for TlsMetrics {
 }
 
 impl TlsMetrics {
-    /// Encodes one metric for each listener that has a value of it.
-    fn by_listener<M: EncodeMetric>(
+    /// Encodes one metric for each port with keys.
+    fn of_keys<M: EncodeMetric>(
         &self,
         encoder: &mut DescriptorEncoder,
         (name, help, kind): (&str, &str, MetricType),
-        value: impl Fn(&Activity, Option<&ReloadingTls>) -> Option<M>,
+        value: impl Fn(&ReloadingTls) -> M,
     ) -> fmt::Result {
         let mut family = encoder.encode_descriptor(name, help, None, kind)?;
-        for (activity, keys) in self.0.all() {
-            if let Some(metric) = value(activity, keys) {
-                metric.encode(family.encode_family(&[("listener", activity.listener.as_str())])?)?;
-            }
+        for keys in self.0.all_keys() {
+            value(keys).encode(family.encode_family(&[("listener", keys.listener())])?)?;
+        }
+        Ok(())
+    }
+
+    fn handshake_failures(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        let help = "Connections that TLS has refused, or whose peer spoke the other transport";
+        let mut family =
+            encoder.encode_descriptor("norn_tls_handshake_failures", help, None, MetricType::Counter)?;
+        for (activity, _) in self.0.all() {
+            let labels = [("listener", activity.listener.as_str())];
+            ConstCounter::new(activity.failures()).encode(family.encode_family(&labels)?)?;
         }
         Ok(())
     }
@@ -53,31 +61,26 @@ impl Collector for TlsMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         use MetricType::{Counter, Gauge};
         self.open_connections(&mut encoder)?;
-        let failures = (
-            "norn_tls_handshake_failures",
-            "Connections that TLS has refused, or whose peer spoke the other transport",
-            Counter,
-        );
-        self.by_listener(&mut encoder, failures, |activity, _| Some(ConstCounter::new(activity.failures())))?;
+        self.handshake_failures(&mut encoder)?;
         let expiry = (
             "norn_tls_certificate_expiry_timestamp_seconds",
             "When the listener's certificate expires, since 1970",
             Gauge,
         );
-        self.by_listener(&mut encoder, expiry, |_, keys| {
-            Some(ConstGauge::new(keys?.current().certificate.not_after_ms / 1000))
+        self.of_keys(&mut encoder, expiry, |keys| {
+            ConstGauge::new(keys.current().certificate.not_after_ms / 1000)
         })?;
         let reloads = (
             "norn_tls_reloads",
             "Times that the listener has begun to use changed key or trust files",
             Counter,
         );
-        self.by_listener(&mut encoder, reloads, |_, keys| Some(ConstCounter::new(keys?.reloads().0)))?;
+        self.of_keys(&mut encoder, reloads, |keys| ConstCounter::new(keys.reloads().0))?;
         let failing = (
             "norn_tls_reload_failing",
             "1 while the listener's files are invalid, and it keeps its former keys",
             Gauge,
         );
-        self.by_listener(&mut encoder, failing, |_, keys| Some(ConstGauge::new(i64::from(keys?.reloads().1))))
+        self.of_keys(&mut encoder, failing, |keys| ConstGauge::new(i64::from(keys.reloads().1)))
     }
 }

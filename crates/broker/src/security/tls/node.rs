@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use norn_env::net::Stream;
 use norn_env::task::Tasks;
@@ -21,6 +21,8 @@ pub(crate) struct NodeTls {
     listeners: Vec<ClientListener>,
     pub peers: PeerTransport,
     has_peer_port: bool,
+    /// The program loads these before the broker starts.
+    pub http: OnceLock<ReloadingTls>,
 }
 
 struct ClientListener {
@@ -65,7 +67,8 @@ impl NodeTls {
                  {name}:SSL in listener.security.protocol.map, and without peer.tls.optional"
             );
         }
-        let (tls, mut tasks) = (NodeTls { listeners, peers, has_peer_port }, Tasks::new());
+        let (tls, mut tasks) =
+            (NodeTls { listeners, peers, has_peer_port, http: OnceLock::new() }, Tasks::new());
         for (activity, keys) in tls.all() {
             if let Some(keys) = keys {
                 tasks.spawn(format!("keys of listener {}", activity.listener), keys.clone().keep_current());
@@ -78,6 +81,11 @@ impl NodeTls {
     pub(super) fn all(&self) -> impl Iterator<Item = (&Activity, Option<&ReloadingTls>)> {
         let of_peers = self.has_peer_port.then(|| (&*self.peers.activity, self.peers.keys()));
         self.listeners.iter().map(|listener| (&listener.activity, listener.keys.as_ref())).chain(of_peers)
+    }
+
+    /// The keys of all ports with TLS.
+    pub(super) fn all_keys(&self) -> impl Iterator<Item = &ReloadingTls> {
+        self.all().filter_map(|(_, keys)| keys).chain(self.http.get())
     }
 
     fn listener(&self, name: &str) -> &ClientListener {
@@ -119,7 +127,7 @@ impl NodeTls {
 
     /// What health reports.
     pub fn troubles(&self) -> Vec<String> {
-        self.all().filter_map(|(_, keys)| keys).flat_map(ReloadingTls::troubles).collect()
+        self.all_keys().flat_map(ReloadingTls::troubles).collect()
     }
 }
 

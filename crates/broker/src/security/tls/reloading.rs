@@ -98,6 +98,10 @@ impl ReloadingTls {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn listener(&self) -> &str {
+        &self.source.listener
+    }
+
     pub(super) fn settings(&self) -> &TlsSettings {
         &self.source.settings
     }
