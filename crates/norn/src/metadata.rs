@@ -113,14 +113,7 @@ fn data(record: &Record) -> Value {
             "directory": format_uuid(*directory),
         }),
         Record::RemoveTopic { id } => json!({ "topicId": id.to_string() }),
-        Record::Config { resource, name, value } => {
-            let (kind, resource) = match resource {
-                ConfigResource::Topic(id) => ("topic", Some(id.to_string())),
-                ConfigResource::Broker(node) => ("broker", Some(node.to_string())),
-                ConfigResource::ClusterDefault => ("broker", None),
-            };
-            json!({ "resourceType": kind, "resourceName": resource, "name": name, "value": value })
-        }
+        Record::Config { resource, name, value } => setting(*resource, name, value.as_deref()),
         Record::Credential { id, credential } => credential_without_keys(id, credential.iterations),
         Record::RemoveCredential { user, mechanism } => {
             json!({ "name": user, "mechanism": mechanism.name() })
@@ -155,6 +148,15 @@ fn credential_without_keys(
     iterations: u32,
 ) -> Value {
     json!({ "name": user, "mechanism": mechanism.name(), "serial": serial, "iterations": iterations })
+}
+
+fn setting(resource: ConfigResource, name: &str, value: Option<&str>) -> Value {
+    let (kind, resource) = match resource {
+        ConfigResource::Topic(id) => ("topic", Some(id.to_string())),
+        ConfigResource::Broker(node) => ("broker", Some(node.to_string())),
+        ConfigResource::ClusterDefault => ("broker", None),
+    };
+    json!({ "resourceType": kind, "resourceName": resource, "name": name, "value": value })
 }
 
 fn registration(broker: &Broker) -> Value {

@@ -61,17 +61,7 @@ pub(super) async fn handle(
     for ((name, id), topic) in keys.into_iter().zip(topics) {
         let response = DeletableTopicResult::default();
         responses.push(match topic {
-            None => {
-                let (error, message) = match &name {
-                    Some(_) => (
-                        ErrorCode::UnknownTopicOrPartition,
-                        "This server does not host this topic-partition.",
-                    ),
-                    None => (ErrorCode::UnknownTopicId, "This server does not host this topic ID."),
-                };
-                let response = response.with_name(name).with_topic_id(id.0).with_error_code(error.code());
-                response.with_error_message(Some(str_bytes(message)))
-            }
+            None => unknown((name, id)),
             Some(topic) => {
                 let is_named = name.is_some();
                 let name = TopicName(str_bytes(&topic.name));
@@ -129,6 +119,15 @@ async fn authorize(
 
 fn need(operation: Operation, topic: &str) -> Need<'_> {
     Need::new(operation, Resource::topic(topic)).or(Alternative::OnCluster(Operation::Delete))
+}
+
+fn unknown((name, id): TopicKey) -> DeletableTopicResult {
+    let (error, message) = match &name {
+        Some(_) => (ErrorCode::UnknownTopicOrPartition, "This server does not host this topic-partition."),
+        None => (ErrorCode::UnknownTopicId, "This server does not host this topic ID."),
+    };
+    let response = DeletableTopicResult::default().with_name(name).with_topic_id(id.0);
+    response.with_error_code(error.code()).with_error_message(Some(str_bytes(message)))
 }
 
 fn all_failed(keys: Vec<TopicKey>, failure: &Failure) -> DeleteTopicsResponse {

@@ -343,12 +343,7 @@ impl Config {
                 journal_file_bytes: v.number("internal.journal.file.bytes") as u64,
                 metadata_snapshot_entries: v.number("internal.metadata.snapshot.entries") as u64,
             },
-            groups: Groups {
-                initial_rebalance_delay: v.millis("group.initial.rebalance.delay.ms"),
-                min_session_timeout: v.millis("group.min.session.timeout.ms"),
-                max_session_timeout: v.millis("group.max.session.timeout.ms"),
-                max_size: v.size("group.max.size"),
-            },
+            groups: v.groups(),
             offsets: Offsets {
                 topic_num_partitions: v.int("offsets.topic.num.partitions"),
                 topic_replication_factor: v.short("offsets.topic.replication.factor"),
@@ -407,6 +402,15 @@ impl ValidValues<'_> {
             election_backoff_max: self.millis("controller.quorum.election.backoff.max.ms"),
             fetch: self.millis("controller.quorum.fetch.timeout.ms"),
             request: self.millis("controller.quorum.request.timeout.ms"),
+        }
+    }
+
+    fn groups(&self) -> Groups {
+        Groups {
+            initial_rebalance_delay: self.millis("group.initial.rebalance.delay.ms"),
+            min_session_timeout: self.millis("group.min.session.timeout.ms"),
+            max_session_timeout: self.millis("group.max.session.timeout.ms"),
+            max_size: self.size("group.max.size"),
         }
     }
 

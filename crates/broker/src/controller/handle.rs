@@ -10,7 +10,7 @@ use norn_core::{
         Failure, LogCapacity, NodeError, Registration, Request, RequestHeader, Response, Upgrade,
         OUTCOMES_MAX,
     },
-    metadata::{Broker, FeatureLevel, Image, RequestId},
+    metadata::{Broker, Image, RequestId},
     nodes::UsageReport,
 };
 use norn_env::{
@@ -102,9 +102,7 @@ impl Controller {
                 return Err(RequestError::Failed(NodeError::Leaving { node }.into()));
             }
             registration.previous_epoch = image.borrow().broker(node).map(|broker| broker.epoch);
-            let lacks_authorizer =
-                registration.lacks_authorizer && image.borrow().has_level(FeatureLevel::SECURITY);
-            let request = Request::RegisterBroker(Registration { lacks_authorizer, ..registration.clone() });
+            let request = Request::RegisterBroker(registration.at_level(image.borrow().feature_level()));
             match sender.request(None, None, request, clock::now() + ATTEMPT_TIMEOUT).await {
                 Ok(Response::BrokerRegistered { epoch }) => break epoch,
                 Ok(other) => return Err(RequestError::unexpected(&other)),

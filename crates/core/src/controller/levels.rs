@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::draft::Draft;
 use super::error::ControllerError;
-use super::message::{Failure, Request, Response};
+use super::message::{Failure, Registration, Request, Response};
 use crate::metadata::{FeatureLevel, Image, LevelTooLow, Record};
 
 /// The operator's request for a higher feature level.
@@ -98,6 +98,16 @@ impl Request {
         match is_first {
             true => FeatureLevel::FIRST,
             false => FeatureLevel::NODE_CHANGES,
+        }
+    }
+}
+
+impl Registration {
+    /// A copy without the fields that a controller of this level may not know.
+    pub fn at_level(&self, level: FeatureLevel) -> Registration {
+        Registration {
+            lacks_authorizer: self.lacks_authorizer && level >= FeatureLevel::SECURITY,
+            ..self.clone()
         }
     }
 }

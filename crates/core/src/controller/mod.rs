@@ -232,7 +232,11 @@ impl Lead {
             false => (&mut self.state, true),
         };
         let mut draft = Draft::new(state);
-        let response = decide(config, &mut draft, &mut self.sessions, capacity, request);
+        let decided = match request.items() {
+            items if items > ITEMS_MAX => Err(ControllerError::TooManyItems { items }),
+            _ => decide(config, &mut draft, &mut self.sessions, capacity, request),
+        };
+        let response = decided.unwrap_or_else(|error| Response::Failed(error.into()));
         // The sender takes a rejection for final. So a copy that this one has overtaken must get the same.
         let may_have_overtaken = header.is_some_and(|header| header.is_retry);
         if !writes || (draft.is_empty() && !may_have_overtaken) {
@@ -342,11 +346,8 @@ fn decide(
     sessions: &mut Sessions,
     capacity: Option<LogCapacity>,
     request: Request,
-) -> Response {
-    if request.items() > ITEMS_MAX {
-        return Response::Failed(ControllerError::TooManyItems { items: request.items() }.into());
-    }
-    let decided = match request {
+) -> Result<Response, ControllerError> {
+    match request {
         Request::FormCluster { cluster_id, feature_level } => cluster::form(draft, cluster_id, feature_level),
         Request::Upgrade(upgrade) => levels::upgrade(draft, &upgrade),
         Request::RegisterBroker(registration) => cluster::register(draft, registration),
@@ -396,8 +397,7 @@ fn decide(
         Request::CreateAcls { acls } => acls::create(draft, acls),
         Request::DeleteAcls { acls } => acls::delete(draft, acls),
         Request::Barrier => draft.write(&[Record::NoOp]).map(|()| Response::Done),
-    };
-    decided.unwrap_or_else(|error| Response::Failed(error.into()))
+    }
 }
 
 fn resign(
