@@ -48,8 +48,13 @@ pub(super) async fn handle(
             let mut decided = ItemResults::from(controller.request(request, deadline).await);
             for change in changes {
                 let altered = decided.next();
-                for edit in change.credentials.iter().filter(|_| altered.is_ok()) {
-                    audit.change(client.principal(), client.peer, &describe(&change.user, edit));
+                for edit in &change.credentials {
+                    audit.attempt(
+                        client.principal(),
+                        client.peer,
+                        altered.as_ref().err(),
+                        &describe(&change.user, edit),
+                    );
                 }
                 results.push(result(&change.user, altered));
             }

@@ -11,7 +11,7 @@ use norn_env::{
     budget::Permit,
     clock::{Duration, Instant},
 };
-use norn_protocol::{request::RequestHead, response, ErrorCode};
+use norn_protocol::{request::RequestHead, response};
 
 use super::{Access, Client};
 use crate::{
@@ -48,18 +48,7 @@ impl Call {
 
     /// Writes a change of this client to the audit log, unless `failure` says that it has not taken effect.
     pub fn audit_change(&self, audit: &Audit, failure: Option<&Failure>, what: &str) {
-        let (principal, peer) = (self.client.principal(), self.client.peer);
-        match failure.map(|failure| failure.code) {
-            None => audit.change(principal, peer, what),
-            Some(ErrorCode::RequestTimedOut | ErrorCode::NotController) => {
-                audit.change(
-                    principal,
-                    peer,
-                    &format!("without an answer of the controller, may have {what}"),
-                );
-            }
-            Some(_) => {}
-        }
+        audit.attempt(self.client.principal(), self.client.peer, failure, what);
     }
 
     /// The instant by which a request with this `timeout_ms` must be answered. Negative values count as zero.

@@ -13,7 +13,7 @@ use super::jaas::{self, LoginModule};
 use super::listener::Listener;
 use super::oauth;
 use super::secret::Secret;
-use super::values::Values;
+use super::values::{Stated, Values};
 use crate::security::oauth::OauthSettings;
 
 const MECHANISMS: &str = "sasl.enabled.mechanisms";
@@ -28,6 +28,13 @@ pub const JAAS_FILE: &str = "sasl.jaas.file";
 const PACKAGE: &str = "org.apache.kafka.common.security.";
 const PLAIN_MODULE: &str = "plain.PlainLoginModule";
 const OTHER_MODULES: [&str; 2] = ["scram.ScramLoginModule", "oauthbearer.OAuthBearerLoginModule"];
+/// The callback handlers that do what Norn does.
+const HANDLERS: [&str; 4] = [
+    "plain.internals.PlainServerCallbackHandler",
+    "scram.internals.ScramServerCallbackHandler",
+    "oauthbearer.OAuthBearerValidatorCallbackHandler",
+    "oauthbearer.secured.OAuthBearerValidatorCallbackHandler",
+];
 
 /// A mechanism of SASL that Norn implements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,18 +57,6 @@ impl Mechanism {
             Mechanism::Plain => "PLAIN",
             Mechanism::Scram(mechanism) => mechanism.name(),
             Mechanism::OAuthBearer => "OAUTHBEARER",
-        }
-    }
-
-    /// Kafka's callback handlers that do what Norn does.
-    fn handlers(self) -> &'static [&'static str] {
-        match self {
-            Mechanism::Plain => &["plain.internals.PlainServerCallbackHandler"],
-            Mechanism::Scram(_) => &["scram.internals.ScramServerCallbackHandler"],
-            Mechanism::OAuthBearer => &[
-                "oauthbearer.OAuthBearerValidatorCallbackHandler",
-                "oauthbearer.secured.OAuthBearerValidatorCallbackHandler",
-            ],
         }
     }
 }
@@ -170,6 +165,18 @@ pub(super) fn check(
         let text = "the JAAS file applies instead; state it as listener.name.NAME.MECHANISM.sasl.jaas.config";
         warnings.push(note(values, JAAS_CONFIG, text));
     }
+    for (scope, name, Stated { value, source }) in
+        values.scoped().filter(|(_, name, _)| name.contains(".sasl."))
+    {
+        let (at, value) = (source.clone(), value.clone());
+        if [FIRST_USER, FIRST_PASSWORD, JAAS_FILE].iter().any(|of_node| name.ends_with(of_node)) {
+            let reason = "it belongs to the whole node: remove the listener's prefix".to_owned();
+            errors.push(ConfigError::Unsupported { at, name: name.to_owned(), value, reason });
+        } else if listeners.iter().any(|listener| scope.belongs_to(&listener.name) && !has_sasl(listener)) {
+            let reason = "the protocol of this listener has no SASL".to_owned();
+            warnings.push(Warning::Ignored { at, name: name.to_owned(), value, reason });
+        }
+    }
     match (text(values, FIRST_USER), text(values, FIRST_PASSWORD)) {
         (Some(_), None) => {
             errors.push(invalid(values, FIRST_USER, "set together with sasl.bootstrap.password"))
@@ -213,8 +220,7 @@ fn enabled(values: &Values, listener: &str) -> Result<Vec<Mechanism>, Box<Config
 }
 
 fn check_handler(values: &Values, mechanism: Mechanism) -> Result<(), Box<ConfigError>> {
-    let is_built_in =
-        |class: &str| class.strip_prefix(PACKAGE).is_some_and(|it| mechanism.handlers().contains(&it));
+    let is_built_in = |class: &str| class.strip_prefix(PACKAGE).is_some_and(|it| HANDLERS.contains(&it));
     if text(values, HANDLER).is_none_or(is_built_in) {
         return Ok(());
     }
@@ -327,6 +333,7 @@ mod tests {
             ("listener.name.in.plain.sasl.jaas.config=x.Ldap required a=\"s3cret\";", "\"x.Ldap\" is none"),
             ("listener.name.in.plain.sasl.jaas.config=x.Ldap required a=\"s3cret\"", "lacks a ;"),
             ("sasl.bootstrap.password=s3cret", "sasl.bootstrap.user"),
+            ("listener.name.in.sasl.bootstrap.password=s3cret", "whole node"),
             ("sasl.bootstrap.user=a", "sasl.bootstrap.password"),
         ] {
             let error = load(&[plain, line]).unwrap_err();

@@ -10,8 +10,12 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use norn_core::acl::{Operation, Principal, Reason, Resource};
+use norn_core::{
+    acl::{Operation, Principal, Reason, Resource},
+    controller::Failure,
+};
 use norn_env::clock::{self, Duration, Instant};
+use norn_protocol::ErrorCode;
 use prometheus_client::metrics::counter::Counter;
 use tracing::{info, warn};
 
@@ -92,6 +96,21 @@ impl Audit {
         if self.admits(&self.changes, "changes", |window| window.add(CHANGES_MAX)) {
             let (principal, change) = (clipped(principal.as_str()), clipped(what));
             info!(target: TARGET, principal, %peer, change, "security change");
+        }
+    }
+
+    /// Logs a change unless it has failed. One whose outcome is unknown is logged too.
+    pub fn attempt(&self, principal: &Principal, peer: SocketAddr, failure: Option<&Failure>, what: &str) {
+        match failure.map(|failure| failure.code) {
+            None => self.change(principal, peer, what),
+            Some(ErrorCode::RequestTimedOut | ErrorCode::NotController) => {
+                self.change(
+                    principal,
+                    peer,
+                    &format!("without an answer of the controller, may have {what}"),
+                );
+            }
+            Some(_) => {}
         }
     }
 

@@ -146,9 +146,10 @@ impl Exchange<'_> {
             let (frame, memory) = self.next_frame().await?;
             let verdict = self.sasl.take(&frame, Some(self.slot)).await;
             let (timer, reply) = match verdict {
-                Verdict::Serve => {
-                    (Some(self.ctx.metrics.request_started(frame.get(..2))), self.serve(frame).await)
-                }
+                Verdict::Serve => (
+                    Some(self.ctx.metrics.request_started(frame.get(..2))),
+                    api_versions(frame, self.peer, self.listener, self.ctx).await,
+                ),
                 Verdict::Answer(answer) => (None, Reply::Ready(Response::bytes(answer))),
                 Verdict::Fail(Some(answer)) => {
                     send_one(wr, Reply::Ready(Response::bytes(answer)), SEND_TIMEOUT).await?;
@@ -157,20 +158,15 @@ impl Exchange<'_> {
                 Verdict::Fail(None) | Verdict::Expire => return Err(LoginEnd::Failed),
             };
             send_one(wr, reply, SEND_TIMEOUT).await?;
-            timer.into_iter().for_each(|timer| timer.done());
+            if let Some(timer) = timer {
+                timer.done();
+            }
             drop(memory);
             self.slot.progress();
             if let Some(principal) = self.sasl.principal() {
                 return Ok(principal);
             }
         }
-    }
-
-    /// Answers ApiVersions. Its client is not that of the connection, which must never act as an anonymous one.
-    async fn serve(&self, frame: Bytes) -> Reply {
-        let ctx = self.ctx;
-        let client = Arc::new(Client::new(self.peer, self.listener.clone(), ctx.fetch_session_slots.clone()));
-        Box::pin(api::dispatch(frame, FrameMemory::Buffer, &client, ctx)).await
     }
 
     /// The next frame. A large one comes with the permit for its memory.
@@ -193,6 +189,12 @@ impl Exchange<'_> {
             }
         }
     }
+}
+
+/// Answers ApiVersions. Its client is not that of the connection, which must never act as an anonymous one.
+async fn api_versions(frame: Bytes, peer: SocketAddr, listener: &Arc<str>, ctx: &Context) -> Reply {
+    let client = Arc::new(Client::new(peer, listener.clone(), ctx.fetch_session_slots.clone()));
+    Box::pin(api::dispatch(frame, FrameMemory::Buffer, &client, ctx)).await
 }
 
 /// Why a frame that begins with these bytes is rejected.

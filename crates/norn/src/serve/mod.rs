@@ -131,8 +131,9 @@ fn layers(args: &ServeArgs) -> Result<Vec<Layer>, SettingsError> {
     let voters = args.cluster.as_ref().map(|voters| format!("controller.quorum.voters={voters}"));
     let set: Vec<String> = node_id.into_iter().chain(voters).chain(args.set.iter().cloned()).collect();
     layers.extend(settings::from_arguments(&set)?);
+    let mut layers = settings::resolve_placeholders(layers)?;
     layers.extend(settings::kafka_opts::jaas_file(&layers));
-    settings::resolve_placeholders(layers)
+    Ok(layers)
 }
 
 fn file_layers(path: &Path) -> Result<Vec<Layer>, SettingsError> {

@@ -5,10 +5,16 @@ use norn_broker::config::{sasl::JAAS_FILE, Layer, Source};
 const VARIABLE: &str = "KAFKA_OPTS";
 const OPTION: &str = "-Djava.security.auth.login.config=";
 
-/// The setting for the JAAS file that the variable names, unless one of the `layers` names another.
+/// The setting for the JAAS file that the variable names, if the `layers` enable PLAIN and name no other file. The variable is often
+/// set for Kafka's tools, and then says nothing about this node.
 pub fn jaas_file(layers: &[Layer]) -> Option<Layer> {
-    let options =
-        std::env::var(VARIABLE).ok().filter(|_| layers.iter().all(|layer| layer.key != JAAS_FILE))?;
+    let enables_plain = |layer: &Layer| {
+        layer.key.ends_with("sasl.enabled.mechanisms") && layer.value.to_ascii_uppercase().contains("PLAIN")
+    };
+    if !layers.iter().any(enables_plain) || layers.iter().any(|layer| layer.key == JAAS_FILE) {
+        return None;
+    }
+    let options = std::env::var(VARIABLE).ok()?;
     Some(Layer::new(Source::Env { var: VARIABLE.to_owned() }, JAAS_FILE, path_in(&options)?))
 }
 

@@ -1,6 +1,6 @@
 //! Makes the checks of a listener's logins: against its JAAS users, the credentials in the metadata, or the issuer's keys.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use base64::{engine::general_purpose::URL_SAFE_NO_PAD, Engine};
 use norn_core::metadata::{CredentialId, Image, ScramCredential, ScramMechanism};
@@ -52,7 +52,8 @@ impl Verifier {
             }
             Check::Token(token) => Checked::Verified(self.check_token(&token).await),
             Check::Credential { user, mechanism } => {
-                let (id, credential) = look_up(&*self.controller.catch_up().await, &user, mechanism);
+                let image = self.controller.catch_up().await;
+                let (id, credential) = look_up(&image, &user, mechanism);
                 let mut nonce = [0; NONCE_BYTES];
                 crypto::fill_random(&mut nonce);
                 Checked::Credential { id, credential, nonce: URL_SAFE_NO_PAD.encode(nonce) }
@@ -65,7 +66,7 @@ impl Verifier {
         if in_jaas.is_some_and(|known| crypto::equal(known, &given)) {
             return Ok(Identity { user, credential: None, valid_for: None });
         }
-        let image: Arc<Image> = self.controller.catch_up().await;
+        let image = self.controller.catch_up().await;
         // The false credentials of an unknown user take as long as real ones.
         let candidates = ScramMechanism::ALL.map(|mechanism| (mechanism, look_up(&image, &user, mechanism)));
         let is_known = in_jaas.is_some() || candidates.iter().any(|(_, (id, _))| id.is_some());
