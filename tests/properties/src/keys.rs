@@ -6,7 +6,9 @@ use std::path::Path;
 use norn::settings::providers::{resolve, Surroundings};
 use norn::stores::PLATFORM;
 use norn_broker::config::{Layer, Source};
-use norn_broker::security::keys::{revocation_lists, Certificate, KeyStore, PrincipalRules, TrustStore};
+use norn_broker::security::keys::{
+    revocation_lists, Certificate, Content, KeyStore, PrincipalRules, TrustStore,
+};
 use norn_broker::security::oauth::{Endpoint, Expected, KeySet};
 
 const PASSWORD: &str = "Hunter2x";
@@ -15,7 +17,7 @@ const PASSWORD: &str = "Hunter2x";
 pub fn keys(input: &[u8]) {
     let Some((parser, bytes)) = input.split_first() else { return };
     let text = String::from_utf8_lossy(bytes);
-    let (first, second) = text.split_once('\0').unwrap_or((&text, "CN=a,OU=b"));
+    let (first, second) = text.split_once('\0').unwrap_or((&*text, "CN=a,OU=b"));
     match parser % 5 {
         0 => stores(bytes),
         1 => stores(&[b"\xfe\xed\xfe\xed\0\0\0\x02", bytes].concat()),
@@ -36,7 +38,7 @@ fn check_message(message: &str) {
 }
 
 fn stores(bytes: &[u8]) {
-    let content = bytes.to_vec().into();
+    let content = Content::from(bytes.to_vec());
     // Without a password for the store, JKS has no digest that would hide its entries from a fuzzer.
     let get = |name: &str| match name {
         "ssl.keystore.location" | "ssl.truststore.location" => Some("store".to_owned()),

@@ -51,9 +51,9 @@ pub fn is_secret(name: &str) -> bool {
 /// Whether a value may appear in a message. That of an unknown name may not, since the name may be a misspelt secret's.
 fn may_show(name: &str, value: &str) -> bool {
     let lower = value.to_ascii_lowercase();
-    // A backslash too many joins the next line to a value, and a URL may have a user and a password.
+    // A backslash too many joins the next line to a value, and a URL may have credentials.
     let has_secret = ["password=", "secret=", "private key"].iter().any(|mark| lower.contains(mark))
-        || value.split_once("://").is_some_and(|(_, rest)| rest.contains('@'));
+        || (name.ends_with(".url") && value.contains(['@', '?']));
     !has_secret && kind(name).is_some_and(|kind| kind != ConfigType::Password)
 }
 

@@ -36,8 +36,8 @@ fn issue() -> Issued {
     Issued { ca, key, own }
 }
 
-fn settings<'a>(pairs: &'a [(&str, &str)]) -> impl Fn(&str) -> Option<String> + 'a {
-    |name| pairs.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
+fn settings<'a>(pairs: &'a [(&'a str, &'a str)]) -> impl Fn(&str) -> Option<String> + 'a {
+    move |name| pairs.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
 }
 
 fn decode(content: impl Into<Vec<u8>>, passwords: &[(&str, &str)]) -> Result<Identity, StoreError> {

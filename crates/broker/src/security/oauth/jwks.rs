@@ -93,11 +93,11 @@ impl KeySet {
         message: &[u8],
         signature: &[u8],
     ) -> Signature {
-        let named =
+        let mut named =
             self.keys.iter().filter(|key| id.is_none() || key.id.is_none() || key.id.as_deref() == id);
         if named.clone().take(ATTEMPTS_MAX).any(|key| key.verifies(algorithm, message, signature)) {
             Signature::Valid
-        } else if id.is_some() && named.into_iter().any(|key| key.id.is_some()) {
+        } else if id.is_some() && named.any(|key| key.id.is_some()) {
             Signature::Invalid
         } else {
             Signature::UnknownKey

@@ -60,7 +60,7 @@ impl Validator {
         )
     }
 
-    /// If the token's key is unknown, this waits for keys that were fetched after the call, for [`DEMAND_TIMEOUT`] at most.
+    /// If the token's key is unknown, this waits for keys that were fetched after the call, for a few seconds at most.
     pub async fn validate(&self, token: &str) -> Result<Token, TokenError> {
         let (mut published, asked_at) = (self.published.clone(), clock::now());
         loop {
