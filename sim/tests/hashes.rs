@@ -29,6 +29,19 @@ fn a_traced_replay_has_the_hash_of_the_run() {
     assert_eq!(hash(&[&["replay", "--trace", "norn_broker=debug"], &args[..]].concat()), run);
 }
 
+/// The trace includes each byte on the network, and so the keys and the nonces.
+#[test]
+fn a_seed_with_tls_has_the_same_hash_in_every_process() {
+    let args = ["--seed", "25"];
+    let replay = [&["replay", "--trace", "norn_broker::security::tls=info"], &args[..]].concat();
+    let out =
+        Command::new(env!("CARGO_BIN_EXE_norn-sim")).args(&replay).output().expect("the binary was built");
+    let lines = String::from_utf8_lossy(&out.stdout);
+    assert!(lines.contains("uses the certificate"), "the seed has no TLS: {lines}");
+    let run = hash(&[&["run"], &args[..]].concat());
+    assert!(run.contains("hash=") && run.split(' ').all(|word| lines.contains(word)), "{run}");
+}
+
 #[test]
 fn a_closed_pipe_ends_a_run_silently() {
     let mut run = Command::new(env!("CARGO_BIN_EXE_norn-sim"));

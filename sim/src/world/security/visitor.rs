@@ -31,6 +31,8 @@ const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
 const RPC_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 /// ApiVersions v0, which needs no login.
 const API_VERSIONS: &[u8] = b"\0\0\0\x0a\0\x12\0\0\0\0\0\x01\xff\xff";
+/// Both answers are longer than an alert of TLS, and than the verdict of a peer port.
+const ANSWER_BYTES_MIN: usize = 9;
 /// The first bytes of a ClientHello of 512 bytes.
 const HELLO_BEGINS: &[u8] = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03";
 
@@ -119,8 +121,8 @@ impl Visitor {
             let request = Bytes::from_static(if at_peer_port { RPC_PREFACE } else { API_VERSIONS });
             writer.write_all(&mut VecDeque::from([request])).await.ok()?;
             let mut answer = BytesMut::new();
-            // Neither answer begins like an alert of TLS: both begin with their lengths.
-            (reader.read_buf(&mut answer).await.ok()? > 0).then(|| answer[0] == 0)
+            while answer.len() < ANSWER_BYTES_MIN && reader.read_buf(&mut answer).await.ok()? > 0 {}
+            Some(answer.len() >= ANSWER_BYTES_MIN)
         };
         on_own_host(async move { matches!(clock::timeout_at(deadline, ask).await, Ok(Some(true))) }).await
             == Some(true)
