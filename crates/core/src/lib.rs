@@ -14,6 +14,7 @@ pub mod health;
 pub mod metadata;
 pub mod nodes;
 pub mod producer;
+pub mod quota;
 mod record_format;
 pub mod record_rules;
 pub mod recovery;

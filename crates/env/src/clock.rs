@@ -32,6 +32,17 @@ pub fn wall_ms() -> i64 {
     }
 }
 
+/// Runs `f`, and measures how long it keeps its thread busy. In simulation a computation takes no virtual time, so the seed decides.
+pub fn busy<T>(f: impl FnOnce() -> T) -> (T, Duration) {
+    #[cfg(madsim)]
+    return (f(), Duration::from_micros(crate::rand::below(200)));
+    #[cfg(not(madsim))]
+    {
+        let began = now();
+        (f(), now() - began)
+    }
+}
+
 /// Waits for `d`. In production the resolution is a millisecond.
 pub async fn sleep(d: Duration) {
     sleep_until(now() + d).await;

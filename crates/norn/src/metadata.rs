@@ -9,6 +9,7 @@ use norn_core::controller::Response;
 use norn_core::metadata::{
     Broker, ConfigResource, CredentialId, Endpoint, NodeChanges, Partition, PartitionChange, Record,
 };
+use norn_core::quota::{Entity, Rates};
 use norn_env::disk::Disk;
 use norn_protocol::types::{format_uuid, LeaderEpoch, NodeId};
 use serde::Serialize;
@@ -128,6 +129,7 @@ fn data(record: &Record) -> Value {
             "request": request.counter,
             "response": format!("{:?}", Response::decode(response)),
         }),
+        Record::ClientQuota { entity, rates } => quotas(entity, rates),
         Record::NoOp => json!({}),
         Record::SnapshotHeader { applied, last_broker_epoch } => {
             json!({ "lastAppliedIndex": applied, "lastBrokerEpoch": last_broker_epoch })
@@ -157,6 +159,12 @@ fn setting(resource: ConfigResource, name: &str, value: Option<&str>) -> Value {
         ConfigResource::ClusterDefault => ("broker", None),
     };
     json!({ "resourceType": kind, "resourceName": resource, "name": name, "value": value })
+}
+
+fn quotas(entity: &Entity, rates: &Rates) -> Value {
+    let entity = entity.parts().map(|(kind, name)| (kind.to_owned(), json!(name)));
+    let rates = rates.iter().map(|(kind, rate)| (kind.key().to_owned(), json!(rate.get())));
+    json!({ "entity": Value::Object(entity.collect()), "quotas": Value::Object(rates.collect()) })
 }
 
 fn registration(broker: &Broker) -> Value {

@@ -16,6 +16,7 @@ pub mod private;
 pub mod produce;
 pub mod request;
 pub mod response;
+pub mod throttle;
 pub mod topic;
 pub mod types;
 pub mod versions;

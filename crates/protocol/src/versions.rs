@@ -103,6 +103,7 @@ pub const TABLE: &[ApiVersionRange] = &[
     entry::<m::ListPartitionReassignmentsRequest>(ApiKey::ListPartitionReassignments, 0, 0),
     entry::<m::OffsetDeleteRequest>(ApiKey::OffsetDelete, 0, 0),
     entry::<m::DescribeClientQuotasRequest>(ApiKey::DescribeClientQuotas, 0, 1),
+    entry::<m::AlterClientQuotasRequest>(ApiKey::AlterClientQuotas, 0, 1),
     entry::<m::DescribeUserScramCredentialsRequest>(ApiKey::DescribeUserScramCredentials, 0, 0),
     entry::<m::AlterUserScramCredentialsRequest>(ApiKey::AlterUserScramCredentials, 0, 0),
     entry::<m::DescribeQuorumRequest>(ApiKey::DescribeQuorum, 0, 2),

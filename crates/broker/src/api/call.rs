@@ -15,7 +15,7 @@ use norn_protocol::{request::RequestHead, response};
 
 use super::{Access, Client};
 use crate::{
-    security::audit::Audit,
+    security::{audit::Audit, quotas::Account},
     server::{Reply, Response},
 };
 
@@ -26,6 +26,8 @@ pub(crate) struct Call {
     pub head: RequestHead,
     pub client: Arc<Client>,
     pub access: Access,
+    /// `None` unless a quota applies to the client.
+    pub quota: Option<Account>,
     pub received: Instant,
     pub memory: FrameMemory,
 }

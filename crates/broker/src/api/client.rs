@@ -9,6 +9,7 @@ use norn_core::acl::Principal;
 use norn_env::budget::Budget;
 
 use super::fetch::sessions::FetchSessions;
+use crate::security::quotas::Throttle;
 
 /// What the handlers know about a connection. It lives as long as the connection.
 pub(crate) struct Client {
@@ -19,6 +20,7 @@ pub(crate) struct Client {
     anonymous: Principal,
     /// Only the Fetch responses of this connection lock it. They are made one after another.
     pub fetch_sessions: Mutex<FetchSessions>,
+    pub throttle: Arc<Throttle>,
 }
 
 impl Client {
@@ -31,6 +33,7 @@ impl Client {
             principal: OnceLock::new(),
             anonymous: Principal::anonymous(),
             fetch_sessions,
+            throttle: Arc::default(),
         }
     }
 

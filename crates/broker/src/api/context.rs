@@ -15,7 +15,7 @@ use crate::{
     metrics::Metrics,
     nodes::Meter,
     producer_ids::ProducerIds,
-    security::{audit::Audit, authorizer::Authorizer, sasl::Logins, tls::NodeTls},
+    security::{audit::Audit, authorizer::Authorizer, quotas::Quotas, sasl::Logins, tls::NodeTls},
 };
 
 /// All connections share one. A handler clones the `Arc` of a component that its pending response needs.
@@ -42,6 +42,7 @@ pub(crate) struct Context {
 
     // Only acceptors and connections use the rest.
     pub logins: Logins,
+    pub quotas: Arc<Quotas>,
     /// The slots for the fetch sessions of all connections.
     pub fetch_session_slots: Budget,
     pub tls: Arc<NodeTls>,

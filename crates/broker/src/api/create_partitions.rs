@@ -18,7 +18,7 @@ use super::{
     topics::{open_deadline, warn_if_limited},
     Call, TopicCreator, Yielder,
 };
-use crate::{controller::Controller, server::Reply};
+use crate::{controller::Controller, security::quotas::mutate, server::Reply};
 
 pub(super) async fn handle(
     call: Call,
@@ -42,7 +42,8 @@ pub(super) async fn handle(
         true => ItemResults::Each(vec![].into_iter()),
         false => {
             let create = Request::CreatePartitions { topics, validate_only: request.validate_only };
-            ItemResults::from(controller.request_with(creator.log_capacity(), create, deadline).await)
+            let capacity = creator.log_capacity();
+            ItemResults::from(mutate(call.quota.as_ref(), controller, capacity, create, deadline).await)
         }
     };
     let results: Vec<Result<(), Failure>> = request

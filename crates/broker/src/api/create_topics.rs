@@ -45,7 +45,8 @@ pub(super) async fn handle(
         topics.extend((!denied.contains(&topic.name)).then(|| creatable(topic)));
     }
     let options = CreateOptions { validate_only: request.validate_only, protect_internal: true, deadline };
-    let mut item_results = ItemResults::from(creator.create_topics(topics, options).await);
+    let mut item_results =
+        ItemResults::from(creator.create_topics(topics, call.quota.as_ref(), options).await);
     let mut results: Vec<Result<CreatedTopic, Failure>> = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
         let name = topic.name.as_str();

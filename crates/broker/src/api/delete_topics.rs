@@ -22,7 +22,7 @@ use super::{
     strings::str_bytes,
     Call, Yielder,
 };
-use crate::{config::Config, controller::Controller, server::Reply};
+use crate::{config::Config, controller::Controller, security::quotas::mutate, server::Reply};
 
 /// From this version on, clients know the error TOPIC_DELETION_DISABLED.
 const DELETION_DISABLED_SINCE: i16 = 3;
@@ -197,7 +197,8 @@ async fn delete(
     if ids.is_empty() {
         return ItemResults::Each(vec![].into_iter());
     }
-    ItemResults::from(controller.request(Request::DeleteTopics { ids }, deadline).await)
+    let request = Request::DeleteTopics { ids };
+    ItemResults::from(mutate(call.quota.as_ref(), controller, None, request, deadline).await)
 }
 
 #[cfg(test)]

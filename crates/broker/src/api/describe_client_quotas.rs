@@ -1,24 +1,56 @@
-//! DescribeClientQuotas (key 48): validates the filter as Kafka does. It matches nothing, since Norn has no quotas.
+//! DescribeClientQuotas (key 48): the entities that match a filter, each with its own quotas.
 
-use kafka_protocol::messages::{DescribeClientQuotasRequest, DescribeClientQuotasResponse};
-use norn_core::admin::check_quota_filter;
+use kafka_protocol::messages::{
+    describe_client_quotas_response::{EntityData, EntryData, ValueData},
+    DescribeClientQuotasRequest, DescribeClientQuotasResponse,
+};
+use norn_core::{
+    admin::check_quota_filter,
+    quota::{Entity, Rates},
+};
+use norn_env::task;
 
 use super::{strings::str_bytes, Call};
-use crate::server::Reply;
+use crate::{controller::Controller, server::Reply};
 
-pub(super) async fn handle(call: Call, request: DescribeClientQuotasRequest) -> Reply {
-    // Needs no yields: the check ends with the first duplicate, and there are three types of entities.
-    let components = request.components.iter();
-    let checked = check_quota_filter(components.map(|component| {
-        let to_match = component._match.as_ref().map(|to_match| to_match.as_str());
-        (component.entity_type.as_str(), component.match_type, to_match)
-    }));
+/// So many entities take well below a millisecond.
+const ENTITIES_AT_ONCE: usize = 256;
+
+pub(super) async fn handle(
+    call: Call,
+    request: DescribeClientQuotasRequest,
+    controller: &Controller,
+) -> Reply {
+    let filter = || {
+        let components = request.components.iter();
+        components.map(|component| {
+            (component.entity_type.as_str(), component.match_type, component._match.as_deref())
+        })
+    };
     let response = DescribeClientQuotasResponse::default();
-    call.ready(&match checked {
-        Ok(()) => response.with_entries(Some(vec![])).with_error_message(None),
-        Err(error) => response
-            .with_entries(None)
-            .with_error_code(error.code().code())
-            .with_error_message(Some(str_bytes(&error.to_string()))),
+    // Needs no yields: the check ends with the first duplicate, and there are three types of entities.
+    if let Err(error) = check_quota_filter(filter()) {
+        let message = Some(str_bytes(&error.to_string()));
+        return call.ready(
+            &response.with_entries(None).with_error_code(error.code().code()).with_error_message(message),
+        );
+    }
+    // Another broker may just have acknowledged a change.
+    controller.refresh().await;
+    let image = controller.image();
+    task::compute(image.quotas().len() > ENTITIES_AT_ONCE, || {
+        let matching = image.quotas().matching(&filter().collect::<Vec<_>>(), request.strict);
+        let entries = matching.into_iter().map(|(entity, rates)| entry(entity, rates)).collect();
+        call.ready(&response.with_entries(Some(entries)).with_error_message(None))
     })
+}
+
+fn entry(entity: &Entity, rates: &Rates) -> EntryData {
+    let parts = entity.parts().map(|(kind, name)| {
+        EntityData::default().with_entity_type(str_bytes(kind)).with_entity_name(name.map(str_bytes))
+    });
+    let values = rates
+        .iter()
+        .map(|(kind, rate)| ValueData::default().with_key(str_bytes(kind.key())).with_value(rate.get()));
+    EntryData::default().with_entity(parts.collect()).with_values(values.collect())
 }

@@ -57,7 +57,11 @@ pub(super) async fn handle(
     let (denied, missing) = check_names(&call, controller, &requested, may_create).await;
     let mut failed: BTreeMap<String, ErrorCode> = BTreeMap::new();
     if !missing.is_empty() {
-        failed = creator.auto_create(missing, call.received + CREATE_TIMEOUT).await.into_iter().collect();
+        failed = creator
+            .auto_create(missing, call.quota.as_ref(), call.received + CREATE_TIMEOUT)
+            .await
+            .into_iter()
+            .collect();
     }
     let image = controller.image_for_clients();
     let view = ListenerView { image: &image, listener: &call.client.listener };

@@ -13,6 +13,7 @@ mod acl_fields;
 mod add_offsets_to_txn;
 mod add_partitions_to_txn;
 mod add_raft_voter;
+mod alter_client_quotas;
 mod alter_configs;
 mod alter_partition_reassignments;
 mod alter_replica_log_dirs;
@@ -20,6 +21,7 @@ mod alter_resources;
 mod alter_user_scram_credentials;
 mod api_versions;
 mod call;
+mod charged;
 mod client;
 mod context;
 mod create_acls;
@@ -105,7 +107,7 @@ pub(crate) use replicas::Replicas;
 pub(crate) use topics::TopicCreator;
 use yielder::Yielder;
 
-use crate::{budgets::Budgets, partition::PartitionTable, server::Reply};
+use crate::{budgets::Budgets, partition::PartitionTable, security::quotas::Account, server::Reply};
 
 /// How long a request may take that names no time limit. Kafka's clients wait 30 s by default, and then close the connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
@@ -190,7 +192,8 @@ handlers! {
     AlterPartitionReassignments => alter_partition_reassignments(controller) needs cluster(Alter),
     ListPartitionReassignments => list_partition_reassignments(controller) needs cluster(Describe),
     OffsetDelete => offset_delete(coordinators, controller) needs group(Delete) and items,
-    DescribeClientQuotas => describe_client_quotas() needs cluster(DescribeConfigs),
+    DescribeClientQuotas => describe_client_quotas(controller) needs cluster(DescribeConfigs),
+    AlterClientQuotas => alter_client_quotas(controller, audit) needs cluster(AlterConfigs),
     DescribeUserScramCredentials => describe_user_scram_credentials(controller) needs cluster(Describe),
     AlterUserScramCredentials => alter_user_scram_credentials(controller, audit) needs security(Alter),
     DescribeQuorum => describe_quorum(controller, data_dirs, config) needs cluster(Describe),
@@ -232,7 +235,13 @@ pub(crate) async fn dispatch(
     let received = clock::now();
     let access = Access::new(&ctx.authorizer, client.principal(), client.peer, &head);
     let client = client.clone();
-    handle(Call { key, version: head.version, head, client, access, received, memory }, ctx).await
+    let quota = Account::open(&ctx.quotas, &client.throttle, client.principal().name(), key, &head);
+    let call = Call { key, version: head.version, head, client, access, quota, received, memory };
+    match call.quota.clone() {
+        None => handle(call, ctx).await,
+        // Boxed, so that the future of a connection does not hold the state of all handlers twice.
+        Some(account) => charged::handle(account, call.responder(), Box::pin(handle(call, ctx))).await,
+    }
 }
 
 /// The budget from which a large request gets its memory: that of a log directory for a Produce, or else the common one.

@@ -25,6 +25,7 @@ use crate::{
     controller::{Controller, RequestError},
     coordinator::OFFSETS_TOPIC,
     partition::PartitionTable,
+    security::quotas::{mutate, Account},
 };
 
 /// The minimum of `segment.bytes`. Smaller segments need `internal.segment.bytes`, which has a minimum of its own. As in
@@ -69,6 +70,7 @@ impl TopicCreator {
     pub(super) async fn auto_create(
         &self,
         names: Vec<String>,
+        quota: Option<&Account>,
         deadline: Instant,
     ) -> Vec<(String, ErrorCode)> {
         let has_transactions = self.controller.image().has_level(FeatureLevel::EXACTLY_ONCE);
@@ -79,7 +81,7 @@ impl TopicCreator {
         let topics =
             names.iter().map(|name| automatically_placed(name, partitions, factor, vec![])).collect();
         let mut results: Vec<(String, Result<(), ErrorCode>)> =
-            match self.create_topics(topics, CreateOptions::for_broker(deadline)).await {
+            match self.create_topics(topics, quota, CreateOptions::for_broker(deadline)).await {
                 Ok(created) => names
                     .into_iter()
                     .zip(created)
@@ -99,7 +101,11 @@ impl TopicCreator {
             match created {
                 Ok(()) | Err(ErrorCode::TopicAlreadyExists) => self.wait_until_usable(&name, deadline).await,
                 // Clients retry after this error.
-                Err(ErrorCode::RequestTimedOut | ErrorCode::NotController) => {
+                Err(
+                    ErrorCode::RequestTimedOut
+                    | ErrorCode::NotController
+                    | ErrorCode::ThrottlingQuotaExceeded,
+                ) => {
                     failed.push((name, ErrorCode::LeaderNotAvailable));
                 }
                 Err(error) => failed.push((name, error)),
@@ -173,7 +179,7 @@ impl TopicCreator {
         deadline: Instant,
     ) -> Result<(), ErrorCode> {
         let name = topic.name.clone();
-        let created = self.create_topics(vec![topic], CreateOptions::for_broker(deadline)).await;
+        let created = self.create_topics(vec![topic], None, CreateOptions::for_broker(deadline)).await;
         let failure = match created.map(|mut created| created.pop()) {
             Ok(None | Some(Ok(_))) => {
                 self.wait_until_usable(&name, deadline).await;
@@ -191,6 +197,7 @@ impl TopicCreator {
     pub(super) async fn create_topics(
         &self,
         topics: Vec<CreatableTopic>,
+        quota: Option<&Account>,
         options: CreateOptions,
     ) -> Result<Vec<Result<CreatedTopic, Failure>>, RequestError> {
         if topics.is_empty() {
@@ -199,7 +206,7 @@ impl TopicCreator {
         let CreateOptions { validate_only, protect_internal, deadline } = options;
         self.wait_for_starting_brokers(deadline).await;
         let request = Request::CreateTopics { topics, validate_only, protect_internal };
-        match self.controller.request_with(self.log_capacity(), request, deadline).await? {
+        match mutate(quota, &self.controller, self.log_capacity(), request, deadline).await? {
             Response::Topics(created) => {
                 warn_if_limited(&created);
                 Ok(created)

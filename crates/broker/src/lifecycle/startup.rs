@@ -36,7 +36,7 @@ use crate::{
     effective_config::EffectiveConfig,
     error::BrokerError,
     handover,
-    health::{self, ClusterMetrics, Progress, StartStep, Watched},
+    health::{self, ClusterMetrics, Load, Progress, StartStep, Watched},
     metrics::Metrics,
     nodes::{self, Meter},
     partition::{
@@ -48,6 +48,7 @@ use crate::{
     security::{
         audit::Audit,
         authorizer::Authorizer,
+        quotas::Quotas,
         sasl::Logins,
         tls::{NodeTls, TlsMetrics},
     },
@@ -131,7 +132,7 @@ async fn start_in_order(
     if listening.is_ok() {
         begin_serving(&ctx, &membership, &progress, began).await;
     }
-    let oversight = start_oversight(&ctx, &membership, &partitions);
+    let oversight = start_oversight(&ctx, &membership, &partitions, &dirs);
     let servers = Component::new("listeners", stop_serving, server::run_all(servers, ctx));
     let Partitions { manager: partitions, metrics, .. } = partitions;
     let broker = Broker {
@@ -249,7 +250,12 @@ fn start_replication(
     task::spawn("replication", run_senders(connections))
 }
 
-fn start_oversight(ctx: &Context, membership: &Membership, partitions: &Partitions) -> Oversight {
+fn start_oversight(
+    ctx: &Context,
+    membership: &Membership,
+    partitions: &Partitions,
+    dirs: &OpenDirs,
+) -> Oversight {
     let (config, controller, peers) = (&ctx.config, &membership.controller, membership.peers.as_ref());
     if let Some(peers) = peers {
         peers.context.meter.get_or_init(|| Arc::downgrade(&ctx.meter));
@@ -272,10 +278,12 @@ fn start_oversight(ctx: &Context, membership: &Membership, partitions: &Partitio
         metrics: partitions.metrics.clone(),
         max_timeout: config.transactions.max_timeout,
     };
+    let (tables, groups) = (partitions.table.clone(), ctx.coordinators.clone());
     Oversight {
         _hanging_transactions: task::spawn("hanging transactions", hanging.run()),
         table: partitions.table.clone(),
         questions,
+        load: Load::register(&partitions.metrics, config, controller.clone(), tables, groups, &dirs.dirs),
         _health: health,
         _balancer: interval.map(balance),
         _blocked_removals: task::spawn(
@@ -334,6 +342,7 @@ fn context(
         meter: Arc::new(Meter::new(&config, partitions.table.clone(), data_dirs.clone())),
         data_dirs,
         producer_ids: coordination.producer_ids,
+        quotas: Quotas::new(&config, controller.images(), stopping.clone(), &partitions.metrics),
         authorizer,
         audit,
         controller,

@@ -5,5 +5,6 @@ pub(crate) mod authorizer;
 pub mod keys;
 pub mod oauth;
 pub(crate) mod pending;
+pub(crate) mod quotas;
 pub mod sasl;
 pub mod tls;

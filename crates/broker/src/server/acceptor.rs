@@ -105,7 +105,12 @@ impl Acceptor {
                 (self.name.clone(), ctx.clone(), shutdown.clone(), open.clone());
             connections.spawn(format!("connection {peer}"), async move {
                 ctx.metrics.connections(open.count());
-                connection::serve(stream, listener, slot, &ctx, shutdown).await;
+                match ctx.quotas.admit_connection(peer.ip()).await {
+                    true => connection::serve(stream, listener, slot, &ctx, shutdown).await,
+                    false => {
+                        debug!(%peer, "connection closed: its address exceeds its connection_creation_rate")
+                    }
+                }
                 drop(permit);
                 ctx.metrics.connections(open.count());
             });

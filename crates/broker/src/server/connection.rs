@@ -171,13 +171,15 @@ async fn read_requests(
     let admission = Admission::new();
     let mut large_request: Option<LargeRequest> = None;
     let mut used_at = clock::now();
+    // A client that waits out its throttle time is not idle.
+    let last_use = || client.throttle.paused_until().into_iter().fold(*last_sent.borrow(), Instant::max);
     loop {
         let frame = match frames.next() {
             Err(error) => return malformed(error, &frames, client, ctx),
             Ok(Some(frame)) => frame,
             Ok(None) => {
                 if large_request.is_none() {
-                    large_request = match admit_large(&frames, &admission, ctx, &mut shutdown).await {
+                    large_request = match admit_large(&frames, &admission, client, ctx, &mut shutdown).await {
                         Ok(admitted) => admitted,
                         Err(end) => return end,
                     };
@@ -190,12 +192,15 @@ async fn read_requests(
                     Err(ReadEnd::Idle) if admission.has_pending_responses(large_request.as_ref()) => {
                         used_at = clock::now();
                     }
-                    Err(ReadEnd::Idle) if *last_sent.borrow() > since => used_at = *last_sent.borrow(),
+                    Err(ReadEnd::Idle) if last_use() > since => used_at = last_use(),
                     Err(end) => return end,
                 }
                 continue;
             }
         };
+        if large_request.is_none() {
+            ctx.quotas.pace(&client.throttle, client.principal().name(), &frame, frame.len()).await;
+        }
         let timer = ctx.metrics.request_started(frame.get(..2));
         let (permit, frame, memory) = admit(frame, large_request.take(), &admission, ctx).await;
         let (reply, end) = handle(frame, memory, sasl.as_deref_mut(), client, ctx).await;
@@ -256,6 +261,7 @@ fn malformed(error: FrameError, frames: &FrameReader, client: &Client, ctx: &Con
 async fn admit_large(
     frames: &FrameReader,
     admission: &Admission,
+    client: &Client,
     ctx: &Context,
     shutdown: &mut Shutdown,
 ) -> Result<Option<LargeRequest>, ReadEnd> {
@@ -265,6 +271,7 @@ async fn admit_large(
         None if frame_start.len() < FIRST_PARTITION_WITHIN => return Ok(None),
         None => ctx.budgets.large(),
     };
+    ctx.quotas.pace(&client.throttle, client.principal().name(), frame_start, len).await;
     let admitted = admission.admit_large(frame_start, len, budget);
     let admitted = clock::timeout_at(clock::now() + REQUEST_TIMEOUT, admitted);
     select! {

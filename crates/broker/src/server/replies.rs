@@ -42,6 +42,19 @@ impl Response {
         self.0.as_ref().map_or(0, |parts| parts.iter().map(bytes).sum())
     }
 
+    /// Its size on the wire.
+    pub fn size(&self) -> u64 {
+        self.0.as_ref().map_or(0, |parts| parts.iter().map(Part::len).sum())
+    }
+
+    /// Changes the bytes with which it begins: all, unless it has records.
+    pub fn with_first_part(mut self, change: impl FnOnce(Bytes) -> Bytes) -> Self {
+        if let Ok([Part::Bytes(first), ..]) = self.0.as_deref_mut() {
+            *first = change(std::mem::take(first));
+        }
+        self
+    }
+
     /// A response that could not be encoded, because of a bug in this broker. The connection is closed.
     pub fn broken(reason: String) -> Self {
         Response(Err(reason))

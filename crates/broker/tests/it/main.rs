@@ -12,6 +12,7 @@ mod isolation;
 mod log_dirs;
 mod offline;
 mod old_clients;
+mod quotas;
 mod records;
 mod requests;
 mod response_fields;

@@ -7,7 +7,8 @@ use uuid::Uuid;
 use super::configs::ConfigChange;
 use super::error::ControllerError;
 use super::message::Registration;
-use crate::metadata::{size_of_partition, size_of_setting, size_of_topic, ConfigMap, Image};
+use crate::metadata::{size_of_partition, size_of_quota, size_of_setting, size_of_topic, ConfigMap, Image};
+use crate::quota::Entity;
 
 /// The longest value of a setting, as Kafka's (`ConfigurationControlManager`, which takes `Short.MAX_VALUE`).
 pub const CONFIG_VALUE_BYTES_MAX: usize = 32_767;
@@ -15,6 +16,9 @@ pub const CONFIG_VALUE_BYTES_MAX: usize = 32_767;
 /// The largest image, in bytes of its snapshot: about a million partitions. Every node keeps it in memory and reads it at its
 /// start.
 pub const IMAGE_BYTES_MAX: usize = 128 << 20;
+
+/// The most entities with client quotas.
+pub(super) const QUOTA_ENTITIES_MAX: usize = 100_000;
 
 /// The longest host name that there is (RFC 1035).
 const HOST_BYTES_MAX: usize = 255;
@@ -83,6 +87,14 @@ pub(super) fn check_configs(
         more += value.as_ref().map_or(0, |value| size_of_setting(name, value));
     }
     check_image(image, usize::saturating_sub(more, less))
+}
+
+/// Checks that one more entity may have client quotas.
+pub(super) fn check_new_quota(image: &Image, entity: &Entity) -> Result<(), ControllerError> {
+    match image.quotas().len() < QUOTA_ENTITIES_MAX {
+        true => check_image(image, size_of_quota(entity)),
+        false => Err(ControllerError::TooManyQuotas),
+    }
 }
 
 /// A change that makes the image smaller is always allowed.

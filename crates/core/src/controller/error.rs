@@ -6,7 +6,7 @@ use norn_protocol::ErrorCode;
 use uuid::Uuid;
 
 use super::acls::AclError;
-use super::bounds::{CONFIG_VALUE_BYTES_MAX, IMAGE_BYTES_MAX};
+use super::bounds::{CONFIG_VALUE_BYTES_MAX, IMAGE_BYTES_MAX, QUOTA_ENTITIES_MAX};
 use super::internal::INTERNAL_TOPICS_SETTING;
 use super::levels::UpgradeError;
 use super::message::ITEMS_MAX;
@@ -170,6 +170,10 @@ pub enum ControllerError {
          Delete topics or settings that are not needed."
     )]
     ImageFull { bytes: usize, added: usize },
+    #[error("{QUOTA_ENTITIES_MAX} entities have quotas, which is the most. Use defaults, or delete some.")]
+    TooManyQuotas,
+    #[error("The throttling quota has been exceeded.")]
+    MutationQuota,
 }
 
 impl ControllerError {
@@ -192,6 +196,7 @@ impl ControllerError {
             E::Reassignment(error) => error.code(),
             E::Node(error) => error.code(),
             E::Acl(error) => error.code(),
+            E::MutationQuota => ErrorCode::ThrottlingQuotaExceeded,
             E::ElectionNotNeeded => ErrorCode::ElectionNotNeeded,
             E::PreferredLeaderNotAvailable => ErrorCode::PreferredLeaderNotAvailable,
             E::ProducerIdsExhausted => ErrorCode::UnknownServerError,
@@ -200,6 +205,7 @@ impl ControllerError {
             E::NoPartitions | E::NoIncrease { .. } => ErrorCode::InvalidPartitions,
             E::TooManyPartitions { .. }
             | E::TooManyItems { .. }
+            | E::TooManyQuotas
             | E::BatchTooLarge
             | E::TooFewDescriptors { .. }
             | E::InternalTopic { .. }

@@ -70,7 +70,14 @@ pub(super) fn upgrade(draft: &mut Draft<'_>, upgrade: &Upgrade) -> Result<Respon
 impl Request {
     /// The level from which on every controller knows this kind of request. Below it, the request must not be sent.
     pub fn level(&self) -> FeatureLevel {
-        if matches!(self, Request::ChangeUsers(_) | Request::CreateAcls { .. } | Request::DeleteAcls { .. }) {
+        if matches!(
+            self,
+            Request::ChangeUsers(_)
+                | Request::CreateAcls { .. }
+                | Request::DeleteAcls { .. }
+                | Request::AlterQuotas { .. }
+                | Request::Charged { .. }
+        ) {
             return FeatureLevel::SECURITY;
         }
         let is_first = matches!(

@@ -19,6 +19,7 @@ use super::topics::{CreatableTopic, PartitionsToCreate};
 use super::users::UserRequest;
 use crate::acl::Acl;
 use crate::metadata::{Endpoint, FeatureRange, FlushMode, PartitionEpoch, RequestId, State};
+use crate::quota::{Payer, QuotaChange};
 
 /// The most topics or resources that one request may name: its outcome is one record.
 pub const ITEMS_MAX: usize = 10_000;
@@ -96,6 +97,8 @@ impl Request {
             | Request::BeginShutdown { .. }
             | Request::ChangeNodes(_)
             | Request::SetDirectories { .. } => return true,
+            Request::Charged { request, .. } => return request.is_long(),
+            Request::AlterQuotas { changes, .. } => changes.len(),
             Request::CreateTopics { topics, .. } => {
                 topics.iter().map(|topic| topic.partitions.max(1) as usize).sum()
             }
@@ -217,6 +220,18 @@ pub enum Request {
     },
     DeleteTopics {
         ids: Vec<TopicId>,
+    },
+    /// One of the three requests above, from a client with a `controller_mutation_rate`.
+    Charged {
+        payer: Payer,
+        /// Whether the client knows THROTTLING_QUOTA_EXCEEDED.
+        is_strict: bool,
+        request: Box<Request>,
+    },
+    /// AlterClientQuotas (KIP-546).
+    AlterQuotas {
+        changes: Vec<QuotaChange>,
+        validate_only: bool,
     },
     /// IncrementalAlterConfigs and AlterConfigs.
     AlterConfigs {
@@ -343,6 +358,8 @@ pub enum Response {
     ProducerIds { first: ProducerId, count: i32 },
     /// The partition is in these epochs.
     PartitionChanged { leader_epoch: LeaderEpoch, partition_epoch: PartitionEpoch },
+    /// The response to [`Request::Charged`] if its client has to wait.
+    Throttled { delay_ms: u32, response: Box<Response> },
     /// Nothing was changed.
     Failed(Failure),
 }

@@ -14,9 +14,11 @@ mod error;
 mod internal;
 mod levels;
 mod message;
+mod mutations;
 mod nodes;
 mod placement;
 mod producer_ids;
+mod quotas;
 mod reassignment;
 mod replication;
 mod response;
@@ -49,6 +51,7 @@ pub use users::{check_user_name, CredentialError, UserChange, UserRequest};
 
 use crate::metadata::{ConfigLayers, ConfigMap, ConfigTable, Image, Known, Record, State};
 use draft::Draft;
+use mutations::{Meter, Mutations};
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use sessions::Sessions;
 
@@ -111,6 +114,7 @@ struct Lead {
     in_flight: VecDeque<InFlight>,
     sessions: Sessions,
     unclean: elections::UncleanElections,
+    mutations: Mutations,
 }
 
 #[derive(Debug)]
@@ -156,6 +160,7 @@ impl Controller {
             Event::Tick => {
                 if let Some(lead) = &mut self.lead {
                     lead.tick(&self.config, actions);
+                    lead.mutations.tick();
                     lead.elect_uncleanly(&self.config, actions);
                 }
             }
@@ -170,8 +175,9 @@ impl Controller {
     /// Begins a term. Completes elections that an earlier controller had only partly committed.
     fn elected(&mut self, term: u64, state: State, actions: &mut Vec<Action>) {
         let sessions = Sessions::new(state.image(), self.config.broker_session_timeout);
-        let unclean = Default::default();
-        let mut lead = Lead { term, state, next_batch: 0, in_flight: VecDeque::new(), sessions, unclean };
+        let (unclean, mutations) = (Default::default(), Mutations::new(&self.config.static_configs));
+        let mut lead =
+            Lead { term, state, next_batch: 0, in_flight: VecDeque::new(), sessions, unclean, mutations };
         lead.write(cluster::remove_ineligible, actions);
         lead.write(reassignment::complete_ready, actions);
         lead.dial_all(actions);
@@ -232,11 +238,12 @@ impl Lead {
             false => (&mut self.state, true),
         };
         let mut draft = Draft::new(state);
+        let mut meter = self.mutations.meter(draft.image(), &request);
         let decided = match request.items() {
             items if items > ITEMS_MAX => Err(ControllerError::TooManyItems { items }),
-            _ => decide(config, &mut draft, &mut self.sessions, capacity, request),
+            _ => decide(config, &mut draft, &mut self.sessions, &mut meter, capacity, request),
         };
-        let response = decided.unwrap_or_else(|error| Response::Failed(error.into()));
+        let response = meter.finish(decided.unwrap_or_else(|error| Response::Failed(error.into())));
         // The sender takes a rejection for final. So a copy that this one has overtaken must get the same.
         let may_have_overtaken = header.is_some_and(|header| header.is_retry);
         if !writes || (draft.is_empty() && !may_have_overtaken) {
@@ -312,10 +319,13 @@ impl Answer {
 }
 
 impl Request {
-    fn validate_only(&self) -> bool {
+    /// Whether the request is only checked, and changes nothing.
+    pub fn validate_only(&self) -> bool {
         match self {
+            Request::Charged { request, .. } => request.validate_only(),
             Request::CreateTopics { validate_only, .. }
             | Request::Upgrade(Upgrade { validate_only, .. })
+            | Request::AlterQuotas { validate_only, .. }
             | Request::CreatePartitions { validate_only, .. }
             | Request::AlterConfigs { validate_only, .. } => *validate_only,
             _ => false,
@@ -332,6 +342,8 @@ impl Request {
             Request::AlterConfigs { resources, .. } => resources.len(),
             Request::AssignDirectories { replicas, .. } => replicas.len(),
             Request::ElectLeaders { partitions, .. } => partitions.len(),
+            Request::Charged { request, .. } => request.items(),
+            Request::AlterQuotas { changes, .. } => changes.len(),
             Request::Reassign { moves, .. } => moves.len(),
             Request::CreateAcls { acls } | Request::DeleteAcls { acls } => acls.len(),
             _ => 1,
@@ -344,6 +356,7 @@ fn decide(
     config: &ControllerConfig,
     draft: &mut Draft<'_>,
     sessions: &mut Sessions,
+    meter: &mut Meter<'_>,
     capacity: Option<LogCapacity>,
     request: Request,
 ) -> Result<Response, ControllerError> {
@@ -362,13 +375,14 @@ fn decide(
             cluster::assign_directories(draft, node, broker_epoch, &replicas)
         }
         Request::CreateTopics { topics, protect_internal, .. } => {
-            let protect_internal = protect_internal && !config.change_internal_topics;
-            Ok(topics::create_topics(config, draft, capacity, &topics, protect_internal))
+            Ok(topics::create_topics(config, draft, meter, capacity, &topics, protect_internal))
         }
         Request::CreatePartitions { topics, .. } => {
-            Ok(topics::create_partitions(config, draft, capacity, &topics))
+            Ok(topics::create_partitions(config, draft, meter, capacity, &topics))
         }
-        Request::DeleteTopics { ids } => Ok(topics::delete_topics(config, draft, &ids)),
+        Request::DeleteTopics { ids } => Ok(topics::delete_topics(config, draft, meter, &ids)),
+        Request::Charged { request, .. } => decide(config, draft, sessions, meter, capacity, *request),
+        Request::AlterQuotas { changes, .. } => quotas::alter_quotas(draft, &changes),
         Request::AlterConfigs { resources, .. } => Ok(configs::alter_configs(config, draft, &resources)),
         Request::ChangeUsers(request) => users::decide(draft, request),
         Request::AllocateProducerIds { node, broker_epoch, count } => {

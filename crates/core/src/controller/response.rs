@@ -16,6 +16,9 @@ const OUTCOME_BYTES_MAX: usize = 1 << 20;
 struct ResponseFields {
     #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     kind: Option<Kind>,
+    /// Above 0 for [`Response::Throttled`].
+    #[prost(uint32, tag = "15")]
+    delay_ms: u32,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -104,7 +107,8 @@ impl Response {
     /// Encodes the response for [`Response::decode`] on any node. If it is too long, error messages and the settings of topics
     /// are dropped.
     pub fn encode(&self) -> Bytes {
-        let mut fields = ResponseFields { kind: Some(kind(self)) };
+        let delay_ms = if let Response::Throttled { delay_ms, .. } = self { *delay_ms } else { 0 };
+        let mut fields = ResponseFields { kind: Some(kind(self)), delay_ms };
         if fields.encoded_len() > OUTCOME_BYTES_MAX {
             if let Some(Kind::Topics(items) | Kind::Items(items)) = &mut fields.kind {
                 for item in &mut items.items {
@@ -119,8 +123,12 @@ impl Response {
     /// Decodes the output of [`Response::encode`]. A response of a newer build that this one cannot read becomes a failure with
     /// that reason.
     pub fn decode(bytes: &[u8]) -> Response {
-        let kind = ResponseFields::decode(bytes).ok().and_then(|fields| fields.kind);
-        kind.and_then(response).unwrap_or_else(|| {
+        let ResponseFields { kind, delay_ms } = ResponseFields::decode(bytes).unwrap_or_default();
+        let decoded = kind.and_then(response).map(|response| match delay_ms {
+            0 => response,
+            _ => Response::Throttled { delay_ms, response: Box::new(response) },
+        });
+        decoded.unwrap_or_else(|| {
             let message = "the request was carried out, and this node cannot read its outcome: upgrade it";
             Response::Failed(Failure { code: ErrorCode::UnknownServerError, message: message.to_owned() })
         })
@@ -154,6 +162,7 @@ fn kind(response: &Response) -> Kind {
             leader_epoch: leader_epoch.0,
             partition_epoch: partition_epoch.0,
         }),
+        Response::Throttled { response, .. } => kind(response),
         Response::Failed(failed) => Kind::Failed(failure(failed)),
     }
 }

@@ -10,6 +10,7 @@ use super::draft::Draft;
 use super::error::ControllerError;
 use super::internal::{protect_from_deletion, protect_from_expiry, protect_from_growth};
 use super::message::{CreatedTopic, Failure, LogCapacity, Response};
+use super::mutations::Meter;
 use super::nodes::NodeError;
 use super::placement::Placement;
 use super::ControllerConfig;
@@ -55,6 +56,7 @@ const METADATA_TOPIC: &str = "__cluster_metadata";
 pub(super) fn create_topics(
     config: &ControllerConfig,
     draft: &mut Draft<'_>,
+    meter: &mut Meter<'_>,
     capacity: Option<LogCapacity>,
     asked: &[CreatableTopic],
     protect_internal: bool,
@@ -67,10 +69,10 @@ pub(super) fn create_topics(
             return Err(ControllerError::TopicIdExists { id: topic.id });
         }
         let configs = settings.of(&topic.configs, &config.layers(draft.image()))?;
-        if protect_internal {
+        if protect_internal && !config.change_internal_topics {
             protect_from_expiry(&topic.name, &configs, &config.layers(draft.image()))?;
         }
-        create_topic(config, draft, &mut placement, capacity, topic, configs)
+        meter.charge(draft, |draft| create_topic(config, draft, &mut placement, capacity, topic, configs))
     };
     Response::Topics(asked.iter().map(create).map(|created| created.map_err(Failure::from)).collect())
 }
@@ -294,11 +296,12 @@ fn check_replicas(
 pub(super) fn create_partitions(
     config: &ControllerConfig,
     draft: &mut Draft<'_>,
+    meter: &mut Meter<'_>,
     capacity: Option<LogCapacity>,
     asked: &[PartitionsToCreate],
 ) -> Response {
     let mut placement = Placement::of(draft.image());
-    let grow = |asked| grow(config, draft, &mut placement, capacity, asked);
+    let grow = |asked| meter.charge(draft, |draft| grow(config, draft, &mut placement, capacity, asked));
     Response::Items(asked.iter().map(grow).map(|grown| grown.map_err(Failure::from)).collect())
 }
 
@@ -342,13 +345,18 @@ fn grow(
 }
 
 /// Deletes each topic that can be deleted.
-pub(super) fn delete_topics(config: &ControllerConfig, draft: &mut Draft<'_>, ids: &[TopicId]) -> Response {
+pub(super) fn delete_topics(
+    config: &ControllerConfig,
+    draft: &mut Draft<'_>,
+    meter: &mut Meter<'_>,
+    ids: &[TopicId],
+) -> Response {
     let delete = |id: &TopicId| {
         let topic = draft.image().topic(*id).ok_or(ControllerError::UnknownTopicId { id: *id })?;
         if !config.change_internal_topics {
             protect_from_deletion(topic)?;
         }
-        draft.write(&[Record::RemoveTopic { id: *id }])
+        meter.charge(draft, |draft| draft.write(&[Record::RemoveTopic { id: *id }]))
     };
     Response::Items(ids.iter().map(delete).map(|deleted| deleted.map_err(Failure::from)).collect())
 }

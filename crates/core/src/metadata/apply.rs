@@ -12,6 +12,7 @@ use super::image::{Image, Topic};
 use super::partition::{Partition, PartitionChange};
 use super::record::{ConfigResource, Record};
 use super::size;
+use crate::quota::{Entity, Rates};
 
 /// A record that the image contradicts.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -65,6 +66,7 @@ impl Image {
             Record::Credential { id, credential } => self.set_credential(id, credential),
             Record::RemoveCredential { user, mechanism } => self.remove_credential(user, *mechanism),
             Record::CredentialCount { created } => self.count_credentials(*created),
+            Record::ClientQuota { entity, rates } => self.set_quotas(entity, *rates),
             Record::ProducerIds { next, .. } if *next < self.next_producer_id => {
                 Err("producer ids are given out twice")
             }
@@ -169,6 +171,13 @@ impl Image {
         let before = partition.directory_on(node);
         *partition = Arc::new(partition.moved_to(node, directory).ok_or("there is no such replica")?);
         self.count_in_directories(before.map(|before| (before, -1)).into_iter().chain([(directory, 1)]));
+        Ok(())
+    }
+
+    fn set_quotas(&mut self, entity: &Entity, rates: Rates) -> Result<(), &'static str> {
+        let before = self.quotas.set(entity, rates);
+        let size = |rates: Rates| if rates.is_empty() { 0 } else { size::quota(entity) };
+        self.resized(size(before), size(rates));
         Ok(())
     }
 

@@ -19,6 +19,7 @@ use super::partition::Partition;
 use super::size;
 use super::users::Users;
 use crate::acl::Acls;
+use crate::quota::Quotas;
 
 /// A topic.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -94,6 +95,7 @@ pub struct Image {
     pub(super) broker_configs: OrdMap<NodeId, Arc<ConfigMap>>,
     pub(super) cluster_configs: Arc<ConfigMap>,
     pub(super) users: Users,
+    pub(super) quotas: Quotas,
     pub(super) next_producer_id: ProducerId,
     pub(super) node_changes: Arc<NodeChanges>,
     pub(super) acls: Arc<Acls>,
@@ -264,6 +266,11 @@ impl Image {
         &self.cluster_configs
     }
 
+    /// The client quotas.
+    pub fn quotas(&self) -> &Quotas {
+        &self.quotas
+    }
+
     /// The newest epoch that a registration was given.
     pub(crate) fn last_broker_epoch(&self) -> BrokerEpoch {
         self.last_broker_epoch
@@ -293,6 +300,7 @@ impl Image {
         self.bytes = brokers + topics + of_brokers + size::configs(&self.cluster_configs);
         self.bytes += self.users.bytes();
         self.bytes += self.acls.iter().map(|acl| acl.bytes()).sum::<usize>();
+        self.bytes += self.quotas.iter().map(|(entity, _)| size::quota(entity)).sum::<usize>();
         self.replicas = OrdMap::new();
         self.in_directories = OrdMap::new();
         self.partition_totals = PartitionTotals::default();

@@ -45,7 +45,8 @@ pub(crate) use record::put_record;
 pub use record::{Batch, ConfigResource, Record, RecordError, RequestId};
 pub(crate) use request_window::Known;
 pub(crate) use size::{
-    new_topic as size_of_topic, partition_of as size_of_partition, setting as size_of_setting,
+    new_topic as size_of_topic, partition_of as size_of_partition, quota as size_of_quota,
+    setting as size_of_setting,
 };
 pub use snapshot::{Chunks, Restore, RestoreError};
 pub use state::State;

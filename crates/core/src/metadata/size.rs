@@ -5,6 +5,7 @@ use super::broker::Broker;
 use super::config_def::ConfigMap;
 use super::image::Topic;
 use super::partition::Partition;
+use crate::quota::Entity;
 
 /// The fixed part of a topic or a broker: ids, epochs, lengths.
 const ENTRY: usize = 64;
@@ -45,6 +46,11 @@ pub(super) fn broker(broker: &Broker) -> usize {
     let addresses =
         broker.replication.iter().chain(&broker.rpc).map(|endpoint| ADDRESS + endpoint.host.len());
     ENTRY + 18 * broker.directories.len() + listeners.chain(addresses).sum::<usize>() + rack
+}
+
+/// An entity with any client quotas.
+pub(crate) fn quota(entity: &Entity) -> usize {
+    ENTRY + entity.parts().filter_map(|(_, name)| name).map(str::len).sum::<usize>()
 }
 
 pub(super) fn configs(configs: &ConfigMap) -> usize {

@@ -108,6 +108,7 @@ fn records_of(state: State) -> impl Iterator<Item = Record> + Send {
         .into_iter()
         .flat_map(|(node, configs)| settings(ConfigResource::Broker(node), configs))
         .chain(settings(ConfigResource::ClusterDefault, image.cluster_configs.clone()));
+    let quotas = image.quotas.clone().into_entries();
     std::iter::once(header)
         .chain(cluster)
         .chain([level, producer_ids])
@@ -117,6 +118,7 @@ fn records_of(state: State) -> impl Iterator<Item = Record> + Send {
         .chain(acls)
         .chain(topics.into_iter().flat_map(records_of_topic))
         .chain(of_brokers)
+        .chain(quotas.map(|(entity, rates)| Record::ClientQuota { entity, rates }))
         .chain(requests.into_iter().flat_map(|(node, window)| outcomes(node, window)))
 }
 

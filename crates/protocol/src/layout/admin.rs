@@ -15,6 +15,7 @@ pub(super) static TABLE: &[(ApiKey, &[Field])] = &[
     (ApiKey::AlterPartitionReassignments, ALTER_PARTITION_REASSIGNMENTS),
     (ApiKey::ListPartitionReassignments, LIST_PARTITION_REASSIGNMENTS),
     (ApiKey::DescribeClientQuotas, DESCRIBE_CLIENT_QUOTAS),
+    (ApiKey::AlterClientQuotas, ALTER_CLIENT_QUOTAS),
     (ApiKey::DescribeUserScramCredentials, DESCRIBE_USER_SCRAM_CREDENTIALS),
     (ApiKey::AlterUserScramCredentials, ALTER_USER_SCRAM_CREDENTIALS),
     (ApiKey::DescribeQuorum, DESCRIBE_QUORUM),
@@ -95,6 +96,14 @@ static DESCRIBE_CLIENT_QUOTAS: &[Field] = &[
         STR, // match
     ]),
     BOOL, // strict
+];
+
+static ALTER_CLIENT_QUOTAS: &[Field] = &[
+    structs(&[
+        structs(&[STR, STR]),       // entity: entity_type, entity_name
+        structs(&[STR, I64, BOOL]), // ops: key, value (a double), remove
+    ]),
+    BOOL, // validate_only
 ];
 
 static DESCRIBE_USER_SCRAM_CREDENTIALS: &[Field] = &[

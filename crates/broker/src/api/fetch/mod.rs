@@ -38,6 +38,7 @@ use self::{
     collect::{reported_state, Collector},
     legacy::Converter,
     racks::{reads_followers, Rack},
+    read::record_bytes,
     sessions::{lock, FetchSession},
     subscription::{PartitionKey, PartitionRequest, Subscriptions},
 };
@@ -82,9 +83,17 @@ pub(super) async fn handle(
     let converter = Converter::of(call.version, budgets);
     let rack = Rack::of(&request, &call.client.listener, config);
     let (replicas, client, access) = (replicas.clone(), call.client.clone(), call.access.clone());
+    let quota = call.quota.clone();
     // The session is read here and not on arrival: a connection makes its responses one after another, so two requests of
     // one session never change it at the same time.
     Reply::Pending(Box::pin(async move {
+        let limits = match quota {
+            None => limits,
+            Some(account) => match Box::pin(account.fetch_share()).await {
+                Some(bytes) => limits.within_quota(bytes),
+                None => return encode(responder, FetchResponse::default()),
+            },
+        };
         match active_session(&replicas, responder.version, &client, &request).await {
             Ok(active) => {
                 let active = ActiveSession { rack, access, ..active };
@@ -111,6 +120,19 @@ struct Limits {
     max_bytes: u64,
     /// Whether each partition yields a batch that exceeds its limit, not only the first one with records.
     batch_of_each: bool,
+}
+
+impl Limits {
+    /// For a Fetch that may have waited for its quota, and should read at most `bytes`. It still gets a first batch of any size.
+    fn within_quota(self, bytes: u64) -> Limits {
+        let deadline = self.deadline.max(clock::now());
+        Limits {
+            deadline,
+            min_bytes: self.min_bytes.min(bytes),
+            max_bytes: self.max_bytes.min(bytes),
+            ..self
+        }
+    }
 }
 
 /// The session that a request reads. A request without one gets a temporary session with its own partitions.
@@ -294,6 +316,7 @@ fn respond(
     let mut session = lock(&active.session);
     for (slot, (key, mut read)) in collector.partitions {
         session.subscriptions.set_reported(slot, reported_state(&read));
+        session.subscriptions.count_fetched(slot, record_bytes(&read));
         leaders.extend(read.current_leader.map(|(node, _)| node));
         if read.error.is_some() {
             replicas.metrics.fetch_failed();

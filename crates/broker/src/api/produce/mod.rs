@@ -280,11 +280,15 @@ impl Appender<'_> {
         let validated = if compressed && self.config.producers.trust_compressed_batches {
             rules.trust(batch, now)
         } else {
-            let records = batch.clone();
-            let validating = self
-                .budgets
-                .decoding()
-                .run(&batch, move |limit| rules.validate(&records, now, record_errors_max, limit));
+            let (records, quota) = (batch.clone(), self.call.quota.clone());
+            let validating = self.budgets.decoding().run(&batch, move |limit| {
+                let validate = || rules.validate(&records, now, record_errors_max, limit);
+                match &quota {
+                    // This limit is that of a thread for blocking work, whose time is not in the polls of the handler.
+                    Some(account) if limit == CLIENT_BUFFER_MAX => account.measure(validate),
+                    _ => validate(),
+                }
+            });
             let validated = clock::timeout_at(self.deadline + GRACE, validating).await;
             let validated = validated.map_err(|_| ErrorCode::RequestTimedOut)?;
             validated.unwrap_or(Err(Invalid::Batch(BatchError::Oversized(CLIENT_BUFFER_MAX))))

@@ -6,7 +6,9 @@ mod cleaner;
 mod groups;
 mod keys;
 mod log;
+mod monitoring;
 mod quorum;
+mod quotas;
 mod sasl;
 mod throttles;
 mod tls;
@@ -365,6 +367,8 @@ const AREAS: &[&[ConfigDef]] = &[
     &SESSIONS,
     &REPLICATION,
     &throttles::RATES,
+    &quotas::WINDOWS,
+    &monitoring::METRICS,
     &LISTENERS,
     &NETWORK,
     &acl::AUTHORIZER,

@@ -233,17 +233,13 @@ const QUORUM: UnsupportedGroup = UnsupportedGroup {
 };
 
 const QUOTAS: UnsupportedGroup = UnsupportedGroup {
-    reason: "Norn has no quotas yet",
+    reason: "Norn limits connections by max.connections, max.connections.per.ip and quotas of addresses, and replication without windows",
     is_error: false,
     names: &[
         ("alter.log.dirs.replication.quota.window.num", Int, Some("11")),
         ("alter.log.dirs.replication.quota.window.size.seconds", Int, Some("1")),
-        ("controller.quota.window.num", Int, Some("11")),
-        ("controller.quota.window.size.seconds", Int, Some("1")),
         ("max.connection.creation.rate", Int, Some("2147483647")),
         ("max.connections.per.ip.overrides", String, Some("")),
-        ("quota.window.num", Int, Some("11")),
-        ("quota.window.size.seconds", Int, Some("1")),
         ("replication.quota.window.num", Int, Some("11")),
         ("replication.quota.window.size.seconds", Int, Some("1")),
     ],

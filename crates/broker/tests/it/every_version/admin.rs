@@ -160,6 +160,11 @@ async fn acls(run: &mut Run) {
 }
 
 async fn nothing_there(run: &mut Run) {
+    for version in versions_of(ApiKey::AlterClientQuotas) {
+        let request = AlterClientQuotasRequest::default().with_entries(vec![Default::default()]);
+        let rejected = run.ask(version, "no entity", request).await.unwrap();
+        assert_eq!(rejected.entries[0].error_code, INVALID_REQUEST, "version {version}");
+    }
     for version in versions_of(ApiKey::DescribeClientQuotas) {
         let empty = run.ask(version, "empty", DescribeClientQuotasRequest::default()).await.unwrap();
         assert_eq!((empty.error_code, empty.entries), (0, Some(vec![])), "version {version}");

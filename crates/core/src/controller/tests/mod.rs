@@ -14,6 +14,7 @@ mod invariants;
 mod levels;
 mod model_of_names;
 mod placement;
+mod quotas;
 mod random_requests;
 mod reassignment;
 mod replication;

@@ -39,6 +39,8 @@ fn any_response() -> impl Strategy<Value = Response> {
             leader_epoch: LeaderEpoch(leader),
             partition_epoch: PartitionEpoch(partition),
         }),
+        (1..u32::MAX)
+            .prop_map(|delay_ms| Response::Throttled { delay_ms, response: Box::new(Response::Done) }),
         any_failure().prop_map(Response::Failed),
     ]
 }

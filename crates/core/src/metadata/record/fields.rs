@@ -11,6 +11,7 @@ use super::acl_fields::AclFields;
 use super::encoding::{put_fields, take_fields};
 use super::node_fields::{NodeChangesFields, UnregisterBrokerFields};
 use super::partition_fields::{PartitionFields, PartitionReplicasFields};
+use super::quota_fields::ClientQuotaFields;
 use super::user_fields::{CredentialCountFields, CredentialFields, RemoveCredentialFields};
 use super::values::{
     ascending, bytes, endpoint, endpoint_fields, endpoints, epoch, listener_fields, number, topic, uuid,
@@ -68,6 +69,7 @@ kinds! {
     60, 1, "UserScramCredentialRecord" => CredentialFields for Record::Credential { .. },
     61, 1, "RemoveUserScramCredentialRecord" => RemoveCredentialFields for Record::RemoveCredential { .. },
     62, 1, "UserScramCredentialCountRecord" => CredentialCountFields for Record::CredentialCount { .. },
+    70, 1, "ClientQuotaRecord" => ClientQuotaFields for Record::ClientQuota { .. },
     100, 1, "SnapshotHeaderRecord" => SnapshotHeaderFields for Record::SnapshotHeader { .. },
     101, 1, "SnapshotFooterRecord" => SnapshotFooterFields for Record::SnapshotFooter { .. },
 }

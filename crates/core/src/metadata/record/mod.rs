@@ -9,6 +9,7 @@ mod encoding;
 mod fields;
 mod node_fields;
 mod partition_fields;
+mod quota_fields;
 mod user_fields;
 mod values;
 
@@ -23,6 +24,7 @@ use super::node_changes::NodeChanges;
 use super::partition::{Partition, PartitionChange};
 use super::users::{CredentialId, ScramCredential, ScramMechanism};
 use crate::acl::Acl;
+use crate::quota::{Entity, Rates};
 
 pub(crate) use encoding::put_record;
 pub(super) use encoding::records;
@@ -69,6 +71,8 @@ pub enum Record {
     RemoveCredential { user: String, mechanism: ScramMechanism },
     /// The cluster has had so many credentials. It tells of the deleted ones, which a snapshot lacks.
     CredentialCount { created: u64 },
+    /// An entity has these client quotas, and no others.
+    ClientQuota { entity: Entity, rates: Rates },
     /// Producer ids below `next` belong to brokers; the newest block to this one.
     ProducerIds { node: NodeId, broker_epoch: BrokerEpoch, next: ProducerId },
     /// A request was carried out by the batch that ends with this record, and has this encoded

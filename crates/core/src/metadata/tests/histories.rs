@@ -163,10 +163,28 @@ pub(super) fn any_record() -> impl Strategy<Value = Record> {
         5 => any_config(),
         1 => ids,
         4 => any_outcome(),
+        3 => any_quota(),
         1 => Just(Record::NoOp),
         1 => header,
         1 => any::<u64>().prop_map(|records| Record::SnapshotFooter { records }),
     ]
+}
+
+fn any_quota() -> impl Strategy<Value = Record> {
+    use crate::quota::{Entity, Name, QuotaKind, Rate, Rates};
+    let name = || prop::option::of("[ab]?").prop_map(|name| Name::of(name.as_deref()));
+    let entity = prop_oneof![
+        name().prop_map(Entity::User),
+        name().prop_map(Entity::Client),
+        name().prop_map(Entity::Ip),
+        (name(), name()).prop_map(|(user, client)| Entity::UserClient(user, client)),
+    ];
+    let rate = (prop::sample::select(QuotaKind::ALL.to_vec()), any::<f64>());
+    (entity, prop::collection::vec(rate, 0..4)).prop_map(|(entity, values)| {
+        let mut rates = Rates::default();
+        values.into_iter().for_each(|(kind, value)| rates.set(kind, Rate::new(value)));
+        Record::ClientQuota { entity, rates }
+    })
 }
 
 /// The states along a log of those of `records` that the image allows.

@@ -1,0 +1,102 @@
+//! AlterClientQuotas (key 49). All valid entries of a request are one request to the controller.
+
+use kafka_protocol::messages::{
+    alter_client_quotas_request::EntryData,
+    alter_client_quotas_response::{self as response, EntityData},
+    AlterClientQuotasRequest, AlterClientQuotasResponse,
+};
+use norn_core::{
+    controller::{Failure, Request},
+    metadata::FeatureLevel,
+    quota::{QuotaChange, QuotaError},
+};
+use norn_env::clock::Instant;
+
+use super::{
+    item_results::{duplicates, ItemResults},
+    strings::str_bytes,
+    Call, Yielder, REQUEST_TIMEOUT,
+};
+use crate::{
+    controller::{Controller, RequestError},
+    security::audit::Audit,
+    server::Reply,
+};
+
+pub(super) async fn handle(
+    call: Call,
+    request: AlterClientQuotasRequest,
+    controller: &Controller,
+    audit: &Audit,
+) -> Reply {
+    let (mut parsed, mut yielder) = (Vec::with_capacity(request.entries.len()), Yielder::default());
+    for entry in &request.entries {
+        yielder.tick().await;
+        parsed.push(parse(entry));
+    }
+    let repeated = duplicates(parsed.iter().flatten().map(|change| change.entity.clone()));
+    for change in &mut parsed {
+        if let Some(entity) = change.as_ref().ok().and_then(|change| repeated.get(&change.entity)) {
+            *change = Err(QuotaError::DuplicateEntity(entity.clone()));
+        }
+    }
+    let changes = parsed.iter().flatten().cloned().collect();
+    let altered = alter(controller, changes, request.validate_only, call.received + REQUEST_TIMEOUT).await;
+    let mut results = altered.unwrap_or_else(|error| ItemResults::AllFailed(error.into()));
+    let mut entries = Vec::with_capacity(parsed.len());
+    for (entry, change) in request.entries.iter().zip(parsed) {
+        yielder.tick().await;
+        let failure = match change {
+            Err(error) => Some(Failure { code: error.code(), message: error.to_string() }),
+            Ok(change) => {
+                let failure = results.next().err();
+                if !request.validate_only {
+                    call.audit_change(audit, failure.as_ref(), &described(&change));
+                }
+                failure
+            }
+        };
+        entries.push(entry_response(entry, failure));
+    }
+    call.ready(&AlterClientQuotasResponse::default().with_entries(entries))
+}
+
+fn parse(entry: &EntryData) -> Result<QuotaChange, QuotaError> {
+    let entity = entry.entity.iter().map(|part| (part.entity_type.as_str(), part.entity_name.as_deref()));
+    QuotaChange::parse(entity, entry.ops.iter().map(|op| (op.key.as_str(), (!op.remove).then_some(op.value))))
+}
+
+async fn alter(
+    controller: &Controller,
+    changes: Vec<QuotaChange>,
+    validate_only: bool,
+    deadline: Instant,
+) -> Result<ItemResults<()>, RequestError> {
+    if changes.is_empty() {
+        return Ok(ItemResults::Each(vec![].into_iter()));
+    }
+    let image = controller.current_image(deadline).await?;
+    image.require_level(FeatureLevel::SECURITY, "Changing quotas").map_err(Failure::from)?;
+    Ok(ItemResults::from(controller.request(Request::AlterQuotas { changes, validate_only }, deadline).await))
+}
+
+/// For the audit log.
+fn described(change: &QuotaChange) -> String {
+    let edits = change.edits.iter().map(|(kind, rate)| match rate {
+        Some(rate) => format!("{}={rate:?}", kind.key()),
+        None => format!("no {}", kind.key()),
+    });
+    format!("set the quotas {} for {}", edits.collect::<Vec<_>>().join(", "), change.entity)
+}
+
+fn entry_response(entry: &EntryData, failure: Option<Failure>) -> response::EntryData {
+    let entity = entry.entity.iter().map(|part| {
+        EntityData::default()
+            .with_entity_type(part.entity_type.clone())
+            .with_entity_name(part.entity_name.clone())
+    });
+    response::EntryData::default()
+        .with_entity(entity.collect())
+        .with_error_code(failure.as_ref().map_or(0, |failure| failure.code.code()))
+        .with_error_message(failure.map(|failure| str_bytes(&failure.message)))
+}

@@ -1,0 +1,160 @@
+//! Charges one request of a client with quotas, and keeps the throttle time for its response.
+
+use std::{
+    future::{poll_fn, Future},
+    pin::pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use norn_core::{
+    controller::{LogCapacity, Request, Response},
+    quota::{Balance, QuotaKind},
+};
+use norn_env::clock::{self, Duration, Instant};
+use norn_protocol::{request::RequestHead, ApiKey};
+
+use super::{
+    broker::Quotas,
+    throttle::{Limits, Throttle},
+};
+use crate::controller::{Controller, RequestError};
+
+/// Cheap to clone. The handler and its pending response share it.
+#[derive(Clone)]
+pub(crate) struct Account(Arc<Inner>);
+
+struct Inner {
+    quotas: Arc<Quotas>,
+    throttle: Arc<Throttle>,
+    limits: Arc<Limits>,
+    key: ApiKey,
+    version: i16,
+    dues: Mutex<Dues>,
+}
+
+#[derive(Default)]
+struct Dues {
+    /// Time on threads that is not charged yet.
+    busy: Duration,
+    /// When all debts of this request are paid.
+    paid_at: Option<Instant>,
+}
+
+impl Account {
+    /// `None` if no quota applies, or if the request was not [paced](Quotas::pace), as those before a login are not.
+    pub fn open(
+        quotas: &Arc<Quotas>,
+        throttle: &Arc<Throttle>,
+        user: &str,
+        key: ApiKey,
+        head: &RequestHead,
+    ) -> Option<Account> {
+        let paced = throttle.take_paced()?;
+        let limits = Some(quotas.limits(throttle, user, head)).filter(|limits| !limits.is_empty())?;
+        let dues = Mutex::new(Dues { busy: Duration::ZERO, paid_at: paced.paid_at });
+        let (quotas, throttle, version) = (quotas.clone(), throttle.clone(), head.version);
+        let account = Account(Arc::new(Inner { quotas, throttle, limits, key, version, dues }));
+        if key == ApiKey::Produce && paced.paid_at.is_none() {
+            account.charge_bytes(QuotaKind::Produce, paced.len as u64);
+        }
+        Some(account)
+    }
+
+    fn dues(&self) -> MutexGuard<'_, Dues> {
+        self.0.dues.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// `None` if the client has no such quota.
+    fn charge(&self, kind: QuotaKind, tokens: f64) -> Option<Balance> {
+        let Inner { quotas, limits, .. } = &*self.0;
+        Some(quotas.charge(limits.get(kind)?, &limits.payer.user, tokens))
+    }
+
+    fn pause(&self, kind: QuotaKind, delay: Duration) {
+        let until = self.0.quotas.pause(&self.0.throttle, kind, delay);
+        let mut dues = self.dues();
+        dues.paid_at = dues.paid_at.max(Some(until));
+    }
+
+    /// For the response.
+    pub fn throttle_time_ms(&self) -> i32 {
+        let left =
+            self.dues().paid_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(clock::now()));
+        i32::try_from(left.as_micros().div_ceil(1000)).unwrap_or(i32::MAX)
+    }
+
+    pub fn charge_bytes(&self, kind: QuotaKind, bytes: u64) {
+        if let Some(balance) = self.charge(kind, bytes as f64) {
+            self.pause(kind, balance.delay());
+        }
+    }
+
+    /// Runs `work`, and notes its time for [`charge_time`](Self::charge_time).
+    pub fn measure<T>(&self, work: impl FnOnce() -> T) -> T {
+        if self.0.limits.get(QuotaKind::Request).is_none() {
+            return work();
+        }
+        let (done, busy) = clock::busy(work);
+        self.dues().busy += busy;
+        done
+    }
+
+    /// Awaits `future`, and notes the time of its polls. Its waits are free.
+    pub async fn measure_polls<F: Future>(&self, future: F) -> F::Output {
+        let mut future = pin!(future);
+        poll_fn(|cx| self.measure(|| future.as_mut().poll(cx))).await
+    }
+
+    /// Charges the time that was noted. As in Kafka the pause is at most a window, so that a client's heartbeats still arrive.
+    pub fn charge_time(&self) {
+        let busy = std::mem::take(&mut self.dues().busy);
+        if let Some(balance) = self.charge(QuotaKind::Request, busy.as_secs_f64()) {
+            self.pause(QuotaKind::Request, balance.delay().min(self.0.quotas.window));
+        }
+    }
+
+    /// Waits until a Fetch may read, since it may have arrived before the response that paused its connection. Returns how many
+    /// bytes it should read. `None` if it gets no records: a new connection would otherwise be a way around the debt. The next
+    /// Fetch has waited, so it gets records whatever other connections have taken.
+    pub async fn fetch_share(&self) -> Option<u64> {
+        self.0.quotas.wait_out_pause(&self.0.throttle).await;
+        let Some(balance) = self.charge(QuotaKind::Fetch, 0.0) else { return Some(u64::MAX) };
+        let must_wait = self.0.throttle.is_first_fetch() && !balance.delay().is_zero();
+        (!must_wait).then(|| balance.share())
+    }
+
+    /// Whether the client can be refused with THROTTLING_QUOTA_EXCEEDED. One that creates a topic through Metadata asks again.
+    fn is_strict(&self) -> bool {
+        match self.0.key {
+            ApiKey::CreateTopics => self.0.version >= 6,
+            ApiKey::CreatePartitions => self.0.version >= 3,
+            ApiKey::DeleteTopics => self.0.version >= 5,
+            _ => true,
+        }
+    }
+}
+
+/// Sends a request that creates or deletes partitions to the controller, which charges them to the client of `account`.
+pub(crate) async fn mutate(
+    account: Option<&Account>,
+    controller: &Controller,
+    capacity: Option<LogCapacity>,
+    request: Request,
+    deadline: Instant,
+) -> Result<Response, RequestError> {
+    let account =
+        account.filter(|it| it.0.limits.get(QuotaKind::Mutation).is_some() && !request.validate_only());
+    let Some(account) = account else { return controller.request_with(capacity, request, deadline).await };
+    let (payer, is_strict) = (account.0.limits.payer.clone(), account.is_strict());
+    let charged = Request::Charged { payer, is_strict, request: Box::new(request) };
+    let (delay_ms, response) = match controller.request_with(capacity, charged, deadline).await? {
+        Response::Throttled { delay_ms, response } => (delay_ms, *response),
+        response => return Ok(response),
+    };
+    match account.0.key {
+        // The connection may also carry records for other topics.
+        ApiKey::Metadata => account.0.quotas.metrics.throttled(QuotaKind::Mutation, Duration::ZERO),
+        _ => account.pause(QuotaKind::Mutation, Duration::from_millis(delay_ms.into())),
+    }
+    Ok(response)
+}

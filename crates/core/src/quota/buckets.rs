@@ -1,0 +1,175 @@
+//! Token buckets that may go into debt. A request is never refused for its size: its client waits until the debt is paid.
+//!
+//! Kafka measures a rate in samples, and forgets what a client exceeded once a sample expires. A bucket forgets nothing, so the
+//! rate holds over any longer time.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::limit::Limit;
+use super::rates::QuotaKind;
+use crate::metadata::ConfigMap;
+
+/// Clients choose their ids. Beyond so many buckets, new client ids of a user share one. Beyond twice as many, new users do too.
+const BUCKETS_MAX: usize = 10_000;
+
+/// The least time between two searches for buckets that can be dropped.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The largest debt. It bounds the time for which a connection is paused.
+const DEBT_MAX: Duration = Duration::from_secs(3600);
+
+/// A Fetch may always read this part of a window's tokens, so that a throttled consumer needs few requests.
+const SHARE_MIN: f64 = 0.1;
+
+/// `quota.window.size.seconds` and `quota.window.num`, or those of the controller.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Window {
+    pub size: Duration,
+    /// A bucket saves the tokens of so many windows.
+    pub count: u32,
+}
+
+/// The windows of all kinds of quotas.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Windows {
+    pub client: Window,
+    pub controller: Window,
+}
+
+impl Windows {
+    /// From a node's settings, with Kafka's defaults.
+    pub fn of(settings: &ConfigMap) -> Windows {
+        let number = |name: String| settings.get(&name).and_then(|value| value.trim().parse::<u32>().ok());
+        let window = |prefix: &str| Window {
+            size: Duration::from_secs(number(format!("{prefix}.size.seconds")).unwrap_or(1).into()),
+            count: number(format!("{prefix}.num")).unwrap_or(11),
+        };
+        Windows { client: window("quota.window"), controller: window("controller.quota.window") }
+    }
+
+    fn terms(&self, kind: QuotaKind) -> Terms {
+        let window = if kind == QuotaKind::Mutation { self.controller } else { self.client };
+        let size = window.size.as_secs_f64();
+        let (savings_max, debt_max) = (size * f64::from(window.count), DEBT_MAX.as_secs_f64());
+        match kind {
+            // A small start, since a client that only sends is mostly measured from its first byte.
+            QuotaKind::Produce | QuotaKind::Fetch => Terms { size, start: size / 2.0, savings_max, debt_max },
+            // Its pauses are short, so a larger debt would punish a client long after it has slowed down.
+            QuotaKind::Request => {
+                Terms { size, start: size, savings_max, debt_max: savings_max.min(debt_max) }
+            }
+            QuotaKind::Mutation => Terms { size, start: savings_max, savings_max, debt_max },
+            QuotaKind::Connection => Terms { size, start: size, savings_max, debt_max },
+        }
+    }
+}
+
+/// The bounds of a bucket, in seconds of its rate.
+struct Terms {
+    size: f64,
+    start: f64,
+    savings_max: f64,
+    debt_max: f64,
+}
+
+/// Counts its tokens in seconds of its rate, so that no rate overflows it.
+#[derive(Clone, Copy, Debug)]
+struct Bucket {
+    /// Negative in debt.
+    seconds: f64,
+    at: Duration,
+}
+
+impl Bucket {
+    fn refill(&mut self, terms: &Terms, now: Duration) {
+        self.seconds = (self.seconds + now.saturating_sub(self.at).as_secs_f64()).min(terms.savings_max);
+        self.at = self.at.max(now);
+    }
+}
+
+/// What a bucket holds at one moment.
+#[derive(Clone, Copy, Debug)]
+pub struct Balance {
+    seconds: f64,
+    window_seconds: f64,
+    per_second: f64,
+}
+
+impl Balance {
+    /// The time until the debt is paid, in whole milliseconds. Less is carried over to the next request.
+    pub fn delay(&self) -> Duration {
+        Duration::from_millis((-self.seconds * 1000.0).max(0.0) as u64)
+    }
+
+    /// The tokens that one request should take: the savings, but between a tenth of a window and a whole one. Never 0.
+    pub fn share(&self) -> u64 {
+        let seconds = self.seconds.clamp(self.window_seconds * SHARE_MIN, self.window_seconds);
+        ((seconds * self.per_second) as u64).max(1)
+    }
+}
+
+/// The buckets of one node. Times count from any fixed moment.
+#[derive(Debug)]
+pub struct Buckets {
+    windows: Windows,
+    buckets: BTreeMap<Limit, Bucket>,
+    len_max: usize,
+    next_sweep: Duration,
+}
+
+impl Buckets {
+    pub fn new(windows: Windows) -> Buckets {
+        Buckets::bounded(windows, BUCKETS_MAX)
+    }
+
+    pub(super) fn bounded(windows: Windows, len_max: usize) -> Buckets {
+        Buckets { windows, buckets: BTreeMap::new(), len_max, next_sweep: Duration::ZERO }
+    }
+
+    pub fn count(&self) -> usize {
+        self.buckets.len()
+    }
+
+    /// As [`charge`](Self::charge), without taking anything.
+    pub fn balance(&mut self, limit: &Limit, user: &str, now: Duration) -> Balance {
+        self.charge(limit, user, 0.0, now)
+    }
+
+    /// Takes tokens, and returns what is left. `user` decides with whom the client shares a bucket if there are too many.
+    pub fn charge(&mut self, limit: &Limit, user: &str, tokens: f64, now: Duration) -> Balance {
+        let (terms, per_second) = (self.windows.terms(limit.kind), limit.per_second().max(f64::MIN_POSITIVE));
+        let take = |bucket: &mut Bucket| {
+            bucket.refill(&terms, now);
+            bucket.seconds = (bucket.seconds - tokens / per_second).max(-terms.debt_max);
+            Balance { seconds: bucket.seconds, window_seconds: terms.size, per_second }
+        };
+        if let Some(bucket) = self.buckets.get_mut(limit) {
+            return take(bucket);
+        }
+        let key = self.key_for_new(limit, user, now);
+        take(self.buckets.entry(key).or_insert(Bucket { seconds: terms.start, at: now }))
+    }
+
+    /// The bucket for a limit that has none of its own yet.
+    fn key_for_new(&mut self, limit: &Limit, user: &str, now: Duration) -> Limit {
+        if self.buckets.len() >= self.len_max && now >= self.next_sweep {
+            self.next_sweep = now + SWEEP_INTERVAL;
+            let windows = self.windows;
+            // Nobody gains by the loss of a full bucket.
+            self.buckets.retain(|limit, bucket| {
+                let terms = windows.terms(limit.kind);
+                bucket.refill(&terms, now);
+                bucket.seconds < terms.savings_max
+            });
+        }
+        if self.buckets.len() < self.len_max {
+            return limit.clone();
+        }
+        let of_user = Limit::new(limit.kind, limit.rate, limit.owner.as_deref().or(Some(user)), None);
+        match self.buckets.len() < 2 * self.len_max || self.buckets.contains_key(&of_user) {
+            true => of_user,
+            false => Limit::new(limit.kind, limit.rate, None, None),
+        }
+    }
+}

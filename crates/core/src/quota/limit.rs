@@ -1,0 +1,43 @@
+//! A quota as it applies to one client.
+
+use serde::{Deserialize, Serialize};
+
+use super::rates::{QuotaKind, Rate};
+
+/// Client ids that are equal in so many bytes share a bucket. This bounds the memory of a bucket.
+const CLIENT_ID_BYTES_MAX: usize = 255;
+
+/// The client that a request is charged to.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Payer {
+    /// The name of its principal, without the type.
+    pub user: String,
+    /// Empty if the request has none.
+    pub client_id: String,
+}
+
+/// A rate, and who shares it. Clients with equal limits use the same bucket, so a changed rate starts without debt.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Limit {
+    pub kind: QuotaKind,
+    pub rate: Rate,
+    /// The user or the address; `None` if all users share the rate.
+    pub(super) owner: Option<String>,
+    /// `None` if all client ids share the rate.
+    pub(super) client_id: Option<Vec<u8>>,
+}
+
+impl Limit {
+    pub(super) fn new(kind: QuotaKind, rate: Rate, owner: Option<&str>, client_id: Option<&str>) -> Limit {
+        let client_id = client_id.map(|id| id.as_bytes()[..id.len().min(CLIENT_ID_BYTES_MAX)].to_vec());
+        Limit { kind, rate, owner: owner.map(str::to_owned), client_id }
+    }
+
+    /// The tokens of a second: bytes, seconds of a thread, partitions or connections.
+    pub fn per_second(&self) -> f64 {
+        match self.kind {
+            QuotaKind::Request => self.rate.get() / 100.0,
+            _ => self.rate.get(),
+        }
+    }
+}

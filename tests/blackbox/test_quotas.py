@@ -1,0 +1,163 @@
+"""Client quotas with real clients. A busy machine only makes a client slower, so the tests bound rates from above, and wait for progress."""
+
+import contextlib
+import os
+import re
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import kafka
+import pytest
+from broker import Broker, get, norn, wait_until_healthy
+from cluster import Cluster, wait_for
+from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, NewTopic
+from secured_broker import SecuredBroker
+
+TIMEOUT_S = 120
+RATE = 200_000
+RECORD = 10_000
+# Three seconds of the quota.
+RECORDS = 60
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    """Its clients save up one second of their quota."""
+    with Broker(tmp_path_factory.mktemp("quotas"), quota__window__num=1) as running:
+        yield running
+        assert "panicked" not in running.log(), running.log()
+
+
+def succeeds(ran):
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+    return ran.stdout
+
+
+def limit(address, client_id, quota):
+    succeeds(norn("quota", "set", "--client-id", client_id, quota, "-b", address))
+
+
+def settings_of(node, client_id):
+    return {"bootstrap.servers": node.bootstrap, "log_level": 0, "client.id": client_id}
+
+
+def metric(node, name):
+    found = re.search(rf"^{re.escape(name)} (\S+)$", get(f"127.0.0.1:{node.http}", "/metrics")[1], re.MULTILINE)
+    return float(found[1]) if found else 0
+
+
+def throttled(node, quota):
+    return metric(node, f'norn_quota_throttled_total{{quota="{quota}"}}')
+
+
+def send(settings, topic, count, partition=0):
+    """Sends each record in a request of its own, without waiting for responses. Returns the producer, whose socket may still have some."""
+    producer = Producer({**settings, "batch.num.messages": 1, "linger.ms": 0})
+    for _ in range(count):
+        producer.produce(topic, bytes(RECORD), partition=partition)
+    assert producer.flush(TIMEOUT_S) == 0
+    return producer
+
+
+def assert_within_quota(began, records, free=1):
+    """A client that was idle has saved up a second of its quota. The last `free` records need not be paid yet."""
+    assert (records - free) * RECORD <= RATE * (time.monotonic() - began + 1)
+
+
+@pytest.mark.parametrize(("acks", "connections"), [("all", 1), ("0", 1), ("0", 4)])
+def test_producers_get_their_rate_together(node, acks, connections):
+    name = f"acks-{acks}-by-{connections}"
+    limit(node.bootstrap, name, f"producer_byte_rate={RATE}")
+    settings, began = {**settings_of(node, name), "acks": acks}, time.monotonic()
+    with ThreadPoolExecutor(connections) as pool:
+        producers = list(pool.map(lambda _: send(settings, name, RECORDS // connections), range(connections)))
+    wait_for(lambda: metric(node, f'norn_topic_records_in_total{{topic="{name}"}}') == RECORDS)
+    assert_within_quota(began, RECORDS)
+    assert len(producers) == connections and throttled(node, "producer_byte_rate") > 0
+
+
+def test_a_client_of_kafka_0_9_is_slowed_although_it_does_not_wait(node):
+    limit(node.bootstrap, "old", f"producer_byte_rate={RATE}")
+    began = time.monotonic()
+    with contextlib.closing(kafka.KafkaProducer(bootstrap_servers=node.bootstrap, client_id="old", api_version=(0, 9), acks=1)) as producer:
+        offsets = [producer.send("old", bytes(RECORD)).get(TIMEOUT_S).offset for _ in range(RECORDS)]
+    assert offsets == list(range(RECORDS))
+    assert_within_quota(began, RECORDS)
+
+
+def read(settings, topic, partitions, count):
+    with contextlib.closing(Consumer({**settings, "group.id": "none", "enable.auto.commit": False})) as consumer:
+        consumer.assign([TopicPartition(topic, partition, 0) for partition in range(partitions)])
+        assert [record.error() for record in consumer.consume(count, TIMEOUT_S)] == [None] * count
+
+
+def test_consumers_get_their_rate_together(node):
+    send(settings_of(node, "free"), "read", RECORDS // 2)
+    limit(node.bootstrap, "readers", f"consumer_byte_rate={RATE}")
+    began = time.monotonic()
+    with ThreadPoolExecutor(3) as pool:
+        list(pool.map(lambda _: read(settings_of(node, "readers"), "read", 1, RECORDS // 2), range(3)))
+    # All three may take the saved second with their last requests, and pay afterwards.
+    assert_within_quota(began, 3 * RECORDS // 2, free=2 * RATE // RECORD)
+    assert throttled(node, "consumer_byte_rate") > 0
+
+
+def test_a_consumer_whose_quota_is_below_a_batch_reads_all_partitions(node):
+    succeeds(norn("topic", "create", "slow", "--partitions", "3", "-b", node.bootstrap))
+    for partition in range(3):
+        send(settings_of(node, "free"), "slow", 1, partition)
+    limit(node.bootstrap, "slow", f"consumer_byte_rate={RECORD * 9 // 10}")
+    began = time.monotonic()
+    read(settings_of(node, "slow"), "slow", 3, 3)
+    assert time.monotonic() - began > 1
+
+
+def test_a_users_quota_covers_all_client_ids_and_no_other_user(tmp_path):
+    users = {"alice": "secret-a", "bob": "secret-b"}
+    with SecuredBroker(tmp_path, "SASL_PLAINTEXT", authorizer=False, plain_users=users, quota__window__num=1) as broker:
+        succeeds(broker.norn("quota", "set", "--user", "alice", f"producer_byte_rate={RATE}"))
+        alice, bob = (broker.librdkafka(broker.security.login(user, password, "PLAIN")) for user, password in users.items())
+        send(bob, "shared", RECORDS)
+        assert throttled(broker, "producer_byte_rate") == 0
+        began = time.monotonic()
+        with ThreadPoolExecutor(3) as pool:
+            list(pool.map(lambda number: send({**alice, "client.id": str(number)}, "shared", RECORDS // 3), range(3)))
+        assert_within_quota(began, RECORDS)
+
+
+def test_the_mutation_rate_holds_for_the_whole_cluster_and_outlasts_its_controller(tmp_path):
+    def create(address, topic):
+        admin = AdminClient({"bootstrap.servers": address, "client.id": "maker", "log_level": 0})
+        # Through Metadata, since its version of CreateTopics is only delayed.
+        return admin.list_topics(topic, TIMEOUT_S).topics[topic].error
+
+    with Cluster(3, tmp_path) as cluster:
+        wait_until_healthy(cluster.bootstrap)
+        limit(cluster.bootstrap, "maker", "controller_mutation_rate=0.0001")
+        for node in cluster.nodes:
+            assert "maker" in succeeds(norn("quota", "list", "-b", node.address))
+        errors = [create(node.address, f"t{node.id}") for node in cluster.nodes]
+        assert errors[0] is None and [error.code() for error in errors[1:]] == [KafkaError.LEADER_NOT_AVAILABLE] * 2
+        admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
+        admin.create_topics([NewTopic("of-another")])["of-another"].result(TIMEOUT_S)
+        cluster.nodes[int(cluster.nodes[0].metric("kafka_server_raftmetrics_current_leader")) - 1].kill()
+        survivor = next(node for node in cluster.nodes if node.process.poll() is None)
+        assert "maker" in succeeds(norn("quota", "list", "-b", survivor.address))
+
+
+@pytest.mark.kafka_tools
+def test_kafkas_tool_alters_and_describes_quotas(broker):
+    def tool(*args):
+        java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{os.environ['KAFKA_LIBS']}/*", "kafka.admin.ConfigCommand"]
+        ran = subprocess.run([*java, "--bootstrap-server", broker.bootstrap, *args], capture_output=True, text=True, timeout=TIMEOUT_S)
+        return succeeds(ran)
+
+    entity = ["--entity-type", "users", "--entity-name", "alice", "--entity-type", "clients", "--entity-default"]
+    tool("--alter", "--add-config", "producer_byte_rate=1024,request_percentage=12.5", *entity)
+    tool("--alter", "--delete-config", "producer_byte_rate", *entity)
+    described = tool("--describe", "--entity-type", "users", "--entity-type", "clients")
+    assert described.strip() == "Quota configs for user-principal 'alice', the default client-id are request_percentage=12.5"
+    tool("--alter", "--add-config", "connection_creation_rate=100", "--ip", "127.0.0.9")
+    assert "ip '127.0.0.9' are connection_creation_rate=100.0" in tool("--describe", "--entity-type", "ips")
