@@ -59,7 +59,7 @@ build-old: ## build the last release from git's history, for the tests of upgrad
 	cd $(OLD)/source && NORN_COMMIT=$(OLD_COMMIT) CARGO_TARGET_DIR=.. $(CARGO) build --locked -p norn --bin norn
 
 ##@ Test
-.PHONY: test test-all check fmt clippy lint-python unit unit-sim tools blackbox blackbox-full page-test sweep-short corpus deadlocks
+.PHONY: test test-all check fmt clippy lint-python unit unit-sim tools blackbox blackbox-full monitoring-test page-test sweep-short corpus deadlocks
 test: ## run the checks that every change must pass: lints, unit and black-box tests, fixed seeds
 	@tests/all.sh
 
@@ -68,6 +68,7 @@ test-all: ## run `make test`, then fresh seeds, all known bugs, coverage and lon
 	$(MAKE) demo
 	$(MAKE) sweep-short
 	$(MAKE) blackbox-full
+	$(MAKE) monitoring-test
 	$(MAKE) chaos-real
 	$(MAKE) model-mutants
 	$(MAKE) sim-coverage
@@ -101,6 +102,10 @@ blackbox: build build-sim build-drive tools ## test the optimised broker with re
 
 blackbox-full: build-old ## run the black-box tests at full size, and upgrade from the last release
 	NORN_TEST_FULL=1 NORN_TEST_OLD_BINARY=$(CURDIR)/$(OLD)/debug/norn $(MAKE) blackbox
+
+monitoring-test: build-quick tools ## let Debian's Prometheus scrape three nodes, and check the dashboard and the alerts
+	program=$$(tests/prometheus.sh target/prometheus) && \
+	  PROMETHEUS=$$program NORN_TEST_BINARY=$(CURDIR)/$(QUICK) $(PYTEST) tests/blackbox/test_monitoring.py
 
 page-test: build-sim tools ## test the simulator's report page in a browser
 	$(PYTEST) tests/page

@@ -5,7 +5,7 @@ import os
 import pytest
 
 # Tests with one of these marks are selected only with its variable.
-OPTIONAL = {"full": os.environ.get("NORN_TEST_FULL") == "1", "kafka_tools": "KAFKA_LIBS" in os.environ}
+OPTIONAL = {"full": os.environ.get("NORN_TEST_FULL") == "1", "kafka_tools": "KAFKA_LIBS" in os.environ, "prometheus": "PROMETHEUS" in os.environ}
 
 
 def pytest_collection_modifyitems(config, items):

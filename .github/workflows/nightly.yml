@@ -88,6 +88,7 @@ jobs:
           fetch-depth: 0
       - uses: ./.github/actions/toolchain
       - run: make blackbox-full
+      - run: make monitoring-test
       - run: make chaos-real MINUTES=30
   summary:
     needs: sweep

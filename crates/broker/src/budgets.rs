@@ -177,7 +177,7 @@ impl Budgets {
 }
 
 /// Escapes text for Prometheus' text format. `prometheus_client` writes the values of labels as they are.
-fn label_value(text: &str) -> String {
+pub(crate) fn label_value(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 

@@ -11,7 +11,7 @@ use norn_core::{
         OUTCOMES_MAX,
     },
     metadata::{Broker, Image, RequestId},
-    nodes::UsageReport,
+    nodes::{PartitionId, UsageReport},
 };
 use norn_env::{
     budget::{Budget, Permit},
@@ -324,6 +324,17 @@ impl Controller {
     pub async fn usage_of(&self, node: NodeId, deadline: Instant) -> Option<UsageReport> {
         let endpoint = self.image().broker(node)?.rpc.clone()?;
         self.remote()?.clients.usage(node, &endpoint, deadline).await.ok()
+    }
+
+    /// The high watermarks of those partitions that another broker leads, if it answers by the deadline.
+    pub async fn high_watermarks_of(
+        &self,
+        node: NodeId,
+        partitions: &[PartitionId],
+        deadline: Instant,
+    ) -> Option<Vec<(PartitionId, Offset)>> {
+        let endpoint = self.image().broker(node)?.rpc.clone()?;
+        self.remote()?.clients.high_watermarks((node, &endpoint), partitions, deadline).await.ok()
     }
 
     /// Lets this service answer the questions of all brokers about transactions, for as long as another owner keeps it.

@@ -5,6 +5,7 @@
 //!   board for `/healthz`, the `gauges` and `norn cluster health`. Without a quorum it tells the partitions, which may stop to serve
 //!   (`isolation`).
 //! - `stopping` finds out on request whether the node can be stopped safely.
+//! - `load` measures topics, consumer groups and disks for the metrics.
 //! - The HTTP server reads the `progress` of a start, and then health and metrics through the `monitor`.
 
 mod board;
@@ -12,6 +13,7 @@ mod cluster_metrics;
 mod frozen;
 mod gauges;
 mod isolation;
+mod load;
 mod monitor;
 mod progress;
 mod reachability;
@@ -20,6 +22,7 @@ mod watcher;
 
 pub(crate) use board::Board;
 pub(crate) use cluster_metrics::ClusterMetrics;
+pub(crate) use load::Load;
 pub use monitor::Monitor;
 pub(crate) use progress::Progress;
 pub use progress::StartStep;

@@ -1,6 +1,6 @@
 //! Metrics and health of a running broker.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use norn_core::health::Obstacle;
 use norn_env::descriptors;
@@ -9,7 +9,7 @@ use norn_protocol::types::NodeId;
 use norn_quorum::Status;
 use tokio::sync::watch;
 
-use super::{Board, Questions};
+use super::{Board, Load, Questions};
 use crate::{
     data_dirs::UnavailableDirs,
     metrics::Metrics,
@@ -32,6 +32,7 @@ pub struct Monitor {
     pub(crate) quorum: watch::Receiver<Status>,
     pub(crate) board: Arc<Board>,
     pub(crate) questions: Questions,
+    pub(crate) load: Weak<Load>,
 }
 
 impl Monitor {
@@ -43,6 +44,13 @@ impl Monitor {
     /// Includes the keys of the program's HTTP port in metrics and health.
     pub fn report_http_keys(&self, keys: ReloadingTls) {
         self.tls.http.get_or_init(|| keys);
+    }
+
+    /// Measures the lag of consumers for [`metrics`](Self::metrics). Asks other nodes, which takes 2 s at most.
+    pub async fn measure(&self) {
+        if let Some(load) = self.load.upgrade() {
+            load.measure().await;
+        }
     }
 
     /// All metrics in Prometheus' text format.

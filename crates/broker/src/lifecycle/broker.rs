@@ -21,7 +21,7 @@ use crate::{
     controller::quorum_ended,
     data_dirs::{OpenDirs, UnavailableDirs},
     error::BrokerError,
-    health::{Monitor, Questions},
+    health::{Load, Monitor, Questions},
     metrics::Metrics,
     nodes,
     partition::{CloseReport, PartitionTable},
@@ -49,6 +49,7 @@ pub struct Broker {
 pub(crate) struct Oversight {
     pub table: watch::Receiver<Arc<PartitionTable>>,
     pub questions: Questions,
+    pub load: Arc<Load>,
     pub _health: Handle<()>,
     /// `None` if preferred leaders are elected on request only.
     pub _balancer: Option<Handle<()>>,
@@ -85,6 +86,7 @@ impl Broker {
             quorum: self.membership.controller.quorum_status(),
             board: self.membership.controller.health().clone(),
             questions: self.oversight.questions.clone(),
+            load: Arc::downgrade(&self.oversight.load),
         }
     }
 

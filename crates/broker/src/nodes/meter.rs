@@ -37,9 +37,14 @@ impl Meter {
         Meter { tables, dirs, min_free_bytes: config.storage.min_free_bytes, founds_alone }
     }
 
+    /// The partitions that are open now.
+    pub fn table(&self) -> Arc<PartitionTable> {
+        self.tables.borrow().clone()
+    }
+
     pub async fn report(&self) -> UsageReport {
         let space = self.space().await;
-        let table = self.tables.borrow().clone();
+        let table = self.table();
         let logs = task::compute(true, || {
             table
                 .iter()

@@ -27,6 +27,7 @@ use super::{
     ready_set::ReadySet,
     refetch::Refetches,
     standing::Drain,
+    traffic::TrafficCounter,
     view::{PublishedView, View},
 };
 use crate::queue::{self, SendError};
@@ -99,6 +100,10 @@ impl Partition {
 
     pub fn view(&self) -> Arc<View> {
         self.published.view()
+    }
+
+    pub fn traffic(&self) -> &TrafficCounter {
+        &self.published.traffic
     }
 
     /// Logs that a range of the log cannot be read, once for each range. Reports corrupt records to the task, which

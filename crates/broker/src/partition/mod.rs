@@ -47,6 +47,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod throttling;
+mod traffic;
 mod verifications;
 mod view;
 
@@ -62,4 +63,5 @@ pub(crate) use norn_core::replica::Acks;
 pub(crate) use readiness::{wait_until_all_open, wait_until_led, wait_until_topics_led};
 pub(crate) use ready_set::ReadySet;
 pub(crate) use table::PartitionTable;
+pub(crate) use traffic::Traffic;
 pub(crate) use view::View;

@@ -41,6 +41,10 @@ impl Publisher {
         self.freshness == Freshness::Stale
     }
 
+    pub fn count_produced(&self, records: u64, bytes: u64) {
+        self.published.traffic.produced(records, bytes);
+    }
+
     pub fn count_replication(&mut self, replica: &Replica) {
         self.count.set_replication(replica.replication());
     }

@@ -6,12 +6,20 @@
 use std::sync::Arc;
 
 use imbl::{ordmap::DiffItem, OrdMap, OrdSet};
+use norn_core::nodes::PartitionId;
+use norn_env::task;
 use norn_log::LogId;
-use norn_protocol::{types::TopicId, ErrorCode};
+use norn_protocol::{
+    types::{Offset, TopicId},
+    ErrorCode,
+};
 
 use super::Partition;
 
 type Id = (TopicId, i32);
+
+/// So many views are read in well below a millisecond.
+const VIEWS_AT_ONCE: usize = 1000;
 
 /// Contains a partition once its task has become leader or follower, so that no request meets an error only because the
 /// partition is starting.
@@ -98,6 +106,15 @@ impl PartitionTable {
     /// Whether the partition's start is over, with or without success.
     pub fn is_open_or_offline(&self, id: TopicId, index: i32) -> bool {
         self.by_id.contains_key(&(id, index)) || self.offline.contains(&(id, index))
+    }
+
+    /// The high watermarks of those of the partitions that this broker leads.
+    pub fn high_watermarks(&self, partitions: &[PartitionId]) -> Vec<(PartitionId, Offset)> {
+        let of_leader = |&(topic, index): &PartitionId| {
+            let view = self.by_id.get(&(topic, index.0))?.view();
+            view.unavailable.is_none().then_some(((topic, index), view.high_watermark))
+        };
+        task::compute(partitions.len() > VIEWS_AT_ONCE, || partitions.iter().filter_map(of_leader).collect())
     }
 
     pub fn open_count(&self) -> usize {

@@ -23,7 +23,7 @@ use norn_protocol::{
     ErrorCode,
 };
 
-use super::ready_set::ReadySet;
+use super::{ready_set::ReadySet, traffic::TrafficCounter};
 
 /// What a replica publishes about reads from followers.
 #[derive(Clone, Debug, Default)]
@@ -156,6 +156,8 @@ pub(crate) struct PublishedView {
     has_started: AtomicBool,
     /// The ready sets to notify of changes, each with this partition's slot in it.
     watchers: Mutex<Vec<(Weak<ReadySet>, u32)>>,
+    /// The task adds what is produced, and readers what they send.
+    pub traffic: TrafficCounter,
 }
 
 impl PublishedView {
@@ -164,6 +166,7 @@ impl PublishedView {
             view: RwLock::new(Arc::new(view)),
             has_started: AtomicBool::new(false),
             watchers: Mutex::default(),
+            traffic: TrafficCounter::default(),
         }
     }
 

@@ -18,14 +18,14 @@ use http::uri::PathAndQuery;
 use hyper::{body::Incoming, client::conn::http2};
 use norn_core::{
     metadata::{Endpoint, Image},
-    nodes::UsageReport,
+    nodes::{PartitionId, UsageReport},
 };
 use norn_env::{
     clock::{self, Duration, Instant},
     net::Io,
     task::{self, Handle},
 };
-use norn_protocol::types::NodeId;
+use norn_protocol::types::{NodeId, Offset};
 use tokio::sync::watch;
 use tonic::{body::Body, Request, Status};
 use tonic_prost::ProstCodec;
@@ -33,6 +33,7 @@ use tracing::debug;
 
 use super::{
     drain::{DrainRequest, DrainResponse, DRAIN_LEADERS},
+    high_watermarks::{HighWatermarks, HIGH_WATERMARKS},
     members::{ChangeRequest, ChangeResponse, CHANGE_MEMBERS},
     runtime::{Clock, ConnectionTasks},
     transactions::{Question, TxnAnswer, TxnCall, TRANSACTIONS},
@@ -140,6 +141,17 @@ impl Clients {
         deadline: Instant,
     ) -> Result<UsageReport, Status> {
         self.query((node, endpoint), USAGE, UsageRequest {}, deadline).await.map(UsageResponse::into_report)
+    }
+
+    /// Asks a broker for the high watermarks of partitions that it leads.
+    pub async fn high_watermarks(
+        &self,
+        to: (NodeId, &Endpoint),
+        partitions: &[PartitionId],
+        deadline: Instant,
+    ) -> Result<Vec<(PartitionId, Offset)>, Status> {
+        let asked = HighWatermarks::new(partitions.iter().map(|partition| (*partition, Offset::ZERO)));
+        self.query(to, HIGH_WATERMARKS, asked, deadline).await.map(HighWatermarks::into_offsets)
     }
 
     /// Asks a broker's transaction coordinators or partitions. Doing so twice does no harm.

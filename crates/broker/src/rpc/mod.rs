@@ -9,6 +9,7 @@
 //! - `norn.Broker/ReadRecords` gives a replica the records that its own disk has corrupted.
 //! - `norn.Broker/DrainLeaders` prepares the election of preferred leaders (`drain`).
 //! - `norn.Broker/Usage` reports the sizes of logs and the space on disks, for plans of moves (`usage`).
+//! - `norn.Broker/HighWatermarks` says where the partitions of a leader end, for the lag of consumers (`high_watermarks`).
 //! - `norn.Broker/Transactions` verifies partitions, writes markers, and looks for open transactions (`transactions`).
 //! - `norn.Quorum/LogEnd` says where the metadata log of a node ends, for DescribeQuorum.
 //! - `norn.Quorum/ChangeMembers` hands a change of the voters to the leader of the quorum (`members`).
@@ -17,6 +18,7 @@
 
 mod client;
 mod drain;
+mod high_watermarks;
 mod members;
 mod runtime;
 mod server;

@@ -16,6 +16,7 @@ use uuid::Uuid;
 
 use super::{
     drain::{drain_leaders, DRAIN_LEADERS},
+    high_watermarks::{high_watermarks, HIGH_WATERMARKS},
     members::{change_members, CHANGE_MEMBERS},
     runtime::{Clock, ConnectionTasks},
     transactions::{TxnAnswer, TxnCall, TRANSACTIONS},
@@ -76,6 +77,7 @@ async fn answer(request: http::Request<Body>, context: Arc<PeerContext>) -> http
         CHANGE_MEMBERS => unary(request, move |asked| change_members(asked, context.clone(), deadline)).await,
         TRANSACTIONS => unary(request, move |asked| transactions(asked, context.clone(), deadline)).await,
         USAGE => unary(request, move |UsageRequest {}| usage(context.clone())).await,
+        HIGH_WATERMARKS => unary(request, move |asked| high_watermarks(asked, context.clone())).await,
         LOG_END => unary(request, move |LogEndRequest {}| log_end(context.clone(), deadline)).await,
         path => Status::unimplemented(format!("no method {path}")).into_http(),
     }

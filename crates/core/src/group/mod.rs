@@ -11,6 +11,7 @@ mod action;
 mod append;
 mod cleanup;
 mod commit;
+mod committed;
 mod config;
 mod context;
 mod coordinator;
@@ -38,6 +39,7 @@ mod tests;
 pub use action::{
     Action, JoinResponse, JoinedMember, LeftMember, OffsetsResponse, PartitionOutcome, Response, SyncResponse,
 };
+pub use committed::{Committed, CommittedKey};
 pub use config::{CleanupLimits, GroupConfig, NAME_LEN_MAX, NEW_MEMBER_JOIN_TIMEOUT, PENDING_MEMBERS_MAX};
 pub use coordinator::Coordinator;
 pub use event::{

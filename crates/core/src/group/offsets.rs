@@ -39,6 +39,11 @@ impl Offsets {
         self.in_flight.len()
     }
 
+    /// The groups with committed offsets, from this one on.
+    pub(super) fn groups_from<'a>(&'a self, first: &str) -> impl Iterator<Item = &'a Arc<str>> + use<'a> {
+        self.committed.range::<str, _>((Bound::Included(first), Bound::Unbounded)).map(|(group, _)| group)
+    }
+
     /// The committed offsets of a group after one of its partitions, ordered by topic and partition.
     pub(super) fn of_group<'a>(
         &'a self,

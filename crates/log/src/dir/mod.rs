@@ -23,6 +23,7 @@ mod tests;
 
 pub use crate::format_version::FORMAT_VERSION;
 pub use error::DirError;
+pub use group_commit::SyncTimes;
 pub use health::Health;
 pub use inspect::{data_directory_of, recorded_recovery_points};
 pub use journal::JournalConfig;
@@ -229,6 +230,11 @@ impl LogDir {
     /// The disk below.
     pub fn disk(&self) -> &Disk {
         &self.files.disk
+    }
+
+    /// How long the syncs of its group commits take.
+    pub fn sync_times(&self) -> SyncTimes {
+        self.queue.sync_times.clone()
     }
 
     /// The directory's health, which changes once: from online to offline or closed.

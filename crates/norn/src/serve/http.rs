@@ -27,6 +27,11 @@ pub trait Monitor: Send + Sync + 'static {
     /// All metrics in Prometheus' text format.
     fn metrics(&self) -> String;
 
+    /// Brings those metrics up to date that need other nodes.
+    fn measure(&self) -> Measurement<'_> {
+        Box::pin(std::future::ready(()))
+    }
+
     /// `Ok` if everything works, or else the problems for the operator.
     fn health(&self) -> Result<(), String>;
 
@@ -40,6 +45,9 @@ pub trait Monitor: Send + Sync + 'static {
         Box::pin(std::future::ready(vec![]))
     }
 }
+
+/// The end of [`Monitor::measure`].
+pub type Measurement<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
 
 /// The answer of [`Monitor::obstacles_to_stopping`].
 pub type Obstacles<'a> = Pin<Box<dyn Future<Output = Vec<Obstacle>> + Send + 'a>>;
@@ -115,6 +123,7 @@ async fn metrics(State(stage): CurrentStage) -> Response {
     let stage = stage.borrow().clone();
     match stage {
         Stage::Serving(monitor) | Stage::Stopping(monitor) => {
+            monitor.measure().await;
             ([(header::CONTENT_TYPE, TEXT)], monitor.metrics()).into_response()
         }
         Stage::Starting(_) => (StatusCode::SERVICE_UNAVAILABLE, "starting\n").into_response(),

@@ -11,7 +11,7 @@ use norn_env::task::{self, Shutdown};
 use tokio::sync::watch;
 
 use super::host::{self, ResolveError};
-use super::http::{HttpError, HttpServer, Monitor, Obstacles, Stage};
+use super::http::{HttpError, HttpServer, Measurement, Monitor, Obstacles, Stage};
 use super::http_listener::Https;
 use super::signals::Signals;
 use crate::client::host_port;
@@ -81,6 +81,10 @@ pub async fn run(mut config: Config) -> Result<(), NodeError> {
 impl Monitor for norn_broker::Monitor {
     fn metrics(&self) -> String {
         norn_broker::Monitor::metrics(self)
+    }
+
+    fn measure(&self) -> Measurement<'_> {
+        Box::pin(norn_broker::Monitor::measure(self))
     }
 
     fn health(&self) -> Result<(), String> {

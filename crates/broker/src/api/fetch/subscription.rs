@@ -271,6 +271,15 @@ impl Subscriptions {
         self.slots.get(&slot).cloned()
     }
 
+    /// Adds the records in a response to the traffic of their partition.
+    pub fn count_fetched(&self, slot: u32, bytes: u64) {
+        if let Some(Subscription { partition: Ok(partition), .. }) =
+            self.slots.get(&slot).filter(|_| bytes > 0)
+        {
+            partition.traffic().fetched(bytes);
+        }
+    }
+
     /// Remembers the state in a response. The next request reads a partition with an error again.
     pub fn set_reported(&mut self, slot: u32, reported: ReportedState) {
         if let Some(subscription) = self.slots.get_mut(&slot) {

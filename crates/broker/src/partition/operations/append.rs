@@ -71,6 +71,7 @@ fn appended(log: &PartitionLog, state: &mut PartitionState, batches: &[(Batch, O
     let context = &state.context;
     tracing::debug!(log = %context.id, first, %end, records, bytes, "records appended");
     context.metrics.produced(records, bytes);
+    state.publisher.count_produced(records, bytes);
     context.free_space.appended(bytes);
     state.replication.paces().credit_moves(context, bytes);
     state.log_changed(log);

@@ -9,6 +9,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use norn_env::disk::{Disk, File};
 
 use super::planner::{Action, BackgroundDone, Event, Synced, SYNCS_MAX};
+use super::sync_times::SyncTimes;
 use crate::dir::journal::ring::{BackgroundTask, SegmentKey};
 use crate::dir::journal::ring_files;
 use crate::durability::{LogKey, SyncError};
@@ -18,22 +19,27 @@ pub(super) struct InFlight {
     disk: Disk,
     /// The length of each file of the journal.
     file_bytes: u64,
+    times: SyncTimes,
     syncs: FuturesUnordered<BoxFuture<'static, Synced>>,
     journal: Option<BoxFuture<'static, io::Result<()>>>,
     background: Option<BoxFuture<'static, BackgroundDone>>,
 }
 
 impl InFlight {
-    pub fn new(disk: Disk, file_bytes: u64) -> Self {
-        InFlight { disk, file_bytes, syncs: FuturesUnordered::new(), journal: None, background: None }
+    pub fn new(disk: Disk, file_bytes: u64, times: SyncTimes) -> Self {
+        InFlight { disk, file_bytes, times, syncs: FuturesUnordered::new(), journal: None, background: None }
     }
 
     /// Adds an operation, which [`Self::next`] drives.
     pub fn begin(&mut self, action: Action) {
         match action {
-            Action::Sync { log, key, file, before } => self.syncs.push(sync(log, key, file, before).boxed()),
+            Action::Sync { log, key, file, before } => {
+                self.syncs.push(self.times.clone().measure(sync(log, key, file, before)).boxed())
+            }
             Action::WriteJournal { file, position, buffers, synced } => {
-                self.journal = Some(write_journal(file, position, buffers, synced).boxed());
+                let write = write_journal(file, position, buffers, synced);
+                self.journal =
+                    Some(if synced { self.times.clone().measure(write).boxed() } else { write.boxed() });
             }
             Action::Background(work) => {
                 self.background = Some(ready_next_file(work, self.disk.clone(), self.file_bytes).boxed());

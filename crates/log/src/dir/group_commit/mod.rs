@@ -20,9 +20,11 @@ mod log_commit;
 mod model;
 mod planner;
 pub(super) mod queue;
+mod sync_times;
 mod task;
 #[cfg(test)]
 mod tests;
 mod unrecorded;
 
+pub use sync_times::SyncTimes;
 pub(super) use task::GroupCommitTask;

@@ -5,6 +5,7 @@
 //! connections bound appends.
 
 use super::cost::FEW_FILES_BYTES_MAX;
+use super::sync_times::SyncTimes;
 use crate::dir::log_state::{LogState, RecoveryPoint};
 use crate::durability::{
     EpochTicket, FileChange, FileChangeTicket, GroupCommit, LogKey, SyncError, SyncRequest, SyncTicket,
@@ -74,13 +75,15 @@ impl State {
 pub(in crate::dir) struct Queue {
     state: Mutex<State>,
     added: Notify,
+    /// The task counts them, and the directory shows them.
+    pub sync_times: SyncTimes,
 }
 
 impl Queue {
     /// Creates the queue of a directory whose last process left states of these logs.
     pub fn new(known: impl IntoIterator<Item = Arc<str>>) -> Queue {
         let state = State { unopened: known.into_iter().collect(), ..State::default() };
-        Queue { state: Mutex::new(state), added: Notify::default() }
+        Queue { state: Mutex::new(state), ..Queue::default() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -1,0 +1,177 @@
+//! How far the groups that this broker coordinates are behind: the high watermarks of their partitions, less their committed
+//! offsets. The leaders are asked for the former.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use futures::future::join_all;
+use norn_core::{
+    group::{Committed, CommittedKey},
+    metadata::{FeatureLevel, Image},
+    nodes::PartitionId,
+};
+use norn_env::{
+    budget::Budget,
+    clock::{self, Duration, Instant},
+    task,
+};
+use norn_protocol::{
+    types::{NodeId, Offset},
+    ErrorCode,
+};
+use prometheus_client::{
+    encoding::{DescriptorEncoder, EncodeMetric},
+    metrics::{gauge::ConstGauge, MetricType},
+};
+use tokio::sync::watch;
+
+use super::series::{largest, Family};
+use crate::{
+    controller::Controller,
+    coordinator::{await_response, CoordinatorHandle, Coordinators},
+    partition::PartitionTable,
+};
+
+/// How long the coordinators may take, and then the leaders. Prometheus waits 10 s for the page by default.
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The offsets that a coordinator reads at once, in about a millisecond.
+const OFFSETS_AT_ONCE: usize = 2000;
+/// The most offsets of one measurement. This bounds its memory, and its messages to leaders.
+const OFFSETS_MAX: usize = 100_000;
+
+/// Groups whose ids are equal in so many characters share a series.
+const GROUP_CHARS_MAX: usize = 200;
+
+const LAG: Family<2> = Family {
+    name: "norn_consumer_lag_records",
+    help: "Offsets between the commits of a group that this broker coordinates and the high watermarks",
+    kind: MetricType::Gauge,
+    labels: ["group", "topic"],
+};
+
+pub(super) struct ConsumerLag {
+    controller: Controller,
+    tables: watch::Receiver<Arc<PartitionTable>>,
+    groups: Arc<Coordinators>,
+    series_max: usize,
+    /// Permits one measurement at a time.
+    measuring: Budget,
+    latest: Mutex<Lags>,
+}
+
+#[derive(Default)]
+struct Lags {
+    /// By group and topic.
+    named: Vec<([String; 2], u64)>,
+    rest: u64,
+    /// Whether the offsets of a coordinator, or the high watermark of a partition, are missing.
+    is_partial: bool,
+}
+
+impl ConsumerLag {
+    pub fn new(
+        controller: Controller,
+        tables: watch::Receiver<Arc<PartitionTable>>,
+        groups: Arc<Coordinators>,
+        series_max: usize,
+    ) -> ConsumerLag {
+        let measuring = Budget::new("the measurement of consumer lag", 1);
+        ConsumerLag { controller, tables, groups, series_max, measuring, latest: Mutex::default() }
+    }
+
+    /// If another measurement is under way, waits for that one instead.
+    pub async fn measure(&self) {
+        let Some(_permit) = self.measuring.try_acquire(1) else {
+            let _ = clock::timeout_at(clock::now() + 2 * STEP_TIMEOUT, self.measuring.acquire(1)).await;
+            return;
+        };
+        let (image, deadline) = (self.controller.image(), clock::now() + STEP_TIMEOUT);
+        let (mut offsets, mut is_partial) = (vec![], false);
+        for coordinator in self.groups.all() {
+            is_partial |= read_offsets(&coordinator, &image, &mut offsets, deadline).await != Ok(true);
+        }
+        let ends = self.high_watermarks(&image, &offsets).await;
+        let lags = task::compute(offsets.len() > OFFSETS_AT_ONCE, || {
+            is_partial |= offsets.iter().any(|it| !ends.contains_key(&(it.topic_id, it.key.partition)));
+            let (named, rest) = largest(lags(&offsets, &ends), self.series_max);
+            Lags { named, rest, is_partial }
+        });
+        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = lags;
+    }
+
+    /// Of those partitions whose leaders answer in time.
+    async fn high_watermarks(&self, image: &Image, offsets: &[Committed]) -> BTreeMap<PartitionId, Offset> {
+        let mut by_leader: BTreeMap<NodeId, BTreeSet<PartitionId>> = BTreeMap::new();
+        task::compute(offsets.len() > OFFSETS_AT_ONCE, || {
+            for (topic, index) in offsets.iter().map(|it| (it.topic_id, it.key.partition)) {
+                if let Some(leader) = image.topic(topic).and_then(|topic| topic.partition(index)?.leader) {
+                    by_leader.entry(leader).or_default().insert((topic, index));
+                }
+            }
+        });
+        let deadline = clock::now() + STEP_TIMEOUT;
+        let of_leaders = by_leader.into_iter().map(|(leader, partitions)| async move {
+            let partitions: Vec<PartitionId> = partitions.into_iter().collect();
+            if leader == self.controller.node() {
+                let table = self.tables.borrow().clone();
+                table.high_watermarks(&partitions)
+            } else if image.has_level(FeatureLevel::SECURITY) {
+                self.controller.high_watermarks_of(leader, &partitions, deadline).await.unwrap_or_default()
+            } else {
+                vec![]
+            }
+        });
+        let of_leaders: Vec<_> = of_leaders.collect();
+        join_all(of_leaders).await.into_iter().flatten().collect()
+    }
+
+    pub fn encode(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let series = latest.named.iter().map(|(labels, lag)| (labels.each_ref(), *lag));
+        LAG.encode(encoder, series, latest.rest)?;
+        let help =
+            "1 if the consumer lag omits partitions, since their leader or their coordinator did not answer";
+        let gauge =
+            encoder.encode_descriptor("norn_consumer_lag_incomplete", help, None, MetricType::Gauge)?;
+        ConstGauge::new(i64::from(latest.is_partial)).encode(gauge)
+    }
+}
+
+/// Appends the offsets of one coordinator. Returns whether those are all.
+async fn read_offsets(
+    coordinator: &CoordinatorHandle,
+    image: &Arc<Image>,
+    offsets: &mut Vec<Committed>,
+    deadline: Instant,
+) -> Result<bool, ErrorCode> {
+    let mut after: Option<CommittedKey> = None;
+    while offsets.len() < OFFSETS_MAX {
+        let image = image.clone();
+        let query = coordinator
+            .query(deadline, move |groups| groups.committed(after.as_ref(), OFFSETS_AT_ONCE, &*image));
+        let (part, last) = await_response(query.await?, deadline).await??;
+        offsets.extend(part);
+        if last.is_none() {
+            return Ok(true);
+        }
+        after = last;
+    }
+    Ok(false)
+}
+
+/// The lag of each group in each topic.
+fn lags(offsets: &[Committed], ends: &BTreeMap<PartitionId, Offset>) -> Vec<([String; 2], u64)> {
+    let mut lags: BTreeMap<[String; 2], u64> = BTreeMap::new();
+    for Committed { key, topic_id, offset } in offsets {
+        let Some(end) = ends.get(&(*topic_id, key.partition)) else { continue };
+        let printable = |c: char| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c };
+        let group: String = key.group.chars().take(GROUP_CHARS_MAX).map(printable).collect();
+        let lag = lags.entry([group, key.topic.to_string()]).or_default();
+        *lag = lag.saturating_add(u64::try_from(end.0.saturating_sub(offset.0)).unwrap_or(0));
+    }
+    lags.into_iter().collect()
+}

@@ -1,0 +1,63 @@
+//! Metrics of the load on this broker: by topic, partition, consumer group and disk. All are measured when they are requested, so
+//! a broker that nobody asks pays only for a few counters.
+
+mod consumer_lag;
+mod series;
+mod syncs;
+mod topics;
+
+use std::{
+    fmt,
+    sync::{Arc, Weak},
+};
+
+use norn_log::dir::LogDir;
+use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
+use tokio::sync::watch;
+
+use self::{consumer_lag::ConsumerLag, syncs::SyncMetrics, topics::TopicMetrics};
+use crate::{
+    config::Config, controller::Controller, coordinator::Coordinators, metrics::Metrics,
+    partition::PartitionTable,
+};
+
+/// The broker owns it. The metrics outlive the broker, and must not keep its logs open.
+pub(crate) struct Load {
+    topics: TopicMetrics,
+    lag: ConsumerLag,
+}
+
+impl Load {
+    pub fn register(
+        metrics: &Metrics,
+        config: &Config,
+        controller: Controller,
+        tables: watch::Receiver<Arc<PartitionTable>>,
+        groups: Arc<Coordinators>,
+        dirs: &[LogDir],
+    ) -> Arc<Load> {
+        let series_max = config.values().value("metrics.series.max").and_then(|max| max.trim().parse().ok());
+        let series_max: usize = series_max.unwrap_or_default();
+        let topics = TopicMetrics::new(tables.clone(), series_max);
+        let load = Arc::new(Load { topics, lag: ConsumerLag::new(controller, tables, groups, series_max) });
+        metrics.register_collector(LoadCollector(Arc::downgrade(&load)));
+        metrics.register_collector(SyncMetrics::of(dirs));
+        load
+    }
+
+    /// Measures what needs other tasks and nodes.
+    pub async fn measure(&self) {
+        self.lag.measure().await;
+    }
+}
+
+#[derive(Debug)]
+struct LoadCollector(Weak<Load>);
+
+impl Collector for LoadCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
+        let Some(load) = self.0.upgrade() else { return Ok(()) };
+        load.topics.encode(&mut encoder)?;
+        load.lag.encode(&mut encoder)
+    }
+}

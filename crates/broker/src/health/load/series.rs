@@ -1,0 +1,76 @@
+//! Metrics whose labels are names that clients choose: their number is bounded, and their text is escaped.
+
+use std::{cmp::Reverse, fmt};
+
+use prometheus_client::{
+    encoding::{DescriptorEncoder, EncodeMetric},
+    metrics::{counter::ConstCounter, gauge::ConstGauge, MetricType},
+};
+
+use crate::budgets::label_value;
+
+/// The label of the series that adds up all without one of their own. No topic can have this name.
+pub(super) const OTHER: &str = "(other)";
+
+/// The `max` largest values, and the sum of the others.
+pub(super) fn largest<K: Ord>(mut all: Vec<(K, u64)>, max: usize) -> (Vec<(K, u64)>, u64) {
+    if all.len() <= max {
+        return (all, 0);
+    }
+    // Among equal values the key decides, so that the same series remain from one request to the next.
+    all.select_nth_unstable_by(max, |one, other| (Reverse(one.1), &one.0).cmp(&(Reverse(other.1), &other.0)));
+    let rest = all.drain(max..).fold(0_u64, |sum, (_, value)| sum.saturating_add(value));
+    (all, rest)
+}
+
+/// A gauge or a counter with `N` labels.
+pub(super) struct Family<const N: usize> {
+    pub name: &'static str,
+    pub help: &'static str,
+    pub kind: MetricType,
+    pub labels: [&'static str; N],
+}
+
+impl<const N: usize> Family<N> {
+    /// Writes the series, and then `rest` with [`OTHER`] for each label.
+    pub fn encode<S: AsRef<str>>(
+        &self,
+        encoder: &mut DescriptorEncoder,
+        series: impl IntoIterator<Item = ([S; N], u64)>,
+        rest: u64,
+    ) -> fmt::Result {
+        let mut family = encoder.encode_descriptor(self.name, self.help, None, self.kind)?;
+        let named =
+            series.into_iter().map(|(values, value)| (values.map(|it| label_value(it.as_ref())), value));
+        for (values, value) in named.chain([([OTHER; N].map(str::to_owned), rest)]) {
+            let labels: Vec<(&str, String)> = self.labels.into_iter().zip(values).collect();
+            let series = family.encode_family(&labels)?;
+            match self.kind {
+                MetricType::Counter => ConstCounter::new(value).encode(series)?,
+                _ => ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)).encode(series)?,
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn the_largest_remain_and_the_sum_stays(values in prop::collection::vec(0..20_u64, 0..30), max in 0..40_usize) {
+            let (mut kept, rest) = largest(values.iter().copied().enumerate().collect(), max);
+            let mut expected: Vec<(usize, u64)> = values.iter().copied().enumerate().collect();
+            expected.sort_by_key(|(_, value)| Reverse(*value));
+            expected.truncate(max);
+            expected.sort_unstable();
+            kept.sort_unstable();
+            prop_assert_eq!(kept.iter().map(|(_, value)| value).sum::<u64>() + rest, values.iter().sum::<u64>());
+            prop_assert_eq!(kept, expected);
+        }
+    }
+}

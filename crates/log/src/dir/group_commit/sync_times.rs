@@ -1,0 +1,77 @@
+//! A histogram of how long the syncs of group commits take on one disk.
+
+use std::future::Future;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::Arc;
+use std::time::Duration;
+
+use norn_env::clock;
+
+/// The upper bounds of the buckets, in microseconds. The last bucket has all longer syncs.
+const BOUNDS_US: [u64; 14] = [
+    250,
+    500,
+    1_000,
+    2_500,
+    5_000,
+    10_000,
+    25_000,
+    50_000,
+    100_000,
+    250_000,
+    1_000_000,
+    5_000_000,
+    30_000_000,
+    u64::MAX,
+];
+
+/// Clones share the counts.
+#[derive(Clone, Debug, Default)]
+pub struct SyncTimes(Arc<Counts>);
+
+#[derive(Debug, Default)]
+struct Counts {
+    buckets: [AtomicU64; BOUNDS_US.len()],
+    sum_us: AtomicU64,
+}
+
+impl SyncTimes {
+    /// Awaits a sync, and counts its time.
+    pub(super) async fn measure<T>(self, sync: impl Future<Output = T>) -> T {
+        let began = clock::now();
+        let done = sync.await;
+        self.add(clock::now() - began);
+        done
+    }
+
+    fn add(&self, time: Duration) {
+        let us = time.as_micros() as u64;
+        self.0.buckets[BOUNDS_US.partition_point(|bound| *bound < us)].fetch_add(1, Relaxed);
+        self.0.sum_us.fetch_add(us, Relaxed);
+    }
+
+    /// The time of all syncs together.
+    pub fn sum(&self) -> Duration {
+        Duration::from_micros(self.0.sum_us.load(Relaxed))
+    }
+
+    /// Each bucket's upper bound, `None` for the last one, with the number of syncs in it alone.
+    pub fn buckets(&self) -> impl Iterator<Item = (Option<Duration>, u64)> + '_ {
+        let bounds = BOUNDS_US.into_iter().map(|us| (us < u64::MAX).then(|| Duration::from_micros(us)));
+        bounds.zip(self.0.buckets.iter().map(|count| count.load(Relaxed)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_counts_in_the_first_bucket_that_is_not_below_it() {
+        let (times, ms) = (SyncTimes::default(), Duration::from_millis);
+        [1, 2, 2, 60_000].into_iter().for_each(|time| times.add(ms(time)));
+        let used: Vec<_> = times.buckets().filter(|(_, count)| *count > 0).collect();
+        assert_eq!(used, [(Some(ms(1)), 1), (Some(ms(5) / 2), 2), (None, 1)]);
+        assert_eq!(times.sum(), ms(60_005));
+    }
+}

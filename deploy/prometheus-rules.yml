@@ -1,0 +1,267 @@
+# Alerts for Norn. They expect one scrape job for each cluster, whose name begins with "norn". docs/operating/monitoring.md says more.
+# Each expression is a query and one comparison: the test removes that to see whether the query finds its metrics.
+groups:
+  - name: norn-cluster
+    rules:
+      - alert: NornNodeDown
+        expr: up{job=~"norn.*"} == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} does not serve its metrics."
+          manual: docs/operating/failures.md
+      - alert: NornNoSingleController
+        expr: sum by (job) (kafka_controller_kafkacontroller_activecontrollercount{job=~"norn.*"}) != 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has {{ $value }} active controllers."
+          manual: docs/operating/cluster.md
+      - alert: NornQuorumUnreachable
+        expr: norn_quorum_unreachable{job=~"norn.*"} > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reaches no metadata quorum."
+          manual: docs/operating/lost-majority.md
+      - alert: NornPartitionsWithoutLeader
+        expr: sum by (job) (kafka_controller_kafkacontroller_offlinepartitionscount{job=~"norn.*"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.job }} have no leader."
+          manual: docs/operating/troubleshooting.md
+      - alert: NornTooFewReplicasInSync
+        expr: kafka_server_replicamanager_underminisrpartitioncount{job=~"norn.*"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions led by {{ $labels.instance }} reject acks=all."
+          manual: docs/operating/durability.md
+      - alert: NornReplicasOutOfSync
+        expr: kafka_server_replicamanager_underreplicatedpartitions{job=~"norn.*"} > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} partitions led by {{ $labels.instance }} have a replica that is not in sync."
+          manual: docs/operating/failures.md
+      - alert: NornBrokersFenced
+        expr: max by (job) (norn_fenced_brokers{job=~"norn.*"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} brokers of {{ $labels.job }} are fenced."
+          manual: docs/operating/failures.md
+      - alert: NornPeersUnreachable
+        expr: norn_unreachable_peers{job=~"norn.*"} > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach {{ $value }} other nodes."
+          manual: docs/operating/failures.md
+      - alert: NornNodeIsolated
+        expr: norn_isolated_partitions{job=~"norn.*"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is isolated, and rejects records for {{ $value }} partitions."
+          manual: docs/operating/failures.md
+      - alert: NornReplicasStuck
+        expr: norn_stuck_replicas{job=~"norn.*"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} followers of {{ $labels.instance }} make no progress."
+          manual: docs/operating/troubleshooting.md
+      - alert: NornTopicsFrozen
+        expr: norn_frozen_topics{job=~"norn.*"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot honour the settings of {{ $value }} topics."
+          manual: docs/operating/upgrades.md
+      - alert: NornRemovalBlocked
+        expr: norn_blocked_removals{job=~"norn.*"} > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The removal of {{ $value }} nodes of {{ $labels.job }} cannot go on."
+          manual: docs/operating/nodes.md
+      - alert: NornUncleanElection
+        expr: increase(kafka_controller_controllerstats_uncleanleaderelections_total{job=~"norn.*"}[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has become a leader although it may lack committed records."
+          manual: docs/operating/durability.md
+  - name: norn-storage
+    rules:
+      - alert: NornDirectoryOffline
+        expr: kafka_log_logmanager_offlinelogdirectorycount{job=~"norn.*"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} data directories of {{ $labels.instance }} are offline."
+          manual: docs/operating/repair.md
+      - alert: NornReplicasOffline
+        expr: kafka_server_replicamanager_offlinereplicacount{job=~"norn.*"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} replicas on {{ $labels.instance }} are offline."
+          manual: docs/operating/repair.md
+      - alert: NornDiskFull
+        expr: norn_log_directories_low_on_space{job=~"norn.*"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} data directories of {{ $labels.instance }} have too little space, and reject records."
+          manual: docs/operating/failures.md
+      - alert: NornDiskStalled
+        expr: norn_stalled_partitions{job=~"norn.*"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions on {{ $labels.instance }} wait for a disk that does not respond."
+          manual: docs/operating/failures.md
+      - alert: NornSyncsSlow
+        expr: histogram_quantile(0.99, rate(norn_log_sync_seconds_bucket{job=~"norn.*"}[5m])) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "One in 100 syncs of {{ $labels.log_directory }} on {{ $labels.instance }} takes {{ $value | humanize }} s or more."
+          manual: docs/operating/failures.md
+      - alert: NornCorruptRecords
+        expr: increase(norn_corrupt_batches_total{job=~"norn.*"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found corrupt records."
+          manual: docs/operating/repair.md
+      - alert: NornLogFilesLost
+        expr: norn_log_losses_total{job=~"norn.*"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has opened {{ $value }} logs with files missing, truncated or replaced."
+          manual: docs/operating/repair.md
+      - alert: NornMetadataRepaired
+        expr: norn_metadata_log_repairs_total{job=~"norn.*"} + norn_metadata_snapshot_repairs_total{job=~"norn.*"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} had corrupt metadata files since its start."
+          manual: docs/operating/repair.md
+      - alert: NornFileDescriptorsShort
+        expr: norn_descriptor_shortage{job=~"norn.*"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Segments on {{ $labels.instance }} do not roll for lack of file descriptors."
+          manual: docs/reference/limits.md
+      - alert: NornCompactionFails
+        expr: kafka_log_logcleanermanager_uncleanable_partitions_count{job=~"norn.*"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} replicas on {{ $labels.instance }} cannot be compacted."
+          manual: docs/operating/compaction.md
+      - alert: NornTombstonesStay
+        expr: norn_cleaner_awaited_replicas{job=~"norn.*"} > 0
+        for: 1d
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} partitions led by {{ $labels.instance }} keep their tombstones until a replica is compacted."
+          manual: docs/operating/compaction.md
+  - name: norn-clients
+    rules:
+      - alert: NornProduceSlow
+        expr: histogram_quantile(0.99, rate(kafka_network_requestmetrics_totaltime_seconds_bucket{job=~"norn.*",request="Produce"}[5m])) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "One in 100 Produce requests on {{ $labels.instance }} takes {{ $value | humanize }} s or more."
+          manual: docs/operating/troubleshooting.md
+      - alert: NornConsumerBehind
+        expr: max by (job, group, topic) (norn_consumer_lag_records{job=~"norn.*"}) > 100000
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The group {{ $labels.group }} is {{ $value | humanize }} records behind in {{ $labels.topic }}."
+          manual: docs/operating/monitoring.md
+      - alert: NornTransactionsHang
+        expr: kafka_server_replicamanager_partitionswithlatetransactionscount{job=~"norn.*"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions led by {{ $labels.instance }} have a transaction that is open for too long."
+          manual: docs/operating/transactions.md
+      - alert: NornHangingTransactionAborted
+        expr: increase(norn_hanging_transactions_aborted_total{job=~"norn.*"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has aborted a transaction that no coordinator knew."
+          manual: docs/operating/transactions.md
+      - alert: NornTransactionsBlocked
+        expr: norn_transactions_overdue{job=~"norn.*"} + norn_transaction_coordinators_blocked{job=~"norn.*"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot complete transactions."
+          manual: docs/internals/transactions.md
+      - alert: NornClientsThrottled
+        expr: rate(norn_quota_throttle_seconds_total{job=~"norn.*"}[5m]) > 0.5
+        for: 15m
+        labels: {severity: info}
+        annotations:
+          summary: "Clients of {{ $labels.instance }} wait for their {{ $labels.quota }} most of the time."
+          manual: docs/security/quotas.md
+  - name: norn-security
+    rules:
+      - alert: NornCertificateExpiresSoon
+        expr: (norn_tls_certificate_expiry_timestamp_seconds{job=~"norn.*"} - time()) / 86400 < 14
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.listener }} on {{ $labels.instance }} expires in {{ $value | humanize }} days."
+          manual: docs/security/tls.md
+      - alert: NornCertificateExpires
+        expr: (norn_tls_certificate_expiry_timestamp_seconds{job=~"norn.*"} - time()) / 86400 < 2
+        labels: {severity: critical}
+        annotations:
+          summary: "The certificate of {{ $labels.listener }} on {{ $labels.instance }} expires in {{ $value | humanize }} days."
+          manual: docs/security/tls.md
+      - alert: NornKeysNotReloaded
+        expr: norn_tls_reload_failing{job=~"norn.*"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The key or trust files of {{ $labels.listener }} on {{ $labels.instance }} are invalid. The node would not start again."
+          manual: docs/security/tls.md
+      - alert: NornHandshakesFail
+        expr: rate(norn_tls_handshake_failures_total{job=~"norn.*"}[5m]) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanize }} TLS handshakes a second fail at {{ $labels.listener }} on {{ $labels.instance }}."
+          manual: docs/security/tls.md
+      - alert: NornLoginsFail
+        expr: rate(kafka_server_socketservermetrics_failed_authentication_total{job=~"norn.*"}[5m]) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanize }} logins a second fail at {{ $labels.listener }} on {{ $labels.instance }}."
+          manual: docs/security/sasl.md
+      - alert: NornTokenKeysNotFetched
+        expr: norn_jwks_failing{job=~"norn.*"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot fetch the keys that sign OAUTHBEARER tokens."
+          manual: docs/security/sasl.md
+      - alert: NornRequestsDenied
+        expr: rate(norn_authorization_denials_total{job=~"norn.*"}[5m]) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} denies {{ $value | humanize }} operations a second. Its audit log names them."
+          manual: docs/security/acls.md
+      - alert: NornAclsNotEnforced
+        expr: norn_authorizer_auditing{job=~"norn.*"} > 0
+        for: 1d
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is still in audit mode, and allows what its ACLs deny."
+          manual: docs/security/acls.md

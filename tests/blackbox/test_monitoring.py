@@ -1,0 +1,176 @@
+"""The metrics of topics and groups, and the dashboard and the alert rules in `deploy`."""
+
+import contextlib
+import json
+import math
+import os
+import re
+import subprocess
+import urllib.parse
+
+import pytest
+import yaml
+from broker import ROOT, Broker, get, norn, wait_until_healthy
+from cluster import Cluster, free_port, wait_for
+from confluent_kafka import Consumer, Producer, TopicPartition
+from load import commit
+from secured import SecuredCluster
+from secured_broker import SecuredBroker
+
+RULES = ROOT / "deploy/prometheus-rules.yml"
+DASHBOARD = ROOT / "deploy/grafana-dashboard.json"
+TIMEOUT_S = 60
+VALUE = bytes(1000)
+
+
+def alerts():
+    return [rule for group in yaml.safe_load(RULES.read_text())["groups"] for rule in group["rules"]]
+
+
+def queries():
+    """Those of the dashboard with its variables filled in, and those of the alerts without their comparisons."""
+    targets = [target for panel in json.loads(DASHBOARD.read_text())["panels"] for target in panel.get("targets", [])]
+    drawn = [target["expr"].replace("$job", "norn").replace("$__rate_interval", "5m") for target in targets]
+    return drawn + [re.fullmatch(r"(.*) (?:[<>]|[=!]=) [\d.]+", rule["expr"])[1] for rule in alerts()]
+
+
+def series(page, name):
+    """The values of a metric, by the text between its braces."""
+    return {labels: float(value) for labels, value in re.findall(rf"^{name}{{(.*)}} (\S+)$", page, re.MULTILINE)}
+
+
+def produce(settings, topic, counts):
+    """Writes so many records to each partition."""
+    producer = Producer({**settings, "acks": "all"})
+    for partition, count in enumerate(counts):
+        for _ in range(count):
+            producer.produce(topic, VALUE, partition=partition)
+    assert producer.flush(TIMEOUT_S) == 0
+
+
+def consume(settings, group, topic, counts):
+    """Reads so many records of each partition, and commits the offsets behind them."""
+    with contextlib.closing(Consumer({**settings, "group.id": group, "enable.auto.commit": False})) as consumer:
+        for partition, count in enumerate(counts):
+            consumer.assign([TopicPartition(topic, partition, 0)])
+            assert len(consumer.consume(count, TIMEOUT_S)) == count
+        commit(consumer, *(TopicPartition(topic, partition, count) for partition, count in enumerate(counts)), timeout=TIMEOUT_S)
+
+
+def test_each_metric_and_label_of_the_dashboard_and_the_rules_exists(tmp_path):
+    with SecuredBroker(tmp_path) as broker:
+        wait_for(lambda: get(f"127.0.0.1:{broker.http}", "/metrics")[0] == 200)
+        _, page = get(f"127.0.0.1:{broker.http}", "/metrics")
+    labels: dict[str, set[str]] = {"up": set()}
+    for name, text in re.findall(r"^(\w+)(\S*)", page, re.MULTILINE):
+        labels.setdefault(name, set()).update(re.findall(r'[{,](\w+)="', text))
+    for query in queries():
+        names = re.findall(r"(\w+)\{", query)
+        assert names and set(names) <= set(labels), query
+        used = re.findall(r'(\w+)[=!][=~]?"', query) + ", ".join(re.findall(r"by \((.*?)\)", query)).replace(",", " ").split()
+        assert set(used) - {"job", "instance"} <= set().union(*(labels[name] for name in names)), query
+    assert all((ROOT / rule["annotations"]["manual"]).exists() for rule in alerts())
+
+
+def test_lag_counts_the_partitions_of_all_leaders_and_traffic_is_counted_once(tmp_path):
+    cluster = Cluster(3, tmp_path)
+    for node in cluster.nodes:
+        node.settings.append("offsets.topic.num.partitions=1")
+
+    def total(name, labels):
+        return sum(series(node.metrics_page(), name).get(labels, 0) for node in cluster.nodes)
+
+    with cluster:
+        wait_until_healthy(cluster.bootstrap)
+        created = norn("topic", "create", "orders", "--partitions", "3", "--replication-factor", "1", "-b", cluster.bootstrap)
+        assert created.returncode == 0, created.stderr
+        settings = {"bootstrap.servers": cluster.bootstrap, "log_level": 0, "enable.idempotence": True}
+        produce(settings, "orders", [100, 200, 300])
+        consume(settings, 'a "b"\\\n', "orders", [1, 2, 3])
+        wait_for(lambda: total("norn_consumer_lag_records", 'group="a \\"b\\"\\\\\ufffd",topic="orders"') == 594)
+        orders = 'topic="orders"'
+        assert total("norn_topic_records_in_total", orders) == 600
+        assert total("norn_topic_size_bytes", orders) == total("norn_topic_bytes_in_total", orders) > 600 * len(VALUE)
+        assert total("norn_topic_bytes_out_total", orders) >= 6 * len(VALUE)
+        assert 300 * len(VALUE) < total("kafka_log_log_size", f'{orders},partition="2"') < 400 * len(VALUE)
+        assert sum(sum(series(node.metrics_page(), "norn_log_sync_seconds_count").values()) for node in cluster.nodes) > 0
+
+
+def test_series_are_bounded_and_still_add_up(tmp_path):
+    with Broker(tmp_path, metrics__series__max=2, offsets__topic__num__partitions=1) as broker:
+        settings = {"bootstrap.servers": broker.bootstrap, "log_level": 0, "enable.idempotence": True}
+        for number in range(1, 5):
+            produce(settings, f"t{number}", [10 * number + 1])
+            consume(settings, "g", f"t{number}", [1])
+
+        def now(name):
+            return series(get(f"127.0.0.1:{broker.http}", "/metrics")[1], name)
+
+        lags = {'group="g",topic="t4"': 40, 'group="g",topic="t3"': 30, 'group="(other)",topic="(other)"': 30}
+        wait_for(lambda: now("norn_consumer_lag_records") == lags)
+        assert set(now("norn_topic_size_bytes")) == {'topic="t4"', 'topic="t3"', 'topic="(other)"'}
+        records = now("norn_topic_records_in_total")
+        assert len(records) == len(now("kafka_log_log_size")) == 3 and sum(records.values()) >= 104
+
+
+@contextlib.contextmanager
+def prometheus(directory, targets):
+    """Runs Prometheus with the rules as they are. Gives a function that returns the result of a query."""
+    config = {
+        "global": {"scrape_interval": "2s", "evaluation_interval": "2s"},
+        "rule_files": [str(RULES)],
+        "scrape_configs": [{"job_name": "norn", "static_configs": [{"targets": targets}]}],
+    }
+    (directory / "prometheus.yml").write_text(yaml.safe_dump(config))
+    address = f"127.0.0.1:{free_port()}"
+    options = {"config.file": directory / "prometheus.yml", "storage.tsdb.path": directory / "samples", "web.listen-address": address}
+
+    def query(text):
+        status, answer = get(address, "/api/v1/query?" + urllib.parse.urlencode({"query": text}))
+        assert status == 200, (text, answer)
+        return json.loads(answer)["data"]["result"]
+
+    def is_ready():
+        assert process.poll() is None, (directory / "prometheus.log").read_text()
+        with contextlib.suppress(OSError):
+            return get(address, "/-/ready")[0] == 200
+
+    with open(directory / "prometheus.log", "w") as log:
+        process = subprocess.Popen([os.environ["PROMETHEUS"], *(f"--{name}={value}" for name, value in options.items())], stderr=log)
+    try:
+        wait_for(is_ready)
+        yield query
+    finally:
+        process.kill()
+        process.wait()
+
+
+@pytest.mark.prometheus
+def test_prometheus_answers_each_query_and_alerts_of_a_stopped_node(tmp_path):
+    with SecuredCluster(3, tmp_path, http=False) as cluster, prometheus(tmp_path, [node.http for node in cluster.nodes]) as query:
+        # A rate needs a sample from before the load.
+        wait_for(lambda: len(query("norn_feature_level")) == 3)
+        admin = ["-b", cluster.bootstrap, "--command-config", cluster.security.admin_config]
+        wait_for(lambda: norn("cluster", "health", *admin).returncode == 0)
+        assert norn("topic", "create", "orders", "--partitions", "3", *admin).returncode == 0
+        settings = {"bootstrap.servers": cluster.bootstrap, "log_level": 0, **cluster.security.admin.librdkafka()}
+        produce(settings, "orders", [100, 100, 100])
+        consume(settings, "billing", "orders", [10, 10, 10])
+        wait_for(lambda: query('norn_consumer_lag_records{group="billing",topic="orders"} == 270'))
+
+        def without_data():
+            return [text for text in queries() if all(math.isnan(float(one["value"][1])) for one in query(text))]
+
+        with contextlib.suppress(SystemExit):
+            wait_for(lambda: not without_data())
+        assert without_data() == []
+        assert query('ALERTS{alertstate="firing"}') == []
+
+        stopped = cluster.nodes[2]
+        stopped.stop()
+        stopped.process.wait()
+        # The rule waits for half a minute.
+        wait_for(lambda: query('ALERTS{alertname="NornNodeDown"}') and query('ALERTS{alertname="NornReplicasOutOfSync"}'))
+        wait_for(lambda: query('ALERTS{alertstate="firing"}'))
+        firing = [(alert["metric"]["alertname"], alert["metric"].get("instance")) for alert in query('ALERTS{alertstate="firing"}')]
+        assert firing == [("NornNodeDown", stopped.http)]
