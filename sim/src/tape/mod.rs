@@ -2,6 +2,7 @@
 //!
 //! Each part has its own random stream, so that a change of one part does not affect the others.
 
+mod auth;
 mod changes;
 mod compaction;
 mod config;

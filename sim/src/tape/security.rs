@@ -1,5 +1,6 @@
 //! What protects the ports of a world. The brokers' settings follow from it when their processes start, so one field turns it off.
 
+use norn_clients::workload::access_plan::AccessPlan;
 use norn_env::sim::Stream;
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +12,9 @@ use crate::faults::Fault;
 pub struct Security {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
+    /// SASL for clients, with ACLs and quotas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub auth: Option<AccessPlan>,
 }
 
 impl Security {
@@ -32,4 +36,5 @@ pub(super) fn draw(tape: &mut Tape) {
     let seed = tape.seed;
     let stream = |name: &str| Stream::detached(seed, name);
     tls::draw(&stream("tape/tls"), tape);
+    super::auth::draw(&stream("tape/auth"), tape);
 }

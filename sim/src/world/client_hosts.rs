@@ -13,6 +13,7 @@ use norn_clients::workload::{names, ClientPlan, Phase, Plan, Workload};
 use norn_env::sim::node;
 use norn_env::{clock, task};
 
+use super::security::{auth, Secured};
 use super::{gauges, BrokerHost};
 use crate::report::Finding;
 use crate::run::waits;
@@ -24,7 +25,7 @@ const GAUGE_EVERY: Duration = Duration::from_secs(2);
 /// The time limit for all scenarios of a world.
 const SCENARIOS_MAX: Duration = Duration::from_secs(1_800);
 
-fn client_ip(client: usize) -> IpAddr {
+pub(super) fn client_ip(client: usize) -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(10, 0, 1 + (client / 200) as u8, 1 + (client % 200) as u8))
 }
 
@@ -55,7 +56,11 @@ impl FinishedClients {
 /// records each operation that has not ended.
 pub async fn drive(workload: Workload, brokers: Arc<Vec<BrokerHost>>) {
     let Workload { plan, history, mut phase, .. } = workload.clone();
+    let is_secured = Secured::current().is_complete();
     on_host("setup", 1, workload.clone().set_up()).await;
+    if is_secured {
+        auth::admit_clients(Some(plan.clone()), &brokers).await;
+    }
     let finished = FinishedClients::default();
     for client in &plan.clients {
         start(client.clone(), workload.clone(), finished.clone());

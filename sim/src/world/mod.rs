@@ -109,6 +109,7 @@ pub async fn execute(
     sim::probes::add_observer(move |value| newest.observe(value));
     let invariants = Invariants::watch(brokers.clone(), fault_log.clone());
     let mut managers = task::Tasks::new();
+    security::auth::start(&tape, &brokers, &history, &mut managers);
     managers.spawn(
         "watcher of recoveries",
         recovery::Watcher::new(&tape, brokers.clone(), fault_log.clone()).run(),

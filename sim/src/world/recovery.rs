@@ -26,7 +26,7 @@ use crate::tape::Tape;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The owners of tables that are not empty while clients are connected.
-const OF_CONNECTIONS: [&str; 2] = ["client connections", "fetch sessions"];
+const OF_CONNECTIONS: [&str; 3] = ["client connections", "fetch sessions", "pending logins"];
 /// The `buggify!` point that clients notice by more than a delay.
 const COORDINATOR_GIVES_UP: &str = "a coordinator gives up on an append early";
 

@@ -9,6 +9,7 @@ use base64::prelude::{Engine, BASE64_URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::access::event::AccessEvent;
 use super::linearizable::{TopicAnswer, TopicOp};
 use super::txn::event::TxnEvent;
 
@@ -260,6 +261,8 @@ pub enum Event {
     Committed { group: Arc<str>, tp: TopicPartition, offset: i64, broker: usize, span: Span },
     /// An observation of a client of transactions.
     Txn(TxnEvent),
+    /// An observation of logins, ACLs or quotas.
+    Access(AccessEvent),
     /// An operation started that must end.
     OpBegan { op: u64, client: u32, what: String, at: Duration },
     /// The operation ended, successfully or because its client died.

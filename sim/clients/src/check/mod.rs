@@ -4,6 +4,7 @@
 //! simulator, so that their tests run in the production build too. A finding about records ends with the name that Jepsen's analysis of
 //! Kafka histories has for the anomaly; `anomalies.rs` has an example of each.
 
+mod access;
 mod acked_records;
 #[cfg(test)]
 mod anomalies;
@@ -41,6 +42,9 @@ mod undisturbed;
 mod unique_offsets;
 mod well_formed;
 
+pub use access::acl::{Acl, Operation, Question, Resource, EVERYONE, WILDCARD};
+pub use access::event::{AccessEvent, Claim, Quota, Rule, Rules};
+pub use access::provider::ProviderPlan;
 pub use context::{Causes, CheckContext, FaultSpan, Flip, NOTED_LAG_MIN};
 pub use event::{
     AskedTime, Content, Event, ListedTopic, MemberStep, Reader, Seen, Span, TopicFacts, TopicPartition, Trim,
@@ -86,6 +90,9 @@ const CHECKERS: &[Checker] = &[
     ("txn-atomic", txn::atomic::check),
     ("read-committed", txn::read_committed::check),
     ("txn-progress", txn::progress::check),
+    ("authenticated", access::authenticated::check),
+    ("authorized", access::authorized::check),
+    ("quota", access::quota::check),
     ("well-formed", well_formed::check),
     ("liveness", liveness::check),
     ("quiet-timeouts", timeouts::check),

@@ -7,12 +7,17 @@ use norn_env::clock::{self, Instant};
 use norn_env::net::Stream;
 use norn_env::tls::ClientTls;
 
+use super::bare::BareConnection;
+use super::error::CallError;
+use super::sasl::Login;
+
 /// The settings for one connection.
 #[derive(Clone)]
 pub struct Access {
     /// The listener that the client uses on the broker's host.
     pub addr: SocketAddr,
     pub tls: Option<ClientTls>,
+    pub login: Option<Login>,
 }
 
 /// Gives the calling client its settings for a broker's address. A simulated world provides one if it is secured.
@@ -21,7 +26,7 @@ pub struct AccessSource(pub Box<dyn Fn(SocketAddr) -> Access + Send + Sync>);
 impl Access {
     /// Plaintext, and no login.
     pub fn open(addr: SocketAddr) -> Self {
-        Self { addr, tls: None }
+        Self { addr, tls: None, login: None }
     }
 
     /// The settings of the calling client for this broker.
@@ -35,5 +40,16 @@ impl Access {
         let Some(tls) = &self.tls else { return Ok(stream) };
         let host = self.addr.ip().to_string();
         clock::timeout_at(deadline, Box::pin(stream.connect_tls(tls, &host))).await?
+    }
+
+    /// Connects, and logs in if the listener needs that.
+    pub async fn enter(self, deadline: Instant) -> Result<BareConnection, CallError> {
+        let mut connection = BareConnection::new(self.connect(deadline).await.map_err(|_| CallError::Lost)?);
+        if let Some(login) = self.login {
+            clock::timeout_at(deadline, connection.log_in(login))
+                .await
+                .map_err(|_| CallError::TimedOut)??;
+        }
+        Ok(connection)
     }
 }

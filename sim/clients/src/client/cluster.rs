@@ -14,8 +14,10 @@ use norn_env::{clock, task};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::connection::{Connection, Identity};
+use super::connection::Connection;
 use super::error::CallError;
+use super::identity::Identity;
+use super::sasl::Login;
 use super::{ProduceAnswer, Release};
 use crate::check::{History, Span};
 
@@ -80,7 +82,14 @@ impl Cluster {
     ) -> Self {
         let request_timeout = Duration::from_millis(style.request_timeout_ms);
         Self {
-            who: Identity { client, name: name.into(), history, request_timeout, expects_success: false },
+            who: Identity {
+                client,
+                name: name.into(),
+                history,
+                request_timeout,
+                expects_success: false,
+                own_login: None,
+            },
             choice: style.versions,
             rng,
             bootstrap,
@@ -90,6 +99,21 @@ impl Cluster {
             epochs: BTreeMap::new(),
             backoff: BACKOFF_MIN,
         }
+    }
+
+    /// Another client of this process, with a login of its own and no connection yet. It uses any versions.
+    pub fn logged_in_as(&self, login: Login, history: History) -> Self {
+        let request_timeout_ms = self.who.request_timeout.as_millis() as u64;
+        let style = ClientOptions { versions: VersionChoice::Any, request_timeout_ms };
+        let mut other =
+            Self::new(self.client(), &login.user, self.bootstrap.clone(), &style, history, self.rng.clone());
+        other.who.own_login = Some(login);
+        other
+    }
+
+    /// The first addresses of all brokers, by their indexes.
+    pub fn bootstrap(&self) -> &[SocketAddr] {
+        &self.bootstrap
     }
 
     /// Records each error of later connections, since the client sends only requests that should succeed.

@@ -18,10 +18,13 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::access::Access;
 use super::allowance;
+use super::bare::BareConnection;
 use super::error::CallError;
 use super::first_error::{codes, first_error};
+use super::identity::Identity;
+use super::sasl::{Exchange, Login, Session};
 use super::wire::{decode_response, encode_request, next_frame};
-use crate::check::{Event, History, Span};
+use crate::check::{Event, Span};
 
 /// The target of log lines about the ends of requests.
 pub const REQUESTS: &str = "norn_sim::request";
@@ -31,18 +34,6 @@ const QUEUE: usize = 16;
 const LATE_BY: Duration = Duration::from_millis(100);
 /// A version that no broker supports yet.
 const VERSION_OF_THE_FUTURE: i16 = 99;
-
-/// The client that a connection belongs to, for its events.
-#[derive(Clone)]
-pub struct Identity {
-    pub client: u32,
-    pub name: Arc<str>,
-    pub history: History,
-    /// The request timeout.
-    pub request_timeout: Duration,
-    /// Whether all its requests are valid, and concern topics that are never deleted. The history then has each error.
-    pub expects_success: bool,
-}
 
 /// The pause before each byte in slow reading.
 const DRIBBLE_PAUSE: Duration = Duration::from_secs(1);
@@ -88,21 +79,19 @@ struct Waiting {
 }
 
 impl Connection {
-    /// Connects and sends an ApiVersions request of `version`. An unknown version tests KIP-511.
+    /// Connects, logs in, and sends an ApiVersions request of `version`. An unknown version tests KIP-511.
     pub async fn open(
         addr: SocketAddr,
         broker: usize,
         who: &Identity,
         version: i16,
     ) -> Result<Self, CallError> {
-        let deadline = clock::now() + who.request_timeout;
         let known_open = who.history.now();
-        let stream = Access::of(addr).connect(deadline).await.map_err(|_| CallError::Lost)?;
-        let (reader, writer) = stream.split();
+        let (bare, session) = enter(addr, broker, who).await?;
         let (outgoing, queue) = mpsc::channel(QUEUE);
         let waiting =
             Arc::new(Mutex::new(Waiting { answered: who.history.now(), known_open, ..Waiting::default() }));
-        let io = run(reader, writer, queue, waiting.clone(), who.clone(), broker);
+        let io = run(bare, session, queue, waiting.clone(), who.clone(), broker);
         let io = task::spawn(format!("connection of {}", who.name), io);
         let opened = who.history.now();
         let io = Mutex::new(Some(io));
@@ -212,9 +201,7 @@ impl Connection {
     }
 
     fn next_correlation(&self) -> i32 {
-        let mut waiting = self.waiting();
-        waiting.next_correlation += 1;
-        waiting.next_correlation
+        self.waiting().next_correlation()
     }
 
     /// Reads one byte per second from now on.
@@ -229,7 +216,7 @@ impl Connection {
     }
 
     fn malformed(&self, detail: String) -> CallError {
-        malformed(&self.who, &detail);
+        self.who.note_malformed(&detail);
         self.close();
         CallError::Malformed(detail)
     }
@@ -240,10 +227,36 @@ impl Connection {
 }
 
 impl Waiting {
+    fn next_correlation(&mut self) -> i32 {
+        self.next_correlation += 1;
+        self.next_correlation
+    }
+
     fn close(&mut self) {
         self.closed = true;
         self.replies.clear();
     }
+}
+
+/// Connects, and logs in if the listener needs that.
+async fn enter(
+    addr: SocketAddr,
+    broker: usize,
+    who: &Identity,
+) -> Result<(BareConnection, Option<Session>), CallError> {
+    let (access, began) = (Access::of(addr), who.history.now());
+    let stream = access.connect(clock::now() + who.request_timeout).await.map_err(|_| CallError::Lost)?;
+    let mut bare = BareConnection::new(stream);
+    let Some(login) = who.own_login.clone().or(access.login) else {
+        // A client that has moved to the secured listener meanwhile keeps no connection to the old one.
+        let has_moved = access.tls.is_none() && Access::of(addr).login.is_some();
+        return if has_moved { Err(CallError::Lost) } else { Ok((bare, None)) };
+    };
+    let exchange = clock::timeout_at(clock::now() + who.request_timeout, bare.log_in(login.clone()));
+    let ended = task::wait(|| "its login".into(), exchange).await.unwrap_or(Err(CallError::TimedOut));
+    let session =
+        ended.inspect_err(|error| who.note_failed(&login, broker, error, who.history.since(began)))?;
+    Ok((bare, Some(session)))
 }
 
 /// The name of an API and a version, for reports.
@@ -306,15 +319,10 @@ fn note_errors(who: &Identity, key: i16, version: i16, frame: &Bytes, span: Span
     }
 }
 
-fn malformed(who: &Identity, detail: &str) {
-    let (client, at) = (who.client, who.history.now());
-    who.history.record(Event::Malformed { client, detail: detail.to_owned(), at });
-}
-
 /// Reads and writes until either direction ends.
 async fn run(
-    reader: ReadHalf,
-    writer: WriteHalf,
+    BareConnection { reader, writer }: BareConnection,
+    session: Option<Session>,
     queue: mpsc::Receiver<Outgoing>,
     waiting: Arc<Mutex<Waiting>>,
     who: Identity,
@@ -322,20 +330,38 @@ async fn run(
 ) {
     select! {
         () = read(reader, &waiting, &who) => {}
-        () = write(writer, queue, &waiting) => {}
+        () = write(writer, session, queue, &waiting, (&who, broker)) => {}
     }
     let mut waiting = waiting.lock().expect("no holder panics");
     // A broker may disconnect a client that does not read its responses.
     if !waiting.closed && !waiting.reads_slowly {
-        let (sent_unanswered, span) = (waiting.sent_unanswered, who.history.since(waiting.known_open));
-        who.history.record(Event::Disconnected { client: who.client, broker, sent_unanswered, span });
+        who.note_disconnected(broker, waiting.sent_unanswered, who.history.since(waiting.known_open));
     }
     waiting.close();
 }
 
-async fn write(mut writer: WriteHalf, mut queue: mpsc::Receiver<Outgoing>, waiting: &Mutex<Waiting>) {
+async fn write(
+    mut writer: WriteHalf,
+    mut session: Option<Session>,
+    mut queue: mpsc::Receiver<Outgoing>,
+    waiting: &Mutex<Waiting>,
+    (who, broker): (&Identity, usize),
+) {
     let mut bufs = VecDeque::new();
     while let Some(first) = queue.recv().await {
+        if let Some(Session { login, .. }) =
+            session.take_if(|it| it.renew_at.is_some_and(|at| at <= clock::now()))
+        {
+            let began = who.history.now();
+            match renew(login.clone(), &mut writer, waiting, who).await {
+                Ok(renewed) => session = Some(renewed),
+                Err(CallError::Lost) => return,
+                Err(error) => {
+                    who.note_failed(&login, broker, &error, who.history.since(began));
+                    return waiting.lock().expect("no holder panics").close();
+                }
+            }
+        }
         let mut next = Some(first);
         while let Some(outgoing) = next {
             bufs.push_back(outgoing.bytes);
@@ -344,6 +370,30 @@ async fn write(mut writer: WriteHalf, mut queue: mpsc::Receiver<Outgoing>, waiti
         }
         if writer.write_all(&mut bufs).await.is_err() {
             return;
+        }
+    }
+}
+
+/// Logs in again (KIP-368), behind the requests that are in flight. Later ones wait, with their own deadlines.
+async fn renew(
+    login: Login,
+    writer: &mut WriteHalf,
+    waiting: &Mutex<Waiting>,
+    who: &Identity,
+) -> Result<Session, CallError> {
+    let mut exchange = Exchange::new(login);
+    loop {
+        let ((key, version), (to, reply)) =
+            (exchange.api().ok_or(CallError::Unsupported)?, oneshot::channel());
+        let request = {
+            let mut waiting = waiting.lock().expect("no holder panics");
+            let (correlation, sent) = (waiting.next_correlation(), who.history.now());
+            waiting.replies.push_back(Reply { correlation, key, version, sent, allowed: None, to });
+            exchange.request(correlation)?
+        };
+        writer.write_all(&mut VecDeque::from([request])).await.map_err(|_| CallError::Lost)?;
+        if let Some(session) = exchange.take(reply.await.map_err(|_| CallError::Lost)?)? {
+            return Ok(session);
         }
     }
 }
@@ -383,7 +433,7 @@ async fn read(mut reader: ReadHalf, waiting: &Mutex<Waiting>, who: &Identity) {
             let (correlation, frame) = match next_frame(&mut received) {
                 Ok(Some(frame)) => frame,
                 Ok(None) => break,
-                Err(error) => return malformed(who, &error),
+                Err(error) => return who.note_malformed(&error),
             };
             let (expected, last_answered) = {
                 let mut waiting = waiting.lock().expect("no holder panics");
@@ -399,10 +449,11 @@ async fn read(mut reader: ReadHalf, waiting: &Mutex<Waiting>, who: &Identity) {
                 // The requester may have stopped waiting.
                 (Some(reply), got) if reply.correlation == got => drop(reply.to.send(frame)),
                 (Some(reply), got) => {
-                    return malformed(who, &format!("an answer to {got:?} instead of {}", reply.correlation))
+                    return who
+                        .note_malformed(&format!("an answer to {got:?} instead of {}", reply.correlation))
                 }
                 (None, got) => {
-                    return malformed(who, &format!("an answer to {got:?}, which nothing asked for"))
+                    return who.note_malformed(&format!("an answer to {got:?}, which nothing asked for"))
                 }
             }
         }

@@ -2,7 +2,7 @@
 
 use thiserror::Error;
 
-/// The outcome of the request is unknown, except for `Unsupported`, which was not sent.
+/// The outcome of the request is unknown, except for `Unsupported` and `LoginRefused`: it was not sent.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum CallError {
     /// The connection ended.
@@ -17,4 +17,7 @@ pub enum CallError {
     /// The broker does not support the API, or no version that the request needs.
     #[error("the broker does not serve it")]
     Unsupported,
+    /// The broker has answered a login with this error, and ends the connection.
+    #[error("the login was refused with error {0}")]
+    LoginRefused(i16),
 }

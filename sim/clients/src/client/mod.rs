@@ -4,21 +4,25 @@
 
 mod access;
 mod allowance;
+mod bare;
 mod batch;
 mod cluster;
 mod connection;
 mod error;
 mod fetch;
 mod first_error;
+mod identity;
 mod legacy;
 mod message_set;
 mod private;
 mod produce;
 mod records;
+pub mod sasl;
 mod transactional;
 mod wire;
 
 pub use access::{Access, AccessSource};
+pub use bare::BareConnection;
 pub use batch::{Compression, Defect, Sequenced};
 pub use cluster::{ClientOptions, Cluster, VersionChoice};
 pub use connection::{Connection, Pending, REQUESTS};

@@ -1,6 +1,8 @@
 //! The clients of a world, as data (the [`Plan`]) and as code. Each client is a process on its own host, which can
 //! crash and restart. Its observations are recorded in the history, for the checkers.
 
+pub mod access;
+pub mod access_plan;
 mod actor;
 mod admin;
 mod commits;
@@ -146,6 +148,7 @@ async fn work(actor: &mut Actor) {
             let role = role.clone();
             txn::run(actor, role).await;
         }
+        Role::Access { acts_as } => access::run(actor, acts_as).await,
         Role::Contender => contender::run(actor).await,
         Role::SlowReader { .. } => slow_reader::run(actor).await,
     }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::check::{TopicFacts, Trim};
 use crate::client::{ClientOptions, Release, VersionChoice};
+use crate::workload::access_plan::AccessRole;
 use crate::workload::scenarios::Scenario;
 use crate::workload::txn_plan::{self, TxnPlan, TxnRole};
 use crate::workload::WorldShape;
@@ -121,6 +122,8 @@ pub enum Role {
     SlowReader { topic: usize },
     /// Writes or reads transactions, in topics of their own.
     Transactional(TxnRole),
+    /// Changes or meets users, ACLs and quotas, if the world has logins.
+    Access { acts_as: AccessRole },
 }
 
 impl TopicPlan {

@@ -12,7 +12,7 @@ impl Role {
             | Self::Consumer { topics, .. }
             | Self::Admin { topics } => topics.clone(),
             Self::Member { topic, .. } | Self::SlowReader { topic } => vec![*topic],
-            Self::Committer { .. } | Self::Contender | Self::Transactional(_) => vec![],
+            Self::Committer { .. } | Self::Contender | Self::Transactional(_) | Self::Access { .. } => vec![],
         }
     }
 
@@ -34,7 +34,7 @@ impl Role {
                 }
             }
             Self::Member { topic, .. } | Self::SlowReader { topic } => *topic = index(*topic)?,
-            Self::Committer { .. } | Self::Contender | Self::Transactional(_) => {}
+            Self::Committer { .. } | Self::Contender | Self::Transactional(_) | Self::Access { .. } => {}
         }
         Some(self)
     }

@@ -1,14 +1,21 @@
 //! `secure-cluster`: an operator secures a running cluster with two rolling restarts, as the manual says.
 
+use std::future::Future;
+use std::time::Duration;
+
+use norn_env::clock;
+
 use crate::faults::injector::FaultInjector;
 use crate::faults::Fault;
-use crate::world::security::Stage;
+use crate::world::security::{auth, Stage};
 
 const POLL_MS: u64 = 100;
 /// How often the operator looks whether a node serves, before the next one is restarted regardless. Other faults may hold it down.
 const POLLS_MAX: u32 = 40;
 /// How long a node then has to catch up.
 const CATCHES_UP_MS: u64 = 500;
+/// How long a change of the metadata may take after the faults, and then after the restart of the nodes whose disks have failed.
+const CHANGED_WITHIN: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(120)];
 
 impl FaultInjector {
     /// Each step is a fault of its own, with its own excuses. What is left when the faults end follows without a pause.
@@ -18,13 +25,24 @@ impl FaultInjector {
         }
         self.note(&Fault::SecureCluster);
         self.roll(Stage::Mixed).await;
+        self.complete(auth::admit_clients(None, &self.brokers)).await;
         self.security.move_clients();
         for broker in 0..self.brokers.len() {
             self.inject(Fault::LinkReset { broker, client: None }).await;
         }
         self.wait_ms(CATCHES_UP_MS).await;
+        self.complete(auth::enforce(&self.brokers)).await;
         self.roll(Stage::Secured).await;
         self.security.complete();
+    }
+
+    /// Awaits a step that needs the quorum. If it never ends, the clients' checks fail.
+    async fn complete(&self, step: impl Future<Output = ()>) {
+        let mut step = std::pin::pin!(step);
+        if clock::timeout_at(self.end.max(clock::now()) + CHANGED_WITHIN[0], &mut step).await.is_err() {
+            self.heal();
+            let _ = clock::timeout_at(clock::now() + CHANGED_WITHIN[1], step).await;
+        }
     }
 
     /// Returns when no process of an earlier stage is left.

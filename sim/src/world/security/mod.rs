@@ -1,5 +1,6 @@
 //! The security of a running world: how far it has come, the keys, and the settings of brokers and clients that follow.
 
+pub mod auth;
 mod authority;
 pub mod check;
 mod keys;
@@ -110,10 +111,11 @@ impl Secured {
 
     /// The settings with which the calling client connects to the broker that has this address among its listeners.
     fn access(&self, addr: SocketAddr) -> Access {
-        if !self.have_clients_moved() {
+        if !self.have_clients_moved() && !auth::is_administrator() {
             return Access::open(settings::of_old_listener(addr));
         }
-        Access { addr: settings::of_secured_listener(addr), tls: self.keys.as_ref().map(Keys::of_client) }
+        let tls = self.keys.as_ref().map(Keys::of_client);
+        Access { addr: settings::of_secured_listener(addr), tls, login: auth::login() }
     }
 
     /// What `no-secret` has found in the logs and on the network.

@@ -55,11 +55,14 @@ pub(super) fn add(
     if stage == Stage::Open {
         return;
     }
-    let has_login = false;
+    let has_login = security.auth.is_some();
     let of_nodes = if security.tls.is_some() { "SSL" } else { "PLAINTEXT" };
     let of_clients = if has_login { format!("SASL_{of_nodes}") } else { of_nodes.to_owned() };
     let protocols = format!("PLAINTEXT:PLAINTEXT,CLIENT:{of_clients},CONTROLLER:{of_nodes}");
     set(settings, "listener.security.protocol.map", protocols);
+    if let Some(plan) = &security.auth {
+        super::auth::add_settings(plan, stage, settings);
+    }
     if let Some(tls) = &security.tls {
         add_tls(tls, index, settings);
         if ["controller.quorum.voters", BOOTSTRAP_SERVERS].iter().any(|name| settings.contains_key(*name)) {

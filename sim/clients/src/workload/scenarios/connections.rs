@@ -10,7 +10,7 @@ use norn_env::clock;
 use norn_env::task::Tasks;
 
 use super::session::{ensure, Session, Stop, CLUSTER, KNOWN_WITHIN};
-use crate::client::Access;
+use crate::client::{Access, BareConnection};
 
 pub const IDLE_MAX: &str = "connections.max.idle.ms";
 /// Together these exceed the default memory for large requests, but not the limit of connections in any world.
@@ -80,7 +80,8 @@ pub async fn slow_requests(session: &mut Session) -> Result<(), Stop> {
 
 /// Sends the first bytes of a request, and returns when the connection ends.
 async fn begin_large_request(broker: SocketAddr) -> std::io::Result<usize> {
-    let (mut reader, mut writer) = Access::of(broker).connect(clock::now() + KNOWN_WITHIN).await?.split();
+    let entered = Access::of(broker).enter(clock::now() + 2 * KNOWN_WITHIN).await;
+    let BareConnection { mut reader, mut writer } = entered.map_err(std::io::Error::other)?;
     let mut bytes = BytesMut::new();
     bytes.put_i32(SLOW_REQUEST_BYTES);
     bytes.put_i16(ApiKey::Metadata as i16);

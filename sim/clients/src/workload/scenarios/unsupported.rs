@@ -13,7 +13,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::ResponseError::*;
 
 use super::session::{ensure, Session, Stop};
-use crate::client::topic_name;
+use crate::client::{topic_name, Access};
 
 /// No such request seems to succeed: each gets the error of a Kafka without the feature.
 pub async fn features(session: &mut Session) -> Result<(), Stop> {
@@ -44,7 +44,10 @@ pub async fn features(session: &mut Session) -> Result<(), Stop> {
         resources.iter().any(|one| *one.resource_name == session.name),
         "a topic is not listed as a resource",
     )?;
-    security(session).await
+    match Access::of(session.address()).login {
+        None => security(session).await,
+        Some(_) => Ok(()),
+    }
 }
 
 async fn security(session: &mut Session) -> Result<(), Stop> {

@@ -1,0 +1,165 @@
+//! `authenticated`: a broker accepts each valid login and no other. It serves no request before the login, after the end of the session, or
+//! once it has learned that the user was deleted.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::event::{AccessEvent, Claim, Rule};
+use super::held::{events, is_calm, is_confirmed, Held};
+use super::provider::ProviderPlan;
+use crate::broker_name;
+use crate::check::context::CheckContext;
+use crate::check::event::Span;
+use crate::check::log::Log;
+
+/// How long after an outage a broker may lack the keys: a fetch hangs for 10 s, and the next follows within 2 s.
+const KEYS_FETCHED_WITHIN: Duration = Duration::from_secs(13);
+/// How long a broker may take to close the connections of a deleted user.
+const CLOSED_WITHIN: Duration = Duration::from_millis(100);
+
+/// What decides whether a login is valid.
+struct Credentials<'a> {
+    ctx: &'a CheckContext,
+    held: Held<'a>,
+    provider: ProviderPlan,
+    /// When the last login began for which a broker knew a key.
+    known_keys: BTreeMap<(usize, usize), Duration>,
+}
+
+pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
+    let (held, provider) = (Held::of(log), ProviderPlan::default());
+    let mut credentials = Credentials { ctx, held, provider, known_keys: BTreeMap::new() };
+    let mut found = vec![];
+    for event in events(log) {
+        let (client, broker, span, wrong) = match event {
+            AccessEvent::World { provider, .. } => {
+                credentials.provider = provider.clone();
+                continue;
+            }
+            AccessEvent::Login { client, broker, claim, is_accepted, span } => {
+                let outcome = if *is_accepted { "accepted" } else { "refused" };
+                let is_right = credentials.permit(*broker, claim, *is_accepted, *span);
+                (client, broker, span, (!is_right).then(|| format!("{outcome} a login with {claim:?}")))
+            }
+            AccessEvent::Served { client, broker, session_end, span } => {
+                let wrong = match session_end {
+                    None => Some("served a request without a login".to_owned()),
+                    Some(end) => (span.sent > *end)
+                        .then(|| format!("served a session that had ended by {:.3} s", end.as_secs_f64())),
+                };
+                (client, broker, span, wrong)
+            }
+            AccessEvent::UserServed { client, broker, user, span } => {
+                let (rule, sent) = (Rule::Password(user.clone()), span.sent.saturating_sub(CLOSED_WITHIN));
+                let versions = credentials.held.during(*broker, Span { sent, ..*span });
+                let exists = versions.iter().any(|version| version.rules.get(&rule).is_some());
+                (client, broker, span, (!exists).then(|| format!("served the deleted user {user}")))
+            }
+            _ => continue,
+        };
+        let (broker, sent) = (broker_name(*broker), span.sent.as_secs_f64());
+        found
+            .extend(wrong.map(|wrong| format!("client {client}: {broker} has {wrong}, sent at {sent:.3} s")));
+    }
+    found
+}
+
+impl Credentials<'_> {
+    /// Whether a login may have this outcome.
+    fn permit(&mut self, broker: usize, claim: &Claim, is_accepted: bool, span: Span) -> bool {
+        match claim {
+            Claim::Valid(_) => is_accepted,
+            Claim::Invalid(_) => !is_accepted,
+            Claim::Stored { user, password } => {
+                let (rule, is_current) =
+                    (Rule::Password(user.clone()), !is_accepted && is_confirmed(self.ctx, span));
+                let permitted = self.held.permitted(self.ctx, broker, span, is_current);
+                permitted.iter().any(|rules| (rules.get(&rule) == Some(*password)) == is_accepted)
+            }
+            Claim::Token { key } if is_accepted => {
+                self.known_keys.insert((broker, *key), span.sent);
+                let since = self.informed_since(span, Duration::from_millis(self.provider.refresh_ms));
+                since.is_none_or(|since| {
+                    *key >= self.provider.newest_key(since) || self.provider.publishes(*key, since)
+                })
+            }
+            Claim::Token { key } => {
+                // An outage takes no key from a process.
+                let known = self.known_keys.get(&(broker, *key));
+                let has_key = known
+                    .is_some_and(|since| !self.ctx.restarted_between(broker, *since, span.done))
+                    || self
+                        .informed_since(span, Duration::ZERO)
+                        .is_some_and(|since| self.provider.publishes(*key, since));
+                !has_key || !self.provider.publishes(*key, span.done)
+            }
+        }
+    }
+
+    /// A time whose keys each broker has fetched by the end of the span, if it does so at this interval. `None` after an outage or a fault.
+    fn informed_since(&self, span: Span, interval: Duration) -> Option<Duration> {
+        let span = Span { sent: span.sent.checked_sub(interval + KEYS_FETCHED_WITHIN)?, ..span };
+        (self.provider.is_up(span) && is_calm(self.ctx, span)).then_some(span.sent)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::*;
+    use super::*;
+    use crate::check::testing::{ctx, secs, span};
+
+    fn login(claim: Claim, is_accepted: bool, at: u64) -> AccessEvent {
+        AccessEvent::Login { client: 1, broker: 0, claim, is_accepted, span: span(at, at) }
+    }
+
+    /// The findings if the last login is accepted, and if it is refused.
+    fn outcomes(ctx: &CheckContext, before: &[AccessEvent], claim: &Claim, at: u64) -> [usize; 2] {
+        [true, false].map(|is_accepted| {
+            verdict(check, ctx, [before, &[login(claim.clone(), is_accepted, at)]].concat())
+        })
+    }
+
+    fn alice() -> Vec<AccessEvent> {
+        vec![holds(0, 1, Some((Rule::Password("alice".into()), 7)), 0), holds(0, 2, None, 10)]
+    }
+
+    #[test]
+    fn only_valid_logins_are_accepted() {
+        assert_eq!(outcomes(&ctx(), &[], &Claim::Valid("admin".into()), 1), [0, 1]);
+        assert_eq!(outcomes(&ctx(), &[], &Claim::Invalid("another nonce".into()), 1), [1, 0]);
+        let stored =
+            |password, at| outcomes(&ctx(), &alice(), &Claim::Stored { user: "alice".into(), password }, at);
+        assert_eq!([stored(7, 5), stored(8, 5), stored(7, 11)], [[0, 1], [1, 0], [1, 0]]);
+    }
+
+    #[test]
+    fn a_request_needs_a_session_and_its_user() {
+        let served =
+            |session_end| vec![AccessEvent::Served { client: 1, broker: 0, session_end, span: span(5, 9) }];
+        assert_eq!(
+            [None, Some(secs(4)), Some(secs(6))].map(|end| verdict(check, &ctx(), served(end))),
+            [1, 1, 0]
+        );
+        let to_alice = |at| {
+            vec![AccessEvent::UserServed { client: 1, broker: 0, user: "alice".into(), span: span(at, 20) }]
+        };
+        assert_eq!([9, 11].map(|at| verdict(check, &ctx(), [alice(), to_alice(at)].concat())), [0, 1]);
+    }
+
+    #[test]
+    fn a_key_counts_from_its_publication_to_its_retirement_and_through_outages() {
+        // Key 1 is published from second 10 to 100.
+        let (rotations_ms, outages_ms) =
+            (vec![10_000, 20_000, 100_000], vec![50_000..60_000, 200_000..210_000]);
+        let provider = ProviderPlan { rotations_ms, outages_ms, refresh_ms: 1_000 };
+        let (world, token) =
+            (AccessEvent::World { allows_without_acl: false, provider }, Claim::Token { key: 1 });
+        let at = |at| outcomes(&calm(), std::slice::from_ref(&world), &token, at);
+        assert_eq!([11, 45, 55, 101, 150, 205].map(at), [[0, 0], [0, 1], [0, 0], [0, 0], [1, 0], [0, 0]]);
+        let before = [world.clone(), login(token.clone(), true, 45)];
+        assert_eq!(outcomes(&calm(), &before, &token, 55), [0, 1]);
+        let restarted = CheckContext { restarts: vec![(0, secs(52))], ..calm() };
+        assert_eq!(outcomes(&restarted, &before, &token, 55), [0, 0]);
+    }
+}

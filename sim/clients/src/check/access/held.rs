@@ -1,0 +1,84 @@
+//! Which rules each broker held at which time, and on which of them it may have decided.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::event::{AccessEvent, Rules};
+use crate::check::context::CheckContext;
+use crate::check::event::{Event, Span};
+use crate::check::log::Log;
+
+/// A broker that reaches no controller for a second decides on what it knows. Faster refusals are current.
+const CURRENT_WITHIN: Duration = Duration::from_millis(800);
+
+/// The rules of one image.
+#[derive(Clone, Copy)]
+pub(super) struct Version<'a> {
+    pub index: u64,
+    pub rules: &'a Rules,
+    /// When it was applied.
+    pub at: Duration,
+}
+
+#[derive(Default)]
+pub(super) struct Held<'a> {
+    of_brokers: BTreeMap<usize, Vec<Version<'a>>>,
+    /// Each change of the rules, when the first node applied it.
+    pub changes: Vec<Version<'a>>,
+}
+
+pub(super) fn events<'a>(log: &Log<'a>) -> impl Iterator<Item = &'a AccessEvent> {
+    log.events.iter().filter_map(|event| match event {
+        Event::Access(event) => Some(event),
+        _ => None,
+    })
+}
+
+/// Whether nothing disturbed the cluster or any client. Only the simulator knows.
+pub(super) fn is_calm(ctx: &CheckContext, span: Span) -> bool {
+    ctx.causes.as_ref().is_some_and(|causes| !causes.explain(None, span))
+}
+
+/// Whether a refusal in this span must rest on all changes before it.
+pub(super) fn is_confirmed(ctx: &CheckContext, span: Span) -> bool {
+    span.done - span.sent < CURRENT_WITHIN && is_calm(ctx, span)
+}
+
+impl<'a> Held<'a> {
+    pub fn of(log: &Log<'a>) -> Self {
+        let (mut held, mut newest) = (Self::default(), 0);
+        for event in events(log) {
+            let AccessEvent::Holds { broker, index, rules, at } = event else { continue };
+            let version = Version { index: *index, rules, at: *at };
+            held.of_brokers.entry(*broker).or_default().push(version);
+            if *index >= newest && held.changes.last().is_none_or(|last| last.rules != rules) {
+                held.changes.push(version);
+            }
+            newest = newest.max(*index);
+        }
+        held
+    }
+
+    /// All that the broker held at some time of the span.
+    pub fn during(&self, broker: usize, span: Span) -> &[Version<'a>] {
+        let all = self.of_brokers.get(&broker).map_or(&[][..], Vec::as_slice);
+        let first = all.partition_point(|version| version.at < span.sent).saturating_sub(1);
+        &all[first..all.partition_point(|version| version.at <= span.done)]
+    }
+
+    /// Those of them that have all changes from before the start of the broker's process, or with `is_current` of the span.
+    pub fn permitted(
+        &self,
+        ctx: &CheckContext,
+        broker: usize,
+        span: Span,
+        is_current: bool,
+    ) -> Vec<&'a Rules> {
+        let starts = ctx.restarts.iter().filter(|(of, at)| *of == broker && *at <= span.sent);
+        let since = if is_current { Some(span.sent) } else { starts.map(|(_, at)| *at).max() };
+        let before = self.changes.iter().take_while(|change| Some(change.at) < since);
+        let oldest = before.last().map_or(0, |change| change.index);
+        let versions = self.during(broker, span).iter().filter(|version| version.index >= oldest);
+        versions.map(|version| version.rules).collect()
+    }
+}

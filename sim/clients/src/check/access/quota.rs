@@ -1,0 +1,72 @@
+//! `quota`: a client that ignores its throttle times gets no more than its rate and one burst. A throttled consumer still gets records.
+
+use super::event::{AccessEvent, Quota, Rule};
+use super::held::{events, is_calm, Held};
+use crate::broker_name;
+use crate::check::context::CheckContext;
+use crate::check::log::Log;
+
+/// Pauses are whole milliseconds.
+const TOLERANCE: f64 = 1.02;
+
+pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
+    let held = Held::of(log);
+    let problem = |event: &AccessEvent| {
+        match event {
+        // A new controller begins with full buckets.
+        AccessEvent::Used { quota: Quota::Mutations, span, .. } if !is_calm(ctx, *span) => None,
+        AccessEvent::Used { client, broker, quota, amount, burst, span } => {
+            let mut rates = held.during(*broker, *span).iter().map(|it| it.rules.get(&Rule::Quota(*quota)));
+            let first = rates.next()??;
+            // A change of the rate ends all debts.
+            let rate = rates.all(|rate| rate == Some(first)).then_some(first as f64 / 1_000.0)?;
+            let (took, since) = (span.done - span.sent, span.sent.as_secs_f64());
+            (*amount as f64 > rate * (took + *burst).as_secs_f64() * TOLERANCE).then(|| {
+                let (broker, key) = (broker_name(*broker), quota.key());
+                format!("client {client}: {broker} has taken {amount} within {took:?} from {since:.3} s, and {key} is {rate}")
+            })
+        }
+        // No reader gets past corrupt records.
+        AccessEvent::Starved { topic, .. } if ctx.flips.iter().any(|flip| flip.topic == *topic) => None,
+        AccessEvent::Starved { client, broker, topic, fetches, at } => Some(format!(
+            "client {client}: {} has answered {fetches} throttled fetches of {topic} without records until {:.3} s",
+            broker_name(*broker),
+            at.as_secs_f64()
+        )),
+        _ => None,
+    }
+    };
+    events(log).filter_map(problem).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::*;
+    use super::*;
+    use crate::check::testing::{ctx, flipped, secs, span};
+
+    #[test]
+    fn a_client_gets_its_rate_and_one_burst_while_the_rate_stays() {
+        let found = |amount, changed_at| {
+            let (quota, burst, span) = (Quota::Produce, secs(2), span(10, 18));
+            let used = AccessEvent::Used { client: 1, broker: 0, quota, amount, burst, span };
+            verdict(
+                check,
+                &ctx(),
+                vec![
+                    holds(0, 1, Some((Rule::Quota(quota), 100_000)), 0),
+                    holds(0, 2, None, changed_at),
+                    used,
+                ],
+            )
+        };
+        assert_eq!([found(1_000, 20), found(1_100, 20), found(1_100, 15), found(1_100, 5)], [0, 1, 0, 0]);
+    }
+
+    #[test]
+    fn only_corrupt_records_explain_a_consumer_that_gets_nothing() {
+        let starved =
+            AccessEvent::Starved { client: 1, broker: 0, topic: "t".into(), fetches: 5, at: secs(9) };
+        assert_eq!([ctx(), flipped(0..=1)].map(|ctx| verdict(check, &ctx, vec![starved.clone()])), [1, 0]);
+    }
+}

@@ -1,0 +1,66 @@
+//! The client that a connection belongs to.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::error::CallError;
+use super::sasl::{Login, Mechanism};
+use crate::check::{AccessEvent, Claim, Event, History, Span};
+
+#[derive(Clone)]
+pub struct Identity {
+    pub client: u32,
+    pub name: Arc<str>,
+    pub history: History,
+    /// The request timeout.
+    pub request_timeout: Duration,
+    /// Whether all its requests are valid, and concern topics that are never deleted. The history then has each error.
+    pub expects_success: bool,
+    /// Replaces the login of the client's host, which is always valid. A broker may refuse this one, or end its session.
+    pub own_login: Option<Login>,
+}
+
+impl Identity {
+    pub(super) fn note_malformed(&self, detail: &str) {
+        let (client, at) = (self.client, self.history.now());
+        self.history.record(Event::Malformed { client, detail: detail.to_owned(), at });
+    }
+
+    /// Records that the broker with this index, or the network, has ended a connection.
+    pub(super) fn note_disconnected(&self, broker: usize, sent_unanswered: bool, span: Span) {
+        if self.own_login.is_none() {
+            self.history.record(Event::Disconnected { client: self.client, broker, sent_unanswered, span });
+        }
+    }
+
+    /// Records why a login has failed.
+    pub(super) fn note_failed(&self, login: &Login, broker: usize, error: &CallError, span: Span) {
+        let client = self.client;
+        match error {
+            CallError::Lost => self.note_disconnected(broker, false, span),
+            CallError::TimedOut => {
+                self.history.record(Event::TimedOut {
+                    client,
+                    what: "a login".to_owned(),
+                    opened: span.sent,
+                    span,
+                });
+            }
+            CallError::Malformed(detail) => self.note_malformed(detail),
+            CallError::LoginRefused(_) if self.own_login.is_none() => {
+                let claim = match login.mechanism {
+                    Mechanism::Oauthbearer => Claim::Token { key: 0 },
+                    _ => Claim::Valid(login.user.clone()),
+                };
+                self.history.record(Event::Access(AccessEvent::Login {
+                    client,
+                    broker,
+                    claim,
+                    is_accepted: false,
+                    span,
+                }));
+            }
+            CallError::LoginRefused(_) | CallError::Unsupported => {}
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The administrator of the guests. It changes their ACLs and passwords and the authorizer's mode, each time through another broker.
+
+use norn_env::seeded::Stream;
+
+use super::changes;
+use super::realm::{Realm, CLUSTER_NAME, CONFIGURED_GUEST, GUEST_NAMES, STORED_GUESTS};
+use crate::check::{Acl, Operation, Resource, Rule, EVERYONE, WILDCARD};
+use crate::workload::access_plan::AccessRole;
+use crate::workload::actor::Actor;
+use crate::workload::plan::Role;
+
+/// The number of ACLs that come and go, and of those that exist at first.
+const ACLS: usize = 24;
+const FIRST_ACLS: usize = 8;
+/// Some cover each other, and some sort between a name and its prefix.
+const PREFIXES: [&str; 7] = ["acl", "acl-", "acl-", "acl-a", "acl-aa", "acl-ab", "acl-aba"];
+
+/// Works until the end of the faults.
+pub async fn run(actor: &mut Actor, realm: &Realm) {
+    let guests =
+        actor.plan.clients.iter().filter(|it| it.role == Role::Access { acts_as: AccessRole::Guest });
+    let hosts =
+        Vec::from_iter(guests.chain([&actor.me]).map(|client| (realm.host_of)(client.number).to_string()));
+    // Each process of the client has the same ones, and so removes those of the last.
+    let rng = Stream::detached(actor.plan.seed, "acls");
+    let acls = Vec::from_iter((0..ACLS).map(|_| Rule::Acl(draw_acl(&rng, &hosts))));
+    let mut due = Vec::from_iter(acls[..FIRST_ACLS].iter().map(|acl| (acl.clone(), Some(1))));
+    due.extend(STORED_GUESTS.map(|(user, _)| (Rule::Password(user.to_owned()), Some(0))));
+    while actor.goes_on().await {
+        let Ok(connection) = actor.cluster.random().await else {
+            actor.cluster.pause().await;
+            continue;
+        };
+        actor.cluster.worked();
+        let (rule, value) = due.pop().unwrap_or_else(|| draw_change(actor.cluster.rng(), &acls));
+        let is_audit = (&rule, value) == (&Rule::Audit, Some(1));
+        if !changes::make(realm, &mut actor.cluster, &connection, rule.clone(), value).await {
+            due.push((rule, value));
+        } else if is_audit {
+            due.push((Rule::Audit, actor.cluster.rng().chance(0.5).then_some(0)));
+        } else if !due.is_empty() {
+            continue;
+        }
+        actor.think().await;
+    }
+}
+
+fn draw_change(rng: &Stream, acls: &[Rule]) -> (Rule, Option<u64>) {
+    match rng.below(25) {
+        0 => (Rule::Audit, Some(1)),
+        1..5 => {
+            (Rule::Password(rng.pick(&STORED_GUESTS).0.to_owned()), rng.chance(0.7).then(|| rng.below(2)))
+        }
+        _ => (rng.pick(acls).clone(), rng.chance(0.45).then_some(1)),
+    }
+}
+
+/// None of them denies anything to the user of the workload.
+fn draw_acl(rng: &Stream, hosts: &[String]) -> Acl {
+    let resource = if rng.chance(0.6) { Resource::Topic } else { *rng.pick(&Resource::ALL) };
+    let (name, is_prefix) = match rng.below(12) {
+        _ if resource == Resource::Cluster => (CLUSTER_NAME, false),
+        0 => (WILDCARD, false),
+        1..5 => (*rng.pick(&GUEST_NAMES), false),
+        _ => (*rng.pick(&PREFIXES), true),
+    };
+    let allows = rng.chance(0.75);
+    let principal = match (allows || name.starts_with(PREFIXES[0])) && rng.chance(0.45) {
+        true => EVERYONE.to_owned(),
+        false => format!("User:{}", rng.pick(&[STORED_GUESTS[0].0, STORED_GUESTS[1].0, CONFIGURED_GUEST])),
+    };
+    let host = if rng.chance(0.75) { WILDCARD.to_owned() } else { rng.pick(hosts).clone() };
+    let operation = *rng.pick(if rng.chance(0.45) {
+        &[Operation::All, Operation::Read][..]
+    } else {
+        &Operation::ALL[..]
+    });
+    Acl { resource, name: name.to_owned(), is_prefix, principal, host, operation, allows }
+}

@@ -1,0 +1,236 @@
+//! A client that makes the mistakes which a broker must catch: requests without a login, wrong credentials, logins that are too large or
+//! too slow, and sessions that it does not renew. It records whatever a broker accepts.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kafka_protocol::messages::{ApiVersionsRequest, MetadataRequest};
+use norn_env::clock;
+use norn_env::seeded::Stream;
+use norn_env::task::Tasks;
+
+use super::realm::{Flaw, Realm, Token, CONFIGURED_GUEST, FIRST_USER, TOOLS_USER};
+use crate::check::{AccessEvent, Claim, Event};
+use crate::client::sasl::{Exchange, Framing, Login, Mechanism, Nonce};
+use crate::client::{Access, BareConnection, CallError};
+use crate::workload::actor::Actor;
+
+/// The attempts at the same time. Some last as long as a session.
+const ATTEMPTS_MAX: usize = 5;
+const ATTEMPT_LASTS_MAX: Duration = Duration::from_secs(35);
+/// A broker gives a connection 10 s for its login.
+const LOGIN_WITHIN: Duration = Duration::from_secs(11);
+/// The pause between two requests of a session that is about to end.
+const POLL_INTERVAL: Duration = Duration::from_millis(900);
+/// A clock drifts by less during an attempt, and jumps by more.
+const DRIFT_MS: i64 = 300;
+const SCRAMS: [Mechanism; 2] = [Mechanism::ScramSha256, Mechanism::ScramSha512];
+const FLAWS: [Flaw; 5] =
+    [Flaw::OtherAudience, Flaw::OtherIssuer, Flaw::WrongSignature, Flaw::Unsigned, Flaw::UnknownKey];
+
+/// One connection to the broker with this index.
+struct Attempt {
+    realm: Arc<Realm>,
+    rng: Stream,
+    client: u32,
+    broker: usize,
+    connection: BareConnection,
+    /// When it began to connect.
+    began: Duration,
+}
+
+/// Works until the end of the faults.
+pub async fn run(actor: &mut Actor, realm: Arc<Realm>) {
+    let mut attempts = Tasks::new();
+    while actor.goes_on().await {
+        let (rng, client) = (actor.cluster.rng().clone(), actor.cluster.client());
+        let broker = rng.below(actor.cluster.bootstrap().len() as u64) as usize;
+        if attempts.len() < ATTEMPTS_MAX {
+            attempts.spawn(
+                "attempt",
+                attempt(realm.clone(), rng, client, (broker, actor.cluster.bootstrap()[broker])),
+            );
+        }
+        actor.think().await;
+        while let Ok(Some(_)) = clock::timeout_at(clock::now(), attempts.join_next()).await {}
+    }
+}
+
+async fn attempt(
+    realm: Arc<Realm>,
+    rng: Stream,
+    client: u32,
+    (broker, addr): (usize, SocketAddr),
+) -> Option<()> {
+    let (began, deadline) = (realm.history.now(), clock::now() + ATTEMPT_LASTS_MAX);
+    let connection = BareConnection::new(Access::of(addr).connect(deadline).await.ok()?);
+    clock::timeout_at(deadline, Attempt { realm, rng, client, broker, connection, began }.make())
+        .await
+        .ok()?
+}
+
+impl Attempt {
+    async fn make(mut self) -> Option<()> {
+        if self.rng.chance(0.5) {
+            self.connection.call(0, ApiVersionsRequest::default()).await.ok()?;
+        }
+        match self.rng.below(20) {
+            0..3 => self.skip_login().await,
+            3..9 => self.show_wrong_credentials().await,
+            9..11 => self.change_nonce().await,
+            11 => self.change_user().await,
+            12..14 => self.send_large_token().await,
+            14 => self.delay_login().await,
+            15 => self.outstay_session().await,
+            _ => self.outstay_token().await,
+        }
+    }
+
+    fn framing(&self) -> Framing {
+        *self.rng.pick(&Framing::ALL)
+    }
+
+    fn plain(&self, user: &str, framing: Framing) -> Login {
+        self.realm.login(user, Mechanism::Plain, framing)
+    }
+
+    /// Returns whether the broker has accepted the login, if it has answered.
+    async fn log_in(&mut self, login: Login, claim: Claim) -> Option<bool> {
+        let is_accepted = match self.connection.log_in(login).await {
+            Ok(_) => true,
+            Err(CallError::LoginRefused(_)) => false,
+            Err(_) => return None,
+        };
+        let (client, broker, span) = (self.client, self.broker, self.realm.history.since(self.began));
+        self.realm.record(AccessEvent::Login { client, broker, claim, is_accepted, span });
+        Some(is_accepted)
+    }
+
+    /// Sends a request that needs a session, and records its response.
+    async fn ask(&mut self, session_end: Option<Duration>) -> Option<()> {
+        let sent = self.realm.history.now();
+        self.connection.call(1, MetadataRequest::default().with_topics(Some(vec![]))).await.ok()?;
+        let (client, broker, span) = (self.client, self.broker, self.realm.history.since(sent));
+        self.realm.record(AccessEvent::Served { client, broker, session_end, span });
+        Some(())
+    }
+
+    /// Stops before the handshake, behind it, or behind the first message of SCRAM.
+    async fn skip_login(&mut self) -> Option<()> {
+        let mut exchange =
+            Exchange::new(self.realm.login(FIRST_USER, *self.rng.pick(&SCRAMS), self.framing()));
+        for _ in 0..self.rng.below(3) {
+            self.connection.step(&mut exchange).await.ok()?;
+        }
+        self.ask(None).await
+    }
+
+    async fn show_wrong_credentials(&mut self) -> Option<()> {
+        let (framing, flaw) = (self.framing(), *self.rng.pick(&FLAWS));
+        let mechanism = if self.rng.chance(0.3) { Mechanism::Plain } else { *self.rng.pick(&SCRAMS) };
+        let user = *self.rng.pick(&[FIRST_USER, TOOLS_USER, "nobody"]);
+        let (login, what) = match self.rng.chance(0.5) {
+            true => {
+                let token = Token { flaw: Some(flaw), ..Token::lasting(TOOLS_USER, 0) };
+                (self.realm.login_with(&token, framing), format!("a token with the flaw {flaw:?}"))
+            }
+            false => {
+                let login =
+                    Login { secret: Realm::password(user, 1), ..self.realm.login(user, mechanism, framing) };
+                (login, format!("a wrong password of {user}"))
+            }
+        };
+        let is_accepted = self.log_in(login, Claim::Invalid(what)).await?;
+        if !is_accepted {
+            self.ask(None).await?;
+        }
+        Some(())
+    }
+
+    async fn change_nonce(&mut self) -> Option<()> {
+        let nonce = *self.rng.pick(&[Nonce::Repeated, Nonce::Other, Nonce::Other, Nonce::Prefixed]);
+        let claim = match nonce {
+            Nonce::Repeated if self.realm.plan.may_lack_level => return None,
+            Nonce::Repeated => Claim::Valid(FIRST_USER.to_owned()),
+            _ => Claim::Invalid(format!("a valid proof and the nonce {nonce:?}")),
+        };
+        let login = self.realm.login(FIRST_USER, *self.rng.pick(&SCRAMS), self.framing());
+        self.log_in(Login { nonce, ..login }, claim).await.map(drop)
+    }
+
+    async fn change_user(&mut self) -> Option<()> {
+        let [own, other] = [CONFIGURED_GUEST, TOOLS_USER].map(|user| self.plain(user, Framing::Requests(2)));
+        self.connection.log_in(own).await.ok()?;
+        self.log_in(other, Claim::Invalid("another user in a re-authentication".to_owned())).await.map(drop)
+    }
+
+    /// A broker that says why it rejects the token has read all of it.
+    async fn send_large_token(&mut self) -> Option<()> {
+        let limit = self.realm.plan.login_frame_bytes;
+        let (mechanism, secret) =
+            (Mechanism::Oauthbearer, "x".repeat(limit + self.rng.range(1..20_000) as usize));
+        let len = secret.len() as u64;
+        let mut exchange =
+            Exchange::new(Login { mechanism, secret, ..self.plain(TOOLS_USER, self.framing()) });
+        for _ in 0..2 {
+            self.connection.step(&mut exchange).await.ok()?;
+        }
+        self.gauge("bytes of a frame before the login", len, limit as u64);
+        Some(())
+    }
+
+    async fn delay_login(&mut self) -> Option<()> {
+        // From this response on, the broker has the connection.
+        self.connection.call(0, ApiVersionsRequest::default()).await.ok()?;
+        let waits = LOGIN_WITHIN + POLL_INTERVAL;
+        clock::sleep(waits).await;
+        self.connection.log_in(self.plain(TOOLS_USER, Framing::Requests(2))).await.ok()?;
+        self.gauge("milliseconds before a login", waits.as_millis() as u64, LOGIN_WITHIN.as_millis() as u64);
+        Some(())
+    }
+
+    fn gauge(&self, name: &str, value: u64, limit: u64) {
+        let history = &self.realm.history;
+        history.record(Event::Gauge { name: name.to_owned(), value, limit, at: history.now() });
+    }
+
+    async fn outstay_session(&mut self) -> Option<()> {
+        let lasts = Some(self.realm.plan.session_ms).filter(|ms| *ms > 0).map(Duration::from_millis)?;
+        let login = self.plain(CONFIGURED_GUEST, self.framing());
+        self.log_in(login, Claim::Valid(CONFIGURED_GUEST.to_owned())).await?.then_some(())?;
+        self.outstay(lasts).await
+    }
+
+    /// Uses a token that expires about now, by the broker's clock and within its tolerance.
+    async fn outstay_token(&mut self) -> Option<()> {
+        let (error_ms, skew_ms) =
+            (self.realm.issuer.clock_error_ms(self.broker), self.realm.plan.skew_s as i64 * 1_000);
+        let now_ms = clock::wall_ms() + error_ms;
+        let expires_s = (now_ms - skew_ms - 2_000 + self.rng.below(skew_ms as u64 + 6_000) as i64) / 1_000;
+        let left_ms = expires_s * 1_000 + skew_ms - now_ms + DRIFT_MS;
+        let login = self
+            .realm
+            .login_with(&Token { expires_s, ..Token::lasting(CONFIGURED_GUEST, 0) }, self.framing());
+        self.connection.log_in(login).await.ok()?;
+        if (self.realm.issuer.clock_error_ms(self.broker) - error_ms).abs() >= DRIFT_MS {
+            return None;
+        }
+        if left_ms < 0 {
+            let (client, broker, span) = (self.client, self.broker, self.realm.history.since(self.began));
+            let claim = Claim::Invalid("an expired token".to_owned());
+            self.realm.record(AccessEvent::Login { client, broker, claim, is_accepted: true, span });
+        }
+        self.outstay(Duration::from_millis(left_ms.max(0) as u64)).await
+    }
+
+    /// Sends requests until one that follows the end of the session, which `lasts` so long at most.
+    async fn outstay(&mut self, lasts: Duration) -> Option<()> {
+        let end = self.realm.history.now() + lasts;
+        while self.realm.history.now() <= end {
+            self.ask(Some(end)).await?;
+            clock::sleep(POLL_INTERVAL).await;
+        }
+        self.ask(Some(end)).await
+    }
+}

@@ -1,0 +1,161 @@
+//! A client whose passwords and rights change. It logs in at one broker after another, and records what each permits.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kafka_protocol::messages::FetchRequest;
+use uuid::Uuid;
+
+use super::questions::{Ask, LIMITS};
+use super::realm::{Realm, Token, CLUSTER_NAME, CONFIGURED_GUEST, GUEST_NAMES, GUEST_TOPICS, STORED_GUESTS};
+use crate::check::{AccessEvent, Claim, Question, Resource, Span};
+use crate::client::sasl::{Framing, Login, Mechanism};
+use crate::client::{CallError, Cluster, Connection, FetchFrom, FetchLimits, Fetcher};
+use crate::workload::actor::Actor;
+
+/// The first version of Fetch with sessions.
+const SESSIONS: i16 = 7;
+
+/// One connection that has logged in.
+struct Visit<'a> {
+    realm: &'a Realm,
+    cluster: Cluster,
+    connection: Arc<Connection>,
+    user: String,
+    is_stored: bool,
+}
+
+/// Works until the end of the faults.
+pub async fn run(actor: &mut Actor, realm: &Realm) {
+    while actor.goes_on().await {
+        let topic = *actor.cluster.rng().pick(&GUEST_TOPICS);
+        // A guest may not be told who leads.
+        let _ = actor.cluster.refresh(topic, false).await;
+        let rng = actor.cluster.rng().clone();
+        let leader = actor.cluster.leader_of(topic, 0).filter(|_| rng.chance(0.5));
+        let broker = leader.map_or_else(
+            || rng.below(actor.cluster.bootstrap().len() as u64) as usize,
+            |node| node as usize - 1,
+        );
+        if let Some(mut visit) = Visit::begin(&actor.cluster, realm, broker).await {
+            // A few visits outlast a session, or their user.
+            for _ in 0..*rng.pick(&[3, 6, 6, 10, 20, 70]) {
+                if visit.step(actor).await.is_none() {
+                    break;
+                }
+            }
+        }
+        actor.think().await;
+    }
+}
+
+/// A login that may or may not be valid at this moment.
+fn draw_login(own: &Cluster, realm: &Realm) -> (Login, Claim) {
+    let rng = own.rng();
+    let framing = *rng.pick(&Framing::ALL);
+    match rng.below(10) {
+        0..2 => (
+            realm.login(CONFIGURED_GUEST, Mechanism::Plain, framing),
+            Claim::Valid(CONFIGURED_GUEST.to_owned()),
+        ),
+        2..5 => {
+            let newest = realm.plan.provider.newest_key(realm.history.now());
+            let key = if rng.chance(0.6) { newest } else { rng.below(newest as u64 + 1) as usize };
+            (realm.login_with(&Token::lasting(CONFIGURED_GUEST, key), framing), Claim::Token { key })
+        }
+        _ => {
+            let ((user, scram), password) = (*rng.pick(&STORED_GUESTS), rng.below(2));
+            // With PLAIN the broker derives the key, which takes time.
+            let login = realm.login(user, if rng.chance(0.15) { Mechanism::Plain } else { scram }, framing);
+            (
+                Login { secret: Realm::password(user, password), ..login },
+                Claim::Stored { user: user.to_owned(), password },
+            )
+        }
+    }
+}
+
+impl<'a> Visit<'a> {
+    /// Logs in at the broker with this index, and records the outcome.
+    async fn begin(own: &Cluster, realm: &'a Realm, broker: usize) -> Option<Self> {
+        let (login, claim) = draw_login(own, realm);
+        let (user, is_stored) = (login.user.clone(), matches!(claim, Claim::Stored { .. }));
+        let (mut cluster, sent) = (own.logged_in_as(login, realm.history.clone()), realm.history.now());
+        let connected = cluster.connect(*own.bootstrap().get(broker)?).await;
+        if matches!(connected, Ok(_) | Err(CallError::LoginRefused(_))) {
+            let (client, is_accepted, span) = (own.client(), connected.is_ok(), realm.history.since(sent));
+            realm.record(AccessEvent::Login { client, broker, claim, is_accepted, span });
+        }
+        Some(Self { realm, cluster, connection: connected.ok()?, user, is_stored })
+    }
+
+    /// Asks something. `None` once the connection or the work has ended.
+    async fn step(&mut self, actor: &mut Actor) -> Option<()> {
+        let rng = self.cluster.rng().clone();
+        if rng.chance(0.06) {
+            return self.follow(actor).await;
+        }
+        let ask = *rng.pick(&Ask::ALL);
+        let name = if ask.needs().1 == Resource::Cluster { CLUSTER_NAME } else { *rng.pick(&GUEST_NAMES) };
+        let sent = self.realm.history.now();
+        let code = ask.send(&mut self.cluster, &self.connection, name, topic_id(actor, name)).await?;
+        self.record(ask, name, code, false, self.realm.history.since(sent));
+        actor.think().await;
+        actor.is_active().then_some(())
+    }
+
+    /// Reads the topics in a fetch session, whose later requests do not name them.
+    async fn follow(&mut self, actor: &mut Actor) -> Option<()> {
+        let rng = self.cluster.rng().clone();
+        let version = self.cluster.version::<FetchRequest>(&self.connection, SESSIONS).ok()?;
+        let from = |topic: &str| FetchFrom { topic_id: topic_id(actor, topic), offset: 0, leader_epoch: -1 };
+        let known = GUEST_TOPICS.into_iter().filter(|topic| !from(topic).topic_id.is_nil());
+        let mut want = BTreeMap::from_iter(known.map(|topic| ((topic.to_owned(), 0), from(topic))));
+        let (mut fetcher, skips_to_end) = (Fetcher::new(version, true), rng.chance(0.5));
+        for _ in 0..rng.range(4..20) {
+            let request = fetcher.request(&want, FetchLimits { max_wait_ms: 400, ..LIMITS });
+            let pending = self.connection.send_at(version, &request).await.ok()?;
+            let (response, span) = pending.answer(self.cluster.deadline()).await.ok()?;
+            let is_in_session = request.session_epoch > 0 && response.error_code == 0;
+            let parts = fetcher.take(response).ok()?;
+            for ((topic, _), from) in &mut want {
+                let part = parts.iter().find(|part| part.topic == *topic);
+                // A session leaves out a partition that has neither news nor an error.
+                if let Some(code) = part.map(|part| part.error).or(is_in_session.then_some(0)) {
+                    self.record(Ask::Fetch(-1), topic, code, is_in_session, span);
+                }
+                if let Some(part) = part.filter(|part| part.error == 0 && skips_to_end) {
+                    from.offset = part.high_watermark;
+                }
+            }
+            actor.think().await;
+            actor.is_active().then_some(())?;
+        }
+        Some(())
+    }
+
+    fn record(&self, ask: Ask, name: &str, code: i16, is_in_session: bool, span: Span) {
+        let (client, broker, user) = (self.cluster.client(), self.connection.broker(), self.user.clone());
+        if self.is_stored {
+            self.realm.record(AccessEvent::UserServed { client, broker, user: user.clone(), span });
+        }
+        let Some(is_allowed) = ask.is_allowed(code) else { return };
+        let ((operation, resource), host) = (ask.needs(), (self.realm.host_of)(client as usize).to_string());
+        let (what, question) =
+            (format!("{ask:?}"), Question { user, host, operation, resource, name: name.to_owned() });
+        self.realm.record(AccessEvent::Decided {
+            client,
+            broker,
+            what,
+            question,
+            is_allowed,
+            is_in_session,
+            span,
+        });
+    }
+}
+
+/// Nil if the topic is unknown.
+fn topic_id(actor: &Actor, name: &str) -> Uuid {
+    actor.cluster.topic(name).map(|topic| topic.id).unwrap_or_default()
+}

@@ -1,0 +1,109 @@
+//! The clients that meet changing users, ACLs and quotas. All other clients log in as users whose rights never change.
+
+mod admin;
+mod careless;
+mod changes;
+mod guest;
+mod questions;
+mod realm;
+mod throttled;
+
+use std::net::SocketAddr;
+
+use norn_env::seeded::Stream;
+pub use realm::{
+    Flaw, Issuer, Realm, Token, CONFIGURED_USERS, FIRST_USER, SECRET, THROTTLED_USER, TOOLS_USER,
+    WORKLOAD_USER,
+};
+
+use self::realm::{CLUSTER_NAME, GUEST_TOPICS};
+use super::access_plan::AccessRole;
+use super::actor::Actor;
+use super::names::SETUP;
+use super::plan::{Plan, Role, TopicPlan, TrimPlan};
+use crate::check::{Acl, Operation, Resource, Rule, WILDCARD};
+use crate::client::{ClientOptions, Cluster, VersionChoice};
+
+/// Works until the end of the faults. In a world without logins there is nothing to do.
+pub(super) async fn run(actor: &mut Actor, role: AccessRole) {
+    let Some(realm) = Realm::current() else { return };
+    match role {
+        AccessRole::Admin => admin::run(actor, &realm).await,
+        AccessRole::Guest => guest::run(actor, &realm).await,
+        AccessRole::Careless => careless::run(actor, realm).await,
+        AccessRole::Throttled => throttled::run(actor, &realm).await,
+    }
+}
+
+/// The administrator who prepares a cluster for its clients. Each step is repeated until it has succeeded.
+pub struct SetUp<'a> {
+    realm: &'a Realm,
+    cluster: Cluster,
+}
+
+impl<'a> SetUp<'a> {
+    pub fn new(realm: &'a Realm, bootstrap: Vec<SocketAddr>) -> Self {
+        let style = ClientOptions { versions: VersionChoice::Any, request_timeout_ms: 10_000 };
+        let rng = Stream::traced(realm.seed, "access-setup");
+        Self { realm, cluster: Cluster::new(SETUP, "setup", bootstrap, &style, realm.history.clone(), rng) }
+    }
+
+    /// Gives the user of the workload the credential and the ACLs that it needs.
+    pub async fn admit_workload(&mut self) {
+        if self.realm.scram_of(WORKLOAD_USER).is_some() {
+            self.set(Rule::Password(WORKLOAD_USER.to_owned()), 0).await;
+        }
+        if self.realm.plan.is_super {
+            return;
+        }
+        for resource in Resource::ALL {
+            let name = if resource == Resource::Cluster { CLUSTER_NAME } else { WILDCARD }.to_owned();
+            let (principal, host) = (format!("User:{WORKLOAD_USER}"), WILDCARD.to_owned());
+            let acl = Acl {
+                resource,
+                name,
+                is_prefix: false,
+                principal,
+                host,
+                operation: Operation::All,
+                allows: true,
+            };
+            self.set(Rule::Acl(acl), 1).await;
+        }
+    }
+
+    /// Ends the audit mode of all brokers, if the cluster has the feature level for that.
+    pub async fn enforce(&mut self) {
+        if !self.realm.plan.may_lack_level {
+            self.set(Rule::Audit, 0).await;
+        }
+    }
+
+    /// Creates the topics of the guests and of the throttled client, if the plan has those.
+    pub async fn create_topics(&mut self, plan: &Plan) {
+        let has = |acts_as| plan.clients.iter().any(|client| client.role == Role::Access { acts_as });
+        let of_guests = GUEST_TOPICS.into_iter().filter(|_| has(AccessRole::Guest));
+        let topics =
+            of_guests.chain(has(AccessRole::Throttled).then_some(throttled::TOPIC)).map(|name| TopicPlan {
+                name: name.to_owned(),
+                partitions: 1,
+                auto: false,
+                sync: plan.default_sync,
+                trim: TrimPlan::Never,
+                configs: Default::default(),
+            });
+        let plan = Plan { topics: topics.collect(), idle_partitions: 0, transactions: None, ..plan.clone() };
+        super::setup::create_topics(&mut self.cluster, &plan).await;
+    }
+
+    async fn set(&mut self, rule: Rule, value: u64) {
+        loop {
+            let connection = self.cluster.any().await;
+            if changes::make(self.realm, &mut self.cluster, &connection, rule.clone(), Some(value)).await {
+                return;
+            }
+            self.cluster.hang_up();
+            self.cluster.pause().await;
+        }
+    }
+}

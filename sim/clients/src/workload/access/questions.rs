@@ -1,0 +1,173 @@
+//! Requests that need one permission each, and what their responses say about it.
+
+use std::collections::BTreeMap;
+
+use kafka_protocol::messages::fetch_request::ReplicaState;
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::{
+    BrokerId, DescribeGroupsRequest, DescribeTransactionsRequest, FetchRequest, GroupId, HeartbeatRequest,
+    ListOffsetsRequest, ListPartitionReassignmentsRequest, MetadataRequest, TransactionalId,
+};
+use kafka_protocol::protocol::StrBytes;
+use kafka_protocol::ResponseError;
+use uuid::Uuid;
+
+use crate::check::{Content, Operation, Resource};
+use crate::client::{
+    encode_batch, produce_request, topic_name, BatchSpec, Cluster, Connection, FetchFrom, FetchLimits,
+    Fetcher, ProduceAnswer,
+};
+use crate::workload::errors::{
+    CLUSTER_AUTHORIZATION_FAILED, GROUP_AUTHORIZATION_FAILED, TOPIC_AUTHORIZATION_FAILED,
+    TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+};
+use crate::workload::requests::{self, TIMEOUT_MS, TOPIC};
+
+pub const LIMITS: FetchLimits =
+    FetchLimits { max_wait_ms: 0, min_bytes: 1, max_bytes: 2_000, partition_max_bytes: 300 };
+/// The first version of Fetch that has the replica's id in a field of its own.
+const REPLICA_STATE: i16 = 15;
+
+/// A kind of request.
+#[derive(Clone, Copy, Debug)]
+pub enum Ask {
+    Produce,
+    /// With this `replica_id`.
+    Fetch(i32),
+    Metadata,
+    ListOffsets,
+    DescribeConfigs,
+    Heartbeat,
+    DescribeGroups,
+    DescribeTransactions,
+    ListReassignments,
+}
+
+impl Ask {
+    pub const ALL: [Self; 13] = [
+        Self::Produce,
+        Self::Produce,
+        Self::Fetch(-1),
+        Self::Fetch(-2),
+        Self::Fetch(1),
+        Self::Fetch(2),
+        Self::Metadata,
+        Self::ListOffsets,
+        Self::DescribeConfigs,
+        Self::Heartbeat,
+        Self::DescribeGroups,
+        Self::DescribeTransactions,
+        Self::ListReassignments,
+    ];
+
+    pub fn needs(self) -> (Operation, Resource) {
+        match self {
+            Self::Produce => (Operation::Write, Resource::Topic),
+            Self::Fetch(_) => (Operation::Read, Resource::Topic),
+            Self::Metadata | Self::ListOffsets => (Operation::Describe, Resource::Topic),
+            Self::DescribeConfigs => (Operation::DescribeConfigs, Resource::Topic),
+            Self::Heartbeat => (Operation::Read, Resource::Group),
+            Self::DescribeGroups => (Operation::Describe, Resource::Group),
+            Self::DescribeTransactions => (Operation::Describe, Resource::TransactionalId),
+            Self::ListReassignments => (Operation::Describe, Resource::Cluster),
+        }
+    }
+
+    /// Whether the request was allowed, if its error code tells.
+    pub fn is_allowed(self, code: i16) -> Option<bool> {
+        use ResponseError::*;
+        let denied = match self.needs().1 {
+            Resource::Topic => TOPIC_AUTHORIZATION_FAILED,
+            Resource::Group => GROUP_AUTHORIZATION_FAILED,
+            Resource::Cluster => CLUSTER_AUTHORIZATION_FAILED,
+            Resource::TransactionalId => TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+        };
+        match ResponseError::try_from_code(code) {
+            _ if code == denied => Some(false),
+            // Only those who have the permission learn what exists, and where.
+            None
+            | Some(UnknownTopicOrPartition | NotLeaderOrFollower | LeaderNotAvailable | OffsetOutOfRange)
+            | Some(NotCoordinator | CoordinatorNotAvailable | CoordinatorLoadInProgress)
+            | Some(UnknownMemberId | GroupIdNotFound | TransactionalIdNotFound) => Some(true),
+            Some(_) => None,
+        }
+    }
+
+    /// Asks about the resource with this name, and returns the error code. `id` is that of a topic, or nil.
+    pub async fn send(
+        self,
+        cluster: &mut Cluster,
+        to: &Connection,
+        name: &'static str,
+        id: Uuid,
+    ) -> Option<i16> {
+        let text = StrBytes::from_static_str(name);
+        Some(match self {
+            Self::Produce => {
+                let batch = encode_batch(&BatchSpec::single(Content {
+                    client: cluster.client(),
+                    stream: 0,
+                    counter: 0,
+                }));
+                let request =
+                    |version| produce_request(version, -1, TIMEOUT_MS, (name, id), vec![(0, batch)]);
+                ProduceAnswer::all(&cluster.call(to, 3, request).await.ok()?.0).first()?.error
+            }
+            Self::Fetch(replica) => {
+                let (response, _) =
+                    cluster.call(to, 4, |version| fetch(version, name, id, replica)).await.ok()?;
+                response.responses.first()?.partitions.first()?.error_code
+            }
+            Self::Metadata => {
+                let topic = MetadataRequestTopic::default().with_name(Some(topic_name(name)));
+                let request = MetadataRequest::default()
+                    .with_topics(Some(vec![topic]))
+                    .with_allow_auto_topic_creation(false);
+                cluster.call(to, 4, |_| request).await.ok()?.0.topics.first()?.error_code
+            }
+            Self::ListOffsets => {
+                let request = latest_offset(name);
+                cluster.call(to, 1, |_| request).await.ok()?.0.topics.first()?.partitions.first()?.error_code
+            }
+            Self::DescribeConfigs => {
+                let request = requests::describe((TOPIC, name), "retention.ms");
+                cluster.call(to, 1, |_| request).await.ok()?.0.results.first()?.error_code
+            }
+            Self::Heartbeat => {
+                let request =
+                    HeartbeatRequest::default().with_group_id(GroupId(text)).with_member_id("nobody".into());
+                cluster.call(to, 0, |_| request).await.ok()?.0.error_code
+            }
+            Self::DescribeGroups => {
+                let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(text)]);
+                cluster.call(to, 0, |_| request).await.ok()?.0.groups.first()?.error_code
+            }
+            Self::DescribeTransactions => {
+                let request = DescribeTransactionsRequest::default()
+                    .with_transactional_ids(vec![TransactionalId(text)]);
+                cluster.call(to, 0, |_| request).await.ok()?.0.transaction_states.first()?.error_code
+            }
+            Self::ListReassignments => {
+                cluster.call(to, 0, |_| ListPartitionReassignmentsRequest::default()).await.ok()?.0.error_code
+            }
+        })
+    }
+}
+
+fn fetch(version: i16, topic: &str, topic_id: Uuid, replica: i32) -> FetchRequest {
+    let want = BTreeMap::from([((topic.to_owned(), 0), FetchFrom { topic_id, offset: 0, leader_epoch: -1 })]);
+    let request = Fetcher::new(version, false).request(&want, LIMITS);
+    match version {
+        REPLICA_STATE.. => {
+            request.with_replica_state(ReplicaState::default().with_replica_id(BrokerId(replica)))
+        }
+        _ => request.with_replica_id(BrokerId(replica)),
+    }
+}
+
+fn latest_offset(topic: &str) -> ListOffsetsRequest {
+    let partitions = vec![ListOffsetsPartition::default().with_timestamp(-1)];
+    let topic = ListOffsetsTopic::default().with_name(topic_name(topic)).with_partitions(partitions);
+    ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic])
+}

@@ -1,0 +1,44 @@
+//! The logins, ACLs and quotas of a world, as data.
+
+use serde::{Deserialize, Serialize};
+
+use crate::check::ProviderPlan;
+use crate::client::sasl::{Framing, Mechanism};
+
+/// What brokers and clients of a world with SASL agree on.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct AccessPlan {
+    /// How the clients of the plan log in, in turn. Their user has one SCRAM credential.
+    pub logins: Vec<(Mechanism, Framing)>,
+    /// Whether their user is a super user. Otherwise it has ACLs for everything.
+    pub is_super: bool,
+    /// Whether the cluster may be below the feature level of users, ACLs and quotas.
+    pub may_lack_level: bool,
+    /// `allow.everyone.if.no.acl.found`.
+    pub allows_without_acl: bool,
+    /// `connections.max.reauth.ms`; 0 for none.
+    pub session_ms: u64,
+    /// `sasl.server.max.receive.size`.
+    pub login_frame_bytes: usize,
+    /// `sasl.oauthbearer.clock.skew.seconds`.
+    pub skew_s: u64,
+    pub provider: ProviderPlan,
+    /// The types of the entity that has quotas: `user`, `client-id`, or both.
+    pub quota_entity: Vec<String>,
+    /// `quota.window.num`, of a second each.
+    pub quota_windows: u64,
+}
+
+/// What a client does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum AccessRole {
+    /// Changes the users and the ACLs of the guests, and the authorizer's mode.
+    Admin,
+    /// Logs in as one of these users, and sends requests that their ACLs may deny.
+    Guest,
+    /// Makes mistakes in its logins, and outstays its sessions.
+    Careless,
+    /// Changes its own quotas, and ignores its throttle times.
+    Throttled,
+}
