@@ -395,8 +395,7 @@ fn decide(
             resign(draft, sessions, (topic, partition), (node, broker_epoch), leader_epoch, is_offline)
         }
         Request::ReplicaOnline { topic, partition, node, broker_epoch } => {
-            let elected = replication::replica_online(draft, topic, partition, node, broker_epoch);
-            elected.inspect(|_| sessions.replica_online(node, (topic, partition)))
+            replica_online(draft, sessions, (topic, partition), (node, broker_epoch))
         }
         Request::ReplicaLost { topic, partition, node, broker_epoch } => {
             replication::replica_lost(draft, topic, partition, (node, broker_epoch))
@@ -412,6 +411,16 @@ fn decide(
         Request::DeleteAcls { acls } => acls::delete(draft, acls),
         Request::Barrier => draft.write(&[Record::NoOp]).map(|()| Response::Done),
     }
+}
+
+fn replica_online(
+    draft: &mut Draft<'_>,
+    sessions: &mut Sessions,
+    (topic, partition): (TopicId, PartitionIndex),
+    (node, broker_epoch): (NodeId, BrokerEpoch),
+) -> Result<Response, ControllerError> {
+    let elected = replication::replica_online(draft, topic, partition, node, broker_epoch);
+    elected.inspect(|_| sessions.replica_online(node, (topic, partition)))
 }
 
 fn resign(
