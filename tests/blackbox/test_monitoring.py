@@ -34,6 +34,16 @@ def queries():
     return drawn + [re.fullmatch(r"(.*) (?:[<>]|[=!]=) [\d.]+", rule["expr"])[1] for rule in alerts()]
 
 
+def with_tokens(directory):
+    """The settings for OAUTHBEARER, whose metrics exist only if it is enabled. Its keys are missing, which delays no start."""
+    return {
+        "sasl.enabled.mechanisms": "SCRAM-SHA-256,OAUTHBEARER",
+        "sasl.oauthbearer.jwks.endpoint.url": (directory / "jwks.json").as_uri(),
+        "sasl.oauthbearer.expected.issuer": "issuer",
+        "sasl.oauthbearer.expected.audience": "norn",
+    }
+
+
 def series(page, name):
     """The values of a metric, by the text between its braces."""
     return {labels: float(value) for labels, value in re.findall(rf"^{name}{{(.*)}} (\S+)$", page, re.MULTILINE)}
@@ -58,8 +68,8 @@ def consume(settings, group, topic, counts):
 
 
 def test_each_metric_and_label_of_the_dashboard_and_the_rules_exists(tmp_path):
-    with SecuredBroker(tmp_path) as broker:
-        wait_for(lambda: get(f"127.0.0.1:{broker.http}", "/metrics")[0] == 200)
+    with SecuredBroker(tmp_path, **with_tokens(tmp_path)) as broker:
+        wait_for(lambda: series(get(f"127.0.0.1:{broker.http}", "/metrics")[1], "norn_jwks_failing"))
         _, page = get(f"127.0.0.1:{broker.http}", "/metrics")
     labels: dict[str, set[str]] = {"up": set()}
     for name, text in re.findall(r"^(\w+)(\S*)", page, re.MULTILINE):
@@ -147,7 +157,10 @@ def prometheus(directory, targets):
 
 @pytest.mark.prometheus
 def test_prometheus_answers_each_query_and_alerts_of_a_stopped_node(tmp_path):
-    with SecuredCluster(3, tmp_path, http=False) as cluster, prometheus(tmp_path, [node.http for node in cluster.nodes]) as query:
+    cluster = SecuredCluster(3, tmp_path, http=False)
+    for node in cluster.nodes:
+        node.properties |= with_tokens(tmp_path)
+    with cluster, prometheus(tmp_path, [node.http for node in cluster.nodes]) as query:
         # A rate needs a sample from before the load.
         wait_for(lambda: len(query("norn_feature_level")) == 3)
         admin = ["-b", cluster.bootstrap, "--command-config", cluster.security.admin_config]
