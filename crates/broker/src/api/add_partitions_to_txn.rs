@@ -18,14 +18,14 @@ use kafka_protocol::messages::{
 };
 use norn_core::{
     acl::{Operation, Resource},
-    metadata::Image,
+    metadata::{is_internal, Image},
     txn::{Request, TopicPartition},
 };
 use norn_env::clock::Instant;
 use norn_protocol::{types::PartitionIndex, ErrorCode};
 
 use super::{
-    access::{Denied, Need},
+    access::Need,
     group::COORDINATOR_TIMEOUT,
     strings::shared_str,
     txn::{ask_coordinator, code_of, producer},
@@ -67,7 +67,9 @@ pub(super) async fn handle(
     }
     let denied =
         call.access.denied(&topics, |it| Need::new(Operation::Write, Resource::topic(&it.name))).await;
-    let partitions = match existing(&transactions.controller.image(), &topics, &denied) {
+    // As in Kafka, no client may add an internal topic. AddOffsetsToTxn adds a group's partition.
+    let is_denied = |name: &str| denied.contains(name) || is_internal(name);
+    let partitions = match existing(&transactions.controller.image(), &topics, is_denied) {
         Ok(partitions) => partitions,
         Err(results) => return call.ready(&response.with_results_by_topic_v3_and_below(results)),
     };
@@ -85,7 +87,7 @@ async fn add_or_verify(
     asked: &AddPartitionsToTxnTransaction,
     deadline: Instant,
 ) -> Vec<TopicResult> {
-    let partitions = match existing(&transactions.controller.image(), &asked.topics, &Denied::default()) {
+    let partitions = match existing(&transactions.controller.image(), &asked.topics, |_| false) {
         Ok(partitions) => partitions,
         Err(results) => return results,
     };
@@ -117,7 +119,7 @@ async fn ask(transactions: &TxnCoordinators, id: Arc<str>, request: Request, dea
 fn existing(
     image: &Image,
     topics: &[Topic],
-    denied: &Denied,
+    is_denied: impl Fn(&str) -> bool,
 ) -> Result<Vec<TopicPartition>, Vec<TopicResult>> {
     let exists =
         |name: &str, index| image.topic_by_name(name).is_some_and(|topic| topic.partition(index).is_some());
@@ -125,9 +127,9 @@ fn existing(
     for topic in topics {
         let name = shared_str(&topic.name);
         for index in topic.partitions.iter().copied().map(PartitionIndex) {
-            if denied.contains(&name) || !exists(&name, index) {
+            if is_denied(&name) || !exists(&name, index) {
                 return Err(results(topics, |name, index| match exists(name, index) {
-                    _ if denied.contains(name) => ErrorCode::TopicAuthorizationFailed.code(),
+                    _ if is_denied(name) => ErrorCode::TopicAuthorizationFailed.code(),
                     true => ErrorCode::OperationNotAttempted.code(),
                     false => ErrorCode::UnknownTopicOrPartition.code(),
                 }));
