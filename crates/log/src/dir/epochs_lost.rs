@@ -6,7 +6,7 @@
 use super::error::DirError;
 use super::files::Files;
 
-const FILE: &str = ".norn-epochs-lost";
+pub(super) const FILE: &str = ".norn-epochs-lost";
 
 /// Writes the note if epochs `are_lost` now. Returns whether there is one.
 pub(super) async fn note(files: &Files, are_lost: bool) -> Result<bool, DirError> {

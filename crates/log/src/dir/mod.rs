@@ -18,6 +18,7 @@ mod logs;
 mod meta_properties;
 mod metadata_log;
 mod migration;
+pub mod stored;
 #[cfg(test)]
 mod tests;
 
@@ -55,7 +56,7 @@ use tokio::sync::{oneshot, watch};
 
 /// The file that a process keeps locked while it uses the directory, as in Kafka. It contains a [`Disk::boot_id`], by which a
 /// start detects a reboot; see [`LogDir::note_boot`]. A failed sync empties it, since that loses unsynced writes too.
-const LOCK: &str = ".lock";
+pub const LOCK: &str = ".lock";
 
 /// How a data directory is opened.
 #[derive(Debug, Clone, Default)]

@@ -60,9 +60,9 @@ pub use retention::Deleted;
 pub use view::{FilePosition, LogSnapshot, LogView};
 
 /// Kafka's name of the file with the leader-epoch cache.
-const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
+pub(crate) const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
 /// Checkpoint file of the log start offset: the evidence that the records before it were deleted, not lost.
-const START_FILE: &str = "log-start-offset-checkpoint";
+pub(crate) const START_FILE: &str = "log-start-offset-checkpoint";
 /// The number of appends whose end positions are remembered: the high watermark is a few syncs behind the log end
 /// offset.
 const RECENT_ENDS_MAX: usize = 64;

@@ -32,6 +32,21 @@ pub(in crate::dir) async fn replay(
     files: &Files,
     config: JournalConfig,
 ) -> Result<(ReplayPlan, ReplayReport), DirError> {
+    let (plan, mut report) = read_plan(files, config).await?;
+    for (key, operations) in &plan.segments {
+        write_segment(files, key, operations, &mut report).await?;
+    }
+    if report.segments_written > 0 {
+        norn_env::sometimes!("journal-played");
+    }
+    Ok((plan, report))
+}
+
+/// Reads the journal and plans its replay. Changes no file.
+pub(in crate::dir) async fn read_plan(
+    files: &Files,
+    config: JournalConfig,
+) -> Result<(ReplayPlan, ReplayReport), DirError> {
     let mut report = ReplayReport::default();
     if !files.disk.exists(DIR).await.map_err(files.error("looking up", DIR))? {
         return Ok((ReplayPlan { next_sequence: 1, ..ReplayPlan::default() }, report));
@@ -44,12 +59,6 @@ pub(in crate::dir) async fn replay(
     report.corrupt = corruptions.into_iter().filter(counts).map(|found| (found.file, found.at)).collect();
     if !report.corrupt.is_empty() {
         outdated::remove(files, &mut plan).await?;
-    }
-    for (key, operations) in &plan.segments {
-        write_segment(files, key, operations, &mut report).await?;
-    }
-    if report.segments_written > 0 {
-        norn_env::sometimes!("journal-played");
     }
     Ok((plan, report))
 }

@@ -1,0 +1,175 @@
+//! One stored log: its checkpoints, and the segments that a start would keep.
+
+use std::cmp::Reverse;
+use std::io;
+use std::ops::ControlFlow;
+
+use norn_env::disk::{Disk, Open};
+use norn_protocol::types::Offset;
+
+use super::content::{replayed_len, Content};
+use super::scan::{Found, SegmentScan};
+use crate::checkpoint_file;
+use crate::cleaning::checkpoint::{CleanerCheckpoint, CLEANER_FILE};
+use crate::dir::error::DirError;
+use crate::dir::files::Files;
+use crate::dir::journal::replay_plan::{FileOperation, ReplayPlan};
+use crate::epoch_cache::EpochCache;
+use crate::partition::{is_unfinished, read_topic_id, EPOCHS_FILE, METADATA_FILE, START_FILE};
+use crate::segment::recovery_scan::CorruptRange;
+use crate::segment::{offset_bound, SegmentName, LOG_SUFFIX};
+
+/// A log whose segments have not been read yet.
+pub struct StoredLog<'a> {
+    files: &'a Files,
+    name: String,
+    segments: Vec<StoredSegment<'a>>,
+    epochs: EpochCache,
+    /// The log start offset. The first segment may have earlier records.
+    pub start: Offset,
+    /// Records below this offset were durable.
+    pub flushed: Offset,
+    /// The names of the small files that are corrupt.
+    pub corrupt_files: Vec<&'static str>,
+}
+
+struct StoredSegment<'a> {
+    base: Offset,
+    path: String,
+    file_len: u64,
+    operations: &'a [FileOperation],
+}
+
+impl<'a> StoredLog<'a> {
+    pub(super) async fn read(
+        files: &'a Files,
+        plan: &'a ReplayPlan,
+        name: &str,
+        has_epochs: bool,
+    ) -> io::Result<StoredLog<'a>> {
+        let (disk, state) = (&files.disk, plan.logs.get(name).cloned().unwrap_or_default());
+        let entries = disk.list(name).await?;
+        let mut small = SmallFiles { disk, dir: name, corrupt: Vec::new() };
+        if read_topic_id(disk, name).await?.is_none() && !is_unfinished(&entries) {
+            small.corrupt.push(METADATA_FILE);
+        }
+        let cleaner = small.read(CLEANER_FILE, CleanerCheckpoint::decode).await?.unwrap_or_default();
+        let start = small.read(START_FILE, |text| std::str::from_utf8(text).ok()?.parse().ok()).await?;
+        let start = cleaner.restart_at.unwrap_or(Offset(start.unwrap_or(0)));
+        let epochs = match state.epochs.replaces_file() {
+            true => Some(EpochCache::default()),
+            false => small.read(EPOCHS_FILE, EpochCache::decode).await?,
+        };
+        let mut epochs = epochs.filter(|_| has_epochs);
+        epochs.iter_mut().for_each(|epochs| state.epochs.apply(epochs));
+
+        let named = entries.iter().filter_map(|entry| Some((SegmentName::parse(&entry.name)?, entry.len)));
+        let mut named: Vec<_> = named.filter(|_| cleaner.restart_at.is_none()).collect();
+        named.sort_by_key(|(segment, _)| (segment.base, Reverse(segment.generation())));
+        named
+            .dedup_by(|(later, _), (earlier, _)| later.is_replaced_by(earlier) || later.base == earlier.base);
+        let deleted = named.iter().skip(1).take_while(|(next, _)| next.base <= start).count();
+        named.drain(..deleted);
+        let rewritten = named.iter().filter_map(|(segment, _)| segment.rewritten).map(|it| it.end);
+        let flushed = rewritten.fold(state.flushed.end.max(cleaner.reach), Offset::max);
+        let segment = |(segment, file_len): (SegmentName, u64)| {
+            let replayed =
+                plan.segments.get(&(name.into(), segment.base)).filter(|_| segment.rewritten.is_none());
+            let operations = replayed.map_or(&[][..], Vec::as_slice);
+            StoredSegment { base: segment.base, path: segment.path(name, LOG_SUFFIX), file_len, operations }
+        };
+        Ok(StoredLog {
+            files,
+            name: name.to_owned(),
+            segments: named.into_iter().map(segment).collect(),
+            epochs: epochs.unwrap_or_default(),
+            start,
+            flushed: cleaner.restart_at.unwrap_or(flushed),
+            corrupt_files: small.corrupt,
+        })
+    }
+
+    /// The length of all segments.
+    pub fn bytes(&self) -> u64 {
+        self.segments.iter().map(|segment| replayed_len(segment.file_len, segment.operations)).sum()
+    }
+
+    /// Passes all batches to `visit`, and all that is wrong between them, from the segment with offset `from` on. Returns the offset
+    /// that the scan has reached, which is the log end offset unless `visit` has ended it.
+    pub async fn scan(
+        &self,
+        from: Offset,
+        mut visit: impl FnMut(Found<'_>) -> ControlFlow<()>,
+    ) -> Result<Offset, DirError> {
+        let first = self.segments.first().map_or(self.flushed, |segment| segment.base);
+        let mut reached = first.max(self.start);
+        if self.start.max(from) < first {
+            let missing =
+                CorruptRange { file: self.name.clone(), position: 0, end: 0, first: self.start, next: first };
+            if visit(Found::Corrupt(missing)).is_break() {
+                return Ok(reached);
+            }
+        }
+        let mut has_ended = false;
+        for (at, segment) in self.segments.iter().enumerate() {
+            let next = self.segments.get(at + 1).map(|next| next.base);
+            if has_ended {
+                let bytes = replayed_len(segment.file_len, segment.operations);
+                if visit(Found::Unfinished { file: &segment.path, position: 0, bytes }).is_break() {
+                    break;
+                }
+            } else if next.is_none_or(|next| next > from) {
+                let scanned = self.scan_segment(segment, next, &mut visit).await;
+                match scanned.map_err(self.files.error("reading", &segment.path))? {
+                    ControlFlow::Break(offset) => return Ok(offset),
+                    ControlFlow::Continue(offset) => reached = offset,
+                }
+                // After a segment that was not finished, later ones would leave a gap.
+                has_ended = next.is_some_and(|next| reached < next);
+            }
+        }
+        Ok(reached.max(self.start))
+    }
+
+    async fn scan_segment(
+        &self,
+        segment: &StoredSegment<'_>,
+        next: Option<Offset>,
+        visit: &mut dyn FnMut(Found<'_>) -> ControlFlow<()>,
+    ) -> io::Result<ControlFlow<Offset, Offset>> {
+        let file = self.files.disk.open_file(&segment.path, Open::Read).await?;
+        let scan = SegmentScan {
+            content: Content::new(file, segment.file_len, segment.operations),
+            file: &segment.path,
+            epochs: &self.epochs,
+            bound: offset_bound(segment.base, next),
+            flushed: next.map_or(self.flushed, |next| next.min(self.flushed)),
+        };
+        scan.run(segment.base, visit).await
+    }
+}
+
+/// Reads the checkpoints of a log, and notes those that are corrupt.
+struct SmallFiles<'a> {
+    disk: &'a Disk,
+    dir: &'a str,
+    corrupt: Vec<&'static str>,
+}
+
+impl SmallFiles<'_> {
+    async fn read<T>(
+        &mut self,
+        name: &'static str,
+        decode: impl Fn(&[u8]) -> Option<T>,
+    ) -> io::Result<Option<T>> {
+        let decoded = match checkpoint_file::read(self.disk, self.dir, name).await? {
+            checkpoint_file::Found::Missing => return Ok(None),
+            checkpoint_file::Found::Corrupt => None,
+            checkpoint_file::Found::Body(text) => decode(&text),
+        };
+        if decoded.is_none() {
+            self.corrupt.push(name);
+        }
+        Ok(decoded)
+    }
+}
