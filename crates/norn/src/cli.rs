@@ -1,30 +1,42 @@
 //! Parses the command line, and runs the commands.
 
 use std::future::Future;
-use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
+use clap_complete::Shell;
 use norn_broker::config;
 use norn_core::metadata::TOPIC_CONFIGS;
+use serde_json::json;
 
-use crate::client::{Client, ClientError};
-use crate::columns::Columns;
+use crate::acl::{self, AclCommand};
+use crate::cluster;
+use crate::columns::{Columns, Format};
+use crate::configs::{ConfigArgs, Resource};
 use crate::debug::{self, WaitsError};
+pub(crate) use crate::failed::Failed;
+use crate::group::{self, GroupCommand};
+use crate::log::{self, LogCommand};
 use crate::metadata::{self, MetadataError};
 use crate::node::{self, BalanceArgs, NodeCommand, NodeError};
+pub(crate) use crate::output::{print, print_error};
+use crate::quota::{self, QuotaCommand};
 use crate::recover::{self, Recover};
 use crate::serve::{self, LogFormat};
-use crate::topic::NewTopic;
+use crate::target::{Bootstrap, CommandConfig};
+use crate::topic::{self, TopicCommand};
+use crate::transaction::{self, TransactionCommand};
 use crate::upgrade::{upgrade, UpgradeArgs};
-use crate::{cluster, group, topic, transaction};
+use crate::user::{self, UserCommand};
 
 const EXAMPLES: &str = "\
 Examples:
   norn serve                                  a broker on 127.0.0.1:9092, data in ./norn-data
   norn serve --config server.properties       with Kafka's configuration file
   norn topic create orders --partitions 6
+  echo hello | norn topic produce orders      a record for each line
+  norn topic consume orders -e                print the records, and exit at their end
   norn group describe billing                 members, offsets and lag
   norn cluster health                         what is wrong, if anything
 
@@ -60,7 +72,11 @@ Example: all changes of partition 0 of a topic
   norn metadata log /var/lib/norn | \
     jq -c 'select(any(.records[].data; .topicId == \"ID\" and .partitionId == 0))'";
 
-const BOOTSTRAP: &str = "127.0.0.1:9092";
+const COMPLETIONS_HELP: &str = "\
+Examples:
+  source <(norn completions bash)                                  in ~/.bashrc
+  norn completions fish > ~/.config/fish/completions/norn.fish";
+
 const DATA_DIR: &str = "./norn-data";
 
 /// A Kafka-compatible broker.
@@ -76,21 +92,33 @@ enum Command {
     /// Run a broker
     #[command(after_help = SERVE_HELP)]
     Serve(ServeArgs),
-    /// Create, list, describe and delete topics
+    /// Manage topics, and produce and consume their records
     #[command(subcommand)]
     Topic(TopicCommand),
-    /// List and describe consumer groups
+    /// List, describe and delete consumer groups, and reset their offsets
     #[command(subcommand)]
     Group(GroupCommand),
     /// List and describe transactions
     #[command(subcommand)]
     Transaction(TransactionCommand),
-    /// Show the brokers of a cluster, and what is wrong with it
+    /// Show the brokers of a cluster and what is wrong with it, and change its settings
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// List, add and remove the nodes of a cluster
     #[command(subcommand)]
     Node(NodeCommand),
+    /// Create, list and delete the users that log in with a password
+    #[command(subcommand)]
+    User(UserCommand),
+    /// Allow and deny operations, and find out why one is denied
+    #[command(subcommand)]
+    Acl(AclCommand),
+    /// Limit the rates of users, client ids and addresses
+    #[command(subcommand)]
+    Quota(QuotaCommand),
+    /// Print and verify the records on the disk of a stopped node
+    #[command(subcommand)]
+    Log(LogCommand),
     /// Show the metadata log of a node, or recover it after most voters are lost
     #[command(subcommand, after_help = METADATA_HELP)]
     Metadata(MetadataCommand),
@@ -104,7 +132,12 @@ enum Command {
         /// List the settings of a topic instead
         #[arg(long)]
         topic: bool,
+        #[command(flatten)]
+        format: Format,
     },
+    /// Print the completions for a shell
+    #[command(after_help = COMPLETIONS_HELP)]
+    Completions { shell: Shell },
     /// Print version and commit
     Version,
 }
@@ -128,107 +161,32 @@ pub struct ServeArgs {
     pub log_format: LogFormat,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct Bootstrap {
-    /// Addresses of brokers, as HOST:PORT, separated by commas
-    #[arg(long, short, value_name = "ADDRESSES", default_value = BOOTSTRAP, env = "NORN_BOOTSTRAP_SERVER")]
-    pub bootstrap_server: String,
-}
-
-#[derive(Debug, Subcommand)]
-enum TopicCommand {
-    /// Create a topic
-    #[command(
-        after_help = "Example:\n  norn topic create orders --partitions 6 --config retention.ms=3600000"
-    )]
-    Create {
-        name: String,
-        /// Number of partitions [default: the broker's num.partitions]
-        #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
-        partitions: Option<i32>,
-        /// Replicas of each partition [default: the broker's default.replication.factor]
-        #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(i16).range(1..))]
-        replication_factor: Option<i16>,
-        /// Setting of the topic, instead of the broker's default; may be repeated
-        #[arg(long, short, value_name = "KEY=VALUE", value_parser = key_value)]
-        config: Vec<(String, String)>,
-        /// Succeed if the topic already exists
-        #[arg(long)]
-        if_not_exists: bool,
-        #[command(flatten)]
-        at: Bootstrap,
-    },
-    /// List topics, one per line
-    List {
-        /// Include internal topics, such as __consumer_offsets
-        #[arg(long)]
-        internal: bool,
-        #[command(flatten)]
-        at: Bootstrap,
-    },
-    /// Show partitions, leaders, replicas and settings
-    Describe {
-        /// Topics to describe [default: all except internal ones]
-        names: Vec<String>,
-        #[command(flatten)]
-        at: Bootstrap,
-    },
-    /// Delete topics with all their records
-    Delete {
-        #[arg(required = true)]
-        names: Vec<String>,
-        /// Succeed if a topic does not exist
-        #[arg(long)]
-        if_exists: bool,
-        #[command(flatten)]
-        at: Bootstrap,
-    },
-}
-
-#[derive(Debug, Subcommand)]
-enum GroupCommand {
-    /// List groups with their states
-    List {
-        #[command(flatten)]
-        at: Bootstrap,
-    },
-    /// Show members, committed offsets and lag
-    Describe {
-        #[arg(required = true)]
-        names: Vec<String>,
-        #[command(flatten)]
-        at: Bootstrap,
-    },
-}
-
-#[derive(Debug, Subcommand)]
-enum TransactionCommand {
-    /// List transactional ids with their states
-    List {
-        /// Only those with an open transaction
-        #[arg(long)]
-        open: bool,
-        #[command(flatten)]
-        at: Bootstrap,
-    },
-    /// Show producer, timeout, and the age and partitions of an open transaction
-    Describe {
-        #[arg(required = true)]
-        transactional_ids: Vec<String>,
-        #[command(flatten)]
-        at: Bootstrap,
-    },
-}
-
 #[derive(Debug, Subcommand)]
 enum ClusterCommand {
     /// Show brokers, controller, and how many partitions each broker leads and replicates
     Describe {
         #[command(flatten)]
+        format: Format,
+        #[command(flatten)]
         at: Bootstrap,
     },
     /// Exit with status 0 if all brokers serve and all replicas are in sync; otherwise say what is wrong
     Health {
+        #[command(flatten)]
+        format: Format,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+    /// Show or change the settings that apply without a restart, for all brokers or for one
+    #[command(
+        after_help = "Example:\n  norn cluster config log.retention.ms=86400000 --unset message.max.bytes"
+    )]
+    Config {
+        #[command(flatten)]
+        asked: ConfigArgs,
+        /// The settings of this broker, which override those of the cluster
+        #[arg(long, value_name = "ID", value_parser = clap::value_parser!(i32).range(0..))]
+        broker: Option<i32>,
         #[command(flatten)]
         at: Bootstrap,
     },
@@ -269,33 +227,42 @@ enum MetadataCommand {
 enum DebugCommand {
     /// Show what the node's tasks wait for, and for how long; the likeliest cause comes first
     Waits {
-        /// Address of the node's HTTP server, with its http.port
+        /// Address of the node's HTTP server, with its http.port; with TLS, https://HOST:PORT
         #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
         address: String,
         /// Include tasks that only wait for work
         #[arg(long)]
         idle: bool,
+        #[command(flatten)]
+        config: CommandConfig,
     },
-}
-
-fn key_value(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or("use key=value, such as retention.ms=3600000")?;
-    Ok((key.trim().to_owned(), value.trim().to_owned()))
 }
 
 /// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
     match Cli::parse().command {
         Command::Serve(args) => serve::run(&args),
-        Command::Topic(command) => run(run_topic(command)),
-        Command::Group(command) => run(run_group(command)),
-        Command::Transaction(command) => run(run_transaction(command)),
+        Command::Topic(command) => run(topic::run(command)),
+        Command::Group(command) => run(group::run(command)),
+        Command::Transaction(command) => run(transaction::run(command)),
         Command::Cluster(command) => run(run_cluster(command)),
         Command::Node(command) => run(node::run(command)),
+        Command::User(command) => run(user::run(command)),
+        Command::Acl(command) => run(acl::run(command)),
+        Command::Quota(command) => run(quota::run(command)),
+        Command::Log(command) => run(log::run(command)),
         Command::Metadata(command) => run_metadata(command),
-        Command::Debug(DebugCommand::Waits { address, idle }) => run(debug::waits(&address, idle)),
-        Command::Settings { filter, topic } => {
-            print(&settings(filter.as_deref().unwrap_or_default(), topic));
+        Command::Debug(DebugCommand::Waits { address, idle, config }) => {
+            run(debug::waits(&address, idle, &config))
+        }
+        Command::Settings { filter, topic, format } => {
+            print(&settings(filter.as_deref().unwrap_or_default(), topic, format));
+            ExitCode::SUCCESS
+        }
+        Command::Completions { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Cli::command(), "norn", &mut script);
+            print(&String::from_utf8_lossy(&script));
             ExitCode::SUCCESS
         }
         Command::Version => {
@@ -313,55 +280,29 @@ fn version() -> String {
     format!("norn {}{}\n", env!("CARGO_PKG_VERSION"), commit.unwrap_or_default())
 }
 
-fn settings(filter: &str, of_topic: bool) -> String {
+fn settings(filter: &str, of_topic: bool, format: Format) -> String {
     let mut listed: Vec<_> =
         if of_topic { TOPIC_CONFIGS.defs.iter().collect() } else { config::settings().collect() };
     listed.retain(|setting| !setting.hidden && setting.name.contains(filter));
     listed.sort_unstable_by_key(|setting| setting.name);
     let mut columns = Columns::new(&["SETTING", "DEFAULT", "MEANING"]);
     for setting in listed {
-        let default = setting.default.unwrap_or_default().to_owned();
         let without = setting.without_effect.map(|reason| format!(" Has no effect: {reason}."));
         let meaning = format!("{}{}", setting.doc, without.unwrap_or_default());
-        columns.row([setting.name.to_owned(), default, meaning]);
+        columns.values(json!([setting.name, setting.default, meaning]));
     }
-    columns.to_string()
-}
-
-async fn run_topic(command: TopicCommand) -> Result<String, ClientError> {
-    match command {
-        TopicCommand::Create { name, partitions, replication_factor, config, if_not_exists, at } => {
-            let new = NewTopic { name, partitions, replication_factor, configs: config };
-            topic::create(&mut at.connect().await?, &new, if_not_exists).await
-        }
-        TopicCommand::List { internal, at } => topic::list(&mut at.connect().await?, internal).await,
-        TopicCommand::Describe { names, at } => topic::describe(&mut at.connect().await?, &names).await,
-        TopicCommand::Delete { names, if_exists, at } => {
-            topic::delete(&mut at.connect().await?, &names, if_exists).await
-        }
-    }
-}
-
-async fn run_group(command: GroupCommand) -> Result<String, ClientError> {
-    match command {
-        GroupCommand::List { at } => group::list(&mut at.connect().await?).await,
-        GroupCommand::Describe { names, at } => group::describe(&mut at.connect().await?, &names).await,
-    }
-}
-
-async fn run_transaction(command: TransactionCommand) -> Result<String, ClientError> {
-    match command {
-        TransactionCommand::List { open, at } => transaction::list(&mut at.connect().await?, open).await,
-        TransactionCommand::Describe { transactional_ids, at } => {
-            transaction::describe(&mut at.connect().await?, &transactional_ids).await
-        }
-    }
+    format.table(&columns)
 }
 
 async fn run_cluster(command: ClusterCommand) -> Result<String, Failed> {
     Ok(match command {
-        ClusterCommand::Describe { at } => cluster::describe(&mut at.connect().await?).await?,
-        ClusterCommand::Health { at } => cluster::health(&mut at.connect().await?).await?,
+        ClusterCommand::Describe { format, at } => {
+            cluster::describe(&mut at.connect().await?, format).await?
+        }
+        ClusterCommand::Health { format, at } => cluster::health(&mut at.connect().await?, format).await?,
+        ClusterCommand::Config { asked, broker, at } => {
+            asked.run(&mut at.connect().await?, broker.map_or(Resource::Cluster, Resource::Broker)).await?
+        }
         ClusterCommand::Upgrade { asked, at } => upgrade(&mut at.connect().await?, &asked).await?,
         ClusterCommand::Balance(args) => node::balance(args).await?,
     })
@@ -375,44 +316,21 @@ fn run_metadata(command: MetadataCommand) -> ExitCode {
     }
 }
 
-impl Bootstrap {
-    async fn connect(&self) -> Result<Client, ClientError> {
-        Client::connect(&self.bootstrap_server).await
-    }
-}
-
-/// What is printed of a command that failed.
-pub(crate) struct Failed {
-    /// What it did before; may be empty.
-    pub output: String,
-    pub error: String,
-}
-
-impl From<ClientError> for Failed {
-    fn from(error: ClientError) -> Self {
-        let text = error.to_string();
-        match error {
-            ClientError::Partial { output, .. } => Failed { output, error: text },
-            _ => Failed { output: String::new(), error: text },
-        }
-    }
-}
-
 impl From<MetadataError> for Failed {
     fn from(error: MetadataError) -> Self {
-        Failed { output: String::new(), error: error.to_string() }
+        Failed::because(error)
     }
 }
 
 impl From<NodeError> for Failed {
     fn from(error: NodeError) -> Self {
-        Failed { output: String::new(), error: error.to_string() }
+        Failed::because(error)
     }
 }
 
 impl From<WaitsError> for Failed {
     fn from(error: WaitsError) -> Self {
-        Failed { output: String::new(), error: error.to_string() }
+        Failed::because(error)
     }
 }
 
@@ -420,10 +338,13 @@ impl From<WaitsError> for Failed {
 pub(crate) fn run<E: Into<Failed>>(command: impl Future<Output = Result<String, E>>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result = match runtime {
-        Ok(runtime) => runtime.block_on(command).map_err(E::into),
-        Err(error) => {
-            Err(Failed { output: String::new(), error: format!("could not start the runtime: {error}") })
+        Ok(runtime) => {
+            let result = runtime.block_on(command).map_err(E::into);
+            // A read of standard input may never return.
+            runtime.shutdown_background();
+            result
         }
+        Err(error) => Err(Failed::because(format!("could not start the runtime: {error}"))),
     };
     match result {
         Ok(text) => {
@@ -432,26 +353,16 @@ pub(crate) fn run<E: Into<Failed>>(command: impl Future<Output = Result<String, 
         }
         Err(Failed { output, error }) => {
             print(&output);
-            print_error(&error);
+            if !error.is_empty() {
+                print_error(&error);
+            }
             ExitCode::FAILURE
         }
     }
 }
 
-/// Prints to standard output. Errors are ignored, since a reader such as `head` may close it early.
-pub(crate) fn print(text: &str) {
-    let _ = std::io::stdout().write_all(text.as_bytes());
-}
-
-/// Prints to standard error. If that fails, the exit status still reports the error.
-pub(crate) fn print_error(text: &str) {
-    let _ = std::io::stderr().write_all(format!("error: {text}\n").as_bytes());
-}
-
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]
@@ -462,18 +373,8 @@ mod tests {
     #[test]
     fn serve_and_list_need_no_arguments() {
         assert!(matches!(Cli::parse_from(["norn", "serve"]).command, Command::Serve(_)));
-        let Command::Topic(TopicCommand::List { internal: false, at }) =
-            Cli::parse_from(["norn", "topic", "list"]).command
-        else {
-            panic!("not a list")
-        };
-        assert_eq!(at.bootstrap_server, BOOTSTRAP);
-    }
-
-    #[test]
-    fn the_setting_of_a_topic_consists_of_key_and_value() {
-        assert_eq!(key_value("retention.ms = 5"), Ok(("retention.ms".to_owned(), "5".to_owned())));
-        assert!(key_value("retention.ms").is_err());
+        let listing = Cli::parse_from(["norn", "topic", "list"]).command;
+        assert!(matches!(listing, Command::Topic(TopicCommand::List { internal: false, .. })));
     }
 
     #[test]

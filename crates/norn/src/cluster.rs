@@ -1,7 +1,6 @@
 //! `norn cluster`: the brokers of a cluster, and what is wrong with it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write;
 
 use kafka_protocol::messages::describe_quorum_request::{PartitionData, TopicData};
 use kafka_protocol::messages::describe_quorum_response::ReplicaState;
@@ -11,10 +10,14 @@ use kafka_protocol::messages::{
     TopicName,
 };
 use norn_broker::CONTROLLERS_TAG;
+use norn_core::acl::Operation;
 use norn_core::metadata::Endpoint;
+use norn_protocol::ErrorCode;
+use serde_json::json;
 
-use crate::client::{host_port, str_bytes, Client, ClientError};
-use crate::columns::{count, Columns};
+use crate::client::{host_port, str_bytes, Client, ClientError, Grant};
+use crate::columns::{count, Columns, Format};
+use crate::failed::Failed;
 use crate::troubles;
 
 /// Kafka's name for the metadata log.
@@ -62,6 +65,11 @@ impl Cluster {
             .with_topic_name(TopicName(str_bytes(METADATA_TOPIC)))
             .with_partitions(vec![PartitionData::default()]);
         let described = client.call(&DescribeQuorumRequest::default().with_topics(vec![topic])).await?;
+        if described.error_code == ErrorCode::ClusterAuthorizationFailed.code() {
+            return Err(
+                Grant::cluster(Operation::Describe).denied("could not describe the quorum".to_owned())
+            );
+        }
         let quorum = described.topics.into_iter().flat_map(|topic| topic.partitions).next();
         let quorum = quorum.filter(|quorum| quorum.error_code == 0 && quorum.leader_id.0 >= 0);
         let request = MetadataRequest::default().with_topics(None).with_allow_auto_topic_creation(false);
@@ -174,62 +182,72 @@ impl Cluster {
 }
 
 /// Shows the brokers with their partitions.
-pub async fn describe(client: &mut Client) -> Result<String, ClientError> {
+pub async fn describe(client: &mut Client, format: Format) -> Result<String, ClientError> {
     let cluster = Cluster::read(client).await?;
-    let mut out = String::new();
+    let state = |is_fenced: bool| if is_fenced { "fenced" } else { "active" };
+    let role = |node: i32| Some(cluster.role(node)).filter(|role| !role.is_empty());
+    let mut brokers =
+        Columns::new(&["BROKER", "ADDRESS", "RACK", "STATE", "QUORUM", "LEADERS", "REPLICAS", "IN-SYNC"]);
+    let mut sorted: Vec<_> = cluster.brokers.brokers.iter().collect();
+    sorted.sort_by_key(|broker| broker.broker_id);
+    for broker in sorted {
+        let id = broker.broker_id;
+        let number_of = |is_counted: &dyn Fn(&MetadataResponsePartition) -> bool| {
+            cluster.partitions.values().filter(|partition| is_counted(partition)).count()
+        };
+        brokers.values(json!([
+            id.0,
+            format!("{}:{}", &*broker.host, broker.port),
+            broker.rack.as_deref(),
+            state(broker.is_fenced),
+            role(id.0),
+            number_of(&|partition| partition.leader_id == id),
+            number_of(&|partition| partition.replica_nodes.contains(&id)),
+            number_of(&|partition| partition.isr_nodes.contains(&id)),
+        ]));
+    }
+    let (dedicated, mut controllers) =
+        (cluster.controllers(), Columns::new(&["CONTROLLER", "ADDRESS", "STATE", "QUORUM"]));
+    for (node, at, is_fenced) in &dedicated {
+        controllers.values(json!([
+            node,
+            host_port(&at.host, at.port.into()),
+            state(*is_fenced),
+            role(*node)
+        ]));
+    }
+    let id = cluster.brokers.cluster_id.as_str();
+    let json = || {
+        let (controller, term) = cluster.controller.unzip();
+        json!({ "cluster": id, "controller": controller, "term": term, "brokers": brokers.to_json(), "controllers": controllers.to_json() })
+    };
     let controller = match cluster.controller {
         Some((node, term)) => format!("controller {node} in term {term}"),
         None => "no controller".to_owned(),
     };
-    // Writing to a String cannot fail.
-    let _ = writeln!(out, "cluster {}: {controller}", &*cluster.brokers.cluster_id);
-    let mut columns =
-        Columns::new(&["BROKER", "ADDRESS", "RACK", "STATE", "QUORUM", "LEADERS", "REPLICAS", "IN-SYNC"]);
-    let mut brokers: Vec<_> = cluster.brokers.brokers.iter().collect();
-    brokers.sort_by_key(|broker| broker.broker_id);
-    for broker in brokers {
-        let id = broker.broker_id;
-        let number_of = |is_counted: &dyn Fn(&MetadataResponsePartition) -> bool| {
-            cluster.partitions.values().filter(|partition| is_counted(partition)).count().to_string()
-        };
-        columns.row([
-            id.0.to_string(),
-            format!("{}:{}", &*broker.host, broker.port),
-            broker.rack.as_deref().unwrap_or_default().to_owned(),
-            if broker.is_fenced { "fenced" } else { "active" }.to_owned(),
-            cluster.role(id.0).to_owned(),
-            number_of(&|partition| partition.leader_id == id),
-            number_of(&|partition| partition.replica_nodes.contains(&id)),
-            number_of(&|partition| partition.isr_nodes.contains(&id)),
-        ]);
-    }
-    out += &columns.to_string();
-    let mut columns = Columns::new(&["CONTROLLER", "ADDRESS", "STATE", "QUORUM"]);
-    let controllers = cluster.controllers();
-    for (node, at, is_fenced) in &controllers {
-        let state = if *is_fenced { "fenced" } else { "active" };
-        let address = host_port(&at.host, at.port.into());
-        columns.row([node.to_string(), address, state.to_owned(), cluster.role(*node).to_owned()]);
-    }
-    Ok(if controllers.is_empty() { out } else { format!("{out}\n{columns}") })
+    let below = if dedicated.is_empty() { String::new() } else { format!("\n{controllers}") };
+    Ok(format.either(json, || format!("cluster {id}: {controller}\n{brokers}{below}")))
 }
 
 /// Says what is wrong with the cluster. An error if there is anything, so that scripts can wait for a healthy cluster.
-pub async fn health(client: &mut Client) -> Result<String, ClientError> {
+pub async fn health(client: &mut Client, format: Format) -> Result<String, Failed> {
     let cluster = Cluster::read(client).await?;
     let (brokers, partitions) = (cluster.brokers.brokers.len(), cluster.partitions.len());
-    let troubles = troubles::of_all(&cluster.brokers).await;
-    match [cluster.problems(), troubles.lines].concat() {
-        problems if problems.is_empty() => {
-            let (brokers, partitions) = (count(brokers, "broker"), count(partitions, "partition"));
-            let silent =
-                troubles.silent.iter().map(|node| format!("node {node} could not be asked from here\n"));
-            Ok(format!(
-                "healthy: {brokers}, {partitions}, all replicas in sync\n{}",
-                String::from_iter(silent)
-            ))
-        }
-        problems => Err(ClientError::Unhealthy { problems }),
+    let troubles::Troubles { lines, silent } = troubles::of_all(&cluster.brokers, client.settings()).await;
+    let problems = [cluster.problems(), lines].concat();
+    let is_healthy = problems.is_empty();
+    let json = || json!({ "healthy": is_healthy, "brokers": brokers, "partitions": partitions, "problems": problems, "notAsked": silent });
+    let text = || {
+        let (brokers, partitions) = (count(brokers, "broker"), count(partitions, "partition"));
+        let silent = silent.iter().map(|node| format!("node {node} could not be asked from here\n"));
+        format!("healthy: {brokers}, {partitions}, all replicas in sync\n{}", String::from_iter(silent))
+    };
+    match is_healthy {
+        true => Ok(format.either(json, text)),
+        false => Err(Failed {
+            output: format.either(json, String::new),
+            ..Failed::from(ClientError::Unhealthy { problems })
+        }),
     }
 }
 

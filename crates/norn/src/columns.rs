@@ -1,4 +1,9 @@
-//! Output for people and for `awk`: tables with aligned columns, two blanks between them, and no empty cells.
+//! Output for people and for `awk`: tables with aligned columns, two blanks between them, and no empty cells. For programs, the
+//! same rows as JSON.
+
+use serde_json::Value;
+
+use crate::output::printable;
 
 /// A longer cell does not widen its column. Clients choose ids of up to 32,767 bytes, and one of them must not pad all rows.
 const WIDTH_MAX: usize = 256;
@@ -8,38 +13,93 @@ pub fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub struct Format {
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+impl Format {
+    /// The table, or its rows as an array.
+    pub fn table(self, columns: &Columns) -> String {
+        self.either(|| columns.to_json(), || columns.to_string())
+    }
+
+    /// One line of JSON, or the text.
+    pub fn either(self, json: impl FnOnce() -> Value, text: impl FnOnce() -> String) -> String {
+        if self.json {
+            format!("{}\n", json())
+        } else {
+            text()
+        }
+    }
+}
+
 /// A table with a heading.
 pub struct Columns {
-    rows: Vec<Vec<String>>,
+    heading: Vec<String>,
+    rows: Vec<Vec<Value>>,
 }
 
 impl Columns {
     /// Creates a table without rows.
     pub fn new(heading: &[&str]) -> Columns {
-        Columns { rows: vec![heading.iter().map(|cell| (*cell).to_owned()).collect()] }
+        Columns { heading: heading.iter().map(|cell| (*cell).to_owned()).collect(), rows: Vec::new() }
     }
 
-    /// Adds a row. Empty cells become dashes, so that each row has the same number of columns for `awk`.
+    /// Adds a row of text.
     pub fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        let non_empty = |cell: String| if cell.is_empty() { "-".to_owned() } else { cell };
-        self.rows.push(cells.into_iter().map(non_empty).collect());
+        self.rows.push(cells.into_iter().map(Value::String).collect());
+    }
+
+    /// Adds a row from an array, whose cells keep their types in JSON.
+    pub fn values(&mut self, cells: Value) {
+        self.rows.push(match cells {
+            Value::Array(cells) => cells,
+            only => vec![only],
+        });
+    }
+
+    /// An object for each row. The column IN-SYNC is the field `inSync`.
+    pub fn to_json(&self) -> Value {
+        let field = |heading: &String| {
+            let mut words = heading.split('-');
+            let first = words.next().unwrap_or_default().to_lowercase();
+            words.fold(first, |name, word| name + &word[..1] + &word[1..].to_lowercase())
+        };
+        let fields: Vec<String> = self.heading.iter().map(field).collect();
+        let object =
+            |row: &Vec<Value>| Value::Object(fields.iter().cloned().zip(row.iter().cloned()).collect());
+        Value::Array(self.rows.iter().map(object).collect())
+    }
+}
+
+fn text(cell: &Value) -> String {
+    match cell {
+        Value::Null => String::new(),
+        Value::String(text) => printable(text),
+        Value::Array(items) => items.iter().map(text).collect::<Vec<_>>().join(","),
+        other => other.to_string(),
     }
 }
 
 impl std::fmt::Display for Columns {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
+        // Empty cells become dashes, so that each row has the same number of columns for `awk`.
+        let non_empty = |cell: String| if cell.is_empty() { "-".to_owned() } else { cell };
+        let mut rows = vec![self.heading.clone()];
+        rows.extend(self.rows.iter().map(|row| row.iter().map(text).map(non_empty).collect::<Vec<_>>()));
         let width = |column: usize| {
-            self.rows
-                .iter()
+            rows.iter()
                 .filter_map(|row| row.get(column))
                 .map(|cell| cell.chars().count())
                 .filter(|width| *width <= WIDTH_MAX)
                 .max()
                 .unwrap_or(0)
         };
-        let widths: Vec<usize> = (0..columns).map(width).collect();
-        for row in &self.rows {
+        let widths: Vec<usize> = (0..self.heading.len()).map(width).collect();
+        for row in &rows {
             let mut line = String::new();
             for (cell, width) in row.iter().zip(&widths) {
                 line.push_str(&format!("{cell:width$}  "));
@@ -52,6 +112,8 @@ impl std::fmt::Display for Columns {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::Columns;
 
     #[test]
@@ -67,5 +129,13 @@ mod tests {
         let (mut columns, long) = (Columns::new(&["ID", "STATE"]), "x".repeat(100_000));
         columns.row([long.clone(), "Empty".to_owned()]);
         assert_eq!(columns.to_string(), format!("ID  STATE\n{long}  Empty\n"));
+    }
+
+    #[test]
+    fn json_keeps_the_types_and_the_text_that_a_table_escapes() {
+        let mut columns = Columns::new(&["ID", "IN-SYNC", "LAG"]);
+        columns.values(json!(["a\nb", [1, 2], null]));
+        assert_eq!(columns.to_string(), "ID    IN-SYNC  LAG\na\\nb  1,2      -\n");
+        assert_eq!(columns.to_json(), json!([{ "id": "a\nb", "inSync": [1, 2], "lag": null }]));
     }
 }

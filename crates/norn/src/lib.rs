@@ -1,26 +1,53 @@
-//! The program `norn`: runs a broker, and has commands for topics and consumer groups. It is also a library, so that its
-//! parsers can be fuzzed.
+//! The program `norn`: runs a broker, and has the commands for a cluster's daily work. It is also a library, so that its parsers
+//! can be fuzzed.
 
+#[cfg(not(madsim))]
+mod acl;
 #[cfg(not(madsim))]
 pub mod cli;
 pub mod client;
-pub mod cluster;
+#[cfg(not(madsim))]
+mod cluster;
+#[cfg(not(madsim))]
 mod columns;
 #[cfg(not(madsim))]
+mod configs;
+#[cfg(not(madsim))]
 mod debug;
-pub mod group;
+#[cfg(not(madsim))]
+mod failed;
+#[cfg(not(madsim))]
+mod group;
+#[cfg(not(madsim))]
+mod interrupt;
+#[cfg(not(madsim))]
+mod log;
 #[cfg(not(madsim))]
 mod metadata;
 #[cfg(not(madsim))]
 mod node;
+pub mod output;
+pub mod position;
+#[cfg(not(madsim))]
+mod quota;
+pub mod record_json;
 #[cfg(not(madsim))]
 mod recover;
 #[cfg(not(madsim))]
 mod serve;
 pub mod settings;
 pub mod stores;
-pub mod topic;
-pub mod transaction;
+#[cfg(not(madsim))]
+mod target;
+#[cfg(not(madsim))]
+mod terminal;
+#[cfg(not(madsim))]
+mod topic;
+#[cfg(not(madsim))]
+mod transaction;
+#[cfg(not(madsim))]
 mod troubles;
 #[cfg(not(madsim))]
 mod upgrade;
+#[cfg(not(madsim))]
+mod user;

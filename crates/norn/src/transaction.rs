@@ -3,25 +3,58 @@
 use std::collections::BTreeMap;
 
 use kafka_protocol::messages::describe_transactions_response::TransactionState;
-use kafka_protocol::messages::{
-    DescribeTransactionsRequest, ListTransactionsRequest, MetadataRequest, TransactionalId,
-};
+use kafka_protocol::messages::{DescribeTransactionsRequest, ListTransactionsRequest, TransactionalId};
+use norn_core::acl::Operation;
 use norn_env::clock;
+use serde_json::{json, Value};
 
-use crate::client::{str_bytes, until_ready, Client, ClientError};
-use crate::columns::Columns;
+use crate::client::{str_bytes, until_ready, Client, ClientError, Grant};
+use crate::columns::{Columns, Format};
+use crate::output::printable;
+use crate::target::Bootstrap;
 
 /// The states of a transaction that has begun and is not complete.
 const OPEN_STATES: [&str; 4] = ["Ongoing", "PrepareCommit", "PrepareAbort", "PrepareEpochFence"];
 
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum TransactionCommand {
+    /// List transactional ids with their states
+    List {
+        /// Only those with an open transaction
+        #[arg(long)]
+        open: bool,
+        #[command(flatten)]
+        format: Format,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+    /// Show producer, timeout, and the age and partitions of an open transaction
+    Describe {
+        #[arg(required = true)]
+        transactional_ids: Vec<String>,
+        #[command(flatten)]
+        format: Format,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+}
+
+pub(crate) async fn run(command: TransactionCommand) -> Result<String, ClientError> {
+    match command {
+        TransactionCommand::List { open, format, at } => list(&mut at.connect().await?, open, format).await,
+        TransactionCommand::Describe { transactional_ids, format, at } => {
+            describe(&mut at.connect().await?, &transactional_ids, format).await
+        }
+    }
+}
+
 /// Lists the transactional ids of all brokers, or only those with an open transaction. A broker that does not answer is an
 /// error, but the ids of the others are shown.
-pub async fn list(client: &mut Client, only_open: bool) -> Result<String, ClientError> {
-    client.metadata(&MetadataRequest::default().with_topics(Some(Vec::new()))).await?;
+async fn list(client: &mut Client, only_open: bool, format: Format) -> Result<String, ClientError> {
     let states = OPEN_STATES.into_iter().filter(|_| only_open).map(str_bytes).collect();
     let request = ListTransactionsRequest::default().with_state_filters(states);
     let (mut found, mut errors) = (BTreeMap::new(), Vec::new());
-    for broker in client.brokers() {
+    for broker in client.brokers().await? {
         let listed = until_ready(async || {
             let response = client.broker(broker).await?.call(&request).await?;
             let what = || format!("could not list the transactions of broker {broker}");
@@ -30,39 +63,50 @@ pub async fn list(client: &mut Client, only_open: bool) -> Result<String, Client
         });
         match listed.await {
             Ok(listed) => {
-                found.extend(listed.into_iter().map(|it| (printable(&it.transactional_id.0), (it, broker))))
+                found.extend(listed.into_iter().map(|it| (it.transactional_id.0.to_string(), (it, broker))))
             }
             Err(error) => errors.push(error),
         }
     }
     let mut columns = Columns::new(&["TRANSACTIONAL-ID", "STATE", "PRODUCER", "COORDINATOR"]);
     for (id, (listed, broker)) in found {
-        let (state, producer) = (listed.transaction_state.to_string(), listed.producer_id.0.to_string());
-        columns.row([id, state, producer, broker.to_string()]);
+        columns.values(json!([id, listed.transaction_state.as_str(), listed.producer_id.0, broker]));
     }
-    ClientError::partial(columns.to_string(), errors)
+    ClientError::partial(format.table(&columns), errors)
 }
 
 /// Describes the named ids: state, producer, timeout, and the age and the partitions of an open transaction.
-pub async fn describe(client: &mut Client, ids: &[String]) -> Result<String, ClientError> {
+async fn describe(client: &mut Client, ids: &[String], format: Format) -> Result<String, ClientError> {
     let (mut described, mut errors) = (Vec::new(), Vec::new());
     for id in ids {
         match until_ready(async || state_of(client, id).await).await {
-            Ok((coordinator, state)) => described.push(description(&state, coordinator, clock::wall_ms())),
+            Ok(found) => described.push(found),
             Err(error) => errors.push(error),
         }
     }
-    ClientError::partial(described.join("\n"), errors)
+    let now_ms = clock::wall_ms();
+    let json = || {
+        described.iter().map(|(coordinator, state)| as_json(state, *coordinator, now_ms)).collect::<Value>()
+    };
+    let text = || {
+        Vec::from_iter(described.iter().map(|(coordinator, state)| description(state, *coordinator, now_ms)))
+            .join("\n")
+    };
+    ClientError::partial(format.either(json, text), errors)
 }
 
 /// The coordinator of an id, and its answer.
 async fn state_of(client: &mut Client, id: &str) -> Result<(i32, TransactionState), ClientError> {
-    let coordinator = client.transaction_coordinator(id).await?;
+    let coordinator = client.transaction_coordinator(id, Operation::Describe).await?;
     let ids = vec![TransactionalId(str_bytes(id))];
     let request = DescribeTransactionsRequest::default().with_transactional_ids(ids);
     let response = client.broker(coordinator).await?.call(&request).await?;
     let state = response.transaction_states.into_iter().next().unwrap_or_default();
-    ClientError::check(|| format!("transactional id {}", printable(id)), state.error_code, None)?;
+    Grant::transactional_id(Operation::Describe, id).check(
+        || format!("transactional id {id}"),
+        state.error_code,
+        None,
+    )?;
     Ok((coordinator, state))
 }
 
@@ -75,22 +119,37 @@ fn description(state: &TransactionState, coordinator: i32, now_ms: i64) -> Strin
         state.producer_epoch,
         state.transaction_timeout_ms,
     );
+    match open_part(state, now_ms) {
+        Some((age_ms, topics)) => format!("{head}, open for {age_ms} ms\n{topics}"),
+        None => format!("{head}\n"),
+    }
+}
+
+fn as_json(state: &TransactionState, coordinator: i32, now_ms: i64) -> Value {
+    let (age_ms, topics) = open_part(state, now_ms).unzip();
+    json!({
+        "transactionalId": state.transactional_id.0.as_str(),
+        "state": state.transaction_state.as_str(),
+        "producer": state.producer_id.0,
+        "epoch": state.producer_epoch,
+        "coordinator": coordinator,
+        "timeoutMs": state.transaction_timeout_ms,
+        "openMs": age_ms,
+        "topics": topics.map_or(json!([]), |topics| topics.to_json()),
+    })
+}
+
+/// The age and the partitions of an open transaction.
+fn open_part(state: &TransactionState, now_ms: i64) -> Option<(i64, Columns)> {
     if !OPEN_STATES.contains(&&*state.transaction_state) || state.transaction_start_time_ms < 0 {
-        return format!("{head}\n");
+        return None;
     }
     let mut columns = Columns::new(&["TOPIC", "PARTITIONS"]);
     for topic in &state.topics {
-        let partitions: Vec<_> = topic.partitions.iter().map(i32::to_string).collect();
-        columns.row([topic.topic.0.to_string(), partitions.join(",")]);
+        columns.values(json!([topic.topic.0.as_str(), topic.partitions]));
     }
     // The coordinator's clock may be ahead.
-    let age_ms = now_ms.saturating_sub(state.transaction_start_time_ms).max(0);
-    format!("{head}, open for {age_ms} ms\n{columns}")
-}
-
-/// Clients choose the ids, so their control characters must not reach a terminal.
-fn printable(id: &str) -> String {
-    id.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() }).collect()
+    Some((now_ms.saturating_sub(state.transaction_start_time_ms).max(0), columns))
 }
 
 #[cfg(test)]

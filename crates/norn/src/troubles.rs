@@ -1,12 +1,14 @@
 //! Asks each node of a cluster for the troubles that only it can know: whom it does not reach, and which followers are stuck.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use futures::future::join_all;
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use norn_broker::TROUBLES_TAG;
 use norn_env::clock::{self, Duration};
-use norn_env::task;
 
-use crate::client::{host_port, Connection};
+use crate::client::{host_port, ClientSettings, Connection};
 
 /// How long a node may take to answer. The others report one that hangs.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -29,7 +31,7 @@ pub struct Troubles {
 }
 
 /// The troubles in the `first` response, and those of all other brokers that it lists. None for brokers that lack the tagged field.
-pub async fn of_all(first: &DescribeClusterResponse) -> Troubles {
+pub async fn of_all(first: &DescribeClusterResponse, settings: &Arc<ClientSettings>) -> Troubles {
     let mut troubles = Troubles::default();
     if !first.unknown_tagged_fields.contains_key(&TROUBLES_TAG) {
         return troubles;
@@ -37,11 +39,9 @@ pub async fn of_all(first: &DescribeClusterResponse) -> Troubles {
     troubles.lines.extend(lines(first));
     // Each node names itself as the controller.
     let others = first.brokers.iter().filter(|broker| broker.broker_id != first.controller_id);
-    let asked: Vec<_> = others
-        .map(|broker| (broker.broker_id, task::spawn("troubles", ask(host_port(&broker.host, broker.port)))))
-        .collect();
-    for (node, answer) in asked {
-        let answer = answer.await.ok().flatten();
+    let answers =
+        join_all(others.clone().map(|broker| ask(host_port(&broker.host, broker.port), settings))).await;
+    for (node, answer) in others.map(|broker| broker.broker_id).zip(answers) {
         match answer.filter(|answer| answer.controller_id == node && answer.cluster_id == first.cluster_id) {
             Some(answer) => troubles.lines.extend(lines(&answer)),
             None => troubles.silent.push(node.0),
@@ -50,8 +50,8 @@ pub async fn of_all(first: &DescribeClusterResponse) -> Troubles {
     troubles
 }
 
-async fn ask(address: String) -> Option<DescribeClusterResponse> {
-    let asked = async { Connection::open(&address).await?.call(&request()).await };
+async fn ask(address: String, settings: &Arc<ClientSettings>) -> Option<DescribeClusterResponse> {
+    let asked = async { Connection::open(&address, settings).await?.call(&request()).await };
     clock::timeout_at(clock::now() + ANSWER_TIMEOUT, asked).await.ok()?.ok()
 }
 

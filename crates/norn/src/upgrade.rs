@@ -3,9 +3,10 @@
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
 use kafka_protocol::messages::{ApiVersionsRequest, UpdateFeaturesRequest};
 use norn_broker::EXEMPT_TAG;
+use norn_core::acl::Operation;
 use norn_core::admin::NORN_VERSION;
 
-use crate::client::{str_bytes, Client, ClientError};
+use crate::client::{str_bytes, Client, ClientError, Grant};
 
 /// Below the time that the client waits for a response.
 const TIMEOUT_MS: i32 = 20_000;
@@ -45,7 +46,7 @@ pub async fn upgrade(client: &mut Client, asked: &UpgradeArgs) -> Result<String,
     let message = response.error_message.as_deref();
     let message = message.map(|text| text.split_once("had an error: ").map_or(text, |(_, reason)| reason));
     let what = || format!("could not raise the feature level from {current} to {level}");
-    ClientError::check(what, response.error_code, message)?;
+    Grant::cluster(Operation::Alter).check(what, response.error_code, message)?;
     Ok(match (level == current, asked.dry_run) {
         (true, _) => {
             format!("the cluster is at feature level {level}; the highest of this broker is {highest}\n")

@@ -3,6 +3,7 @@
 //! Each property is a function of bytes that panics on a violation. The fuzzer calls it (`fuzz/`, `make fuzz`). The
 //! tests call it too, with random and with nearly valid bytes.
 
+mod commands;
 mod compaction;
 mod config_file;
 mod format1;
@@ -16,6 +17,7 @@ mod recovery_report;
 mod sasl;
 mod transaction_record;
 
+pub use commands::commands;
 pub use compaction::compaction;
 pub use config_file::config_file;
 pub use format1::format1;

@@ -2,10 +2,15 @@
 
 use std::io;
 
+use norn_protocol::batch::RecordError;
 use norn_protocol::client::ResponseError;
 use norn_protocol::frame::FrameError;
 use norn_protocol::response::EncodeError;
 use norn_protocol::{ApiKey, ErrorCode};
+
+use super::login::LoginError;
+use super::properties::ClientSettingsError;
+use crate::output::printable;
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -18,8 +23,17 @@ pub enum ClientError {
     Connect { address: String, source: io::Error },
     #[error("lost the connection to {address}: {}", reason(source))]
     Lost { address: String, source: io::Error },
-    #[error("{address} closed the connection; is it the PLAINTEXT listener of a Kafka broker?")]
+    #[error("{address} closed the connection")]
     Closed { address: String },
+    /// The broker ended a connection before it had served a request, which hints at other settings than its listener has.
+    #[error("{address} closed the connection; {advice}")]
+    NotAdmitted { address: String, advice: &'static str },
+    #[error("{path}: {source}")]
+    Settings { path: String, source: Box<ClientSettingsError> },
+    #[error("TLS with {address} failed: {source}. In --command-config, ssl.truststore.location names the trusted authorities, and ssl.keystore.location this client's key")]
+    Tls { address: String, source: io::Error },
+    #[error("could not log in at {address}: {source}")]
+    Login { address: String, source: Box<LoginError> },
     #[error("{address} did not respond to {api:?} within {seconds} s")]
     Silent { address: String, api: ApiKey, seconds: u64 },
     #[error("{address} did not send a Kafka response: {source}; is it the PLAINTEXT listener of a broker?")]
@@ -32,9 +46,15 @@ pub enum ClientError {
     Unsupported { address: String, api: ApiKey },
     #[error(transparent)]
     Encode(#[from] EncodeError),
+    #[error(transparent)]
+    Records(#[from] RecordError),
     /// The broker's response contains an error.
-    #[error("{what}: {}", explanation(*code, message))]
+    #[error("{}: {}", printable(what), printable(&explanation(*code, message)))]
     Rejected { what: String, code: ErrorCode, message: Option<String> },
+    #[error("{}: not authorized ({code:?}): {grant}", printable(what))]
+    Denied { what: String, code: ErrorCode, grant: String },
+    #[error("gave up after {seconds} s: {last}")]
+    GaveUp { seconds: u64, last: Box<ClientError> },
     #[error("{}", problems.join("\nerror: "))]
     Unhealthy { problems: Vec<String> },
     #[error("the cluster's metadata does not contain broker {0}")]
@@ -62,6 +82,39 @@ impl ClientError {
                 let message = message.filter(|text| !text.is_empty()).map(str::to_owned);
                 Err(ClientError::Rejected { what: what(), code, message })
             }
+        }
+    }
+
+    /// The broker's error code, if it has answered.
+    pub fn code(&self) -> Option<ErrorCode> {
+        match self {
+            ClientError::Rejected { code, .. } | ClientError::Denied { code, .. } => Some(*code),
+            _ => None,
+        }
+    }
+
+    /// Whether a retry may succeed, also with another broker after a failover.
+    pub fn is_transient(&self) -> bool {
+        match self {
+            ClientError::Resolve { .. }
+            | ClientError::Connect { .. }
+            | ClientError::Lost { .. }
+            | ClientError::Closed { .. }
+            | ClientError::NotAdmitted { .. }
+            | ClientError::Silent { .. }
+            | ClientError::UnknownBroker(_) => true,
+            ClientError::Login { source, .. } => source.is_transient(),
+            ClientError::Rejected { code, .. } => {
+                code.is_retriable() || *code == ErrorCode::ConcurrentTransactions
+            }
+            _ => false,
+        }
+    }
+
+    /// Keeps this error in `worst`, unless that has one that is at least as final.
+    pub fn keep_in(self, worst: &mut Option<ClientError>) {
+        if worst.as_ref().is_none_or(|kept| kept.is_transient() && !self.is_transient()) {
+            *worst = Some(self);
         }
     }
 
@@ -107,6 +160,23 @@ fn explanation(code: ErrorCode, message: &Option<String>) -> String {
         ErrorCode::GroupIdNotFound | ErrorCode::TransactionalIdNotFound => "it does not exist",
         ErrorCode::CoordinatorLoadInProgress => "its coordinator is still loading it",
         ErrorCode::CoordinatorNotAvailable => "its coordinator is not available yet",
+        ErrorCode::LeaderNotAvailable | ErrorCode::NotLeaderOrFollower => "it has no leader now",
+        ErrorCode::NotEnoughReplicas | ErrorCode::NotEnoughReplicasAfterAppend => {
+            "fewer replicas than min.insync.replicas are in sync"
+        }
+        ErrorCode::MessageTooLarge => "a record is larger than the topic's max.message.bytes",
+        ErrorCode::RecordListTooLarge => "a record is larger than the topic's segment.bytes",
+        ErrorCode::CorruptMessage => "its records are corrupt",
+        ErrorCode::NonEmptyGroup => "it has members: stop them first",
+        ErrorCode::InvalidTopicException => "the name is invalid, or that of an internal topic",
+        ErrorCode::PolicyViolation => "the topic's cleanup.policy lacks delete, or another policy forbids it",
+        ErrorCode::InconsistentGroupProtocol => {
+            "its members are no consumers, or do not support the assignor range"
+        }
+        ErrorCode::ProducerFenced | ErrorCode::InvalidProducerEpoch => {
+            "the transaction has timed out, or another producer has taken its id"
+        }
+        ErrorCode::SecurityDisabled => "the broker has no authorizer: set authorizer.class.name",
         _ => "the broker rejected the request",
     };
     format!("{} ({code:?})", message.as_deref().unwrap_or(default))

@@ -9,8 +9,9 @@ use norn_core::nodes::{Answer, Command};
 use norn_env::clock::{self, Duration};
 use norn_protocol::{ErrorCode, NodeId};
 
-use crate::cli::Bootstrap;
 use crate::client::ClientError;
+use crate::columns::Format;
+use crate::target::Bootstrap;
 use report::Progress;
 use session::Session;
 
@@ -24,6 +25,8 @@ const POLL_PAUSE_MAX: Duration = Duration::from_secs(1);
 pub(crate) enum NodeCommand {
     /// Show the nodes with their votes and replicas, and the moves under way
     List {
+        #[command(flatten)]
+        format: Format,
         #[command(flatten)]
         at: Bootstrap,
     },
@@ -61,6 +64,9 @@ pub(crate) struct BalanceArgs {
     /// End a balance that is running, and take back the moves that are under way
     #[arg(long, conflicts_with = "dry_run")]
     cancel: bool,
+    /// Print the moves of a dry run as JSON
+    #[arg(long, requires = "dry_run")]
+    json: bool,
     #[command(flatten)]
     at: Bootstrap,
 }
@@ -93,21 +99,19 @@ pub(crate) enum NodeError {
 
 pub(crate) async fn run(command: NodeCommand) -> Result<String, NodeError> {
     match command {
-        NodeCommand::List { at } => {
-            let (_, answer) = Session::open(&at.bootstrap_server).await?;
+        NodeCommand::List { format, at } => {
+            let (_, answer) = Session::open(&at).await?;
             report::warn(&answer);
-            Ok(report::nodes(&answer))
+            Ok(format.either(|| report::nodes_json(&answer), || report::nodes(&answer)))
         }
-        NodeCommand::Add { id, at } => add(&at.bootstrap_server, NodeId(id)).await,
-        NodeCommand::Remove { id, cancel: false, at } => remove(&at.bootstrap_server, NodeId(id)).await,
-        NodeCommand::Remove { id, cancel: true, at } => {
-            cancel_removal(&at.bootstrap_server, NodeId(id)).await
-        }
+        NodeCommand::Add { id, at } => add(&at, NodeId(id)).await,
+        NodeCommand::Remove { id, cancel: false, at } => remove(&at, NodeId(id)).await,
+        NodeCommand::Remove { id, cancel: true, at } => cancel_removal(&at, NodeId(id)).await,
     }
 }
 
-async fn add(bootstrap: &str, node: NodeId) -> Result<String, NodeError> {
-    let (mut session, _) = Session::open(bootstrap).await?;
+async fn add(at: &Bootstrap, node: NodeId) -> Result<String, NodeError> {
+    let (mut session, _) = Session::open(at).await?;
     let (mut progress, deadline) = (Progress::default(), clock::now() + JOIN_TIMEOUT);
     loop {
         match session.ask(Command::Add { node }, &mut progress).await {
@@ -126,8 +130,8 @@ async fn add(bootstrap: &str, node: NodeId) -> Result<String, NodeError> {
     }
 }
 
-async fn remove(bootstrap: &str, node: NodeId) -> Result<String, NodeError> {
-    let (mut session, _) = Session::open(bootstrap).await?;
+async fn remove(at: &Bootstrap, node: NodeId) -> Result<String, NodeError> {
+    let (mut session, _) = Session::open(at).await?;
     let mut progress = Progress::default();
     let mut answer = session.ask(Command::Remove { node }, &mut progress).await?;
     report::warn(&answer);
@@ -145,8 +149,8 @@ async fn remove(bootstrap: &str, node: NodeId) -> Result<String, NodeError> {
     Ok(format!("node {node} is removed; {}\n", report::voters(&answer)))
 }
 
-async fn cancel_removal(bootstrap: &str, node: NodeId) -> Result<String, NodeError> {
-    let (mut session, _) = Session::open(bootstrap).await?;
+async fn cancel_removal(at: &Bootstrap, node: NodeId) -> Result<String, NodeError> {
+    let (mut session, _) = Session::open(at).await?;
     let answer = session.ask(Command::CancelRemoval { node }, &mut Progress::default()).await?;
     Ok(format!(
         "node {node} stays; {}\nReplicas that have left it return with `norn cluster balance`.\n",
@@ -155,7 +159,7 @@ async fn cancel_removal(bootstrap: &str, node: NodeId) -> Result<String, NodeErr
 }
 
 pub(crate) async fn balance(args: BalanceArgs) -> Result<String, NodeError> {
-    let (mut session, _) = Session::open(&args.at.bootstrap_server).await?;
+    let (mut session, _) = Session::open(&args.at).await?;
     let mut progress = Progress::default();
     if args.cancel {
         session.ask(Command::CancelBalance {}, &mut progress).await?;
@@ -164,7 +168,9 @@ pub(crate) async fn balance(args: BalanceArgs) -> Result<String, NodeError> {
     let plan = session.ask(Command::PlanBalance {}, &mut progress).await?;
     report::warn(&plan);
     if args.dry_run {
-        return Ok(report::plan(&plan));
+        return Ok(
+            Format { json: args.json }.either(|| report::moves_json(&plan.moves), || report::plan(&plan))
+        );
     }
     progress.show(report::plan_summary(&plan));
     let mut answer = session.ask(Command::Balance {}, &mut progress).await?;

@@ -5,8 +5,10 @@ use std::io::Write;
 use norn_core::metadata::{Balance, Departure};
 use norn_core::nodes::{listed, Answer, MoveStatus, NodeState, NodeStatus};
 use norn_protocol::NodeId;
+use serde_json::{json, Value};
 
 use crate::columns::{count, Columns};
+use crate::output::size;
 
 /// Prints lines of progress to standard output.
 #[derive(Default)]
@@ -55,6 +57,33 @@ pub(super) fn nodes(answer: &Answer) -> String {
     let balance = if answer.balance == Balance::Running { "a balance is running\n" } else { "" };
     let waits = answer.waits.iter().map(|reason| format!("waiting: {}\n", plain(reason)));
     format!("{columns}{}{balance}{}", moves(&answer.moves, "LEFT"), String::from_iter(waits))
+}
+
+pub(super) fn nodes_json(answer: &Answer) -> Value {
+    let node = |node: &NodeStatus| {
+        json!({
+            "node": node.id,
+            "address": node.address,
+            "rack": node.rack,
+            "state": node.state,
+            "leaving": node.departure.is_some(),
+            "voter": node.voter,
+            "leaders": node.leaders,
+            "replicas": node.replicas,
+            "bytes": node.bytes,
+        })
+    };
+    json!({
+        "nodes": Vec::from_iter(answer.nodes.iter().map(node)),
+        "moves": moves_json(&answer.moves),
+        "balancing": answer.balance == Balance::Running,
+        "waits": answer.waits,
+    })
+}
+
+pub(super) fn moves_json(moves: &[MoveStatus]) -> Value {
+    let one = |it: &MoveStatus| json!({ "topic": it.topic, "partition": it.partition, "from": it.from, "to": it.to, "bytesLeft": it.bytes_left });
+    moves.iter().map(one).collect()
 }
 
 fn moves(moves: &[MoveStatus], bytes_heading: &str) -> String {
@@ -121,26 +150,7 @@ fn bytes_left(moves: &[MoveStatus]) -> String {
     }
 }
 
-/// Bytes in a decimal unit, as one word.
-fn size(bytes: u64) -> String {
-    let units = [("TB", 1e12), ("GB", 1e9), ("MB", 1e6), ("kB", 1e3)];
-    match units.into_iter().find(|(_, unit)| bytes as f64 >= *unit) {
-        Some((name, unit)) => format!("{:.1}{name}", bytes as f64 / unit),
-        None => format!("{bytes}B"),
-    }
-}
-
 /// Text from the cluster, without characters that would steer a terminal.
 fn plain(text: &str) -> String {
     text.replace(char::is_control, " ")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_size_is_one_word_in_the_largest_unit_that_it_reaches() {
-        assert_eq!([0, 999, 1_000, 2_460_000, 3 << 40].map(size), ["0B", "999B", "1.0kB", "2.5MB", "3.3TB"]);
-    }
 }

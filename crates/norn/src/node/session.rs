@@ -2,14 +2,17 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 
 use kafka_protocol::messages::UnregisterBrokerRequest;
+use norn_core::acl::Operation;
 use norn_core::nodes::{Answer, Command, NodeState};
 use norn_env::clock::{self, Duration};
 use norn_protocol::ErrorCode;
 
 use super::{report::Progress, NodeError};
-use crate::client::{ClientError, Connection};
+use crate::client::{self, ClientError, ClientSettings, Connection, Grant};
+use crate::target::Bootstrap;
 
 /// How long a broker may take to answer. It gives up earlier by itself.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -21,6 +24,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct Session {
     /// The stated addresses, and those of the last answer. The first is in use.
     addresses: VecDeque<String>,
+    settings: Arc<ClientSettings>,
     connection: Option<Connection>,
     /// Known from the first answer on. Another cluster may get the address of a node that has left.
     cluster_id: Option<String>,
@@ -28,17 +32,18 @@ pub(super) struct Session {
 
 impl Session {
     /// Lists the nodes through the first of the comma-separated addresses that answers.
-    pub async fn open(bootstrap: &str) -> Result<(Session, Answer), NodeError> {
-        let stated = bootstrap.split(',').map(str::trim).filter(|address| !address.is_empty());
-        let addresses = stated.map(str::to_owned).collect();
-        let mut session = Session { addresses, connection: None, cluster_id: None };
-        let mut failure = ClientError::Address { address: bootstrap.to_owned() }.into();
+    pub async fn open(at: &Bootstrap) -> Result<(Session, Answer), NodeError> {
+        let (bootstrap, settings) = at.resolve().await?;
+        let addresses = client::addresses(&bootstrap).into();
+        let mut session = Session { addresses, settings, connection: None, cluster_id: None };
+        let mut failure = ClientError::Address { address: bootstrap }.into();
         for _ in 0..session.addresses.len() {
             failure = match session.attempt(Command::List {}).await {
                 Ok(answer) => return Ok((session, answer)),
                 Err(NodeError::Refused { code: ErrorCode::RequestTimedOut, .. }) => {
                     NodeError::NoController { address: session.addresses[0].clone() }
                 }
+                Err(error) if is_refusal(&error) => return Err(error),
                 Err(error) => error,
             };
             session.turn_to_next();
@@ -52,6 +57,7 @@ impl Session {
         loop {
             let error = match self.attempt(command).await {
                 Ok(answer) => return Ok(answer),
+                Err(error) if is_refusal(&error) => return Err(error),
                 Err(error) => error,
             };
             if let NodeError::Refused { code, message } = &error {
@@ -82,6 +88,13 @@ impl Session {
                     return Err(ClientError::Lost { address, source: io::ErrorKind::TimedOut.into() }.into())
                 }
             };
+        if answer.error_code == ErrorCode::ClusterAuthorizationFailed.code() {
+            let (operation, verb) = match command {
+                Command::List {} | Command::PlanBalance {} => (Operation::Describe, "list"),
+                _ => (Operation::Alter, "change"),
+            };
+            return Err(Grant::cluster(operation).denied(format!("could not {verb} the nodes")).into());
+        }
         if let Some(code) = ErrorCode::try_from_code(answer.error_code) {
             return Err(NodeError::Refused { code, message: answer.error });
         }
@@ -106,7 +119,7 @@ impl Session {
     }
 
     async fn connect(&self, address: &str) -> Result<Connection, NodeError> {
-        let mut connection = Connection::open(address).await?;
+        let mut connection = Connection::open(address, &self.settings).await?;
         // The builds that have the private API are those that have this one.
         if connection.version_of::<UnregisterBrokerRequest>().is_err() {
             return Err(NodeError::Unknown { address: address.to_owned() });
@@ -118,6 +131,11 @@ impl Session {
         }
         Ok(connection)
     }
+}
+
+/// Whether each other broker would refuse this client too.
+fn is_refusal(error: &NodeError) -> bool {
+    matches!(error, NodeError::Client(error @ (ClientError::Denied { .. } | ClientError::Login { .. })) if !error.is_transient())
 }
 
 async fn call(connection: &mut Connection, address: &str, command: Command) -> Result<Answer, NodeError> {

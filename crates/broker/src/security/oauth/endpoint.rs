@@ -1,12 +1,13 @@
 //! Fetches a JWKS from a file, or with HTTP or HTTPS. Redirects are not followed: only the operator says where keys come from.
+//! The commands fetch their tokens in the same way.
 
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use http::{header, Request, StatusCode, Uri};
-use http_body_util::{BodyExt, Empty, Limited};
+use http::{header, Method, Request, StatusCode, Uri};
+use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::TokioIo;
 use norn_env::clock::{self, Duration};
 use norn_env::net::Stream;
@@ -27,8 +28,16 @@ pub enum Endpoint {
     Http { uri: Uri, host: String, port: u16, has_tls: bool },
 }
 
+/// A request for a token.
+pub struct Form {
+    /// The value of the header.
+    pub authorization: String,
+    /// URL-encoded fields.
+    pub body: String,
+}
+
 #[derive(Debug, thiserror::Error)]
-pub(super) enum FetchError {
+pub enum FetchError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
@@ -73,6 +82,16 @@ impl Endpoint {
         trust_store: Option<&TrustStore>,
         platform: Platform,
     ) -> Result<Bytes, FetchError> {
+        self.send(None, trust_store, platform).await
+    }
+
+    /// The answer to a POST of `form`, or to a GET without one. A file is only read.
+    pub async fn send(
+        &self,
+        form: Option<&Form>,
+        trust_store: Option<&TrustStore>,
+        platform: Platform,
+    ) -> Result<Bytes, FetchError> {
         let (uri, host, port, has_tls) = match self {
             Endpoint::File(path) => return Ok(files::read(path).await?),
             Endpoint::Http { uri, host, port, has_tls } => (uri, host, *port, *has_tls),
@@ -85,8 +104,8 @@ impl Endpoint {
         let fetch = async {
             let stream = Stream::connect_to(host, port, deadline).await?;
             match &tls {
-                Some(tls) => get(stream.connect_tls(tls, host).await?, uri).await,
-                None => get(stream, uri).await,
+                Some(tls) => request(stream.connect_tls(tls, host).await?, uri, form).await,
+                None => request(stream, uri, form).await,
             }
         };
         let fetch = task::wait(|| format!("the keys at {self}"), fetch);
@@ -127,14 +146,21 @@ async fn client_tls(trust_store: Option<&TrustStore>, platform: Platform) -> Res
     Ok(ClientTls::new(&TlsOptions { roots, ..TlsOptions::default() }, true).map_err(io::Error::other)?)
 }
 
-async fn get(stream: Stream, uri: &Uri) -> Result<Bytes, FetchError> {
+async fn request(stream: Stream, uri: &Uri, form: Option<&Form>) -> Result<Bytes, FetchError> {
     let request = Request::get(uri.path_and_query().map_or("/", |target| target.as_str()))
         .header(header::HOST, uri.authority().map_or("", |authority| authority.as_str()))
         .header(header::ACCEPT, "application/json")
         .header(header::USER_AGENT, "norn")
-        .header(header::CONNECTION, "close")
-        .body(Empty::<Bytes>::new())
-        .map_err(io::Error::other)?;
+        .header(header::CONNECTION, "close");
+    let request = match form {
+        None => request.body(Full::<Bytes>::default()),
+        Some(form) => request
+            .method(Method::POST)
+            .header(header::AUTHORIZATION, form.authorization.as_str())
+            .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
+            .body(Full::new(Bytes::from(form.body.clone()))),
+    };
+    let request = request.map_err(io::Error::other)?;
     let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream.into_io()));
     let (mut sender, connection) = handshake.await.map_err(io::Error::other)?;
     let exchange = async {

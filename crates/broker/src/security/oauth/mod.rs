@@ -7,7 +7,7 @@ mod jwks;
 mod jwt;
 mod validator;
 
-pub use endpoint::Endpoint;
+pub use endpoint::{Endpoint, FetchError, Form};
 pub use jwks::{KeySet, KeySetError};
 pub use jwt::{Expected, Token, TokenError};
 pub use validator::{OauthSettings, Refresher, Validator};

@@ -1,0 +1,77 @@
+//! `norn acl check`. The broker decides, since only it knows its super users and its defaults.
+
+use std::net::IpAddr;
+
+use clap::Args;
+use norn_core::acl::{Answer, Command, Operation, Question};
+use norn_core::nodes;
+use norn_env::clock::{self, Duration};
+use serde_json::json;
+
+use super::selection::{operation, principal, Resources};
+use crate::client::{ClientError, Grant};
+use crate::columns::Format;
+use crate::failed::Failed;
+use crate::target::Bootstrap;
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Args)]
+pub(crate) struct CheckArgs {
+    /// Who acts: alice, or User:alice
+    #[arg(value_parser = principal)]
+    principal: String,
+    /// What it does, such as read or write
+    #[arg(long, short, value_parser = operation)]
+    operation: Operation,
+    /// The IP address from which it connects; with the default, only the ACLs for all hosts count
+    #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0")]
+    host: IpAddr,
+    #[command(flatten)]
+    resources: Resources,
+    #[command(flatten)]
+    format: Format,
+    #[command(flatten)]
+    at: Bootstrap,
+}
+
+pub(super) async fn run(asked: &CheckArgs) -> Result<String, Failed> {
+    let Ok([(resource_type, name)]) = <[_; 1]>::try_from(asked.resources.named()) else {
+        return Err(Failed::because("name one resource: --topic, --group, --transactional-id or --cluster"));
+    };
+    let question = Question {
+        principal: asked.principal.clone(),
+        host: asked.host,
+        operation: asked.operation,
+        resource_type,
+        name,
+    };
+    let request = serde_json::to_vec(&Command::CheckAcl(question)).expect("a command has a form in JSON");
+    let mut client = asked.at.connect().await?;
+    let connection = client.any().await?;
+    let address = connection.address().to_owned();
+    let unknown = || {
+        Failed::because(format!(
+            "{address} does not know this command: is it a broker of Norn, and of a build with ACLs?"
+        ))
+    };
+    let response =
+        match clock::timeout_at(clock::now() + ANSWER_TIMEOUT, connection.call_private(&request)).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(ClientError::Closed { .. })) => return Err(unknown()),
+            Ok(Err(error)) => return Err(error.into()),
+            Err(elapsed) => return Err(ClientError::Lost { address, source: elapsed.into() }.into()),
+        };
+    let Ok(Answer::Checked(explanation)) = serde_json::from_slice(&response) else {
+        let failure: nodes::Answer = serde_json::from_slice(&response).map_err(|_| unknown())?;
+        let what = || "could not check the ACLs".to_owned();
+        Grant::cluster(Operation::Describe).check(what, failure.error_code, Some(&failure.error))?;
+        return Err(unknown());
+    };
+    let json = || json!({ "allowed": explanation.allowed, "reason": explanation.reason.to_string(), "mode": explanation.mode });
+    let output = asked.format.either(json, || format!("{explanation}\n"));
+    match explanation.allowed {
+        true => Ok(output),
+        false => Err(Failed { output, error: String::new() }),
+    }
+}

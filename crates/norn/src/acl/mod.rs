@@ -1,0 +1,126 @@
+//! `norn acl`: adds, removes and lists access control lists, and asks a broker which of them decides.
+
+mod check;
+mod requests;
+mod selection;
+
+use clap::Subcommand;
+use norn_core::acl::Acl;
+use serde_json::json;
+
+use crate::columns::{count, Columns, Format};
+use crate::failed::Failed;
+use crate::target::Bootstrap;
+use check::CheckArgs;
+use selection::{principal, Resources, Selection};
+
+const ADD_HELP: &str = "\
+A denial overrides each grant. READ, WRITE, DELETE and ALTER also allow DESCRIBE.
+
+Examples:
+  norn acl add --allow alice --producer --topic orders
+  norn acl add --allow bob --consumer --topic orders --group billing
+  norn acl add --allow 'User:CN=app' --operation all --topic app. --group app. --prefixed
+  norn acl add --deny 'User:*' --host 10.0.0.7 --operation write --topic '*'";
+
+const REMOVE_HELP: &str = "\
+The arguments of an `add` remove what it has added. Without hosts, operations or resources, all of them match.
+
+Example: all grants of a user
+  norn acl remove --allow alice";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum AclCommand {
+    /// Allow or deny operations on resources
+    #[command(after_help = ADD_HELP)]
+    Add {
+        #[command(flatten)]
+        selection: Selection,
+        /// Show the ACLs, and add none
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+    /// Remove the ACLs that match
+    #[command(after_help = REMOVE_HELP)]
+    Remove {
+        #[command(flatten)]
+        selection: Selection,
+        /// Show the ACLs, and remove none
+        #[arg(long)]
+        dry_run: bool,
+        /// Succeed if none matches
+        #[arg(long)]
+        if_exists: bool,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+    /// List all ACLs, or those that apply to a resource, also by a prefix or by *
+    List {
+        /// Only those that name this principal
+        #[arg(long, value_parser = principal)]
+        principal: Option<String>,
+        #[command(flatten)]
+        resources: Resources,
+        #[command(flatten)]
+        format: Format,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+    /// Say whether an operation is allowed, and which ACL decides; exit with status 1 if it is denied
+    #[command(after_help = "Example:\n  norn acl check alice --operation write --topic orders")]
+    Check(CheckArgs),
+}
+
+pub(crate) async fn run(command: AclCommand) -> Result<String, Failed> {
+    match command {
+        AclCommand::Add { selection, dry_run, at } => {
+            let acls = selection.acls().map_err(Failed::because)?;
+            if !dry_run {
+                requests::create(&mut at.connect().await?, &acls).await?;
+            }
+            Ok(report(if dry_run { "would add" } else { "added" }, &acls))
+        }
+        AclCommand::Remove { selection, dry_run, if_exists, at } => {
+            let (filters, mut client) = (selection.filters().map_err(Failed::because)?, at.connect().await?);
+            let acls = match dry_run {
+                true => requests::describe(&mut client, &filters).await?,
+                false => requests::delete(&mut client, &filters).await?,
+            };
+            match (acls.is_empty(), if_exists) {
+                (true, true) => Ok("no ACL matches\n".to_owned()),
+                (true, false) => Err(Failed::because(
+                    "no ACL matches; `norn acl list` shows all, and a prefix needs --prefixed",
+                )),
+                (false, _) => Ok(report(if dry_run { "would remove" } else { "removed" }, &acls)),
+            }
+        }
+        AclCommand::List { principal, resources, format, at } => {
+            let acls = requests::describe(&mut at.connect().await?, &resources.applying(principal)).await?;
+            Ok(format.table(&table(&acls)))
+        }
+        AclCommand::Check(asked) => check::run(&asked).await,
+    }
+}
+
+fn report(verb: &str, acls: &[Acl]) -> String {
+    format!("{}{verb} {}\n", table(acls), count(acls.len(), "ACL"))
+}
+
+fn table(acls: &[Acl]) -> Columns {
+    let mut columns =
+        Columns::new(&["PRINCIPAL", "HOST", "PERMISSION", "OPERATION", "RESOURCE", "PATTERN", "NAME"]);
+    for Acl { principal, host, permission, operation, resource_type, pattern, name } in acls {
+        columns.values(json!([
+            principal,
+            host,
+            permission.name(),
+            operation.name(),
+            resource_type.name(),
+            pattern.name(),
+            name
+        ]));
+    }
+    columns
+}

@@ -1,0 +1,120 @@
+//! Kafka's three requests for ACLs.
+
+use std::collections::BTreeSet;
+
+use kafka_protocol::messages::create_acls_request::AclCreation;
+use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
+use kafka_protocol::messages::{CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest};
+use norn_core::acl::{Acl, Operation, PatternType, Permission, ResourceType};
+
+use super::selection::Filter;
+use crate::client::{str_bytes, Client, ClientError, Grant};
+
+/// The code of all types in a filter.
+const ANY: i8 = 1;
+/// The pattern type in a filter for all ACLs that apply to a name.
+const MATCH: i8 = 2;
+
+pub(super) async fn create(client: &mut Client, acls: &[Acl]) -> Result<(), ClientError> {
+    let creation = |acl: &Acl| {
+        AclCreation::default()
+            .with_resource_type(acl.resource_type.code())
+            .with_resource_name(str_bytes(&acl.name))
+            .with_resource_pattern_type(acl.pattern.code())
+            .with_principal(str_bytes(&acl.principal))
+            .with_host(str_bytes(&acl.host))
+            .with_operation(acl.operation.code())
+            .with_permission_type(acl.permission.code())
+    };
+    let response = client
+        .call(&CreateAclsRequest::default().with_creations(acls.iter().map(creation).collect()))
+        .await?;
+    let added = response.results.iter().filter(|result| result.error_code == 0).count();
+    for (result, acl) in response.results.iter().zip(acls) {
+        let what = || {
+            if added == 0 {
+                "could not add the ACLs".to_owned()
+            } else {
+                format!("added {added} of the ACLs, but not {acl}")
+            }
+        };
+        Grant::cluster(Operation::Alter).check(what, result.error_code, result.error_message.as_deref())?;
+    }
+    Ok(())
+}
+
+/// The ACLs that match any of the filters, sorted.
+pub(super) async fn describe(client: &mut Client, filters: &[Filter]) -> Result<Vec<Acl>, ClientError> {
+    let mut acls = BTreeSet::new();
+    for filter in filters.iter().map(encode) {
+        let request = DescribeAclsRequest::default()
+            .with_resource_type_filter(filter.resource_type_filter)
+            .with_resource_name_filter(filter.resource_name_filter)
+            .with_pattern_type_filter(filter.pattern_type_filter)
+            .with_principal_filter(filter.principal_filter)
+            .with_host_filter(filter.host_filter)
+            .with_operation(filter.operation)
+            .with_permission_type(filter.permission_type);
+        let response = client.call(&request).await?;
+        let what = || "could not list the ACLs".to_owned();
+        Grant::cluster(Operation::Describe).check(
+            what,
+            response.error_code,
+            response.error_message.as_deref(),
+        )?;
+        for of in &response.resources {
+            acls.extend(of.acls.iter().filter_map(|it| {
+                let codes = [of.resource_type, of.pattern_type, it.operation, it.permission_type];
+                decode(codes, &of.resource_name, &it.principal, &it.host)
+            }));
+        }
+    }
+    Ok(acls.into_iter().collect())
+}
+
+/// Deletes the ACLs that match any of the filters, and returns them, sorted.
+pub(super) async fn delete(client: &mut Client, filters: &[Filter]) -> Result<Vec<Acl>, ClientError> {
+    let request = DeleteAclsRequest::default().with_filters(filters.iter().map(encode).collect());
+    let (what, grant) = (|| "could not remove the ACLs".to_owned(), Grant::cluster(Operation::Alter));
+    let mut acls = BTreeSet::new();
+    for result in client.call(&request).await?.filter_results {
+        grant.check(what, result.error_code, result.error_message.as_deref())?;
+        for it in &result.matching_acls {
+            grant.check(what, it.error_code, it.error_message.as_deref())?;
+            let codes = [it.resource_type, it.pattern_type, it.operation, it.permission_type];
+            acls.extend(decode(codes, &it.resource_name, &it.principal, &it.host));
+        }
+    }
+    Ok(acls.into_iter().collect())
+}
+
+fn encode(filter: &Filter) -> DeleteAclsFilter {
+    let resource = filter.resource.as_ref();
+    DeleteAclsFilter::default()
+        .with_resource_type_filter(resource.map_or(ANY, |(kind, _, _)| kind.code()))
+        .with_resource_name_filter(resource.map(|(_, name, _)| str_bytes(name)))
+        .with_pattern_type_filter(
+            resource.map_or(ANY, |(_, _, pattern)| pattern.map_or(MATCH, PatternType::code)),
+        )
+        .with_principal_filter(filter.principal.as_deref().map(str_bytes))
+        .with_host_filter(filter.host.as_deref().map(str_bytes))
+        .with_operation(filter.operation.map_or(ANY, Operation::code))
+        .with_permission_type(filter.permission.map_or(ANY, Permission::code))
+}
+
+fn decode(
+    [resource_type, pattern, operation, permission]: [i8; 4],
+    name: &str,
+    principal: &str,
+    host: &str,
+) -> Option<Acl> {
+    Some(Acl {
+        principal: principal.to_owned(),
+        resource_type: ResourceType::from_code(resource_type)?,
+        pattern: PatternType::from_code(pattern)?,
+        name: name.to_owned(),
+        host: host.to_owned(),
+        operation: Operation::from_code(operation)?,
+        permission: Permission::from_code(permission)?,
+    })
+}

@@ -1,0 +1,222 @@
+//! The connections to the brokers of a cluster. Each is opened on demand, and again after it has failed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::future::join_all;
+use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, MetadataRequest, MetadataResponse};
+use kafka_protocol::protocol::Request;
+use norn_core::acl::Operation;
+use norn_protocol::StrBytes;
+
+use super::connection::Connection;
+use super::error::ClientError;
+use super::grant::Grant;
+use super::settings::ClientSettings;
+
+/// The kinds of coordinators in FindCoordinator.
+const KEY_TYPE_GROUP: i8 = 0;
+const KEY_TYPE_TRANSACTION: i8 = 1;
+
+/// The connections to a cluster.
+pub struct Client {
+    settings: Arc<ClientSettings>,
+    bootstrap: Vec<String>,
+    /// For requests to any broker.
+    first: Connection,
+    /// `host:port` by node id, from the cluster's metadata.
+    brokers: BTreeMap<i32, String>,
+    connections: BTreeMap<i32, Connection>,
+}
+
+impl Client {
+    /// Connects to the first reachable one of the comma-separated addresses.
+    pub async fn connect(bootstrap: &str, settings: Arc<ClientSettings>) -> Result<Client, ClientError> {
+        let bootstrap = addresses(bootstrap);
+        let first = open_any(&bootstrap, &settings).await?;
+        Ok(Client { settings, bootstrap, first, brokers: BTreeMap::new(), connections: BTreeMap::new() })
+    }
+
+    pub fn settings(&self) -> &Arc<ClientSettings> {
+        &self.settings
+    }
+
+    /// The connection for requests to any broker. After a failure it goes to another one, if there is one.
+    pub async fn any(&mut self) -> Result<&mut Connection, ClientError> {
+        if self.first.is_broken() {
+            let mut known = Vec::from_iter(self.brokers.values().cloned());
+            known.extend(
+                self.bootstrap
+                    .iter()
+                    .filter(|stated| !self.brokers.values().any(|it| it == *stated))
+                    .cloned(),
+            );
+            known.sort_by_key(|address| address == self.first.address());
+            self.first = open_any(&known, &self.settings).await?;
+        }
+        Ok(&mut self.first)
+    }
+
+    /// Sends a request to any broker.
+    pub async fn call<R: Request>(&mut self, request: &R) -> Result<R::Response, ClientError> {
+        self.any().await?.call(request).await
+    }
+
+    /// Requests metadata, and remembers the brokers' addresses.
+    pub async fn metadata(&mut self, request: &MetadataRequest) -> Result<MetadataResponse, ClientError> {
+        let response = self.call(request).await?;
+        for broker in &response.brokers {
+            self.brokers.insert(broker.node_id.0, host_port(&broker.host, broker.port));
+        }
+        Ok(response)
+    }
+
+    /// Requests the brokers, and returns their node ids.
+    pub async fn brokers(&mut self) -> Result<Vec<i32>, ClientError> {
+        let response = self.metadata(&MetadataRequest::default().with_topics(Some(Vec::new()))).await?;
+        let mut ids = Vec::from_iter(response.brokers.iter().map(|broker| broker.node_id.0));
+        ids.sort_unstable();
+        Ok(ids)
+    }
+
+    /// The connection to a known broker.
+    pub async fn broker(&mut self, id: i32) -> Result<&mut Connection, ClientError> {
+        let connection =
+            reuse_or_open(id, self.connections.remove(&id), self.brokers.get(&id), &self.settings).await?;
+        Ok(self.connections.entry(id).or_insert(connection))
+    }
+
+    /// Sends a request to each of these brokers at once. A broker that does not answer leaves an error in `worst`.
+    pub async fn call_each<R: Request>(
+        &mut self,
+        requests: BTreeMap<i32, R>,
+        worst: &mut Option<ClientError>,
+    ) -> Vec<(i32, R::Response)> {
+        let (settings, brokers, connections) = (&self.settings, &self.brokers, &mut self.connections);
+        let calls = requests.into_iter().map(|(id, request)| {
+            let opened = reuse_or_open(id, connections.remove(&id), brokers.get(&id), settings);
+            async move {
+                let mut connection = opened.await?;
+                let response = connection.call(&request).await?;
+                Ok::<_, ClientError>((id, connection, response))
+            }
+        });
+        let (outcomes, mut responses) = (join_all(calls).await, Vec::new());
+        for outcome in outcomes {
+            match outcome {
+                Ok((id, connection, response)) => {
+                    connections.insert(id, connection);
+                    responses.push((id, response));
+                }
+                Err(error) => error.keep_in(worst),
+            }
+        }
+        responses
+    }
+
+    /// Delays the next request to this broker by the throttle time of its last response.
+    pub fn throttle(&mut self, id: i32, time_ms: i32) {
+        if let Some(connection) = self.connections.get_mut(&id) {
+            connection.throttle(time_ms);
+        }
+    }
+
+    /// Finds the group's coordinator, and returns its node id. A denial names `operation`, which is what the caller is about to do.
+    pub async fn coordinator(&mut self, group: &str, operation: Operation) -> Result<i32, ClientError> {
+        self.find_coordinator(KEY_TYPE_GROUP, "group", group, Grant::group(operation, group)).await
+    }
+
+    /// The same for a transactional id.
+    pub async fn transaction_coordinator(
+        &mut self,
+        id: &str,
+        operation: Operation,
+    ) -> Result<i32, ClientError> {
+        self.find_coordinator(
+            KEY_TYPE_TRANSACTION,
+            "transactional id",
+            id,
+            Grant::transactional_id(operation, id),
+        )
+        .await
+    }
+
+    async fn find_coordinator(
+        &mut self,
+        key_type: i8,
+        noun: &str,
+        name: &str,
+        grant: Grant<'_>,
+    ) -> Result<i32, ClientError> {
+        let key = str_bytes(name);
+        let batched = self.first.version_of::<FindCoordinatorRequest>()? >= 4;
+        let request = if batched {
+            FindCoordinatorRequest::default().with_coordinator_keys(vec![key])
+        } else {
+            FindCoordinatorRequest::default().with_key(key)
+        };
+        let what = || format!("could not find the coordinator of {noun} {name}");
+        let response = self.call(&request.with_key_type(key_type)).await?;
+        let (BrokerId(id), host, port) = match response.coordinators.first() {
+            Some(found) => {
+                grant.check(what, found.error_code, found.error_message.as_deref())?;
+                (found.node_id, found.host.clone(), found.port)
+            }
+            None => {
+                grant.check(what, response.error_code, response.error_message.as_deref())?;
+                (response.node_id, response.host, response.port)
+            }
+        };
+        self.brokers.insert(id, host_port(&host, port));
+        Ok(id)
+    }
+}
+
+/// The first of the addresses that can be opened. A refusal, such as that of a password, ends the search.
+async fn open_any(addresses: &[String], settings: &Arc<ClientSettings>) -> Result<Connection, ClientError> {
+    let mut failure = ClientError::Address { address: String::new() };
+    for address in addresses {
+        match Connection::open(address, settings).await {
+            Ok(connection) => return Ok(connection),
+            Err(error @ ClientError::Login { .. }) => return Err(error),
+            // What a broker has answered says more than that another one is down.
+            Err(ClientError::Connect { .. })
+                if matches!(failure, ClientError::Tls { .. } | ClientError::NotAdmitted { .. }) => {}
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}
+
+async fn reuse_or_open(
+    id: i32,
+    open: Option<Connection>,
+    address: Option<&String>,
+    settings: &Arc<ClientSettings>,
+) -> Result<Connection, ClientError> {
+    let address = address.ok_or(ClientError::UnknownBroker(id))?;
+    match open.filter(|open| !open.is_broken() && open.address() == address) {
+        Some(open) => Ok(open),
+        None => Connection::open(address, settings).await,
+    }
+}
+
+/// The addresses in a list with commas. Like Java's clients, it accepts a listener's name in front of each.
+pub fn addresses(list: &str) -> Vec<String> {
+    let stated = list.split(',').map(str::trim).filter(|address| !address.is_empty());
+    stated.map(|address| address.split_once("://").map_or(address, |(_, rest)| rest).to_owned()).collect()
+}
+
+/// An address as [`Connection::open`] takes it.
+pub fn host_port(host: &str, port: i32) -> String {
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
+}
+
+/// Converts a string for a Kafka request.
+pub fn str_bytes(text: &str) -> StrBytes {
+    StrBytes::from_string(text.to_owned())
+}

@@ -1,0 +1,272 @@
+//! One stream to one broker, with or without TLS. It sends one request at a time, in the newest version that both sides support.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use kafka_protocol::messages::ApiVersionsRequest;
+use kafka_protocol::protocol::Request;
+use norn_env::clock::{self, Duration, Instant};
+use norn_env::net::{ReadHalf, Stream, WriteHalf};
+use norn_env::tls::{ClientTls, HandshakeError};
+use norn_protocol::client::{decode_response, encode_request};
+use norn_protocol::frame::{FrameError, FrameReader};
+use norn_protocol::{private, versions, ApiKey, ErrorCode, StrBytes};
+
+use super::error::ClientError;
+
+/// How long it may take to connect.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a broker may take to respond. This is longer than the timeouts in the commands' requests.
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The maximum size of a response.
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
+/// APIs whose later versions name topics by id, or belong to another protocol of transactions.
+const VERSIONS_MAX: [(ApiKey, i16); 4] =
+    [(ApiKey::Produce, 11), (ApiKey::Fetch, 12), (ApiKey::AddPartitionsToTxn, 3), (ApiKey::EndTxn, 4)];
+/// The first bytes of a TLS alert, with which a TLS listener answers plaintext.
+const TLS_ALERT: usize = 0x1503;
+
+const NEEDS_TLS: &str =
+    "its listener expects TLS: pass --command-config with security.protocol=SSL or SASL_SSL";
+const MAY_NEED_TLS: &str =
+    "is it the PLAINTEXT listener of a Kafka broker? For a listener with TLS, pass --command-config with \
+                            security.protocol=SSL or SASL_SSL";
+const MAY_LACK_TLS: &str = "if its listener has no TLS, set security.protocol=PLAINTEXT or SASL_PLAINTEXT. If it has, it may \
+                            require a client certificate in ssl.keystore.location, or not trust this one; the broker's log says why";
+
+/// An open stream. The broker's supported versions are known.
+pub(super) struct Channel {
+    pub address: String,
+    client_id: String,
+    reader: ReadHalf,
+    writer: WriteHalf,
+    frames: FrameReader,
+    correlation: i32,
+    /// The broker's lowest and highest version of each API, by API key.
+    supported: BTreeMap<i16, (i16, i16)>,
+    /// The likely cause if the broker closes the connection instead of answering the next request.
+    pub advice: Option<&'static str>,
+    /// A request has failed or was cancelled, so the next bytes may belong to its response.
+    pub is_broken: bool,
+}
+
+impl Channel {
+    /// Connects to `host:port` and requests the supported versions.
+    pub async fn open(
+        address: &str,
+        tls: Option<&ClientTls>,
+        client_id: &str,
+    ) -> Result<Channel, ClientError> {
+        let mut stream = connect(address, clock::now() + CONNECT_TIMEOUT).await?;
+        if let Some(tls) = tls {
+            stream = start_tls(stream, tls, address).await?;
+        }
+        let (reader, writer) = stream.split();
+        let mut channel = Channel {
+            address: address.to_owned(),
+            client_id: client_id.to_owned(),
+            reader,
+            writer,
+            frames: FrameReader::new(RESPONSE_BYTES_MAX),
+            correlation: 0,
+            supported: BTreeMap::new(),
+            advice: Some(if tls.is_some() { MAY_LACK_TLS } else { MAY_NEED_TLS }),
+            is_broken: false,
+        };
+        channel.negotiate().await?;
+        Ok(channel)
+    }
+
+    /// The version in which requests of type `R` are sent.
+    pub fn version_of<R: Request>(&self) -> Result<i16, ClientError> {
+        let api = api_of::<R>();
+        let limit =
+            VERSIONS_MAX.iter().find(|(limited, _)| *limited == api).map_or(i16::MAX, |(_, max)| *max);
+        let both = versions::range(api).zip(self.supported.get(&R::KEY)).map(|(ours, (min, max))| {
+            let version = ours.max.min(*max).min(limit);
+            (version, version >= ours.codec_min.max(*min))
+        });
+        match both {
+            Some((version, true)) => Ok(version),
+            _ => Err(ClientError::Unsupported { address: self.address.clone(), api }),
+        }
+    }
+
+    /// Sends a request in the newest version that both sides support, and waits for its response.
+    pub async fn call<R: Request>(
+        &mut self,
+        request: &R,
+        timeout: Duration,
+    ) -> Result<R::Response, ClientError> {
+        let version = self.version_of::<R>()?;
+        let frame = self.exchange(version, request, timeout).await?;
+        self.decode::<R>(version, frame)
+    }
+
+    /// Sends a request of Norn's private API, and returns the body of its response. The caller limits the time.
+    pub async fn call_private(&mut self, body: &[u8]) -> Result<Bytes, ClientError> {
+        self.correlation = self.correlation.wrapping_add(1);
+        let frame = self.round_trip(private::encode_request(self.correlation, body)).await?;
+        match private::parse_response(&frame).unwrap_or((-1, Bytes::new())) {
+            (received, body) if received == self.correlation => Ok(body),
+            (received, _) => Err(ClientError::OutOfOrder {
+                address: self.address.clone(),
+                received,
+                expected: self.correlation,
+            }),
+        }
+    }
+
+    async fn negotiate(&mut self) -> Result<(), ClientError> {
+        const NEWEST: i16 = 3;
+        let request = ApiVersionsRequest::default()
+            .with_client_software_name(StrBytes::from_static_str("norn"))
+            .with_client_software_version(StrBytes::from_static_str(env!("CARGO_PKG_VERSION")));
+        let frame = self.exchange(NEWEST, &request, RESPONSE_TIMEOUT).await?;
+        // A broker that does not support the version responds in version 0, with an error code in the first field (KIP-511).
+        let code = frame.get(4..6).map(|code| i16::from_be_bytes([code[0], code[1]]));
+        let version = if code == Some(ErrorCode::UnsupportedVersion.code()) { 0 } else { NEWEST };
+        let mut response = self.decode::<ApiVersionsRequest>(version, frame)?;
+        if version == 0 && response.api_keys.is_empty() {
+            let frame = self.exchange(0, &ApiVersionsRequest::default(), RESPONSE_TIMEOUT).await?;
+            response = self.decode::<ApiVersionsRequest>(0, frame)?;
+        }
+        if response.api_keys.is_empty() {
+            ClientError::check(
+                || format!("{} rejected the ApiVersions request", self.address),
+                response.error_code,
+                None,
+            )?;
+        }
+        self.supported =
+            response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version))).collect();
+        Ok(())
+    }
+
+    /// Sends a request, and receives the frame of its response.
+    async fn exchange<R: Request>(
+        &mut self,
+        version: i16,
+        request: &R,
+        timeout: Duration,
+    ) -> Result<Bytes, ClientError> {
+        self.correlation = self.correlation.wrapping_add(1);
+        let bytes = encode_request(self.correlation, version, Some(&self.client_id), request)?;
+        match clock::timeout_at(clock::now() + timeout, self.round_trip(bytes)).await {
+            Ok(frame) => frame,
+            Err(_) => Err(ClientError::Silent {
+                address: self.address.clone(),
+                api: api_of::<R>(),
+                seconds: timeout.as_secs(),
+            }),
+        }
+    }
+
+    async fn round_trip(&mut self, request: Bytes) -> Result<Bytes, ClientError> {
+        self.is_broken = true;
+        self.writer
+            .write_all(&mut VecDeque::from([request]))
+            .await
+            .map_err(|error| self.ended(Some(error)))?;
+        loop {
+            match self.frames.next() {
+                Ok(Some(frame)) => {
+                    (self.is_broken, self.advice) = (false, None);
+                    return Ok(frame);
+                }
+                Ok(None) => {}
+                Err(FrameError::TooLarge { size, .. }) if size >> 16 == TLS_ALERT => {
+                    return Err(ClientError::NotAdmitted {
+                        address: self.address.clone(),
+                        advice: NEEDS_TLS,
+                    });
+                }
+                Err(source) => return Err(ClientError::Frame { address: self.address.clone(), source }),
+            }
+            match self.reader.read_buf(self.frames.buf()).await {
+                Ok(0) => return Err(self.ended(None)),
+                Ok(_) => {}
+                Err(error) => return Err(self.ended(Some(error))),
+            }
+        }
+    }
+
+    /// The error for a stream that has ended.
+    fn ended(&self, error: Option<io::Error>) -> ClientError {
+        let address = self.address.clone();
+        match (error, self.advice) {
+            (Some(source), _) if is_of_tls(&source) => ClientError::Tls { address, source },
+            (_, Some(advice)) => ClientError::NotAdmitted { address, advice },
+            (Some(source), None) => ClientError::Lost { address, source },
+            (None, None) => ClientError::Closed { address },
+        }
+    }
+
+    fn decode<R: Request>(&self, version: i16, frame: Bytes) -> Result<R::Response, ClientError> {
+        let (correlation, response) = decode_response::<R>(version, frame).map_err(|source| {
+            ClientError::Response { address: self.address.clone(), api: api_of::<R>(), source }
+        })?;
+        if correlation == self.correlation {
+            Ok(response)
+        } else {
+            Err(ClientError::OutOfOrder {
+                address: self.address.clone(),
+                received: correlation,
+                expected: self.correlation,
+            })
+        }
+    }
+}
+
+fn api_of<R: Request>() -> ApiKey {
+    ApiKey::try_from(R::KEY).expect("every request type has a key")
+}
+
+async fn start_tls(stream: Stream, tls: &ClientTls, address: &str) -> Result<Stream, ClientError> {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    let started = clock::timeout_at(clock::now() + RESPONSE_TIMEOUT, stream.connect_tls(tls, host)).await;
+    let address = address.to_owned();
+    match started {
+        Ok(Ok(stream)) => Ok(stream),
+        Ok(Err(source)) if is_of_tls(&source) => Err(ClientError::Tls { address, source }),
+        Ok(Err(_)) => Err(ClientError::NotAdmitted { address, advice: MAY_LACK_TLS }),
+        Err(elapsed) => Err(ClientError::Lost { address, source: elapsed.into() }),
+    }
+}
+
+/// Whether TLS names a cause. A broker that just closes the connection may be stopping.
+fn is_of_tls(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::InvalidData
+        && !matches!(HandshakeError::of(error), Some(HandshakeError::Abandoned))
+}
+
+/// Tries each address of `host:port`. Returns the last error if none is reachable.
+async fn connect(address: &str, deadline: Instant) -> Result<Stream, ClientError> {
+    let mut failure = None;
+    for resolved in resolve(address).await? {
+        match Stream::connect(resolved, deadline).await {
+            Ok(stream) => return Ok(stream),
+            Err(source) => failure = Some(source),
+        }
+    }
+    match failure {
+        Some(source) => Err(ClientError::Connect { address: address.to_owned(), source }),
+        None => Err(ClientError::Address { address: address.to_owned() }),
+    }
+}
+
+#[allow(clippy::disallowed_methods, reason = "the simulation does not run the commands")]
+async fn resolve(address: &str) -> Result<Vec<SocketAddr>, ClientError> {
+    if let Ok(address) = address.parse() {
+        return Ok(vec![address]);
+    }
+    let malformed = || ClientError::Address { address: address.to_owned() };
+    let (host, port) = address.rsplit_once(':').ok_or_else(malformed)?;
+    let port: u16 = port.parse().map_err(|_| malformed())?;
+    match tokio::net::lookup_host((host, port)).await {
+        Ok(found) => Ok(found.collect()),
+        Err(source) => Err(ClientError::Resolve { host: host.to_owned(), source }),
+    }
+}

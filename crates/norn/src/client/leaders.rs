@@ -1,0 +1,132 @@
+//! The partitions of some topics with their leaders, by which requests are split.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::{MetadataRequest, TopicName};
+use norn_core::acl::Operation;
+use norn_protocol::client::topic_name;
+use norn_protocol::ErrorCode;
+
+use super::brokers::Client;
+use super::error::ClientError;
+use super::grant::Grant;
+
+/// A topic's name and an index.
+pub type Partition = (String, i32);
+
+/// The items of one request, by topic.
+pub type ByTopic<T> = Vec<(TopicName, Vec<T>)>;
+
+/// The leader of each partition; -1 where there is none.
+#[derive(Default)]
+pub struct Leaders(BTreeMap<Partition, i32>);
+
+impl Leaders {
+    /// Reads the leaders of all these topics. A denial names `operation`, which is what the caller is about to do.
+    pub async fn read<'a>(
+        client: &mut Client,
+        topics: impl IntoIterator<Item = &'a str>,
+        operation: Operation,
+    ) -> Result<Leaders, ClientError> {
+        let (leaders, error) = Leaders::request(client, topics, operation, false).await?;
+        error.map_or(Ok(leaders), Err)
+    }
+
+    /// As [`Leaders::read`], without the topics that are deleted or hidden.
+    pub async fn of_existing<'a>(
+        client: &mut Client,
+        topics: impl IntoIterator<Item = &'a str>,
+    ) -> Result<Leaders, ClientError> {
+        Ok(Leaders::request(client, topics, Operation::Describe, false).await?.0)
+    }
+
+    /// Lets the broker create the topic, if its settings allow that.
+    pub async fn create(client: &mut Client, topic: &str) -> Result<Leaders, ClientError> {
+        let (leaders, error) = Leaders::request(client, [topic], Operation::Create, true).await?;
+        error.map_or(Ok(leaders), Err)
+    }
+
+    async fn request<'a>(
+        client: &mut Client,
+        topics: impl IntoIterator<Item = &'a str>,
+        operation: Operation,
+        creates: bool,
+    ) -> Result<(Leaders, Option<ClientError>), ClientError> {
+        let topic = |name: &str| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
+        let topics = BTreeSet::from_iter(topics).into_iter().map(topic).collect();
+        let request =
+            MetadataRequest::default().with_topics(Some(topics)).with_allow_auto_topic_creation(creates);
+        let (mut leaders, mut worst) = (Leaders::default(), None);
+        for topic in client.metadata(&request).await?.topics {
+            let name = topic.name.map(|name| name.0.to_string()).unwrap_or_default();
+            if let Err(error) =
+                Grant::topic(operation, &name).check(|| format!("topic {name}"), topic.error_code, None)
+            {
+                error.keep_in(&mut worst);
+            }
+            leaders.0.extend(
+                topic.partitions.iter().map(|it| ((name.clone(), it.partition_index), it.leader_id.0)),
+            );
+        }
+        Ok((leaders, worst))
+    }
+
+    /// All partitions.
+    pub fn partitions(&self) -> BTreeSet<Partition> {
+        self.0.keys().cloned().collect()
+    }
+
+    /// The number of all partitions.
+    pub fn total(&self) -> usize {
+        self.0.len()
+    }
+
+    /// The number of a topic's partitions.
+    pub fn count(&self, topic: &str) -> i32 {
+        let last = self.0.range(..=(topic.to_owned(), i32::MAX)).next_back();
+        last.filter(|((name, _), _)| name == topic).map_or(0, |((_, index), _)| index + 1)
+    }
+
+    /// These partitions of a topic, or all of them if `indexes` is empty.
+    pub fn select(&self, topic: &str, indexes: &[i32]) -> Result<BTreeSet<Partition>, ClientError> {
+        let count = self.count(topic);
+        if let Some(index) = indexes.iter().find(|index| !(0..count).contains(*index)) {
+            let message = Some(format!("it does not exist, the topic's partitions are 0 to {}", count - 1));
+            let what = format!("partition {topic}-{index}");
+            return Err(ClientError::Rejected { what, code: ErrorCode::UnknownTopicOrPartition, message });
+        }
+        let selected = (0..count).filter(|index| indexes.is_empty() || indexes.contains(index));
+        Ok(selected.map(|index| (topic.to_owned(), index)).collect())
+    }
+
+    /// Sorts the items of partitions by leader and topic. A partition without a leader leaves an error in `worst`.
+    pub fn split<'a, T>(
+        &self,
+        items: impl IntoIterator<Item = (&'a Partition, T)>,
+        worst: &mut Option<ClientError>,
+    ) -> BTreeMap<i32, ByTopic<T>> {
+        let mut led: BTreeMap<i32, Vec<(&str, T)>> = BTreeMap::new();
+        for (partition, item) in items {
+            let (topic, index) = partition;
+            match self.0.get(partition).filter(|leader| **leader >= 0) {
+                Some(leader) => led.entry(*leader).or_default().push((topic.as_str(), item)),
+                None => {
+                    let what = format!("partition {topic}-{index}");
+                    ClientError::Rejected { what, code: ErrorCode::LeaderNotAvailable, message: None }
+                        .keep_in(worst);
+                }
+            }
+        }
+        led.into_iter().map(|(leader, items)| (leader, by_topic(items))).collect()
+    }
+}
+
+/// Sorts items by their topics.
+pub fn by_topic<'a, T>(items: impl IntoIterator<Item = (&'a str, T)>) -> ByTopic<T> {
+    let mut topics: BTreeMap<&str, Vec<T>> = BTreeMap::new();
+    for (topic, item) in items {
+        topics.entry(topic).or_default().push(item);
+    }
+    topics.into_iter().map(|(topic, items)| (topic_name(topic), items)).collect()
+}

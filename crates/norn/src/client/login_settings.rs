@@ -1,0 +1,115 @@
+//! Reads a client's mechanism and credentials from its `sasl.*` properties, and from the options in `sasl.jaas.config`.
+
+use std::collections::BTreeMap;
+
+use norn_broker::config::{jaas, Secret};
+use norn_broker::security::keys::TrustStore;
+use norn_broker::security::oauth::Endpoint;
+use norn_core::metadata::ScramMechanism;
+
+use super::login::Login;
+use super::properties::{ClientSettingsError, Properties};
+use super::token::{ClientCredentials, TokenSource};
+
+const TOKEN_URL: &str = "sasl.oauthbearer.token.endpoint.url";
+const CLIENT_ID: &str = "sasl.oauthbearer.client.credentials.client.id";
+const CLIENT_SECRET: &str = "sasl.oauthbearer.client.credentials.client.secret";
+
+/// The settings that name Java classes, and the classes of Kafka whose work this client does.
+const CLASSES: [(&str, &[&str]); 4] = [
+    ("sasl.login.class", &[]),
+    ("sasl.client.callback.handler.class", &[]),
+    ("sasl.login.callback.handler.class", &["OAuthBearerLoginCallbackHandler"]),
+    (
+        "sasl.oauthbearer.jwt.retriever.class",
+        &["DefaultJwtRetriever", "ClientCredentialsJwtRetriever", "FileJwtRetriever"],
+    ),
+];
+
+/// The options of a login module.
+type Options = BTreeMap<String, Secret>;
+
+pub(super) fn login(properties: &Properties) -> Result<Login, ClientSettingsError> {
+    for (name, built_in) in CLASSES {
+        let is_foreign = |class: String| !built_in.contains(&class.rsplit('.').next().unwrap_or_default());
+        if properties.get(name).is_some_and(is_foreign) {
+            return Err(ClientSettingsError::invalid(
+                name,
+                "left out, since this program runs no Java classes",
+            ));
+        }
+    }
+    let modules = properties.get("sasl.jaas.config").map(|text| jaas::parse_modules(&text)).transpose()?;
+    let options = modules.into_iter().flatten().next().map(|module| module.options).unwrap_or_default();
+    let name = properties.get("sasl.mechanism").unwrap_or_default().to_ascii_uppercase();
+    let scram = ScramMechanism::ALL.into_iter().find(|mechanism| mechanism.name() == name);
+    if name == "OAUTHBEARER" {
+        return oauth(properties, &options);
+    } else if name != "PLAIN" && scram.is_none() {
+        return Err(ClientSettingsError::invalid(
+            "sasl.mechanism",
+            "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER",
+        ));
+    }
+    let (user, password) = (
+        value(properties, "sasl.username", &options, "username"),
+        value(properties, "sasl.password", &options, "password"),
+    );
+    let Some((user, password)) = user.zip(password.map(Secret::new)) else {
+        let allowed =
+            "a login module with the options username and password; or set sasl.username and sasl.password";
+        return Err(ClientSettingsError::invalid("sasl.jaas.config", allowed));
+    };
+    Ok(match scram {
+        Some(mechanism) => Login::Scram { mechanism, user, password },
+        None => Login::Plain { user, password },
+    })
+}
+
+fn oauth(properties: &Properties, options: &Options) -> Result<Login, ClientSettingsError> {
+    let Some(endpoint) = properties.get(TOKEN_URL).and_then(|url| Endpoint::parse(&url)) else {
+        return Err(ClientSettingsError::invalid(
+            TOKEN_URL,
+            "an https or http URL, or file:PATH for a file with a token",
+        ));
+    };
+    let (id, secret) = (
+        value(properties, CLIENT_ID, options, "clientId"),
+        value(properties, CLIENT_SECRET, options, "clientSecret"),
+    );
+    let scope = value(properties, "sasl.oauthbearer.scope", options, "scope");
+    let is_encoded = properties
+        .get("sasl.oauthbearer.header.urlencode")
+        .is_some_and(|value| value.eq_ignore_ascii_case("true"));
+    let credentials = id.zip(secret).map(|(id, secret)| ClientCredentials {
+        id,
+        secret: Secret::new(secret),
+        scope,
+        is_encoded,
+    });
+    if credentials.is_none() && !matches!(endpoint, Endpoint::File(_)) {
+        return Err(ClientSettingsError::invalid(
+            CLIENT_ID,
+            "set with its secret, or clientId and clientSecret in sasl.jaas.config",
+        ));
+    }
+    // As in Java, the provider's authority is among the module's options, and the client's trust store is for the brokers.
+    let trust_store = TrustStore::from_settings(|name| {
+        let of_librdkafka =
+            || properties.get("https.ca.location").filter(|_| name == "ssl.truststore.location");
+        options.get(name).map(|value| value.expose().to_owned()).or_else(of_librdkafka)
+    })?;
+    let of_java =
+        options.iter().filter_map(|(name, value)| Some((name.strip_prefix("extension_")?, value.expose())));
+    let listed = properties.list("sasl.oauthbearer.extensions");
+    let extensions = of_java.chain(listed.iter().filter_map(|extension| extension.split_once('=')));
+    Ok(Login::OAuthBearer {
+        source: Box::new(TokenSource { endpoint, credentials, trust_store }),
+        extensions: extensions.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+    })
+}
+
+/// The value of a property, or else of an option.
+fn value(properties: &Properties, name: &str, options: &Options, option: &str) -> Option<String> {
+    properties.get(name).or_else(|| options.get(option).map(|value| value.expose().to_owned()))
+}

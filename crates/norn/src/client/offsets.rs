@@ -1,0 +1,112 @@
+//! Asks leaders for the offsets at which partitions start and end, and at which a position lies.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::ListOffsetsRequest;
+use norn_core::acl::Operation;
+
+use super::brokers::Client;
+use super::error::ClientError;
+use super::grant::Grant;
+use super::leaders::{ByTopic, Leaders, Partition};
+use crate::position::Position;
+
+/// The timestamps in ListOffsets that request the end and the start.
+pub const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const TIMEOUT_MS: i32 = 15_000;
+
+/// An offset for each partition.
+pub type Offsets = BTreeMap<Partition, i64>;
+
+/// A position in one partition.
+#[derive(Clone, Copy, Debug)]
+pub struct Located {
+    pub start: i64,
+    pub end: i64,
+    /// It lies outside of `start..=end` only if the position is such an offset.
+    pub offset: i64,
+}
+
+impl Located {
+    /// The offset from the start to the end that is nearest to `offset`.
+    pub fn nearest(&self, offset: i64) -> i64 {
+        offset.min(self.end).max(self.start)
+    }
+}
+
+/// Finds a position in each of the partitions. With `read_committed` they end before their first open transaction.
+pub async fn locate(
+    client: &mut Client,
+    partitions: &BTreeSet<Partition>,
+    position: Position,
+    read_committed: bool,
+) -> Result<BTreeMap<Partition, Located>, ClientError> {
+    let leaders =
+        Leaders::read(client, partitions.iter().map(|(topic, _)| topic.as_str()), Operation::Describe)
+            .await?;
+    let mut all = async |timestamp: i64| {
+        let (offsets, error) = list(client, &leaders, partitions, timestamp, read_committed).await;
+        error.map_or(Ok(offsets), Err)
+    };
+    let starts = all(EARLIEST).await?;
+    // Before the time: a record that arrives between the two requests must not be skipped.
+    let ends = all(LATEST).await?;
+    let timed = match position {
+        Position::Time(time) => all(time).await?,
+        _ => Offsets::new(),
+    };
+    let located = |(partition, start): (Partition, i64)| {
+        let end = start.max(*ends.get(&partition)?);
+        let offset = match position {
+            Position::Start => start,
+            Position::BeforeEnd(count) => start.max(end - count),
+            Position::Offset(offset) => offset,
+            Position::Time(_) => {
+                timed.get(&partition).filter(|found| **found >= 0).map_or(end, |found| end.min(*found))
+            }
+        };
+        Some((partition, Located { start, end, offset }))
+    };
+    Ok(starts.into_iter().filter_map(located).collect())
+}
+
+/// The offsets that ListOffsets gives for this timestamp, and the error of a partition that is missing from them.
+pub async fn list(
+    client: &mut Client,
+    leaders: &Leaders,
+    partitions: &BTreeSet<Partition>,
+    timestamp: i64,
+    read_committed: bool,
+) -> (Offsets, Option<ClientError>) {
+    let (mut offsets, mut worst) = (Offsets::new(), None);
+    let asked = ListOffsetsPartition::default().with_timestamp(timestamp);
+    let items =
+        partitions.iter().map(|partition| (partition, asked.clone().with_partition_index(partition.1)));
+    let request = |topics: ByTopic<ListOffsetsPartition>| {
+        let topics = topics
+            .into_iter()
+            .map(|(name, asked)| ListOffsetsTopic::default().with_name(name).with_partitions(asked));
+        ListOffsetsRequest::default()
+            .with_replica_id((-1).into())
+            .with_isolation_level(i8::from(read_committed))
+            .with_timeout_ms(TIMEOUT_MS)
+            .with_topics(topics.collect())
+    };
+    let requests =
+        leaders.split(items, &mut worst).into_iter().map(|(leader, topics)| (leader, request(topics)));
+    for (_, response) in client.call_each(requests.collect(), &mut worst).await {
+        for topic in response.topics {
+            for found in topic.partitions {
+                let (name, index) = (topic.name.0.as_str(), found.partition_index);
+                let what = || format!("could not read the offsets of {name}-{index}");
+                match Grant::topic(Operation::Describe, name).check(what, found.error_code, None) {
+                    Ok(()) => _ = offsets.insert((name.to_owned(), index), found.offset),
+                    Err(error) => error.keep_in(&mut worst),
+                }
+            }
+        }
+    }
+    (offsets, worst)
+}

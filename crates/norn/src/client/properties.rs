@@ -1,0 +1,129 @@
+//! The file of `--command-config`: a Kafka client's properties, with Java's names or those of librdkafka.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+
+use bytes::Bytes;
+use norn_broker::config::jaas::JaasError;
+use norn_broker::security::keys::{SettingError, StoreError};
+use norn_env::files;
+use norn_env::tls::TlsError;
+
+use crate::settings::{self, SettingsError};
+
+/// librdkafka's names, and Java's for the same.
+const ALIASES: [(&str, &str); 8] = [
+    ("metadata.broker.list", "bootstrap.servers"),
+    ("sasl.mechanisms", "sasl.mechanism"),
+    ("sasl.oauthbearer.client.id", "sasl.oauthbearer.client.credentials.client.id"),
+    ("sasl.oauthbearer.client.secret", "sasl.oauthbearer.client.credentials.client.secret"),
+    ("ssl.ca.location", "ssl.truststore.location"),
+    ("ssl.ca.pem", "ssl.truststore.certificates"),
+    ("ssl.certificate.pem", "ssl.keystore.certificate.chain"),
+    ("ssl.key.pem", "ssl.keystore.key"),
+];
+/// librdkafka's names of files, and Java's for their content.
+const FILES: [(&str, &str); 2] = [
+    ("ssl.certificate.location", "ssl.keystore.certificate.chain"),
+    ("ssl.key.location", "ssl.keystore.key"),
+];
+/// The beginnings of settings that only tune a client, or choose among the libraries of its platform.
+const TUNING: [&str; 11] = [
+    "sasl.kerberos.",
+    "sasl.login.connect.",
+    "sasl.login.read.",
+    "sasl.login.refresh.",
+    "sasl.login.retry.",
+    "sasl.oauthbearer.method",
+    "ssl.keymanager.algorithm",
+    "ssl.protocol",
+    "ssl.provider",
+    "ssl.secure.random.implementation",
+    "ssl.trustmanager.algorithm",
+];
+
+/// Why a client's properties cannot be used. No message has a value that may be secret.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientSettingsError {
+    #[error("could not read {what}: {source}")]
+    Read { what: String, source: io::Error },
+    #[error(transparent)]
+    File(#[from] SettingsError),
+    #[error(transparent)]
+    Setting(#[from] SettingError),
+    #[error("sasl.jaas.config: {0}")]
+    Jaas(#[from] JaasError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+}
+
+impl ClientSettingsError {
+    /// The error "NAME must be ALLOWED".
+    pub(super) fn invalid(name: &'static str, allowed: &str) -> ClientSettingsError {
+        SettingError { name, allowed: allowed.to_owned() }.into()
+    }
+}
+
+/// The values by Java's names. It notes which of them have been asked for.
+#[derive(Default)]
+pub(super) struct Properties {
+    values: BTreeMap<String, String>,
+    asked: RefCell<BTreeSet<String>>,
+}
+
+impl Properties {
+    pub async fn read(path: &Path) -> Result<Properties, ClientSettingsError> {
+        let layers = settings::from_file(&path.display().to_string(), &read_file("this file", path).await?)?;
+        let mut values = BTreeMap::new();
+        for layer in settings::resolve_placeholders(layers)? {
+            let java = |names: &[(&str, &str)]| {
+                names.iter().find(|(name, _)| *name == layer.key).map(|(_, java)| (*java).to_owned())
+            };
+            let value = layer.value.trim();
+            match java(&FILES).filter(|_| !value.is_empty()) {
+                Some(name) => {
+                    let content = read_file(&format!("{} {value}", layer.key), Path::new(value)).await?;
+                    values.insert(name, String::from_utf8_lossy(&content).into_owned())
+                }
+                // With this value, librdkafka searches for the system's authorities.
+                None if (layer.key.as_str(), value) == ("ssl.ca.location", "probe") => None,
+                None => values.insert(java(&ALIASES).unwrap_or_else(|| layer.key.clone()), value.to_owned()),
+            };
+        }
+        Ok(Properties { values, asked: RefCell::default() })
+    }
+
+    /// The value, also if it is empty.
+    pub fn stated(&self, name: &str) -> Option<&str> {
+        self.asked.borrow_mut().insert(name.to_owned());
+        self.values.get(name).map(String::as_str)
+    }
+
+    /// The value, unless it is empty.
+    pub fn get(&self, name: &str) -> Option<String> {
+        self.stated(name).filter(|value| !value.is_empty()).map(str::to_owned)
+    }
+
+    /// The items of a list with commas.
+    pub fn list(&self, name: &str) -> Vec<String> {
+        let items = self.stated(name).unwrap_or_default().split(',').map(str::trim);
+        items.filter(|item| !item.is_empty()).map(str::to_owned).collect()
+    }
+
+    /// The names of the security settings that nobody has asked for.
+    pub fn unused(&self) -> Vec<&str> {
+        let starts = |name: &str, starts: &[&str]| starts.iter().any(|start| name.starts_with(start));
+        let stated = self.values.iter().filter(|(_, value)| !value.is_empty()).map(|(name, _)| name.as_str());
+        let of_security =
+            stated.filter(|name| starts(name, &["ssl.", "sasl.", "security."]) && !starts(name, &TUNING));
+        of_security.filter(|name| !self.asked.borrow().contains(*name)).collect()
+    }
+}
+
+pub(super) async fn read_file(what: &str, path: &Path) -> Result<Bytes, ClientSettingsError> {
+    files::read(path).await.map_err(|source| ClientSettingsError::Read { what: what.to_owned(), source })
+}

@@ -1,0 +1,96 @@
+//! Gets the token for OAUTHBEARER: from a file, or from a provider by the client credentials grant (RFC 6749, KIP-768).
+
+use base64::engine::general_purpose::STANDARD;
+use base64::Engine;
+use norn_broker::config::Secret;
+use norn_broker::security::keys::TrustStore;
+use norn_broker::security::oauth::{Endpoint, FetchError, Form};
+
+use crate::stores::PLATFORM;
+
+/// Why there is no token.
+#[derive(Debug, thiserror::Error)]
+pub enum TokenError {
+    #[error("could not get a token from {endpoint}: {source}{}", advice(source))]
+    Fetch { endpoint: String, source: FetchError },
+    #[error("{endpoint} has no token; check sasl.oauthbearer.token.endpoint.url")]
+    Missing { endpoint: String },
+}
+
+impl TokenError {
+    /// Whether a later attempt may succeed: the provider may be down, or the file may be in the middle of its replacement.
+    pub fn is_transient(&self) -> bool {
+        !matches!(self, TokenError::Fetch { source, .. } if is_refusal(source))
+    }
+}
+
+fn is_refusal(error: &FetchError) -> bool {
+    matches!(error, FetchError::Status(status) if matches!(status.as_u16(), 400 | 401 | 403))
+}
+
+fn advice(error: &FetchError) -> &'static str {
+    if is_refusal(error) {
+        "; check the client id, its secret and the scope"
+    } else {
+        ""
+    }
+}
+
+/// Where tokens come from.
+pub struct TokenSource {
+    pub endpoint: Endpoint,
+    /// A file needs none.
+    pub credentials: Option<ClientCredentials>,
+    pub trust_store: Option<TrustStore>,
+}
+
+pub struct ClientCredentials {
+    pub id: String,
+    pub secret: Secret,
+    pub scope: Option<String>,
+    /// Whether id and secret are URL-encoded in the header, which only some providers expect.
+    pub is_encoded: bool,
+}
+
+impl TokenSource {
+    /// A new token.
+    pub async fn token(&self) -> Result<Secret, TokenError> {
+        let endpoint = self.endpoint.to_string();
+        let form = self.credentials.as_ref().map(ClientCredentials::form);
+        let answer = match self.endpoint.send(form.as_ref(), self.trust_store.as_ref(), PLATFORM).await {
+            Ok(answer) => answer,
+            Err(source) => return Err(TokenError::Fetch { endpoint, source }),
+        };
+        let token = match self.endpoint {
+            Endpoint::File(_) => std::str::from_utf8(&answer).ok().map(|text| text.trim().to_owned()),
+            Endpoint::Http { .. } => {
+                let document = serde_json::from_slice::<serde_json::Value>(&answer).ok();
+                document.and_then(|document| document["access_token"].as_str().map(str::to_owned))
+            }
+        };
+        let is_token =
+            |token: &String| !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
+        token.filter(is_token).map(Secret::new).ok_or(TokenError::Missing { endpoint })
+    }
+}
+
+impl ClientCredentials {
+    fn form(&self) -> Form {
+        let part = |text: &str| if self.is_encoded { url_encoded(text) } else { text.to_owned() };
+        let basic = STANDARD.encode(format!("{}:{}", part(&self.id), part(self.secret.expose())));
+        let scope =
+            self.scope.as_deref().map(|scope| format!("&scope={}", url_encoded(scope))).unwrap_or_default();
+        Form {
+            authorization: format!("Basic {basic}"),
+            body: format!("grant_type=client_credentials{scope}"),
+        }
+    }
+}
+
+fn url_encoded(text: &str) -> String {
+    let encoded = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._*".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    text.bytes().map(encoded).collect()
+}

@@ -1,0 +1,67 @@
+//! `norn group`: the commands for consumer groups.
+
+mod delete;
+mod describe;
+mod reset;
+
+use clap::Subcommand;
+
+use crate::columns::Format;
+use crate::failed::Failed;
+use crate::position::FORMS;
+use crate::target::Bootstrap;
+use reset::ResetArgs;
+
+const RESET_EXAMPLES: &str = "\
+Examples:
+  norn group reset-offsets billing --to 2h --dry-run
+  norn group reset-offsets billing --topic orders:0,3 --shift-by 1";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum GroupCommand {
+    /// List groups with their states
+    List {
+        #[command(flatten)]
+        format: Format,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+    /// Show members, committed offsets and lag
+    Describe {
+        #[arg(required = true)]
+        names: Vec<String>,
+        #[command(flatten)]
+        format: Format,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+    /// Set the offsets from which a group without members reads next
+    #[command(after_help = format!("{FORMS}\n\n{RESET_EXAMPLES}"))]
+    ResetOffsets(ResetArgs),
+    /// Delete groups without members, and their committed offsets
+    Delete {
+        #[arg(required = true)]
+        names: Vec<String>,
+        /// Show what would be deleted, and delete nothing
+        #[arg(long)]
+        dry_run: bool,
+        /// Succeed if a group does not exist
+        #[arg(long)]
+        if_exists: bool,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+}
+
+pub(crate) async fn run(command: GroupCommand) -> Result<String, Failed> {
+    Ok(match command {
+        GroupCommand::List { format, at } => describe::list(&mut at.connect().await?, format).await?,
+        GroupCommand::Describe { names, format, at } => {
+            describe::describe(&mut at.connect().await?, &names, format).await?
+        }
+        GroupCommand::ResetOffsets(asked) => reset::run(&asked).await?,
+        GroupCommand::Delete { names, dry_run, if_exists, at } => {
+            delete::run(&mut at.connect().await?, &names, dry_run, if_exists).await?
+        }
+    })
+}

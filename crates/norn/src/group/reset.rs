@@ -1,0 +1,117 @@
+//! `norn group reset-offsets`.
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+use norn_core::acl::Operation;
+use norn_protocol::ErrorCode;
+use serde_json::json;
+
+use super::describe::Group;
+use crate::client::offsets::{self, Offsets};
+use crate::client::{retrying, Client, ClientError, Committer, Leaders, Partition, FAILOVER_TIMEOUT};
+use crate::columns::{count, Columns, Format};
+use crate::failed::Failed;
+use crate::output::{printable, warn};
+use crate::position::Position;
+use crate::target::Bootstrap;
+
+#[derive(Debug, Args)]
+pub(crate) struct ResetArgs {
+    group: String,
+    /// Where to read next
+    #[arg(long, value_name = "POSITION", value_parser = Position::of_argument, allow_hyphen_values = true)]
+    #[arg(required_unless_present = "shift_by", conflicts_with = "shift_by")]
+    to: Option<Position>,
+    /// Move each committed offset by this number; back if it is negative
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    shift_by: Option<i64>,
+    /// A topic, or some of its partitions; may be repeated [default: all partitions with a committed offset]
+    #[arg(long, short, value_name = "NAME[:0,1]", value_parser = topic_with_partitions)]
+    topic: Vec<(String, Vec<i32>)>,
+    /// Show the new offsets, and commit none
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    format: Format,
+    #[command(flatten)]
+    at: Bootstrap,
+}
+
+pub(super) async fn run(asked: &ResetArgs) -> Result<String, Failed> {
+    let (mut client, name) = (asked.at.connect().await?, asked.group.as_str());
+    let group = Group::read(&mut client, name, Operation::Read).await?;
+    if !group.described.members.is_empty() {
+        let what = format!("could not reset the offsets of group {name}");
+        return Err(ClientError::Rejected { what, code: ErrorCode::NonEmptyGroup, message: None }.into());
+    }
+    let partitions = partitions(&mut client, asked, &group.committed).await?;
+    if partitions.is_empty() {
+        return Err(Failed::because(format!(
+            "group {} has no committed offsets: name its topics with --topic",
+            printable(name)
+        )));
+    }
+    let position = asked.to.unwrap_or(Position::Start);
+    let located =
+        retrying(FAILOVER_TIMEOUT, async || offsets::locate(&mut client, &partitions, position, false).await)
+            .await?;
+    let (mut offsets, mut columns) =
+        (Offsets::new(), Columns::new(&["TOPIC", "PARTITION", "COMMITTED", "NEW", "LAG"]));
+    for (partition, at) in located {
+        let (committed, (topic, index)) = (group.committed.get(&partition).copied(), &partition);
+        let wanted = match (asked.shift_by, committed) {
+            (None, _) => at.offset,
+            (Some(shift), Some(committed)) => committed.saturating_add(shift),
+            (Some(_), None) => {
+                return Err(Failed::because(format!(
+                    "{topic}-{index} has no committed offset to shift: use --to"
+                )))
+            }
+        };
+        let new = at.nearest(wanted);
+        if new != wanted {
+            warn(&format!(
+                "{topic}-{index} has the offsets {} to {}, so {new} takes the place of {wanted}",
+                at.start, at.end
+            ));
+        }
+        columns.values(json!([topic, index, committed, new, at.end - new]));
+        offsets.insert(partition, new);
+    }
+    if !asked.dry_run {
+        let committer = Committer::outside(name);
+        retrying(FAILOVER_TIMEOUT, async || committer.commit(&mut client, &offsets).await).await?;
+    }
+    let (verb, offsets) =
+        (if asked.dry_run { "would reset" } else { "reset" }, count(offsets.len(), "offset"));
+    Ok(asked
+        .format
+        .either(|| columns.to_json(), || format!("{columns}{verb} {offsets} of group {}\n", printable(name))))
+}
+
+async fn partitions(
+    client: &mut Client,
+    asked: &ResetArgs,
+    committed: &Offsets,
+) -> Result<BTreeSet<Partition>, ClientError> {
+    if asked.topic.is_empty() {
+        let existing = Leaders::of_existing(client, committed.keys().map(|(topic, _)| topic.as_str()))
+            .await?
+            .partitions();
+        return Ok(existing.into_iter().filter(|partition| committed.contains_key(partition)).collect());
+    }
+    let leaders =
+        Leaders::read(client, asked.topic.iter().map(|(topic, _)| topic.as_str()), Operation::Read).await?;
+    let mut partitions = BTreeSet::new();
+    for (topic, indexes) in &asked.topic {
+        partitions.extend(leaders.select(topic, indexes)?);
+    }
+    Ok(partitions)
+}
+
+fn topic_with_partitions(text: &str) -> Result<(String, Vec<i32>), String> {
+    let Some((topic, list)) = text.split_once(':') else { return Ok((text.to_owned(), Vec::new())) };
+    let indexes: Result<Vec<i32>, _> = list.split(',').map(str::parse).collect();
+    Ok((topic.to_owned(), indexes.map_err(|_| "use a name, or a name with partitions, such as orders:0,3")?))
+}

@@ -1,0 +1,81 @@
+//! Opens the path that an operator names: a data directory, or one partition in it.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "Disk would create a missing directory, and a missing lock file"
+)]
+
+use std::fs::{File, TryLockError};
+use std::path::Path;
+
+use norn_env::disk::Disk;
+use norn_log::dir::stored::StoredDir;
+use norn_log::dir::LOCK;
+use norn_log::{CorruptRange, LogId};
+
+use crate::failed::Failed;
+use crate::output::warn;
+
+pub struct Directory {
+    pub disk: Disk,
+    pub stored: StoredDir,
+    /// The name of the log, if the path is that of one.
+    pub only: Option<String>,
+}
+
+impl Directory {
+    /// Refuses the directory of a running node, unless `force` is set.
+    pub async fn open(path: &Path, force: bool) -> Result<Directory, Failed> {
+        let failed =
+            |error: std::io::Error| Failed::because(format!("could not open {}: {error}", path.display()));
+        let unknown = || {
+            Failed::because(format!(
+                "{} is neither one of a node's log.dirs nor a partition's directory in one",
+                path.display()
+            ))
+        };
+        let real = std::fs::canonicalize(path).map_err(failed)?;
+        let name = real
+            .file_name()
+            .and_then(|name| name.to_str())
+            .filter(|name| LogId::parse_dir_name(name).is_some());
+        let of_log = real.parent().zip(name).map(|(parent, name)| (parent, Some(name.to_owned())));
+        for (root, only) in [(real.as_path(), None)].into_iter().chain(of_log).filter(|_| real.is_dir()) {
+            match (is_in_use(root), force) {
+                (true, true) => {
+                    warn("the node is running: its latest writes may look corrupt, and files may vanish")
+                }
+                (true, false) => {
+                    let advice =
+                        "stop it, use `norn topic consume`, or add --force to read what may be changing";
+                    return Err(Failed::because(format!("a running node uses {}: {advice}", root.display())));
+                }
+                (false, _) => {}
+            }
+            let disk = Disk::open(root).map_err(failed)?;
+            if let Some(stored) = StoredDir::read(disk.clone()).await.map_err(Failed::because)? {
+                return Ok(Directory { disk, stored, only });
+            }
+        }
+        Err(unknown())
+    }
+}
+
+/// It holds the lock only for a moment, so that a forgotten pager keeps no node from starting.
+fn is_in_use(root: &Path) -> bool {
+    File::open(root.join(LOCK))
+        .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
+/// Says which records are lost, and where.
+pub fn describe_loss(CorruptRange { file, position, end, first, next }: &CorruptRange) -> String {
+    let offsets = format!("offsets {first} to {}", next.0 - 1);
+    match position == end {
+        true => format!("{file}: {offsets} are missing"),
+        false => format!("{file}: {offsets} are corrupt, in bytes {position} to {}", end - 1),
+    }
+}
+
+/// Describes bytes after a log's end.
+pub fn describe_unfinished(file: &str, position: u64, bytes: u64) -> String {
+    format!("{file}: {bytes} bytes from position {position} on were never flushed, and the next start truncates them")
+}

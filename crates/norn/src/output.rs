@@ -1,0 +1,98 @@
+//! What the commands print beside their results: warnings, errors and progress. A closed output never ends the work.
+
+use std::io::{IsTerminal, Write};
+
+use norn_env::clock::{self, Duration, Instant};
+
+/// Work that ends sooner shows no progress.
+const FIRST_PROGRESS: Duration = Duration::from_secs(2);
+/// The pause between two reports on a terminal, where each replaces the last, and in a file.
+const PAUSE_ON_TERMINAL: Duration = Duration::from_millis(250);
+const PAUSE_IN_FILE: Duration = Duration::from_secs(10);
+/// Erases the line on a terminal.
+const ERASE: &str = "\r\x1b[K";
+
+/// Prints to standard output. Errors are ignored, since a reader such as `head` may close it early.
+pub fn print(text: &str) {
+    let _ = std::io::stdout().write_all(text.as_bytes());
+}
+
+/// Prints to standard error. If that fails, the exit status still reports the error.
+pub fn print_error(text: &str) {
+    note(&format!("error: {text}"));
+}
+
+/// Prints a warning to standard error.
+pub fn warn(text: &str) {
+    note(&format!("warning: {}", printable(text)));
+}
+
+/// Prints a line to standard error.
+pub fn note(text: &str) {
+    let _ = std::io::stderr().write_all(format!("{text}\n").as_bytes());
+}
+
+/// Clients choose names and ids, so their control characters must not reach a terminal.
+pub fn printable(text: &str) -> String {
+    let mut printable = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c.is_control() {
+            true => printable.extend(c.escape_default()),
+            false => printable.push(c),
+        }
+    }
+    printable
+}
+
+/// Bytes in a decimal unit, as one word.
+pub fn size(bytes: u64) -> String {
+    let units = [("TB", 1e12), ("GB", 1e9), ("MB", 1e6), ("kB", 1e3)];
+    match units.into_iter().find(|(_, unit)| bytes as f64 >= *unit) {
+        Some((name, unit)) => format!("{:.1}{name}", bytes as f64 / unit),
+        None => format!("{bytes}B"),
+    }
+}
+
+/// Shows on standard error how far long work has come.
+pub struct Meter {
+    next_at: Instant,
+    /// The terminal's last line is a report.
+    is_shown: bool,
+}
+
+impl Meter {
+    pub fn start() -> Meter {
+        Meter { next_at: clock::now() + FIRST_PROGRESS, is_shown: false }
+    }
+
+    /// Prints the report if it is time for one.
+    pub fn show(&mut self, report: impl FnOnce() -> String) {
+        let now = clock::now();
+        if now < self.next_at {
+            return;
+        }
+        self.is_shown = std::io::stderr().is_terminal();
+        self.next_at = now + if self.is_shown { PAUSE_ON_TERMINAL } else { PAUSE_IN_FILE };
+        // With the cursor at the line's start, a warning overwrites the report.
+        let text = if self.is_shown { format!("{ERASE}{}\r", report()) } else { report() + "\n" };
+        let _ = std::io::stderr().write_all(text.as_bytes());
+    }
+}
+
+impl Drop for Meter {
+    fn drop(&mut self) {
+        if self.is_shown {
+            let _ = std::io::stderr().write_all(ERASE.as_bytes());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_size_is_one_word_in_the_largest_unit_that_it_reaches() {
+        assert_eq!([0, 999, 1_000, 2_460_000, 3 << 40].map(size), ["0B", "999B", "1.0kB", "2.5MB", "3.3TB"]);
+    }
+}

@@ -1,0 +1,226 @@
+//! `norn quota`: the rates that each broker allows a user, a client id or an address.
+
+use std::collections::BTreeMap;
+
+use clap::{Args, Subcommand};
+use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
+use kafka_protocol::messages::describe_client_quotas_request::ComponentData;
+use kafka_protocol::messages::{AlterClientQuotasRequest, DescribeClientQuotasRequest};
+use norn_core::acl::Operation;
+use serde_json::{json, Value};
+
+use crate::client::{str_bytes, Client, ClientError, Grant};
+use crate::columns::{Columns, Format};
+use crate::failed::Failed;
+use crate::output::printable;
+use crate::target::Bootstrap;
+
+/// The types of a filter's component.
+const MATCH_EXACT: i8 = 0;
+const MATCH_DEFAULT: i8 = 1;
+const DEFAULT: &str = "<default>";
+
+const SET_HELP: &str = "\
+Each broker applies a quota by itself:
+  producer_byte_rate, consumer_byte_rate    bytes per second
+  request_percentage                        percent of one core
+  controller_mutation_rate                  partitions created or deleted per second
+  connection_creation_rate                  connections per second; only for addresses
+
+Examples:
+  norn quota set --user alice producer_byte_rate=1048576 consumer_byte_rate=2097152
+  norn quota set --default-user request_percentage=50";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum QuotaCommand {
+    /// Set quotas; others of the same user, client id or address stay
+    #[command(after_help = SET_HELP)]
+    Set {
+        #[arg(value_name = "QUOTA=RATE", required = true, value_parser = rate)]
+        rates: Vec<(String, f64)>,
+        #[command(flatten)]
+        whose: Whose,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+    /// List all quotas, or those of a user, a client id or an address
+    List {
+        #[command(flatten)]
+        whose: Whose,
+        #[command(flatten)]
+        format: Format,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+    /// Delete quotas
+    Delete {
+        /// The quotas to delete [default: all of this user, client id or address]
+        #[arg(value_name = "QUOTA")]
+        names: Vec<String>,
+        /// Succeed if there is no such quota
+        #[arg(long)]
+        if_exists: bool,
+        #[command(flatten)]
+        whose: Whose,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Whose {
+    /// A user's name, without "User:"
+    #[arg(long, value_name = "NAME", conflicts_with = "default_user")]
+    user: Option<String>,
+    /// Each user without a quota of its own
+    #[arg(long)]
+    default_user: bool,
+    /// The client.id of clients; with a user, only of that user's
+    #[arg(long, value_name = "ID", conflicts_with = "default_client_id")]
+    client_id: Option<String>,
+    /// Each client id without a quota of its own
+    #[arg(long)]
+    default_client_id: bool,
+    /// The IP address of clients
+    #[arg(long, value_name = "ADDRESS", conflicts_with = "default_ip")]
+    ip: Option<String>,
+    /// Each address without a quota of its own
+    #[arg(long)]
+    default_ip: bool,
+}
+
+/// The name of each type that an entity has; `None` for the default.
+type Entity = BTreeMap<String, Option<String>>;
+
+impl Whose {
+    fn entity(&self) -> Entity {
+        let parts = [
+            ("user", &self.user, self.default_user),
+            ("client-id", &self.client_id, self.default_client_id),
+            ("ip", &self.ip, self.default_ip),
+        ];
+        let stated = parts.into_iter().filter(|(_, name, is_default)| name.is_some() || *is_default);
+        stated.map(|(kind, name, _)| (kind.to_owned(), name.clone())).collect()
+    }
+
+    fn required(&self) -> Result<Entity, Failed> {
+        let missing = "say whose quota it is: --user, --client-id, --ip, or one of their defaults";
+        Some(self.entity()).filter(|entity| !entity.is_empty()).ok_or_else(|| Failed::because(missing))
+    }
+}
+
+pub(crate) async fn run(command: QuotaCommand) -> Result<String, Failed> {
+    match command {
+        QuotaCommand::Set { rates, whose, at } => {
+            let entity = whose.required()?;
+            let ops = rates
+                .iter()
+                .map(|(name, rate)| OpData::default().with_key(str_bytes(name)).with_value(*rate));
+            alter(&mut at.connect().await?, &entity, ops.collect()).await?;
+            let set = Vec::from_iter(rates.iter().map(|(name, rate)| format!("{name}={rate}")));
+            Ok(format!("set {} for {}\n", set.join(", "), described(&entity)))
+        }
+        QuotaCommand::List { whose, format, at } => {
+            let quotas = read(&mut at.connect().await?, &whose.entity()).await?;
+            Ok(format.table(&table(&quotas)))
+        }
+        QuotaCommand::Delete { names, if_exists, whose, at } => {
+            let (entity, mut client) = (whose.required()?, at.connect().await?);
+            let found = read(&mut client, &entity).await?.remove(&entity).unwrap_or_default();
+            if let Some(missing) = names.iter().find(|name| !if_exists && !found.contains_key(*name)) {
+                return Err(Failed::because(format!("{} has no quota {missing}", described(&entity))));
+            }
+            let deleted =
+                Vec::from_iter(found.into_keys().filter(|name| names.is_empty() || names.contains(name)));
+            if deleted.is_empty() {
+                let text = format!("{} has no such quota", described(&entity));
+                return if if_exists { Ok(text + "\n") } else { Err(Failed::because(text)) };
+            }
+            let ops =
+                deleted.iter().map(|name| OpData::default().with_key(str_bytes(name)).with_remove(true));
+            alter(&mut client, &entity, ops.collect()).await?;
+            Ok(format!("deleted {} of {}\n", deleted.join(", "), described(&entity)))
+        }
+    }
+}
+
+async fn alter(client: &mut Client, entity: &Entity, ops: Vec<OpData>) -> Result<(), ClientError> {
+    let parts = entity.iter().map(|(kind, name)| {
+        EntityData::default()
+            .with_entity_type(str_bytes(kind))
+            .with_entity_name(name.as_deref().map(str_bytes))
+    });
+    let entry = EntryData::default().with_entity(parts.collect()).with_ops(ops);
+    for result in client.call(&AlterClientQuotasRequest::default().with_entries(vec![entry])).await?.entries {
+        let what = || format!("could not change the quotas of {}", described(entity));
+        Grant::cluster(Operation::AlterConfigs).check(
+            what,
+            result.error_code,
+            result.error_message.as_deref(),
+        )?;
+    }
+    Ok(())
+}
+
+/// The quotas of all entities that have the parts of `filter`.
+async fn read(
+    client: &mut Client,
+    filter: &Entity,
+) -> Result<BTreeMap<Entity, BTreeMap<String, f64>>, ClientError> {
+    let components = filter.iter().map(|(kind, name)| {
+        ComponentData::default()
+            .with_entity_type(str_bytes(kind))
+            .with_match_type(if name.is_some() { MATCH_EXACT } else { MATCH_DEFAULT })
+            .with_match(name.as_deref().map(str_bytes))
+    });
+    let response =
+        client.call(&DescribeClientQuotasRequest::default().with_components(components.collect())).await?;
+    let what = || "could not read the quotas".to_owned();
+    Grant::cluster(Operation::DescribeConfigs).check(
+        what,
+        response.error_code,
+        response.error_message.as_deref(),
+    )?;
+    let mut quotas = BTreeMap::new();
+    for entry in response.entries.unwrap_or_default() {
+        let parts = entry
+            .entity
+            .iter()
+            .map(|part| (part.entity_type.to_string(), part.entity_name.as_deref().map(str::to_owned)));
+        quotas.insert(
+            parts.collect(),
+            entry.values.iter().map(|value| (value.key.to_string(), value.value)).collect(),
+        );
+    }
+    Ok(quotas)
+}
+
+fn table(quotas: &BTreeMap<Entity, BTreeMap<String, f64>>) -> Columns {
+    let mut columns = Columns::new(&["USER", "CLIENT-ID", "IP", "QUOTA", "RATE"]);
+    for (entity, rates) in quotas {
+        let [user, client_id, ip] = ["user", "client-id", "ip"]
+            .map(|kind| entity.get(kind).map(|name| name.as_deref().unwrap_or(DEFAULT)));
+        for (name, rate) in rates {
+            let whole = *rate as i64;
+            let rate = if whole as f64 == *rate { Value::from(whole) } else { Value::from(*rate) };
+            columns.values(json!([user, client_id, ip, name, rate]));
+        }
+    }
+    columns
+}
+
+fn described(entity: &Entity) -> String {
+    let parts = entity
+        .iter()
+        .rev()
+        .map(|(kind, name)| format!("{kind} {}", printable(name.as_deref().unwrap_or(DEFAULT))));
+    Vec::from_iter(parts).join(" with ")
+}
+
+fn rate(text: &str) -> Result<(String, f64), String> {
+    let parsed = text
+        .split_once('=')
+        .and_then(|(name, rate)| Some((name.trim().to_owned(), rate.trim().parse::<f64>().ok()?)));
+    let valid = parsed.filter(|(_, rate)| rate.is_finite() && *rate > 0.0);
+    valid.ok_or_else(|| "use a name and a positive number, such as producer_byte_rate=1048576".to_owned())
+}

@@ -1,0 +1,145 @@
+//! Fetches from the leaders of some partitions, all at once, and follows changes of the leaders.
+
+use std::collections::BTreeSet;
+
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::FetchRequest;
+use norn_core::acl::Operation;
+use norn_env::clock::{self, Duration, Instant};
+use norn_protocol::ErrorCode;
+
+use crate::client::offsets::Offsets;
+use crate::client::{ByTopic, Client, ClientError, Grant, Leaders, Partition, Retry};
+
+/// How long a leader without new records holds a Fetch. The records of the other leaders wait as long.
+const WAIT_MS: i32 = 200;
+const PARTITION_BYTES_MAX: i32 = 1 << 20;
+const RESPONSE_BYTES_MAX: i32 = 8 << 20;
+/// How soon new partitions are noticed.
+const METADATA_AGE_MAX: Duration = Duration::from_secs(5);
+
+pub struct Fetcher {
+    pub client: Client,
+    pub leaders: Leaders,
+    pub read_committed: bool,
+    pub timeout: Duration,
+    topics: BTreeSet<String>,
+    refresh_at: Instant,
+    retry: Retry,
+    /// The last fetch has returned records, so that more are probably there.
+    is_behind: bool,
+    /// Counts the fetches. A leader fills a response in the order of the request, so that order rotates.
+    round: usize,
+}
+
+impl Fetcher {
+    pub fn new(
+        client: Client,
+        topics: BTreeSet<String>,
+        leaders: Leaders,
+        read_committed: bool,
+        timeout: Duration,
+    ) -> Fetcher {
+        let (refresh_at, retry) = (clock::now() + METADATA_AGE_MAX, Retry::new(timeout));
+        Fetcher {
+            client,
+            leaders,
+            read_committed,
+            timeout,
+            topics,
+            refresh_at,
+            retry,
+            is_behind: true,
+            round: 0,
+        }
+    }
+
+    /// Fetches once from these offsets. Returns the partitions that have records or whose offset is out of range, which may be none.
+    /// Dropping the future loses nothing.
+    pub async fn fetch(&mut self, offsets: &Offsets) -> Result<Vec<(Partition, PartitionData)>, ClientError> {
+        let mut worst = None;
+        if clock::now() >= self.refresh_at {
+            match Leaders::read(&mut self.client, self.topics.iter().map(String::as_str), Operation::Read)
+                .await
+            {
+                Ok(leaders) => (self.leaders, self.refresh_at) = (leaders, clock::now() + METADATA_AGE_MAX),
+                Err(error) => error.keep_in(&mut worst),
+            }
+        }
+        let fetched = self.request(offsets, &mut worst).await;
+        self.is_behind = !fetched.is_empty();
+        let Some(error) = worst else {
+            self.retry.succeeded();
+            if offsets.is_empty() {
+                clock::sleep(Duration::from_millis(WAIT_MS as u64)).await;
+            }
+            return Ok(fetched);
+        };
+        self.refresh_at = clock::now();
+        match self.is_behind {
+            true => self.retry.failed(error)?,
+            false => self.retry.pause_after(error).await?,
+        }
+        Ok(fetched)
+    }
+
+    async fn request(
+        &mut self,
+        offsets: &Offsets,
+        worst: &mut Option<ClientError>,
+    ) -> Vec<(Partition, PartitionData)> {
+        self.round = self.round.wrapping_add(1);
+        let items = offsets.iter().map(|(partition, offset)| {
+            let asked = FetchPartition::default().with_partition(partition.1).with_fetch_offset(*offset);
+            (partition, asked.with_partition_max_bytes(PARTITION_BYTES_MAX))
+        });
+        let (round, isolation, wait_ms) =
+            (self.round, i8::from(self.read_committed), if self.is_behind { 0 } else { WAIT_MS });
+        let request = |topics: ByTopic<FetchPartition>| {
+            let turn = round / topics.len();
+            let topic =
+                |(name, asked)| FetchTopic::default().with_topic(name).with_partitions(rotated(asked, turn));
+            FetchRequest::default()
+                .with_max_wait_ms(wait_ms)
+                .with_min_bytes(1)
+                .with_max_bytes(RESPONSE_BYTES_MAX)
+                .with_isolation_level(isolation)
+                .with_topics(rotated(topics, round).into_iter().map(topic).collect())
+        };
+        let requests =
+            self.leaders.split(items, worst).into_iter().map(|(leader, topics)| (leader, request(topics)));
+        let mut fetched = Vec::new();
+        for (leader, response) in self.client.call_each(requests.collect(), worst).await {
+            self.client.throttle(leader, response.throttle_time_ms);
+            if let Err(error) = ClientError::check(
+                || format!("could not fetch from broker {leader}"),
+                response.error_code,
+                None,
+            ) {
+                error.keep_in(worst);
+            }
+            for topic in response.responses {
+                let name = topic.topic.0.as_str();
+                for data in topic.partitions {
+                    let what = || format!("could not read {name}-{}", data.partition_index);
+                    match Grant::topic(Operation::Read, name).check(what, data.error_code, None) {
+                        Ok(()) if data.records.as_ref().is_none_or(|records| records.is_empty()) => {}
+                        Err(error) if error.code() != Some(ErrorCode::OffsetOutOfRange) => {
+                            error.keep_in(worst)
+                        }
+                        _ => fetched.push(((name.to_owned(), data.partition_index), data)),
+                    }
+                }
+            }
+        }
+        fetched.sort_by(|(a, _), (b, _)| a.cmp(b));
+        fetched
+    }
+}
+
+fn rotated<T>(mut items: Vec<T>, by: usize) -> Vec<T> {
+    let first = by % items.len().max(1);
+    items.rotate_left(first);
+    items
+}

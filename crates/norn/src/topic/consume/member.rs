@@ -1,0 +1,179 @@
+//! A member of a classic consumer group, with the assignor `range`. It has connections of its own, so that no fetch delays a heartbeat.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+
+use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use kafka_protocol::messages::leave_group_request::MemberIdentity;
+use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
+use kafka_protocol::messages::{
+    GroupId, HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, SyncGroupRequest,
+};
+use norn_core::acl::Operation;
+use norn_env::clock::{self, Duration};
+use norn_env::task::ShutdownTrigger;
+use norn_protocol::{ErrorCode, StrBytes};
+
+use crate::client::assignment::{
+    assign_ranges, assigned_partitions, encode_assignment, encode_subscription, subscribed_topics,
+};
+use crate::client::{
+    str_bytes, Client, ClientError, Committer, Connection, Grant, Leaders, Partition, Retry,
+};
+
+const PROTOCOL_TYPE: &str = "consumer";
+const ASSIGNOR: &str = "range";
+/// The default of Kafka's consumers.
+const SESSION_TIMEOUT_MS: i32 = 45_000;
+const REBALANCE_TIMEOUT_MS: i32 = 60_000;
+/// A rebalance waits for the slowest member, which may take five minutes by Kafka's defaults.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(310);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+/// Without an answer, the coordinator removes the member at the end of its session.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub struct Member {
+    client: Client,
+    group: String,
+    topics: BTreeSet<String>,
+    timeout: Duration,
+    /// Empty until the coordinator has chosen one.
+    id: StrBytes,
+    generation: i32,
+}
+
+impl Member {
+    pub fn new(client: Client, group: &str, topics: BTreeSet<String>, timeout: Duration) -> Member {
+        Member { client, group: group.to_owned(), topics, timeout, id: StrBytes::default(), generation: -1 }
+    }
+
+    /// Joins the next generation. Returns the identity for commits, and the assigned partitions.
+    pub async fn join(&mut self) -> Result<(Committer, BTreeSet<Partition>), ClientError> {
+        let mut retry = Retry::new(self.timeout);
+        loop {
+            match self.join_once().await {
+                Ok(partitions) => {
+                    let (group, member_id) = (self.group.clone(), self.id.to_string());
+                    return Ok((Committer { group, member_id, generation: self.generation }, partitions));
+                }
+                Err(error) => match error.code() {
+                    Some(ErrorCode::UnknownMemberId) => self.id = StrBytes::default(),
+                    Some(
+                        ErrorCode::MemberIdRequired
+                        | ErrorCode::RebalanceInProgress
+                        | ErrorCode::IllegalGeneration,
+                    ) => {}
+                    _ => retry.pause_after(error).await?,
+                },
+            }
+        }
+    }
+
+    async fn join_once(&mut self) -> Result<BTreeSet<Partition>, ClientError> {
+        let protocol = JoinGroupRequestProtocol::default()
+            .with_name(str_bytes(ASSIGNOR))
+            .with_metadata(encode_subscription(&self.topics));
+        let request = JoinGroupRequest::default()
+            .with_group_id(self.group_id())
+            .with_session_timeout_ms(SESSION_TIMEOUT_MS)
+            .with_rebalance_timeout_ms(REBALANCE_TIMEOUT_MS)
+            .with_member_id(self.id.clone())
+            .with_protocol_type(str_bytes(PROTOCOL_TYPE))
+            .with_protocols(vec![protocol]);
+        let joined = self.coordinator().await?.call_within(&request, JOIN_TIMEOUT).await?;
+        if !joined.member_id.is_empty() {
+            self.id = joined.member_id.clone();
+        }
+        self.check(joined.error_code)?;
+        self.generation = joined.generation_id;
+        let request = SyncGroupRequest::default()
+            .with_group_id(self.group_id())
+            .with_generation_id(self.generation)
+            .with_member_id(self.id.clone())
+            .with_protocol_type(Some(str_bytes(PROTOCOL_TYPE)))
+            .with_protocol_name(Some(str_bytes(ASSIGNOR)))
+            .with_assignments(self.assign(&joined).await?);
+        let synced = self.coordinator().await?.call_within(&request, JOIN_TIMEOUT).await?;
+        self.check(synced.error_code)?;
+        Ok(assigned_partitions(&synced.assignment)
+            .into_iter()
+            .filter(|(topic, _)| self.topics.contains(topic))
+            .collect())
+    }
+
+    /// The assignments of all members. Only the leader is told of any.
+    async fn assign(
+        &mut self,
+        joined: &JoinGroupResponse,
+    ) -> Result<Vec<SyncGroupRequestAssignment>, ClientError> {
+        let subscriptions = BTreeMap::from_iter(
+            joined
+                .members
+                .iter()
+                .map(|member| (member.member_id.to_string(), subscribed_topics(&member.metadata))),
+        );
+        let leaders =
+            Leaders::of_existing(&mut self.client, subscriptions.values().flatten().map(String::as_str))
+                .await?;
+        let assigned = assign_ranges(&subscriptions, |topic| leaders.count(topic)).into_iter().map(
+            |(member, partitions)| {
+                SyncGroupRequestAssignment::default()
+                    .with_member_id(str_bytes(&member))
+                    .with_assignment(encode_assignment(&partitions))
+            },
+        );
+        Ok(assigned.collect())
+    }
+
+    /// Sends heartbeats, and signals when the member must join again.
+    pub async fn keep_alive(&mut self, rebalance: &ShutdownTrigger) -> Infallible {
+        let request = HeartbeatRequest::default()
+            .with_group_id(self.group_id())
+            .with_generation_id(self.generation)
+            .with_member_id(self.id.clone());
+        loop {
+            clock::sleep(HEARTBEAT_INTERVAL).await;
+            let answered = async { self.coordinator().await?.call(&request).await }.await;
+            if answered
+                .and_then(|response| self.check(response.error_code))
+                .is_err_and(|error| !error.is_transient())
+            {
+                rebalance.signal();
+            }
+        }
+    }
+
+    /// Leaves the group, so that the others need not wait for the end of the session.
+    pub async fn leave(mut self) {
+        if self.id.is_empty() {
+            return;
+        }
+        let (request, id) = (LeaveGroupRequest::default().with_group_id(self.group_id()), self.id.clone());
+        let leave = async {
+            let coordinator = self.coordinator().await?;
+            let request = match coordinator.version_of::<LeaveGroupRequest>()? {
+                3.. => request.with_members(vec![MemberIdentity::default().with_member_id(id)]),
+                _ => request.with_member_id(id),
+            };
+            coordinator.call(&request).await
+        };
+        let _may_fail = clock::timeout_at(clock::now() + LEAVE_TIMEOUT, leave).await;
+    }
+
+    async fn coordinator(&mut self) -> Result<&mut Connection, ClientError> {
+        let coordinator = self.client.coordinator(&self.group, Operation::Read).await?;
+        self.client.broker(coordinator).await
+    }
+
+    fn check(&self, code: i16) -> Result<(), ClientError> {
+        Grant::group(Operation::Read, &self.group).check(
+            || format!("could not join group {}", self.group),
+            code,
+            None,
+        )
+    }
+
+    fn group_id(&self) -> GroupId {
+        GroupId(str_bytes(&self.group))
+    }
+}

@@ -1,0 +1,135 @@
+//! `norn topic consume`: prints the records of topics, alone or as a member of a group.
+
+mod batches;
+mod fetcher;
+mod member;
+mod printer;
+mod reader;
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+use norn_core::acl::Operation;
+use norn_env::clock::Duration;
+use norn_env::task::{self, Shutdown};
+
+use crate::client::offsets::Offsets;
+use crate::client::{committed, retrying, Leaders};
+use crate::failed::Failed;
+use crate::interrupt;
+use crate::position::Position;
+use crate::target::Bootstrap;
+use fetcher::Fetcher;
+use member::Member;
+use printer::{Layout, Printer};
+use reader::{Ended, Range, Reader};
+
+pub const EXAMPLES: &str = "\
+Examples:
+  norn topic consume orders                         all records, and new ones until Ctrl-C
+  norn topic consume orders --from -10 -e --json    the last ten of each partition, with offsets, keys and headers
+  norn topic consume orders --from 2h --until 1h
+  norn topic consume orders --group audit -n 100    the next hundred of this group";
+
+#[derive(Debug, Args)]
+pub(crate) struct ConsumeArgs {
+    #[arg(required = true)]
+    topics: Vec<String>,
+    /// The first record; with --group, only in partitions without a committed offset
+    #[arg(long, value_name = "POSITION", default_value = "start", value_parser = Position::of_argument, allow_hyphen_values = true)]
+    from: Position,
+    /// Stop before this record, and exit once each partition has reached it
+    #[arg(long, value_name = "POSITION", value_parser = Position::of_argument, allow_hyphen_values = true)]
+    until: Option<Position>,
+    /// Exit at the end that the partitions have now, instead of waiting for new records
+    #[arg(long, short)]
+    exit_at_end: bool,
+    /// Exit after this many records
+    #[arg(long, short = 'n', value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    count: Option<u64>,
+    /// Partitions, separated by commas [default: all]
+    #[arg(long, short, value_name = "N", value_delimiter = ',', conflicts_with = "group")]
+    partition: Vec<i32>,
+    /// Join this group, read the assigned partitions, and commit the offsets of the printed records
+    #[arg(long, short, value_name = "NAME")]
+    group: Option<String>,
+    /// Leave out the records of aborted transactions, and wait for the outcome of open ones
+    #[arg(long)]
+    read_committed: bool,
+    /// Print the key and this text before each value; \t means a tab
+    #[arg(long, short = 'K', value_name = "TEXT", conflicts_with = "json", value_parser = super::separator::parse)]
+    key_separator: Option<String>,
+    /// Print each record as JSON, with partition, offset, timestamp, key and headers
+    #[arg(long)]
+    json: bool,
+    /// How long to go on while a partition cannot be read
+    #[arg(long, value_name = "SECONDS", default_value_t = 120)]
+    timeout: u32,
+    #[command(flatten)]
+    at: Bootstrap,
+}
+
+pub(super) async fn run(asked: &ConsumeArgs) -> Result<String, Failed> {
+    let (mut client, topics) = (asked.at.connect().await?, BTreeSet::from_iter(asked.topics.iter().cloned()));
+    let leaders = Leaders::read(&mut client, topics.iter().map(String::as_str), Operation::Read).await?;
+    let mut partitions = BTreeSet::new();
+    for topic in &topics {
+        partitions.extend(leaders.select(topic, &asked.partition)?);
+    }
+    let layout = if asked.json {
+        Layout::Json
+    } else {
+        asked.key_separator.clone().map_or(Layout::Value, Layout::KeyAndValue)
+    };
+    let range = Range { from: asked.from, until: asked.until, exit_at_end: asked.exit_at_end };
+    let timeout = Duration::from_secs(asked.timeout.into());
+    let fetcher = Fetcher::new(client, topics.clone(), leaders, asked.read_committed, timeout);
+    let mut reader = Reader::new(fetcher, Printer::new(layout, asked.count), range);
+    let (_watch, mut interrupted) = interrupt::catch()?;
+    if let Some(group) = &asked.group {
+        let mut member = Member::new(asked.at.connect().await?, group, topics, timeout);
+        let read = read_in_group(&mut reader, &mut member, &mut interrupted).await;
+        member.leave().await;
+        return read.map(|()| String::new());
+    }
+    reader.assign(&partitions, Offsets::new(), None).await?;
+    let (_never, mut rebalance) = task::shutdown();
+    while reader.read(&mut interrupted, &mut rebalance).await? == Ended::Changed {
+        if asked.partition.is_empty() && !range.is_limited() {
+            reader.add_new_partitions();
+        }
+    }
+    Ok(String::new())
+}
+
+/// Reads one assignment after the other.
+async fn read_in_group(
+    reader: &mut Reader,
+    member: &mut Member,
+    interrupted: &mut Shutdown,
+) -> Result<(), Failed> {
+    loop {
+        let (committer, partitions) = norn_env::select! {
+            () = interrupted.signaled() => return Ok(()),
+            joined = member.join() => joined?,
+        };
+        let (trigger, mut rebalance) = task::shutdown();
+        let generation = async {
+            let Fetcher { client, timeout, .. } = &mut reader.fetcher;
+            let committed = retrying(*timeout, async || committed(client, &committer.group).await).await?;
+            reader.assign(&partitions, committed, Some(committer)).await?;
+            let ended = reader.read(interrupted, &mut rebalance).await;
+            let committed = reader.commit().await;
+            let ended = ended?;
+            committed?;
+            Ok::<Ended, Failed>(ended)
+        };
+        let ended = norn_env::select! {
+            ended = generation => ended?,
+            never = member.keep_alive(&trigger) => match never {},
+        };
+        if ended == Ended::Done {
+            return Ok(());
+        }
+    }
+}

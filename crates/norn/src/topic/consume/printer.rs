@@ -1,0 +1,93 @@
+//! Writes records to standard output. The writes block on another thread, so that a slow reader delays no heartbeat.
+
+use std::io::{self, IsTerminal, Write};
+
+use norn_env::task;
+use norn_protocol::batch::Record;
+
+use crate::client::Partition;
+use crate::failed::Failed;
+use crate::output::{size, Meter};
+use crate::{record_json, terminal};
+
+/// More than this is written before the next batch is decoded.
+const BUFFER_BYTES: usize = 256 << 10;
+
+pub enum Layout {
+    Value,
+    /// With this separator.
+    KeyAndValue(String),
+    Json,
+}
+
+pub struct Printer {
+    layout: Layout,
+    buffer: Vec<u8>,
+    records: u64,
+    records_max: u64,
+    bytes: u64,
+    /// Whether the reader of the output has ended.
+    is_closed: bool,
+    /// On a terminal, the records themselves show the progress.
+    meter: Option<Meter>,
+}
+
+impl Printer {
+    pub fn new(layout: Layout, records_max: Option<u64>) -> Printer {
+        let (records_max, meter) =
+            (records_max.unwrap_or(u64::MAX), (!io::stdout().is_terminal()).then(Meter::start));
+        Printer { layout, buffer: Vec::new(), records: 0, records_max, bytes: 0, is_closed: false, meter }
+    }
+
+    /// Adds a record to the next flush. A null key or value is an empty text, except in JSON.
+    pub fn add(&mut self, (topic, index): &Partition, record: &Record) {
+        self.records += 1;
+        match &self.layout {
+            Layout::Json => return record_json::write(&mut self.buffer, topic, *index, record),
+            Layout::KeyAndValue(separator) => {
+                self.buffer.extend_from_slice(record.key.as_deref().unwrap_or_default());
+                self.buffer.extend_from_slice(separator.as_bytes());
+            }
+            Layout::Value => {}
+        }
+        self.buffer.extend_from_slice(record.value.as_deref().unwrap_or_default());
+        self.buffer.push(b'\n');
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.buffer.len() >= BUFFER_BYTES
+    }
+
+    /// Whether no more records are wanted.
+    pub fn is_done(&self) -> bool {
+        self.is_closed || self.records >= self.records_max
+    }
+
+    /// Writes the added records. Returns whether all records so far are written.
+    pub async fn flush(&mut self) -> Result<bool, Failed> {
+        let buffer = std::mem::take(&mut self.buffer);
+        if buffer.is_empty() || self.is_closed {
+            self.is_closed |= terminal::is_output_closed();
+            return Ok(!self.is_closed);
+        }
+        self.bytes += buffer.len() as u64;
+        let write = move || io::stdout().write_all(&buffer).and_then(|()| io::stdout().flush());
+        let written = task::blocking("write standard output", write).await;
+        self.is_closed = written.is_err();
+        match written {
+            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+                Err(Failed::because(format!("could not write the records: {error}")))
+            }
+            _ => Ok(!self.is_closed),
+        }
+    }
+
+    /// Shows how far the work has come, with the number of offsets that are left.
+    pub fn show_progress(&mut self, left: impl FnOnce() -> i64) {
+        if let Some(meter) = &mut self.meter {
+            meter.show(|| {
+                format!("{} records, {} so far; {} offsets left", self.records, size(self.bytes), left())
+            });
+        }
+    }
+}

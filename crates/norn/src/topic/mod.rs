@@ -1,0 +1,116 @@
+//! `norn topic`: the commands for topics and their records.
+
+mod change;
+mod consume;
+mod describe;
+mod produce;
+mod separator;
+mod trim;
+
+use clap::Subcommand;
+
+use crate::columns::Format;
+use crate::configs::{ConfigArgs, Resource};
+use crate::failed::Failed;
+use crate::position::FORMS;
+use crate::target::Bootstrap;
+use change::NewTopic;
+use consume::ConsumeArgs;
+use produce::ProduceArgs;
+use trim::TrimArgs;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TopicCommand {
+    /// Create a topic
+    #[command(
+        after_help = "Example:\n  norn topic create orders --partitions 6 --config retention.ms=3600000"
+    )]
+    Create {
+        #[command(flatten)]
+        new: NewTopic,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+    /// List topics, one per line
+    List {
+        /// Include internal topics, such as __consumer_offsets
+        #[arg(long)]
+        internal: bool,
+        #[command(flatten)]
+        format: Format,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+    /// Show partitions, leaders, replicas and settings
+    Describe {
+        /// Topics to describe [default: all except internal ones]
+        names: Vec<String>,
+        #[command(flatten)]
+        format: Format,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+    /// Send each line of standard input as a record
+    #[command(after_help = produce::HELP)]
+    Produce(ProduceArgs),
+    /// Print records, one per line
+    #[command(after_help = format!("{FORMS}\n\n{}", consume::EXAMPLES))]
+    Consume(ConsumeArgs),
+    /// Show or change the settings of a topic
+    #[command(
+        after_help = "Example:\n  norn topic config orders retention.ms=3600000 --unset segment.bytes"
+    )]
+    Config {
+        name: String,
+        #[command(flatten)]
+        asked: ConfigArgs,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+    /// Give a topic more partitions; most keys then map to another partition than before
+    AddPartitions {
+        name: String,
+        /// Number of partitions afterwards
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
+        total: i32,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+    /// Delete the records before an offset or a time
+    #[command(after_help = format!("{FORMS}\n\nExample:\n  norn topic trim orders --before 7d --dry-run"))]
+    Trim(TrimArgs),
+    /// Delete topics with all their records
+    Delete {
+        #[arg(required = true)]
+        names: Vec<String>,
+        /// Succeed if a topic does not exist
+        #[arg(long)]
+        if_exists: bool,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+}
+
+pub(crate) async fn run(command: TopicCommand) -> Result<String, Failed> {
+    Ok(match command {
+        TopicCommand::Create { new, at } => change::create(&mut at.connect().await?, &new).await?,
+        TopicCommand::List { internal, format, at } => {
+            describe::list(&mut at.connect().await?, internal, format).await?
+        }
+        TopicCommand::Describe { names, format, at } => {
+            describe::describe(&mut at.connect().await?, &names, format).await?
+        }
+        TopicCommand::Produce(asked) => produce::run(&asked).await?,
+        TopicCommand::Consume(asked) => consume::run(&asked).await?,
+        TopicCommand::Config { name, asked, at } => {
+            asked.run(&mut at.connect().await?, Resource::Topic(&name)).await?
+        }
+        TopicCommand::AddPartitions { name, total, at } => {
+            change::add_partitions(&mut at.connect().await?, &name, total).await?
+        }
+        TopicCommand::Trim(asked) => trim::run(&asked).await?,
+        TopicCommand::Delete { names, if_exists, at } => {
+            change::delete(&mut at.connect().await?, &names, if_exists).await?
+        }
+    })
+}

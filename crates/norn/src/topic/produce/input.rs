@@ -1,0 +1,75 @@
+//! Reads standard input beside the requests, and splits it into lines.
+
+use std::io::{self, IsTerminal, Read};
+
+use bytes::{Bytes, BytesMut};
+use norn_env::task::{self, Handle};
+use tokio::sync::mpsc;
+
+/// The most that one read returns, which is what a pipe holds.
+const CHUNK_BYTES: usize = 64 << 10;
+/// The chunks that are read ahead, and so the most that is sent at once.
+const CHUNKS_AHEAD: usize = 16;
+/// Brokers accept no larger request by default.
+const LINE_BYTES_MAX: usize = 100 << 20;
+
+/// The lines of standard input, without their line feeds. Its task reads until the input ends or this is dropped.
+pub struct Lines {
+    chunks: mpsc::Receiver<io::Result<Vec<u8>>>,
+    /// The beginning of a line.
+    rest: BytesMut,
+    /// Whether a person types the input.
+    pub is_typed: bool,
+    _reader: Handle<()>,
+}
+
+impl Lines {
+    pub fn of_standard_input() -> Lines {
+        let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
+        let reader = task::spawn("standard input", async move {
+            loop {
+                let chunk = task::blocking("read standard input", read_chunk).await;
+                if chunk.as_ref().is_ok_and(Vec::is_empty) || sender.send(chunk).await.is_err() {
+                    return;
+                }
+            }
+        });
+        Lines { chunks, rest: BytesMut::new(), is_typed: io::stdin().is_terminal(), _reader: reader }
+    }
+
+    /// All lines that have arrived, and at least one. `None` at the end.
+    pub async fn next(&mut self) -> io::Result<Option<Vec<Bytes>>> {
+        loop {
+            let (searched, mut chunks) = (self.rest.len(), Vec::new());
+            if self.chunks.recv_many(&mut chunks, CHUNKS_AHEAD).await == 0 {
+                return Ok((searched > 0).then(|| vec![self.rest.split().freeze()]));
+            }
+            for chunk in chunks {
+                self.rest.extend_from_slice(&chunk?);
+            }
+            if let Some(last) = self.rest[searched..].iter().rposition(|byte| *byte == b'\n') {
+                let whole = self.rest.split_to(searched + last + 1).freeze();
+                let lines = whole[..whole.len() - 1].split(|byte| *byte == b'\n');
+                return Ok(Some(lines.map(|line| whole.slice_ref(line)).collect()));
+            }
+            if self.rest.len() > LINE_BYTES_MAX {
+                return Err(io::Error::other(format!("it is longer than {} MiB", LINE_BYTES_MAX >> 20)));
+            }
+        }
+    }
+}
+
+/// Empty at the end of the input.
+fn read_chunk() -> io::Result<Vec<u8>> {
+    let mut chunk = vec![0; CHUNK_BYTES];
+    loop {
+        match io::stdin().read(&mut chunk) {
+            Ok(len) => {
+                chunk.truncate(len);
+                return Ok(chunk);
+            }
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! `norn topic produce`: turns the lines of standard input into records. It sends what has arrived, and reads on once all of
+//! that is acknowledged.
+
+mod input;
+mod partitioner;
+mod producer;
+mod queue;
+mod transaction;
+
+use bytes::Bytes;
+use clap::Args;
+use norn_env::clock::{self, Duration};
+use norn_protocol::batch::{Header, Record};
+use norn_protocol::compression::Compression;
+
+use crate::client::str_bytes;
+use crate::columns::count;
+use crate::failed::Failed;
+use crate::output::{size, warn, Meter};
+use crate::target::Bootstrap;
+use crate::{interrupt, record_json};
+use input::Lines;
+use partitioner::Partitioner;
+use producer::Producer;
+use transaction::Transaction;
+
+pub const HELP: &str = "\
+Each record is written once and in order, also through a failover, and acknowledged by all replicas in sync. A key selects the
+same partition as in Java's producer. A broker that creates topics automatically creates this one.
+
+Examples:
+  echo hello | norn topic produce greetings
+  printf 'alice:7\\nbob:3\\n' | norn topic produce scores --key-separator : --header source=manual
+  norn topic consume orders -e --json | norn topic produce orders-copy --json";
+
+#[derive(Debug, Args)]
+pub(crate) struct ProduceArgs {
+    topic: String,
+    /// The key of all records
+    #[arg(long, short, conflicts_with_all = ["key_separator", "json"])]
+    key: Option<String>,
+    /// Each line is a key, this text, and a value; \t means a tab
+    #[arg(long, short = 'K', value_name = "TEXT", conflicts_with = "json", value_parser = super::separator::parse)]
+    key_separator: Option<String>,
+    /// Each line is a record as `consume --json` prints it
+    #[arg(long)]
+    json: bool,
+    /// Send an empty value as null, which deletes its key from a compacted topic
+    #[arg(long, conflicts_with = "json")]
+    tombstones: bool,
+    /// A header for all records; may be repeated
+    #[arg(long, short = 'H', value_name = "KEY=VALUE", value_parser = header)]
+    header: Vec<Header>,
+    /// The partition of all records [default: by the key, or else any]
+    #[arg(long, short, value_name = "N")]
+    partition: Option<i32>,
+    /// none, gzip, snappy, lz4 or zstd
+    #[arg(long, short = 'z', value_name = "TYPE", default_value = "none", value_parser = compression)]
+    compression: Compression,
+    /// Send all records in one transaction, which is aborted after an error or Ctrl-C
+    #[arg(long, value_name = "ID")]
+    transactional_id: Option<String>,
+    /// How long the transaction may stay open
+    #[arg(long, value_name = "SECONDS", default_value_t = 60, requires = "transactional_id")]
+    transaction_timeout: u16,
+    /// How long to go on while nothing is acknowledged
+    #[arg(long, value_name = "SECONDS", default_value_t = 120)]
+    timeout: u32,
+    #[command(flatten)]
+    at: Bootstrap,
+}
+
+pub(super) async fn run(asked: &ProduceArgs) -> Result<String, Failed> {
+    let (topic, timeout) = (&asked.topic, Duration::from_secs(asked.timeout.into()));
+    let transaction = asked
+        .transactional_id
+        .as_deref()
+        .map(|id| Transaction::new(id, i32::from(asked.transaction_timeout) * 1000));
+    let mut producer =
+        Producer::start(asked.at.connect().await?, topic, asked.compression, timeout, transaction).await?;
+    let sent = match asked.transactional_id {
+        None => send_input(asked, &mut producer).await,
+        Some(_) => {
+            let (_watch, mut interrupted) = interrupt::catch()?;
+            norn_env::select! {
+                () = interrupted.signaled() => Err("interrupted".to_owned()),
+                sent = send_input(asked, &mut producer) => sent,
+            }
+        }
+    };
+    let acknowledged = count(producer.acknowledged as usize, "record");
+    let Err(error) = sent else {
+        producer.end_transaction(true).await?;
+        return Ok(format!("produced {acknowledged} to topic {topic}\n"));
+    };
+    let output = match producer.end_transaction(false).await {
+        Ok(true) => "aborted the transaction\n".to_owned(),
+        Ok(false) if producer.acknowledged > 0 => {
+            format!("produced {acknowledged} to topic {topic} before this error\n")
+        }
+        Ok(false) => String::new(),
+        Err(error) => {
+            warn(&format!("the transaction stays open until its timeout: {error}"));
+            String::new()
+        }
+    };
+    Err(Failed { output, error })
+}
+
+/// Sends all lines. Those before an invalid one are sent, and none after it.
+async fn send_input(asked: &ProduceArgs, producer: &mut Producer) -> Result<(), String> {
+    let mut partitioner = Partitioner::new(producer.partitions());
+    let (mut input, mut meter, mut number, mut bytes) =
+        (Lines::of_standard_input(), Meter::start(), 0_u64, 0);
+    while let Some(lines) =
+        input.next().await.map_err(|error| format!("could not read line {}: {error}", number + 1))?
+    {
+        let (now_ms, mut invalid) = (clock::wall_ms(), None);
+        for line in lines {
+            (number, bytes) = (number + 1, bytes + line.len() as u64);
+            if asked.json && line.trim_ascii().is_empty() {
+                continue;
+            }
+            let placed = asked.record(line, now_ms).and_then(|(stated, record)| {
+                Ok((partitioner.partition(asked.partition.or(stated), record.key.as_deref())?, record))
+            });
+            match placed {
+                Ok((partition, record)) => producer.add(partition, record),
+                Err(reason) => {
+                    invalid = Some(format!("line {number}: {reason}"));
+                    break;
+                }
+            }
+        }
+        producer.flush().await.map_err(|error| error.to_string())?;
+        invalid.map_or(Ok(()), Err)?;
+        partitioner.turn();
+        if !input.is_typed {
+            meter.show(|| format!("{} records, {} so far", producer.acknowledged, size(bytes)));
+        }
+    }
+    Ok(())
+}
+
+impl ProduceArgs {
+    /// The record of a line, and its partition if the line names one.
+    fn record(&self, line: Bytes, now_ms: i64) -> Result<(Option<i32>, Record), String> {
+        if self.json {
+            let (partition, mut record) =
+                record_json::parse(&line, now_ms).map_err(|error| error.to_string())?;
+            record.headers.extend(self.header.iter().cloned());
+            return Ok((partition, record));
+        }
+        let (key, value) = match &self.key_separator {
+            None => (self.key.clone().map(Bytes::from), line),
+            Some(separator) => {
+                let at = line.windows(separator.len()).position(|window| window == separator.as_bytes());
+                let at = at.ok_or_else(|| format!("it lacks the key separator {separator:?}"))?;
+                (Some(line.slice(..at)), line.slice(at + separator.len()..))
+            }
+        };
+        let value = (!self.tombstones || !value.is_empty()).then_some(value);
+        Ok((
+            None,
+            Record { timestamp: now_ms, key, value, headers: self.header.clone(), ..Record::default() },
+        ))
+    }
+}
+
+fn header(text: &str) -> Result<Header, String> {
+    let (key, value) = text.split_once('=').ok_or("use key=value, such as source=manual")?;
+    Ok(Header { key: str_bytes(key), value: Some(Bytes::from(value.to_owned())) })
+}
+
+fn compression(name: &str) -> Result<Compression, String> {
+    Compression::from_name(name).ok_or_else(|| "use none, gzip, snappy, lz4 or zstd".to_owned())
+}

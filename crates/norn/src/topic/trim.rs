@@ -1,0 +1,102 @@
+//! `norn topic trim`: raises the log start offsets of partitions (KIP-107).
+
+use clap::Args;
+use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
+use kafka_protocol::messages::DeleteRecordsRequest;
+use norn_core::acl::Operation;
+use serde_json::json;
+
+use crate::client::offsets::{self, Offsets};
+use crate::client::{retrying, ByTopic, Client, ClientError, Grant, Leaders, FAILOVER_TIMEOUT};
+use crate::columns::{count, Columns, Format};
+use crate::failed::Failed;
+use crate::position::Position;
+use crate::target::Bootstrap;
+
+/// How long the replicas may take to follow their leader.
+const TIMEOUT_MS: i32 = 15_000;
+
+#[derive(Debug, Args)]
+pub(crate) struct TrimArgs {
+    topic: String,
+    /// The first record to keep; `end` deletes all
+    #[arg(long, value_name = "POSITION", value_parser = Position::of_argument, allow_hyphen_values = true)]
+    before: Position,
+    /// Partitions, separated by commas [default: all]
+    #[arg(long, short, value_name = "N", value_delimiter = ',')]
+    partition: Vec<i32>,
+    /// Show the new start offsets, and delete nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    format: Format,
+    #[command(flatten)]
+    at: Bootstrap,
+}
+
+pub(super) async fn run(asked: &TrimArgs) -> Result<String, Failed> {
+    let (mut client, topic) = (asked.at.connect().await?, asked.topic.as_str());
+    let partitions =
+        Leaders::read(&mut client, [topic], Operation::Delete).await?.select(topic, &asked.partition)?;
+    let located = retrying(FAILOVER_TIMEOUT, async || {
+        offsets::locate(&mut client, &partitions, asked.before, false).await
+    })
+    .await?;
+    let (mut left, mut total, mut columns) =
+        (Offsets::new(), 0, Columns::new(&["PARTITION", "START", "NEW-START", "END"]));
+    for (partition, at) in located {
+        // The nearest offset would delete all records of a partition, and the operator has probably meant another one.
+        if at.offset > at.end {
+            let (index, end) = (partition.1, at.end);
+            return Err(Failed::because(format!(
+                "{topic}-{index} ends at offset {end}, so nothing is deleted; choose partitions with -p"
+            )));
+        }
+        let start = at.nearest(at.offset);
+        columns.values(json!([partition.1, at.start, start, at.end]));
+        if start > at.start {
+            total += start - at.start;
+            left.insert(partition, start);
+        }
+    }
+    if !asked.dry_run {
+        let partitions = left.len();
+        let deleted = retrying(FAILOVER_TIMEOUT, async || delete(&mut client, topic, &mut left).await).await;
+        let done = partitions - left.len();
+        let output = if done == 0 || asked.format.json {
+            String::new()
+        } else {
+            format!("trimmed {done} of {partitions} partitions\n")
+        };
+        deleted.map_err(|error| Failed { output, error: error.to_string() })?;
+    }
+    let (verb, total) =
+        (if asked.dry_run { "would trim" } else { "trimmed" }, count(total as usize, "offset"));
+    Ok(asked.format.either(|| columns.to_json(), || format!("{columns}{verb} {total} of topic {topic}\n")))
+}
+
+/// Asks the leaders to delete the records before these offsets, and removes the partitions that are done.
+async fn delete(client: &mut Client, topic: &str, left: &mut Offsets) -> Result<(), ClientError> {
+    let (leaders, mut worst) = (Leaders::read(client, [topic], Operation::Delete).await?, None);
+    let items = left.iter().map(|(partition, offset)| {
+        (partition, DeleteRecordsPartition::default().with_partition_index(partition.1).with_offset(*offset))
+    });
+    let request = |topics: ByTopic<DeleteRecordsPartition>| {
+        let topics = topics
+            .into_iter()
+            .map(|(name, asked)| DeleteRecordsTopic::default().with_name(name).with_partitions(asked));
+        DeleteRecordsRequest::default().with_topics(topics.collect()).with_timeout_ms(TIMEOUT_MS)
+    };
+    let requests =
+        leaders.split(items, &mut worst).into_iter().map(|(leader, topics)| (leader, request(topics)));
+    for (_, response) in client.call_each(requests.collect(), &mut worst).await {
+        for result in response.topics.iter().flat_map(|topic| &topic.partitions) {
+            let what = || format!("could not trim {topic}-{}", result.partition_index);
+            match Grant::topic(Operation::Delete, topic).check(what, result.error_code, None) {
+                Ok(()) => _ = left.remove(&(topic.to_owned(), result.partition_index)),
+                Err(error) => error.keep_in(&mut worst),
+            }
+        }
+    }
+    worst.map_or(Ok(()), Err)
+}

@@ -1,0 +1,242 @@
+//! `norn user`: the SCRAM credentials in the cluster's metadata. A password is never an argument, which other users could see.
+
+use std::io::{self, Read};
+use std::num::NonZeroU32;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use kafka_protocol::messages::alter_user_scram_credentials_request::{
+    ScramCredentialDeletion, ScramCredentialUpsertion,
+};
+use kafka_protocol::messages::describe_user_scram_credentials_request::UserName;
+use kafka_protocol::messages::{AlterUserScramCredentialsRequest, DescribeUserScramCredentialsRequest};
+use norn_core::acl::Operation;
+use norn_core::metadata::ScramMechanism;
+use norn_env::{crypto, files};
+use norn_protocol::ErrorCode;
+use serde_json::json;
+
+use crate::client::{scram, str_bytes, Client, ClientError, Grant};
+use crate::columns::{Columns, Format};
+use crate::failed::Failed;
+use crate::output::{printable, warn};
+use crate::target::Bootstrap;
+use crate::terminal;
+
+const SALT_BYTES: usize = 32;
+/// Longer input is some other file.
+const PASSWORD_BYTES_MAX: usize = 4096;
+
+const SET_HELP: &str = "\
+Without a flag for the password, the command asks for it on the terminal. The user can log in with PLAIN too.
+
+Examples:
+  norn user set alice
+  openssl rand -hex 16 | tee alice.password | norn user set alice --password-stdin";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum UserCommand {
+    /// Create a user, or change its password
+    #[command(visible_alias = "create", after_help = SET_HELP)]
+    Set(SetArgs),
+    /// List the users with their mechanisms
+    List {
+        #[command(flatten)]
+        format: Format,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+    /// Delete a user's credentials, and close its connections; its ACLs and quotas stay
+    Delete {
+        name: String,
+        /// Only the credential of this mechanism
+        #[arg(long, value_parser = mechanism)]
+        mechanism: Option<ScramMechanism>,
+        /// Succeed if the user does not exist
+        #[arg(long)]
+        if_exists: bool,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SetArgs {
+    name: String,
+    /// SCRAM-SHA-256 or SCRAM-SHA-512 [default: both]
+    #[arg(long, value_parser = mechanism)]
+    mechanism: Option<ScramMechanism>,
+    /// Rounds of the password's hash, from 4096 to 16384
+    #[arg(long, value_name = "N", default_value_t = 4096, value_parser = clap::value_parser!(u32).range(4096..=16384))]
+    iterations: u32,
+    /// Read the password from standard input
+    #[arg(long, conflicts_with = "password_file")]
+    password_stdin: bool,
+    /// Read the password from a file
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    #[command(flatten)]
+    at: Bootstrap,
+}
+
+/// A user's name, a mechanism, and its iterations.
+type Credential = (String, ScramMechanism, i32);
+
+pub(crate) async fn run(command: UserCommand) -> Result<String, Failed> {
+    match command {
+        UserCommand::Set(asked) => set(&asked).await,
+        UserCommand::List { format, at } => {
+            let mut columns = Columns::new(&["USER", "MECHANISM", "ITERATIONS"]);
+            for (user, mechanism, iterations) in
+                credentials(&mut at.connect().await?, None, Operation::Describe).await?
+            {
+                columns.values(json!([user, mechanism.name(), iterations]));
+            }
+            Ok(format.table(&columns))
+        }
+        UserCommand::Delete { name, mechanism, if_exists, at } => {
+            delete(&mut at.connect().await?, &name, mechanism, if_exists).await
+        }
+    }
+}
+
+async fn set(asked: &SetArgs) -> Result<String, Failed> {
+    let (mut client, name) = (asked.at.connect().await?, &asked.name);
+    let before = credentials(&mut client, Some(name), Operation::Alter).await?;
+    let password = password(asked).await?;
+    let rounds = NonZeroU32::new(asked.iterations).expect("the argument has a range");
+    let mechanisms = asked.mechanism.map_or(ScramMechanism::ALL.to_vec(), |only| vec![only]);
+    // A request may name a user only once.
+    for (done, mechanism) in mechanisms.iter().copied().enumerate() {
+        let mut salt = vec![0; SALT_BYTES];
+        crypto::fill_random(&mut salt);
+        let upsertion = ScramCredentialUpsertion::default()
+            .with_name(str_bytes(name))
+            .with_mechanism(mechanism.code())
+            .with_iterations(asked.iterations as i32)
+            .with_salted_password(scram::salted_password(mechanism, &password, &salt, rounds).into())
+            .with_salt(salt.into());
+        let request = AlterUserScramCredentialsRequest::default().with_upsertions(vec![upsertion]);
+        let output = if done == 0 {
+            String::new()
+        } else {
+            format!("set the password only for {}\n", listed(&mechanisms[..done]))
+        };
+        alter(&mut client, name, &request)
+            .await
+            .map_err(|error| Failed { output, error: error.to_string() })?;
+    }
+    for (_, other, _) in before.iter().filter(|(_, mechanism, _)| !mechanisms.contains(mechanism)) {
+        warn(&format!("the former password of {name} still works with {}", other.name()));
+    }
+    let verb = if before.is_empty() { "created" } else { "changed" };
+    Ok(format!("{verb} user {} ({})\n", printable(name), listed(&mechanisms)))
+}
+
+async fn delete(
+    client: &mut Client,
+    name: &str,
+    only: Option<ScramMechanism>,
+    if_exists: bool,
+) -> Result<String, Failed> {
+    let found = credentials(client, Some(name), Operation::Alter)
+        .await?
+        .into_iter()
+        .map(|(_, mechanism, _)| mechanism);
+    let mechanisms = Vec::from_iter(found.filter(|mechanism| only.is_none_or(|only| only == *mechanism)));
+    if mechanisms.is_empty() {
+        let lack =
+            only.map_or("does not exist".to_owned(), |only| format!("has no credential for {}", only.name()));
+        let text = format!("user {} {lack}", printable(name));
+        return if if_exists { Ok(text + "\n") } else { Err(Failed::because(text)) };
+    }
+    for mechanism in &mechanisms {
+        let deletion =
+            ScramCredentialDeletion::default().with_name(str_bytes(name)).with_mechanism(mechanism.code());
+        alter(client, name, &AlterUserScramCredentialsRequest::default().with_deletions(vec![deletion]))
+            .await?;
+    }
+    Ok(format!("deleted user {} ({})\n", printable(name), listed(&mechanisms)))
+}
+
+async fn alter(
+    client: &mut Client,
+    name: &str,
+    request: &AlterUserScramCredentialsRequest,
+) -> Result<(), ClientError> {
+    for result in client.call(request).await?.results {
+        let what = || format!("could not change user {name}");
+        Grant::cluster(Operation::Alter).check(what, result.error_code, result.error_message.as_deref())?;
+    }
+    Ok(())
+}
+
+/// The credentials of one user or of all, sorted. A denial names `operation`, which is what the caller is about to do.
+async fn credentials(
+    client: &mut Client,
+    user: Option<&str>,
+    operation: Operation,
+) -> Result<Vec<Credential>, ClientError> {
+    let users = user.map(|name| vec![UserName::default().with_name(str_bytes(name))]);
+    let response = client.call(&DescribeUserScramCredentialsRequest::default().with_users(users)).await?;
+    let (what, grant) = (|| "could not read the users".to_owned(), Grant::cluster(operation));
+    grant.check(what, response.error_code, response.error_message.as_deref())?;
+    let mut credentials = Vec::new();
+    for result in
+        response.results.iter().filter(|result| result.error_code != ErrorCode::ResourceNotFound.code())
+    {
+        grant.check(what, result.error_code, result.error_message.as_deref())?;
+        for info in &result.credential_infos {
+            let known = ScramMechanism::from_code(info.mechanism);
+            credentials.extend(known.map(|mechanism| (result.user.to_string(), mechanism, info.iterations)));
+        }
+    }
+    credentials.sort();
+    Ok(credentials)
+}
+
+async fn password(asked: &SetArgs) -> Result<Vec<u8>, Failed> {
+    let mut read = Vec::new();
+    if let Some(path) = &asked.password_file {
+        let content = files::read(path).await;
+        read.extend(
+            content
+                .map_err(|error| Failed::because(format!("could not read {}: {error}", path.display())))?,
+        );
+    } else if asked.password_stdin {
+        let input = io::stdin().take(2 * PASSWORD_BYTES_MAX as u64).read_to_end(&mut read);
+        input.map_err(|error| Failed::because(format!("could not read standard input: {error}")))?;
+    } else {
+        read = ask(&format!("Password for {}: ", printable(&asked.name)))?;
+        if ask("The same again: ")? != read {
+            return Err(Failed::because("the two passwords differ"));
+        }
+    }
+    let line = read.strip_suffix(b"\n").unwrap_or(&read);
+    let line = line.strip_suffix(b"\r").unwrap_or(line);
+    let is_line = std::str::from_utf8(line).is_ok_and(|text| !text.contains(['\n', '\0']));
+    match is_line && (1..=PASSWORD_BYTES_MAX).contains(&line.len()) {
+        true => Ok(line.to_vec()),
+        false => Err(Failed::because(format!(
+            "a password must be one line of UTF-8 with 1 to {PASSWORD_BYTES_MAX} bytes"
+        ))),
+    }
+}
+
+fn ask(prompt: &str) -> Result<Vec<u8>, Failed> {
+    terminal::ask_secret(prompt).map_err(|error| match error.kind() {
+        io::ErrorKind::Interrupted => Failed::because("no password was entered"),
+        _ => Failed::because(format!(
+            "could not ask for the password on a terminal: {error}; use --password-stdin or --password-file"
+        )),
+    })
+}
+
+fn listed(mechanisms: &[ScramMechanism]) -> String {
+    Vec::from_iter(mechanisms.iter().map(|mechanism| mechanism.name())).join(", ")
+}
+
+fn mechanism(text: &str) -> Result<ScramMechanism, String> {
+    let found = ScramMechanism::ALL.into_iter().find(|mechanism| mechanism.name().eq_ignore_ascii_case(text));
+    found.ok_or_else(|| "use SCRAM-SHA-256 or SCRAM-SHA-512".to_owned())
+}

@@ -1,0 +1,71 @@
+//! Properties of what the commands parse: their arguments and input, and the bytes of brokers and of other consumers.
+
+use norn::client::assignment::{
+    assigned_partitions, encode_assignment, encode_subscription, subscribed_topics,
+};
+use norn::client::scram::Scram;
+use norn::position::Position;
+use norn::record_json;
+use norn_core::metadata::ScramMechanism;
+
+/// The first byte selects the parser. No input makes one panic, and what it accepts reads back the same once it is written again.
+pub fn commands(input: &[u8]) {
+    let Some((parser, input)) = input.split_first() else { return };
+    match parser % 5 {
+        0 => match Position::parse(&String::from_utf8_lossy(input), 1_000_000) {
+            Some(Position::BeforeEnd(number) | Position::Offset(number) | Position::Time(number)) => {
+                assert!(number >= 0)
+            }
+            Some(Position::Start) | None => {}
+        },
+        1 => {
+            let Ok((_, record)) = record_json::parse(input, 0) else { return };
+            let mut line = Vec::new();
+            record_json::write(&mut line, "t", 3, &record);
+            assert_eq!(record_json::parse(&line, 1).ok(), Some((Some(3), record)));
+        }
+        2 => {
+            let topics = subscribed_topics(input);
+            assert_eq!(subscribed_topics(&encode_subscription(&topics)), topics);
+        }
+        3 => {
+            let mut partitions = assigned_partitions(input);
+            partitions.sort();
+            assert_eq!(assigned_partitions(&encode_assignment(&partitions)), partitions);
+        }
+        _ => {
+            let (scram, _) = Scram::begin(ScramMechanism::Sha256, "user", "nonce".to_owned());
+            if let Ok((proven, _)) = scram.prove(input, b"password") {
+                assert!(input.starts_with(b"r=nonce") && proven.verify(input).is_err());
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::commands;
+    use crate::nearly::nearly;
+
+    const VALID: &[&[u8]] = &[
+        b"\x002026-03-01T08:00:00.5+01:00",
+        b"\x0015m",
+        b"\x01{\"key\":\"k\",\"valueBase64\":\"/w==\",\"timestamp\":7,\"headers\":[{\"key\":\"h\"}]}",
+        b"\x02\0\0\0\0\0\x02\0\x01t\0\x02uv\xff\xff\xff\xff",
+        b"\x03\0\0\0\0\0\x01\0\x01t\0\0\0\x02\0\0\0\0\0\0\0\x05\xff\xff\xff\xff",
+        b"\x04r=nonce+more,s=c2FsdA==,i=4096",
+    ];
+
+    proptest! {
+        #[test]
+        fn any_bytes_are_parsed_or_rejected(
+            random in prop::collection::vec(any::<u8>(), 0..60),
+            nearly_right in nearly(prop::sample::select(VALID).prop_map(<[u8]>::to_vec)),
+        ) {
+            commands(&random);
+            commands(&nearly_right);
+        }
+    }
+}
