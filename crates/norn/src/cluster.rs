@@ -56,7 +56,7 @@ async fn read_adding(client: &mut Client) -> Result<Adding, ClientError> {
 impl Cluster {
     async fn read(client: &mut Client) -> Result<Cluster, ClientError> {
         let brokers = client.call(&troubles::request()).await?;
-        ClientError::check(
+        Grant::cluster(Operation::Describe).check(
             || "could not list the brokers".to_owned(),
             brokers.error_code,
             brokers.error_message.as_deref(),

@@ -106,26 +106,18 @@ async fn set(asked: &SetArgs) -> Result<String, Failed> {
     let password = password(asked).await?;
     let rounds = NonZeroU32::new(asked.iterations).expect("the argument has a range");
     let mechanisms = asked.mechanism.map_or(ScramMechanism::ALL.to_vec(), |only| vec![only]);
-    // A request may name a user only once.
-    for (done, mechanism) in mechanisms.iter().copied().enumerate() {
+    let upsertion = |mechanism: &ScramMechanism| {
         let mut salt = vec![0; SALT_BYTES];
         crypto::fill_random(&mut salt);
-        let upsertion = ScramCredentialUpsertion::default()
+        ScramCredentialUpsertion::default()
             .with_name(str_bytes(name))
             .with_mechanism(mechanism.code())
             .with_iterations(asked.iterations as i32)
-            .with_salted_password(scram::salted_password(mechanism, &password, &salt, rounds).into())
-            .with_salt(salt.into());
-        let request = AlterUserScramCredentialsRequest::default().with_upsertions(vec![upsertion]);
-        let output = if done == 0 {
-            String::new()
-        } else {
-            format!("set the password only for {}\n", listed(&mechanisms[..done]))
-        };
-        alter(&mut client, name, &request)
-            .await
-            .map_err(|error| Failed { output, error: error.to_string() })?;
-    }
+            .with_salted_password(scram::salted_password(*mechanism, &password, &salt, rounds).into())
+            .with_salt(salt.into())
+    };
+    let upsertions = Vec::from_iter(mechanisms.iter().map(upsertion));
+    alter(&mut client, name, &upsertions, AlterUserScramCredentialsRequest::with_upsertions).await?;
     for (_, other, _) in before.iter().filter(|(_, mechanism, _)| !mechanisms.contains(mechanism)) {
         warn(&format!("the former password of {name} still works with {}", other.name()));
     }
@@ -150,16 +142,32 @@ async fn delete(
         let text = format!("user {} {lack}", printable(name));
         return if if_exists { Ok(text + "\n") } else { Err(Failed::because(text)) };
     }
-    for mechanism in &mechanisms {
-        let deletion =
-            ScramCredentialDeletion::default().with_name(str_bytes(name)).with_mechanism(mechanism.code());
-        alter(client, name, &AlterUserScramCredentialsRequest::default().with_deletions(vec![deletion]))
-            .await?;
-    }
+    let deletion = ScramCredentialDeletion::default().with_name(str_bytes(name));
+    let deletions =
+        Vec::from_iter(mechanisms.iter().map(|mechanism| deletion.clone().with_mechanism(mechanism.code())));
+    alter(client, name, &deletions, AlterUserScramCredentialsRequest::with_deletions).await?;
     Ok(format!("deleted user {} ({})\n", printable(name), listed(&mechanisms)))
 }
 
-async fn alter(
+/// Makes the changes at once. Kafka takes only one change of a user in a request, and then gets one after the other.
+async fn alter<T: Clone>(
+    client: &mut Client,
+    name: &str,
+    changes: &[T],
+    with: fn(AlterUserScramCredentialsRequest, Vec<T>) -> AlterUserScramCredentialsRequest,
+) -> Result<(), ClientError> {
+    let request = |changes: &[T]| with(AlterUserScramCredentialsRequest::default(), changes.to_vec());
+    match send(client, name, &request(changes)).await {
+        Err(error) if error.code() == Some(ErrorCode::DuplicateResource) => {}
+        outcome => return outcome,
+    }
+    for change in changes.chunks(1) {
+        send(client, name, &request(change)).await?;
+    }
+    Ok(())
+}
+
+async fn send(
     client: &mut Client,
     name: &str,
     request: &AlterUserScramCredentialsRequest,

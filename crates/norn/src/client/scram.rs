@@ -5,8 +5,9 @@ use std::ops::RangeInclusive;
 
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
+use norn_broker::security::sasl::scram::hash as hash_of;
 use norn_core::metadata::ScramMechanism;
-use norn_env::crypto::{self, Hash};
+use norn_env::crypto;
 
 /// Fewer would make the password cheap to guess for a false broker, and more would keep the client busy for minutes.
 const ITERATIONS: RangeInclusive<u32> = 4096..=1 << 20;
@@ -32,13 +33,6 @@ pub fn salted_password(
     iterations: NonZeroU32,
 ) -> Vec<u8> {
     hash_of(mechanism).pbkdf2(password, salt, iterations)
-}
-
-fn hash_of(mechanism: ScramMechanism) -> Hash {
-    match mechanism {
-        ScramMechanism::Sha256 => Hash::Sha256,
-        ScramMechanism::Sha512 => Hash::Sha512,
-    }
 }
 
 /// A client that has sent its first message.
