@@ -156,7 +156,7 @@ class Operator:
 
 @pytest.mark.parametrize("form", ["short", pytest.param("long", marks=pytest.mark.full)])
 def test_a_running_cluster_is_secured_and_changes_its_authority_without_an_error_of_a_client(tmp_path, form):
-    pause, reload = (0.02, {"internal.ssl.reload.interval.ms": 50}) if form == "short" else (0, {})
+    pause, reload = (0.02, {"internal.ssl.reload.interval.ms": 200}) if form == "short" else (0, {})
     with three_voters(tmp_path, lambda _, node: node.settings.update(reload)) as nodes:
         operator = Operator(tmp_path / "keys", nodes)
         create_topics(bootstrap(nodes), "before", "after")

@@ -9,7 +9,7 @@ import subprocess
 import confluent_kafka
 import kafka
 import pytest
-from broker import Broker, get
+from broker import Broker, get, norn
 from certificates import RSA_KEY, Authority, openssl, write_private
 from cluster import free_port, wait_for
 from logins import PLAIN_MODULE, Login, jaas
@@ -236,6 +236,31 @@ def test_a_node_does_not_start_with_a_certificate_that_the_others_would_refuse(t
     store = node.security.ca.issue("node-1", **{"subject": "/CN=norn-node", **issue}).keystore
     log = failed_start(node)
     assert f"{store}: " in log and cause in log, log
+
+
+def test_a_join_and_a_recovery_dial_with_tls(tmp_path):
+    ca, server = Authority(tmp_path / "keys"), f"127.0.0.1:{free_port()}"
+
+    def new_node(node_id, subject, peer_address):
+        node = Broker(tmp_path / str(node_id), node__id=node_id, controller__quorum__bootstrap__servers=server,
+                      listener__security__protocol__map="PLAINTEXT:PLAINTEXT,CONTROLLER:SSL", ssl__truststore__location=ca.certificate,
+                      ssl__keystore__location=ca.issue(f"node-{node_id}", subject=subject).pkcs12("changeit"),
+                      ssl__keystore__password="changeit")
+        node.settings["listeners"] += f",CONTROLLER://{peer_address}"
+        return node
+
+    with new_node(1, "/CN=node", server):
+        second, stranger = new_node(2, "/CN=node", "127.0.0.1:0"), new_node(3, "/CN=client", "127.0.0.1:0")
+        with second:
+            assert second.stop(60) == 0
+        settings = [word for name, value in second.settings.items() for word in ("--set", f"{name}={value}")]
+        assert "node 1 of this cluster runs" in norn("metadata", "recover", *settings, timeout=60).stderr
+        stranger.launch()
+        try:
+            stranger.wait_for_log('subject "CN=node" is not that of a node')
+            assert not stranger.answers()
+        finally:
+            stranger.kill()
 
 
 def test_a_key_of_another_certificate_is_named(tmp_path):

@@ -32,9 +32,9 @@ pub enum TlsError {
 pub enum HandshakeError {
     #[error("the peer speaks plaintext, but this port needs TLS: set security.protocol to SSL or SASL_SSL")]
     PlaintextClient,
-    #[error("the peer does not answer with TLS: check that its listener is SSL or SASL_SSL")]
+    #[error("the peer does not answer with TLS: unless it is stopping, check that its listener is SSL or SASL_SSL")]
     PlaintextServer,
-    #[error("the peer closed the connection during the TLS handshake: it may not trust the certificate that it got")]
+    #[error("the peer closed the connection during the TLS handshake: it has timed out, or does not trust the certificate that it got")]
     Abandoned,
     #[error("{}", explain("the peer's", .0))]
     Protocol(Error),
