@@ -41,7 +41,7 @@ pub(super) async fn handle(
     let keys = if call.version >= 4 { request.coordinator_keys.clone() } else { vec![request.key.clone()] };
     let (denied, denial) = denied_keys(&call, request.key_type, &keys).await;
     // A client without any permission must not create the topic.
-    let topic = match !keys.is_empty() && keys.iter().all(|key| denied.contains(key)) {
+    let topic = match call.access.is_restricted() && keys.iter().all(|key| denied.contains(key)) {
         true => Err(denial.clone()),
         false => prepare_topic(&call, request.key_type, controller, creator).await,
     };
