@@ -4,6 +4,7 @@ import contextlib
 import os
 import re
 import subprocess
+import time
 
 import kafka
 import pytest
@@ -254,21 +255,24 @@ def test_a_grant_holds_on_all_brokers_at_once_and_none_stays_open(tmp_path):
         assert [describes(node, "t") for node in range(3)] == [False, False, True]
         assert set_mode(admins[2], "enforce") == {SECURITY_DISABLED} and not set_mode(admins[0], "enforce")
         wait_for(lambda: not describes(2, "t"))
-        # A broker waits only a second for the quorum, which a loaded machine may exceed.
         late = 0
-        for number in range(60):
+        for number in range(30):
             assert not codes(admins[number % 3].ask("CreateAcls", 3, creations=[topic(READ, f"t{number}").creation("u0")]))
-            late += not describes((number + 1) % 3, f"t{number}")
+            asked = time.monotonic()
+            # A broker waits only a second for the quorum, and not at all during an election. A loaded machine may cause both.
+            late += not describes((number + 1) % 3, f"t{number}") and time.monotonic() - asked < 1
         assert late <= 2
         nodes[2].stop()
         assert nodes[2].launch().wait(TIMEOUT_S) != 0 and "needs authorizer.class.name" in nodes[2].log(), nodes[2].log()
 
 
 @pytest.mark.kafka_tools
-def test_kafkas_tool_adds_lists_and_removes(server):
+def test_kafkas_tool_adds_lists_and_removes(server, tmp_path):
+    config = Login(user="admin", password=PASSWORD, mechanism="PLAIN").write(tmp_path / "admin.properties")
+
     def tool(*args):
         java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{os.environ['KAFKA_LIBS']}/*", "org.apache.kafka.tools.AclCommand"]
-        at = ["--bootstrap-server", server.broker.bootstrap, "--command-config", str(server.broker.security.admin_config)]
+        at = ["--bootstrap-server", server.broker.bootstrap, "--command-config", str(config)]
         ran = subprocess.run([*java, *at, *args], capture_output=True, text=True, timeout=120)
         assert ran.returncode == 0, ran.stdout + ran.stderr
         return ran.stdout

@@ -164,10 +164,24 @@ pub(super) fn any_record() -> impl Strategy<Value = Record> {
         1 => ids,
         4 => any_outcome(),
         3 => any_quota(),
+        4 => any_acl(),
         1 => Just(Record::NoOp),
         1 => header,
         1 => any::<u64>().prop_map(|records| Record::SnapshotFooter { records }),
     ]
+}
+
+fn any_acl() -> impl Strategy<Value = Record> {
+    use crate::acl::{Acl, Operation, PatternType, Permission, ResourceType};
+    let kinds = (prop::sample::select(PatternType::VALUES), prop::sample::select(Permission::VALUES));
+    ("[ab]", kinds, prop::bool::weighted(0.3)).prop_map(|(name, (pattern, permission), is_removed)| {
+        let (principal, host) = ("User:a".to_owned(), "*".to_owned());
+        let (resource_type, operation) = (ResourceType::Group, Operation::Read);
+        Record::Acl {
+            acl: Acl { principal, resource_type, pattern, name, host, operation, permission },
+            is_removed,
+        }
+    })
 }
 
 fn any_quota() -> impl Strategy<Value = Record> {
