@@ -8,6 +8,7 @@ import ssl
 import time
 import urllib.request
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -124,7 +125,8 @@ class SecuredCluster(Cluster):
 def print_settings(cluster: SecuredCluster) -> None:
     """Writes the admin's settings for both families of clients, and says how to use them."""
     security, bootstrap = cluster.security, {"bootstrap.servers": cluster.bootstrap}
-    java = security.admin.write(security.admin_config, bootstrap)
+    # The certificate is for the HTTP ports.
+    java = replace(security.admin, identity=security.admin_identity).write(security.admin_config, bootstrap)
     librdkafka = write_properties(security.directory / "admin.librdkafka", {**bootstrap, **security.admin.librdkafka()})
     print(f"The settings of the super user {ADMIN}, for Java clients, Kafka's tools and norn, are in {java}:")
     print("".join(f"  {line}\n" for line in java.read_text().replace(security.password, "...").splitlines()), end="")

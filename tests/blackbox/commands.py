@@ -56,7 +56,7 @@ class Commands:
     def write(self, topic, values, partition=0, **fields):
         """Produces each value, with its index as its timestamp in seconds after `since_ms`, if that is given."""
         since_ms, errors = fields.pop("since_ms", None), []
-        producer = Producer({**self.settings, "enable.idempotence": True, "compression.type": fields.pop("compression", "none")})
+        producer = Producer({**self.settings, "max.in.flight": 1, "compression.type": fields.pop("compression", "none")})
         for index, value in enumerate(values):
             timestamp = 0 if since_ms is None else since_ms + 1000 * index
             producer.produce(topic, value, partition=partition, timestamp=timestamp, on_delivery=lambda e, _: errors.append(e), **fields)

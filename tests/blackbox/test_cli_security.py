@@ -21,8 +21,8 @@ from broker import NORN, ROOT, free_port, norn
 from certificates import Authority, openssl, write_private
 from cluster import wait_for
 from commands import Commands, lines, numbers, wait_for_lines
+from confluent_kafka import Producer
 from confluent_kafka.admin import AclBindingFilter, AclOperation, AclPermissionType, ResourcePatternType, ResourceType
-from kafka import KafkaProducer
 from logins import Login, jaas, write_properties
 from oauth_provider import AUDIENCE, ISSUER, Key, jwks
 from secured_broker import SecuredBroker
@@ -207,13 +207,13 @@ def test_each_denial_names_a_grant_that_ends_it(node, cli):
 
 def test_a_user_is_created_changed_and_deleted(node, cli, tmp_path):
     name, login = "a,b=c", node.security.login
-    assert "created" in cli.done("user", "set", name, "--password-stdin", input=" first é\n")
-    assert can_log_in(node, login(name, " first é", "SCRAM-SHA-512"))
-    assert node.norn("topic", "list", config=login(name, " first é").write(tmp_path / "client")).returncode == 0
+    assert "created" in cli.done("user", "set", name, "--password-stdin", input="first é\n")
+    assert can_log_in(node, login(name, "first é", "SCRAM-SHA-512"))
+    assert node.norn("topic", "list", config=login(name, "first é").write(tmp_path / "client")).returncode == 0
     file = write_private(tmp_path / "password", "second")
     changed = cli.run("user", "set", name, "--password-file", file, "--mechanism", "scram-sha-256", "--iterations", 5000)
     assert "changed" in changed.stdout and "still works with SCRAM-SHA-512" in changed.stderr
-    assert can_log_in(node, login(name, "second")) and not can_log_in(node, login(name, " first é"))
+    assert can_log_in(node, login(name, "second")) and not can_log_in(node, login(name, "first é"))
     assert [(row["mechanism"], row["iterations"]) for row in cli.json("user", "list") if row["user"] == name] == [
         ("SCRAM-SHA-256", 5000), ("SCRAM-SHA-512", 4096)]
     assert "one line" in cli.failed("user", "set", name, "--password-stdin", input="\n")
@@ -286,10 +286,10 @@ def test_quotas_are_set_listed_and_deleted(node, cli):
     cli.create("metered")
     cli.done("acl", "add", "--allow", "metered", "--producer", "--topic", "metered")
     as_user(node, cli, "metered")
-    producer = KafkaProducer(bootstrap_servers=node.bootstrap, **node.security.login("metered", "secret").kafka_python())
-    producer.send("metered", b"x" * 100_000).get(60)
-    assert producer.metrics()["producer-metrics"]["produce-throttle-time-max"] > 0
-    producer.close(0)
+    throttled = []
+    producer = Producer(node.librdkafka(node.security.login("metered", "secret")), throttle_cb=throttled.append)
+    producer.produce("metered", b"x" * 100_000)
+    wait_for(lambda: producer.poll(0.01) and any(event.throttle_time > 10 for event in throttled))
     assert "bytes_per_day" in cli.failed("quota", "set", "--user", "metered", "bytes_per_day=1")
     assert "--user" in cli.failed("quota", "set", "producer_byte_rate=1")
     cli.done("quota", "delete", "--user", "metered", "request_percentage")

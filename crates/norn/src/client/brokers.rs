@@ -108,7 +108,14 @@ impl Client {
                     connections.insert(id, connection);
                     responses.push((id, response));
                 }
-                Err(error) => error.keep_in(worst),
+                Err(error) => {
+                    // Else the request for the new leader would wait for the same broker.
+                    if matches!(&error, ClientError::Silent { address, .. } if address == self.first.address())
+                    {
+                        self.first.abandon();
+                    }
+                    error.keep_in(worst);
+                }
             }
         }
         responses

@@ -55,6 +55,11 @@ impl Connection {
         self.channel.is_broken
     }
 
+    /// Makes the connection count as broken.
+    pub(super) fn abandon(&mut self) {
+        self.channel.is_broken = true;
+    }
+
     /// The version in which requests of type `R` are sent.
     pub fn version_of<R: Request>(&self) -> Result<i16, ClientError> {
         self.channel.version_of::<R>()
@@ -92,7 +97,7 @@ impl Connection {
             clock::sleep_until(until).await;
         }
         if self.renew_at.is_some_and(|at| at <= clock::now()) {
-            self.channel.is_broken = true;
+            self.abandon();
             *self = Connection::open(&self.channel.address, &self.settings).await?;
         }
         Ok(())
@@ -103,6 +108,7 @@ impl Connection {
 async fn log_in(channel: &mut Channel, login: &Login) -> Result<Option<Instant>, ClientError> {
     let address = channel.address.clone();
     let failed = |error: LoginError| ClientError::Login { address: address.clone(), source: Box::new(error) };
+    channel.version_of::<SaslHandshakeRequest>().map_err(|_| failed(LoginError::NoSasl))?;
     let mechanism = login.mechanism();
     let request = SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str(mechanism));
     let response = channel.call(&request, RESPONSE_TIMEOUT).await?;

@@ -84,7 +84,8 @@ impl SegmentScan<'_> {
 
     /// The position and the offset of the next valid batch after a corrupt one, or else those at which the durable records end.
     async fn resync(&mut self, corrupt_at: u64, lost: Offset) -> io::Result<(u64, Offset)> {
-        let mut position = corrupt_at;
+        // No CRC covers a base offset, so the corrupt batch itself may look like a later one.
+        let mut position = corrupt_at + 1;
         while position + HEADER_LEN as u64 <= self.content.len {
             let bytes = self.content.at(position, HEADER_LEN).await?;
             let Some((at, header)) = next_resync_point(&bytes, 0, lost, self.bound) else {
