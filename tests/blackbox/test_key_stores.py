@@ -67,7 +67,7 @@ class Stores:
         }
 
     def of_keytool(self):
-        """By the steps in Kafka's manual. Java writes a key on an elliptic curve without its public part."""
+        """By the steps in Kafka's manual. Java writes a key on an elliptic curve without its public part, and keeps its password."""
         jks, p12, trust_jks, trust_p12 = (self.directory / name for name in ("keys.jks", "keys.p12", "trust.jks", "trust.p12"))
         store = ("-keystore", jks, "-storetype", "JKS", "-storepass", STORE_PASSWORD, "-keypass", KEY_PASSWORD)
         authority = ("-importcert", "-noprompt", "-alias", "CARoot", "-file", self.ca.certificate)
@@ -77,13 +77,13 @@ class Stores:
         keytool(*authority, *store)
         keytool("-importcert", *store, "-alias", "node", given=signed)
         keytool("-importkeystore", "-srckeystore", jks, "-srcstorepass", STORE_PASSWORD, "-srcalias", "node", "-srckeypass", KEY_PASSWORD,
-                "-destkeystore", p12, "-deststoretype", "PKCS12", "-deststorepass", STORE_PASSWORD, "-destkeypass", STORE_PASSWORD)
+                "-destkeystore", p12, "-deststoretype", "PKCS12", "-deststorepass", STORE_PASSWORD)
         for path, kind in ((trust_jks, "JKS"), (trust_p12, "PKCS12")):
             keytool(*authority, "-keystore", path, "-storetype", kind, "-storepass", STORE_PASSWORD)
         return {
             "jks": {"ssl.keystore.location": jks, "ssl.keystore.password": STORE_PASSWORD, "ssl.key.password": KEY_PASSWORD,
                     "ssl.truststore.location": trust_jks},
-            "java": {"ssl.keystore.location": p12, "ssl.keystore.password": STORE_PASSWORD,
+            "java": {"ssl.keystore.location": p12, "ssl.keystore.password": STORE_PASSWORD, "ssl.key.password": KEY_PASSWORD,
                      "ssl.truststore.location": trust_p12, "ssl.truststore.password": STORE_PASSWORD},
         }
 
@@ -120,6 +120,7 @@ def test_each_kind_of_store_serves_a_listener_with_client_certificates(stores, t
     ("legacy", {"ssl.keystore.password": ""}, "needs a password"),
     ("jks", {"ssl.keystore.password": "Wr0ng-secret"}, "wrong password for the store"),
     ("jks", {"ssl.key.password": "Wr0ng-secret"}, "wrong password for its key"),
+    ("java", {"ssl.key.password": "Wr0ng-secret"}, "wrong password for its key"),
     ("aes", {"ssl.key.password": "Wr0ng-secret"}, "wrong password for its key"),
     ("pbe", {"ssl.key.password": "Wr0ng-secret"}, "wrong password for its key"),
     ("aes", {"ssl.key.password": ""}, "set ssl.key.password"),
@@ -177,7 +178,7 @@ def test_providers_supply_secrets_that_nothing_shows(tmp_path):
 
 
 def test_a_key_whose_lines_are_not_continued_is_not_printed(stores, tmp_path):
-    key = stores.rsa.key.read_text()
+    key = stores.ec.key.read_text()
     ended = norn("serve", "--config", stores.file("server.properties", f"log.dirs={tmp_path}\nssl.keystore.key={key}"))
     assert ended.returncode == 2 and "server.properties:3: this line follows ssl.keystore.key" in ended.stderr
     assert not [line for line in key.splitlines()[1:-2] if line[:20] in ended.stderr]

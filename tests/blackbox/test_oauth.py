@@ -94,8 +94,8 @@ def test_each_client_logs_in_with_a_token(tmp_path, provider, keys):
             "sasl.jaas.config": jaas(MODULE, {}), "sasl.oauthbearer.token.endpoint.url": url,
             "sasl.login.callback.handler.class": f"{PACKAGE}.OAuthBearerLoginCallbackHandler"})
         java = ["java", "-Xmx256m", f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={url}", "-cp", f"{JAVA_JAR}:{JAVA_JAR.parent}/libs/*"]
-        sent = subprocess.run([*java, "norn.SendOne", config, "tokens"], capture_output=True, text=True, timeout=180)
-        assert sent.stdout == "offset 2\n", sent.stderr
+        sent = subprocess.run([*java, "norn.Logins", "tokens", config], capture_output=True, text=True, timeout=180)
+        assert sent.stdout == "java.properties ok\n", sent.stderr
         assert not [token for token in tokens.values() if token.rsplit(".")[-1] in node.log()]
 
 

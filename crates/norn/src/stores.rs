@@ -4,8 +4,8 @@ use norn_broker::security::keys::{Cause, Decoders, Entries, Platform};
 use norn_env::tls::{CertificateDer, PrivateKeyDer};
 use p12_keystore::error::Error;
 use p12_keystore::{Pkcs12Archive, PrivateKeyBag};
-use pkcs8::der::asn1::{Any, ObjectIdentifier};
-use pkcs8::der::{self, Encode, Tag, TagNumber};
+use pkcs8::der::asn1::{Any, AnyRef, ObjectIdentifier};
+use pkcs8::der::{self, Decode, Encode, Tag, TagNumber};
 
 /// What this program adds to a broker or a client.
 pub const PLATFORM: Platform = Platform::new(&DECODERS);
@@ -18,15 +18,16 @@ const PKCS12_VERSION: u8 = 3;
 
 const REWRITE_STORE: &str = "openssl pkcs12 -legacy -in FILE -out NEW.pem";
 
-fn pkcs12(content: &[u8], password: Option<&str>) -> Result<Entries, Cause> {
+fn pkcs12(content: &[u8], password: &str, key_password: &str) -> Result<Entries, Cause> {
     let unsupported = |what| Cause::Unsupported { what, command: REWRITE_STORE };
-    let archive = Pkcs12Archive::from_pkcs12(content, password.unwrap_or_default());
+    let archive = match Pkcs12Archive::from_pkcs12(content, password) {
+        Err(error) if is_decryption_failure(&error) => by_parts(content, password, key_password),
+        decoded => decoded,
+    };
     let Pkcs12Archive { keys, mut certs, .. } = archive.map_err(|error| match error {
-        _ if password.is_none() && is_wrong_password(&error) => Cause::NoPassword,
+        Error::MacError(_) if password.is_empty() => Cause::NoPassword,
         Error::MacError(_) => Cause::WrongPassword,
-        _ if is_wrong_password(&error) => {
-            unsupported("a PKCS12 store with a wrong password for one of its parts")
-        }
+        _ if is_decryption_failure(&error) => Cause::WrongKeyPassword,
         // The length of BER, which ends with a marker.
         Error::DerError(_) if content.get(1) == Some(&0x80) => unsupported("PKCS12 in BER"),
         Error::DerError(_) | Error::X509Error(_) => Cause::Corrupt("it is not valid PKCS12"),
@@ -49,9 +50,10 @@ fn pkcs12(content: &[u8], password: Option<&str>) -> Result<Entries, Cause> {
 /// PBE-SHA1-3DES, with which keys for Kafka on older JDKs are encrypted.
 fn encrypted_key(info: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, Cause> {
     let corrupt = || Cause::Corrupt("its key is malformed");
-    match Pkcs12Archive::from_pkcs12(&store_of(info).map_err(|_| corrupt())?, password) {
+    let store = typed(SHROUDED_KEY_BAG, info.to_vec()).and_then(list_as_data).and_then(store_of);
+    match Pkcs12Archive::from_pkcs12(&store.map_err(|_| corrupt())?, password) {
         Ok(archive) => archive.keys.first().map(private_key).ok_or_else(corrupt),
-        Err(error) if is_wrong_password(&error) => Err(Cause::WrongKeyPassword),
+        Err(error) if is_decryption_failure(&error) => Err(Cause::WrongKeyPassword),
         Err(_) => Err(Cause::Unsupported {
             what: "the encryption of this key",
             command: "openssl pkcs8 -topk8 -provider legacy -provider default -in FILE -out NEW.key",
@@ -59,20 +61,46 @@ fn encrypted_key(info: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, 
     }
 }
 
-/// A PKCS12 store (RFC 7292) without a MAC, which has this `EncryptedPrivateKeyInfo`.
-fn store_of(info: &[u8]) -> der::Result<Vec<u8>> {
-    let wrap = |tag: Tag, content: Vec<u8>| Any::new(tag, content)?.to_der();
-    let typed = |kind: ObjectIdentifier, content: Vec<u8>| {
-        let explicit = wrap(Tag::ContextSpecific { constructed: true, number: TagNumber(0) }, content)?;
-        wrap(Tag::Sequence, [kind.to_der()?, explicit].concat())
-    };
-    let list_as_data = |only: Vec<u8>| typed(DATA, wrap(Tag::OctetString, wrap(Tag::Sequence, only)?)?);
-    let safes = list_as_data(list_as_data(typed(SHROUDED_KEY_BAG, info.to_vec())?)?)?;
-    wrap(Tag::Sequence, [PKCS12_VERSION.to_der()?, safes].concat())
+/// Decodes each part of a store, whose MAC has been checked, with either password. A key keeps its own password when `keytool`
+/// converts JKS to PKCS12.
+fn by_parts(content: &[u8], password: &str, key_password: &str) -> Result<Pkcs12Archive, Error> {
+    let data = second_field(second_field(AnyRef::from_der(content)?)?)?;
+    let mut all = Pkcs12Archive::default();
+    for part in Vec::<AnyRef<'_>>::from_der(AnyRef::from_der(data.value())?.value())? {
+        let store = store_of(part.to_der()?)?;
+        let decode = |password| Pkcs12Archive::from_pkcs12(&store, password);
+        let Pkcs12Archive { keys, certs, .. } = decode(password).or_else(|_| decode(key_password))?;
+        all.keys.extend(keys);
+        all.certs.extend(certs);
+    }
+    Ok(all)
 }
 
-fn is_wrong_password(error: &Error) -> bool {
-    matches!(error, Error::MacError(_) | Error::Pkcs5Error(_) | Error::UnpadError | Error::InvalidPrivateKey)
+fn second_field(sequence: AnyRef<'_>) -> Result<AnyRef<'_>, Error> {
+    sequence.decode_as::<Vec<AnyRef<'_>>>()?.get(1).copied().ok_or(Error::InvalidData)
+}
+
+/// A PKCS12 store (RFC 7292) without a MAC, and with one part.
+fn store_of(part: Vec<u8>) -> der::Result<Vec<u8>> {
+    wrap(Tag::Sequence, [PKCS12_VERSION.to_der()?, list_as_data(part)?].concat())
+}
+
+/// A `ContentInfo` without encryption, which has a list of one element.
+fn list_as_data(only: Vec<u8>) -> der::Result<Vec<u8>> {
+    typed(DATA, wrap(Tag::OctetString, wrap(Tag::Sequence, only)?)?)
+}
+
+fn typed(kind: ObjectIdentifier, content: Vec<u8>) -> der::Result<Vec<u8>> {
+    let explicit = wrap(Tag::ContextSpecific { constructed: true, number: TagNumber(0) }, content)?;
+    wrap(Tag::Sequence, [kind.to_der()?, explicit].concat())
+}
+
+fn wrap(tag: Tag, content: Vec<u8>) -> der::Result<Vec<u8>> {
+    Any::new(tag, content)?.to_der()
+}
+
+fn is_decryption_failure(error: &Error) -> bool {
+    matches!(error, Error::Pkcs5Error(_) | Error::UnpadError | Error::InvalidPrivateKey)
 }
 
 fn private_key(bag: &PrivateKeyBag) -> PrivateKeyDer<'static> {

@@ -32,7 +32,7 @@ pub enum Cause {
     WrongPassword,
     #[error("its key is encrypted: set ssl.key.password")]
     NoKeyPassword,
-    #[error("wrong password for its key: check ssl.key.password")]
+    #[error("wrong password for its key: check ssl.key.password, which defaults to that of the store")]
     WrongKeyPassword,
     #[error("it has no private key; a key store needs a key and its certificate")]
     NoKey,

@@ -42,7 +42,12 @@ pub(super) fn entries(
         let command = "keytool -importkeystore -srckeystore FILE -destkeystore NEW.p12 -deststoretype PKCS12";
         Err(Cause::Unsupported { what: "JCEKS", command })
     } else if is_pkcs12(content) {
-        (platform.decoders("PKCS12")?.pkcs12)(content, password)
+        let key_password = match purpose {
+            Purpose::Trust => None,
+            Purpose::Key { key_password } => key_password,
+        };
+        let decode = platform.decoders("PKCS12")?.pkcs12;
+        decode(content, password.unwrap_or_default(), key_password.unwrap_or_default())
     } else if let Some(text) = pem::text_of(content) {
         let pem::Sections { certificates, keys, .. } = pem::sections(&text)?;
         let keys = match purpose {

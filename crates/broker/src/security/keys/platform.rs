@@ -10,8 +10,8 @@ use super::error::Cause;
 
 /// The functions of a [`Platform`]. Each may block for some time.
 pub struct Decoders {
-    /// Decodes a PKCS12 file with its password.
-    pub pkcs12: fn(&[u8], Option<&str>) -> Result<Entries, Cause>,
+    /// Decodes a PKCS12 file with the passwords of the store and of its key. One that is not set is empty.
+    pub pkcs12: fn(&[u8], &str, &str) -> Result<Entries, Cause>,
     /// Decrypts an `EncryptedPrivateKeyInfo` of PKCS8 with its password.
     pub encrypted_key: fn(&[u8], &str) -> Result<PrivateKeyDer<'static>, Cause>,
     pub system_roots: fn() -> Vec<CertificateDer<'static>>,
