@@ -82,6 +82,8 @@ impl Format {
 
 /// The settings in a configuration file. `path` is only used for error messages and to detect the format.
 pub fn from_file(path: &str, content: &[u8]) -> Result<Vec<Layer>, SettingsError> {
+    // Editors on Windows begin a file with a byte order mark.
+    let content = content.strip_prefix("\u{feff}".as_bytes()).unwrap_or(content);
     let parsed = match std::str::from_utf8(content) {
         Ok(text) => match Format::of(path, text) {
             Format::Properties => properties::parse(text),

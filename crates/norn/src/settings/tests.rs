@@ -91,6 +91,11 @@ fn the_error_for_malformed_toml_contains_the_line() {
 }
 
 #[test]
+fn a_byte_order_mark_is_no_part_of_the_first_name() {
+    assert_eq!(from_file("a.properties", "\u{feff}a=1".as_bytes()).expect("valid")[0].key, "a");
+}
+
+#[test]
 fn the_format_is_detected_by_extension_or_content() {
     assert_eq!(Format::of("a.toml", "a=1"), Format::Toml);
     assert_eq!(Format::of("a.properties", "a=\"1\""), Format::Properties);
