@@ -144,7 +144,8 @@ def test_each_listing_has_json(cli):
 
 def test_a_shell_completes_commands_and_flags():
     def completed(*words):
-        script = f'COMP_WORDS=(norn {" ".join(words)}); COMP_CWORD={len(words)}; _norn norn {words[-1]} {words[-2]}; echo "${{COMPREPLY[@]}}"'
+        script = f'COMP_WORDS=(norn {" ".join(words)}); COMP_CWORD={len(words)}\n'
+        script += f'_norn norn {words[-1]} {words[-2]}; echo "${{COMPREPLY[@]}}"'
         return subprocess.run("bash", input=norn("completions", "bash").stdout + script, capture_output=True, text=True, timeout=60).stdout
 
     assert completed("topic", "prod") == "produce\n"

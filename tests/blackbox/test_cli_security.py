@@ -83,7 +83,8 @@ def can_log_in(node, login):
 def stored_acls(cli, principal):
     asked = AclBindingFilter(ResourceType.ANY, None, ResourcePatternType.ANY, principal, None, AclOperation.ANY, AclPermissionType.ANY)
     acls = cli.admin.describe_acls(asked).result(60)
-    return sorted(f"{a.permission_type.name} {a.operation.name} {a.restype.name} {a.resource_pattern_type.name} {a.name} {a.host}" for a in acls)
+    return sorted(f"{a.permission_type.name} {a.operation.name} {a.restype.name} {a.resource_pattern_type.name} {a.name} {a.host}"
+                  for a in acls)
 
 
 def test_each_mechanism_and_store_works_with_the_names_of_java_and_librdkafka(node, attempt, tmp_path):
@@ -223,7 +224,8 @@ def test_a_user_is_created_changed_and_deleted(node, cli, tmp_path):
     cli.done("user", "delete", name, "--if-exists")
 
 
-@pytest.mark.parametrize(("typed", "outcome"), [([b"typed\n"] * 2, "created"), ([b"typed\n", b"other\n"], "differ"), ([b"\x03"], "entered")])
+@pytest.mark.parametrize(("typed", "outcome"),
+                         [([b"typed\n"] * 2, "created"), ([b"typed\n", b"other\n"], "differ"), ([b"\x03"], "entered")])
 def test_a_password_is_asked_for_without_an_echo(node, cli, typed, outcome):
     ours, theirs = pty.openpty()
     command = ["setsid", "--wait", "--ctty", NORN, "user", "set", "typist", *cli.flags]
@@ -280,7 +282,8 @@ def test_quotas_are_set_listed_and_deleted(node, cli):
     cli.done("quota", "set", "--user", "metered", "producer_byte_rate=2000", "request_percentage=12.5")
     cli.done("quota", "set", "--user", "metered", "--default-client-id", "consumer_byte_rate=3000")
     cli.done("quota", "set", "--ip", "10.0.0.7", "connection_creation_rate=5")
-    assert [tuple(row[field] for field in ("user", "clientId", "quota", "rate")) for row in cli.json("quota", "list", "--user", "metered")] == [
+    listed = cli.json("quota", "list", "--user", "metered")
+    assert [tuple(row[field] for field in ("user", "clientId", "quota", "rate")) for row in listed] == [
         ("metered", "<default>", "consumer_byte_rate", 3000), ("metered", None, "producer_byte_rate", 2000),
         ("metered", None, "request_percentage", 12.5)]
     cli.create("metered")

@@ -30,7 +30,8 @@ pub enum ClientError {
     NotAdmitted { address: String, advice: &'static str },
     #[error("{path}: {source}")]
     Settings { path: String, source: Box<ClientSettingsError> },
-    #[error("TLS with {address} failed: {source}. In --command-config, ssl.truststore.location names the trusted authorities, and ssl.keystore.location this client's key")]
+    #[error("TLS with {address} failed: {source}. In --command-config, ssl.truststore.location names the trusted authorities, and \
+         ssl.keystore.location this client's key")]
     Tls { address: String, source: io::Error },
     #[error("could not log in at {address}: {source}")]
     Login { address: String, source: Box<LoginError> },

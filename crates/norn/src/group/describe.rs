@@ -105,7 +105,13 @@ async fn describe_one(
         printable(assignor.unwrap_or("-")),
         table(rows(), &idle_members(group, &owners)),
     );
-    let member = |member: &DescribedGroupMember| json!({ "member": member.member_id.as_str(), "host": member.client_host.as_str(), "client": member.client_id.as_str() });
+    let member = |member: &DescribedGroupMember| {
+        json!({
+            "member": member.member_id.as_str(),
+            "host": member.client_host.as_str(),
+            "client": member.client_id.as_str(),
+        })
+    };
     let json = json!({
         "group": name,
         "state": state,

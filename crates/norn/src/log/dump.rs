@@ -133,7 +133,8 @@ fn describe(file: &str, position: u64, Batch { header, bytes }: &Batch, as_json:
         let line = json!({
             "baseOffset": first, "lastOffset": last, "records": records, "kind": kind, "leaderEpoch": epoch,
             "producerId": header.producer_id, "producerEpoch": header.producer_epoch, "baseSequence": header.base_sequence,
-            "maxTimestamp": header.max_timestamp, "compression": compression, "bytes": bytes.len(), "segment": segment, "position": position,
+            "maxTimestamp": header.max_timestamp, "compression": compression, "bytes": bytes.len(),
+            "segment": segment, "position": position,
         });
         return format!("{line}\n");
     }

@@ -82,7 +82,15 @@ pub(super) fn nodes_json(answer: &Answer) -> Value {
 }
 
 pub(super) fn moves_json(moves: &[MoveStatus]) -> Value {
-    let one = |it: &MoveStatus| json!({ "topic": it.topic, "partition": it.partition, "from": it.from, "to": it.to, "bytesLeft": it.bytes_left });
+    let one = |it: &MoveStatus| {
+        json!({
+            "topic": it.topic,
+            "partition": it.partition,
+            "from": it.from,
+            "to": it.to,
+            "bytesLeft": it.bytes_left,
+        })
+    };
     moves.iter().map(one).collect()
 }
 

@@ -24,7 +24,14 @@ pub async fn list(client: &mut Client, internal: bool, format: Format) -> Result
     let mut topics = client.metadata(&request).await?.topics;
     topics.retain(|topic| internal || !topic.is_internal);
     topics.sort_by(|a, b| a.name.cmp(&b.name));
-    let summary = |topic: &MetadataResponseTopic| json!({ "name": name(topic), "partitions": topic.partitions.len(), "replicationFactor": replicas(topic), "internal": topic.is_internal });
+    let summary = |topic: &MetadataResponseTopic| {
+        json!({
+            "name": name(topic),
+            "partitions": topic.partitions.len(),
+            "replicationFactor": replicas(topic),
+            "internal": topic.is_internal,
+        })
+    };
     Ok(format.either(
         || topics.iter().map(summary).collect(),
         || topics.iter().map(|topic| name(topic).to_owned() + "\n").collect(),
