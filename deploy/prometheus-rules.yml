@@ -160,13 +160,6 @@ groups:
         annotations:
           summary: "{{ $value }} replicas on {{ $labels.instance }} cannot be compacted."
           manual: docs/operating/compaction.md
-      - alert: NornTombstonesStay
-        expr: norn_cleaner_awaited_replicas{job=~"norn.*"} > 0
-        for: 1d
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $value }} partitions led by {{ $labels.instance }} keep their tombstones until a replica is compacted."
-          manual: docs/operating/compaction.md
   - name: norn-clients
     rules:
       - alert: NornProduceSlow

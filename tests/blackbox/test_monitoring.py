@@ -71,7 +71,7 @@ def test_each_metric_and_label_of_the_dashboard_and_the_rules_exists(tmp_path):
     with SecuredBroker(tmp_path, **with_tokens(tmp_path)) as broker:
         wait_for(lambda: series(get(f"127.0.0.1:{broker.http}", "/metrics")[1], "norn_jwks_failing"))
         _, page = get(f"127.0.0.1:{broker.http}", "/metrics")
-    labels: dict[str, set[str]] = {"up": set()}
+    labels = {"up": {"job", "instance"}}
     for name, text in re.findall(r"^(\w+)(\S*)", page, re.MULTILINE):
         labels.setdefault(name, set()).update(re.findall(r'[{,](\w+)="', text))
     for query in queries():
