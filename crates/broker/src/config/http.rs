@@ -69,6 +69,7 @@ mod tests {
     #[test]
     fn the_port_uses_only_its_own_stores() {
         let listeners = [
+            ("listeners", "SSL://127.0.0.1:9093"),
             ("ssl.keystore.location", "/k"),
             ("ssl.truststore.location", "/t"),
             ("ssl.client.auth", "required"),
