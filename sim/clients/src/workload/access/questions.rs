@@ -13,7 +13,7 @@ use kafka_protocol::protocol::StrBytes;
 use kafka_protocol::ResponseError;
 use uuid::Uuid;
 
-use crate::check::{Content, Operation, Resource};
+use crate::check::{Content, Event, History, Operation, Resource, TopicPartition};
 use crate::client::{
     encode_batch, produce_request, topic_name, BatchSpec, Cluster, Connection, FetchFrom, FetchLimits,
     Fetcher, ProduceAnswer,
@@ -104,16 +104,7 @@ impl Ask {
     ) -> Option<i16> {
         let text = StrBytes::from_static_str(name);
         Some(match self {
-            Self::Produce => {
-                let batch = encode_batch(&BatchSpec::single(Content {
-                    client: cluster.client(),
-                    stream: 0,
-                    counter: 0,
-                }));
-                let request =
-                    |version| produce_request(version, -1, TIMEOUT_MS, (name, id), vec![(0, batch)]);
-                ProduceAnswer::all(&cluster.call(to, 3, request).await.ok()?.0).first()?.error
-            }
+            Self::Produce => produce(cluster, to, name, id).await?,
             Self::Fetch(replica) => {
                 let (response, _) =
                     cluster.call(to, 4, |version| fetch(version, name, id, replica)).await.ok()?;
@@ -153,6 +144,25 @@ impl Ask {
             }
         })
     }
+}
+
+/// A record that was denied must never be read.
+async fn produce(cluster: &mut Cluster, to: &Connection, topic: &str, id: Uuid) -> Option<i16> {
+    let first = unique_content(cluster.client(), cluster.history());
+    let batch = encode_batch(&BatchSpec::single(first));
+    let request = |version| produce_request(version, -1, TIMEOUT_MS, (topic, id), vec![(0, batch)]);
+    let (response, span) = cluster.call(to, 3, request).await.ok()?;
+    let error = ProduceAnswer::all(&response).first()?.error;
+    if error == TOPIC_AUTHORIZATION_FAILED {
+        let tp = TopicPartition::new(&topic.into(), 0);
+        cluster.history().record(Event::Rejected { tp, first, count: 1, error, at: span.done });
+    }
+    Some(error)
+}
+
+/// A record in a stream of its own, since the next may overtake it on another connection.
+pub fn unique_content(client: u32, history: &History) -> Content {
+    Content { client, stream: history.next_id() as u32, counter: 0 }
 }
 
 fn fetch(version: i16, topic: &str, topic_id: Uuid, replica: i32) -> FetchRequest {

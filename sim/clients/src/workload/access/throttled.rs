@@ -9,8 +9,9 @@ use kafka_protocol::messages::FetchRequest;
 use uuid::Uuid;
 
 use super::changes;
+use super::questions::unique_content;
 use super::realm::{Realm, THROTTLED_USER};
-use crate::check::{AccessEvent, Content, History, Quota, Rule, Span};
+use crate::check::{AccessEvent, History, Quota, Rule, Span};
 use crate::client::sasl::{Framing, Mechanism};
 use crate::client::{
     decode_batches, encode_batch, produce_request, BatchSpec, Cluster, Connection, FetchFrom, FetchLimits,
@@ -111,7 +112,7 @@ impl<'a> Meter<'a> {
     async fn produce(mut self, actor: &Actor, id: Uuid, padding: usize) -> Option<Range<i64>> {
         let mut written: Option<Range<i64>> = None;
         while self.goes_on(actor) {
-            let record = BatchSpec::single(Content { client: self.cluster.client(), stream: 0, counter: 0 });
+            let record = BatchSpec::single(unique_content(self.cluster.client(), &self.realm.history));
             let batch = encode_batch(&BatchSpec { padding, ..record });
             let request =
                 |version| produce_request(version, -1, TIMEOUT_MS, (TOPIC, id), vec![(0, batch.clone())]);
