@@ -138,8 +138,9 @@ def test_the_mutation_rate_holds_for_the_whole_cluster_and_outlasts_its_controll
         limit(cluster.bootstrap, "maker", "controller_mutation_rate=0.0001")
         for node in cluster.nodes:
             assert "maker" in succeeds(norn("quota", "list", "-b", node.address))
+        wait_for(lambda: create(cluster.bootstrap, "first") is None)
         errors = [create(node.address, f"t{node.id}") for node in cluster.nodes]
-        assert errors[0] is None and [error.code() for error in errors[1:]] == [KafkaError.LEADER_NOT_AVAILABLE] * 2
+        assert [error and error.code() for error in errors] == [KafkaError.LEADER_NOT_AVAILABLE] * 3
         admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
         admin.create_topics([NewTopic("of-another")])["of-another"].result(TIMEOUT_S)
         cluster.nodes[int(cluster.nodes[0].metric("kafka_server_raftmetrics_current_leader")) - 1].kill()
