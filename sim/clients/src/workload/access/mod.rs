@@ -21,7 +21,8 @@ use super::access_plan::AccessRole;
 use super::actor::Actor;
 use super::names::SETUP;
 use super::plan::{Plan, Role, TopicPlan, TrimPlan};
-use crate::check::{Acl, Operation, Resource, Rule, WILDCARD};
+use crate::check::{Acl, History, Operation, Resource, Rule, WILDCARD};
+use crate::client::sasl::{Framing, Mechanism};
 use crate::client::{ClientOptions, Cluster, VersionChoice};
 
 /// Works until the end of the faults. In a world without logins there is nothing to do.
@@ -93,7 +94,9 @@ impl<'a> SetUp<'a> {
                 configs: Default::default(),
             });
         let plan = Plan { topics: topics.collect(), idle_partitions: 0, transactions: None, ..plan.clone() };
-        super::setup::create_topics(&mut self.cluster, &plan).await;
+        // ACLs may hide these topics from the workload, so the history does not promise that they are listed.
+        let login = self.realm.login(TOOLS_USER, Mechanism::Plain, Framing::Requests(2));
+        super::setup::create_topics(&mut self.cluster.logged_in_as(login, History::new()), &plan).await;
     }
 
     async fn set(&mut self, rule: Rule, value: u64) {
