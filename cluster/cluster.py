@@ -48,7 +48,7 @@ class Node:
     def wait_until_served(self):
         """A broker says where it serves clients and metrics as soon as it does."""
         for line in self.process.stdout:
-            if line.startswith(("http ", "https ")):
+            if line.startswith("http "):
                 self.http = line.split()[1]
                 return
         raise SystemExit(f"node {self.id} has ended:\n{(self.data / 'log').read_text()}")
