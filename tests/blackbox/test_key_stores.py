@@ -63,11 +63,13 @@ class Stores:
                        "ssl.truststore.type": "PEM", "ssl.truststore.certificates": self.ca.certificate.read_text()},
             "modern": self.pkcs12("modern"),
             "legacy": self.pkcs12("legacy", "-legacy"),
+            "parts": self.pkcs12("parts", "-nomac", "-certpbe", "NONE", password=KEY_PASSWORD)
+            | {"ssl.keystore.password": STORE_PASSWORD, "ssl.key.password": KEY_PASSWORD},
             "open": self.pkcs12("open", password=""),
         }
 
     def of_keytool(self):
-        """By the steps in Kafka's manual. Java writes a key on an elliptic curve without its public part, and keeps its password."""
+        """By the steps in Kafka's manual. Java writes a key on an elliptic curve without its public part."""
         jks, p12, trust_jks, trust_p12 = (self.directory / name for name in ("keys.jks", "keys.p12", "trust.jks", "trust.p12"))
         store = ("-keystore", jks, "-storetype", "JKS", "-storepass", STORE_PASSWORD, "-keypass", KEY_PASSWORD)
         authority = ("-importcert", "-noprompt", "-alias", "CARoot", "-file", self.ca.certificate)
@@ -83,7 +85,7 @@ class Stores:
         return {
             "jks": {"ssl.keystore.location": jks, "ssl.keystore.password": STORE_PASSWORD, "ssl.key.password": KEY_PASSWORD,
                     "ssl.truststore.location": trust_jks},
-            "java": {"ssl.keystore.location": p12, "ssl.keystore.password": STORE_PASSWORD, "ssl.key.password": KEY_PASSWORD,
+            "java": {"ssl.keystore.location": p12, "ssl.keystore.password": STORE_PASSWORD,
                      "ssl.truststore.location": trust_p12, "ssl.truststore.password": STORE_PASSWORD},
         }
 
@@ -120,7 +122,7 @@ def test_each_kind_of_store_serves_a_listener_with_client_certificates(stores, t
     ("legacy", {"ssl.keystore.password": ""}, "needs a password"),
     ("jks", {"ssl.keystore.password": "Wr0ng-secret"}, "wrong password for the store"),
     ("jks", {"ssl.key.password": "Wr0ng-secret"}, "wrong password for its key"),
-    ("java", {"ssl.key.password": "Wr0ng-secret"}, "wrong password for its key"),
+    ("parts", {"ssl.key.password": "Wr0ng-secret"}, "wrong password for its key"),
     ("aes", {"ssl.key.password": "Wr0ng-secret"}, "wrong password for its key"),
     ("pbe", {"ssl.key.password": "Wr0ng-secret"}, "wrong password for its key"),
     ("aes", {"ssl.key.password": ""}, "set ssl.key.password"),

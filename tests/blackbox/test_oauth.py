@@ -92,7 +92,9 @@ def test_each_client_logs_in_with_a_token(tmp_path, provider, keys):
         config = Login(node.security.ca.certificate).write(tmp_path / "java.properties", {
             "bootstrap.servers": node.bootstrap, "security.protocol": "SASL_SSL", "sasl.mechanism": "OAUTHBEARER",
             "sasl.jaas.config": jaas(MODULE, {}), "sasl.oauthbearer.token.endpoint.url": url,
-            "sasl.login.callback.handler.class": f"{PACKAGE}.OAuthBearerLoginCallbackHandler"})
+            "sasl.login.callback.handler.class": f"{PACKAGE}.OAuthBearerLoginCallbackHandler",
+            # The default needs jose4j, on which the client does not depend.
+            "sasl.oauthbearer.jwt.validator.class": f"{PACKAGE}.ClientJwtValidator"})
         java = ["java", "-Xmx256m", f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={url}", "-cp", f"{JAVA_JAR}:{JAVA_JAR.parent}/libs/*"]
         sent = subprocess.run([*java, "norn.Logins", "tokens", config], capture_output=True, text=True, timeout=180)
         assert sent.stdout == "java.properties ok\n", sent.stderr

@@ -61,8 +61,8 @@ fn encrypted_key(info: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, 
     }
 }
 
-/// Decodes each part of a store, whose MAC has been checked, with either password. A key keeps its own password when `keytool`
-/// converts JKS to PKCS12.
+/// Decodes each part of a store, whose MAC has been checked, with either password. Java's `KeyStore` can give a key its
+/// own password, and Kafka reads such stores.
 fn by_parts(content: &[u8], password: &str, key_password: &str) -> Result<Pkcs12Archive, Error> {
     let data = second_field(second_field(AnyRef::from_der(content)?)?)?;
     let mut all = Pkcs12Archive::default();

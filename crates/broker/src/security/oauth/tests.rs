@@ -28,7 +28,7 @@ struct Signer(&'static str, KeyPair);
 
 impl Signer {
     fn new(id: &'static str) -> Signer {
-        Signer(id, KeyPair::generate().unwrap())
+        Signer(id, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
     }
 
     fn jwks(&self, more: Value) -> String {
