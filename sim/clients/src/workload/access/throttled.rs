@@ -147,7 +147,8 @@ impl<'a> Meter<'a> {
                         empty += 1;
                         continue;
                     };
-                    (unread.start, empty) = (next, 0);
+                    // The rest may be lost, and a session would not name the partition again.
+                    (*unread, empty) = (next..unread.end.min(part.high_watermark), 0);
                 }
                 _ => empty += 1,
             }
