@@ -112,8 +112,6 @@ enum ReadEnd {
     ClosedWithinRequest { received: usize },
     #[error("{0}")]
     Malformed(String),
-    #[error("the peer speaks TLS")]
-    SpeaksTls,
     #[error(
         "it has not renewed its session in time (connections.max.reauth.ms, or the expiry of its token)"
     )]
@@ -248,10 +246,10 @@ async fn handle(
     (Some(reply), end)
 }
 
-/// Why a frame cannot be read. A client that begins with TLS on a listener without it gets a message of its own.
+/// Why a frame cannot be read. A client that begins with TLS on a listener without it is named as such.
 fn malformed(error: FrameError, frames: &FrameReader, client: &Client, ctx: &Context) -> ReadEnd {
     match ctx.tls.explain_malformed(&client.listener, client.peer, frames.unread()) {
-        true => ReadEnd::SpeaksTls,
+        true => ReadEnd::Malformed(format!("the peer seems to speak TLS: {error}")),
         false => ReadEnd::Malformed(error.to_string()),
     }
 }
