@@ -130,7 +130,9 @@ def test_a_transaction_commits_all_lines_or_none(cli):
         process.stdin.write("a:interrupted\n")
         process.stdin.flush()
         wait_for(lambda: "interrupted" in cli.consumed("atomic"))
+        # In a pipeline, Ctrl-C also ends the input.
         process.send_signal(signal.SIGINT)
+        process.stdin.close()
         assert process.wait(60) == 1 and process.stdout.read() == "aborted the transaction\n"
     cli.done(*produce, input=lines(f"{n}:{n}" for n in range(20)))
     wait_for(lambda: len(cli.consumed("atomic", "--read-committed")) == 20)

@@ -33,6 +33,9 @@ Examples:
   printf 'alice:7\\nbob:3\\n' | norn topic produce scores --key-separator : --header source=manual
   norn topic consume orders -e --json | norn topic produce orders-copy --json";
 
+/// Ctrl-C also ends the program that writes into a pipe, and the end of the input can be noticed before the signal.
+const SIGNAL_DELAY_MAX: Duration = Duration::from_millis(250);
+
 #[derive(Debug, Args)]
 pub(crate) struct ProduceArgs {
     topic: String,
@@ -84,7 +87,7 @@ pub(super) async fn run(asked: &ProduceArgs) -> Result<String, Failed> {
             let (_watch, mut interrupted) = interrupt::catch()?;
             norn_env::select! {
                 () = interrupted.signaled() => Err("interrupted".to_owned()),
-                sent = send_input(asked, &mut producer) => sent,
+                sent = send_input_and_linger(asked, &mut producer) => sent,
             }
         }
     };
@@ -105,6 +108,13 @@ pub(super) async fn run(asked: &ProduceArgs) -> Result<String, Failed> {
         }
     };
     Err(Failed { output, error })
+}
+
+/// Sends all lines, and then leaves a signal the time to prevent the commit.
+async fn send_input_and_linger(asked: &ProduceArgs, producer: &mut Producer) -> Result<(), String> {
+    send_input(asked, producer).await?;
+    clock::sleep(SIGNAL_DELAY_MAX).await;
+    Ok(())
 }
 
 /// Sends all lines. Those before an invalid one are sent, and none after it.
