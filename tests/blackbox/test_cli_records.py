@@ -147,6 +147,8 @@ def test_a_group_goes_on_after_the_last_printed_record(cli):
     assert cli.consumed("queue", "-g", "workers", "--from", "end") == numbers(4, 10)
     assert cli.committed("workers", "queue") == [10]
     assert cli.json("group", "describe", "workers")[0]["members"] == []
+    assert cli.consumed("queue", "-g", "early", "--from", 1000) == []
+    assert cli.committed("early", "queue") == [10]
 
 
 @pytest.mark.parametrize("leader", ["norn", "librdkafka"])

@@ -91,7 +91,9 @@ impl Reader {
             let limits =
                 [until.get(&partition).map(|until| until.offset), self.range.exit_at_end.then_some(at.end)];
             self.limits.extend(limits.into_iter().flatten().min().map(|limit| (partition.clone(), limit)));
-            let first = committed.get(&partition).copied().unwrap_or(at.offset.max(at.start));
+            // No fetch corrects an offset beyond the limit, and a group would commit it.
+            let from = if self.range.exit_at_end { at.nearest(at.offset) } else { at.offset.max(at.start) };
+            let first = committed.get(&partition).copied().unwrap_or(from);
             self.next.insert(partition, first);
         }
         self.written = self.next.clone();
