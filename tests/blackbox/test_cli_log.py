@@ -14,6 +14,21 @@ from confluent_kafka import Producer
 VALUES = [f"value-{n:0200}" for n in range(30)]
 
 
+def journaled_log(cli, data):
+    """Writes `VALUES` to new topics until the journal has all records of one. While the journal is slow, segments are synced in place."""
+    topics = []
+
+    def is_copied():
+        topics.append(f"journaled{len(topics)}")
+        key = f"<key of {topics[-1]}>"
+        for first in range(0, 30, 10):
+            cli.done("topic", "produce", topics[-1], "-k", key, input=lines(VALUES[first:first + 10]))
+        return sum(path.read_bytes().count(key.encode()) for path in data.glob(".journal/*")) >= len(VALUES)
+
+    wait_for(is_copied)
+    return f"{topics[-1]}-0"
+
+
 @pytest.fixture(scope="module")
 def disks(tmp_path_factory):
     """The data of one node after a kill and after a clean stop, and what the commands said while it ran."""
@@ -41,11 +56,12 @@ def disks(tmp_path_factory):
         cli.done("topic", "produce", "deleted", input="v")
         cli.done("topic", "delete", "deleted")
         wait_for(lambda: not list(data.glob("deleted-*")))
+        journaled = journaled_log(cli, data)
         running = norn("log", "verify", data), norn("log", "dump", data / "plain-0", "--force")
         broker.kill()
         shutil.copytree(data, directory / "killed")
         assert broker.start().stop() == 0
-    return {"killed": directory / "killed", "stopped": data, "running": running}
+    return {"killed": directory / "killed", "stopped": data, "running": running, "journaled": journaled}
 
 
 @pytest.fixture
@@ -63,8 +79,8 @@ def fingerprint(directory):
     return {path: (path.stat().st_mtime_ns, path.is_file() and hashlib.sha1(path.read_bytes()).digest()) for path in directory.rglob("*")}
 
 
-def segment(data):
-    return data / "plain-0" / f"{0:020}.log"
+def segment(data, log="plain-0"):
+    return data / log / f"{0:020}.log"
 
 
 def test_a_running_node_is_read_only_by_force(disks):
@@ -94,9 +110,10 @@ def test_valid_logs_are_verified_and_dumped_without_a_change(disks, state):
 
 def test_records_that_only_the_journal_has_are_shown(disks, tmp_path):
     data = shutil.copytree(disks["killed"], tmp_path / "data")
-    segment(data).write_bytes(b"")
-    assert [record["value"] for record in dumped(data / "plain-0", "--records")] == VALUES
-    assert norn("log", "verify", data).returncode == 0 and segment(data).stat().st_size == 0
+    emptied = segment(data, disks["journaled"])
+    emptied.write_bytes(b"")
+    assert [record["value"] for record in dumped(emptied.parent, "--records")] == VALUES
+    assert norn("log", "verify", data).returncode == 0 and emptied.stat().st_size == 0
 
 
 @pytest.mark.parametrize("field", [7, 11, 15, 100], ids=["offset", "length", "epoch", "record"])
