@@ -75,7 +75,15 @@ def test_producers_get_their_rate_together(node, acks, connections):
         producers = list(pool.map(lambda _: send(settings, name, RECORDS // connections), range(connections)))
     wait_for(lambda: metric(node, f'norn_topic_records_in_total{{topic="{name}"}}') == RECORDS)
     assert_within_quota(began, RECORDS)
-    assert len(producers) == connections and throttled(node, "producer_byte_rate") > 0
+    assert len(producers) == connections
+
+
+def test_a_throttled_producer_is_counted(node):
+    limit(node.bootstrap, "counted", f"producer_byte_rate={RECORD // 2}")
+    before = throttled(node, "producer_byte_rate")
+    # One record exceeds the saved second, however slow the client is.
+    send(settings_of(node, "counted"), "counted", 1)
+    wait_for(lambda: throttled(node, "producer_byte_rate") > before)
 
 
 def test_a_client_of_kafka_0_9_is_slowed_although_it_does_not_wait(node):
@@ -101,7 +109,6 @@ def test_consumers_get_their_rate_together(node):
         list(pool.map(lambda _: read(settings_of(node, "readers"), "read", 1, RECORDS // 2), range(3)))
     # All three may take the saved second with their last requests, and pay afterwards.
     assert_within_quota(began, 3 * RECORDS // 2, free=2 * RATE // RECORD)
-    assert throttled(node, "consumer_byte_rate") > 0
 
 
 def test_a_consumer_whose_quota_is_below_a_batch_reads_all_partitions(node):
@@ -109,9 +116,10 @@ def test_a_consumer_whose_quota_is_below_a_batch_reads_all_partitions(node):
     for partition in range(3):
         send(settings_of(node, "free"), "slow", 1, partition)
     limit(node.bootstrap, "slow", f"consumer_byte_rate={RECORD * 9 // 10}")
-    began = time.monotonic()
+    before, began = throttled(node, "consumer_byte_rate"), time.monotonic()
     read(settings_of(node, "slow"), "slow", 3, 3)
     assert time.monotonic() - began > 1
+    assert throttled(node, "consumer_byte_rate") > before
 
 
 def test_a_users_quota_covers_all_client_ids_and_no_other_user(tmp_path):
@@ -137,7 +145,7 @@ def test_the_mutation_rate_holds_for_the_whole_cluster_and_outlasts_its_controll
         wait_until_healthy(cluster.bootstrap)
         limit(cluster.bootstrap, "maker", "controller_mutation_rate=0.0001")
         for node in cluster.nodes:
-            assert "maker" in succeeds(norn("quota", "list", "-b", node.address))
+            wait_for(lambda node=node: "maker" in succeeds(norn("quota", "list", "-b", node.address)))
         wait_for(lambda: create(cluster.bootstrap, "first") is None)
         errors = [create(node.address, f"t{node.id}") for node in cluster.nodes]
         assert [error and error.code() for error in errors] == [KafkaError.LEADER_NOT_AVAILABLE] * 3
