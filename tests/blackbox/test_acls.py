@@ -184,13 +184,16 @@ def test_the_audit_log_has_logins_denials_and_changes_and_no_forged_line(server)
     assert forged not in broker.log() and broker.log().count(r"client\nINFO forged") < 25
 
 
-def test_a_request_changes_ten_thousand_acls_and_no_more(server):
+def test_a_request_changes_ten_thousand_acls_and_no_more(tmp_path):
     creations = [topic(READ, f"many-{number}").creation("many") for number in range(10_001)]
-    assert codes(server.admin.ask("CreateAcls", 3, creations=creations)) == {POLICY_VIOLATION}
-    assert not codes(server.admin.ask("CreateAcls", 3, creations=creations[1:]))
-    assert server.count_acls("many") == 10_000 <= metric(server.broker, "norn_acls")
-    assert codes(server.admin.ask("DeleteAcls", 3, filters=[acl_filter(principal_filter="User:many")] * 2)) == {INVALID_REQUEST}
-    server.revoke("many")
+    # A broker of its own: so many changes use up the lines that the audit log has for the next seconds.
+    with running(tmp_path) as server:
+        assert codes(server.admin.ask("CreateAcls", 3, creations=creations)) == {POLICY_VIOLATION}
+        assert not codes(server.admin.ask("CreateAcls", 3, creations=creations[1:]))
+        assert server.count_acls("many") == 10_000
+        wait_for(lambda: metric(server.broker, "norn_acls") == 10_000)
+        assert codes(server.admin.ask("DeleteAcls", 3, filters=[acl_filter(principal_filter="User:many")] * 2)) == {INVALID_REQUEST}
+        server.revoke("many")
 
 
 def test_audit_mode_only_logs_denials_but_guards_users_acls_and_itself(tmp_path):
@@ -262,7 +265,7 @@ def test_a_grant_holds_on_all_brokers_at_once_and_none_stays_open(tmp_path):
             # A broker waits only a second for the quorum, and not at all during an election. A loaded machine may cause both.
             late += not describes((number + 1) % 3, f"t{number}") and time.monotonic() - asked < 1
         assert late <= 2
-        nodes[2].stop()
+        nodes[2].stop(TIMEOUT_S)
         assert nodes[2].launch().wait(TIMEOUT_S) != 0 and "needs authorizer.class.name" in nodes[2].log(), nodes[2].log()
 
 

@@ -110,7 +110,7 @@ def test_a_node_starts_during_an_outage_follows_a_rotation_and_keeps_its_keys(tm
         wait_for(lambda: accepts(node, old.token()))
         provider.keys = [new]
         wait_for(lambda: accepts(node, new.token()))
-        assert "OAUTHBEARER" not in health(node)
+        wait_for(lambda: "OAUTHBEARER" not in health(node))
 
         provider.is_down = True
         assert not accepts(node, old.token())
@@ -121,8 +121,8 @@ def test_a_node_starts_during_an_outage_follows_a_rotation_and_keeps_its_keys(tm
 
 def test_keys_of_a_provider_that_is_not_trusted_are_not_used(tmp_path, provider):
     with node_of(tmp_path, provider.url, env={"SSL_CERT_FILE": str(Authority(tmp_path / "other", "other").certificate)}) as node:
-        wait_for(lambda: "no token is accepted" in health(node))
-        assert "not from a trusted authority" in health(node)
+        wait_for(lambda: "not from a trusted authority" in health(node))
+        assert "no token is accepted" in health(node)
 
 
 def test_the_log_says_why_a_token_is_invalid(tmp_path, keys):

@@ -117,6 +117,7 @@ def test_sessions_are_renewed_under_load_and_no_record_is_lost_or_repeated(node)
     topic, errors, values = create(node, "renewed"), [], []
     producer = Producer({**settings, "enable.idempotence": True, "linger.ms": 0})
     goal = total(node, COUNTER.format("successful_reauthentication")) + 2
+    failed = total(node, COUNTER.format("failed_reauthentication"))
 
     def produce_until_renewed():
         for _ in range(20):
@@ -129,7 +130,7 @@ def test_sessions_are_renewed_under_load_and_no_record_is_lost_or_repeated(node)
     assert producer.flush(TIMEOUT) == 0
     assert errors == [None] * len(values)
     assert read(node.librdkafka(), topic, len(values)) == values
-    assert total(node, COUNTER.format("failed_reauthentication")) == 0
+    assert total(node, COUNTER.format("failed_reauthentication")) == failed
 
 
 def test_a_request_after_the_end_of_a_session_closes_the_connection_unless_it_renews_it(node):
@@ -140,7 +141,7 @@ def test_a_request_after_the_end_of_a_session_closes_the_connection_unless_it_re
         assert not late.is_served()
         assert other.log_in("admin", node.security.password) == FAILED and other.receive() is None
         assert renewing.log_in("alice", PASSWORD) == 0
-    assert total(node, COUNTER.format("expired_connections_killed")) > expired
+    wait_for(lambda: total(node, COUNTER.format("expired_connections_killed")) > expired)
 
 
 def test_nothing_is_served_before_a_login_or_after_a_failed_one(node):
@@ -154,7 +155,7 @@ def test_nothing_is_served_before_a_login_or_after_a_failed_one(node):
         assert kerberos.ask(HANDSHAKE, 1, string("GSSAPI")) == struct.pack(">hi", 33, len(MECHANISMS)) + names
         large.socket.sendall(struct.pack(">i", 524289))
         assert large.receive() is None
-    assert total(node, COUNTER.format("failed_authentication"), "BARE") >= failed + 4
+    wait_for(lambda: total(node, COUNTER.format("failed_authentication"), "BARE") >= failed + 4)
     node.wait_for_log("sasl.server.max.receive.size")
     assert "\nforged line" not in node.log()
 
