@@ -26,7 +26,7 @@ pub fn of(event: &Event) -> Option<(u32, Duration, String)> {
             let error = with_names(&format!("error {error}"));
             (first.client, *at, format!("{tp} rejects {count} records from {first} on, with {error}"))
         }
-        Event::SequenceRejected { tp, first, error, at } => {
+        Event::SequenceRejected { tp, first, error, at, .. } => {
             (first.client, *at, format!("{tp} rejects the sequence of {first}: {}", with_names(error)))
         }
         Event::Read { reader: Reader { client, .. }, tp, position, hw, records, span } => {

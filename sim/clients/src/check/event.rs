@@ -176,8 +176,15 @@ pub enum Event {
     Rejected { tp: TopicPartition, first: Content, count: u32, error: i16, at: Duration },
     /// A Fetch from these positions brought neither records nor errors.
     ReadNothing { client: u32, positions: Vec<(TopicPartition, i64)>, span: Span },
-    /// The broker rejected the sequence of an idempotent producer's oldest unacknowledged batch.
-    SequenceRejected { tp: TopicPartition, first: Content, error: String, at: Duration },
+    /// The broker rejected the sequence of an idempotent producer's oldest unacknowledged batch. `by` has the broker's index, and the request.
+    SequenceRejected {
+        tp: TopicPartition,
+        first: Content,
+        error: String,
+        at: Duration,
+        #[serde(default)]
+        by: Option<(usize, Span)>,
+    },
     /// A reader at `position` received records, with the high watermark `hw`.
     Read { reader: Reader, tp: TopicPartition, position: i64, hw: i64, records: Vec<Seen>, span: Span },
     /// The final read covered a partition from `start` to `end`.

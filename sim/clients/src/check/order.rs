@@ -168,14 +168,15 @@ fn refusals(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                     ));
                 }
             }
-            Event::SequenceRejected { tp, first, error, at } => {
+            Event::SequenceRejected { tp, first, error, at, by } => {
                 let facts = log.facts(&tp.topic);
                 let stream = streams.get(&(tp, first.client, first.stream));
                 let since = stream.map_or(Duration::ZERO, |stream| stream.since);
                 let lost = !facts.sync && ctx.lost_between(since, *at);
                 let excused =
                     facts.trim != Trim::Never || forgotten(log, ctx, tp, *first, *at) || log.was_deleted(tp);
-                if !lost && !excused {
+                let deposed = by.is_some_and(|by| lacks_acked_batch(log, ctx, tp, *first, by));
+                if !lost && !excused && !deposed {
                     let at = at.as_secs_f64();
                     found.push(format!(
                         "{tp}: {first}, next in its sequence, was rejected at {at:.3} s with {error}"
@@ -212,6 +213,22 @@ fn writer(log: &Log<'_>, tp: &TopicPartition, offsets: &RangeInclusive<i64>) -> 
             records.iter().find(|seen| offsets.contains(&seen.offset)).map(|seen| seen.content.client)
         }
         _ => None,
+    })
+}
+
+/// Whether a batch of the stream was acknowledged after this broker had last heard who leads. A deposed leader lacks that batch.
+fn lacks_acked_batch(
+    log: &Log<'_>,
+    ctx: &CheckContext,
+    tp: &TopicPartition,
+    rejected: Content,
+    (broker, span): (usize, Span),
+) -> bool {
+    let missed = ctx.informed_until(broker, span)..span.sent;
+    log.events.iter().any(|event| {
+        let Event::Acked { tp: of, first, span: acked, .. } = event else { return false };
+        (of, first.client, first.stream) == (tp, rejected.client, rejected.stream)
+            && missed.contains(&acked.done)
     })
 }
 
@@ -258,7 +275,7 @@ mod tests {
         let rejected = |client| {
             let first = Content { client, ..content(3) };
             let error = "45".to_owned();
-            let rejected = Event::SequenceRejected { tp: tp(), first, error, at: secs(9) };
+            let rejected = Event::SequenceRejected { tp: tp(), first, error, at: secs(9), by: None };
             vec![topic(true, Trim::Never), acked(0, 2, 2), rejected]
         };
         let restarted = CheckContext { restarts: vec![(0, secs(7))], ..flipped(2..=3) };
@@ -353,8 +370,13 @@ mod tests {
         let reader = Reader { client: 2, pass: 0 };
         let out =
             Event::OutOfRange { reader, tp: tp(), position: 6, without_epoch_at: None, span: span(8, 9) };
-        let rejected =
-            Event::SequenceRejected { tp: tp(), first: content(3), error: "45".into(), at: secs(9) };
+        let rejected = Event::SequenceRejected {
+            tp: tp(),
+            first: content(3),
+            error: "45".into(),
+            at: secs(9),
+            by: None,
+        };
         let events =
             |event: &Event| vec![topic(false, Trim::Never), produced(0, 3), read(2, 5, &[0]), event.clone()];
         let lost = |at| CheckContext { losses: vec![secs(at)..=secs(at)], ..ctx() };
@@ -365,9 +387,29 @@ mod tests {
     }
 
     #[test]
+    fn only_a_broker_that_has_missed_an_acknowledgement_may_reject_the_next_sequence() {
+        let found = |broker, lags_since| {
+            let by = Some((broker, span(8, 9)));
+            let rejected =
+                Event::SequenceRejected { tp: tp(), first: content(3), error: "45".into(), at: secs(9), by };
+            let ctx = CheckContext {
+                metadata_lags: vec![(0, secs(lags_since)..=secs(10))],
+                ..CheckContext::default()
+            };
+            verdict_in(vec![topic(true, Trim::Never), acked(0, 3, 0), rejected], &ctx)
+        };
+        assert_eq!([found(0, 1), found(0, 3), found(1, 1)], [0, 1, 1]);
+    }
+
+    #[test]
     fn the_next_sequence_is_not_rejected() {
-        let rejected =
-            || Event::SequenceRejected { tp: tp(), first: content(3), error: "45".to_owned(), at: secs(9) };
+        let rejected = || Event::SequenceRejected {
+            tp: tp(),
+            first: content(3),
+            error: "45".to_owned(),
+            at: secs(9),
+            by: None,
+        };
         assert_eq!(verdict(vec![topic(true, Trim::Never), rejected()]), 1);
         assert_eq!(verdict(vec![topic(true, Trim::Records), rejected()]), 0);
     }

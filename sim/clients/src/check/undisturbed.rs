@@ -44,7 +44,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 streams.entry((first.client, first.stream)).or_insert(*at);
                 None
             }
-            Event::SequenceRejected { tp, first, error, at } => {
+            Event::SequenceRejected { tp, first, error, at, .. } => {
                 let sent = streams.get(&(first.client, first.stream)).copied().unwrap_or_default();
                 let is_unexplained = !causes.explain(None, Span { sent, done: *at });
                 is_unexplained.then(|| (first.client, *at, format!("got {error} for its next batch to {tp}")))
@@ -235,6 +235,7 @@ mod tests {
             first: content(3),
             error: "error 45".into(),
             at: secs(at),
+            by: None,
         };
         assert_eq!([9, 20].map(|at| verdict(Some(None), &[produced(0, 3), rejected(at)])), [1, 0]);
     }

@@ -228,7 +228,9 @@ impl Producer<'_> {
                 Ok((response, span)) => {
                     let answers = self.actor.cluster.take_answers(topic, &response);
                     for batch in batches {
-                        if let Err((batch, why)) = self.record_response(batch, &answers, span, &failed) {
+                        if let Err((batch, why)) =
+                            self.record_response(batch, &answers, (connection.broker(), span), &failed)
+                        {
                             failed.push(batch);
                             end = match (end, why) {
                                 (SessionEnd::StartOver, _) | (_, SessionEnd::StartOver) => {
@@ -293,7 +295,7 @@ impl Producer<'_> {
         &self,
         batch: Batch,
         answers: &[ProduceAnswer],
-        span: Span,
+        (broker, span): (usize, Span),
         failed: &[Batch],
     ) -> Result<(), (Batch, SessionEnd)> {
         let tp = &self.partitions[batch.partition].tp;
@@ -322,7 +324,7 @@ impl Producer<'_> {
             error if is_about_sequence(error) && is_next => {
                 let (tp, first, at) = (tp.clone(), batch.first, span.done);
                 let error = format!("error {error}");
-                self.actor.record(Event::SequenceRejected { tp, first, error, at });
+                self.actor.record(Event::SequenceRejected { tp, first, error, at, by: Some((broker, span)) });
                 Err((batch, SessionEnd::StartOver))
             }
             error if is_about_sequence(error) || passes(error) => Err((batch, SessionEnd::Retry)),
