@@ -232,12 +232,8 @@ impl Producer<'_> {
                             self.record_response(batch, &answers, (connection.broker(), span), &failed)
                         {
                             failed.push(batch);
-                            end = match (end, why) {
-                                (SessionEnd::StartOver, _) | (_, SessionEnd::StartOver) => {
-                                    SessionEnd::StartOver
-                                }
-                                _ => SessionEnd::Retry,
-                            };
+                            let starts_over = [end, why].contains(&SessionEnd::StartOver);
+                            end = if starts_over { SessionEnd::StartOver } else { SessionEnd::Retry };
                         }
                     }
                 }
