@@ -167,7 +167,7 @@ async fn run(
 
 /// The check `throttle`, for a stable cluster.
 pub async fn check_throttle(seed: u64, hosts: &[BrokerHost], newest: &Newest) -> Option<Finding> {
-    let moved = Moved::new(seed, "throttled", (hosts, newest), None, 3)?;
+    let moved = Moved::new(seed, "slow-move", (hosts, newest), None, 3)?;
     run("throttle", 31, moved.throttled()).await
 }
 
