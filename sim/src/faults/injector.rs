@@ -33,6 +33,8 @@ pub struct FaultLog {
     pub damaged_logs: Vec<(String, i32)>,
     /// The nodes in `norn_env::sim` whose metadata log was harmed, and when.
     pub damaged_metadata: Vec<(u64, Duration)>,
+    /// The snapshots in which a bit was flipped after their broker had ceased to lead: its index, and the file's name.
+    pub flipped_in_followers: Vec<(usize, String)>,
     /// When each broker lacked metadata that another one had applied, for longer than a few messages take.
     pub metadata_lags: Vec<(usize, RangeInclusive<Duration>)>,
     /// When the cluster had recovered from them.

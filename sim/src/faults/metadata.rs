@@ -133,6 +133,11 @@ impl FaultInjector {
             if let Some(file) = snapshots(host).pop().filter(is_new).filter(flip) {
                 tracing::info!(target: "norn_sim::fault", "a bit of the leader's {} is flipped", file.path);
                 self.note_damaged_metadata(host);
+                if !host.monitor().is_some_and(|monitor| monitor.is_controller()) {
+                    let name = file.path.rsplit('/').next().unwrap_or_default().to_owned();
+                    let mut fault_log = self.fault_log.lock().expect("no holder panics");
+                    fault_log.flipped_in_followers.push((host.index, name));
+                }
                 let flipped = content(&file);
                 last = Some((file, flipped));
             }

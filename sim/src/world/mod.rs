@@ -247,10 +247,7 @@ async fn conclude(
         findings.extend(stop_brokers(brokers, &fault_log).await);
     }
     let exits = brokers.iter().flat_map(BrokerHost::exits);
-    let lacks_keys = |exit: &Exit| {
-        !exit.served && exit.error.as_ref().is_some_and(|error| fault_log.explains_key_error(error, exit.at))
-    };
-    findings.extend(exits.filter(|exit| !exit.explained && !lacks_keys(exit)).map(|exit| unexplained(&exit)));
+    findings.extend(exits.filter(|exit| !is_explained(exit, &fault_log)).map(|exit| unexplained(&exit)));
     findings.extend(Secured::current().leaks());
     Outcome { judged: true, findings, fault_log, context, stats: history.with(Stats::of), terms: None, waits }
 }
@@ -338,6 +335,17 @@ async fn stop_brokers(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Findi
         }
     }
     findings
+}
+
+/// A node cannot start without its keys. And unlike a leader, a follower that restores a snapshot has no state to write it again from.
+fn is_explained(exit: &Exit, fault_log: &FaultLog) -> bool {
+    let Some(error) = &exit.error else { return exit.explained };
+    let is_named = |(broker, name): &(usize, String)| {
+        *broker == exit.broker && error.contains(&format!("{name} is corrupt"))
+    };
+    exit.explained
+        || (!exit.served && fault_log.explains_key_error(error, exit.at))
+        || fault_log.flipped_in_followers.iter().any(is_named)
 }
 
 fn unexplained(exit: &Exit) -> Finding {
