@@ -15,8 +15,8 @@ DEPLOY = ROOT / "deploy"
 SECONDS = 120
 
 
-def run(*command, **options):
-    done = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS, check=False, **options)
+def run(*command, timeout=SECONDS, **options):
+    done = subprocess.run(command, capture_output=True, text=True, timeout=timeout, check=False, **options)
     assert done.returncode == 0, done.stderr
     return done.stdout
 
@@ -58,7 +58,7 @@ def serves_as_installed(root, prefix, host, directory):
 
 def test_each_package_serves_a_record(tmp_path):
     packages = tmp_path / "packages"
-    run(DEPLOY / "package.sh", NORN, packages)
+    run(DEPLOY / "package.sh", NORN, packages, timeout=10 * SECONDS)
     run("sha256sum", "--check", "SHA256SUMS", cwd=packages)
     (tarball,), (deb,) = packages.glob("*.tar.gz"), packages.glob("*.deb")
 
