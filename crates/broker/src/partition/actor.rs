@@ -222,7 +222,10 @@ impl Actor {
         self.state.publisher.invalidate();
         self.state.publish();
         match reason {
-            StopReason::Deleted => PartitionExit::Deleted,
+            StopReason::Deleted => {
+                self.state.publisher.release_segments();
+                PartitionExit::Deleted
+            }
             StopReason::DiskFull => PartitionExit::DiskFull,
             StopReason::Shutdown => {
                 PartitionExit::Closed(match clock::timeout_at(deadline, self.close()).await {

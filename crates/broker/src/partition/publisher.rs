@@ -49,6 +49,16 @@ impl Publisher {
         self.count.set_replication(replica.replication());
     }
 
+    /// Lets the files of a deleted log close, although an idle fetch session may keep its partition. A view needs one segment.
+    pub fn release_segments(&mut self) {
+        let mut view = View::clone(&self.published.view());
+        let Some(last) = view.log.segments.last().cloned() else { return };
+        view.log.start = view.log.start.max(last.base());
+        view.log.segments = Arc::from([last]);
+        view.compaction.rules = None;
+        self.published.publish(view);
+    }
+
     pub fn publish(&mut self, view: View, replica: &Replica) {
         self.freshness = Freshness::Current;
         self.count.set(view.unavailable.is_none(), view.is_offline());
