@@ -8,6 +8,8 @@ use crate::check::log::Log;
 
 /// Pauses are whole milliseconds.
 const TOLERANCE: f64 = 1.02;
+/// The controller's buckets fill in steps of this time.
+const CONTROLLER_TICK_S: f64 = 0.25;
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let held = Held::of(log);
@@ -21,7 +23,9 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             // A change of the rate ends all debts.
             let rate = rates.all(|rate| rate == Some(first)).then_some(first as f64 / 1_000.0)?;
             let (took, since) = (span.done - span.sent, span.sent.as_secs_f64());
-            (*amount as f64 > rate * (took + *burst).as_secs_f64() * TOLERANCE).then(|| {
+            // As in Kafka, no pause follows a strict request, and one of an old version is carried out in spite of its debt.
+            let excess = if *quota == Quota::Mutations { 1.0 + rate * CONTROLLER_TICK_S } else { 0.0 };
+            (*amount as f64 > rate * (took + *burst).as_secs_f64() * TOLERANCE + excess).then(|| {
                 let (broker, key) = (broker_name(*broker), quota.key());
                 format!("client {client}: {broker} has taken {amount} within {took:?} from {since:.3} s, and {key} is {rate}")
             })
