@@ -245,19 +245,25 @@ fn an_exported_history_passes_as_its_run_did() {
 fn each_kind_of_thing_is_followed_through_the_brokers_log() {
     let dir = Dir::new("follow");
     let tape = dir.tape("tape.json", "1", |tape| tape["faults"] = json!([]));
-    let cases: [(&str, &[&str]); 4] = [
-        (
-            "record:t0/0/0",
-            &["leader epoch started", "records appended", "log flushed", "is acknowledged here"],
-        ),
-        ("request:0/3", &["client-0: sends Produce", "records appended", ": answered"]),
-        ("group:g0-t0", &["event=join", "event=commit-offsets"]),
-        ("metadata:5", &["quorum status changed"]),
-    ];
-    for (thing, expected) in cases {
+    let follow = |thing: &str, expected: &[&str]| {
         let (code, output) = norn_sim(&["trace", "--tape", &tape, "--follow", thing]);
         assert!(code == 0 && expected.iter().all(|text| output.contains(text)), "{thing}: {output}");
-    }
+        output
+    };
+    let record = follow(
+        "record:t0/0/0",
+        &["leader epoch started", "records appended", "log flushed", "is acknowledged here"],
+    );
+    // The request that has carried this record. The line begins with `0.855463s client 2`.
+    let sent = record.lines().find(|line| line.contains(" is sent")).expect("the record was sent");
+    let words = Vec::from_iter(sent.split_whitespace());
+    let (at, client) = (words[0].trim_end_matches('s').parse::<f64>().expect("a time"), words[2]);
+    follow(
+        &format!("request:{client}/{:.6}", at + 1e-6),
+        &[&format!("client-{client}: sends Produce"), "records appended", ": answered"],
+    );
+    follow("group:g0-t0", &["event=join", "event=commit-offsets"]);
+    follow("metadata:5", &["quorum status changed"]);
 }
 
 #[test]
