@@ -17,6 +17,8 @@ use prometheus_client::{
     registry::Registry,
 };
 
+use super::gauges::encode_gauges;
+
 /// A compacted log at its latest check.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogStatus {
@@ -163,14 +165,7 @@ fn gauges(statuses: &BTreeMap<CleanerId, CleanerStatus>) -> [(&'static str, &'st
 impl Collector for Statuses {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         let statuses = self.lock();
-        for (name, help, value) in gauges(&statuses) {
-            ConstGauge::new(value).encode(encoder.encode_descriptor(
-                name,
-                help,
-                None,
-                MetricType::Gauge,
-            )?)?;
-        }
+        encode_gauges(&mut encoder, gauges(&statuses))?;
         let mut awaited: BTreeMap<NodeId, i64> = BTreeMap::new();
         for node in statuses.values().flat_map(|status| status.logs.values()).flat_map(|log| &log.awaited) {
             *awaited.entry(*node).or_default() += 1;

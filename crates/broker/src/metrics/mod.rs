@@ -3,6 +3,7 @@
 
 mod cleaner;
 mod conversions;
+mod gauges;
 mod jwks;
 mod replication;
 mod transactions;
@@ -26,6 +27,7 @@ use prometheus_client::{
 use cleaner::CleanerMetrics;
 pub(crate) use cleaner::{CleanerId, LastPass, LogStatus};
 use conversions::ConversionMetrics;
+pub(crate) use gauges::encode_gauges;
 pub(crate) use jwks::JwksMetrics;
 use replication::ReplicationMetrics;
 use transactions::TransactionMetrics;

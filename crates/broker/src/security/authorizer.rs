@@ -11,13 +11,13 @@ use norn_core::{
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::{gauge::ConstGauge, MetricType},
+    metrics::MetricType,
 };
 use tokio::sync::watch;
 use tracing::warn;
 
 use super::audit::{Audit, AuditCounts};
-use crate::{config::AclSettings, controller::Controller};
+use crate::{config::AclSettings, controller::Controller, metrics::encode_gauges};
 
 pub(crate) struct Authorizer {
     switch: Switch,
@@ -124,14 +124,7 @@ impl Collector for AuthorizerMetrics {
             ),
             ("norn_authorizer_auditing", "1 if this broker only logs what the ACLs deny", is_in(Mode::Audit)),
         ];
-        for (name, help, value) in gauges {
-            ConstGauge::new(value).encode(encoder.encode_descriptor(
-                name,
-                help,
-                None,
-                MetricType::Gauge,
-            )?)?;
-        }
+        encode_gauges(&mut encoder, gauges)?;
         let AuditCounts { denials, audited_denials, changes, dropped_lines } = &self.counts;
         let counters = [
             ("norn_authorization_denials", "Operations on a resource that were denied", denials),
