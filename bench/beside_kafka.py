@@ -53,9 +53,14 @@ def main() -> None:
         for cluster, figures in runs + [(cluster, last_round(cluster)) for cluster in clusters]:
             for row, figure in figures:
                 rows[row][cluster.name].append(figure)
+    print_table(clusters, rows)
+
+
+def print_table(clusters: list[Contender], rows: dict[str, dict[str, list[float]]]) -> None:
+    """Each row has the figures of each cluster, by its name."""
     print("| | " + " | ".join(cluster.name for cluster in clusters) + " |\n" + "| --- " * (len(clusters) + 1) + "|")
     for row, cells in rows.items():
-        print(f"| {row} | " + " | ".join(map(cell, cells.values())) + " |")
+        print(f"| {row} | " + " | ".join(cell(cells[cluster.name]) for cluster in clusters) + " |")
 
 
 def arguments() -> argparse.Namespace:

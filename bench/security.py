@@ -92,9 +92,7 @@ def compare(clusters: list[Contender], rounds: int, measure: Callable[[Contender
                 for row, figure in measure(cluster, topic):
                     if number >= 0:
                         rows[row][cluster.name].append(figure)
-    print("| | " + " | ".join(cluster.name for cluster in clusters) + " |\n" + "| --- " * (len(clusters) + 1) + "|")
-    for row, cells in rows.items():
-        print(f"| {row} | " + " | ".join(beside_kafka.cell(cells[cluster.name]) for cluster in clusters) + " |")
+    beside_kafka.print_table(clusters, rows)
 
 
 if __name__ == "__main__":
