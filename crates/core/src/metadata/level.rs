@@ -22,8 +22,10 @@ impl FeatureLevel {
     pub const EXACTLY_ONCE: FeatureLevel = FeatureLevel(3);
     /// The metadata holds users, ACLs and quotas.
     pub const SECURITY: FeatureLevel = FeatureLevel(4);
+    /// Groups use the consumer and share protocols and have settings, and changes of ISRs travel in batches.
+    pub const GROUPS: FeatureLevel = FeatureLevel(5);
     /// The highest level that this build knows.
-    pub const HIGHEST: FeatureLevel = FeatureLevel::SECURITY;
+    pub const HIGHEST: FeatureLevel = FeatureLevel::GROUPS;
 
     /// The levels that a node supports whose highest is this one.
     pub fn and_below(self) -> FeatureRange {
