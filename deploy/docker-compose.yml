@@ -19,8 +19,6 @@ x-settings: &settings
   NORN_LISTENER_SECURITY_PROTOCOL_MAP: NETWORK:PLAINTEXT,HOST:PLAINTEXT
   NORN_INTER_BROKER_LISTENER_NAME: NETWORK
   NORN_LOG_DIRS: /data
-  # A container that is killed takes its address with it, so no refused connection shows its end, and a failover takes this long.
-  NORN_BROKER_SESSION_TIMEOUT_MS: 3000
 
 services:
   norn-1:

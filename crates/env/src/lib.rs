@@ -22,6 +22,8 @@ mod supervise;
 pub mod task;
 pub mod testing;
 pub mod tls;
+#[cfg(not(madsim))]
+mod urgent;
 pub mod wait_report;
 #[cfg(not(madsim))]
 pub mod watchdog;

@@ -41,6 +41,17 @@ pub fn spawn<T: Send + 'static>(
     Handle { name, join }
 }
 
+/// As [`spawn`], on a thread that runs only such tasks, however busy the others are. For signs of life: the task must do little work.
+#[track_caller]
+pub fn spawn_urgent<T: Send + 'static>(
+    name: impl Into<Cow<'static, str>>,
+    f: impl Future<Output = T> + Send + 'static,
+) -> Handle<T> {
+    #[cfg(not(madsim))]
+    let _entered = crate::urgent::runtime().map(tokio::runtime::Runtime::enter);
+    spawn(name, f)
+}
+
 /// Treats a process's main future, which is not spawned, as a task: it is in the wait-for report, and its polls are watched.
 #[track_caller]
 pub fn supervised<F: Future>(name: impl Into<Cow<'static, str>>, f: F) -> impl Future<Output = F::Output> {

@@ -216,7 +216,9 @@ impl Cluster {
         fault_log: &Mutex<FaultLog>,
     ) -> Checked {
         let Observation::Replica(log, observation) = observation else { return Ok(()) };
-        let session = &|| Duration::from_millis(host.largest_setting("broker.session.timeout.ms", 9_000));
+        let session = &|| {
+            Duration::from_millis(host.largest_setting("broker.session.timeout.ms", BrokerHost::SILENCE_MS))
+        };
         let fault_log = &*fault_log.lock().expect("no holder panics");
         let moment = Moment { now: world().elapsed(), fault_log, brokers: self.broker_count, session };
         let check = self.leader_acks.entry((log.topic_id, log.partition)).or_default();

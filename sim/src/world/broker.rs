@@ -360,6 +360,14 @@ impl BrokerHost {
         Duration::from_millis(self.setting(name).and_then(|ms| ms.parse().ok()).unwrap_or(default_ms))
     }
 
+    /// After how long this broker, as the controller, fences one that sends nothing.
+    pub fn silence_timeout(&self) -> Duration {
+        self.duration("broker.session.timeout.ms", Self::SILENCE_MS)
+    }
+
+    /// That time unless a session timeout is set.
+    pub const SILENCE_MS: u64 = 2_000;
+
     /// The data directories, in configured order.
     pub fn data_dirs(&self) -> Vec<String> {
         self.spec

@@ -37,11 +37,11 @@ const RESPONSES: u32 = 2;
 /// How long a partition may be without an acknowledgement when a process ends. A client that is sent to the former
 /// leader waits for a second, and must exceed this.
 const GAP_MAX: Duration = Duration::from_millis(1_000);
-/// The same when a process is suspended, which only a timeout tells: `broker.session.timeout.ms` (9 s), and two requests of a
-/// client that the process does not answer.
-const SUSPENDED_GAP_MAX: Duration = Duration::from_secs(14);
 /// The same when a process loses power and its successor starts at once. That ends the session before its timeout.
 const SUCCEEDED_GAP_MAX: Duration = Duration::from_secs(7);
+const SUCCEEDED_GAP_WITH_HARD_DISKS_MAX: Duration = Duration::from_secs(14);
+/// How much later than a suspended process counts as silent clients may have its successors: after two requests that it does not answer.
+const SUSPENDED_GAP_MARGIN: Duration = Duration::from_secs(5);
 /// How long a partition may be without an acknowledgement when the disks of the controller hang. Its next write to the metadata log may
 /// come only after 9 s, when followers have left an ISR. The log waits for the disk for 10 s, then its quorum elects another
 /// controller, whose session with the hung broker has to end (9 s). Clients learn of the new leaders within 2 s.
@@ -106,7 +106,11 @@ impl Loss {
             }
             Self::Killed | Self::Stopped => GAP_MAX.min(NOTICED_WITHIN + latency * RESPONSES),
             Self::Wiped if !brokers.iter().any(has_hard_disk) => SUCCEEDED_GAP_MAX,
-            Self::Suspended | Self::Wiped => SUSPENDED_GAP_MAX,
+            Self::Wiped => SUCCEEDED_GAP_WITH_HARD_DISKS_MAX,
+            Self::Suspended => {
+                brokers.iter().map(BrokerHost::silence_timeout).max().unwrap_or_default()
+                    + SUSPENDED_GAP_MARGIN
+            }
             Self::Hung if is_controller() => HUNG_CONTROLLER_GAP_MAX,
             Self::Hung => broker.stall_timeout() + HUNG_GAP_MARGIN,
             Self::LeftDark if brokers.iter().any(has_hard_disk) => DARK_GAP_WITH_HARD_DISKS_MAX,
@@ -301,7 +305,7 @@ async fn part(brokers: &[BrokerHost], index: usize, rng: &Stream, latency: Durat
             .for_each(|(_, other)| NetCtl::current().reset_connections(brokers[index].key, Some(other.key)));
     }
     clock::sleep(outage).await;
-    let session = brokers.iter().map(|broker| broker.duration("broker.session.timeout.ms", 9_000)).min()?;
+    let session = brokers.iter().map(BrokerHost::silence_timeout).min()?;
     let is_early =
         outage + latency + SESSION_MARGIN < session && stability::fenced_brokers(brokers) > fenced_before;
     others().for_each(|(_, other)| NetCtl::current().heal_both(brokers[index].key, other.key));

@@ -98,6 +98,15 @@ fn topics_inherit_kafkas_defaults_from_known_settings() {
 }
 
 #[test]
+fn a_stated_session_timeout_is_the_default_and_the_limit_for_silence() {
+    let seconds = |text: &str| config(file(text)).sessions.silence_timeout.as_secs();
+    assert_eq!(seconds(""), 2);
+    assert_eq!(seconds("broker.silence.timeout.ms=5000"), 5);
+    assert_eq!(seconds("broker.session.timeout.ms=30000"), 30);
+    assert_eq!(seconds("broker.session.timeout.ms=4000\nbroker.silence.timeout.ms=5000"), 4);
+}
+
+#[test]
 fn each_setting_of_kafka_is_in_one_table() {
     let mut count: BTreeMap<&str, usize> = BTreeMap::new();
     let unsupported = UNSUPPORTED.iter().flat_map(|group| group.names.iter().map(|(name, ..)| *name));
@@ -106,8 +115,8 @@ fn each_setting_of_kafka_is_in_one_table() {
     }
     assert!(count.values().all(|count| *count == 1), "{count:?}");
     // KafkaConfig.configDef of Kafka 4.3.0 has 360 settings. Two more belong to its authorizer, three are quotas that can
-    // only be set dynamically (QuotaConfig), and 25 exist only in Norn.
-    assert_eq!(count.len(), 360 + 2 + 3 + 25);
+    // only be set dynamically (QuotaConfig), and 26 exist only in Norn.
+    assert_eq!(count.len(), 360 + 2 + 3 + 26);
 }
 
 #[test]

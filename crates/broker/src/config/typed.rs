@@ -63,11 +63,16 @@ pub struct QuorumTimeouts {
     pub request: Duration,
 }
 
+/// Four pings. With an election of the controller and a client's search for new leaders, an outage stays below 4 s.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Sessions of brokers with the controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sessions {
     /// `broker.session.timeout.ms`.
     pub timeout: Duration,
+    /// `broker.silence.timeout.ms`, but at most that timeout.
+    pub silence_timeout: Duration,
     /// `broker.heartbeat.interval.ms`, but at most a third of the timeout, so that a lost heartbeat does not fence the
     /// broker.
     pub heartbeat_interval: Duration,
@@ -384,7 +389,10 @@ impl ValidValues<'_> {
     fn sessions(&self) -> Sessions {
         let timeout = self.millis("broker.session.timeout.ms");
         let heartbeat_interval = self.millis("broker.heartbeat.interval.ms").min(timeout / 3);
-        Sessions { timeout, heartbeat_interval }
+        // Whoever has chosen a session timeout has chosen how long a pause may be.
+        let default = if self.0.is_stated("broker.session.timeout.ms") { timeout } else { SILENCE_TIMEOUT };
+        let stated = self.0.number("broker.silence.timeout.ms").map(|ms| Duration::from_millis(ms as u64));
+        Sessions { timeout, silence_timeout: stated.unwrap_or(default).min(timeout), heartbeat_interval }
     }
 
     fn replication(&self) -> Replication {

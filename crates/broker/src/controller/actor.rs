@@ -312,6 +312,7 @@ impl ControllerActor {
     fn report(&mut self, report: PeerReport) {
         let (node, incarnation, event) = match report {
             PeerReport::Heard { node, incarnation } => (node, incarnation, SessionEvent::Heard),
+            PeerReport::Runs { node, incarnation } => (node, incarnation, SessionEvent::Runs),
             PeerReport::Ended { node, incarnation } => (node, incarnation, SessionEvent::StreamEnded),
         };
         let node = NodeId(node as i32);

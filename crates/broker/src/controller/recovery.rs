@@ -324,6 +324,7 @@ fn controller_config(config: &Config) -> ControllerConfig {
         caps_default_replicas: config.caps_default_replicas(),
         change_internal_topics: topics.change_internal,
         broker_session_timeout: config.sessions.timeout,
+        broker_silence_timeout: config.sessions.silence_timeout,
         static_configs: config.values().effective(),
         broker_configs: &BROKER_CONFIGS,
         effective_edits,

@@ -32,7 +32,7 @@ const TICK: Duration = Duration::from_millis(500);
 /// How often the quorum is asked, and how long one answer may take.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A shorter session would end between two probes, or during an election of the quorum.
+/// A shorter timeout would end between two probes, or during an election of the quorum.
 const ISOLATED_AFTER_MIN: Duration = Duration::from_secs(3);
 
 /// What the task watches.
@@ -42,8 +42,8 @@ pub(crate) struct Watched {
     pub effective_config: Arc<EffectiveConfig>,
     /// `None` if this node is its whole cluster.
     pub reachability: Option<Reachability>,
-    /// `broker.session.timeout.ms`
-    pub session_timeout: Duration,
+    /// `broker.silence.timeout.ms`
+    pub silence_timeout: Duration,
 }
 
 /// Starts the task, and adds its gauges to the metrics.
@@ -150,8 +150,8 @@ impl Watched {
     ) -> Report {
         let (now, node, image) = (clock::now(), self.controller.node(), self.controller.image());
         let table = self.partitions.borrow().clone();
-        // The controller has heard this node after `quorum_at`, so it elects no other leaders before the session's end.
-        let is_isolated = quorum_at + self.session_timeout.max(ISOLATED_AFTER_MIN) <= now;
+        // The controller has heard this node after `quorum_at`, so it elects no other leaders before that timeout.
+        let is_isolated = quorum_at + self.silence_timeout.max(ISOLATED_AFTER_MIN) <= now;
         isolation.set(is_isolated.then(|| reachability.refusing()), &table);
         let (isolated, redirected) = isolation.effects(&table, &image);
         let unready = if is_isolated && (isolated.count > 0 || !reachability.has_replication()) {

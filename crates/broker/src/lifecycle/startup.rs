@@ -265,7 +265,7 @@ fn start_oversight(
         partitions: partitions.table.clone(),
         effective_config: partitions.effective_config.clone(),
         reachability: peers.map(|peers| peers.context.liveness.reachability.clone()),
-        session_timeout: config.sessions.timeout,
+        silence_timeout: config.sessions.silence_timeout,
     };
     let (questions, health) = health::start(watched, &partitions.metrics);
     let interval = config.replication.leader_imbalance_check_interval.filter(|_| peers.is_some());

@@ -70,6 +70,7 @@ async fn controller(dir: &LogDir, id: TopicId) -> Controller {
         change_internal_topics: false,
         // This test sends no heartbeats.
         broker_session_timeout: Duration::from_secs(86_400),
+        broker_silence_timeout: Duration::from_secs(86_400),
         static_configs: ConfigMap::new(),
         broker_configs: &BROKER_CONFIGS,
         effective_edits,

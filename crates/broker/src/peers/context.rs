@@ -43,6 +43,8 @@ pub(super) const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) enum PeerReport {
     /// The process has sent a message of Raft.
     Heard { node: u64, incarnation: Uuid },
+    /// The process has sent a ping or a confirmation. It runs, but may be too busy to follow the metadata.
+    Runs { node: u64, incarnation: Uuid },
     /// The connection to the process has ended.
     Ended { node: u64, incarnation: Uuid },
 }

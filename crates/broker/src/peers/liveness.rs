@@ -13,6 +13,34 @@ use crate::health::Reachability;
 
 /// How long a process may take to answer that it runs. One that hangs is not waited for any longer.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(50);
+/// Clients cause one ping in this time on average, however many ask and however large the cluster is.
+const PING_SPACING: Duration = Duration::from_millis(25);
+/// How many questions may follow each other at once after a quiet time, as when a node has ended.
+const BURST: u32 = 16;
+
+/// The last question whether the other processes run.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Question {
+    pub number: u64,
+    /// Until when its answers are waited for.
+    open_until: Option<Instant>,
+    /// When all questions so far would have been asked at the average rate.
+    paced_until: Option<Instant>,
+}
+
+impl Question {
+    /// Becomes the next question to so many processes, unless that would exceed the rate.
+    fn ask(&mut self, processes: usize, now: Instant) -> bool {
+        let cost = PING_SPACING * u32::try_from(processes).unwrap_or(u32::MAX / BURST);
+        let paced_until = self.paced_until.map_or(now, |until| until.max(now)) + cost;
+        let is_allowed = paced_until <= now + cost * BURST;
+        if is_allowed {
+            let open_until = Some(now + ANSWER_TIMEOUT);
+            *self = Question { number: self.number + 1, open_until, paced_until: Some(paced_until) };
+        }
+        is_allowed
+    }
+}
 
 /// Since when each of these processes cannot be reached, by node id and incarnation.
 pub(crate) type LostProcesses = BTreeMap<(u64, Uuid), Instant>;
@@ -22,8 +50,7 @@ pub(crate) type LostProcesses = BTreeMap<(u64, Uuid), Instant>;
 pub(crate) struct Liveness {
     /// Processes whose connections have ended or were refused, and that this node has not reached since.
     lost: watch::Sender<LostProcesses>,
-    /// The number of the last question whether the other processes run.
-    question: watch::Sender<u64>,
+    question: watch::Sender<Question>,
     /// The last question that each member of the quorum has answered, by Raft id, until an attempt to connect to it fails. A node has
     /// several if its disk was replaced.
     answers: watch::Sender<BTreeMap<u64, u64>>,
@@ -39,20 +66,21 @@ impl Liveness {
 
     /// Pings all connected processes. Returns once each has answered or become unreachable, or after a timeout. The connections
     /// of a dying process close one by one, so a client may notice its end before this node does.
+    ///
+    /// Above a fixed rate nobody is pinged, and the caller shares the last question.
     pub async fn ask_all(&self) {
-        let mut number = 0;
-        self.question.send_modify(|question| {
-            *question += 1;
-            number = *question;
-        });
+        let (processes, now) = (self.answers.borrow().len(), clock::now());
+        self.question.send_if_modified(|question| question.ask(processes, now));
+        let Question { number, open_until, .. } = *self.question.borrow();
+        let Some(open_until) = open_until.filter(|until| now < *until) else { return };
         let mut answers = self.answers.subscribe();
         let all = answers.wait_for(|answers| answers.values().all(|answer| *answer >= number));
-        let all = clock::timeout_at(clock::now() + ANSWER_TIMEOUT, all);
+        let all = clock::timeout_at(open_until, all);
         let _ = wait(|| "other nodes to answer that they run".into(), all).await;
     }
 
-    /// Questions for the other processes, by number.
-    pub(super) fn questions(&self) -> watch::Receiver<u64> {
+    /// Questions for the other processes.
+    pub(super) fn questions(&self) -> watch::Receiver<Question> {
         self.question.subscribe()
     }
 
@@ -88,5 +116,28 @@ impl Liveness {
     /// The member is not asked any more.
     pub(super) fn removed(&self, raft_id: u64) {
         self.answers.send_modify(|answers| _ = answers.remove(&raft_id));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pings_have_one_rate_for_any_load_and_size_and_rare_requests_all_get_theirs() {
+        norn_env::testing::run(|| async {
+            let began = clock::now();
+            // The questions for one request in each `pause_ms` of 100 s.
+            let asked = |processes: usize, pause_ms: usize| {
+                let mut question = Question::default();
+                let times = (0..100_000).step_by(pause_ms).map(|ms| began + Duration::from_millis(ms));
+                times.filter(|now| question.ask(processes, *now)).count()
+            };
+            for processes in [2, 10, 100] {
+                let pings = (asked(processes, 1) - BURST as usize) * processes;
+                assert!((3_900..=4_000).contains(&pings), "{pings} pings of {processes} processes");
+                assert_eq!(asked(processes, 2_500), 40);
+            }
+        });
     }
 }

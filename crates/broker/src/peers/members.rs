@@ -43,7 +43,8 @@ pub(crate) async fn follow_members(
             let (queue, messages) = mpsc::channel(QUEUE_LEN);
             queues.insert(id, queue);
             let name = format!("raft messages to node {}", member.node);
-            let sender = task::spawn(name, raft_sender::run(id, member, messages, context.clone()));
+            // Its pings show that this process runs, and must not wait for the node's work.
+            let sender = task::spawn_urgent(name, raft_sender::run(id, member, messages, context.clone()));
             senders.insert(id, sender);
         }
         let changed = async {

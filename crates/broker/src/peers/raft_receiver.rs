@@ -69,6 +69,7 @@ pub(super) async fn run(
         sink.flush().await?;
         frames.retain(|frame| !frame.is_empty());
         if frames.is_empty() {
+            context.report(PeerReport::Runs { node: from.node, incarnation: from.incarnation });
             continue;
         }
         let mut follows = false;

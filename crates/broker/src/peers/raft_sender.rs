@@ -3,7 +3,7 @@
 use std::{io, sync::Arc};
 
 use bytes::Bytes;
-use norn_core::{health::Link, metadata::Endpoint};
+use norn_core::{controller::SESSION_TICK, health::Link, metadata::Endpoint};
 use norn_env::{
     clock::{self, Duration, Instant},
     select,
@@ -19,13 +19,14 @@ use super::{
     backoff::Backoff,
     connection::{FrameSink, FrameSource, Purpose},
     context::{PeerContext, PeerReport, GREETING_TIMEOUT},
+    liveness::Question,
     snapshot,
 };
 
 /// The least time that the peer may take to confirm, whatever the settings say. It confirms parts of a long frame more often.
 const CONFIRM_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// An idle connection sends a ping after this time, so that both ends notice when it is broken.
-const PING_INTERVAL: Duration = Duration::from_secs(2);
+/// An idle connection sends a ping after this time. So both ends notice when it is broken, and a controller sees that this process runs.
+const PING_INTERVAL: Duration = Duration::from_millis(500);
 /// From this length on, a frame is not sent again while it is on its way.
 const LONG_FRAME_BYTES: usize = 16 << 10;
 /// The messages that are written together.
@@ -47,7 +48,7 @@ pub(super) async fn run(
     let shown = norn_env::pending::PendingWork::of(format_args!("Raft's messages to node {node}"));
     shown.show(|| [("connections to open", 1)]);
     loop {
-        let question = *questions.borrow_and_update();
+        let question = questions.borrow_and_update().number;
         let attempt = connect(&member, &context).await;
         let has_ended = match &attempt {
             Ok((incarnation, ..)) => connected.is_some_and(|before| before != *incarnation),
@@ -66,8 +67,8 @@ pub(super) async fn run(
                 (connected, backoff) = (Some(incarnation), Backoff::default());
                 context.liveness.connected(raft_id, node, question);
                 reach.opened();
-                let ended =
-                    carry((raft_id, &member), source, sink, &mut messages, &mut questions, &context).await;
+                let peer = (raft_id, &member, incarnation);
+                let ended = carry(peer, source, sink, &mut messages, &mut questions, &context).await;
                 context.liveness.disconnected(node, incarnation);
                 context.report(PeerReport::Ended { node, incarnation });
                 match ended {
@@ -170,16 +171,17 @@ impl Confirmations {
 
 /// Carries messages until the connection ends. `Ok` if the member was removed.
 async fn carry(
-    (raft_id, member): (u64, &Member),
+    (raft_id, member, incarnation): (u64, &Member, Uuid),
     mut source: FrameSource,
     mut sink: FrameSink,
     messages: &mut mpsc::Receiver<Outgoing>,
-    questions: &mut watch::Receiver<u64>,
+    questions: &mut watch::Receiver<Question>,
     context: &Arc<PeerContext>,
 ) -> io::Result<()> {
     let timeout = context.request_timeout.max(CONFIRM_TIMEOUT_MIN);
     let mut confirmations = Confirmations { timeout, ..Confirmations::default() };
     let mut sending: Option<Handle<()>> = None;
+    let mut next_report = clock::now();
     loop {
         let is_flushed = sink.is_flushed();
         select! {
@@ -187,12 +189,17 @@ async fn carry(
                 if let Some(question) = confirmations.received(&confirmation?)? {
                     context.liveness.answered(raft_id, question);
                 }
+                // While a long frame crosses a slow link, the process's own pings may be stuck behind their confirmations.
+                if next_report <= clock::now() {
+                    next_report = clock::now() + SESSION_TICK;
+                    context.report(PeerReport::Runs { node: member.node, incarnation });
+                }
             }
             // Confirmations are read meanwhile: they tell whether a write that takes long makes progress.
             flushed = sink.flush(), if !is_flushed => flushed?,
             Ok(()) = questions.changed(), if confirmations.question.is_none() => {
                 // A later question needs a later answer.
-                let question = *questions.borrow_and_update();
+                let question = questions.borrow_and_update().number;
                 confirmations.send(Bytes::new(), &mut sink);
                 confirmations.question = Some((question, confirmations.sent));
             }

@@ -44,8 +44,10 @@ pub enum Event {
 /// What the network reports of a registered broker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SessionEvent {
-    /// A frame of its process came, on whatever connection.
+    /// A request of its process came, or a message with which it follows the metadata log.
     Heard,
+    /// Some other frame of its process came, such as a ping.
+    Runs,
     /// Its stream to this controller has ended.
     StreamEnded,
     /// [`Action::Dial`] was refused. A dial that ends in another way reports nothing: the address may be stale.

@@ -73,6 +73,8 @@ pub struct ControllerConfig {
     pub change_internal_topics: bool,
     /// `broker.session.timeout.ms`
     pub broker_session_timeout: Duration,
+    /// `broker.silence.timeout.ms`
+    pub broker_silence_timeout: Duration,
     /// The settings in the file, environment and command line of this node.
     pub static_configs: ConfigMap,
     /// The brokers' settings.
@@ -174,7 +176,7 @@ impl Controller {
 
     /// Begins a term. Completes elections that an earlier controller had only partly committed.
     fn elected(&mut self, term: u64, state: State, actions: &mut Vec<Action>) {
-        let sessions = Sessions::new(state.image(), self.config.broker_session_timeout);
+        let sessions = Sessions::new(state.image(), &self.config);
         let (unclean, mutations) = (Default::default(), Mutations::new(&self.config.static_configs));
         let mut lead =
             Lead { term, state, next_batch: 0, in_flight: VecDeque::new(), sessions, unclean, mutations };

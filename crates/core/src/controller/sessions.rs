@@ -3,6 +3,9 @@
 //! A session belongs to one registration, and only this controller knows it: the next one gives every broker a full time-out.
 //! Any frame of a broker renews its session, so load never ends one (KAFKA-15019). Silence is counted in ticks, and a late tick
 //! counts once, so a controller that was paused itself does not fence live brokers.
+//!
+//! There are two time-outs. A process that sends nothing at all is frozen or out of reach, and gets the short one. One that still
+//! pings, but does not follow the metadata, may only be busy, and gets the long one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,7 +39,9 @@ pub(super) fn ticks(time: Duration) -> u32 {
 /// The sessions of all brokers that may be alive.
 #[derive(Debug)]
 pub(super) struct Sessions {
-    /// The most ticks without a frame.
+    /// The controller's own node, which runs without any ping.
+    own: NodeId,
+    unheard_ticks_max: u32,
     silent_ticks_max: u32,
     sessions: BTreeMap<NodeId, Session>,
 }
@@ -44,7 +49,9 @@ pub(super) struct Sessions {
 #[derive(Debug)]
 struct Session {
     epoch: BrokerEpoch,
-    /// Ticks since the last frame, or since this controller was elected.
+    /// Ticks since the broker was last [heard](SessionEvent::Heard), or since this controller was elected.
+    unheard_ticks: u32,
+    /// The same for frames of any kind.
     silent_ticks: u32,
     /// Set while the controller dials the broker, because its stream has ended.
     suspicion: Option<Suspicion>,
@@ -68,18 +75,26 @@ struct Suspicion {
 
 impl Session {
     fn new(epoch: BrokerEpoch) -> Session {
-        Session { epoch, silent_ticks: 0, suspicion: None, successor: None, offline: BTreeSet::new() }
+        Session {
+            epoch,
+            unheard_ticks: 0,
+            silent_ticks: 0,
+            suspicion: None,
+            successor: None,
+            offline: BTreeSet::new(),
+        }
     }
 }
 
 impl Sessions {
     /// A session for each broker of the image.
-    pub fn new(image: &Image, timeout: Duration) -> Sessions {
-        let silent_ticks_max = ticks(timeout);
+    pub fn new(image: &Image, config: &ControllerConfig) -> Sessions {
+        let unheard_ticks_max = ticks(config.broker_session_timeout);
+        let silent_ticks_max = ticks(config.broker_silence_timeout);
         let mut sessions: BTreeMap<_, _> =
             image.registrations().map(|broker| (broker.node, Session::new(broker.epoch))).collect();
         sessions.values_mut().for_each(|session| session.suspicion = Some(Suspicion::default()));
-        Sessions { silent_ticks_max, sessions }
+        Sessions { own: config.node, unheard_ticks_max, silent_ticks_max, sessions }
     }
 
     /// The registration's session, if it has one.
@@ -94,7 +109,7 @@ impl Sessions {
         }
         match self.of(node, epoch) {
             Some(session) => {
-                session.silent_ticks = 0;
+                (session.unheard_ticks, session.silent_ticks) = (0, 0);
                 session.suspicion.iter_mut().for_each(|suspicion| suspicion.is_heard = true);
             }
             None => _ = self.sessions.insert(node, Session::new(epoch)),
@@ -124,9 +139,16 @@ impl Sessions {
 
     /// Counts a tick, and gives the sessions that have timed out.
     fn tick(&mut self) -> Vec<(NodeId, BrokerEpoch)> {
-        self.sessions.values_mut().for_each(|session| session.silent_ticks += 1);
-        let silent = self.sessions.iter().filter(|(_, session)| session.silent_ticks > self.silent_ticks_max);
-        silent.map(|(node, session)| (*node, session.epoch)).collect()
+        let mut ended = vec![];
+        for (node, session) in &mut self.sessions {
+            session.unheard_ticks += 1;
+            session.silent_ticks += u32::from(*node != self.own);
+            if session.unheard_ticks > self.unheard_ticks_max || session.silent_ticks > self.silent_ticks_max
+            {
+                ended.push((*node, session.epoch));
+            }
+        }
+        ended
     }
 
     /// The requests that wait for a session to end.
@@ -166,6 +188,9 @@ impl Lead {
         let Some((incarnation, shutting_down)) = registered else { return };
         match event {
             SessionEvent::Heard => self.sessions.heard(self.state.image(), node, epoch),
+            SessionEvent::Runs => {
+                self.sessions.of(node, epoch).into_iter().for_each(|session| session.silent_ticks = 0);
+            }
             SessionEvent::Hello { incarnation: answered } if answered == incarnation => {
                 self.sessions.heard(self.state.image(), node, epoch);
                 self.sessions.of(node, epoch).into_iter().for_each(|session| session.suspicion = None);

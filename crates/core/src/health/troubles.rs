@@ -12,7 +12,7 @@ use crate::metadata::Image;
 
 /// Several elections of the quorum, or several attempts to connect.
 const SILENT_FOR: Duration = Duration::from_secs(5);
-/// A broker is fenced for a moment at each start. One that has lost its network is fenced only after its session, of 9 s by default.
+/// A broker is fenced for a moment at each start. One that has lost its network is fenced only after a timeout.
 const FENCED_FOR: Duration = Duration::from_secs(2);
 /// A removal waits for a moment at each election.
 const BLOCKED_FOR: Duration = Duration::from_secs(5);

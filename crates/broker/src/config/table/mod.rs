@@ -95,13 +95,20 @@ const NODE: [ConfigDef; 7] = [
     nullable("broker.rack", String, Allowed::Any, "Rack of this node, for clients."),
 ];
 
-const SESSIONS: [ConfigDef; 2] = [
+const SESSIONS: [ConfigDef; 3] = [
     with_default(
         "broker.session.timeout.ms",
         Int,
         "9000",
         Allowed::AtLeast(1_000),
         "How long a broker may send no heartbeat. Then other brokers lead its partitions.",
+    ),
+    nullable(
+        "broker.silence.timeout.ms",
+        Int,
+        Allowed::AtLeast(1_000),
+        "The same for a broker that sends nothing at all, as a frozen one does. By default 2000, or broker.session.timeout.ms if that \
+         is set.",
     ),
     with_default(
         "broker.heartbeat.interval.ms",

@@ -62,6 +62,7 @@ fn settings() -> ControllerConfig {
         caps_default_replicas: false,
         change_internal_topics: false,
         broker_session_timeout: SESSION_TICK * TIMEOUT,
+        broker_silence_timeout: SESSION_TICK * TIMEOUT,
         static_configs: ConfigMap::new(),
         broker_configs: &BROKER_CONFIGS,
         effective_edits: Ok,

@@ -81,6 +81,37 @@ fn a_broker_is_fenced_when_it_is_known_to_be_dead_or_silent_for_the_time_out() {
 }
 
 #[test]
+fn a_silent_broker_is_fenced_early_and_one_that_only_pings_after_its_session() {
+    const SILENCE: u32 = 8;
+    // The tick after which each broker is fenced, if broker 2 pings at each of the first `pings` ticks.
+    let fenced_after = |pings: u32| {
+        let mut cluster =
+            Cluster::with(ControllerConfig { broker_silence_timeout: SESSION_TICK * SILENCE, ..settings() });
+        let epochs = [1, 2].map(|node| cluster.start(register(node, node as u128)));
+        let mut fenced = [None; 2];
+        for tick in 1..=2 * TIMEOUT {
+            let actions = cluster.step(Event::Tick);
+            cluster.commit_all(actions);
+            if tick <= pings {
+                cluster.step(Event::Session {
+                    node: NodeId(2),
+                    broker_epoch: epochs[1],
+                    event: SessionEvent::Runs,
+                });
+            }
+            for (node, at) in (1..).zip(&mut fenced) {
+                *at = at.or(cluster.image().broker(NodeId(node)).unwrap().fenced.then_some(tick));
+            }
+        }
+        fenced.map(Option::unwrap)
+    };
+    for pings in 0..2 * TIMEOUT {
+        // Broker 1 is the controller's own.
+        assert_eq!(fenced_after(pings), [TIMEOUT + 1, (pings + SILENCE).min(TIMEOUT) + 1], "{pings} pings");
+    }
+}
+
+#[test]
 fn a_broker_that_refuses_dials_and_is_heard_is_dialed_for_a_while_only() {
     let refused: Vec<Step> = [Session(Heard), Session(DialRefused)].repeat(15);
     let (fenced, pauses) = after(&[&[Session(StreamEnded)], &refused[..]].concat());

@@ -75,6 +75,7 @@ impl Cluster {
             caps_default_replicas: false,
             change_internal_topics: false,
             broker_session_timeout: Duration::from_secs(9),
+            broker_silence_timeout: Duration::from_secs(9),
             static_configs: ConfigMap::new(),
             broker_configs: &NO_BROKER_CONFIGS,
             effective_edits: Ok,
