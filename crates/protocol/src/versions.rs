@@ -113,10 +113,19 @@ pub const TABLE: &[ApiVersionRange] = &[
     entry::<m::UnregisterBrokerRequest>(ApiKey::UnregisterBroker, 0, 0),
     entry::<m::DescribeTransactionsRequest>(ApiKey::DescribeTransactions, 0, 0),
     entry::<m::ListTransactionsRequest>(ApiKey::ListTransactions, 0, 2),
+    entry::<m::ConsumerGroupHeartbeatRequest>(ApiKey::ConsumerGroupHeartbeat, 0, 1),
+    entry::<m::ConsumerGroupDescribeRequest>(ApiKey::ConsumerGroupDescribe, 0, 1),
     entry::<m::ListConfigResourcesRequest>(ApiKey::ListConfigResources, 0, 1),
     entry::<m::DescribeTopicPartitionsRequest>(ApiKey::DescribeTopicPartitions, 0, 0),
+    entry::<m::ShareGroupHeartbeatRequest>(ApiKey::ShareGroupHeartbeat, 1, 1),
+    entry::<m::ShareGroupDescribeRequest>(ApiKey::ShareGroupDescribe, 1, 1),
+    entry::<m::ShareFetchRequest>(ApiKey::ShareFetch, 1, 1),
+    entry::<m::ShareAcknowledgeRequest>(ApiKey::ShareAcknowledge, 1, 1),
     entry::<m::AddRaftVoterRequest>(ApiKey::AddRaftVoter, 0, 1),
     entry::<m::RemoveRaftVoterRequest>(ApiKey::RemoveRaftVoter, 0, 0),
+    entry::<m::DescribeShareGroupOffsetsRequest>(ApiKey::DescribeShareGroupOffsets, 0, 0),
+    entry::<m::AlterShareGroupOffsetsRequest>(ApiKey::AlterShareGroupOffsets, 0, 0),
+    entry::<m::DeleteShareGroupOffsetsRequest>(ApiKey::DeleteShareGroupOffsets, 0, 0),
 ];
 
 /// The versions of an API. `None` if Norn does not implement it.

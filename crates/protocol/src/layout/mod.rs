@@ -10,6 +10,7 @@
 //! there is `utf8.rs`.
 
 mod admin;
+mod groups;
 mod requests;
 mod transactions;
 mod utf8;
@@ -66,7 +67,7 @@ impl Field {
 
 /// The structure of an API's requests, for the APIs of [`crate::versions::TABLE`].
 pub fn request(key: ApiKey) -> Option<&'static [Field]> {
-    let mut all = requests::TABLE.iter().chain(admin::TABLE).chain(transactions::TABLE);
+    let mut all = requests::TABLE.iter().chain(admin::TABLE).chain(transactions::TABLE).chain(groups::TABLE);
     all.find(|(api, _)| *api == key).map(|(_, fields)| *fields)
 }
 

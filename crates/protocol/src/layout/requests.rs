@@ -38,7 +38,7 @@ pub(super) const UUID: Field = of(Kind::Fixed(16));
 pub(super) const STR: Field = of(Kind::Str);
 pub(super) const BYTES: Field = of(Kind::Bytes);
 pub(super) const I32S: Field = of(Kind::List(&Kind::Fixed(4)));
-const STRS: Field = of(Kind::List(&Kind::Str));
+pub(super) const STRS: Field = of(Kind::List(&Kind::Str));
 
 pub(super) const fn structs(fields: &'static [Field]) -> Field {
     of(Kind::Structs(fields))
