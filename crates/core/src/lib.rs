@@ -6,6 +6,7 @@
 pub mod acl;
 pub mod admin;
 pub mod admission;
+pub mod assignor;
 pub mod cleaner;
 pub mod controller;
 pub mod format1;

@@ -1,0 +1,82 @@
+//! A subscription by pattern. Kafka's syntax is RE2's, in which matching takes linear time.
+
+use std::sync::Arc;
+
+use regex_lite::{Regex, RegexBuilder};
+
+/// The longest pattern, in bytes.
+const LEN_MAX: usize = 16 << 10;
+/// The most memory of a compiled pattern, which also bounds the time for a match. A list of 200 names of 30 characters fits.
+const COMPILED_BYTES_MAX: usize = 256 << 10;
+
+/// A compiled pattern for the names of topics.
+#[derive(Clone, Debug)]
+pub struct Pattern {
+    text: Arc<str>,
+    whole_name: Arc<Regex>,
+}
+
+/// Why a text is no pattern. Clients get INVALID_REGULAR_EXPRESSION.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum PatternError {
+    #[error("SubscribedTopicRegex has {len} bytes, and the most is {LEN_MAX}.")]
+    TooLong { len: usize },
+    #[error("SubscribedTopicRegex `{text}` is not a valid regular expression: {reason}.")]
+    Invalid { text: String, reason: String },
+}
+
+impl Pattern {
+    pub fn compile(text: &str) -> Result<Pattern, PatternError> {
+        if text.len() > LEN_MAX {
+            return Err(PatternError::TooLong { len: text.len() });
+        }
+        let build = |source: &str| {
+            let regex = RegexBuilder::new(source).size_limit(COMPILED_BYTES_MAX).build();
+            regex.map_err(|error| PatternError::Invalid { text: text.to_owned(), reason: error.to_string() })
+        };
+        let source = without_quotes(text);
+        // Between the anchors, an unbalanced text such as `a)|(b` would compile.
+        build(&source)?;
+        Ok(Pattern { text: text.into(), whole_name: Arc::new(build(&format!(r"\A(?:{source})\z"))?) })
+    }
+
+    /// Whether the pattern matches the whole name.
+    pub fn matches(&self, topic: &str) -> bool {
+        self.whole_name.is_match(topic)
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.text
+    }
+}
+
+impl PartialEq for Pattern {
+    fn eq(&self, other: &Pattern) -> bool {
+        self.text == other.text
+    }
+}
+
+impl Eq for Pattern {}
+
+/// Replaces each `\Q…\E` by its escaped content. Java's `Pattern.quote` writes these, and `regex_lite` lacks them.
+fn without_quotes(text: &str) -> String {
+    let mut source = String::with_capacity(text.len());
+    let mut rest = text;
+    while let Some((before, escaped)) = rest.split_once('\\') {
+        source.push_str(before);
+        let mut chars = escaped.chars();
+        rest = match chars.next() {
+            Some('Q') => {
+                let (quoted, after) = chars.as_str().split_once(r"\E").unwrap_or((chars.as_str(), ""));
+                source.push_str(&regex_lite::escape(quoted));
+                after
+            }
+            other => {
+                source.push('\\');
+                source.extend(other);
+                chars.as_str()
+            }
+        };
+    }
+    source + rest
+}
