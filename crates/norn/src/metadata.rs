@@ -129,6 +129,9 @@ fn data(record: &Record) -> Value {
             "request": request.counter,
             "response": format!("{:?}", Response::decode(response)),
         }),
+        Record::GroupConfig { group, name, value } => {
+            json!({ "resourceType": "group", "resourceName": group, "name": name, "value": value })
+        }
         Record::ClientQuota { entity, rates } => quotas(entity, rates),
         Record::NoOp => json!({}),
         Record::SnapshotHeader { applied, last_broker_epoch } => {

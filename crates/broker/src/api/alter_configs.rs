@@ -1,4 +1,4 @@
-//! AlterConfigs (key 33) for topics and brokers: sets the settings in the request, and resets all others to their defaults.
+//! AlterConfigs (key 33) for topics, brokers and groups: sets the settings in the request, and resets all others to their defaults.
 //! Kafka 4 still supports it for clients without IncrementalAlterConfigs, such as kafkajs.
 
 use kafka_protocol::messages::{
@@ -14,13 +14,14 @@ use super::{
     strings::str_bytes,
     Call,
 };
-use crate::{controller::Controller, security::authorizer::Authorizer, server::Reply};
+use crate::{config::Config, controller::Controller, security::authorizer::Authorizer, server::Reply};
 
 pub(super) async fn handle(
     call: Call,
     request: AlterConfigsRequest,
     controller: &Controller,
     authorizer: &Authorizer,
+    config: &Config,
 ) -> Reply {
     let resource = |resource: &AlterConfigsResource| {
         let string = |text: &StrBytes| text.as_str().to_owned();
@@ -34,7 +35,8 @@ pub(super) async fn handle(
         }
     };
     let resources = request.resources.iter().map(resource).collect();
-    let results = alter_resources(&call, controller, authorizer, resources, request.validate_only).await;
+    let results =
+        alter_resources(&call, controller, authorizer, config, resources, request.validate_only).await;
     let responses = request.resources.into_iter().zip(results).map(|(resource, result)| {
         AlterConfigsResourceResponse::default()
             .with_resource_type(resource.resource_type)

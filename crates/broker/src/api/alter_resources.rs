@@ -1,10 +1,10 @@
-//! Changes the settings of topics and brokers, for IncrementalAlterConfigs and AlterConfigs.
+//! Changes the settings of topics, brokers and groups, for IncrementalAlterConfigs and AlterConfigs.
 
 use std::collections::BTreeSet;
 
 use norn_core::{
     acl::{self, Operation, MODE_SETTING},
-    controller::{ConfigOp, ConfigTarget, Failure, Request, ResourceEdits, Wanted},
+    controller::{check_group_change, ConfigOp, ConfigTarget, Failure, Request, ResourceEdits, Wanted},
 };
 use norn_protocol::{types::NodeId, ErrorCode};
 
@@ -14,7 +14,7 @@ use super::{
     item_results::{duplicates, ItemResults},
     Call, Yielder, REQUEST_TIMEOUT,
 };
-use crate::{controller::Controller, security::authorizer::Authorizer};
+use crate::{config::Config, controller::Controller, security::authorizer::Authorizer};
 
 /// Resource types of Kafka's `ConfigResource.Type`.
 pub(super) const TOPIC: i8 = 2;
@@ -30,9 +30,9 @@ pub(super) fn acl_resource(kind: i8, name: &str) -> acl::Resource<'_> {
     }
 }
 
-/// The changes for one topic or broker.
+/// The changes for one topic, broker or group.
 pub(super) struct Resource {
-    /// [`TOPIC`], [`BROKER`], or a type that is not supported.
+    /// [`TOPIC`], [`BROKER`], [`GROUP`], or a type that is not supported.
     pub kind: i8,
     pub name: String,
     pub changes: Result<Wanted, Failure>,
@@ -44,9 +44,13 @@ pub(super) async fn alter_resources(
     call: &Call,
     controller: &Controller,
     authorizer: &Authorizer,
+    config: &Config,
     resources: Vec<Resource>,
     validate_only: bool,
 ) -> Vec<Result<(), Failure>> {
+    if resources.iter().any(|resource| resource.kind == GROUP) {
+        controller.refresh().await;
+    }
     let key = |resource: &Resource| (resource.kind, resource.name.clone());
     let duplicates: BTreeSet<(i8, String)> = duplicates(resources.iter().map(key));
     let mut checked: Vec<Result<(i8, Option<String>), Failure>> = Vec::with_capacity(resources.len());
@@ -61,7 +65,7 @@ pub(super) async fn alter_resources(
             Err(denial)
         } else {
             let (kind, mode_change) = (resource.kind, resource.mode_change());
-            resource.into_edits().map(|resource_edits| {
+            resource.into_edits(controller, config).map(|resource_edits| {
                 edits.push(resource_edits);
                 (kind, mode_change)
             })
@@ -125,7 +129,7 @@ impl Resource {
         )
     }
 
-    fn into_edits(self) -> Result<ResourceEdits, Failure> {
+    fn into_edits(self, controller: &Controller, config: &Config) -> Result<ResourceEdits, Failure> {
         let wanted = self.changes?;
         let target = match (self.kind, self.name.as_str()) {
             (TOPIC, _) => ConfigTarget::Topic(self.name),
@@ -134,6 +138,14 @@ impl Resource {
                 code: ErrorCode::InvalidRequest,
                 message: format!("Node id must be an integer, but it is: {name}"),
             })?)),
+            (GROUP, "") => {
+                let message = "Default group resources are not allowed.".to_owned();
+                return Err(Failure { code: ErrorCode::InvalidRequest, message });
+            }
+            (GROUP, group) => {
+                check_group_change(&config.group_protocols.defaults, &controller.image(), group, &wanted)?;
+                ConfigTarget::Group(self.name)
+            }
             (other, _) => {
                 let message = format!("Unsupported resource type: {other}");
                 return Err(Failure { code: ErrorCode::InvalidRequest, message });

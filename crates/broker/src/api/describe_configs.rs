@@ -1,4 +1,4 @@
-//! DescribeConfigs (key 32) for topics and this broker: each setting with its value, source, synonyms and documentation.
+//! DescribeConfigs (key 32) for topics, groups and this broker: each setting with its value, source, synonyms and documentation.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use kafka_protocol::messages::{
 };
 use norn_core::{
     acl::Operation,
-    metadata::{ConfigSource, SetAt, TOPIC_CONFIGS},
+    metadata::{ConfigLayers, ConfigMap, ConfigSource, ConfigTable, SetAt, GROUP_CONFIGS, TOPIC_CONFIGS},
 };
 use norn_env::task;
 use norn_protocol::ErrorCode;
@@ -90,22 +90,15 @@ fn settings_of(
                 (ErrorCode::UnknownTopicOrPartition, format!("Topic {name} does not exist."))
             })?;
             let layers = effective_config.topic_layers(&image, &topic.configs);
-            let defs = TOPIC_CONFIGS.defs.iter().filter(|def| !def.hidden);
-            Ok(defs
-                .map(|def| {
-                    let synonyms: Vec<SetAt> = layers.set_at(def).collect();
-                    Described {
-                        name: def.name,
-                        value: synonyms.first().map(|set| set.value.clone()),
-                        kind: def.kind,
-                        source: synonyms.first().map_or(ConfigSource::Default, |set| set.source),
-                        read_only: false,
-                        sensitive: false,
-                        synonyms,
-                        doc: def.doc,
-                    }
-                })
-                .collect())
+            Ok(inheriting(&TOPIC_CONFIGS, &layers, ConfigSource::Topic))
+        }
+        GROUP if name.is_empty() => {
+            Err((ErrorCode::InvalidRequest, "Group name must not be empty".to_owned()))
+        }
+        GROUP => {
+            let none = ConfigMap::new();
+            let layers = effective_config.topic_layers(&image, image.group_configs(name).unwrap_or(&none));
+            Ok(inheriting(&GROUP_CONFIGS, &layers, ConfigSource::Group))
         }
         BROKER if name.is_empty() || name.parse() == Ok(node.0) => {
             let cluster = image.cluster_configs().clone();
@@ -127,9 +120,29 @@ fn settings_of(
             Err((ErrorCode::InvalidRequest, message))
         }
         // Norn has no settings of these, so that there are none to list.
-        BROKER_LOGGER | CLIENT_METRICS | GROUP => Ok(vec![]),
+        BROKER_LOGGER | CLIENT_METRICS => Ok(vec![]),
         other => Err((ErrorCode::InvalidRequest, format!("Unsupported resource type: {other}"))),
     }
+}
+
+/// The settings of a topic or group, which inherits from the broker. `own` is the source of its own values.
+fn inheriting(table: &ConfigTable, layers: &ConfigLayers<'_>, own: ConfigSource) -> Vec<Described> {
+    let with_source =
+        |set: SetAt| if set.source == ConfigSource::Topic { SetAt { source: own, ..set } } else { set };
+    let described = table.defs.iter().filter(|def| !def.hidden).map(|def| {
+        let synonyms: Vec<SetAt> = layers.set_at(def).map(with_source).collect();
+        Described {
+            name: def.name,
+            value: synonyms.first().map(|set| set.value.clone()),
+            kind: def.kind,
+            source: synonyms.first().map_or(ConfigSource::Default, |set| set.source),
+            read_only: false,
+            sensitive: false,
+            synonyms,
+            doc: def.doc,
+        }
+    });
+    described.collect()
 }
 
 fn config_result(

@@ -1,4 +1,4 @@
-//! IncrementalAlterConfigs (key 44, KIP-339) for topics and brokers: changes only the settings in the request.
+//! IncrementalAlterConfigs (key 44, KIP-339) for topics, brokers and groups: changes only the settings in the request.
 
 use kafka_protocol::messages::{
     incremental_alter_configs_request::AlterConfigsResource,
@@ -13,13 +13,14 @@ use super::{
     strings::str_bytes,
     Call,
 };
-use crate::{controller::Controller, security::authorizer::Authorizer, server::Reply};
+use crate::{config::Config, controller::Controller, security::authorizer::Authorizer, server::Reply};
 
 pub(super) async fn handle(
     call: Call,
     request: IncrementalAlterConfigsRequest,
     controller: &Controller,
     authorizer: &Authorizer,
+    config: &Config,
 ) -> Reply {
     let resource = |resource: &AlterConfigsResource| Resource {
         kind: resource.resource_type,
@@ -27,7 +28,8 @@ pub(super) async fn handle(
         changes: edits(resource).map(Wanted::Edited),
     };
     let resources = request.resources.iter().map(resource).collect();
-    let results = alter_resources(&call, controller, authorizer, resources, request.validate_only).await;
+    let results =
+        alter_resources(&call, controller, authorizer, config, resources, request.validate_only).await;
     let responses = request.resources.into_iter().zip(results).map(|(resource, result)| {
         AlterConfigsResourceResponse::default()
             .with_resource_type(resource.resource_type)

@@ -1,5 +1,5 @@
-//! ListConfigResources (key 74, KIP-1142): the resources with settings. Those are topics and brokers; Norn has no settings
-//! of loggers, groups or client metrics.
+//! ListConfigResources (key 74, KIP-1142): the resources with settings. Those are topics, brokers and groups; Norn has no
+//! settings of loggers or client metrics.
 
 use kafka_protocol::messages::{
     list_config_resources_response::ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse,
@@ -38,9 +38,13 @@ pub(super) async fn handle(
                 let alive = image.brokers().filter(|broker| !broker.fenced);
                 resources.extend(alive.map(|broker| resource(&broker.node.to_string())));
             }
-            ConfigResourceType::BrokerLogger
-            | ConfigResourceType::ClientMetrics
-            | ConfigResourceType::Group => {}
+            ConfigResourceType::Group => {
+                for group in image.configured_groups() {
+                    yielder.tick().await;
+                    resources.push(resource(group));
+                }
+            }
+            ConfigResourceType::BrokerLogger | ConfigResourceType::ClientMetrics => {}
         }
     }
     call.ready(&ListConfigResourcesResponse::default().with_config_resources(resources))

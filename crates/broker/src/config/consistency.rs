@@ -111,6 +111,7 @@ fn note_one_replica(values: &Values, warnings: &mut Vec<Warning>) {
         "default.replication.factor",
         "offsets.topic.replication.factor",
         "transaction.state.log.replication.factor",
+        "share.coordinator.state.topic.replication.factor",
     ] {
         if values.is_stated(name) && values.number(name) > Some(1) {
             let text =

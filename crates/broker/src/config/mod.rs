@@ -12,6 +12,7 @@ mod describe;
 mod dynamic;
 mod error;
 mod findings;
+mod group_protocols;
 mod http;
 mod identity;
 pub mod jaas;
@@ -34,7 +35,7 @@ pub use acl::AclSettings;
 pub use describe::{describe, topic_defaults, Described, Overrides};
 pub use dynamic::effective_edits;
 pub use error::{ConfigError, Warning};
-
+pub use group_protocols::{GroupProtocols, ShareStateTopic};
 pub use listener::{Endpoint, Listener, SecurityProtocol};
 pub(crate) use peer_port::{asks_for_security, expects_peers, peer_tls, PeerRules};
 pub use quorum::Quorum;

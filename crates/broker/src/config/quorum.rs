@@ -132,10 +132,14 @@ pub(super) fn set_replica_defaults(values: &mut Values, founders: usize) {
         values.set_default("min.insync.replicas", &(replicas - 1).to_string());
     }
     let of_offsets = values.number("offsets.topic.replication.factor").unwrap_or(1);
-    values.set_default("transaction.state.log.replication.factor", &of_offsets.to_string());
-    let min_isr =
-        if values.number("transaction.state.log.replication.factor") >= Some(3) { "2" } else { "1" };
-    values.set_default("transaction.state.log.min.isr", min_isr);
+    for topic in ["transaction.state.log", "share.coordinator.state.topic"] {
+        let factor = format!("{topic}.replication.factor");
+        values.set_default(&factor, &of_offsets.to_string());
+        values.set_default(
+            &format!("{topic}.min.isr"),
+            if values.number(&factor) >= Some(3) { "2" } else { "1" },
+        );
+    }
 }
 
 /// The listener for controllers, if there is one. Of several, the one at this voter's port, or else the first.

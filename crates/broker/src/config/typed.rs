@@ -8,6 +8,7 @@ use norn_core::metadata::{FeatureLevel, FlushMode};
 
 use super::acl::{self, AclSettings};
 use super::error::{ConfigError, Warning};
+use super::group_protocols::{self, GroupProtocols};
 use super::identity::{has_role, node_id};
 use super::listener::{Listener, SecurityProtocol};
 use super::quorum::{self, Quorum};
@@ -42,6 +43,7 @@ pub struct Config {
     pub topics: Topics,
     pub storage: Storage,
     pub groups: Groups,
+    pub group_protocols: GroupProtocols,
     pub offsets: Offsets,
     pub producers: Producers,
     pub transactions: Transactions,
@@ -212,6 +214,7 @@ impl Config {
         peer_port::check(&values, &mut errors);
         consistency::check(&values, &mut warnings, &mut errors);
         acl::check(&values, &mut warnings, &mut errors);
+        group_protocols::check(&values, &mut warnings);
         super::http::check(&values, &mut errors);
         let is_secured = |listener: &Listener| {
             values.protocol_of(&listener.name).is_some_and(|it| it.has_tls() || it.has_sasl())
@@ -289,6 +292,7 @@ impl Config {
             self.topics.min_insync_replicas = v.int("min.insync.replicas").unsigned_abs();
             self.offsets.topic_replication_factor = v.short("offsets.topic.replication.factor");
             self.transactions = v.transactions();
+            self.group_protocols = GroupProtocols::of(&self.values);
         }
     }
 
@@ -349,6 +353,7 @@ impl Config {
                 metadata_snapshot_entries: v.number("internal.metadata.snapshot.entries") as u64,
             },
             groups: v.groups(),
+            group_protocols: GroupProtocols::of(&values),
             offsets: Offsets {
                 topic_num_partitions: v.int("offsets.topic.num.partitions"),
                 topic_replication_factor: v.short("offsets.topic.replication.factor"),

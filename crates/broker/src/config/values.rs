@@ -250,6 +250,10 @@ fn validate(layer: &Layer) -> Validated {
     if let Some(setting) = setting(&name) {
         return match setting.check(&value) {
             Ok(()) => Validated::Setting(setting),
+            Err(error) if super::table::tolerates_invalid(&name) => {
+                let reason = format!("it must be {}, so the default is used", allowed(error));
+                Validated::Warning(Warning::Ignored { at, name, value, reason })
+            }
             Err(error) => Validated::Error(ConfigError::Invalid { at, name, value, allowed: allowed(error) }),
         };
     }

@@ -19,8 +19,15 @@ pub struct Feature {
 }
 
 const METADATA_VERSION: &str = "metadata.version";
-/// At level 2, clients use the second version of the transaction protocol (KIP-890).
 const TRANSACTION_VERSION: &str = "transaction.version";
+
+/// Kafka's features that follow the cluster's level: each with the level that brings it, and its own level from then on.
+const FOLLOWING: [(&str, FeatureLevel, i16); 3] = [
+    // Clients use the second version of the transaction protocol (KIP-890).
+    (TRANSACTION_VERSION, FeatureLevel::EXACTLY_ONCE, 2),
+    ("group.version", FeatureLevel::GROUPS, 1),
+    ("share.version", FeatureLevel::GROUPS, 1),
+];
 
 /// The name of the cluster's [`FeatureLevel`] for Kafka's tools.
 pub const NORN_VERSION: &str = "norn.version";
@@ -28,16 +35,19 @@ pub const NORN_VERSION: &str = "norn.version";
 /// The features of a node that supports levels up to `highest`, in a cluster at `level`. `metadata.version` is always that of
 /// Kafka 4.0, so that clients use current APIs and expect nothing newer.
 pub fn features(highest: FeatureLevel, level: FeatureLevel) -> Vec<Feature> {
-    let transactions = (highest >= FeatureLevel::EXACTLY_ONCE).then(|| {
-        let level = if level >= FeatureLevel::EXACTLY_ONCE { 2 } else { 0 };
-        Feature { name: TRANSACTION_VERSION, min: 0, max: 2, level }
+    let supported = FOLLOWING.into_iter().filter(|(_, needed, _)| highest >= *needed);
+    let following = supported.map(|(name, needed, max)| Feature {
+        name,
+        min: 0,
+        max,
+        level: if level >= needed { max } else { 0 },
     });
     let [min, max, level] = [FeatureLevel::FIRST, highest, level].map(|level| level.0 as i16);
     let always = [
         Feature { name: METADATA_VERSION, min: 7, max: 25, level: 25 },
         Feature { name: NORN_VERSION, min, max, level },
     ];
-    always.into_iter().chain(transactions).collect()
+    always.into_iter().chain(following).collect()
 }
 
 /// One update of a request.
@@ -83,11 +93,12 @@ fn check(node: NodeId, features: &[Feature], name: &str, update: FeatureUpdate) 
                     .to_owned()
             }
             Some(feature) if level < feature.level => return Err(downgrade(feature, level, upgrade_type)),
-            Some(feature) if level > feature.level && name == TRANSACTION_VERSION => {
-                let needed = FeatureLevel::EXACTLY_ONCE;
-                format!("It becomes 2 when {NORN_VERSION} reaches {needed}: raise that with `norn cluster upgrade`.")
-            }
-            Some(_) => return Ok(()),
+            Some(feature) => match FOLLOWING.iter().find(|(known, ..)| *known == name) {
+                Some((_, needed, max)) if level > feature.level => {
+                    format!("It becomes {max} when {NORN_VERSION} reaches {needed}: raise that with `norn cluster upgrade`.")
+                }
+                _ => return Ok(()),
+            },
         }
     };
     Err(format!("Invalid update version {level} for feature {name}. {reason}"))

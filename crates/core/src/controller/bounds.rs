@@ -7,7 +7,10 @@ use uuid::Uuid;
 use super::configs::ConfigChange;
 use super::error::ControllerError;
 use super::message::Registration;
-use crate::metadata::{size_of_partition, size_of_quota, size_of_setting, size_of_topic, ConfigMap, Image};
+use crate::group::NAME_LEN_MAX;
+use crate::metadata::{
+    size_of_group, size_of_partition, size_of_quota, size_of_setting, size_of_topic, ConfigMap, Image,
+};
 use crate::quota::Entity;
 
 /// The longest value of a setting, as Kafka's (`ConfigurationControlManager`, which takes `Short.MAX_VALUE`).
@@ -19,6 +22,9 @@ pub const IMAGE_BYTES_MAX: usize = 128 << 20;
 
 /// The most entities with client quotas.
 pub(super) const QUOTA_ENTITIES_MAX: usize = 100_000;
+
+/// The most groups with settings of their own.
+pub(super) const CONFIGURED_GROUPS_MAX: usize = 100_000;
 
 /// The longest host name that there is (RFC 1035).
 const HOST_BYTES_MAX: usize = 255;
@@ -95,6 +101,21 @@ pub(super) fn check_new_quota(image: &Image, entity: &Entity) -> Result<(), Cont
         true => check_image(image, size_of_quota(entity)),
         false => Err(ControllerError::TooManyQuotas),
     }
+}
+
+/// Checks that a group may have the settings `after` in place of `before`.
+pub(super) fn check_group(
+    image: &Image,
+    group: &str,
+    before: &ConfigMap,
+    after: &ConfigMap,
+) -> Result<(), ControllerError> {
+    check_text("the group id", group, NAME_LEN_MAX)?;
+    after.values().try_for_each(|value| check_value(value))?;
+    if before.is_empty() && !after.is_empty() && image.configured_groups().len() >= CONFIGURED_GROUPS_MAX {
+        return Err(ControllerError::TooManyConfiguredGroups);
+    }
+    check_image(image, size_of_group(group, after).saturating_sub(size_of_group(group, before)))
 }
 
 /// A change that makes the image smaller is always allowed.

@@ -13,12 +13,12 @@ use super::internal::protect_from_expiry;
 use super::message::{Failure, Response};
 use super::reassignment::complete_ready;
 use super::replication::{clear_eligible, FLUSH_MODE, MIN_INSYNC_REPLICAS};
-use super::ControllerConfig;
+use super::{ControllerConfig, NO_CONFIGS};
 use crate::acl::MODE_SETTING;
 use crate::metadata::{
     bears_on_sync_intervals, check_sync_intervals, list, ConfigDef, ConfigError, ConfigLayers, ConfigMap,
-    ConfigResource, ConfigTable, ConfigType, FeatureLevel, Image, Record, TopicConfig, UpdateMode,
-    TOPIC_CONFIGS,
+    ConfigResource, ConfigTable, ConfigType, FeatureLevel, GroupDefaults, Image, Record, TopicConfig,
+    UpdateMode, GROUP_CONFIGS, TOPIC_CONFIGS,
 };
 use crate::throttle::{FOLLOWER_RATE, LEADER_RATE, MOVE_RATE, UNLIMITED};
 use serde::{Deserialize, Serialize};
@@ -65,6 +65,8 @@ pub enum ConfigTarget {
     Broker(NodeId),
     /// The default of all brokers.
     ClusterDefault,
+    /// By its id. The group need not exist.
+    Group(String),
 }
 
 /// One resource of a request.
@@ -75,9 +77,9 @@ pub struct ResourceEdits {
 }
 
 impl ResourceEdits {
-    /// Whether the settings belong to one topic. Those of a broker affect all topics without a value of their own.
+    /// Whether the settings belong to one topic or group. Those of a broker affect all topics without a value of their own.
     pub(super) fn is_of_topic(&self) -> bool {
-        matches!(self.target, ConfigTarget::Topic(_))
+        matches!(self.target, ConfigTarget::Topic(_) | ConfigTarget::Group(_))
     }
 }
 
@@ -120,6 +122,7 @@ pub(super) fn alter_configs(
                 broker_changes(config, draft.image(), Some(*node), &resource.wanted)?
             }
             ConfigTarget::ClusterDefault => broker_changes(config, draft.image(), None, &resource.wanted)?,
+            ConfigTarget::Group(group) => return Ok(alter_group(draft, group, &resource.wanted)?),
         };
         if changes.iter().any(|change| [MIN_INSYNC_REPLICAS, FLUSH_MODE].contains(&change.name.as_str())) {
             clear_eligible(draft, target);
@@ -136,6 +139,35 @@ pub(super) fn alter_configs(
         complete_ready(draft);
     }
     Response::Items(items)
+}
+
+fn alter_group(draft: &mut Draft<'_>, group: &str, wanted: &Wanted) -> Result<(), ControllerError> {
+    let record = |ConfigChange { name, value }| Record::GroupConfig { group: group.to_owned(), name, value };
+    let records: Vec<Record> = group_changes(draft.image(), group, wanted)?.into_iter().map(record).collect();
+    draft.write(&records)
+}
+
+/// Checks a change of a group's settings against the bounds of a broker. The broker does that before it asks the controller,
+/// whose own settings need not contain them.
+pub fn check_group_change(
+    defaults: &GroupDefaults,
+    image: &Image,
+    group: &str,
+    wanted: &Wanted,
+) -> Result<(), ControllerError> {
+    let present = image.group_configs(group).unwrap_or(&NO_CONFIGS);
+    Ok(defaults.check(present, &changed(present, &group_changes(image, group, wanted)?))?)
+}
+
+/// The changes of a group's settings.
+fn group_changes(image: &Image, group: &str, wanted: &Wanted) -> Result<Vec<ConfigChange>, ControllerError> {
+    image.require_level(FeatureLevel::GROUPS, "Changing the settings of a group")?;
+    let none = &NO_CONFIGS;
+    let present = image.group_configs(group).unwrap_or(none);
+    let layers = ConfigLayers { topic: present, broker: none, cluster: none, file: none };
+    let changes = changes(&GROUP_CONFIGS, present, &layers, &wanted.edits(present))?;
+    bounds::check_group(image, group, present, &changed(present, &changes))?;
+    Ok(changes)
 }
 
 /// The changes of a topic's settings.

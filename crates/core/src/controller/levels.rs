@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use norn_protocol::types::NodeId;
 use serde::{Deserialize, Serialize};
 
+use super::configs::{ConfigTarget, ResourceEdits};
 use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Failure, Registration, Request, Response};
@@ -70,6 +71,10 @@ pub(super) fn upgrade(draft: &mut Draft<'_>, upgrade: &Upgrade) -> Result<Respon
 impl Request {
     /// The level from which on every controller knows this kind of request. Below it, the request must not be sent.
     pub fn level(&self) -> FeatureLevel {
+        let is_of_group = |edits: &ResourceEdits| matches!(edits.target, ConfigTarget::Group(_));
+        if matches!(self, Request::AlterConfigs { resources, .. } if resources.iter().any(is_of_group)) {
+            return FeatureLevel::GROUPS;
+        }
         if matches!(
             self,
             Request::ChangeUsers(_)

@@ -33,7 +33,7 @@ use std::time::Duration;
 
 pub use acls::AclError;
 pub use bounds::{CONFIG_VALUE_BYTES_MAX, IMAGE_BYTES_MAX};
-pub use configs::{replacing, ConfigEdit, ConfigOp, ConfigTarget, ResourceEdits, Wanted};
+pub use configs::{check_group_change, replacing, ConfigEdit, ConfigOp, ConfigTarget, ResourceEdits, Wanted};
 pub use elections::Election;
 pub use error::ControllerError;
 pub use internal::INTERNAL_TOPICS_SETTING;

@@ -63,6 +63,9 @@ impl Image {
             }
             Record::RemoveTopic { id } => self.remove_topic(*id).map(drop).ok_or("there is no such topic"),
             Record::Config { resource, name, value } => self.set_config(*resource, name, value.as_deref()),
+            Record::GroupConfig { group, name, value } => {
+                self.set_group_config(group, name, value.as_deref())
+            }
             Record::Credential { id, credential } => self.set_credential(id, credential),
             Record::RemoveCredential { user, mechanism } => self.remove_credential(user, *mechanism),
             Record::CredentialCount { created } => self.count_credentials(*created),

@@ -9,6 +9,7 @@ use super::config_def::{ConfigDef, ConfigMap};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConfigSource {
     Topic,
+    Group,
     DynamicBroker,
     DynamicDefaultBroker,
     StaticBroker,
@@ -24,6 +25,7 @@ impl ConfigSource {
             ConfigSource::DynamicDefaultBroker => 3,
             ConfigSource::StaticBroker => 4,
             ConfigSource::Default => 5,
+            ConfigSource::Group => 8,
         }
     }
 }

@@ -94,6 +94,7 @@ pub struct Image {
     pub(super) topics: OrdMap<TopicId, Arc<Topic>>,
     pub(super) broker_configs: OrdMap<NodeId, Arc<ConfigMap>>,
     pub(super) cluster_configs: Arc<ConfigMap>,
+    pub(super) group_configs: OrdMap<Arc<str>, Arc<ConfigMap>>,
     pub(super) users: Users,
     pub(super) quotas: Quotas,
     pub(super) next_producer_id: ProducerId,
@@ -299,6 +300,7 @@ impl Image {
         let of_brokers = self.broker_configs.values().map(|configs| size::configs(configs)).sum::<usize>();
         self.bytes = brokers + topics + of_brokers + size::configs(&self.cluster_configs);
         self.bytes += self.users.bytes();
+        self.bytes += self.group_configs.iter().map(|(group, own)| size::group(group, own)).sum::<usize>();
         self.bytes += self.acls.iter().map(|acl| acl.bytes()).sum::<usize>();
         self.bytes += self.quotas.iter().map(|(entity, _)| size::quota(entity)).sum::<usize>();
         self.replicas = OrdMap::new();

@@ -10,6 +10,9 @@ mod broker;
 mod config_def;
 mod config_layers;
 mod delta;
+mod group_config;
+mod group_config_table;
+mod groups;
 mod image;
 mod level;
 mod node_changes;
@@ -35,6 +38,8 @@ pub use config_def::{
 };
 pub use config_layers::{ConfigLayers, ConfigSource, SetAt};
 pub use delta::{ImageDelta, TopicDelta};
+pub use group_config::{Bounded, GroupDefaults, GroupSettings, MigrationPolicy, OffsetReset};
+pub use group_config_table::GROUP_CONFIGS;
 pub use image::{is_internal, Image, PartitionTotals, ReplicaCount, Topic};
 pub use level::{FeatureLevel, LevelTooLow};
 pub use node_changes::{Balance, Departure, NodeChanges};
@@ -45,8 +50,8 @@ pub(crate) use record::put_record;
 pub use record::{Batch, ConfigResource, Record, RecordError, RequestId};
 pub(crate) use request_window::Known;
 pub(crate) use size::{
-    new_topic as size_of_topic, partition_of as size_of_partition, quota as size_of_quota,
-    setting as size_of_setting,
+    group as size_of_group, new_topic as size_of_topic, partition_of as size_of_partition,
+    quota as size_of_quota, setting as size_of_setting,
 };
 pub use snapshot::{Chunks, Restore, RestoreError};
 pub use state::State;

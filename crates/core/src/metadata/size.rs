@@ -53,6 +53,11 @@ pub(crate) fn quota(entity: &Entity) -> usize {
     ENTRY + entity.parts().filter_map(|(_, name)| name).map(str::len).sum::<usize>()
 }
 
+/// The settings of a group. Each of their records contains its id.
+pub(crate) fn group(group: &str, configs: &ConfigMap) -> usize {
+    configs.len() * (ENTRY + group.len()) + self::configs(configs)
+}
+
 pub(super) fn configs(configs: &ConfigMap) -> usize {
     configs.iter().map(|(name, value)| setting(name, value)).sum()
 }

@@ -118,6 +118,7 @@ fn records_of(state: State) -> impl Iterator<Item = Record> + Send {
         .chain(acls)
         .chain(topics.into_iter().flat_map(records_of_topic))
         .chain(of_brokers)
+        .chain(image.group_records())
         .chain(quotas.map(|(entity, rates)| Record::ClientQuota { entity, rates }))
         .chain(requests.into_iter().flat_map(|(node, window)| outcomes(node, window)))
 }

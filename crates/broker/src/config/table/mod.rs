@@ -3,6 +3,7 @@
 
 mod acl;
 mod cleaner;
+mod group_protocols;
 mod groups;
 mod keys;
 mod log;
@@ -17,6 +18,8 @@ mod transactions;
 use norn_core::controller::INTERNAL_TOPICS_SETTING;
 use norn_core::metadata::ConfigType::{Boolean, Int, List, Long, Short, String};
 use norn_core::metadata::{Allowed, ConfigDef, ConfigTable, ConfigType, FeatureLevel, Synonym, UpdateMode};
+
+pub(super) use group_protocols::tolerates_invalid;
 
 /// The default of `listener.security.protocol.map`: each protocol is also the name of a listener.
 const DEFAULT_PROTOCOL_MAP: &str =
@@ -390,6 +393,8 @@ const AREAS: &[&[ConfigDef]] = &[
     &cleaner::CLEANER,
     &groups::GROUPS,
     &groups::OFFSETS,
+    &group_protocols::CONSUMER,
+    &group_protocols::SHARE,
     &PRODUCERS,
     &transactions::TRANSACTIONS,
     &keys::OAUTH,

@@ -23,9 +23,9 @@ pub(super) struct UnsupportedGroup {
 /// Settings for which Norn's behaviour corresponds to another value than Kafka's default.
 const OWN_VALUES: &[(&str, Option<&str>)] = &[
     ("controller.quorum.append.linger.ms", Some("0")),
-    ("group.consumer.migration.policy", Some("disabled")),
+    ("group.consumer.assignment.interval.ms", Some("0")),
     ("group.coordinator.append.linger.ms", Some("0")),
-    ("group.coordinator.rebalance.protocols", Some("classic")),
+    ("group.share.assignment.interval.ms", Some("0")),
     ("metadata.log.max.snapshot.interval.ms", Some("0")),
     ("metric.reporters", Some("")),
     ("socket.receive.buffer.bytes", Some("-1")),
@@ -47,7 +47,6 @@ const NOT_DESCRIBED: &[&str] = &[
     "controller.performance.always.log.threshold.ms",
     "controller.performance.sample.period.ms",
     "group.consumer.regex.refresh.interval.ms",
-    "group.share.initialize.retry.interval.ms",
     "group.share.persister.class.name",
     "internal.metadata.delete.delay.millis",
     "internal.metadata.log.segment.bytes",

@@ -1,6 +1,6 @@
 //! The unsupported settings, grouped by reason.
 
-use norn_core::metadata::ConfigType::{Boolean, Class, Double, Int, List, Long, Short, String};
+use norn_core::metadata::ConfigType::{Boolean, Class, Double, Int, List, Long, String};
 
 use super::{security, UnsupportedGroup};
 
@@ -21,6 +21,7 @@ const CLASSES: UnsupportedGroup = UnsupportedGroup {
         ("alter.config.policy.class.name", Class, None),
         ("client.quota.callback.class", Class, None),
         ("create.topic.policy.class.name", Class, None),
+        ("group.share.assignors", List, Some("simple")),
         (
             "group.share.persister.class.name",
             String,
@@ -37,67 +38,31 @@ const TRANSACTIONS: UnsupportedGroup = UnsupportedGroup {
     names: &[("transaction.two.phase.commit.enable", Boolean, Some("false"))],
 };
 
-const CONSUMER_GROUPS: UnsupportedGroup = UnsupportedGroup {
-    reason: "Norn has the classic group protocol only",
+const ASSIGNMENTS: UnsupportedGroup = UnsupportedGroup {
+    reason: "Norn assigns as soon as a group or its topics change",
     is_error: false,
     names: &[
         ("group.consumer.assignment.interval.ms", Int, Some("1000")),
-        ("group.consumer.assignors", List, Some("uniform,range")),
-        ("group.consumer.heartbeat.interval.ms", Int, Some("5000")),
         ("group.consumer.max.assignment.interval.ms", Int, Some("15000")),
-        ("group.consumer.max.heartbeat.interval.ms", Int, Some("15000")),
-        ("group.consumer.max.session.timeout.ms", Int, Some("60000")),
-        ("group.consumer.max.size", Int, Some("2147483647")),
-        ("group.consumer.migration.policy", String, Some("bidirectional")),
         ("group.consumer.min.assignment.interval.ms", Int, Some("0")),
-        ("group.consumer.min.heartbeat.interval.ms", Int, Some("5000")),
-        ("group.consumer.min.session.timeout.ms", Int, Some("45000")),
         ("group.consumer.regex.refresh.interval.ms", Int, Some("600000")),
-        ("group.consumer.session.timeout.ms", Int, Some("45000")),
-        ("group.coordinator.rebalance.protocols", List, Some("classic,consumer,streams")),
+        ("group.share.assignment.interval.ms", Int, Some("1000")),
+        ("group.share.max.assignment.interval.ms", Int, Some("15000")),
+        ("group.share.min.assignment.interval.ms", Int, Some("0")),
     ],
 };
 
-const SHARE_GROUPS: UnsupportedGroup = UnsupportedGroup {
-    reason: "Norn has no share groups",
+const SHARE_STATE: UnsupportedGroup = UnsupportedGroup {
+    reason: "Norn writes the state of share groups at once, as complete snapshots, and compacts their topic",
     is_error: false,
     names: &[
-        ("group.share.assignment.interval.ms", Int, Some("1000")),
-        ("group.share.assignors", List, Some("simple")),
-        ("group.share.delivery.count.limit", Int, Some("5")),
-        ("group.share.heartbeat.interval.ms", Int, Some("5000")),
-        ("group.share.initialize.retry.interval.ms", Int, Some("30000")),
-        ("group.share.max.assignment.interval.ms", Int, Some("15000")),
-        ("group.share.max.delivery.count.limit", Int, Some("10")),
-        ("group.share.max.heartbeat.interval.ms", Int, Some("15000")),
-        ("group.share.max.partition.max.record.locks", Int, Some("4000")),
-        ("group.share.max.record.lock.duration.ms", Int, Some("60000")),
-        ("group.share.max.session.timeout.ms", Int, Some("60000")),
-        ("group.share.max.share.sessions", Int, Some("2000")),
-        ("group.share.max.size", Int, Some("200")),
-        ("group.share.min.assignment.interval.ms", Int, Some("0")),
-        ("group.share.min.delivery.count.limit", Int, Some("2")),
-        ("group.share.min.heartbeat.interval.ms", Int, Some("5000")),
-        ("group.share.min.partition.max.record.locks", Int, Some("100")),
-        ("group.share.min.record.lock.duration.ms", Int, Some("15000")),
-        ("group.share.min.session.timeout.ms", Int, Some("45000")),
-        ("group.share.partition.max.record.locks", Int, Some("2000")),
-        ("group.share.record.lock.duration.ms", Int, Some("30000")),
-        ("group.share.session.timeout.ms", Int, Some("45000")),
         ("share.coordinator.append.linger.ms", Int, Some("-1")),
         ("share.coordinator.cached.buffer.max.bytes", Int, Some("1048588")),
         ("share.coordinator.cold.partition.snapshot.interval.ms", Int, Some("300000")),
         ("share.coordinator.load.buffer.size", Int, Some("5242880")),
         ("share.coordinator.snapshot.update.records.per.snapshot", Int, Some("500")),
         ("share.coordinator.state.topic.compression.codec", Int, Some("0")),
-        ("share.coordinator.state.topic.min.isr", Short, Some("2")),
-        ("share.coordinator.state.topic.num.partitions", Int, Some("50")),
         ("share.coordinator.state.topic.prune.interval.ms", Int, Some("300000")),
-        ("share.coordinator.state.topic.replication.factor", Short, Some("3")),
-        ("share.coordinator.state.topic.segment.bytes", Int, Some("104857600")),
-        ("share.coordinator.threads", Int, Some("1")),
-        ("share.coordinator.write.timeout.ms", Int, Some("5000")),
-        ("share.fetch.purgatory.purge.interval.requests", Int, Some("1000")),
     ],
 };
 
@@ -173,6 +138,7 @@ const THREADS: UnsupportedGroup = UnsupportedGroup {
         ("group.coordinator.background.threads", Int, Some("2")),
         ("group.coordinator.cached.buffer.max.bytes", Int, Some("1048588")),
         ("group.coordinator.threads", Int, Some("4")),
+        ("share.coordinator.threads", Int, Some("1")),
         ("num.io.threads", Int, Some("8")),
         ("num.network.threads", Int, Some("3")),
         ("num.replica.alter.log.dirs.threads", Int, None),
@@ -293,6 +259,7 @@ const REQUESTS: UnsupportedGroup = UnsupportedGroup {
         ("offsets.load.buffer.size", Int, Some("5242880")),
         ("offsets.topic.compression.codec", Int, Some("0")),
         ("producer.purgatory.purge.interval.requests", Int, Some("1000")),
+        ("share.fetch.purgatory.purge.interval.requests", Int, Some("1000")),
     ],
 };
 
@@ -305,8 +272,8 @@ pub(in crate::config) const UNSUPPORTED: &[UnsupportedGroup] = &[
     TOKENS,
     CLASSES,
     TRANSACTIONS,
-    CONSUMER_GROUPS,
-    SHARE_GROUPS,
+    ASSIGNMENTS,
+    SHARE_STATE,
     STREAMS_GROUPS,
     TIERED,
     THREADS,

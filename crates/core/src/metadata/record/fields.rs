@@ -70,6 +70,7 @@ kinds! {
     61, 1, "RemoveUserScramCredentialRecord" => RemoveCredentialFields for Record::RemoveCredential { .. },
     62, 1, "UserScramCredentialCountRecord" => CredentialCountFields for Record::CredentialCount { .. },
     70, 1, "ClientQuotaRecord" => ClientQuotaFields for Record::ClientQuota { .. },
+    71, 1, "GroupConfigRecord" => GroupConfigFields for Record::GroupConfig { .. },
     100, 1, "SnapshotHeaderRecord" => SnapshotHeaderFields for Record::SnapshotHeader { .. },
     101, 1, "SnapshotFooterRecord" => SnapshotFooterFields for Record::SnapshotFooter { .. },
 }
@@ -331,6 +332,19 @@ fields! {
         };
         Record::Config { resource, name: fields.name, value: fields.value }
     };
+
+    GroupConfigFields {
+        #[prost(string, tag = "1")]
+        group: String,
+        #[prost(string, tag = "2")]
+        name: String,
+        #[prost(string, optional, tag = "3")]
+        value: Option<String>,
+    }
+    Record::GroupConfig { group, name, value } => {
+        GroupConfigFields { group: group.clone(), name: name.clone(), value: value.clone() }
+    },
+    |fields| Record::GroupConfig { group: fields.group, name: fields.name, value: fields.value };
 
     ProducerIdsFields {
         #[prost(int32, tag = "1")]

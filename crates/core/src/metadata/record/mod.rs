@@ -65,6 +65,8 @@ pub enum Record {
     RemoveTopic { id: TopicId },
     /// A setting has this value; `None`: it is not set.
     Config { resource: ConfigResource, name: String, value: Option<String> },
+    /// The same for a setting of a group.
+    GroupConfig { group: String, name: String, value: Option<String> },
     /// A user has this credential, in place of an earlier one of the same mechanism.
     Credential { id: CredentialId, credential: ScramCredential },
     /// A user's credential of this mechanism is gone.

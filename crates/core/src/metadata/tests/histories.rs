@@ -164,6 +164,7 @@ pub(super) fn any_record() -> impl Strategy<Value = Record> {
         1 => ids,
         4 => any_outcome(),
         3 => any_quota(),
+        3 => any_group_config(),
         4 => any_acl(),
         1 => Just(Record::NoOp),
         1 => header,
@@ -181,6 +182,14 @@ fn any_acl() -> impl Strategy<Value = Record> {
             acl: Acl { principal, resource_type, pattern, name, host, operation, permission },
             is_removed,
         }
+    })
+}
+
+fn any_group_config() -> impl Strategy<Value = Record> {
+    ("[ab]", "[xy]", prop::option::of("[01]{0,2}")).prop_map(|(group, name, value)| Record::GroupConfig {
+        group,
+        name,
+        value,
     })
 }
 
