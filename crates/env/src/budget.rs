@@ -128,6 +128,15 @@ impl Budget {
         })
     }
 
+    /// A permit of any size, unless the budget is exhausted. Unlike the others it takes no lock when it is dropped, and no task that
+    /// waits makes way for it. So it is for a budget that gives out no other permits.
+    pub fn try_count(&self, amount: usize) -> Option<Permit> {
+        (!self.is_exhausted()).then(|| {
+            self.0.excess.fetch_add(amount as u64, Relaxed);
+            self.permit(0, amount as u64)
+        })
+    }
+
     /// Whether a task waits for a permit.
     pub fn is_contended(&self) -> bool {
         self.0.waiting.load(Relaxed) > 0
@@ -212,6 +221,17 @@ mod tests {
             let least = budget.acquire(0).await;
             assert_eq!(budget.in_flight(), 1);
             drop(least);
+            assert_eq!(budget.in_flight(), 0);
+        });
+    }
+
+    #[test]
+    fn only_the_last_counted_permit_exceeds_the_limit() {
+        run(|| async {
+            let budget = Budget::new("bytes", 100);
+            let permits = [60, 60, 1].map(|amount| budget.try_count(amount));
+            assert_eq!((permits.iter().flatten().count(), budget.in_flight()), (2, 120));
+            drop(permits);
             assert_eq!(budget.in_flight(), 0);
         });
     }

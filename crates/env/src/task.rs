@@ -228,11 +228,19 @@ pub fn shutdown() -> (ShutdownTrigger, Shutdown) {
     (ShutdownTrigger(sender), Shutdown(receiver))
 }
 
-/// The number of threads that run a node's tasks. Disks have their own threads, and the kernel does most of the work,
+/// The cores that this process may use. Always two in simulation, where a run must not depend on its machine.
+pub fn cores() -> usize {
+    match cfg!(madsim) {
+        true => 2,
+        false => std::thread::available_parallelism().map_or(1, usize::from),
+    }
+}
+
+/// The default number of threads that run a node's tasks. Disks have their own threads, and the kernel does most of the work,
 /// so that half of the cores keep up with the network. On two cores, one more thread cost a fifth of the CPU and a
 /// third of the memory.
 pub fn threads() -> usize {
-    std::thread::available_parallelism().map_or(1, usize::from).div_ceil(2)
+    cores().div_ceil(2)
 }
 
 /// Computes something. If it `is_long`, which means that it may take longer than a millisecond, another thread goes on with all

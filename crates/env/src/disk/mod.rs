@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+mod cached_range;
 mod early;
 mod root_sync;
 
@@ -31,6 +32,7 @@ mod readers;
 #[cfg(not(madsim))]
 mod real;
 
+pub use cached_range::CachedRange;
 use early::EarlySync;
 #[cfg(not(madsim))]
 use real as back;
@@ -107,6 +109,23 @@ pub struct Space {
     pub usable: u64,
 }
 
+/// The most threads that one disk has for each kind of work. They start when there is work for them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskThreads {
+    /// For reads, and as many for syncs. Writes get half as many.
+    pub io: usize,
+    /// For [`Disk::run_together`].
+    pub recovery: usize,
+    /// For changes of directories and for closing files, half for each.
+    pub background: usize,
+}
+
+impl Default for DiskThreads {
+    fn default() -> Self {
+        DiskThreads { io: 8, recovery: 4, background: 8 }
+    }
+}
+
 /// An exclusive lock on a data directory. Dropping it, or the end of the process, frees it.
 #[derive(Debug)]
 pub struct DirLock {
@@ -117,6 +136,13 @@ impl Disk {
     /// Opens the data directory `root`, and creates it and its parents if needed. Blocks; meant for start-up.
     pub fn open(root: &Path) -> io::Result<Disk> {
         Ok(Disk { back: back::Disk::open(root)?, root_sync: Arc::default(), cache_note: None })
+    }
+
+    /// Changes the number of threads, for all clones. A simulated disk has none.
+    pub fn with_threads(self, _threads: DiskThreads) -> Disk {
+        #[cfg(not(madsim))]
+        self.back.set_threads(_threads);
+        self
     }
 
     /// The same directory. The files that this handle opens for writing are readable by their owner alone (mode 0600).

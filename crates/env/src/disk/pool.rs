@@ -16,6 +16,8 @@ use futures::future::Either;
 
 use tokio::sync::oneshot;
 
+use super::DiskThreads;
+
 /// Idle time after which a thread ends.
 const IDLE: Duration = Duration::from_secs(30);
 
@@ -44,16 +46,16 @@ thread_local! {
 impl Lane {
     const ALL: [Lane; 6] = [Lane::Write, Lane::Read, Lane::Sync, Lane::Meta, Lane::Together, Lane::Close];
 
-    /// The most threads of this lane. Syncs and reads profit from the depth of a device's queue, and one that stalls
-    /// must not delay the others. The other lanes need a second thread only in case the first one waits for the
-    /// device.
-    const fn threads_max(self) -> usize {
-        match self {
-            Lane::Write | Lane::Together | Lane::Close => 4,
-            Lane::Read => 8,
-            Lane::Sync => 8,
-            Lane::Meta => 2,
-        }
+    /// The most threads of this lane. Syncs and reads profit from the depth of a device's queue. Each lane has a second thread in case
+    /// the first one waits for the device.
+    fn threads_max(self, threads: DiskThreads) -> usize {
+        let stated = match self {
+            Lane::Read | Lane::Sync => threads.io,
+            Lane::Write => threads.io / 2,
+            Lane::Together => threads.recovery,
+            Lane::Meta | Lane::Close => threads.background / 2,
+        };
+        stated.max(2)
     }
 
     const fn letter(self) -> char {
@@ -85,6 +87,7 @@ struct Queue {
 struct State {
     jobs: VecDeque<Job>,
     threads: usize,
+    limits: DiskThreads,
     idle: usize,
     /// Whether a thread was woken or started for the queued jobs, and has not taken one yet.
     called: bool,
@@ -98,6 +101,10 @@ impl Pool {
                 Arc::new(Queue { lane, state: Mutex::new(State::default()), work: Condvar::new() })
             }),
         }
+    }
+
+    pub(super) fn set_threads(&self, threads: DiskThreads) {
+        self.lanes.iter().for_each(|queue| queue.lock().limits = threads);
     }
 
     pub(super) fn closer(&self) -> Closer {
@@ -221,7 +228,7 @@ impl Queue {
             self.work.notify_one();
             return Ok(());
         }
-        if state.threads == self.lane.threads_max() {
+        if state.threads >= self.lane.threads_max(state.limits) {
             return Ok(());
         }
         state.called = true;
@@ -290,7 +297,7 @@ mod tests {
         let pool = Pool::new();
         let (release, stalled) = mpsc::channel::<()>();
         let stalled = Arc::new(Mutex::new(stalled));
-        let mut syncs: Vec<_> = (0..2 * Lane::Sync.threads_max())
+        let mut syncs: Vec<_> = (0..2 * Lane::Sync.threads_max(DiskThreads::default()))
             .map(|_| {
                 let stalled = stalled.clone();
                 Box::pin(
@@ -329,8 +336,19 @@ mod tests {
             (0..1000).map(|_| pool.run(Lane::Write, || Ok(std::thread::current().name().map(str::to_owned))));
         let threads: BTreeSet<_> =
             join_all(jobs).await.into_iter().map(|name| name.unwrap().unwrap()).collect();
-        assert!(threads.len() <= Lane::Write.threads_max(), "{threads:?}");
+        assert!(threads.len() <= Lane::Write.threads_max(DiskThreads::default()), "{threads:?}");
         assert!(threads.iter().all(|name| name.starts_with("norn-disk-w")), "{threads:?}");
+    }
+
+    #[tokio::test]
+    async fn a_lane_runs_as_many_jobs_at_once_as_it_is_given_threads() {
+        let pool = Pool::new();
+        pool.set_threads(DiskThreads { io: 20, ..DiskThreads::default() });
+        let all_run = Arc::new(std::sync::Barrier::new(20));
+        let job =
+            |all_run: Arc<std::sync::Barrier>| pool.run(Lane::Sync, move || Ok(all_run.wait().is_leader()));
+        let jobs = join_all((0..20).map(|_| job(all_run.clone())));
+        assert!(tokio::time::timeout(Duration::from_secs(60), jobs).await.is_ok());
     }
 
     #[tokio::test]

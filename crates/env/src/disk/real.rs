@@ -17,7 +17,7 @@ use super::calls::{allocate, pread, pread_nowait, space, touch, write_all};
 use super::open_file::OpenFile;
 use super::pool::{Lane, Pool};
 use super::readers::Readers;
-use super::{DirEntry, Open, Space};
+use super::{DirEntry, DiskThreads, Open, Space};
 use crate::{clock, descriptors};
 
 /// Reads up to this length are first tried on the caller's thread. If the page cache has the bytes this costs one
@@ -104,6 +104,10 @@ impl Disk {
             out_of_descriptors: AtomicBool::new(false),
         };
         Ok(Disk(Arc::new(shared), Readers::Usual))
+    }
+
+    pub(super) fn set_threads(&self, threads: DiskThreads) {
+        self.0.pool.set_threads(threads);
     }
 
     pub(super) fn private(self) -> Disk {

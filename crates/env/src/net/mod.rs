@@ -351,6 +351,14 @@ impl WriteHalf {
         }
     }
 
+    /// As [`WriteHalf::send_file`], for bytes that the page cache has.
+    pub async fn send_cached(&mut self, range: &disk::CachedRange) -> io::Result<()> {
+        #[cfg(madsim)]
+        return self.write_all(&mut VecDeque::from([range.bytes.clone()])).await;
+        #[cfg(not(madsim))]
+        self.send_file(&range.at.0, range.at.1, range.len() as u64).await
+    }
+
     /// Whether bytes are encrypted. Then a write holds up to [`TLS_BUFFER_BYTES`] of them in memory, also of a file.
     pub fn is_tls(&self) -> bool {
         self.tls.is_some()

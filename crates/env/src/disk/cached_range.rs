@@ -1,0 +1,40 @@
+//! A range of a file that a connection can send without waiting for the disk.
+
+use super::File;
+
+/// Bytes that the page cache had a moment ago; see [`WriteHalf::send_cached`](crate::net::WriteHalf::send_cached). A later change of
+/// the file may show in what the peer receives.
+#[derive(Debug)]
+pub struct CachedRange {
+    #[cfg(not(madsim))]
+    pub(crate) at: (File, u64),
+    /// Stands for the pages, so that a fault of the disk does not meet the connection.
+    #[cfg(madsim)]
+    pub(crate) bytes: bytes::Bytes,
+    len: usize,
+}
+
+impl CachedRange {
+    /// The length in bytes.
+    #[allow(clippy::len_without_is_empty)]
+    pub fn len(&self) -> usize {
+        self.len
+    }
+}
+
+impl File {
+    /// The `len` bytes at `pos`, which were written together a short time ago. `None` if they have left the page cache since, or cannot
+    /// be read.
+    pub fn cached_range(&self, pos: u64, len: usize) -> Option<CachedRange> {
+        // The oldest page is evicted first.
+        let sample = if cfg!(madsim) { len } else { len.min(1) };
+        let _read = self.read_cached(pos, sample)?.ok().filter(|read| read.len() == sample)?;
+        Some(CachedRange {
+            #[cfg(not(madsim))]
+            at: (self.clone(), pos),
+            #[cfg(madsim)]
+            bytes: _read,
+            len,
+        })
+    }
+}
