@@ -12,8 +12,10 @@ use prometheus_client::{
     metrics::{counter::ConstCounter, gauge::ConstGauge, MetricType},
 };
 
+use crate::config::Threads;
+
 /// Memory for requests if `queued.max.request.bytes` is not set: enough for several of the largest requests that clients
-/// send by default.
+/// send by default. A large machine has a multiple.
 const REQUEST_BYTES: u64 = 64 << 20;
 
 /// The minimum for the records of each log directory if `queued.max.request.bytes` is not set: enough for some group
@@ -45,8 +47,8 @@ struct Conversions {
 
 impl Budgets {
     /// `request_bytes` is `queued.max.request.bytes`, if set. `dirs` are the paths of the open log directories.
-    pub fn new(request_bytes: Option<u64>, dirs: impl IntoIterator<Item = String>) -> Self {
-        let total = request_bytes.unwrap_or(REQUEST_BYTES);
+    pub fn new(request_bytes: Option<u64>, threads: Threads, dirs: impl IntoIterator<Item = String>) -> Self {
+        let total = request_bytes.unwrap_or(REQUEST_BYTES * threads.scale() as u64);
         let total = if norn_env::buggify!("budgets are small", 1.0) { total >> 9 } else { total };
         let dirs: Vec<String> = dirs.into_iter().collect();
         // Each directory has its own share. Otherwise, records for a hanging disk would eventually use all of the memory.
@@ -64,7 +66,7 @@ impl Budgets {
             large: Budget::new("the memory for large requests", total / 8 * 3),
             data: dirs.into_iter().map(data).collect(),
             responses: Budget::new("the memory for responses", total / 2),
-            decoding: Decoding::default(),
+            decoding: Decoding::new(threads.disk.io),
         }))
     }
 
@@ -187,10 +189,14 @@ mod tests {
 
     use super::*;
 
+    fn threads(workers: usize) -> Threads {
+        Threads { workers, lanes: 1, disk: Default::default() }
+    }
+
     #[test]
     fn a_hanging_directory_uses_only_its_own_budget() {
         run(|| async {
-            let budgets = Budgets::new(Some(1 << 30), ["a".to_owned(), "b".to_owned()]);
+            let budgets = Budgets::new(Some(1 << 30), threads(1), ["a".to_owned(), "b".to_owned()]);
             let used = || budgets.data(0).unwrap().in_flight();
             let share = budgets.data(0).unwrap().limit() as usize;
             let held = budgets.charge(0, Bytes::from(vec![0; share])).await;
@@ -211,8 +217,9 @@ mod tests {
     fn each_of_many_directories_has_a_minimum_unless_the_limit_is_set() {
         run(|| async {
             let dirs = || (0..20).map(|dir| dir.to_string());
-            assert_eq!(Budgets::new(None, dirs()).data(19).unwrap().limit(), DATA_BYTES_MIN);
-            let limited = Budgets::new(Some(40 << 20), dirs());
+            assert_eq!(Budgets::new(None, threads(1), dirs()).data(19).unwrap().limit(), DATA_BYTES_MIN);
+            assert_eq!(Budgets::new(None, threads(16), dirs()).responses().limit(), 2 * REQUEST_BYTES);
+            let limited = Budgets::new(Some(40 << 20), threads(16), dirs());
             assert_eq!(limited.data(19).unwrap().limit(), 1 << 20);
         });
     }
@@ -220,7 +227,7 @@ mod tests {
     #[test]
     fn metrics_have_a_class_and_a_directory() {
         run(|| async {
-            let budgets = Budgets::new(Some(1 << 30), ["/a".to_owned()]);
+            let budgets = Budgets::new(Some(1 << 30), threads(1), ["/a".to_owned()]);
             let _held = budgets.charge(0, Bytes::from_static(b"seven b")).await;
             let mut registry = prometheus_client::registry::Registry::default();
             registry.register_collector(Box::new(budgets));

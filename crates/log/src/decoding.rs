@@ -7,10 +7,10 @@ use norn_env::{
 use norn_protocol::batch::{Batch, CLIENT_BUFFER_MAX, HEADER_LEN};
 use norn_protocol::compression::{Compression, Decompressor};
 
-/// Memory of all decoders at once, in bytes.
-const BYTES: usize = 256 << 20;
-/// The least memory that a decoder is charged, so that at most eight run at once: Kafka's `num.io.threads`.
-const BYTES_MIN: usize = BYTES / 8;
+/// Decoders that run at once by default: Kafka's `num.io.threads`.
+const DECODERS: usize = 8;
+/// The memory for each decoder, in bytes. One that needs more takes that of others.
+const BYTES_EACH: usize = 32 << 20;
 
 /// Compressed batches up to this length are tried on the executor first, in bytes.
 const BEGUN_HERE_MAX: usize = 16 << 10;
@@ -25,15 +25,24 @@ const CONVERTED_HERE_MAX: usize = 64 << 10;
 #[derive(Clone, Debug)]
 pub struct Decoding {
     memory: Budget,
+    /// The least memory that a decoder is charged, which bounds their number.
+    charge_min: usize,
 }
 
 impl Default for Decoding {
     fn default() -> Self {
-        Decoding { memory: Budget::new("the memory to decode records in", BYTES as u64) }
+        Decoding::new(DECODERS)
     }
 }
 
 impl Decoding {
+    /// Lets so many decoders run at once. Fewer than the default still have all of its memory.
+    pub fn new(decoders: usize) -> Self {
+        let memory =
+            Budget::new("the memory to decode records in", (decoders.max(DECODERS) * BYTES_EACH) as u64);
+        Decoding { charge_min: memory.limit() as usize / decoders.max(1), memory }
+    }
+
     /// Runs `work` on a batch, with the number of bytes that it may decompress. If those are too few, `work` returns
     /// `None`, and runs again from the start on a thread for blocking work, with a permit and [`CLIENT_BUFFER_MAX`]. A
     /// final `None` means that the batch decompresses to more than that.
@@ -65,7 +74,7 @@ impl Decoding {
     }
 
     async fn permit(&self, memory: usize) -> Permit {
-        self.memory.acquire(memory.max(BYTES_MIN)).await
+        self.memory.acquire(memory.max(self.charge_min)).await
     }
 
     /// Runs `work`, which converts `len` bytes of records between formats. `memory` is that of its decompressor, or 0 if it needs

@@ -42,7 +42,7 @@ pub use format_version::DirFormat;
 pub use log_id::{LogId, RenameReason};
 pub use partition::{
     Deleted, FilePosition, LastShutdown, LogSnapshot, LogView, OpenLog, PartitionLog, Recovered, Replacement,
-    Visit, Visitor,
+    Visit, Visitor, WrittenBatch,
 };
 pub use segment::reader::{FileRange, TimestampedOffset};
 pub use segment::recovery_scan::CorruptRange;

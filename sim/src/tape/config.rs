@@ -67,7 +67,7 @@ pub fn distant_limits(rng: &Stream) -> BTreeMap<String, String> {
 }
 
 /// Settings that an operator may change between two processes of a broker: no checker relies on them.
-const CHANGEABLE: [&str; 15] = [
+const CHANGEABLE: [&str; 16] = [
     "broker.session.timeout.ms",
     "connections.max.idle.ms",
     "fetch.max.bytes",
@@ -79,6 +79,7 @@ const CHANGEABLE: [&str; 15] = [
     "log.segment.bytes",
     "max.incremental.fetch.session.cache.slots",
     "num.partitions",
+    "num.replica.fetchers",
     "offsets.topic.segment.bytes",
     "queued.max.request.bytes",
     "queued.max.requests",
@@ -122,6 +123,9 @@ pub fn draw_member(rng: &Stream, index: usize, voters: usize) -> BTreeMap<String
     }
     if rng.chance(0.3) {
         set("broker.heartbeat.interval.ms", rng.range(100..700).to_string());
+    }
+    if rng.chance(0.4) {
+        set("num.replica.fetchers", [1, 1, 3, 5][rng.below(4) as usize].to_string());
     }
     config
 }

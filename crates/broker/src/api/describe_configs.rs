@@ -13,7 +13,6 @@ use norn_core::{
     acl::Operation,
     metadata::{ConfigLayers, ConfigMap, ConfigSource, ConfigTable, SetAt, GROUP_CONFIGS, TOPIC_CONFIGS},
 };
-use norn_env::task;
 use norn_protocol::ErrorCode;
 
 use super::{
@@ -105,7 +104,7 @@ fn settings_of(
             // An empty name requests the settings for all brokers, even if this broker overrides them.
             let own = image.broker_configs(node).filter(|_| !name.is_empty());
             let broker = own.cloned().unwrap_or_default();
-            let mut settings = describe(config, &Overrides { cluster, broker }, task::threads());
+            let mut settings = describe(config, &Overrides { cluster, broker }, config.threads().workers);
             if name.is_empty() {
                 settings.retain(|setting| setting.source == ConfigSource::DynamicDefaultBroker);
                 for setting in &mut settings {

@@ -50,6 +50,7 @@ pub fn describe(config: &Config, overrides: &Overrides, threads: usize) -> Vec<D
     let supported = settings().filter(|setting| !setting.hidden);
     let supported = supported.map(|setting| describe_one(setting, config.values(), overrides));
     let mut all: Vec<Described> = supported.chain(fixed_settings(threads).map(describe_fixed)).collect();
+    let counts = config.threads();
     for described in &mut all {
         match described.name {
             "broker.id" => describe_derived(described, config, "node.id", config.node_id.to_string()),
@@ -58,7 +59,11 @@ pub fn describe(config: &Config, overrides: &Overrides, threads: usize) -> Vec<D
                 let advertised: Vec<String> = config.listeners.iter().map(advertised).collect();
                 describe_derived(described, config, "listeners", advertised.join(","));
             }
-            _ => {}
+            name => {
+                if let Some(count) = counts.by_name(name) {
+                    describe_derived(described, config, name, count.to_string());
+                }
+            }
         }
     }
     all.sort_unstable_by_key(|described| described.name);

@@ -2,7 +2,7 @@
 
 use norn_core::controller::{ConfigEdit, ConfigOp, ControllerError};
 
-use super::unsupported::check_value;
+use super::{threads::check_change, unsupported::check_value};
 
 /// Removes the edits that set an unsupported setting to the value to which Norn's behaviour corresponds. Another value is an
 /// error.
@@ -14,7 +14,7 @@ pub fn effective_edits(edits: Vec<ConfigEdit>) -> Result<Vec<ConfigEdit>, Contro
             (None, ConfigOp::Delete) => "",
             (None, _) => return Err(ControllerError::NullEdit { name: edit.name }),
         };
-        match (check_value(&edit.name, value), edit.op) {
+        match (check_value(&edit.name, value).or_else(|| check_change(&edit.name, value)), edit.op) {
             (None, _) => effective.push(edit),
             (Some(_), ConfigOp::Delete) | (Some(Ok(())), ConfigOp::Set | ConfigOp::Append) => {}
             (Some(checked), _) => {

@@ -187,14 +187,14 @@ fn unsupported_settings_for_security_are_errors() {
 fn an_unsupported_setting_with_kafkas_default_causes_no_warning() {
     assert_eq!(
         warnings(
-            "num.network.threads=3\nsecurity.inter.broker.protocol=PLAINTEXT\nauthorizer.class.name=\n\
+            "group.coordinator.threads=4\nsecurity.inter.broker.protocol=PLAINTEXT\nauthorizer.class.name=\n\
              group.coordinator.rebalance.protocols=consumer, classic, streams\nssl.client.auth=none"
         ),
         [""; 0]
     );
     assert_eq!(
-        warnings("num.network.threads=8"),
-        ["server.properties:1: num.network.threads = \"8\" has no effect: Norn sizes its thread pool by the number of cores"]
+        warnings("group.coordinator.threads=8"),
+        ["server.properties:1: group.coordinator.threads = \"8\" has no effect: Norn runs all tasks on one pool of num.network.threads"]
     );
 }
 
@@ -419,7 +419,9 @@ fn the_described_settings_are_those_of_kafka_with_norns_values() {
     let is = |value: &str, source| (Some(value.to_owned()), source, true, Some(value.to_owned()));
     assert_eq!(found("", "transaction.max.timeout.ms"), is("900000", fixed));
     assert_eq!(found("", "socket.send.buffer.bytes"), is("-1", fixed));
-    assert_eq!(found("", "num.io.threads"), is("3", fixed));
+    assert_eq!(found("", "group.coordinator.threads"), is("3", fixed));
+    assert_eq!(found("num.network.threads=8", "num.replica.fetchers"), is("4", fixed));
+    assert_eq!(found("num.io.threads=5", "num.io.threads"), is("5", stated));
     assert_eq!(found("", "ssl.keystore.location"), (None, fixed, true, None));
     assert_eq!(found("node.id=7", "broker.id"), is("7", stated));
     assert_eq!(found("", "broker.id"), is("1", fixed));

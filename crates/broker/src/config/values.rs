@@ -9,7 +9,7 @@ use super::error::{ConfigError, Warning};
 use super::listener::{parse_protocol_map, SecurityProtocol};
 use super::scoped::{self, Scope};
 use super::source::{env_of_property, Layer, Source};
-use super::table::{setting, settings};
+use super::table::{setting, settings, threads};
 use super::unsupported::{self, is_built_in, removed, same_value, unsupported};
 
 /// How similar a known name must be (0 to 1) to be suggested instead of an unknown one.
@@ -250,6 +250,10 @@ fn validate(layer: &Layer) -> Validated {
     if let Some(setting) = setting(&name) {
         return match setting.check(&value) {
             Ok(()) => Validated::Setting(setting),
+            Err(error) if threads::is_count(&name) => {
+                let reason = format!("it must be {}, so the number follows the cores", allowed(error));
+                Validated::Warning(Warning::Ignored { at, name, value, reason })
+            }
             Err(error) if super::table::tolerates_invalid(&name) => {
                 let reason = format!("it must be {}, so the default is used", allowed(error));
                 Validated::Warning(Warning::Ignored { at, name, value, reason })

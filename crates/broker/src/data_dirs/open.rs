@@ -122,6 +122,7 @@ async fn open_dir(
 ) -> Result<(LogDir, Handle<DirExit>, FoundLogs), BrokerError> {
     let shown = path.display();
     let disk = Disk::open(path).map_err(|source| BrokerError::Disk { dir: shown.to_string(), source })?;
+    let disk = disk.with_threads(config.threads().disk);
     let journal = JournalConfig { file_bytes: config.storage.journal_file_bytes, ..JournalConfig::default() };
     let (dir, task) = LogDir::open(disk, DirConfig { node_id: config.node_id, cluster_id, journal }).await?;
     let logs = dir.logs().await?;

@@ -30,7 +30,7 @@ use crate::{
     budgets::Budgets,
     cleaner::{self, CleanerSetup},
     component::Component,
-    config::Config,
+    config::{Config, Threads},
     controller::Controller,
     data_dirs::{self, DataDirs, DirStalls, LogsOnDisk, OpenDirs},
     effective_config::EffectiveConfig,
@@ -44,7 +44,7 @@ use crate::{
         PartitionTable,
     },
     peers::PeerContext,
-    replication::{run_senders, Connections, Identity, Links, Receiver},
+    replication::{run_senders, Connections, Identity, Links, Receiver, TailMemory},
     security::{
         audit::Audit,
         authorizer::Authorizer,
@@ -108,12 +108,12 @@ async fn start_in_order(
     let controller = membership.controller.clone();
 
     // After a shutdown signal the remaining steps end early. The caller then runs the broker, which closes its open logs.
-    let links = Links::default();
+    let threads = config.threads();
+    let links = Links::new(TailMemory::new(threads.scale(), tls.peers.has_tls()));
     let partitions = start_partitions(&config, &dirs, &controller, links.clone(), logs, &progress).await;
-    let replication =
-        membership.peers.as_ref().filter(|_| config.is_broker()).map(|peers| {
-            start_replication(&peers.context, &controller, (links, dirs.dirs.len()), &partitions)
-        });
+    let replication = membership.peers.as_ref().filter(|_| config.is_broker()).map(|peers| {
+        start_replication(&peers.context, &controller, (links, dirs.dirs.len(), threads), &partitions)
+    });
     let opened = wait_until_all_open(controller.images(), controller.node(), partitions.table.clone());
     progress.step_or_stop(StartStep::OpenPartitions, opened).await;
 
@@ -199,6 +199,7 @@ async fn start_partitions(
         links,
         cleaners: cleaners.clone(),
         storage: config.storage.clone(),
+        recovery_threads: config.threads().disk.recovery,
         lag_time_max: config.replication.lag_time_max,
         shutdown,
     };
@@ -227,7 +228,7 @@ async fn start_partitions(
 fn start_replication(
     peers: &PeerContext,
     controller: &Controller,
-    (links, dirs): (Links, usize),
+    (links, dirs, threads): (Links, usize, Threads),
     partitions: &Partitions,
 ) -> Handle<()> {
     let (table, metrics) = (partitions.table.clone(), partitions.metrics.clone());
@@ -239,6 +240,7 @@ fn start_replication(
         identity,
         links,
         dirs,
+        threads,
         images,
         partitions: table,
         effective_config,
@@ -317,7 +319,7 @@ fn context(
     stopping: Shutdown,
 ) -> Context {
     let paths = dirs.dirs.iter().map(|dir| dir.disk().root().display().to_string());
-    let budgets = Budgets::new(config.network.queued_max_request_bytes, paths);
+    let budgets = Budgets::new(config.network.queued_max_request_bytes, config.threads(), paths);
     partitions.metrics.register_collector(controller.metadata_repairs());
     partitions.metrics.register_collector(budgets.clone());
     partitions.metrics.register_collector(ClusterMetrics::new(&controller));

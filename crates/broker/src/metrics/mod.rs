@@ -6,6 +6,7 @@ mod conversions;
 mod gauges;
 mod jwks;
 mod replication;
+mod request_times;
 mod transactions;
 mod txn_coordinators;
 
@@ -20,7 +21,7 @@ use norn_env::clock::{self, Instant};
 use prometheus_client::{
     collector::Collector,
     encoding::{text::encode, EncodeLabelSet},
-    metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram},
+    metrics::{counter::Counter, family::Family, gauge::Gauge},
     registry::Registry,
 };
 
@@ -29,7 +30,9 @@ pub(crate) use cleaner::{CleanerId, LastPass, LogStatus};
 use conversions::ConversionMetrics;
 pub(crate) use gauges::encode_gauges;
 pub(crate) use jwks::JwksMetrics;
+pub(crate) use replication::RecordSource;
 use replication::ReplicationMetrics;
+use request_times::RequestTimes;
 use transactions::TransactionMetrics;
 pub(crate) use txn_coordinators::{GaugeShare, TxnCoordinatorMetrics};
 
@@ -37,10 +40,6 @@ pub(crate) use txn_coordinators::{GaugeShare, TxnCoordinatorMetrics};
 struct RequestLabel {
     request: &'static str,
 }
-
-/// Upper bounds of the request-time buckets in seconds.
-const REQUEST_SECONDS: [f64; 12] =
-    [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0, 30.0];
 
 pub(crate) struct Metrics {
     registry: Mutex<Registry>,
@@ -68,8 +67,8 @@ pub(crate) struct Metrics {
     pub transactions: TransactionMetrics,
     pub txn_coordinators: TxnCoordinatorMetrics,
     requests: Family<RequestLabel, Counter>,
-    request_seconds: Family<RequestLabel, Histogram>,
-    by_api: Vec<(i16, Counter, Histogram)>,
+    request_seconds: Family<RequestLabel, RequestTimes>,
+    by_api: Vec<(i16, Counter, RequestTimes)>,
     unknown_api: Counter<u64, AtomicU64>,
 }
 
@@ -77,8 +76,7 @@ impl Metrics {
     /// `apis` are the supported APIs with their names, sorted by key. Each gets a request counter and a time histogram.
     pub fn new(apis: &[(ApiKey, &'static str)]) -> Arc<Self> {
         let requests = Family::<RequestLabel, Counter>::default();
-        let request_seconds =
-            Family::<RequestLabel, Histogram>::new_with_constructor(|| Histogram::new(REQUEST_SECONDS));
+        let request_seconds = Family::<RequestLabel, RequestTimes>::default();
         let by_api = apis
             .iter()
             .map(|&(key, request)| {
@@ -245,7 +243,8 @@ impl Metrics {
     }
 
     /// Counts bytes of records that were sent to a follower.
-    pub(crate) fn replicated_out(&self, bytes: usize) {
+    pub(crate) fn replicated_out(&self, source: RecordSource, bytes: usize) {
+        self.replication.bytes_from[source as usize].inc_by(bytes as u64);
         self.replication.bytes_out.inc_by(bytes as u64);
     }
 
@@ -321,13 +320,13 @@ impl Metrics {
 /// Measures the time until the last byte of one response is sent.
 pub(crate) struct RequestTimer {
     started: Instant,
-    seconds: Option<Histogram>,
+    seconds: Option<RequestTimes>,
 }
 
 impl RequestTimer {
     pub fn done(self) {
         if let Some(seconds) = self.seconds {
-            seconds.observe((clock::now() - self.started).as_secs_f64());
+            seconds.observe(clock::now() - self.started);
         }
     }
 }

@@ -8,10 +8,20 @@ use prometheus_client::{
     registry::Registry,
 };
 
+/// Where a leader takes the records for a follower from.
+#[derive(Clone, Copy)]
+pub(crate) enum RecordSource {
+    Memory,
+    SendFile,
+    Log,
+}
+
 #[derive(Default)]
 pub(super) struct ReplicationMetrics {
     pub bytes_in: Counter,
     pub bytes_out: Counter,
+    /// The same by [`RecordSource`].
+    pub bytes_from: [Counter; 3],
     under_replicated: Gauge<i64, AtomicI64>,
     under_min_isr: Gauge<i64, AtomicI64>,
     lag: Gauge<i64, AtomicI64>,
@@ -33,6 +43,10 @@ impl ReplicationMetrics {
         r.register(format!("{topics}replicationbytesin"), received, self.bytes_in.clone());
         let sent = "Bytes of record batches for followers";
         r.register(format!("{topics}replicationbytesout"), sent, self.bytes_out.clone());
+        let [memory, send_file, log] = self.bytes_from.clone();
+        r.register("norn_replication_memory_bytes", "Bytes sent to followers from memory", memory);
+        r.register("norn_replication_sendfile_bytes", "Bytes sent to followers by sendfile", send_file);
+        r.register("norn_replication_read_bytes", "Bytes read from logs and verified for followers", log);
         let few = "Partitions led here with a replica that is not in sync";
         r.register(format!("{replicas}underreplicatedpartitions"), few, self.under_replicated.clone());
         let too_few = "Partitions led here with fewer replicas in sync than min.insync.replicas";

@@ -63,7 +63,8 @@ impl ReadState {
         }
         let following = replica.following().filter(|Following { leader, .. }| {
             self.leader_link.take_if(|(known, _)| *known != *leader);
-            let (_, is_open) = *self.leader_link.get_or_insert_with(|| (*leader, links.is_accepted(*leader)));
+            let (_, is_open) =
+                *self.leader_link.get_or_insert_with(|| (*leader, links.is_accepted(*leader, partition)));
             is_open && !is_isolated && !is_stopping
         });
         let redirects = context.limits.is_rack_aware && !is_isolated;

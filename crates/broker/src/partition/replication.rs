@@ -1,6 +1,6 @@
 //! A partition's exchange with its other replicas: the messages to them, with their throttles, and the requests for another ISR.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
 use norn_core::{
@@ -9,7 +9,7 @@ use norn_core::{
     replica::{AlterOutcome, Body, Event, Message, Replica},
 };
 use norn_env::clock::{self, Duration, Instant};
-use norn_log::LogSnapshot;
+use norn_log::{LogSnapshot, WrittenBatch};
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex};
 use tracing::trace;
 
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     controller::RequestError,
-    replication::{Records, ToReplica},
+    replication::{Records, Routes, Tail, ToReplica},
     ReplicaObservation,
 };
 
@@ -29,8 +29,8 @@ const ALTER_TIMEOUT: Duration = Duration::from_secs(5);
 /// See the module.
 #[derive(Default)]
 pub(super) struct Replication {
-    /// The brokers whose connections are reported to this partition: those of its other replicas, present and former.
-    watched: BTreeSet<NodeId>,
+    routes: Routes,
+    tail: Tail,
     paces: Paces,
     /// The answers to AlterPartition requests, each with the request's number.
     altering: FuturesUnordered<BoxFuture<'static, (u64, AlterOutcome)>>,
@@ -46,19 +46,29 @@ impl Replication {
         control: &Arc<ControlMailbox>,
     ) {
         for node in partition.replicas.iter().filter(|node| **node != context.node) {
-            if self.watched.insert(*node) {
-                context.links.watch(*node, control);
-            }
+            self.routes.watch(&context.links, *node, (context.id.topic_id, context.id.partition), control);
         }
     }
 
     /// Whether the partition has had another replica since its log was opened.
     pub fn has_had_others(&self) -> bool {
-        !self.watched.is_empty()
+        !self.routes.is_empty()
     }
 
     pub fn deadline(&self) -> Option<Instant> {
         self.reads.deadline()
+    }
+
+    /// Keeps the batches that the leader has just written, until its followers are sent them.
+    pub fn keep(&mut self, context: &PartitionContext, written: &[WrittenBatch]) {
+        self.tail.add(context.links.tails(), written);
+    }
+
+    /// Must be called after each event.
+    pub fn trim_tail(&mut self, replica: &Replica) {
+        if !self.tail.is_empty() {
+            self.tail.trim(replica.unsent());
+        }
     }
 
     pub fn send(
@@ -76,17 +86,21 @@ impl Replication {
                 append.high_watermark = append.log_start;
             }
         }
+        let has_records = matches!(&message.body, Body::Append(append) if append.end > append.prev.end);
+        let pace = has_records.then(|| self.paces.pace_for(context, replica, to)).flatten();
         let records = match &message.body {
-            Body::Append(append) if append.end > append.prev.end => {
-                Some(Records { log: log.view.clone(), limit: log.position_of(append.end) })
+            Body::Append(append) if has_records => {
+                // A throttle could hold the memory for minutes.
+                let chunks =
+                    if pace.is_some() { vec![] } else { self.tail.between(append.prev.end, append.end) };
+                Some(Records { log: log.view.clone(), limit: log.position_of(append.end), chunks })
             }
             _ => None,
         };
-        let pace = records.as_ref().and_then(|_| self.paces.pace_for(context, replica, to));
         let partition = (context.id.topic_id, context.id.partition);
         trace!(log = %context.id, %to, ?message, "message for another replica");
         // What a full queue or a closed connection loses is sent again.
-        context.links.send(to, ToReplica { partition, message, records, pace });
+        self.routes.send(&context.links, to, ToReplica { partition, message, records, pace });
     }
 
     /// Asks the controller for another ISR, in the request with this number.
@@ -143,7 +157,7 @@ impl Replication {
 
     /// How long messages take to each of the other replicas.
     pub fn delays(&self, context: &PartitionContext, now: Instant) -> Vec<(NodeId, Duration)> {
-        let mut delays = context.links.delays(&self.watched);
+        let mut delays = self.routes.delays((context.id.topic_id, context.id.partition));
         delays.extend(self.paces.delays(now));
         delays
     }

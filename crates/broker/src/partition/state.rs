@@ -345,6 +345,7 @@ impl PartitionState {
     pub fn publish(&mut self) {
         let (context, replica) = (&self.context, &self.replica);
         self.replication.update_paces(context, replica);
+        self.replication.trim_tail(replica);
         self.standing.watch_followers(replica, |node, now| self.replication.paces().is_held(node, now));
         if self.standing.update_service(replica, &context.config) {
             self.publisher.invalidate();

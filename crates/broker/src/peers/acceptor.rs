@@ -28,8 +28,8 @@ use crate::{
     },
 };
 
-/// Connections at once. Each node has a few to each other.
-const CONNECTIONS_MAX: usize = 1024;
+/// Connections at once. Each node has a few to each other, and one for each lane of its replication.
+const CONNECTIONS_MAX: usize = 4096;
 /// Of those, the ones that TLS has not admitted yet. New ones displace the stalled among them, so that strangers cannot keep nodes out.
 const HANDSHAKES_MAX: usize = 256;
 /// How long a new connection may take to say what it is for, and how long it waits until this node can serve that.

@@ -6,6 +6,7 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 use norn_env::{
     clock::{self, Duration, Instant},
+    disk::CachedRange,
     net::{ReadHalf, WriteHalf},
 };
 use norn_protocol::frame::FrameReader;
@@ -63,6 +64,22 @@ pub(crate) struct FrameSink {
     queue: VecDeque<Bytes>,
     /// The bytes of all frames so far.
     pushed: u64,
+}
+
+/// A part of a frame.
+#[derive(Debug)]
+pub(crate) enum Piece {
+    Bytes(Bytes),
+    Cached(CachedRange),
+}
+
+impl Piece {
+    pub fn len(&self) -> usize {
+        match self {
+            Piece::Bytes(bytes) => bytes.len(),
+            Piece::Cached(range) => range.len(),
+        }
+    }
 }
 
 /// Splits a connection for frames.
@@ -149,10 +166,33 @@ impl FrameSource {
 impl FrameSink {
     /// Adds a frame, which [`FrameSink::flush`] sends.
     pub fn push(&mut self, frame: Bytes) {
-        let len = u32::try_from(frame.len()).expect("a frame is bounded");
-        self.queue.push_back(Bytes::copy_from_slice(&len.to_be_bytes()));
+        self.begin_frame(frame.len());
         self.queue.push_back(frame);
+    }
+
+    fn begin_frame(&mut self, len: usize) {
+        let len = u32::try_from(len).expect("a frame is bounded");
+        self.queue.push_back(Bytes::copy_from_slice(&len.to_be_bytes()));
         self.pushed += u64::from(len);
+    }
+
+    /// Adds a frame of `head` and `pieces`, without copying them. Sends all up to the last piece that is in a file. The connection
+    /// has to end after an error, or if the future is dropped.
+    pub async fn push_pieces(&mut self, head: Bytes, pieces: Vec<Piece>) -> io::Result<()> {
+        self.begin_frame(head.len() + pieces.iter().map(Piece::len).sum::<usize>());
+        self.queue.push_back(head);
+        for piece in pieces {
+            match piece {
+                Piece::Bytes(bytes) => self.queue.push_back(bytes),
+                Piece::Cached(range) => {
+                    self.flush().await?;
+                    let own_time = Duration::from_secs(range.len() as u64 / RATE_MIN);
+                    let deadline = clock::now() + WRITE_TIMEOUT + self.drain_time() + own_time;
+                    clock::timeout_at(deadline, self.half.send_cached(&range)).await??;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Whether all frames are sent.

@@ -28,7 +28,7 @@ mod snapshot;
 mod start;
 
 pub(crate) use backoff::Backoff;
-pub(crate) use connection::{open, FrameSink, FrameSource, Purpose};
+pub(crate) use connection::{open, FrameSink, FrameSource, Piece, Purpose};
 pub(crate) use context::{PeerContext, PeerReport, REPORTS_MAX};
 pub(crate) use recovered::greet_once;
 pub(crate) use renewal::renew_log;

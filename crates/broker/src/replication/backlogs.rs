@@ -25,11 +25,13 @@ type PartitionId = (TopicId, i32);
 const PARTS_MAX: usize = 8;
 /// The same for all partitions of all connections to a broker, which drops what exceeds its memory for records.
 const ALL_PARTS_MAX: usize = 32;
+/// Many lanes do not divide that further, since one partition could no longer keep its connection busy.
+const LANE_PARTS_MIN: usize = 4;
 
 /// After this time without an acknowledgement the leader has ended the exchange: otherwise it would have opened it again by now.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3);
 
-/// The long Appends of one data directory to one broker.
+/// The long Appends of one data directory in one lane.
 pub(super) struct Backlogs {
     backlogs: BTreeMap<PartitionId, Backlog>,
     /// The partitions that may send a part, in this order.
@@ -64,12 +66,13 @@ impl Backlog {
 }
 
 impl Backlogs {
-    /// Creates an empty set of backlogs. `dirs` data directories send to the same broker, and share the limit on unacknowledged
-    /// parts.
-    pub fn new(dirs: usize) -> Self {
+    /// Creates an empty set of backlogs. `dirs` data directories send to the same broker in so many `lanes`, and share the limit on
+    /// unacknowledged parts.
+    pub fn new(dirs: usize, lanes: usize) -> Self {
         let (backlogs, round_robin, paused) = Default::default();
-        let unacknowledged_max =
-            (norn_env::limit!("unacknowledged parts", ALL_PARTS_MAX, 4..12) / dirs.max(1)).max(1);
+        let of_lane =
+            (norn_env::limit!("unacknowledged parts", ALL_PARTS_MAX, 4..12) / lanes).max(LANE_PARTS_MIN);
+        let unacknowledged_max = (of_lane / dirs.max(1)).max(1);
         Backlogs { backlogs, round_robin, paused, unacknowledged: 0, unacknowledged_max }
     }
 
@@ -281,7 +284,7 @@ mod tests {
     #[test]
     fn partitions_alternate_and_wait_for_acknowledgements() {
         run(|| async {
-            let mut backlogs = Backlogs::new(1);
+            let mut backlogs = Backlogs::new(1, 1);
             for partition in [1, 2] {
                 backlogs.sent(P(partition), Offset(1), Some(message(partition, 1)));
             }
@@ -296,7 +299,7 @@ mod tests {
     #[test]
     fn later_messages_of_the_partition_follow_its_append_and_others_pass() {
         run(|| async {
-            let mut backlogs = Backlogs::new(1);
+            let mut backlogs = Backlogs::new(1, 1);
             backlogs.sent(P(1), Offset(1), Some(message(1, 1)));
             assert!(backlogs.add(message(1, 1)).is_none());
             assert!(backlogs.add(message(2, 1)).is_some());
@@ -312,7 +315,7 @@ mod tests {
             let file = [(MOVE_RATE.to_owned(), "1".to_owned())].into();
             let rates = Rates::between(&Image::default(), &file, NodeId(1), NodeId(2));
             let limits = rates.limits(Throttle { is_move: true, ..Throttle::default() });
-            let mut backlogs = Backlogs::new(1);
+            let mut backlogs = Backlogs::new(1, 1);
             (1..=4).for_each(|partition| backlogs.pause(message(partition, 1), limits));
             assert!(backlogs.next().is_none() && backlogs.next_paused(|_| false).is_none());
             assert!(backlogs.add(message(2, 1)).is_none(), "later messages wait too");
@@ -331,7 +334,7 @@ mod tests {
     #[test]
     fn a_new_exchange_ends_the_backlog_of_the_one_before() {
         run(|| async {
-            let mut backlogs = Backlogs::new(1);
+            let mut backlogs = Backlogs::new(1, 1);
             backlogs.sent(P(1), Offset(1), Some(message(1, 1)));
             assert!(backlogs.add(message(1, 1)).is_none());
             assert!(backlogs.add(message(1, 2)).is_some());
@@ -342,7 +345,7 @@ mod tests {
     #[test]
     fn a_backlog_without_acknowledgements_ends() {
         run(|| async {
-            let mut backlogs = Backlogs::new(1);
+            let mut backlogs = Backlogs::new(1, 1);
             backlogs.sent(P(1), Offset(1), Some(message(1, 1)));
             backlogs.end_abandoned(clock::now(), Duration::ZERO);
             backlogs.end_abandoned(clock::now() + ABANDONED_AFTER, ABANDONED_AFTER);
@@ -355,7 +358,7 @@ mod tests {
     #[test]
     fn all_partitions_together_have_a_limit() {
         run(|| async {
-            let mut backlogs = Backlogs::new(1);
+            let mut backlogs = Backlogs::new(1, 1);
             (0..100).for_each(|partition| {
                 _ = backlogs.sent(P(partition), Offset(1), Some(message(partition, 1)))
             });

@@ -1,6 +1,10 @@
 //! Passes the messages of one connection to partitions.
 
-use std::{collections::BTreeMap, io, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, Weak},
+};
 
 use norn_core::replica::Body;
 use norn_env::{clock, select, task};
@@ -38,6 +42,23 @@ impl EarlyMessages {
     }
 }
 
+/// The newest table of partitions, without the lock of its channel for each message. It keeps no former table alive.
+struct CurrentTable {
+    tables: watch::Receiver<Arc<PartitionTable>>,
+    last: Weak<PartitionTable>,
+}
+
+impl CurrentTable {
+    fn get(&mut self) -> Arc<PartitionTable> {
+        let unchanged = self.last.upgrade().filter(|_| self.tables.has_changed().is_ok_and(|is| !is));
+        unchanged.unwrap_or_else(|| {
+            let table = self.tables.borrow_and_update().clone();
+            self.last = Arc::downgrade(&table);
+            table
+        })
+    }
+}
+
 /// Passes all messages until the connection ends. `pass` returns a message whose partition is not open yet, since the other broker
 /// was faster: it gets the message once it is open. `arrived` sees each message once, before that, and `None`
 /// for one of an unknown kind. That one counts as lost, which its partition alone notices.
@@ -48,6 +69,7 @@ pub(super) async fn pass_all(
     pass: impl Fn(Received, &PartitionTable) -> Option<Received>,
 ) -> io::Result<()> {
     let mut early = EarlyMessages::default();
+    let mut current = CurrentTable { tables: partitions.clone(), last: Weak::new() };
     let mut has_warned = false;
     loop {
         let frame = select! {
@@ -79,7 +101,7 @@ pub(super) async fn pass_all(
                 clock::sleep(delay).await;
             }
         }
-        let table = partitions.borrow().clone();
+        let table = current.get();
         early.arrived(received, |received| pass(received, &table));
     }
 }

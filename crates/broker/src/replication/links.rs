@@ -1,8 +1,8 @@
-//! The queues to other brokers, which all partitions share.
+//! The queues to other brokers. A partition keeps the links to its other replicas, so a message takes no lock of the whole node.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak},
 };
 
 use norn_core::replica::{Body, Message};
@@ -12,13 +12,17 @@ use norn_protocol::types::{BrokerEpoch, NodeId, TopicId};
 use tokio::sync::mpsc;
 
 use super::{
+    lane::{lane_of, Lane},
     pace::{Buckets, Pace},
+    tail::{Chunk, TailMemory},
     transit::Transit,
 };
 use crate::partition::ControlMailbox;
 
-/// Messages in the queue of one connection. Each partition has a few on their way.
+/// Messages in one queue. Each partition has a few on their way.
 const QUEUE_LEN: usize = 16 * 1024;
+/// Further places for each partition that the two brokers share: after a new connection, all of them send at once.
+const QUEUE_LEN_PER_PARTITION: usize = 2;
 
 /// A message for the replica of a partition on another broker.
 #[derive(Debug)]
@@ -39,33 +43,30 @@ pub(super) type Queued = (ToReplica, Instant);
 pub(crate) struct Records {
     pub log: LogView,
     pub limit: FilePosition,
+    /// Those of the Append's records that need not be read from the log.
+    pub chunks: Vec<Arc<Chunk>>,
 }
 
 /// The links to all other brokers. Clones share them. A node that is alone has none.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Links {
-    shared: Arc<Mutex<BTreeMap<NodeId, Link>>>,
+    shared: Arc<Mutex<BTreeMap<NodeId, Arc<Link>>>>,
     buckets: Buckets,
+    tails: TailMemory,
     /// The index of the data directory whose partitions use this clone.
     dir: usize,
 }
 
-#[derive(Debug, Default)]
-struct Link {
-    /// The connection to the broker for leaders here, with a queue for each data directory, and the broker's epoch.
-    to_followers: Option<(BrokerEpoch, Vec<mpsc::Sender<Queued>>)>,
-    /// What is on its way on that connection.
-    transit: Arc<Transit>,
-    /// The connection from the broker, for followers here.
-    to_leaders: Option<mpsc::Sender<ToReplica>>,
-    /// The partitions that have a replica there.
-    partitions: Vec<Weak<ControlMailbox>>,
-}
-
 impl Links {
-    // Locked only to read or change one link, never across an await.
-    fn links(&self) -> MutexGuard<'_, BTreeMap<NodeId, Link>> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn new(tails: TailMemory) -> Links {
+        Links { shared: Arc::default(), buckets: Buckets::default(), tails, dir: 0 }
+    }
+
+    /// The link to this broker. It remains the same while connections come and go.
+    pub(super) fn to(&self, node: NodeId) -> Arc<Link> {
+        let mut links = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let new = || Arc::new(Link { node, queues: RwLock::default(), watchers: Mutex::default() });
+        links.entry(node).or_insert_with(new).clone()
     }
 
     /// The same links, for partitions in this data directory.
@@ -78,94 +79,265 @@ impl Links {
         &self.buckets
     }
 
+    pub fn tails(&self) -> &TailMemory {
+        &self.tails
+    }
+
+    /// As [`Routes::send`], for a rare message.
+    pub fn send(&self, node: NodeId, message: ToReplica) {
+        self.to(node).send(self.dir, message);
+    }
+
+    /// Whether the broker has an open connection, on which it sends as the leader of this partition.
+    pub fn is_accepted(&self, node: NodeId, partition: (TopicId, i32)) -> bool {
+        let link = self.to(node);
+        let queues = link.queues();
+        queues.for_leader(partition).is_some_and(|queue| !queue.is_closed())
+    }
+}
+
+/// The links of one partition: to the brokers of its other replicas, present and former.
+#[derive(Debug, Default)]
+pub(crate) struct Routes(Vec<Arc<Link>>);
+
+impl Routes {
+    fn to(&self, node: NodeId) -> Option<&Arc<Link>> {
+        self.0.iter().find(|link| link.node == node)
+    }
+
     /// Notifies the partition of the current connection to this broker, and of each later one.
-    pub fn watch(&self, node: NodeId, partition: &Arc<ControlMailbox>) {
-        let mut links = self.links();
-        let link = links.entry(node).or_default();
-        if link.partitions.len() == link.partitions.capacity() {
-            link.partitions.retain(|partition| partition.strong_count() > 0);
+    pub fn watch(
+        &mut self,
+        links: &Links,
+        node: NodeId,
+        partition: (TopicId, i32),
+        control: &Arc<ControlMailbox>,
+    ) {
+        if self.to(node).is_none() {
+            let link = links.to(node);
+            link.watch(partition, control);
+            self.0.push(link);
         }
-        link.partitions.push(Arc::downgrade(partition));
-        if let Some((epoch, _)) = &link.to_followers {
-            partition.connection_changed(node, Some(*epoch));
-        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// Sends a message if there is a connection whose queue has space.
-    pub fn send(&self, node: NodeId, message: ToReplica) {
-        let now = clock::now();
-        let links = self.links();
-        let Some(link) = links.get(&node) else { return };
-        let is_of_leader =
-            matches!(message.message.body, Body::Open { .. } | Body::Diverged { .. } | Body::Append(_));
-        // The rest of the protocol expects losses.
-        let _sent = match is_of_leader {
-            true => {
-                let queue = link.to_followers.as_ref().and_then(|(_, queues)| queues.get(self.dir));
-                queue.is_some_and(|queue| queue.try_send((message, now)).is_ok())
-            }
-            false => link.to_leaders.as_ref().is_some_and(|queue| queue.try_send(message).is_ok()),
+    pub fn send(&self, links: &Links, node: NodeId, message: ToReplica) {
+        match self.to(node) {
+            Some(link) => link.send(links.dir, message),
+            // The answer to a leader that is no replica in this node's image.
+            None => links.send(node, message),
+        }
+    }
+
+    /// The brokers whose connections deliver the messages of this partition's leader late at present, with the delays.
+    pub fn delays(&self, partition: (TopicId, i32)) -> Vec<(NodeId, Duration)> {
+        let delay = |link: &Arc<Link>| {
+            let queues = link.queues();
+            queues.for_follower(partition).map(|lane| (link.node, lane.transit.delay(clock::now())))
         };
+        self.0.iter().filter_map(delay).filter(|(_, delay)| !delay.is_zero()).collect()
+    }
+}
+
+/// The connections to and from one broker. Neither lock is held across an await.
+#[derive(Debug)]
+pub(super) struct Link {
+    node: NodeId,
+    /// Written only when a connection opens or closes.
+    queues: RwLock<Queues>,
+    /// Held while all partitions are notified, which delays no message.
+    watchers: Mutex<Watchers>,
+}
+
+/// Both by the index of the lane.
+#[derive(Debug, Default)]
+struct Queues {
+    /// The connections to the broker, for leaders here.
+    to_followers: Vec<ToFollowers>,
+    /// The connections from the broker, for followers here.
+    to_leaders: Vec<Option<mpsc::Sender<ToReplica>>>,
+}
+
+#[derive(Debug)]
+struct ToFollowers {
+    /// One for each data directory.
+    queues: Vec<mpsc::Sender<Queued>>,
+    transit: Arc<Transit>,
+}
+
+/// The other ends of [`ToFollowers`], for the task of its lane.
+pub(super) struct LaneQueues {
+    pub queues: Vec<mpsc::Receiver<Queued>>,
+    /// What is on its way on the connection.
+    pub transit: Arc<Transit>,
+}
+
+#[derive(Debug, Default)]
+struct Watchers {
+    /// The broker's epoch, while the connections to it are open.
+    epoch: Option<BrokerEpoch>,
+    /// The partitions that have a replica there.
+    partitions: Vec<((TopicId, i32), Weak<ControlMailbox>)>,
+}
+
+impl Queues {
+    fn for_follower(&self, partition: (TopicId, i32)) -> Option<&ToFollowers> {
+        self.to_followers.get(lane_of(partition, self.to_followers.len()))
     }
 
-    /// Those of these brokers whose connections deliver a leader's messages late at present, with the delays.
-    pub fn delays(&self, nodes: &BTreeSet<NodeId>) -> Vec<(NodeId, Duration)> {
-        let delay = |node: &NodeId| Some((*node, self.links().get(node)?.transit.delay(clock::now())));
-        nodes.iter().filter_map(delay).filter(|(_, delay)| !delay.is_zero()).collect()
-    }
-
-    /// A connection to the broker with this epoch is open. Returns its queues, one for each of so many data directories.
-    pub(super) fn connected(
-        &self,
-        node: NodeId,
-        epoch: BrokerEpoch,
-        dirs: usize,
-        transit: Arc<Transit>,
-    ) -> Vec<mpsc::Receiver<Queued>> {
-        let (senders, queues) = (0..dirs).map(|_| mpsc::channel(QUEUE_LEN)).unzip();
-        let mut links = self.links();
-        let link = links.entry(node).or_default();
-        (link.to_followers, link.transit) = (Some((epoch, senders)), transit);
-        link.notify(node, Some(epoch));
-        queues
-    }
-
-    /// The connection to the broker is closed.
-    pub(super) fn disconnected(&self, node: NodeId) {
-        let mut links = self.links();
-        let link = links.entry(node).or_default();
-        (link.to_followers, link.transit) = (None, Arc::default());
-        link.notify(node, None);
-    }
-
-    /// The broker has opened a connection, which replaces an earlier one. Returns its queue.
-    pub(super) fn accepted(&self, node: NodeId) -> mpsc::Receiver<ToReplica> {
-        let (sender, queue) = mpsc::channel(QUEUE_LEN);
-        self.links().entry(node).or_default().to_leaders = Some(sender);
-        self.accepted_changed(node);
-        queue
-    }
-
-    /// Tells the partitions with a replica on the broker that a connection from it has opened or closed.
-    pub(super) fn accepted_changed(&self, node: NodeId) {
-        let links = self.links();
-        let partitions = links.get(&node).into_iter().flat_map(|link| &link.partitions);
-        partitions.filter_map(Weak::upgrade).for_each(|partition| partition.accepted_changed());
-    }
-
-    /// Whether the broker has an open connection, on which its leaders send.
-    pub fn is_accepted(&self, node: NodeId) -> bool {
-        let links = self.links();
-        links.get(&node).and_then(|link| link.to_leaders.as_ref()).is_some_and(|queue| !queue.is_closed())
+    fn for_leader(&self, partition: (TopicId, i32)) -> Option<&mpsc::Sender<ToReplica>> {
+        self.to_leaders.get(lane_of(partition, self.to_leaders.len()))?.as_ref()
     }
 }
 
 impl Link {
-    fn notify(&mut self, node: NodeId, epoch: Option<BrokerEpoch>) {
-        self.partitions.retain(|partition| {
-            let partition = partition.upgrade();
-            partition.iter().for_each(|partition| partition.connection_changed(node, epoch));
-            partition.is_some()
+    fn queues(&self) -> RwLockReadGuard<'_, Queues> {
+        self.queues.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn queues_mut(&self) -> RwLockWriteGuard<'_, Queues> {
+        self.queues.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn watchers(&self) -> MutexGuard<'_, Watchers> {
+        self.watchers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn queue_len(&self) -> usize {
+        QUEUE_LEN + QUEUE_LEN_PER_PARTITION * self.watchers().partitions.len()
+    }
+
+    fn watch(&self, partition: (TopicId, i32), control: &Arc<ControlMailbox>) {
+        let mut watchers = self.watchers();
+        if watchers.partitions.len() == watchers.partitions.capacity() {
+            watchers.partitions.retain(|(_, control)| control.strong_count() > 0);
+        }
+        watchers.partitions.push((partition, Arc::downgrade(control)));
+        if watchers.epoch.is_some() {
+            control.connection_changed(self.node, watchers.epoch);
+        }
+    }
+
+    fn send(&self, dir: usize, message: ToReplica) {
+        let is_of_leader =
+            matches!(message.message.body, Body::Open { .. } | Body::Diverged { .. } | Body::Append(_));
+        let (queues, partition) = (self.queues(), message.partition);
+        // The rest of the protocol expects losses.
+        let _sent = match is_of_leader {
+            true => {
+                let queue = queues.for_follower(partition).and_then(|lane| lane.queues.get(dir));
+                queue.is_some_and(|queue| queue.try_send((message, clock::now())).is_ok())
+            }
+            false => queues.for_leader(partition).is_some_and(|queue| queue.try_send(message).is_ok()),
+        };
+    }
+
+    /// So many `lanes` to the broker with this epoch are open. Returns the queues of each, one for each of so many data directories.
+    pub fn connected(&self, epoch: BrokerEpoch, lanes: usize, dirs: usize) -> Vec<LaneQueues> {
+        let len = self.queue_len();
+        let lane = |_| {
+            let (senders, queues) = (0..dirs).map(|_| mpsc::channel(len)).unzip();
+            let transit = Arc::new(Transit::default());
+            (ToFollowers { queues: senders, transit: transit.clone() }, LaneQueues { queues, transit })
+        };
+        let (to_followers, lanes) = (0..lanes).map(lane).unzip();
+        self.queues_mut().to_followers = to_followers;
+        self.notify(Some(epoch));
+        lanes
+    }
+
+    /// The connections to the broker are closed.
+    pub fn disconnected(&self) {
+        self.queues_mut().to_followers = vec![];
+        self.notify(None);
+    }
+
+    fn notify(&self, epoch: Option<BrokerEpoch>) {
+        let mut watchers = self.watchers();
+        watchers.epoch = epoch;
+        watchers.partitions.retain(|(_, control)| {
+            let control = control.upgrade();
+            control.iter().for_each(|control| control.connection_changed(self.node, epoch));
+            control.is_some()
+        });
+    }
+
+    /// The broker has opened a connection. It replaces an earlier one of that lane, or all if their number was another. Returns its
+    /// queue.
+    pub fn accepted(&self, lane: Lane) -> mpsc::Receiver<ToReplica> {
+        let (sender, queue) = mpsc::channel(self.queue_len());
+        let mut queues = self.queues_mut();
+        if queues.to_leaders.len() != lane.count {
+            queues.to_leaders = vec![None; lane.count];
+        }
+        queues.to_leaders[lane.index] = Some(sender);
+        drop(queues);
+        self.accepted_changed(lane);
+        queue
+    }
+
+    /// Tells the partitions of a lane that its connection from the broker has opened or closed.
+    pub fn accepted_changed(&self, lane: Lane) {
+        let watchers = self.watchers();
+        let of_lane = watchers.partitions.iter().filter(|(partition, _)| lane.carries(*partition));
+        of_lane.filter_map(|(_, control)| control.upgrade()).for_each(|control| control.accepted_changed());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_core::{metadata::PartitionEpoch, replica::OpenId};
+    use norn_env::testing::run;
+    use norn_protocol::types::LeaderEpoch;
+
+    use super::*;
+
+    const PEER: NodeId = NodeId(2);
+
+    fn message(partition: i32, body: Body) -> ToReplica {
+        let message = Message { id: OpenId { leader_epoch: LeaderEpoch(1), attempt: 1 }, body };
+        ToReplica { partition: (TopicId::NONE, partition), message, records: None, pace: None }
+    }
+
+    #[test]
+    fn the_opens_of_all_partitions_fit_into_the_queues_of_their_lanes() {
+        run(|| async {
+            let (links, control) = (Links::default(), Arc::new(ControlMailbox::default()));
+            let partitions = 0..3 * QUEUE_LEN as i32;
+            for partition in partitions.clone() {
+                Routes::default().watch(&links, PEER, (TopicId::NONE, partition), &control);
+            }
+            let lanes = links.to(PEER).connected(BrokerEpoch(1), 2, 1);
+            for partition in partitions.clone() {
+                links.send(PEER, message(partition, Body::Open { partition_epoch: PartitionEpoch(0) }));
+            }
+            let mut count = 0;
+            for (index, mut lane) in lanes.into_iter().enumerate() {
+                while let Ok((open, _)) = lane.queues[0].try_recv() {
+                    assert_eq!(lane_of(open.partition, 2), index);
+                    count += 1;
+                }
+            }
+            assert_eq!(count, partitions.len());
+        });
+    }
+
+    #[test]
+    fn a_connection_replaces_that_of_its_lane_or_all_of_another_number() {
+        run(|| async {
+            let (links, partition) = (Links::default(), (TopicId::NONE, 1));
+            let link = links.to(PEER);
+            let only = link.accepted(Lane::ONLY);
+            let first = link.accepted(Lane { index: 0, count: 2 });
+            assert!(only.is_closed() && !links.is_accepted(PEER, partition));
+            let [replaced, mut second] = [(); 2].map(|()| link.accepted(Lane { index: 1, count: 2 }));
+            assert!(replaced.is_closed() && !first.is_closed() && links.is_accepted(PEER, partition));
+            links.send(PEER, message(1, Body::NotYet));
+            assert_eq!(second.try_recv().map(|answer| answer.partition), Ok(partition));
         });
     }
 }

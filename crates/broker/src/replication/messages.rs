@@ -2,7 +2,7 @@
 
 use std::{io, time::Duration};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use norn_core::{
     metadata::PartitionEpoch,
     replica::{Append, Body, DiskReport, EpochEnd, EpochStart, LeaderCleaned, Message, OpenId},
@@ -14,7 +14,11 @@ use norn_protocol::{
 use prost::Message as _;
 use uuid::Uuid;
 
-use super::{continues, Identity};
+use super::{
+    continues,
+    lane::{Lane, LANES_MAX},
+    Identity,
+};
 
 /// The version of these frames.
 const VERSION: u32 = 1;
@@ -29,6 +33,11 @@ struct IdentityFields {
     broker_epoch: i64,
     #[prost(string, tag = "4")]
     cluster_id: String,
+    #[prost(uint32, tag = "5")]
+    lane: u32,
+    /// The number of lanes less one. So both fields are 0, and not encoded, for a broker's only connection.
+    #[prost(uint32, tag = "6")]
+    last_lane: u32,
 }
 
 /// One message. Which fields it has depends on its kind.
@@ -92,15 +101,23 @@ fn from_us(us: Option<u32>) -> Option<Duration> {
 }
 
 impl Identity {
-    pub(super) fn encode(&self) -> Bytes {
+    pub(super) fn encode(&self, lane: Lane) -> Bytes {
         let (node, broker_epoch) = (self.node.0, self.broker_epoch.0);
-        IdentityFields { version: VERSION, node, broker_epoch, cluster_id: self.cluster_id.clone() }
-            .encode_to_vec()
-            .into()
+        let (lane, last_lane) = (lane.index as u32, lane.count as u32 - 1);
+        IdentityFields {
+            version: VERSION,
+            node,
+            broker_epoch,
+            cluster_id: self.cluster_id.clone(),
+            lane,
+            last_lane,
+        }
+        .encode_to_vec()
+        .into()
     }
 
     /// Reads the first frame of the other broker, which has to be of the same cluster.
-    pub(super) fn decode(&self, frame: &[u8]) -> io::Result<Identity> {
+    pub(super) fn decode(&self, frame: &[u8]) -> io::Result<(Identity, Lane)> {
         let fields = IdentityFields::decode(frame).map_err(|error| invalid(error.to_string()))?;
         if fields.version != VERSION {
             return Err(invalid(format!(
@@ -111,13 +128,17 @@ impl Identity {
         if fields.cluster_id != self.cluster_id {
             return Err(invalid(format!("node {} belongs to cluster {}", fields.node, fields.cluster_id)));
         }
+        let (index, last) = (fields.lane as usize, fields.last_lane as usize);
+        if index > last || last >= LANES_MAX {
+            return Err(invalid(format!("node {} opens lane {index} of 0 to {last}", fields.node)));
+        }
         let (node, broker_epoch) = (NodeId(fields.node), BrokerEpoch(fields.broker_epoch));
-        Ok(Identity { node, broker_epoch, cluster_id: fields.cluster_id })
+        Ok((Identity { node, broker_epoch, cluster_id: fields.cluster_id }, Lane { index, count: last + 1 }))
     }
 }
 
-/// The frame of a message; that of an Append ends with its records.
-pub(super) fn encode((topic, partition): (TopicId, i32), message: &Message, records: &[u8]) -> Bytes {
+/// The frame of a message, without the records that end that of an Append.
+pub(super) fn encode((topic, partition): (TopicId, i32), message: &Message) -> Bytes {
     let mut fields = MessageFields {
         topic: topic.0.as_bytes().to_vec(),
         partition,
@@ -158,10 +179,7 @@ pub(super) fn encode((topic, partition): (TopicId, i32), message: &Message, reco
             (fields.kind, fields.offset, fields.log_start) = (ACK, flushed.0, log_start.0);
         }
     }
-    let mut frame = BytesMut::with_capacity(fields.encoded_len() + 5 + records.len());
-    fields.encode_length_delimited(&mut frame).expect("a buffer grows");
-    frame.extend_from_slice(records);
-    frame.freeze()
+    fields.encode_length_delimited_to_vec().into()
 }
 
 /// A received message, and the records of an Append.
@@ -255,7 +273,7 @@ mod tests {
     fn read_back(body: Body, records: &[u8]) -> Received {
         let id = OpenId { leader_epoch: LeaderEpoch(3), attempt: 7 };
         let (partition, message) = ((TopicId(Uuid::max()), 5), Message { id, body });
-        let received = decode(encode(partition, &message, records)).unwrap();
+        let received = decode([&encode(partition, &message)[..], records].concat().into()).unwrap();
         assert_eq!((&received.partition, &received.message), (&partition, &message));
         received
     }
@@ -285,6 +303,15 @@ mod tests {
         ] {
             read_back(body, &[]);
         }
+    }
+
+    #[test]
+    fn an_only_lane_is_not_encoded_and_an_impossible_one_is_rejected() {
+        let own = Identity { node: NodeId(2), broker_epoch: BrokerEpoch(3), cluster_id: "c".into() };
+        assert_eq!(&own.encode(Lane::ONLY)[..], b"\x08\x01\x10\x02\x18\x03\x22\x01c");
+        let read = |index, count| own.decode(&own.encode(Lane { index, count })).ok().map(|(_, lane)| lane);
+        assert_eq!([read(0, 1), read(2, 3)], [Some(Lane::ONLY), Some(Lane { index: 2, count: 3 })]);
+        assert_eq!([read(3, 3), read(0, LANES_MAX + 1)], [None; 2]);
     }
 
     #[test]

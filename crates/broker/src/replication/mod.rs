@@ -1,31 +1,37 @@
 //! Replication of partitions between brokers.
 //!
-//! A broker connects to each other one, and sends the messages of its own leaders to their followers there. Acknowledgements
-//! come back on the same connection. The tasks here only carry messages: `norn_core::replica`, in the partitions' tasks,
-//! decides what to send, truncate and acknowledge.
+//! A broker connects to each other one, in several `lane`s, and sends the messages of its own leaders to their followers there.
+//! Acknowledgements come back on the same connection. The tasks here only carry messages: `norn_core::replica`, in the partitions'
+//! tasks, decides what to send, truncate and acknowledge.
 //!
 //! - `links` has the queue of each connection, and tells partitions when one of their replicas can be reached.
-//! - `sender` owns a connection to a follower's broker, `receiver` one from a leader's. `delivery` passes what arrives on either to
-//!   the partitions.
-//! - `records` reads what is sent, and verifies it. `backlogs` keeps what is too long for one message.
+//! - `dialer` keeps the connections to the brokers of followers open. `sender` owns one of them, and `receiver` one from a leader's
+//!   broker. `delivery` passes what arrives on either to the partitions.
+//! - `tail` has the records that a leader has just written. `records` reads all others, and verifies them. `backlogs` keeps what is
+//!   too long for one message.
 //! - `throttle` holds back the records for followers outside the ISR, where a rate is set. `pace` has what it shares with partitions.
 //! - `transit` measures the delay of a slow link, by which leaders postpone their repetitions.
 
 mod backlogs;
 mod delivery;
+mod dialer;
+mod lane;
 mod links;
 mod messages;
 mod pace;
 mod receiver;
 mod records;
 mod sender;
+mod tail;
 mod throttle;
 mod transit;
 
-pub(crate) use links::{Links, Records, ToReplica};
+pub(crate) use dialer::run_senders;
+pub(crate) use lane::LANES_MAX;
+pub(crate) use links::{Links, Records, Routes, ToReplica};
 pub(crate) use pace::Pace;
 pub(crate) use receiver::Receiver;
-pub(crate) use sender::run_senders;
+pub(crate) use tail::{Tail, TailMemory};
 
 use std::sync::Arc;
 
@@ -38,8 +44,8 @@ use norn_protocol::{
 use tokio::sync::watch;
 
 use crate::{
-    effective_config::EffectiveConfig, health::Reachability, metrics::Metrics, partition::PartitionTable,
-    security::tls::PeerTransport,
+    config::Threads, effective_config::EffectiveConfig, health::Reachability, metrics::Metrics,
+    partition::PartitionTable, security::tls::PeerTransport,
 };
 
 /// A leader's idle connection sends an empty frame after this time, and a follower's a receipt.
@@ -71,6 +77,7 @@ pub(crate) struct Connections {
     pub links: Links,
     /// How many data directories this broker has open.
     pub dirs: usize,
+    pub threads: Threads,
     pub images: watch::Receiver<Arc<Image>>,
     pub partitions: watch::Receiver<Arc<PartitionTable>>,
     pub effective_config: Arc<EffectiveConfig>,

@@ -17,6 +17,7 @@ use tracing::debug;
 
 use super::{
     delivery::pass_all,
+    lane::Lane,
     links::{Records, ToReplica},
     messages::{encode, Received},
     records::read_batches,
@@ -29,8 +30,8 @@ use crate::{
     peers::{FrameSink, FrameSource},
 };
 
-/// Bytes of records that followers have not written yet. Beyond it, records are dropped, and their leader sends them again. The
-/// limit is divided among the data directories, so that one that hangs does not delay the others.
+/// Bytes of records that followers have not written yet, on a small machine. Beyond it, records are dropped, and their leader sends
+/// them again. The limit is divided among the data directories, so that one that hangs does not delay the others.
 const UNWRITTEN_BYTES_MAX: u64 = 128 << 20;
 
 /// The least share of a data directory.
@@ -46,7 +47,8 @@ pub(crate) struct Receiver {
 
 impl Receiver {
     pub fn new(connections: Connections) -> Receiver {
-        let share = (UNWRITTEN_BYTES_MAX / connections.dirs.max(1) as u64).max(UNWRITTEN_BYTES_MIN);
+        let total = UNWRITTEN_BYTES_MAX * connections.threads.scale() as u64;
+        let share = (total / connections.dirs.max(1) as u64).max(UNWRITTEN_BYTES_MIN);
         let share = norn_env::limit!("unwritten records of leaders", share as usize, 4 << 20..8 << 20) as u64;
         let unwritten = |_| Budget::of_pending_work("records of leaders that are not written", share);
         Receiver { unwritten: (0..connections.dirs).map(unwritten).collect(), connections }
@@ -60,17 +62,21 @@ impl Receiver {
     /// Serves one connection until it ends.
     pub async fn serve(&self, mut source: FrameSource, mut sink: FrameSink) -> io::Result<()> {
         let Connections { identity, links, images, partitions, .. } = &self.connections;
-        let leader = identity.decode(&source.next_by(clock::now() + SILENCE_MAX).await?)?;
+        let (leader, lane) = identity.decode(&source.next_by(clock::now() + SILENCE_MAX).await?)?;
         if !leader.is_current(&images.borrow()) {
             return Err(io::Error::other(format!("node {} has registered again since", leader.node)));
         }
-        sink.push(identity.encode());
+        sink.push(identity.encode(Lane::ONLY));
         sink.flush().await?;
         let node = leader.node;
         norn_env::sometimes!("connected for replication");
         debug!(%node, "replicating from another broker");
         source.accept_any_length();
-        let queue = links.accepted(node);
+        if lane.index > 0 {
+            norn_env::sometimes!("replication in several lanes");
+        }
+        let link = links.to(node);
+        let queue = link.accepted(lane);
         let messages = AtomicU32::new(0);
         let arrived = |_: Option<&Received>| _ = messages.fetch_add(1, Relaxed);
         let pass = |received, table: &PartitionTable| self.pass(node, received, table);
@@ -78,7 +84,7 @@ impl Receiver {
             ended = answer_all(node, queue, sink, &messages) => ended,
             ended = pass_all(source, partitions.clone(), arrived, pass) => ended,
         };
-        links.accepted_changed(node);
+        link.accepted_changed(lane);
         ended
     }
 
@@ -117,7 +123,7 @@ impl Receiver {
             let is_cleaning = !view.compaction.is_paused && !view.is_offline();
             return is_cleaning.then(|| ReadRecordsResponse { is_cleaning, ..answer(Bytes::new()) });
         }
-        let records = Records { log: view.log.clone(), limit: view.high_watermark_at };
+        let records = Records { log: view.log.clone(), limit: view.high_watermark_at, chunks: vec![] };
         let prev = EpochEnd { epoch: LeaderEpoch::NONE, end: offset };
         match read_batches(&records, prev).await {
             Ok(Some((batches, _))) => Some(answer(batches)),
@@ -146,7 +152,7 @@ impl Receiver {
         self.connections.metrics.replicated_in(bytes);
         // The last records may exceed the budget: a batch of its size would never find all of it free on a busy broker.
         let unwritten = &self.unwritten[partition.dir()];
-        let permit = (bytes > 0 && !unwritten.is_exhausted()).then(|| unwritten.acquire_beyond(bytes));
+        let permit = if bytes > 0 { unwritten.try_count(bytes) } else { None };
         if bytes == 0 || permit.is_some() {
             partition.append(ReceivedAppend { from, message, batches, permit });
         }
@@ -168,7 +174,7 @@ async fn answer_all(
             Ok(Some(first)) => {
                 let mut next = Some(first);
                 while let Some(ToReplica { partition, message, .. }) = next {
-                    sink.push(encode(partition, &message, &[]));
+                    sink.push(encode(partition, &message));
                     next = queue.try_recv().ok();
                 }
             }

@@ -1,4 +1,4 @@
-//! Reads records for other replicas, and verifies them before they leave.
+//! Provides records for other replicas. Those that are read from the log are verified before they leave.
 
 use bytes::Bytes;
 use norn_core::replica::EpochEnd;
@@ -9,10 +9,18 @@ use norn_protocol::{
     types::Offset,
 };
 
-use super::{continues, links::Records, LONG_BYTES};
+use super::{continues, links::Records, tail::next_pieces, LONG_BYTES};
+use crate::peers::Piece;
 
 /// The records that are read at once, unless a single batch is longer.
 const RECORDS_MAX: u64 = 1 << 20;
+
+/// As [`read_up_to`], if the leader has kept the next records since it wrote them.
+pub(super) fn from_tail(records: &Records, prev: EpochEnd, bytes_max: u64) -> Option<(Vec<Piece>, EpochEnd)> {
+    let is_small = norn_env::buggify!("records are replicated in small parts");
+    let bytes_max = if is_small { 1 } else { bytes_max.min(RECORDS_MAX) };
+    next_pieces(&records.chunks, prev, bytes_max).filter(|_| !records.log.is_truncated())
+}
 
 /// The next batches after `prev`, and the position after them. `None` if there are none now.
 pub(super) async fn read_batches(
@@ -131,7 +139,7 @@ mod tests {
             for offset in 0..3 {
                 log.append(&[(batch(), Offset(offset))], LeaderEpoch(5), None).await.unwrap();
             }
-            let records = Records { log: log.view(), limit: log.position_of(log.end()) };
+            let records = Records { log: log.view(), limit: log.position_of(log.end()), chunks: vec![] };
             let prev = EpochEnd { epoch: LeaderEpoch(5), end: Offset(2) };
             assert!(read_batches(&records, prev).await.unwrap().is_some());
             log.truncate_to(Offset(2)).await.unwrap();

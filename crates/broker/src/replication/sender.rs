@@ -1,121 +1,65 @@
-//! Connections to the brokers of followers.
+//! One connection to the broker of followers.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    io,
-    sync::Arc,
-};
+use std::{collections::VecDeque, io};
 
 use bytes::Bytes;
 use futures::future::join_all;
 use norn_core::{
-    health::Link,
-    replica::{Append, Body, Message},
+    replica::{Append, Body, EpochEnd, Message},
     throttle::Limits,
 };
 use norn_env::{
-    clock::{self, Duration, Instant},
-    select,
-    task::{self, Handle},
+    clock::{self, Instant},
+    select, task,
 };
+use norn_log::ReadError;
 use norn_protocol::types::{NodeId, Offset};
 use tokio::sync::mpsc;
-use tracing::debug;
 
 use super::{
     backlogs::{Acknowledgements, Backlogs},
     delivery::pass_all,
-    links::{Queued, ToReplica},
+    lane::Lane,
+    links::{LaneQueues, Queued, Records, ToReplica},
     messages::{encode, Received},
-    records::{first_batch, read_up_to},
+    records::{first_batch, from_tail, read_up_to},
     throttle::{Throttler, REVIEW_INTERVAL},
     transit::{as_receipt, Transit},
-    Connections, Identity, IDLE_INTERVAL, LONG_BYTES,
+    Connections, IDLE_INTERVAL,
 };
 use crate::{
+    metrics::RecordSource,
     partition::PartitionTable,
-    peers::{open, Backoff, FrameSink, FrameSource, Purpose},
+    peers::{FrameSink, FrameSource, Piece},
 };
 
 /// Frames that are written together, up to so many bytes.
 const BYTES_PER_WRITE: usize = 1 << 20;
-/// How long a broker may take to accept a connection and to identify itself.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Keeps a connection to each other registered broker. Runs until the quorum ends.
-pub(crate) async fn run_senders(context: Connections) {
-    let mut images = context.images.clone();
-    let mut senders: BTreeMap<NodeId, Handle<()>> = BTreeMap::new();
-    loop {
-        let image = images.borrow_and_update().clone();
-        for (node, _) in senders.extract_if(.., |node, _| image.broker(*node).is_none()) {
-            context.links.disconnected(node);
+/// Sends the messages of a lane's queues, and passes the answers to their partitions, until the connection ends.
+pub(super) async fn run(
+    node: NodeId,
+    lane: Lane,
+    (source, sink): (FrameSource, FrameSink),
+    LaneQueues { queues, transit }: LaneQueues,
+    context: Connections,
+) -> io::Result<()> {
+    let arrived = |received: Option<&Received>| {
+        if let Some(messages) = received.and_then(as_receipt) {
+            transit.arrived(messages, clock::now());
         }
-        for broker in image.brokers().filter(|broker| broker.node != context.identity.node) {
-            let node = broker.node;
-            senders.entry(node).or_insert_with(|| {
-                task::spawn(format!("replication to node {node}"), keep_connected(node, context.clone()))
-            });
-        }
-        if task::idle(|| "another broker".into(), images.changed()).await.is_err() {
-            return;
-        }
-    }
-}
-
-async fn keep_connected(node: NodeId, context: Connections) {
-    let mut backoff = Backoff::default();
-    let reach = context.reachability.track(node, Link::Replication, 0);
-    loop {
-        let error = match connect(node, &context).await {
-            Ok((follower, source, sink)) => {
-                backoff = Backoff::default();
-                reach.opened();
-                let transit = Arc::new(Transit::default());
-                let arrived = |received: Option<&Received>| {
-                    if let Some(messages) = received.and_then(as_receipt) {
-                        transit.arrived(messages, clock::now());
-                    }
-                };
-                let queues =
-                    context.links.connected(node, follower.broker_epoch, context.dirs, transit.clone());
-                let acknowledgements: Vec<_> = queues.iter().map(|_| Acknowledgements::default()).collect();
-                let pass = |received, table: &PartitionTable| pass(node, received, table, &acknowledgements);
-                let (writer, frames) = mpsc::channel(1);
-                let of_dirs = queues.into_iter().zip(&acknowledgements);
-                let senders = of_dirs.map(|(queue, acknowledgements)| {
-                    send_all(node, queue, writer.clone(), acknowledgements, &transit, &context)
-                });
-                let ended = select! {
-                    // Another connection has replaced this one.
-                    _ = join_all(senders) => Ok(()),
-                    ended = write_all(node, frames, sink, &transit) => ended,
-                    ended = pass_all(source, context.partitions.clone(), arrived, pass) => ended,
-                };
-                context.links.disconnected(node);
-                ended.err()
-            }
-            Err(error) => Some(error),
-        };
-        error.iter().for_each(|error| reach.failed(error));
-        debug!(%node, ?error, "no connection for replication");
-        backoff.pause(&format!("replicate to node {node}")).await;
-    }
-}
-
-async fn connect(node: NodeId, context: &Connections) -> io::Result<(Identity, FrameSource, FrameSink)> {
-    let image = context.images.borrow().clone();
-    let endpoint = image.broker(node).and_then(|broker| broker.replication.clone());
-    let endpoint = endpoint.ok_or(io::ErrorKind::NotFound)?;
-    let deadline = clock::now() + CONNECT_TIMEOUT;
-    let (mut source, mut sink) =
-        open(&context.transport, &endpoint.host, endpoint.port, Purpose::Replication, deadline).await?;
-    sink.push(context.identity.encode());
-    sink.flush().await?;
-    let follower = context.identity.decode(&source.next_by(deadline).await?)?;
-    match follower.node == node {
-        true => Ok((follower, source, sink)),
-        false => Err(io::Error::other(format!("the address of node {node} leads to node {}", follower.node))),
+    };
+    let acknowledgements: Vec<_> = queues.iter().map(|_| Acknowledgements::default()).collect();
+    let pass = |received, table: &PartitionTable| pass(node, received, table, &acknowledgements);
+    let (writer, frames) = mpsc::channel(1);
+    let senders = queues.into_iter().zip(&acknowledgements).map(|(queue, acknowledgements)| {
+        send_all((node, lane), queue, writer.clone(), acknowledgements, &transit, &context)
+    });
+    select! {
+        // The link has closed its queues.
+        _ = join_all(senders) => Ok(()),
+        ended = write_all(node, frames, sink, &transit) => ended,
+        ended = pass_all(source, context.partitions.clone(), arrived, pass) => ended,
     }
 }
 
@@ -143,16 +87,17 @@ fn pass(
 
 /// Frames that are written together.
 struct Frames {
-    frames: Vec<Bytes>,
+    /// Each with the records that follow its fields.
+    frames: Vec<(Bytes, Vec<Piece>)>,
     bytes: usize,
     /// When the oldest of their messages was queued.
     queued_at: Instant,
 }
 
 impl Frames {
-    fn push(&mut self, frame: Bytes) {
-        self.bytes += frame.len();
-        self.frames.push(frame);
+    fn push(&mut self, fields: Bytes, records: Vec<Piece>) {
+        self.bytes += fields.len() + records.iter().map(Piece::len).sum::<usize>();
+        self.frames.push((fields, records));
     }
 }
 
@@ -168,7 +113,9 @@ async fn write_all(
         match task::idle(|| format!("records for node {node}"), next).await {
             Ok(Some(next)) => {
                 transit.sent(next.frames.len(), next.queued_at);
-                next.frames.into_iter().for_each(|frame| sink.push(frame));
+                for (fields, records) in next.frames {
+                    sink.push_pieces(fields, records).await?;
+                }
             }
             Ok(None) => return Ok(()),
             Err(_) => sink.push(Bytes::new()),
@@ -180,15 +127,15 @@ async fn write_all(
 /// Sends what the partitions of one data directory have for their followers. Each directory has its own queue and its own reads,
 /// since a disk that does not respond must not delay the partitions of another one.
 async fn send_all(
-    node: NodeId,
+    (node, lane): (NodeId, Lane),
     mut queue: mpsc::Receiver<Queued>,
     writer: mpsc::Sender<Frames>,
     acknowledgements: &Acknowledgements,
     transit: &Transit,
     context: &Connections,
 ) {
-    let mut backlogs = Backlogs::new(context.dirs);
-    let mut throttler = Throttler::new(node, context);
+    let mut backlogs = Backlogs::new(context.dirs, lane.count);
+    let mut throttler = Throttler::new(node, lane.count, context);
     let (mut checked_at, mut has_released) = (clock::now(), false);
     let shown = norn_env::pending::PendingWork::of(format_args!("replication to node {node}"));
     loop {
@@ -245,7 +192,7 @@ enum Next {
     Idle,
 }
 
-/// `None` if another connection has replaced this one.
+/// `None` if the link has closed the queue.
 async fn next_message(
     node: NodeId,
     queue: &mut mpsc::Receiver<Queued>,
@@ -315,11 +262,11 @@ async fn push_part(
 ) -> Option<(Offset, Option<ToReplica>)> {
     let ToReplica { partition: id, message, records, pace } = outgoing;
     let (Body::Append(append), Some(records)) = (&message.body, records) else {
-        frames.push(encode(id, &message, &[]));
+        frames.push(encode(id, &message), vec![]);
         return None;
     };
-    let (mut bytes, mut last) = match read_up_to(&records, append.prev, bytes_max).await {
-        Ok(read) => read?,
+    let (pieces, last) = match next_records(&records, append, (is_full, bytes_max), context).await {
+        Ok(next) => next?,
         Err(cause) => {
             // The follower gets no record beyond it, and leaves the ISR in time.
             if let Ok(leader) = context.partitions.borrow().resolve(None, id.0, id.1) {
@@ -328,16 +275,45 @@ async fn push_part(
             return None;
         }
     };
-    if is_full && last.end < append.end {
-        (bytes, last) = first_batch(&bytes).unwrap_or((bytes, last));
-    }
-    context.metrics.replicated_out(bytes.len());
     // The receiver derives end and epochs from the batches.
-    frames.push(task::compute(bytes.len() > LONG_BYTES, || encode(id, &message, &bytes)));
+    frames.push(encode(id, &message), pieces);
     let has_more = last.end < append.end;
     let rest = has_more.then(|| {
         let body = Body::Append(Append { prev: last, ..append.clone() });
         ToReplica { partition: id, message: Message { id: message.id, body }, records: Some(records), pace }
     });
     Some((last.end, rest))
+}
+
+/// The first records of an Append, and the position after them: from the leader's tail, or else from its log.
+async fn next_records(
+    records: &Records,
+    append: &Append,
+    (is_full, bytes_max): (bool, u64),
+    context: &Connections,
+) -> Result<Option<(Vec<Piece>, EpochEnd)>, ReadError> {
+    if let Some(mut next) = from_tail(records, append.prev, bytes_max) {
+        if is_full && next.1.end < append.end {
+            next = from_tail(records, append.prev, 1).unwrap_or(next);
+        }
+        for piece in &next.0 {
+            let source = match piece {
+                Piece::Bytes(_) => RecordSource::Memory,
+                Piece::Cached(_) => {
+                    norn_env::sometimes!("records sent to a follower from the page cache");
+                    RecordSource::SendFile
+                }
+            };
+            context.metrics.replicated_out(source, piece.len());
+        }
+        return Ok(Some(next));
+    }
+    let Some((mut bytes, mut last)) = read_up_to(records, append.prev, bytes_max).await? else {
+        return Ok(None);
+    };
+    if is_full && last.end < append.end {
+        (bytes, last) = first_batch(&bytes).unwrap_or((bytes, last));
+    }
+    context.metrics.replicated_out(RecordSource::Log, bytes.len());
+    Ok(Some((vec![Piece::Bytes(bytes)], last)))
 }

@@ -15,9 +15,11 @@ pub(super) const REVIEW_INTERVAL: Duration = Duration::from_millis(25);
 /// How often the leaders that share a follower's rate are counted, at most.
 const COUNT_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Decides when the throttled Appends of one data directory are sent to one broker.
+/// Decides when the throttled Appends of one data directory are sent in one lane.
 pub(super) struct Throttler<'a> {
     follower: NodeId,
+    /// The lanes to that broker, which share what a bucket saves up.
+    lanes: u64,
     pub context: &'a Connections,
     /// With the index of the image that they are from.
     rates: Option<(u64, Rates)>,
@@ -30,9 +32,18 @@ pub(super) struct Throttler<'a> {
 }
 
 impl<'a> Throttler<'a> {
-    pub fn new(follower: NodeId, context: &'a Connections) -> Self {
+    pub fn new(follower: NodeId, lanes: usize, context: &'a Connections) -> Self {
         let (sources, totals, reviewed_at) = (Sources::default(), BTreeMap::new(), clock::now());
-        Throttler { follower, context, rates: None, sources, counted: None, totals, reviewed_at }
+        Throttler {
+            follower,
+            lanes: lanes as u64,
+            context,
+            rates: None,
+            sources,
+            counted: None,
+            totals,
+            reviewed_at,
+        }
     }
 
     /// The limits on a message now; `None` if it need not be sent at all.
@@ -71,7 +82,8 @@ impl<'a> Throttler<'a> {
 
     /// The most bytes of records in one message under these limits.
     pub fn message_bytes(&self, limits: Limits) -> u64 {
-        self.rates.map_or(u64::MAX, |(_, rates)| rates.message_bytes(limits, self.sources))
+        self.rates
+            .map_or(u64::MAX, |(_, rates)| rates.message_bytes(limits, self.sources).div_ceil(self.lanes))
     }
 
     /// So many bytes were sent under these limits.

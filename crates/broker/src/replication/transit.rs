@@ -30,7 +30,7 @@ const NO_PARTITION: (TopicId, i32) = (TopicId::NONE, -1);
 /// The frame which says that so many messages have arrived on this connection. The number wraps.
 pub(super) fn receipt(messages: u32) -> Bytes {
     let id = OpenId { leader_epoch: LeaderEpoch::NONE, attempt: messages };
-    encode(NO_PARTITION, &Message { id, body: Body::NotYet }, &[])
+    encode(NO_PARTITION, &Message { id, body: Body::NotYet })
 }
 
 /// The number in a receipt; `None` for any other message.

@@ -139,6 +139,10 @@ impl Leader {
         self.lead.epoch
     }
 
+    pub fn unsent(&self, shared: &Shared) -> Option<Offset> {
+        shared.isr().filter_map(|node| self.followers.get(node)?.unsent()).min()
+    }
+
     pub fn busy_followers(&self) -> usize {
         self.followers.values().filter(|follower| follower.is_busy()).count()
     }

@@ -123,6 +123,14 @@ impl Progress {
             && self.caught_up_at.is_some()
     }
 
+    /// The first offset that the follower has not been sent; `None` unless the exchange is open.
+    pub fn unsent(&self) -> Option<Offset> {
+        match &self.state {
+            State::Replicating { next, .. } => Some(next.end),
+            State::Idle | State::Opening => None,
+        }
+    }
+
     /// A connection to this incarnation is open.
     pub fn connected(
         &mut self,

@@ -220,6 +220,11 @@ impl Replica {
         self.leader().map_or(0, Leader::busy_followers)
     }
 
+    /// The first offset that a follower in the ISR has not been sent. `None` unless this replica leads, and sends records to one.
+    pub fn unsent(&self) -> Option<Offset> {
+        self.leader()?.unsent(&self.shared)
+    }
+
     /// What the pending acks wait for: each replica in sync with its flushed offset. Empty unless this replica leads.
     pub fn describe_pending(&self) -> String {
         self.leader().map(|leader| leader.describe_pending(&self.shared)).unwrap_or_default()

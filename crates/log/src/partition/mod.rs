@@ -23,6 +23,7 @@ mod retention;
 mod segment_recovery;
 mod truncation;
 pub(crate) mod view;
+mod written;
 
 #[cfg(test)]
 mod tests;
@@ -58,6 +59,7 @@ pub use producer_snapshots::{Visit, Visitor};
 pub use repair::Replacement;
 pub use retention::Deleted;
 pub use view::{FilePosition, LogSnapshot, LogView};
+pub use written::WrittenBatch;
 
 /// Kafka's name of the file with the leader-epoch cache.
 pub(crate) const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
@@ -207,6 +209,17 @@ impl PartitionLog {
         epoch: LeaderEpoch,
         log_append_time: Option<i64>,
     ) -> Result<(), LogError> {
+        self.append_showing(batches, epoch, log_append_time, None).await
+    }
+
+    /// As [`PartitionLog::append`], and adds each batch to `shown` once it is written.
+    pub async fn append_showing(
+        &mut self,
+        batches: &[(Batch, Offset)],
+        epoch: LeaderEpoch,
+        log_append_time: Option<i64>,
+        mut shown: Option<&mut Vec<WrittenBatch>>,
+    ) -> Result<(), LogError> {
         let Some(&(_, first)) = batches.first() else { return Ok(()) };
         self.begin_operation()?;
         let needs_format =
@@ -223,7 +236,7 @@ impl PartitionLog {
             if now.is_empty() {
                 self.roll_segment().await?;
             } else {
-                self.write(now, epoch, log_append_time).await?;
+                self.write(now, epoch, log_append_time, shown.as_deref_mut()).await?;
             }
             rest = later;
         }
@@ -236,6 +249,7 @@ impl PartitionLog {
         batches: &[(Batch, Offset)],
         epoch: LeaderEpoch,
         time: Option<i64>,
+        shown: Option<&mut Vec<WrittenBatch>>,
     ) -> Result<(), LogError> {
         let segment = self.writer.segment().clone();
         let position = segment.size();
@@ -259,6 +273,9 @@ impl PartitionLog {
         let sync_early = keep_bytes && self.group_commit.claim_early_sync(len);
         let written = self.writer.append(&headers, bytes.clone(), sync_early).await;
         written.map_err(|e| self.failed("write", segment.file().path(), e))?;
+        if let Some(shown) = shown {
+            shown.extend(written::of_write(segment.file(), position, &headers, &bytes));
+        }
         let at = FilePosition { segment: segment.base(), byte: segment.size() };
         self.remember_end(end, at);
         self.end = end;

@@ -63,7 +63,15 @@ pub fn with_settings(args: &ServeArgs, command: impl FnOnce(Config) -> ExitCode)
 
 fn serve(config: Config) -> ExitCode {
     start_watchdog();
-    let threads = task::threads();
+    let threads = config.threads().workers;
+    if threads < task::threads() {
+        tracing::warn!(
+            "num.network.threads={threads} limits all requests and replication to so many of {} cores: without the setting this node \
+             runs {} threads",
+            task::cores(),
+            task::threads()
+        );
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build();
     let ended = match runtime {
         Ok(runtime) => {

@@ -11,6 +11,7 @@ mod monitoring;
 mod quorum;
 mod quotas;
 mod sasl;
+pub(super) mod threads;
 mod throttles;
 mod tls;
 mod transactions;
@@ -235,8 +236,8 @@ const NETWORK: [ConfigDef; 8] = [
         "-1",
         Allowed::Any,
         "Maximum memory for the requests of all connections. Then the broker stops reading more. Half of it is for records, \
-         in equal shares for the log directories. Unsent responses may use half as much in addition. -1 means 64 MiB, and \
-         at least 16 MiB for each log directory.",
+         in equal shares for the log directories. Unsent responses may use half as much in addition. -1 means 64 MiB for \
+         each 4 of num.network.threads, from 64 to 512 MiB, and at least 16 MiB for each log directory.",
     ),
     with_default(
         "max.incremental.fetch.session.cache.slots",
@@ -376,6 +377,7 @@ const AREAS: &[&[ConfigDef]] = &[
     &quorum::TIMEOUTS,
     &SESSIONS,
     &REPLICATION,
+    &threads::THREADS,
     &throttles::RATES,
     &quotas::WINDOWS,
     &monitoring::METRICS,

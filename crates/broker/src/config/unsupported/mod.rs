@@ -33,13 +33,7 @@ const OWN_VALUES: &[(&str, Option<&str>)] = &[
 ];
 
 /// The sizes of Kafka's thread pools. Norn runs their tasks on its only pool.
-const THREAD_POOLS: &[&str] = &[
-    "background.threads",
-    "group.coordinator.background.threads",
-    "group.coordinator.threads",
-    "num.io.threads",
-    "num.network.threads",
-];
+const THREAD_POOLS: &[&str] = &["group.coordinator.background.threads", "group.coordinator.threads"];
 
 /// Settings that Kafka's DescribeConfigs does not list: internal ones, and quotas that can only be
 /// set dynamically.

@@ -130,17 +130,14 @@ const TIERED: UnsupportedGroup = UnsupportedGroup {
 };
 
 const THREADS: UnsupportedGroup = UnsupportedGroup {
-    reason: "Norn sizes its thread pool by the number of cores",
+    reason: "Norn runs all tasks on one pool of num.network.threads",
     is_error: false,
     names: &[
-        ("background.threads", Int, Some("10")),
         ("group.coordinator.append.linger.ms", Int, Some("-1")),
         ("group.coordinator.background.threads", Int, Some("2")),
         ("group.coordinator.cached.buffer.max.bytes", Int, Some("1048588")),
         ("group.coordinator.threads", Int, Some("4")),
         ("share.coordinator.threads", Int, Some("1")),
-        ("num.io.threads", Int, Some("8")),
-        ("num.network.threads", Int, Some("3")),
         ("num.replica.alter.log.dirs.threads", Int, None),
     ],
 };
@@ -152,7 +149,6 @@ const REPLICATION: UnsupportedGroup = UnsupportedGroup {
         ("controlled.shutdown.enable", Boolean, Some("true")),
         ("controller.socket.timeout.ms", Int, Some("30000")),
         ("initial.broker.registration.timeout.ms", Int, Some("60000")),
-        ("num.replica.fetchers", Int, Some("1")),
         ("replica.alter.log.dirs.io.max.bytes.per.second", Long, Some("9223372036854775807")),
         ("replica.fetch.backoff.ms", Int, Some("1000")),
         ("replica.fetch.max.bytes", Int, Some("1048576")),
@@ -255,7 +251,6 @@ const REQUESTS: UnsupportedGroup = UnsupportedGroup {
         ("delete.records.purgatory.purge.interval.requests", Int, Some("1")),
         ("fetch.purgatory.purge.interval.requests", Int, Some("1000")),
         ("max.request.partition.size.limit", Int, Some("2000")),
-        ("num.recovery.threads.per.data.dir", Int, Some("2")),
         ("offsets.load.buffer.size", Int, Some("5242880")),
         ("offsets.topic.compression.codec", Int, Some("0")),
         ("producer.purgatory.purge.interval.requests", Int, Some("1000")),

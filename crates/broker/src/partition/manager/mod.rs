@@ -76,6 +76,8 @@ pub(crate) struct ManagerSetup {
     /// For each of `dirs`, the inbox of the cleaner of ordinary topics, and that for internal ones.
     pub cleaners: Vec<[CleanerInbox; 2]>,
     pub storage: Storage,
+    /// `num.recovery.threads.per.data.dir`.
+    pub recovery_threads: usize,
     /// `replica.lag.time.max.ms`.
     pub lag_time_max: Duration,
     pub shutdown: Shutdown,
@@ -155,7 +157,7 @@ impl PartitionManager {
         let free_space = setup.dirs.iter().map(|_| FreeSpace::new(setup.storage.min_free_bytes)).collect();
         let manager = PartitionManager {
             names: NameReservations::new(setup.dirs.len()),
-            to_open: OpenQueue::new(setup.dirs.len()),
+            to_open: OpenQueue::new(setup.dirs.len(), setup.recovery_threads),
             setup,
             image: Arc::default(),
             table,

@@ -5,13 +5,15 @@ use indexmap::IndexSet;
 
 use super::Id;
 
-/// The logs that are opened at once in one data directory: enough to keep a disk busy, but few enough to bound the memory.
+/// The logs that are opened at once in one data directory: enough to keep a disk busy, but few enough to bound the memory. A directory with
+/// more threads to open logs has one for each.
 const OPENING_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct OpenQueue {
     next: IndexSet<Id>,
     dirs: Vec<Dir>,
+    opening_max: usize,
 }
 
 /// A data directory.
@@ -24,8 +26,12 @@ struct Dir {
 }
 
 impl OpenQueue {
-    pub fn new(data_dirs: usize) -> Self {
-        OpenQueue { next: IndexSet::new(), dirs: vec![Dir::default(); data_dirs] }
+    pub fn new(data_dirs: usize, threads: usize) -> Self {
+        OpenQueue {
+            next: IndexSet::new(),
+            dirs: vec![Dir::default(); data_dirs],
+            opening_max: threads.max(OPENING_MAX),
+        }
     }
 
     pub fn contains(&self, id: Id) -> bool {
@@ -59,7 +65,7 @@ impl OpenQueue {
     }
 
     fn is_below_limit(&self, dir: usize) -> bool {
-        self.dirs[dir].opening < norn_env::limit!("logs that are being opened", OPENING_MAX, 2..4)
+        self.dirs[dir].opening < norn_env::limit!("logs that are being opened", self.opening_max, 2..4)
     }
 
     /// Counts an opening in the directory, which must [`end`](Self::end). Returns false if there are too many: then
@@ -91,7 +97,7 @@ mod tests {
 
     #[test]
     fn a_directory_that_hangs_holds_up_only_its_own_logs() {
-        let mut queue = OpenQueue::new(2);
+        let mut queue = OpenQueue::new(2, 4);
         let mut opened = [0, 0];
         // Odd partitions are in directory 1, where no opening ever ends.
         (0..200).for_each(|n| queue.insert(id(n)));
@@ -114,7 +120,7 @@ mod tests {
 
     #[test]
     fn a_partition_that_goes_elsewhere_leaves_its_place_to_the_next() {
-        let mut queue = OpenQueue::new(2);
+        let mut queue = OpenQueue::new(2, 4);
         (0..100).for_each(|n| queue.insert(id(n)));
         while let Some(next) = queue.pop() {
             queue.begin(next, 0);

@@ -33,8 +33,9 @@ pub(in crate::partition) async fn append(
     }
     let Write { batches, log_append_time, .. } = write;
     if !batches.is_empty() {
+        let mut for_followers = state.replica.unsent().map(|_| Vec::with_capacity(batches.len()));
         let writing = async {
-            let written = log.append(&batches, epoch, log_append_time).await;
+            let written = log.append_showing(&batches, epoch, log_append_time, for_followers.as_mut()).await;
             if norn_env::buggify!("a write is slow to be told of") {
                 clock::sleep(Duration::from_millis(20)).await;
             }
@@ -42,6 +43,7 @@ pub(in crate::partition) async fn append(
         };
         state.step(Event::WriteStarted);
         let written = serve_during(state, writing).await;
+        state.replication.keep(&state.context, &for_followers.unwrap_or_default());
         match written {
             Some(Ok(())) => appended(log, state, &batches),
             Some(Err(cause)) => return state.log_failed(&cause),

@@ -80,7 +80,8 @@ impl Logins {
         let (node, families) = (sasl::node(config.values()), LoginMetrics::default());
         metrics.register_with(|registry| families.register(registry));
         // Half of the threads remain for the clients that have logged in.
-        let hashing = Budget::new("the threads that check passwords", (task::threads() as u64 / 2).max(1));
+        let hashing =
+            Budget::new("the threads that check passwords", (config.threads().workers as u64 / 2).max(1));
         let (deletions, users) = watch::channel(controller.image().users().clone());
         let (mut listeners, mut tasks) = (BTreeMap::new(), vec![]);
         if !settings.0.is_empty() {

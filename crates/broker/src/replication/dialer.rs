@@ -1,0 +1,117 @@
+//! Keeps the lanes to each other broker open. They open and close together, so a partition knows of one connection to each broker.
+
+use std::{collections::BTreeMap, io};
+
+use futures::future::try_join_all;
+use norn_core::{health::Link, metadata::FeatureLevel};
+use norn_env::{
+    clock::{self, Duration},
+    select,
+    task::{self, Handle, Tasks},
+};
+use norn_protocol::types::{BrokerEpoch, NodeId};
+use tracing::debug;
+
+use super::{lane::Lane, sender, Connections};
+use crate::peers::{open, Backoff, FrameSink, FrameSource, Purpose};
+
+/// How long a broker may take to accept a connection and to identify itself.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A connection to the broker with this epoch.
+struct Opened {
+    epoch: BrokerEpoch,
+    source: FrameSource,
+    sink: FrameSink,
+}
+
+/// Keeps connections to each other registered broker. Runs until the quorum ends.
+pub(crate) async fn run_senders(context: Connections) {
+    let mut images = context.images.clone();
+    let mut senders: BTreeMap<NodeId, Handle<()>> = BTreeMap::new();
+    loop {
+        let image = images.borrow_and_update().clone();
+        for (node, _) in senders.extract_if(.., |node, _| image.broker(*node).is_none()) {
+            context.links.to(node).disconnected();
+        }
+        for broker in image.brokers().filter(|broker| broker.node != context.identity.node) {
+            let node = broker.node;
+            senders.entry(node).or_insert_with(|| {
+                task::spawn(format!("replication to node {node}"), keep_connected(node, context.clone()))
+            });
+        }
+        if task::idle(|| "another broker".into(), images.changed()).await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn keep_connected(node: NodeId, context: Connections) {
+    let mut backoff = Backoff::default();
+    let reach = context.reachability.track(node, Link::Replication, 0);
+    loop {
+        // An older broker takes each connection for the successor of the one before.
+        let knows_lanes = context.images.borrow().has_level(FeatureLevel::GROUPS);
+        let count = if knows_lanes { context.threads.lanes } else { 1 };
+        let error = match connect_all(node, count, &context).await {
+            Ok(lanes) => {
+                backoff = Backoff::default();
+                reach.opened();
+                serve(node, lanes, &context).await.err()
+            }
+            Err(error) => Some(error),
+        };
+        error.iter().for_each(|error| reach.failed(error));
+        debug!(%node, ?error, "no connection for replication");
+        backoff.pause(&format!("replicate to node {node}")).await;
+    }
+}
+
+/// Runs a task for each lane, until one of them ends or the feature level allows more.
+async fn serve(node: NodeId, lanes: Vec<Opened>, context: &Connections) -> io::Result<()> {
+    let (link, count) = (context.links.to(node), lanes.len());
+    let queues = link.connected(lanes[0].epoch, count, context.dirs);
+    let mut tasks = Tasks::new();
+    for (index, (Opened { source, sink, .. }, queues)) in lanes.into_iter().zip(queues).enumerate() {
+        let lane = sender::run(node, Lane { index, count }, (source, sink), queues, context.clone());
+        tasks.spawn(format!("replication to node {node}, lane {index}"), lane);
+    }
+    let mut images = context.images.clone();
+    let raised = async { images.wait_for(|image| image.has_level(FeatureLevel::GROUPS)).await.is_ok() };
+    let ended = async {
+        select! {
+            ended = tasks.join_next() => ended.and_then(|(_, ended)| ended.ok()).unwrap_or(Ok(())),
+            true = raised, if count < context.threads.lanes => Ok(()),
+        }
+    };
+    let ended = task::idle(|| format!("the end of a connection to node {node}"), ended).await;
+    link.disconnected();
+    ended
+}
+
+/// Opens the first lane alone, so that a broker which is down is dialled only once.
+async fn connect_all(node: NodeId, count: usize, context: &Connections) -> io::Result<Vec<Opened>> {
+    let connect_lane = |index| connect(node, Lane { index, count }, context);
+    let mut lanes = vec![connect_lane(0).await?];
+    lanes.extend(try_join_all((1..count).map(connect_lane)).await?);
+    match lanes.iter().all(|lane| lane.epoch == lanes[0].epoch) {
+        true => Ok(lanes),
+        false => Err(io::Error::other(format!("two processes answer as node {node}"))),
+    }
+}
+
+async fn connect(node: NodeId, lane: Lane, context: &Connections) -> io::Result<Opened> {
+    let image = context.images.borrow().clone();
+    let endpoint = image.broker(node).and_then(|broker| broker.replication.clone());
+    let endpoint = endpoint.ok_or(io::ErrorKind::NotFound)?;
+    let deadline = clock::now() + CONNECT_TIMEOUT;
+    let (mut source, mut sink) =
+        open(&context.transport, &endpoint.host, endpoint.port, Purpose::Replication, deadline).await?;
+    sink.push(context.identity.encode(lane));
+    sink.flush().await?;
+    let (follower, _) = context.identity.decode(&source.next_by(deadline).await?)?;
+    match follower.node == node {
+        true => Ok(Opened { epoch: follower.broker_epoch, source, sink }),
+        false => Err(io::Error::other(format!("the address of node {node} leads to node {}", follower.node))),
+    }
+}

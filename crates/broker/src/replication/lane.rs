@@ -1,0 +1,57 @@
+//! The connections from one broker to another are numbered, and each partition has one of them: its *lane*.
+//!
+//! Each lane has a task at both ends, so encryption and CRC checks use several cores. The messages of one partition stay in order.
+
+use norn_protocol::types::TopicId;
+
+/// The most lanes between two brokers.
+pub(crate) const LANES_MAX: usize = 16;
+
+/// One of `count` connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Lane {
+    pub index: usize,
+    pub count: usize,
+}
+
+impl Lane {
+    /// The connection of a broker that opens no other.
+    pub const ONLY: Lane = Lane { index: 0, count: 1 };
+
+    pub fn carries(self, partition: (TopicId, i32)) -> bool {
+        lane_of(partition, self.count) == self.index
+    }
+}
+
+/// The lane of a partition among `count`. Both brokers compute it, so it is part of their protocol.
+///
+/// A broker leads every n-th partition of a topic. Fibonacci hashing spreads those evenly, which a remainder would not.
+pub(super) fn lane_of((topic, partition): (TopicId, i32), count: usize) -> usize {
+    let (high, low) = topic.0.as_u64_pair();
+    let hash = (high ^ low).wrapping_add(partition as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    (((hash >> 32) * count as u64) >> 32) as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+
+    const TOPIC: TopicId = TopicId(Uuid::from_u64_pair(6, 5));
+
+    #[test]
+    fn all_builds_choose_the_same_lanes() {
+        assert_eq!([0, 1, 2, 3, 4].map(|partition| lane_of((TOPIC, partition), 4)), [3, 1, 0, 2, 1]);
+        assert!(Lane::ONLY.carries((TOPIC, 7)));
+    }
+
+    #[test]
+    fn the_partitions_of_one_leader_use_all_lanes() {
+        for (brokers, count) in [(2, 2), (3, 3), (4, 2), (4, 8), (16, LANES_MAX)] {
+            let mut loads = vec![0; count];
+            (0..100 * count as i32).for_each(|led| loads[lane_of((TOPIC, led * brokers), count)] += 1);
+            assert!(loads.iter().all(|load| (80..120).contains(load)), "{loads:?}");
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! What an append has written, for an owner that passes the records on without reading them.
+
+use bytes::Bytes;
+use norn_env::disk::File;
+use norn_protocol::batch::BatchHeader;
+
+/// A batch as it is in the log.
+#[derive(Clone, Debug)]
+pub struct WrittenBatch {
+    /// Its offsets, epoch and length.
+    pub header: BatchHeader,
+    /// The encoded header, and the rest.
+    pub bytes: [Bytes; 2],
+    pub file: File,
+    /// Its first byte in the file.
+    pub position: u64,
+}
+
+/// The batches of one write at `position`. `bytes` has two pieces for each.
+pub(super) fn of_write<'a>(
+    file: &'a File,
+    mut position: u64,
+    headers: &'a [BatchHeader],
+    bytes: &'a [Bytes],
+) -> impl Iterator<Item = WrittenBatch> + 'a {
+    headers.iter().zip(bytes.as_chunks::<2>().0).map(move |(header, bytes)| {
+        let batch = WrittenBatch { header: *header, bytes: bytes.clone(), file: file.clone(), position };
+        position += header.total_len() as u64;
+        batch
+    })
+}
