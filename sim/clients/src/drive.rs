@@ -12,6 +12,7 @@ use std::time::Duration;
 use clap::Parser;
 use norn_clients::check::file::{FaultLine, HistoryFile, Run};
 use norn_clients::check::{CheckContext, Event, FaultSpan, History};
+use norn_clients::workload::share_plan::SharePlan;
 use norn_clients::workload::{names, Phase, Plan, Role, Workload, WorldShape};
 use norn_env::seeded::Stream;
 use norn_env::task::{self, Tasks};
@@ -138,6 +139,11 @@ fn plan(args: &Args) -> Plan {
     if !args.kafka {
         plan.add_compacted_topic(&Stream::detached(args.seed, "tape/compaction"));
     }
+    plan.add_transactions(&Stream::detached(args.seed, "tape/transactions"));
+    if !args.kafka {
+        // The brokers may be those of a release without share groups.
+        plan.add_share_groups(&Stream::detached(args.seed, "tape/share-groups"), true);
+    }
     for topic in &mut plan.topics {
         topic.configs.remove("flush.mode");
         topic.sync = true;
@@ -146,8 +152,8 @@ fn plan(args: &Args) -> Plan {
             *bytes = bytes.parse().unwrap_or(0).max(KAFKA_SEGMENT_BYTES_MIN).to_string();
         }
     }
-    plan.add_transactions(&Stream::detached(args.seed, "tape/transactions"));
     plan.forwards_twice = args.kafka;
+    keep_default_bounds(&mut plan);
     plan.clients.retain(|client| !args.kafka || client.role != Role::Contender);
     // Real seconds are expensive, so clients pause less, and leave a silent broker sooner.
     for client in &mut plan.clients {
@@ -157,6 +163,15 @@ fn plan(args: &Args) -> Plan {
     match args.brokers.len().min(3) {
         1 => plan,
         replicas => plan.replicated(replicas as i16, &rng),
+    }
+}
+
+/// Gives share groups settings that brokers allow by default. With the highest delivery limit, lost responses hardly use it up.
+fn keep_default_bounds(plan: &mut Plan) {
+    for client in &mut plan.clients {
+        if let Role::Share(SharePlan { group, .. }) = &mut client.role {
+            (group.lock_ms, group.delivery_limit, group.locks_max) = (15_000, 10, group.locks_max.max(100));
+        }
     }
 }
 

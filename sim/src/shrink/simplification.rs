@@ -8,7 +8,7 @@ use crate::faults::Fault;
 use crate::tape::Tape;
 
 /// Settings that say who a broker is, or on which the plan or the end of a world relies.
-const NEEDED: [&str; 22] = [
+const NEEDED: [&str; 23] = [
     "advertised.listeners",
     "cleanup.policy",
     "controller.listener.names",
@@ -29,6 +29,7 @@ const NEEDED: [&str; 22] = [
     "process.roles",
     "retention.bytes",
     "retention.ms",
+    "share.coordinator.state.topic.num.partitions",
     "transaction.max.timeout.ms",
     "transaction.state.log.num.partitions",
 ];
@@ -77,7 +78,9 @@ impl Simplification {
         all.extend(tape.clients.scenarios.iter().copied().map(Self::NoScenario));
         all.extend(topics.iter().map(|topic| Self::OnePartition(topic.name.clone())));
         let settings = brokers[0].config.keys().chain(topics.iter().flat_map(|topic| topic.configs.keys()));
-        all.extend(settings.filter(|name| !NEEDED.contains(&name.as_str())).cloned().map(Self::Default));
+        // The timeouts of share groups are valid only together with their bounds.
+        let is_needed = |name: &str| NEEDED.contains(&name) || name.starts_with("group.share.");
+        all.extend(settings.filter(|name| !is_needed(name)).cloned().map(Self::Default));
         all.extend([1_000, 100].map(Self::RoundTimes));
         all
     }

@@ -16,6 +16,7 @@ mod quorum;
 mod racks;
 mod schedule;
 mod security;
+mod shares;
 mod tls;
 mod transactions;
 mod validation;

@@ -20,6 +20,7 @@ mod recovery;
 mod replicas;
 mod retention;
 pub mod security;
+mod shares;
 mod slow_disks;
 mod slow_network;
 mod stability;
@@ -108,6 +109,7 @@ pub async fn execute(
     let newest = fault_log.lock().expect("no holder panics").newest.clone();
     sim::probes::add_observer(move |value| newest.observe(value));
     let invariants = Invariants::watch(brokers.clone(), fault_log.clone());
+    shares::watch(&tape.clients, brokers.clone(), history.clone());
     let mut managers = task::Tasks::new();
     security::auth::start(&tape, &brokers, &history, &mut managers);
     managers.spawn(

@@ -13,6 +13,7 @@ use norn_broker::Observation;
 use norn_clients::check::{Causes, FaultSpan};
 use norn_clients::workload::txn_plan;
 use norn_core::metadata::{Departure, Image, ImageDelta, Partition};
+use norn_core::share_state::SHARE_STATE_TOPIC;
 use norn_core::txn::TRANSACTION_STATE_TOPIC;
 use norn_env::clock;
 use norn_env::sim::{node, probes, world, NetCtl};
@@ -26,7 +27,8 @@ use crate::tape::Tape;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The owners of tables that are not empty while clients are connected.
-const OF_CONNECTIONS: [&str; 3] = ["client connections", "fetch sessions", "pending logins"];
+const OF_CONNECTIONS: [&str; 4] =
+    ["client connections", "fetch sessions", "share sessions", "pending logins"];
 /// The `buggify!` point that clients notice by more than a delay.
 const COORDINATOR_GIVES_UP: &str = "a coordinator gives up on an append early";
 
@@ -132,7 +134,9 @@ struct Attempt {
 impl Watcher {
     pub fn new(tape: &Tape, brokers: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<FaultLog>>) -> Arc<Self> {
         let topics = tape.clients.topics.iter().map(|topic| topic.name.clone());
-        let others = ["__consumer_offsets", TRANSACTION_STATE_TOPIC].into_iter().chain(txn_plan::TOPICS);
+        let others = ["__consumer_offsets", TRANSACTION_STATE_TOPIC, SHARE_STATE_TOPIC]
+            .into_iter()
+            .chain(txn_plan::TOPICS);
         let topics = topics.chain(others.map(str::to_owned)).collect();
         let is_slow =
             !stability::has_time(&brokers, super::latencies_max(tape)[1]) || tape.clients.idle_partitions > 0;

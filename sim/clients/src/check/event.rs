@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use super::access::event::AccessEvent;
 use super::linearizable::{TopicAnswer, TopicOp};
+use super::share::event::{ShareEvent, SharePartition};
 use super::txn::event::TxnEvent;
 
 /// A topic's id as Kafka prints it.
@@ -268,6 +269,8 @@ pub enum Event {
     Committed { group: Arc<str>, tp: TopicPartition, offset: i64, broker: usize, span: Span },
     /// An observation of a client of transactions.
     Txn(TxnEvent),
+    /// An observation of a share group.
+    Share(SharePartition, ShareEvent),
     /// An observation of logins, ACLs or quotas.
     Access(AccessEvent),
     /// An operation started that must end.

@@ -33,6 +33,7 @@ mod real_time;
 mod record_facts;
 mod retention;
 mod settings;
+mod share;
 mod stats;
 #[cfg(test)]
 mod testing;
@@ -54,6 +55,7 @@ pub use linearizable::{TopicAnswer, TopicOp};
 use log::Log;
 pub use metadata::DELETED_FILES_LINGER;
 pub use permits::{limits as budget_limits, used as used_budgets};
+pub use share::event::{AckType, Delivery, ShareCall, ShareEvent, SharePartition};
 pub use stats::{AckTimes, Stats};
 pub use txn::event::{Lookup, TxnEvent, TxnRecord};
 
@@ -90,6 +92,9 @@ const CHECKERS: &[Checker] = &[
     ("txn-atomic", txn::atomic::check),
     ("read-committed", txn::read_committed::check),
     ("txn-progress", txn::progress::check),
+    ("share-exclusive", share::exclusive::check),
+    ("share-acked", share::acked::check),
+    ("share-progress", share::progress::check),
     ("authenticated", access::authenticated::check),
     ("authorized", access::authorized::check),
     ("quota", access::quota::check),

@@ -4,14 +4,17 @@ use std::any::Any;
 use std::time::Duration;
 
 use kafka_protocol::messages::{
-    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, CreateTopicsRequest, EndTxnRequest, FetchRequest,
-    InitProducerIdRequest, JoinGroupRequest, ProduceRequest, SyncGroupRequest, TxnOffsetCommitRequest,
+    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, AlterShareGroupOffsetsRequest, CreateTopicsRequest,
+    DeleteShareGroupOffsetsRequest, EndTxnRequest, FetchRequest, InitProducerIdRequest, JoinGroupRequest,
+    ProduceRequest, ShareAcknowledgeRequest, ShareFetchRequest, SyncGroupRequest, TxnOffsetCommitRequest,
 };
 
 /// The epoch of a Fetch that closes its session, or has none (KIP-227).
 const FINAL_EPOCH: i32 = -1;
 /// How long a request may wait for the markers of its producer's previous transaction.
 const MARKERS_WITHIN: Duration = Duration::from_secs(1);
+/// How long a request may wait for a share coordinator, which may have to load, and to end an earlier write.
+const SHARE_STATE_WITHIN: Duration = Duration::from_secs(2);
 /// A disk creates only a few logs at once, each with several syncs.
 const LOG_CREATED_WITHIN: Duration = Duration::from_millis(40);
 
@@ -22,6 +25,12 @@ pub fn of(request: &dyn Any) -> Option<Duration> {
     }
     if is_transactional(request) {
         return Some(MARKERS_WITHIN);
+    }
+    if let Some(fetch) = request.downcast_ref::<ShareFetchRequest>() {
+        return Some(SHARE_STATE_WITHIN + Duration::from_millis(fetch.max_wait_ms.max(0) as u64));
+    }
+    if writes_share_state(request) {
+        return Some(SHARE_STATE_WITHIN);
     }
     if let Some(create) = request.downcast_ref::<CreateTopicsRequest>() {
         let partitions: u64 = create.topics.iter().map(|topic| topic.num_partitions.max(1) as u64).sum();
@@ -44,4 +53,10 @@ fn is_transactional(request: &dyn Any) -> bool {
         || request.is::<AddOffsetsToTxnRequest>()
         || request.is::<TxnOffsetCommitRequest>()
         || request.is::<EndTxnRequest>()
+}
+
+fn writes_share_state(request: &dyn Any) -> bool {
+    request.is::<ShareAcknowledgeRequest>()
+        || request.is::<AlterShareGroupOffsetsRequest>()
+        || request.is::<DeleteShareGroupOffsetsRequest>()
 }

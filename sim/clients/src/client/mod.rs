@@ -18,6 +18,7 @@ mod private;
 mod produce;
 mod records;
 pub mod sasl;
+mod share;
 mod transactional;
 mod wire;
 
@@ -35,5 +36,6 @@ pub use produce::{produce_request, ProduceAnswer};
 pub use records::{
     decode_batches, decode_messages, encode_batch, encode_keyed, encode_messages, BatchSpec, Decoded,
 };
+pub use share::{ack_batches, decode_shared, SharedBatches};
 pub use transactional::{filter_committed, Aborted, Filtered, TxnBatch};
 pub use wire::topic_name;

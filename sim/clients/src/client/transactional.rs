@@ -13,7 +13,7 @@ use crate::check::TxnRecord;
 const LAST_OFFSET_DELTA_AT: usize = 23;
 const PRODUCER_ID_AT: usize = 43;
 /// A bit of the attributes.
-const TRANSACTIONAL: u8 = 1 << 4;
+pub(super) const TRANSACTIONAL: u8 = 1 << 4;
 /// The keys of markers: a version, and the outcome.
 const ABORT_KEY: &[u8] = &[0, 0, 0, 0];
 const COMMIT_KEY: &[u8] = &[0, 0, 0, 1];
@@ -115,7 +115,7 @@ pub fn filter_committed(bytes: &Bytes, position: i64, aborted: &[Aborted]) -> Fi
 }
 
 /// `None` for a record with the key of a marker.
-fn identify(record: &Record) -> Result<Option<TxnRecord>, String> {
+pub(super) fn identify(record: &Record) -> Result<Option<TxnRecord>, String> {
     let mut value = record.value.as_deref().ok_or("a record without a value")?;
     if value.is_empty() {
         return Ok(None);

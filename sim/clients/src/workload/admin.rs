@@ -275,13 +275,20 @@ async fn delete_records(
     // Often close to the end, which a replica that was away has not reached.
     let from = if rng.chance(0.5) { start.max(end - 6) } else { start };
     let before = rng.range(from as u64..end.max(from) as u64 + 1) as i64;
-    // -1 stands for the high watermark.
-    let to_the_end = rng.chance(0.05);
-    let asked = if to_the_end { i64::MAX } else { before };
-    actor.record(Event::DeleteRecordsAsked { tp: tp.clone(), before: asked });
+    delete_before(actor, connection, &tp, (!rng.chance(0.05)).then_some(before)).await
+}
+
+/// Deletes the records before an offset, or with `None` those before the high watermark.
+pub async fn delete_before(
+    actor: &mut Actor,
+    connection: &Connection,
+    tp: &TopicPartition,
+    before: Option<i64>,
+) -> Result<(), CallError> {
+    actor.record(Event::DeleteRecordsAsked { tp: tp.clone(), before: before.unwrap_or(i64::MAX) });
     let part = DeleteRecordsPartition::default()
         .with_partition_index(tp.partition)
-        .with_offset(if to_the_end { -1 } else { before });
+        .with_offset(before.unwrap_or(-1));
     let of_topic = DeleteRecordsTopic::default().with_name(topic_name(&tp.topic)).with_partitions(vec![part]);
     let request = |_| DeleteRecordsRequest::default().with_topics(vec![of_topic]).with_timeout_ms(TIMEOUT_MS);
     let (response, span) = actor.cluster.call(connection, 0, request).await?;
@@ -289,8 +296,8 @@ async fn delete_records(
         if answer.error_code == 0 {
             actor.record(Event::Start { tp: tp.clone(), start: answer.low_watermark, deleted: true, span });
         }
-        let kept = answer.error_code == 0 && !to_the_end && answer.low_watermark < before;
-        if kept {
+        if let Some(before) = before.filter(|before| answer.error_code == 0 && answer.low_watermark < *before)
+        {
             let low = answer.low_watermark;
             actor.unexpected(format!("DeleteRecords of {tp} before {before} left a low watermark of {low}"));
         }

@@ -31,6 +31,8 @@ mod requests;
 pub mod scenarios;
 mod setup;
 mod shape;
+mod share;
+pub mod share_plan;
 mod short_lived;
 pub mod slow_disks;
 pub mod slow_network;
@@ -90,6 +92,7 @@ impl Workload {
         let me = ClientPlan { number: FINAL_READER as usize, style, think_ms: 0, idle_ms: vec![], role };
         let mut actor = Actor::new(cluster, self.plan, me, 0, self.phase);
         let _op = actor.begin("read everything back");
+        share::drain::run(&mut actor).await;
         read_back::run(&mut actor).await;
         txn::read_back::run(&mut actor).await;
     }
@@ -147,6 +150,10 @@ async fn work(actor: &mut Actor) {
         Role::Transactional(ref role) => {
             let role = role.clone();
             txn::run(actor, role).await;
+        }
+        Role::Share(ref plan) => {
+            let plan = plan.clone();
+            share::member::run(actor, plan).await;
         }
         Role::Access { acts_as } => access::run(actor, acts_as).await,
         Role::Contender => contender::run(actor).await,

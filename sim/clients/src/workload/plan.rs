@@ -10,6 +10,7 @@ use crate::check::{TopicFacts, Trim};
 use crate::client::{ClientOptions, Release, VersionChoice};
 use crate::workload::access_plan::AccessRole;
 use crate::workload::scenarios::Scenario;
+use crate::workload::share_plan::SharePlan;
 use crate::workload::txn_plan::{self, TxnPlan, TxnRole};
 use crate::workload::WorldShape;
 
@@ -122,6 +123,8 @@ pub enum Role {
     SlowReader { topic: usize },
     /// Writes or reads transactions, in topics of their own.
     Transactional(TxnRole),
+    /// A member of a share group.
+    Share(SharePlan),
     /// Changes or meets users, ACLs and quotas, if the world has logins.
     Access { acts_as: AccessRole },
 }

@@ -12,7 +12,11 @@ impl Role {
             | Self::Consumer { topics, .. }
             | Self::Admin { topics } => topics.clone(),
             Self::Member { topic, .. } | Self::SlowReader { topic } => vec![*topic],
-            Self::Committer { .. } | Self::Contender | Self::Transactional(_) | Self::Access { .. } => vec![],
+            Self::Committer { .. }
+            | Self::Contender
+            | Self::Transactional(_)
+            | Self::Share(_)
+            | Self::Access { .. } => vec![],
         }
     }
 
@@ -34,7 +38,11 @@ impl Role {
                 }
             }
             Self::Member { topic, .. } | Self::SlowReader { topic } => *topic = index(*topic)?,
-            Self::Committer { .. } | Self::Contender | Self::Transactional(_) | Self::Access { .. } => {}
+            Self::Committer { .. }
+            | Self::Contender
+            | Self::Transactional(_)
+            | Self::Share(_)
+            | Self::Access { .. } => {}
         }
         Some(self)
     }

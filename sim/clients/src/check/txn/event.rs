@@ -59,6 +59,8 @@ pub enum TxnEvent {
         hw: i64,
         span: Span,
     },
+    /// A share consumer with `read_committed` acquired these records.
+    Acquired { client: u32, tp: TopicPartition, records: Vec<TxnRecord>, at: Duration },
     /// ListOffsets with `read_committed` returned the latest offset.
     LastStable { client: u32, tp: TopicPartition, offset: i64, span: Span },
     /// A reader got CORRUPT_MESSAGE or invalid bytes.

@@ -41,6 +41,9 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                     .or_else(skipped);
                 (client, tp, span.done, wrong?)
             }
+            TxnEvent::Acquired { client, tp, records, at } => {
+                (client, tp, *at, uncommitted(&txns, records, *at)?)
+            }
             TxnEvent::LastStable { client, tp, offset, span } => {
                 (client, tp, span.done, passes_open(at(tp, span)?, *offset, span.done)?)
             }
@@ -118,6 +121,15 @@ mod tests {
         assert_eq!(problems(read(3, 0..2, &[(0, 1, 0), (1, 2, 0)], 20)), 1);
         assert_eq!(problems(read(3, 0..2, &[(1, 2, 0)], 5)), 1);
         assert_eq!(problems(read(3, 0..2, &[], 20)), 1);
+    }
+
+    #[test]
+    fn a_share_consumer_acquires_only_committed_records() {
+        let acquired = |(offset, txn, at)| {
+            let records = vec![TxnRecord { offset, txn, index: 0 }];
+            problems(TxnEvent::Acquired { client: 3, tp: tp(), records, at: secs(at) })
+        };
+        assert_eq!([(1, 2, 20), (1, 2, 5), (0, 1, 20)].map(acquired), [0, 1, 1]);
     }
 
     #[test]

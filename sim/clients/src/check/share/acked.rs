@@ -1,0 +1,139 @@
+//! `share-acked`: no record is acquired after its acceptance or rejection was confirmed, whoever leads and coordinates by then.
+//!
+//! Only a reset brings records back. And a deposed leader hands out what it has until it hears of its successor.
+
+use std::time::Duration;
+
+use super::event::{AckType, ShareCall};
+use super::ledger::{self, Ledger, Lock};
+use crate::check::group_owners::OFFSETS_TOPIC;
+use crate::check::log::Log;
+use crate::check::{CheckContext, TopicPartition};
+
+pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
+    let mut found = vec![];
+    for (partition, ledger) in ledger::of(log) {
+        let problem = ledger
+            .locks
+            .values()
+            .flatten()
+            .find_map(|first| returned(log, ctx, &partition.tp, &ledger, first));
+        found.extend(problem.map(|problem| format!("{partition}: {problem}")));
+    }
+    found
+}
+
+/// Describes the acquisition that follows the confirmed end of `first`, if nothing explains it.
+fn returned(
+    log: &Log<'_>,
+    ctx: &CheckContext,
+    tp: &TopicPartition,
+    ledger: &Ledger<'_>,
+    first: &Lock,
+) -> Option<String> {
+    let kind = first.ack.map(|ack| ack.kind).filter(|kind| *kind != AckType::Release)?;
+    let (offset, answer) = (first.delivery.offset, ledger.answered(first, 0)?);
+    let later = ledger.locks[&offset].iter().find(|again| {
+        again.call.span.sent > answer.span.done
+            && !may_be_reset(ledger, answer, again)
+            && !is_deposed(ledger, ctx, answer, again.call)
+            && !may_be_lost(log, ctx, tp, first, again)
+    })?;
+    let at = answer.span.done.as_secs_f64();
+    Some(format!("offset {offset}: {kind:?} of {first} was confirmed at {at:.3} s, and {later} followed"))
+}
+
+fn may_be_reset(ledger: &Ledger<'_>, answer: ShareCall, again: &Lock) -> bool {
+    ledger.resets.values().any(|reset| {
+        reset.to <= again.delivery.offset
+            && reset.sent <= again.call.span.done
+            && reset.acked.is_none_or(|acked| acked >= answer.span.sent)
+    })
+}
+
+/// Whether the later acquisition may be that of a leader from before the one that answered.
+fn is_deposed(ledger: &Ledger<'_>, ctx: &CheckContext, answer: ShareCall, again: ShareCall) -> bool {
+    let Some(causes) = ctx.causes.as_ref().filter(|_| ledger.knows_leaders()) else {
+        let has_led =
+            |lock: &Lock| lock.call.broker == again.broker && lock.call.span.sent < answer.span.done;
+        return again.broker != answer.broker && ledger.locks.values().flatten().any(has_led);
+    };
+    let former = ledger.leader_epoch(again.broker, again.span.sent);
+    let is_older =
+        former.zip(ledger.leader_epoch(answer.broker, answer.span.done)).is_some_and(|(a, b)| a < b);
+    is_older && causes.explain(None, again.span)
+}
+
+/// Under `flush.mode=async`, a power loss may give the offset to another record, or make the group forget that it has a state.
+fn may_be_lost(log: &Log<'_>, ctx: &CheckContext, tp: &TopicPartition, first: &Lock, again: &Lock) -> bool {
+    let has_lost =
+        |topic: &str, since| !log.facts(topic).sync && ctx.lost_between(since, again.call.span.done);
+    // The replicas of a cluster lose different records, and the next leader drops the state of all that it lacks.
+    let is_same_record =
+        ctx.single_broker && first.delivery.epoch.is_some() && first.delivery.epoch == again.delivery.epoch;
+    has_lost(OFFSETS_TOPIC, Duration::ZERO) || !is_same_record && has_lost(&tp.topic, first.call.span.sent)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::event::ShareEvent;
+    use super::super::testing::*;
+    use super::*;
+    use crate::check::testing::{ctx, secs, topic};
+    use crate::check::{Causes, FaultSpan, Trim};
+
+    /// Offset 5 is acknowledged at second 3, with this answer, and acquired again at second 20.
+    fn returns(kind: AckType, error: i16) -> Vec<ShareEvent> {
+        vec![
+            fetched(1, &[(5, 1)], 1),
+            ack_sent(1, &[5], kind, 3),
+            ack_done(1, error, 3),
+            fetched(2, &[(5, 1)], 20),
+        ]
+    }
+
+    fn problems(ctx: &CheckContext, events: &[ShareEvent]) -> usize {
+        verdict(check, &[topic(true, Trim::Never)], ctx, events)
+    }
+
+    #[test]
+    fn only_a_released_or_unconfirmed_record_returns() {
+        let kinds = [AckType::Accept, AckType::Reject, AckType::Gap, AckType::Release];
+        assert_eq!(kinds.map(|kind| problems(&ctx(), &returns(kind, 0))), [1, 1, 1, 0]);
+        assert_eq!(problems(&ctx(), &returns(AckType::Accept, 7)), 0);
+    }
+
+    #[test]
+    fn a_reset_in_between_excuses_the_offsets_from_its_own_on() {
+        let with =
+            |to, acked, at| problems(&ctx(), &[reset(to, acked, at), returns(AckType::Accept, 0)].concat());
+        assert_eq!([with(5, Some(true), 10), with(5, None, 2)], [0, 0]);
+        assert_eq!([with(6, Some(true), 10), with(5, Some(false), 10), with(5, Some(true), 2)], [1, 1, 1]);
+    }
+
+    #[test]
+    fn a_deposed_leader_is_excused_until_the_cluster_has_recovered() {
+        let found = |its_epoch, recovered| {
+            let mut events =
+                [vec![loaded(1, its_epoch, 0), loaded(0, 2, 0)], returns(AckType::Accept, 0)].concat();
+            let Some(ShareEvent::Fetched { call, .. }) = events.last_mut() else { unreachable!() };
+            call.broker = 1;
+            let spans = vec![FaultSpan { client: None, span: secs(1)..=secs(recovered) }];
+            let causes = Causes { spans, first_fault: None, lasting_since: None, idle_max: secs(600) };
+            problems(&CheckContext { causes: Some(causes), ..CheckContext::default() }, &events)
+        };
+        assert_eq!([found(1, 25), found(3, 25), found(1, 15)], [0, 1, 1]);
+    }
+
+    #[test]
+    fn a_power_loss_excuses_only_another_record_of_an_async_topic() {
+        let found = |sync, epoch| {
+            let mut events = returns(AckType::Accept, 0);
+            let Some(ShareEvent::Fetched { deliveries, .. }) = events.last_mut() else { unreachable!() };
+            deliveries[0].epoch = Some(epoch);
+            let ctx = CheckContext { losses: vec![secs(10)..=secs(10)], ..ctx() };
+            verdict(check, &[topic(sync, Trim::Never)], &ctx, &events)
+        };
+        assert_eq!([found(false, 1), found(false, 0), found(true, 1)], [0, 1, 1]);
+    }
+}

@@ -1,0 +1,79 @@
+//! What share consumers observe, and the few facts of leaders that no client can see.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::check::{Span, TopicPartition};
+
+/// A partition as one share group consumes it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SharePartition {
+    pub group: Arc<str>,
+    pub tp: TopicPartition,
+}
+
+impl fmt::Display for SharePartition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} in group {}", self.tp, self.group)
+    }
+}
+
+/// An answered request of a share session. Each session has a number that is unique in the history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShareCall {
+    pub client: u32,
+    pub session: u64,
+    /// The index of the broker.
+    pub broker: usize,
+    pub span: Span,
+}
+
+/// An acquired offset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Delivery {
+    pub offset: i64,
+    pub count: i16,
+    /// The leader epoch of its batch; `None` if the response had no readable record there.
+    pub epoch: Option<i32>,
+}
+
+/// The types of acknowledgements, with their codes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum AckType {
+    Gap = 0,
+    Accept = 1,
+    Release = 2,
+    Reject = 3,
+}
+
+/// One observation about a share-partition.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ShareEvent {
+    /// A ShareFetch succeeded, and acquired these offsets for the time `lock`.
+    Fetched { call: ShareCall, deliveries: Vec<Delivery>, lock: Duration },
+    /// A ShareFetch got CORRUPT_MESSAGE or invalid bytes.
+    Unreadable { client: u32, detail: String, at: Duration },
+    /// The acknowledgements of one request were sent.
+    AckSent { ack: u64, session: u64, types: Vec<(i64, AckType)>, at: Duration },
+    /// They were answered with this error code. Without this event, they may have taken effect or not.
+    AckDone { ack: u64, error: i16, call: ShareCall },
+    /// A client asked to drop the state and begin at this offset. A deletion begins at 0.
+    ResetSent { reset: u64, to: i64, at: Duration },
+    /// The reset got a definite answer. Without this event, it may take effect at any later time.
+    ResetDone { reset: u64, acked: bool, at: Duration },
+    /// The last consumer has ended, with this stored start offset. `end` was the high watermark when it began.
+    Drained { start: i64, end: i64, from_latest: bool, at: Duration },
+    /// The leader on the broker with this index has loaded the state, and forgotten its earlier locks. Only the simulator knows.
+    Loaded { broker: usize, leader_epoch: i32, start: i64, at: Duration },
+    /// That leader has dropped the state. Only the simulator knows.
+    Unloaded { broker: usize, at: Duration },
+    /// These offsets were acquired for the last time that the delivery limit allows. Only the simulator knows, since the response
+    /// may be lost.
+    LastDelivery { offsets: RangeInclusive<i64>, at: Duration },
+}

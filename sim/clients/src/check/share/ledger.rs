@@ -1,0 +1,145 @@
+//! What a history says about the locks, acknowledgements, resets and leaders of each share-partition.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use super::event::{AckType, Delivery, ShareCall, ShareEvent, SharePartition};
+use crate::check::log::Log;
+use crate::check::{Event, Span};
+
+/// INVALID_RECORD_STATE: the member did not hold a lock, and no acknowledgement of the partition took effect.
+pub const NOT_LOCKED: i16 = 121;
+
+/// One acquisition of one offset.
+pub struct Lock {
+    pub call: ShareCall,
+    pub delivery: Delivery,
+    /// The earliest time at which it times out.
+    pub expires: Duration,
+    pub ack: Option<Ack>,
+}
+
+#[derive(Clone, Copy)]
+pub struct Ack {
+    /// The offsets of one request have the same number.
+    pub number: u64,
+    pub kind: AckType,
+    pub sent: Duration,
+}
+
+/// A reset that was not refused.
+pub struct Reset {
+    pub to: i64,
+    pub sent: Duration,
+    pub acked: Option<Duration>,
+}
+
+/// A leader has loaded the state in a leader epoch, or dropped it.
+struct Load {
+    broker: usize,
+    leader_epoch: Option<i32>,
+    at: Duration,
+}
+
+/// The history of one share-partition.
+#[derive(Default)]
+pub struct Ledger<'a> {
+    pub events: Vec<&'a ShareEvent>,
+    /// By offset, in the order in which they arrived.
+    pub locks: BTreeMap<i64, Vec<Lock>>,
+    /// By their numbers, which rise.
+    pub resets: BTreeMap<u64, Reset>,
+    answers: BTreeMap<u64, (i16, ShareCall)>,
+    /// When the last successful request of each session was sent.
+    sessions: BTreeMap<u64, Duration>,
+    loads: Vec<Load>,
+}
+
+pub fn of<'a>(log: &Log<'a>) -> BTreeMap<&'a SharePartition, Ledger<'a>> {
+    let mut ledgers: BTreeMap<_, Ledger<'a>> = BTreeMap::new();
+    for event in log.events {
+        if let Event::Share(partition, event) = event {
+            ledgers.entry(partition).or_default().note(event);
+        }
+    }
+    ledgers
+}
+
+impl<'a> Ledger<'a> {
+    fn note(&mut self, event: &'a ShareEvent) {
+        self.events.push(event);
+        match *event {
+            ShareEvent::Fetched { call, ref deliveries, lock } => {
+                self.sessions.insert(call.session, call.span.sent);
+                for &delivery in deliveries {
+                    let lock = Lock { call, delivery, expires: call.span.sent + lock, ack: None };
+                    self.locks.entry(delivery.offset).or_default().push(lock);
+                }
+            }
+            ShareEvent::AckSent { ack, session, ref types, at } => {
+                for &(offset, kind) in types {
+                    let mut locks = self.locks.get_mut(&offset).into_iter().flatten();
+                    if let Some(lock) = locks.rfind(|lock| lock.call.session == session) {
+                        lock.ack = Some(Ack { number: ack, kind, sent: at });
+                    }
+                }
+            }
+            ShareEvent::AckDone { ack, error, call } => {
+                self.answers.insert(ack, (error, call));
+                if error == 0 || error == NOT_LOCKED {
+                    self.sessions.insert(call.session, call.span.sent);
+                }
+            }
+            ShareEvent::ResetSent { reset, to, at } => {
+                self.resets.insert(reset, Reset { to, sent: at, acked: None });
+            }
+            ShareEvent::ResetDone { reset, acked: true, at } => {
+                self.resets.entry(reset).and_modify(|reset| reset.acked = Some(at));
+            }
+            ShareEvent::ResetDone { reset, .. } => _ = self.resets.remove(&reset),
+            ShareEvent::Loaded { broker, leader_epoch, at, .. } => {
+                self.loads.push(Load { broker, leader_epoch: Some(leader_epoch), at });
+            }
+            ShareEvent::Unloaded { broker, at } => self.loads.push(Load { broker, leader_epoch: None, at }),
+            ShareEvent::Unreadable { .. } | ShareEvent::Drained { .. } | ShareEvent::LastDelivery { .. } => {}
+        }
+    }
+
+    /// The answer to the lock's acknowledgement, if it has this error code.
+    pub fn answered(&self, lock: &Lock, error: i16) -> Option<ShareCall> {
+        self.answers.get(&lock.ack?.number).filter(|(code, _)| *code == error).map(|(_, call)| *call)
+    }
+
+    /// Until when the lock was certainly live, unless its leader dropped the state. A broker may see the end of a session long before
+    /// the client does.
+    pub fn live_until(&self, lock: &Lock) -> Duration {
+        let session = self.sessions.get(&lock.call.session).copied().unwrap_or_default();
+        lock.expires.min(session).min(lock.ack.map_or(Duration::MAX, |ack| ack.sent))
+    }
+
+    /// Whether the history has the facts of leaders.
+    pub fn knows_leaders(&self) -> bool {
+        !self.loads.is_empty()
+    }
+
+    /// The leader epoch in which the broker had the state just before this time.
+    pub fn leader_epoch(&self, broker: usize, at: Duration) -> Option<i32> {
+        self.loads.iter().rfind(|load| load.broker == broker && load.at < at)?.leader_epoch
+    }
+
+    /// Whether the broker is known to have kept its state in memory throughout the span.
+    pub fn is_kept(&self, broker: usize, span: Span) -> bool {
+        let is_within = |load: &Load| load.broker == broker && (span.sent..=span.done).contains(&load.at);
+        self.leader_epoch(broker, span.sent).is_some() && !self.loads.iter().any(is_within)
+    }
+}
+
+impl fmt::Display for Lock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ShareCall { client, broker, span, .. } = self.call;
+        let (count, broker) = (self.delivery.count, crate::broker_name(broker));
+        let (sent, done) = (span.sent.as_secs_f64(), span.done.as_secs_f64());
+        write!(f, "delivery {count} (client {client}, from {broker}, {sent:.3} to {done:.3} s)")
+    }
+}

@@ -1,0 +1,9 @@
+//! The promises of share groups (KIP-932).
+
+pub mod acked;
+pub mod event;
+pub mod exclusive;
+mod ledger;
+pub mod progress;
+#[cfg(test)]
+mod testing;

@@ -1,0 +1,212 @@
+//! `share-progress`: after the faults, the stored start offset of each share-partition reaches the end of the log. Each record that
+//! the final read finds on that way was accepted or rejected, or has reached the delivery limit. After a reset that must happen again.
+
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::event::{AckType, ShareEvent};
+use super::ledger::{self, Ledger, Lock, NOT_LOCKED};
+use crate::check::group_owners::OFFSETS_TOPIC;
+use crate::check::keys::Keys;
+use crate::check::log::{Log, FINAL_READER};
+use crate::check::{CheckContext, Event, TopicPartition, Trim, TxnEvent};
+
+/// The records of a partition by offset, with their leader epochs where those are known.
+type Records = BTreeMap<i64, Option<i32>>;
+
+pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
+    let keys = LazyCell::new(|| Keys::of(log, ctx));
+    let mut found = vec![];
+    for (partition, ledger) in ledger::of(log) {
+        let tp = &partition.tp;
+        let problem = |event: &&ShareEvent| match **event {
+            ShareEvent::Unreadable { client, ref detail, at } if !ctx.has_flip(tp, at) => {
+                Some(format!("client {client} got {detail} at {:.3} s", at.as_secs_f64()))
+            }
+            // No consumer gets past corrupt records.
+            ShareEvent::Drained { start, end, at, .. } if start < end => (!ctx.has_flip(tp, at)).then(|| {
+                format!(
+                    "the start offset stays at {start} until {:.3} s, and the log ends at {end}",
+                    at.as_secs_f64()
+                )
+            }),
+            ShareEvent::Drained { end, from_latest, .. } => {
+                let (first, since) = beginning(log, ctx, &ledger, from_latest)?;
+                let mut records = retained(log, ctx, &keys, tp);
+                records.retain(|offset, _| (first..end).contains(offset));
+                skipped(&ledger, &records, since)
+            }
+            _ => None,
+        };
+        found.extend(ledger.events.iter().find_map(problem).map(|problem| format!("{partition}: {problem}")));
+    }
+    found
+}
+
+/// The offset from which on the group must have consumed all records, and the time since which. `None` if that is unknown.
+fn beginning(
+    log: &Log<'_>,
+    ctx: &CheckContext,
+    ledger: &Ledger<'_>,
+    from_latest: bool,
+) -> Option<(i64, Duration)> {
+    if from_latest {
+        let loaded = |event: &&ShareEvent| match event {
+            ShareEvent::Loaded { start, .. } => Some(*start),
+            _ => None,
+        };
+        let first = ledger.events.iter().find_map(loaded).or(ledger.locks.keys().next().copied());
+        // A group that forgets its state chooses a new end.
+        return first
+            .filter(|_| !may_have_lost(log, ctx, OFFSETS_TOPIC))
+            .map(|first| (first, Duration::ZERO));
+    }
+    let last = ledger.resets.values().rfind(|reset| reset.acked.is_some());
+    let unanswered = ledger.resets.values().filter(|reset| reset.acked.is_none());
+    let first = unanswered.chain(last).map(|reset| reset.to).max();
+    Some((first.unwrap_or(0), last.map_or(Duration::ZERO, |reset| reset.sent)))
+}
+
+fn may_have_lost(log: &Log<'_>, ctx: &CheckContext, topic: &str) -> bool {
+    !log.facts(topic).sync && !ctx.losses.is_empty()
+}
+
+/// The records of the final read that every leader has had.
+fn retained(log: &Log<'_>, ctx: &CheckContext, keys: &Keys<'_>, tp: &TopicPartition) -> Records {
+    // Each replica loses its own records, and expires them by its own clock.
+    let has_lost = may_have_lost(log, ctx, &tp.topic);
+    if !ctx.single_broker && (has_lost || log.facts(&tp.topic).trim == Trim::Retention) {
+        return Records::new();
+    }
+    // Each replica also cleans in its own way.
+    let is_kept = |offset: i64| {
+        let committed = keys.0.get(tp).and_then(|records| records.get(&offset));
+        !log.is_compacted(&tp.topic) || committed.is_some_and(|it| !it.may_be_removed(Duration::MAX))
+    };
+    let mut found = Records::new();
+    for event in log.events {
+        match event {
+            Event::Read { reader, tp: of, records, .. } if reader.client == FINAL_READER && of == tp => {
+                found.extend(
+                    records.iter().filter(|it| is_kept(it.offset)).map(|it| (it.offset, Some(it.epoch))),
+                );
+            }
+            Event::Txn(TxnEvent::Read { client: FINAL_READER, tp: of, records, .. })
+                if of == tp && !has_lost =>
+            {
+                found.extend(records.iter().map(|record| (record.offset, None)));
+            }
+            _ => {}
+        }
+    }
+    found.split_off(&log.trimmed_below(tp))
+}
+
+fn skipped(ledger: &Ledger<'_>, records: &Records, since: Duration) -> Option<String> {
+    let mut exhausted = BTreeSet::new();
+    for event in &ledger.events {
+        match event {
+            ShareEvent::LastDelivery { offsets, at } if *at >= since => exhausted.extend(offsets.clone()),
+            _ => {}
+        }
+    }
+    let may_finish = |lock: &Lock| {
+        let is_final = lock.ack.is_some_and(|ack| matches!(ack.kind, AckType::Accept | AckType::Reject));
+        // Without the facts of leaders, lost responses may have used up the other deliveries.
+        is_final && ledger.answered(lock, NOT_LOCKED).is_none() || !ledger.knows_leaders()
+    };
+    let is_finished = |offset: &i64, epoch: Option<i32>| {
+        let is_of_record =
+            |lock: &&Lock| lock.call.span.done >= since && (epoch.is_none() || epoch == lock.delivery.epoch);
+        exhausted.contains(offset)
+            || ledger.locks.get(offset).into_iter().flatten().filter(is_of_record).any(may_finish)
+    };
+    let mut missed = records.iter().filter(|(offset, epoch)| !is_finished(offset, **epoch));
+    let (offset, _) = missed.next()?;
+    let last = ledger.locks.get(offset).and_then(|locks| locks.last());
+    let last = last.map_or("it was never delivered".to_owned(), |lock| format!("its last was {lock}"));
+    let (others, since) = (missed.count(), since.as_secs_f64());
+    Some(format!("offset {offset} and {others} more were skipped since {since:.3} s: {last}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::*;
+    use super::*;
+    use crate::check::testing::{ctx, final_read, flipped, secs, topic, tp};
+
+    fn drained(start: i64, from_latest: bool) -> ShareEvent {
+        ShareEvent::Drained { start, end: 3, from_latest, at: secs(90) }
+    }
+
+    /// The log has the offsets 0 to 2, and the group reaches its end.
+    fn problems(events: &[ShareEvent]) -> usize {
+        let events = [&[loaded(0, 0, 0)][..], events, &[drained(3, false)]].concat();
+        verdict(check, &[topic(true, Trim::Never), final_read(0, &[0, 1, 2])], &ctx(), &events)
+    }
+
+    /// All offsets are acquired and acknowledged at second 5.
+    fn consumed(kind: AckType, error: i16) -> Vec<ShareEvent> {
+        vec![
+            fetched(1, &[(0, 1), (1, 1), (2, 1)], 5),
+            ack_sent(1, &[0, 1, 2], kind, 5),
+            ack_done(1, error, 5),
+        ]
+    }
+
+    #[test]
+    fn only_a_flip_explains_a_start_offset_before_the_end_or_unreadable_records() {
+        let unreadable = ShareEvent::Unreadable { client: 1, detail: "a wrong CRC".to_owned(), at: secs(9) };
+        for events in [[drained(2, false)], [unreadable]] {
+            assert_eq!([ctx(), flipped(2..=2)].map(|ctx| verdict(check, &[], &ctx, &events)), [1, 0]);
+        }
+    }
+
+    #[test]
+    fn each_record_is_accepted_or_rejected() {
+        let kinds = [AckType::Accept, AckType::Reject, AckType::Release, AckType::Gap];
+        assert_eq!(kinds.map(|kind| problems(&consumed(kind, 0))), [0, 0, 1, 1]);
+        assert_eq!([7, NOT_LOCKED].map(|error| problems(&consumed(AckType::Accept, error))), [0, 1]);
+        assert_eq!(problems(&[]), 1);
+    }
+
+    #[test]
+    fn the_delivery_limit_excuses_its_offsets() {
+        let exhausted = |offsets| problems(&[ShareEvent::LastDelivery { offsets, at: secs(5) }]);
+        assert_eq!([0..=2, 0..=1].map(exhausted), [0, 1]);
+    }
+
+    #[test]
+    fn records_are_consumed_again_from_the_last_reset_on() {
+        let after = |to, acked| problems(&[consumed(AckType::Accept, 0), reset(to, acked, 10)].concat());
+        assert_eq!(
+            [after(2, Some(true)), after(3, Some(true)), after(2, Some(false)), after(2, None)],
+            [1, 0, 0, 0]
+        );
+    }
+
+    #[test]
+    fn a_group_that_begins_at_the_end_keeps_its_first_choice() {
+        let found = |start| {
+            let first = ShareEvent::Loaded { broker: 0, leader_epoch: 0, start, at: secs(1) };
+            let log = [topic(true, Trim::Never), final_read(0, &[0, 1, 2])];
+            verdict(check, &log, &ctx(), &[first, drained(3, true)])
+        };
+        assert_eq!([2, 3].map(found), [1, 0]);
+    }
+
+    #[test]
+    fn deleted_records_may_be_skipped() {
+        let found = |before| {
+            let deleted = Event::DeleteRecordsAsked { tp: tp(), before };
+            verdict(
+                check,
+                &[topic(true, Trim::Records), deleted, final_read(0, &[0, 1, 2])],
+                &ctx(),
+                &[drained(3, false)],
+            )
+        };
+        assert_eq!([2, 3].map(found), [1, 0]);
+    }
+}

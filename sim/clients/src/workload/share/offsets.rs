@@ -1,0 +1,107 @@
+//! What an operator does with the start offsets of a share group: describe, alter and delete them.
+
+use std::collections::BTreeMap;
+
+use kafka_protocol::messages::alter_share_group_offsets_request::{
+    AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
+};
+use kafka_protocol::messages::delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestTopic;
+use kafka_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
+use kafka_protocol::messages::{
+    AlterShareGroupOffsetsRequest, DeleteGroupsRequest, DeleteShareGroupOffsetsRequest,
+    DescribeShareGroupOffsetsRequest,
+};
+use kafka_protocol::ResponseError::{self, *};
+
+use super::group::Group;
+use crate::check::{ShareEvent, TopicPartition};
+use crate::client::topic_name;
+use crate::workload::actor::Actor;
+
+/// The errors which say that nothing was changed.
+const REFUSALS: [ResponseError; 3] = [NonEmptyGroup, GroupIdNotFound, UnsupportedVersion];
+/// How far a reset goes back at most.
+const REWOUND_MAX: u64 = 60;
+
+/// The stored start offsets of the group.
+pub async fn describe(actor: &mut Actor, group: &mut Group) -> Result<BTreeMap<TopicPartition, i64>, i16> {
+    let asked = DescribeShareGroupOffsetsRequestGroup::default().with_group_id(group.id()).with_topics(None);
+    let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![asked]);
+    let response = group
+        .ask(actor, request, &[GroupIdNotFound], |it| first_error(it.groups.iter().map(|it| it.error_code)))
+        .await?;
+    let mut starts = BTreeMap::new();
+    for topic in response.groups.iter().flat_map(|described| &described.topics) {
+        for part in topic.partitions.iter().filter(|part| part.error_code == 0) {
+            starts.extend(
+                group.partition(topic.topic_id, part.partition_index).map(|tp| (tp, part.start_offset)),
+            );
+        }
+    }
+    Ok(starts)
+}
+
+/// Moves the start offset of a partition to about this consumer's position, or deletes the offsets of its topic, or the group.
+pub async fn reset(actor: &mut Actor, group: &mut Group, positions: &BTreeMap<TopicPartition, i64>) {
+    let rng = actor.cluster.rng().clone();
+    let Some((tp, position)) = positions.iter().nth(rng.below(positions.len().max(1) as u64) as usize) else {
+        return;
+    };
+    let mut partitions = actor.plan.shared_partitions(&group.plan);
+    let (kind, reset) = (rng.below(6), actor.history().next_id());
+    let to = if kind < 2 { 0 } else { (position + 1 - rng.below(REWOUND_MAX) as i64).max(0) };
+    partitions.retain(|other| kind == 0 || kind == 1 && other.topic == tp.topic || other == tp);
+    for tp in &partitions {
+        group.record(actor, tp, ShareEvent::ResetSent { reset, to, at: actor.history().now() });
+    }
+    let answer = match kind {
+        0 => delete_group(actor, group).await,
+        1 => delete(actor, group, &tp.topic).await,
+        _ => alter(actor, group, tp, to).await,
+    };
+    if answer.is_ok() || REFUSALS.iter().any(|refusal| answer == Err(refusal.code())) {
+        for tp in &partitions {
+            group.record(
+                actor,
+                tp,
+                ShareEvent::ResetDone { reset, acked: answer.is_ok(), at: actor.history().now() },
+            );
+        }
+    }
+}
+
+async fn alter(actor: &mut Actor, group: &mut Group, tp: &TopicPartition, to: i64) -> Result<(), i16> {
+    let partition = AlterShareGroupOffsetsRequestPartition::default()
+        .with_partition_index(tp.partition)
+        .with_start_offset(to);
+    let topic = AlterShareGroupOffsetsRequestTopic::default()
+        .with_topic_name(topic_name(&tp.topic))
+        .with_partitions(vec![partition]);
+    let request = AlterShareGroupOffsetsRequest::default().with_group_id(group.id()).with_topics(vec![topic]);
+    let answer = group.ask(actor, request, &REFUSALS, |it| {
+        let partitions = it.responses.iter().flat_map(|topic| &topic.partitions);
+        first_error([it.error_code].into_iter().chain(partitions.map(|part| part.error_code)))
+    });
+    answer.await.map(drop)
+}
+
+async fn delete(actor: &mut Actor, group: &mut Group, topic: &str) -> Result<(), i16> {
+    let topic = DeleteShareGroupOffsetsRequestTopic::default().with_topic_name(topic_name(topic));
+    let request =
+        DeleteShareGroupOffsetsRequest::default().with_group_id(group.id()).with_topics(vec![topic]);
+    let answer = group.ask(actor, request, &REFUSALS, |it| {
+        first_error([it.error_code].into_iter().chain(it.responses.iter().map(|topic| topic.error_code)))
+    });
+    answer.await.map(drop)
+}
+
+async fn delete_group(actor: &mut Actor, group: &mut Group) -> Result<(), i16> {
+    let request = DeleteGroupsRequest::default().with_groups_names(vec![group.id()]);
+    let answer =
+        group.ask(actor, request, &REFUSALS, |it| first_error(it.results.iter().map(|it| it.error_code)));
+    answer.await.map(drop)
+}
+
+fn first_error(mut codes: impl Iterator<Item = i16>) -> i16 {
+    codes.find(|code| *code != 0).unwrap_or(0)
+}

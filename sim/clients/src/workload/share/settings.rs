@@ -1,0 +1,46 @@
+//! The settings of a share group. Its members make them, since a cluster may get the feature level for that at any time.
+
+use kafka_protocol::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRequest};
+use kafka_protocol::protocol::Request;
+
+use super::group::Group;
+use crate::client::Connection;
+use crate::workload::actor::Actor;
+use crate::workload::requests::{self, SET};
+
+/// The type of the resource, and the source of a setting that the group has itself.
+const GROUP: i8 = 32;
+const SET_FOR_THE_GROUP: i8 = 8;
+const OFFSET_RESET: &str = "share.auto.offset.reset";
+
+/// Whether this broker has the group's settings. If not, asks for them. A leader that lags would serve the group with the defaults.
+pub async fn are_known(actor: &mut Actor, group: &Group, connection: &Connection) -> bool {
+    let plan = &group.plan;
+    let request = requests::describe((GROUP, &plan.name), OFFSET_RESET);
+    let Ok((described, _)) = actor.cluster.call(connection, 1, |_| request).await else { return false };
+    described
+        .results
+        .iter()
+        .for_each(|it| group.judge(actor, DescribeConfigsRequest::KEY, it.error_code, &[]));
+    if described.results.iter().flat_map(|it| &it.configs).any(|it| it.config_source == SET_FOR_THE_GROUP) {
+        return true;
+    }
+    let settings = [
+        (OFFSET_RESET, if plan.from_latest { "latest" } else { "earliest" }.to_owned()),
+        (
+            "share.isolation.level",
+            if plan.read_committed { "read_committed" } else { "read_uncommitted" }.to_owned(),
+        ),
+        ("share.record.lock.duration.ms", plan.lock_ms.to_string()),
+        ("share.delivery.count.limit", plan.delivery_limit.to_string()),
+        ("share.partition.max.record.locks", plan.locks_max.to_string()),
+    ];
+    let edits = Vec::from_iter(settings.iter().map(|(name, value)| (SET, *name, Some(value.as_str()))));
+    let request = requests::alter((GROUP, &plan.name), &edits);
+    if let Ok((altered, _)) = actor.cluster.call(connection, 0, |_| request).await {
+        for result in altered.responses {
+            group.judge(actor, IncrementalAlterConfigsRequest::KEY, result.error_code, &[]);
+        }
+    }
+    false
+}

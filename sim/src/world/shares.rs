@@ -1,0 +1,52 @@
+//! Adds to the history what no share consumer can see: when leaders load and drop a state, and the last deliveries in lost responses.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use norn_broker::{Observation, ShareObservation};
+use norn_clients::check::{Event, History, ShareEvent, SharePartition, TopicPartition};
+use norn_clients::workload::Plan;
+use norn_core::metadata::Image;
+use norn_env::sim::{node, probes};
+
+use super::BrokerHost;
+
+/// Watches these brokers from now on, if the plan has share groups.
+pub fn watch(plan: &Plan, hosts: Arc<Vec<BrokerHost>>, history: History) {
+    let limits =
+        BTreeMap::from_iter(plan.share_groups().iter().map(|it| (it.name.clone(), it.delivery_limit)));
+    if limits.is_empty() {
+        return;
+    }
+    let newest: Mutex<Arc<Image>> = Mutex::default();
+    probes::add_observer(move |value| {
+        let newest = || newest.lock().expect("no holder panics");
+        let (group, topic_id, index, observation) = match value.downcast_ref() {
+            Some(Observation::Image(image)) if image.applied() > newest().applied() => {
+                *newest() = image.clone();
+                return;
+            }
+            Some(Observation::Share(group, topic_id, index, observation)) => {
+                (group, topic_id, index, observation)
+            }
+            _ => return,
+        };
+        let Some(broker) = hosts.iter().position(|host| host.key == node::current()) else { return };
+        let Some(topic) = newest().topic(*topic_id).map(|topic| topic.name.to_string()) else { return };
+        let at = history.now();
+        let event = match *observation {
+            ShareObservation::Loaded { leader_epoch, start, .. } => {
+                ShareEvent::Loaded { broker, leader_epoch: leader_epoch.0, start: start.0, at }
+            }
+            ShareObservation::Unloaded => ShareEvent::Unloaded { broker, at },
+            ShareObservation::Acquired { first, last, delivery_count, .. }
+                if limits.get(&**group) == Some(&delivery_count) =>
+            {
+                ShareEvent::LastDelivery { offsets: first.0..=last.0, at }
+            }
+            _ => return,
+        };
+        let tp = TopicPartition::new(&topic.into(), *index);
+        history.record(Event::Share(SharePartition { group: group.clone(), tp }, event));
+    });
+}
