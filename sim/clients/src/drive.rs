@@ -44,6 +44,10 @@ struct Args {
     /// may lack an acknowledged change, and a new topic may be reported to exist already.
     #[arg(long)]
     kafka: bool,
+    /// Add groups with the consumer protocol. The brokers must have this `group.consumer.session.timeout.ms`, and permit it for
+    /// classic members.
+    #[arg(long, value_name = "MS")]
+    group_session_ms: Option<u16>,
     /// The history.
     #[arg(long, value_name = "FILE", default_value = "history.jsonl")]
     out: PathBuf,
@@ -151,6 +155,9 @@ fn plan(args: &Args) -> Plan {
         if let Some(bytes) = topic.configs.get_mut("internal.segment.bytes").filter(|_| args.kafka) {
             *bytes = bytes.parse().unwrap_or(0).max(KAFKA_SEGMENT_BYTES_MIN).to_string();
         }
+    }
+    if let Some(session_ms) = args.group_session_ms {
+        plan.add_groups(&Stream::detached(args.seed, "tape/groups"), session_ms.into()).has_copiers = true;
     }
     plan.forwards_twice = args.kafka;
     keep_default_bounds(&mut plan);

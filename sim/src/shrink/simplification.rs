@@ -8,12 +8,16 @@ use crate::faults::Fault;
 use crate::tape::Tape;
 
 /// Settings that say who a broker is, or on which the plan or the end of a world relies.
-const NEEDED: [&str; 23] = [
+const NEEDED: [&str; 27] = [
     "advertised.listeners",
     "cleanup.policy",
     "controller.listener.names",
     "controller.quorum.voters",
     "flush.mode",
+    "group.consumer.heartbeat.interval.ms",
+    "group.consumer.min.heartbeat.interval.ms",
+    "group.consumer.min.session.timeout.ms",
+    "group.consumer.session.timeout.ms",
     "group.min.session.timeout.ms",
     "http.port",
     "internal.feature.level.max",

@@ -53,6 +53,7 @@ impl Tape {
         super::transactions::draw(&stream("tape/transactions"), &mut tape);
         super::compaction::shrink_map_for_transactions(&mut tape);
         super::shares::draw(&stream("tape/share-groups"), &mut tape);
+        super::groups::draw(&stream("tape/groups"), &mut tape);
         tape.fit_journals();
         super::racks::complete(&mut tape.world.brokers);
         limits::draw(&stream("tape/small-limits"), &mut tape);

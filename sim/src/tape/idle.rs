@@ -68,6 +68,7 @@ impl Tape {
                 replication_factor: 1,
                 scenarios: vec![],
                 transactions: None,
+                groups: None,
             },
         }
     }

@@ -9,6 +9,7 @@ mod config;
 mod draw;
 pub mod focus;
 mod fork;
+mod groups;
 mod idle;
 mod levels;
 mod limits;

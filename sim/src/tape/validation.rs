@@ -54,6 +54,9 @@ impl Tape {
             {
                 found.push(format!("{at}: clients.transactions has no partitions"));
             }
+            if matches!(client.role, Role::Grouped(_)) && self.clients.groups.is_none() {
+                found.push(format!("{at}: clients.groups is missing"));
+            }
             let missing = client.role.topics().into_iter().filter(|topic| *topic >= topics.len());
             found.extend(missing.map(|topic| format!("{at}: there is no topic {topic}")));
         }

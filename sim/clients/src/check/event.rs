@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::access::event::AccessEvent;
+use super::group_event::GroupEvent;
 use super::linearizable::{TopicAnswer, TopicOp};
 use super::share::event::{ShareEvent, SharePartition};
 use super::txn::event::TxnEvent;
@@ -267,6 +268,8 @@ pub enum Event {
     CommitDone { commit: u64, acked: bool, at: Duration },
     /// A client fetched a group's committed offset from the broker with this index; -1 if there is none.
     Committed { group: Arc<str>, tp: TopicPartition, offset: i64, broker: usize, span: Span },
+    /// An observation of a member of a group that may use the consumer protocol.
+    Group(GroupEvent),
     /// An observation of a client of transactions.
     Txn(TxnEvent),
     /// An observation of a share group.

@@ -1,5 +1,5 @@
 //! `group-exclusive`: within a generation of a group, each partition has one owner. No member commits in a generation
-//! after a later one has been assigned.
+//! after a later one has been assigned. `group_handovers` has the rule for groups without generations.
 //!
 //! Generations count from a group's first commit on. A coordinator deletes a group that has neither members nor offsets, as Kafka's does,
 //! and the next member then begins with generation 1 again.
@@ -9,16 +9,18 @@ use std::time::Duration;
 
 use super::context::CheckContext;
 use super::event::Event;
+use super::group_handovers;
 use super::log::Log;
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
-    let mut found = vec![];
+    let is_async = !log.facts(OFFSETS_TOPIC).sync;
+    let mut found = group_handovers::check(log, ctx, |from, to| is_async && ctx.lost_between(from, to));
     let mut owners: BTreeMap<(&str, i32, &str, i32), &str> = BTreeMap::new();
     // When a member first received each generation.
     let mut given: BTreeMap<&str, BTreeMap<i32, Duration>> = BTreeMap::new();
     let mut sent = BTreeMap::new();
     // A coordinator that has lost unsynced records may assign the same generations again.
-    let forgets = |at: Duration| !log.facts(OFFSETS_TOPIC).sync && ctx.lost_between(at, Duration::MAX);
+    let forgets = |at: Duration| is_async && ctx.lost_between(at, Duration::MAX);
     let first_commits = first_commits(log, forgets);
     let has_offsets = |group: &str, at| first_commits.get(group).is_some_and(|first| *first <= at);
     for event in log.events {

@@ -1,11 +1,13 @@
 //! `group-progress`: after the faults, the commits of each group reach the end that its partitions had then. The time
-//! limit covers a session, after which a dead member is noticed, the rebalances, and some slack.
+//! limit covers a session, after which a dead member is noticed, the rebalances, and some slack. A consumer group also becomes
+//! stable in that time, with an owner for each partition that a member subscribes to.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::context::CheckContext;
 use super::event::{Event, TopicPartition};
+use super::group_event::GroupEvent;
 use super::log::Log;
 
 /// The time limit beyond a session: for members that leave one after another, and for the remaining records.
@@ -42,6 +44,7 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
     for event in log.events {
         let Event::GroupGoal { group, ends, session, at } = event else { continue };
         let bound = *at + *session + SLACK;
+        found.extend(unsettled(log, group, *at, bound));
         for (tp, end) in ends {
             let seen = observations.get(&(&**group, tp)).map(Vec::as_slice).unwrap_or_default();
             if seen.iter().any(|(when, offset)| offset >= end && *when <= bound) {
@@ -68,6 +71,22 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
     found
 }
 
+/// What the group lacked in its last description between the two times, unless another found it settled.
+fn unsettled(log: &Log<'_>, group: &str, from: Duration, to: Duration) -> Option<String> {
+    let mut last = None;
+    for event in log.events {
+        match event {
+            Event::Group(GroupEvent::Described { group: of, lack, at })
+                if **of == *group && (from..=to).contains(at) =>
+            {
+                last = Some((lack.as_ref()?, at.as_secs_f64()));
+            }
+            _ => {}
+        }
+    }
+    last.map(|(lack, at)| format!("group {group} has not settled by {at:.3} s: {lack}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::testing::*;
@@ -91,6 +110,22 @@ mod tests {
         assert_eq!(found(&[goal(), committed(9, 151)]).len(), 1);
         assert_eq!(found(&[goal(), committed(8, 101)]).len(), 1);
         assert_eq!(found(&[goal()]).len(), 1);
+    }
+
+    #[test]
+    fn a_consumer_group_settles_in_time() {
+        let described = |lack: Option<&str>, at| {
+            Event::Group(GroupEvent::Described {
+                group: "g".into(),
+                lack: lack.map(str::to_owned),
+                at: secs(at),
+            })
+        };
+        let settled_at = |at| {
+            found(&[goal(), committed(9, 101), described(Some("t-1 has no owner"), 102), described(None, at)])
+        };
+        assert!(settled_at(150).is_empty());
+        assert_eq!(settled_at(151), ["group g has not settled by 102.000 s: t-1 has no owner"]);
     }
 
     #[test]

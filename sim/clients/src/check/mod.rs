@@ -14,6 +14,8 @@ mod compaction;
 mod context;
 mod event;
 pub mod file;
+mod group_event;
+mod group_handovers;
 mod group_owners;
 mod group_progress;
 mod high_watermark;
@@ -50,6 +52,7 @@ pub use context::{Causes, CheckContext, FaultSpan, Flip, NOTED_LAG_MIN};
 pub use event::{
     AskedTime, Content, Event, ListedTopic, MemberStep, Reader, Seen, Span, TopicFacts, TopicPartition, Trim,
 };
+pub use group_event::GroupEvent;
 pub use history::{History, OpGuard};
 pub use linearizable::{TopicAnswer, TopicOp};
 use log::Log;

@@ -26,6 +26,13 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             {
                 None
             }
+            // The member knows whether the cluster may be below the feature level.
+            Event::Errored { what, error, .. }
+                if *error == ResponseError::UnsupportedVersion.code()
+                    && what.starts_with("ConsumerGroupHeartbeat") =>
+            {
+                None
+            }
             Event::Errored { client, what, error, span } => {
                 let is_unexplained = meanings(what, *error)
                     .all(|error| is_error_unexplained(ctx, causes, *client, error, *span));
@@ -97,6 +104,9 @@ fn is_error_unexplained(ctx: &CheckContext, causes: &Causes, client: u32, error:
         Some(E::RebalanceInProgress | E::IllegalGeneration | E::UnknownMemberId | E::FencedInstanceId) => {
             return false
         }
+        Some(E::FencedMemberEpoch | E::StaleMemberEpoch | E::GroupIdNotFound) => return false,
+        // A static member may end without a word.
+        Some(E::UnreleasedInstanceId) => return false,
         // A client learns of a new leader only when it next uses the former one.
         Some(E::NotLeaderOrFollower | E::NotCoordinator) => !ctx.single_broker,
         Some(E::FencedLeaderEpoch) => true,

@@ -74,6 +74,7 @@ pub(super) fn codes(key: ApiKey, version: i16, frame: &Bytes) -> Option<Vec<i16>
         ApiKey::SyncGroup => codes!(SyncGroupRequest),
         ApiKey::Heartbeat => codes!(HeartbeatRequest),
         ApiKey::LeaveGroup => codes!(LeaveGroupRequest),
+        ApiKey::ConsumerGroupHeartbeat => codes!(ConsumerGroupHeartbeatRequest),
         ApiKey::InitProducerId => codes!(InitProducerIdRequest),
         ApiKey::AddPartitionsToTxn => {
             let response = decode_response::<AddPartitionsToTxnRequest>(version, frame.clone()).ok()?;

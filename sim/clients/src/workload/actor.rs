@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::plan::{ClientPlan, Plan, TopicPlan};
-use crate::check::{Event, History, OpGuard, Span, TopicPartition};
+use crate::check::{Event, GroupEvent, History, OpGuard, Span, TopicPartition};
 use crate::client::Cluster;
 use crate::workload::Phase;
 
@@ -110,6 +110,13 @@ impl Actor {
     /// Starts an operation that must end after the faults.
     pub fn begin(&self, what: impl Into<String>) -> OpGuard {
         self.history().begin(self.cluster.client(), what)
+    }
+
+    /// Records a new membership in a group that may use the consumer protocol, and returns its number.
+    pub fn begin_membership(&self, group: &Arc<str>) -> u64 {
+        let (membership, client) = (self.history().next_id(), self.cluster.client());
+        self.record(Event::Group(GroupEvent::Began { membership, client, group: group.clone() }));
+        membership
     }
 
     /// Records a partition's high watermark, and possibly its log start offset.

@@ -57,8 +57,19 @@ pub async fn send_commit<'a>(
     by: &Committer,
     offsets: &[(TopicPartition, i64)],
 ) -> Result<Commit<'a>, CallError> {
+    send_commit_from(1, actor, connection, by, offsets).await
+}
+
+/// The same with at least this version.
+pub async fn send_commit_from<'a>(
+    floor: i16,
+    actor: &Actor,
+    connection: &'a Connection,
+    by: &Committer,
+    offsets: &[(TopicPartition, i64)],
+) -> Result<Commit<'a>, CallError> {
     // Static members need version 7.
-    let floor = if by.instance.is_some() { 7 } else { 1 };
+    let floor = floor.max(if by.instance.is_some() { 7 } else { 1 });
     let version = actor.cluster.version::<OffsetCommitRequest>(connection, floor)?;
     let mut topics: BTreeMap<&str, Vec<OffsetCommitRequestPartition>> = BTreeMap::new();
     let mut numbers = BTreeMap::new();
@@ -126,7 +137,7 @@ fn record(
 /// Whether the error means that the commit never takes effect: the coordinator did not know the member or its
 /// generation, or was still loading.
 fn is_final(error: i16) -> bool {
-    matches!(error, 12 | 14 | 22 | 25 | 26 | 27 | 28 | 82)
+    matches!(error, 12 | 14 | 22 | 25 | 26 | 27 | 28 | 82 | 113)
 }
 
 /// Asks for the committed offsets of these partitions of topics, or of all.

@@ -14,7 +14,8 @@ use norn_env::clock::Duration;
 use super::actor::Actor;
 use super::commits::Committer;
 use super::errors::{
-    FENCED_INSTANCE_ID, ILLEGAL_GENERATION, MEMBER_ID_REQUIRED, REBALANCE_IN_PROGRESS, UNKNOWN_MEMBER_ID,
+    FENCED_INSTANCE_ID, GROUP_ID_NOT_FOUND, ILLEGAL_GENERATION, MEMBER_ID_REQUIRED, REBALANCE_IN_PROGRESS,
+    UNKNOWN_MEMBER_ID,
 };
 use crate::check::{Event, MemberStep, Span, TopicPartition};
 use crate::client::{CallError, Connection};
@@ -63,8 +64,13 @@ impl Membership {
         for other in OTHER_PROTOCOLS.into_iter().filter(|_| rng.chance(0.4)) {
             protocols.insert(rng.below(protocols.len() as u64 + 1) as usize, other);
         }
+        Self { protocols, ..Self::with_one_protocol(group, instance, session_ms) }
+    }
+
+    /// Such a member that knows only the common protocol.
+    pub fn with_one_protocol(group: Arc<str>, instance: Option<String>, session_ms: i32) -> Self {
         let (member, generation, protocol) = (String::new(), -1, String::new());
-        Self { group, instance, session_ms, member, generation, protocols, protocol }
+        Self { group, instance, session_ms, member, generation, protocols: vec![PROTOCOL], protocol }
     }
 
     /// The identity for the member's commits.
@@ -97,7 +103,7 @@ impl Membership {
 
     /// Records if the error of a response, which has just arrived, says that the client is no member any more.
     pub fn note_eviction(&self, actor: &Actor, error: i16) {
-        if matches!(error, UNKNOWN_MEMBER_ID | ILLEGAL_GENERATION | FENCED_INSTANCE_ID) {
+        if matches!(error, UNKNOWN_MEMBER_ID | ILLEGAL_GENERATION | FENCED_INSTANCE_ID | GROUP_ID_NOT_FOUND) {
             self.note(actor, MemberStep::Evicted { error }, None);
         }
     }
@@ -111,25 +117,27 @@ impl Membership {
         partitions: i32,
     ) -> Result<Vec<i32>, JoinError> {
         self.note(actor, MemberStep::ChangeBegan, None);
-        let joined = self.join_and_sync(actor, connection, topic, partitions).await;
+        let joined = match self.join_group(actor, connection, Bytes::copy_from_slice(topic.as_bytes())).await
+        {
+            Ok(members) => self.sync(actor, connection, topic, partitions, members).await,
+            Err(error) => Err(error),
+        };
         self.note(actor, MemberStep::ChangeEnded, None);
         joined
     }
 
-    async fn join_and_sync(
+    /// Joins with this subscription. Returns the members if this one leads them.
+    pub async fn join_group(
         &mut self,
         actor: &mut Actor,
         connection: &Connection,
-        topic: &str,
-        partitions: i32,
-    ) -> Result<Vec<i32>, JoinError> {
+        metadata: Bytes,
+    ) -> Result<Vec<JoinGroupResponseMember>, JoinError> {
         let floor = if self.instance.is_some() { 5 } else { 0 };
-        let members = loop {
+        loop {
             let request = |version: i16| {
                 let protocol = |name: &&str| {
-                    JoinGroupRequestProtocol::default()
-                        .with_name(text(name))
-                        .with_metadata(Bytes::copy_from_slice(topic.as_bytes()))
+                    JoinGroupRequestProtocol::default().with_name(text(name)).with_metadata(metadata.clone())
                 };
                 let request = JoinGroupRequest::default()
                     .with_group_id(text(&self.group).into())
@@ -160,13 +168,12 @@ impl Membership {
                             "a group has the protocol {chosen:?}, and a member knows {known:?}"
                         ));
                     }
-                    break if response.leader == response.member_id { response.members } else { vec![] };
+                    return Ok(if response.leader == response.member_id { response.members } else { vec![] });
                 }
                 MEMBER_ID_REQUIRED => self.member = response.member_id.to_string(),
                 error => return Err(JoinError::Error(error)),
             }
-        };
-        self.sync(actor, connection, topic, partitions, members).await
+        }
     }
 
     async fn sync(
@@ -190,6 +197,27 @@ impl Membership {
                 .with_assignment(Bytes::from(mine.join(",")))
         };
         let assignments: Vec<_> = members.iter().enumerate().map(share).collect();
+        let (assignment, span) = self.sync_group(actor, connection, assignments).await?;
+        self.note(actor, self.renewed(), Some(span));
+        let shares = String::from_utf8_lossy(&assignment).into_owned();
+        let mine: Vec<i32> = shares.split(',').filter_map(|p| p.parse().ok()).collect();
+        actor.record(Event::Assigned {
+            group: self.group.clone(),
+            generation: self.generation,
+            member: self.identity(),
+            partitions: mine.iter().map(|p| (topic.to_owned(), *p)).collect(),
+            at: span.done,
+        });
+        Ok(mine)
+    }
+
+    /// Sends the leader's assignments, or none. Returns the member's own.
+    pub async fn sync_group(
+        &self,
+        actor: &mut Actor,
+        connection: &Connection,
+        assignments: Vec<SyncGroupRequestAssignment>,
+    ) -> Result<(Bytes, Span), JoinError> {
         let floor = if self.instance.is_some() { 3 } else { 0 };
         let request = |version: i16| {
             let request = SyncGroupRequest::default()
@@ -212,21 +240,26 @@ impl Membership {
         if response.error_code != 0 {
             return Err(JoinError::Error(response.error_code));
         }
-        self.note(actor, self.renewed(), Some(span));
-        let shares = String::from_utf8_lossy(&response.assignment).into_owned();
-        let mine: Vec<i32> = shares.split(',').filter_map(|p| p.parse().ok()).collect();
-        actor.record(Event::Assigned {
-            group: self.group.clone(),
-            generation: self.generation,
-            member: self.identity(),
-            partitions: mine.iter().map(|p| (topic.to_owned(), *p)).collect(),
-            at: span.done,
-        });
-        Ok(mine)
+        Ok((response.assignment, span))
     }
 
     /// Sends a heartbeat. Returns the coordinator's error code, or 0.
     pub async fn heartbeat(&self, actor: &mut Actor, connection: &Connection) -> Result<i16, CallError> {
+        let (error, span) = self.send_heartbeat(actor, connection).await?;
+        match error {
+            0 => self.note(actor, self.renewed(), Some(span)),
+            REBALANCE_IN_PROGRESS => self.note(actor, MemberStep::Rebalancing, Some(span)),
+            error => self.note_eviction(actor, error),
+        }
+        Ok(error)
+    }
+
+    /// The same without a record for `undisturbed`, to which a migration would be an eviction.
+    pub async fn send_heartbeat(
+        &self,
+        actor: &mut Actor,
+        connection: &Connection,
+    ) -> Result<(i16, Span), CallError> {
         let floor = if self.instance.is_some() { 3 } else { 0 };
         let request = |_| {
             HeartbeatRequest::default()
@@ -236,12 +269,7 @@ impl Membership {
                 .with_group_instance_id(self.instance.as_deref().map(text))
         };
         let (response, span) = actor.cluster.call(connection, floor, request).await?;
-        match response.error_code {
-            0 => self.note(actor, self.renewed(), Some(span)),
-            REBALANCE_IN_PROGRESS => self.note(actor, MemberStep::Rebalancing, Some(span)),
-            error => self.note_eviction(actor, error),
-        }
-        Ok(response.error_code)
+        Ok((response.error_code, span))
     }
 
     /// Leaves the group.

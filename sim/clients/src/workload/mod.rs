@@ -11,6 +11,8 @@ mod consumer;
 mod contender;
 mod errors;
 pub mod failover;
+pub mod group_plan;
+mod heartbeats;
 mod idempotent;
 mod inspection;
 mod keyed;
@@ -37,6 +39,8 @@ mod short_lived;
 pub mod slow_disks;
 pub mod slow_network;
 mod slow_reader;
+mod subscriber;
+mod subscription;
 pub mod tools;
 mod txn;
 pub mod txn_plan;
@@ -156,6 +160,10 @@ async fn work(actor: &mut Actor) {
             share::member::run(actor, plan).await;
         }
         Role::Access { acts_as } => access::run(actor, acts_as).await,
+        Role::Grouped(ref role) => {
+            let role = role.clone();
+            subscriber::run(actor, role).await;
+        }
         Role::Contender => contender::run(actor).await,
         Role::SlowReader { .. } => slow_reader::run(actor).await,
     }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::check::{TopicFacts, Trim};
 use crate::client::{ClientOptions, Release, VersionChoice};
 use crate::workload::access_plan::AccessRole;
+use crate::workload::group_plan::{GroupPlan, GroupRole};
 use crate::workload::scenarios::Scenario;
 use crate::workload::share_plan::SharePlan;
 use crate::workload::txn_plan::{self, TxnPlan, TxnRole};
@@ -45,6 +46,9 @@ pub struct Plan {
     /// The topics of the clients with [`Role::Transactional`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transactions: Option<TxnPlan>,
+    /// What the clients with [`Role::Grouped`] share.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub groups: Option<GroupPlan>,
 }
 
 fn one_replica() -> i16 {
@@ -125,6 +129,8 @@ pub enum Role {
     Transactional(TxnRole),
     /// A member of a share group.
     Share(SharePlan),
+    /// Takes part in a group with the consumer protocol, which has topics of its own.
+    Grouped(GroupRole),
     /// Changes or meets users, ACLs and quotas, if the world has logins.
     Access { acts_as: AccessRole },
 }
@@ -168,6 +174,7 @@ impl Plan {
             replication_factor: one_replica(),
             scenarios: Scenario::draw(rng, shape),
             transactions: None,
+            groups: None,
         }
     }
 

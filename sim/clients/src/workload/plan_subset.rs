@@ -1,5 +1,6 @@
 //! Removes topics and clients from a plan, without changing what the others do.
 
+use super::group_plan::GroupRole;
 use super::plan::{Plan, Role};
 use super::txn_plan::TxnRole;
 
@@ -16,13 +17,19 @@ impl Role {
             | Self::Contender
             | Self::Transactional(_)
             | Self::Share(_)
+            | Self::Grouped(_)
             | Self::Access { .. } => vec![],
         }
     }
 
     /// Whether a client with this role follows its [`idle_ms`](super::ClientPlan::idle_ms). A member that does nothing is none any more.
     pub fn can_idle(&self) -> bool {
-        !matches!(self, Self::Member { .. } | Self::Transactional(TxnRole::Copy(_)))
+        !matches!(
+            self,
+            Self::Member { .. }
+                | Self::Transactional(TxnRole::Copy(_))
+                | Self::Grouped(GroupRole::Subscribe { .. })
+        )
     }
 
     /// The same role with new topic indexes. `None` if no topic is left.
@@ -42,6 +49,7 @@ impl Role {
             | Self::Contender
             | Self::Transactional(_)
             | Self::Share(_)
+            | Self::Grouped(_)
             | Self::Access { .. } => {}
         }
         Some(self)

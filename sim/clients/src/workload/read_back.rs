@@ -12,7 +12,7 @@ use super::plan::IDLE_TOPIC;
 use super::reading::{
     earliest, epoch_end, latest, list_offset, read_to, Reading, MAX_TIMESTAMP, TRANSFERRED_IN_TIME,
 };
-use super::{txn_plan, OFFSETS_TOPIC};
+use super::{group_plan, txn_plan, OFFSETS_TOPIC};
 use crate::check::{Event, Seen, TopicPartition};
 use crate::client::FetchLimits;
 
@@ -32,7 +32,11 @@ pub async fn run(actor: &mut Actor) {
             actor.record(Event::TopicMissing { topic, at });
         }
     }
-    let is_read_here = |name: &str| !name.starts_with(IDLE_TOPIC) && !txn_plan::TOPICS.contains(&name);
+    let is_read_here = |name: &str| {
+        !name.starts_with(IDLE_TOPIC)
+            && !name.starts_with(group_plan::PREFIX)
+            && !txn_plan::TOPICS.contains(&name)
+    };
     for (name, (id, partitions)) in topics.into_iter().filter(|(name, _)| is_read_here(name)) {
         let name: Arc<str> = name.into();
         // Short-lived topics are identified by their id.

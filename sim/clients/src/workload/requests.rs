@@ -19,6 +19,7 @@ pub const TIMEOUT_MS: i32 = 3_000;
 pub type Resource<'a> = (i8, &'a str);
 pub const TOPIC: i8 = 2;
 pub const BROKER: i8 = 4;
+pub const GROUP: i8 = 32;
 
 /// An operation of IncrementalAlterConfigs, the name of a setting, and a value.
 pub type Edit<'a> = (i8, &'static str, Option<&'a str>);

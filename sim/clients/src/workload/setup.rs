@@ -16,12 +16,13 @@ const TIMEOUT_MS: i32 = 5_000;
 /// Creates all topics without automatic creation. Retries until they exist.
 pub async fn create_topics(cluster: &mut Cluster, plan: &Plan) {
     let _op = cluster.history().begin(cluster.client(), "create the topics");
-    let (idle, transactional) = (plan.idle_topics(), plan.txn_topics());
+    let (idle, transactional, subscribed) = (plan.idle_topics(), plan.txn_topics(), plan.group_topics());
     if !idle.is_empty() {
         norn_env::sometimes!("a world has hundreds of idle partitions");
     }
     let mut left: Vec<&TopicPlan> =
         plan.topics.iter().filter(|topic| !topic.auto).chain(&idle).chain(&transactional).collect();
+    left.extend(&subscribed);
     while !left.is_empty() {
         match create(cluster, &left, plan.replication_factor).await {
             Ok(created) => left.retain(|topic| !created.contains(&topic.name)),

@@ -93,7 +93,13 @@ impl<'a> SetUp<'a> {
                 trim: TrimPlan::Never,
                 configs: Default::default(),
             });
-        let plan = Plan { topics: topics.collect(), idle_partitions: 0, transactions: None, ..plan.clone() };
+        let plan = Plan {
+            topics: topics.collect(),
+            idle_partitions: 0,
+            transactions: None,
+            groups: None,
+            ..plan.clone()
+        };
         // ACLs may hide these topics from the workload, so the history does not promise that they are listed.
         let login = self.realm.login(TOOLS_USER, Mechanism::Plain, Framing::Requests(2));
         super::setup::create_topics(&mut self.cluster.logged_in_as(login, History::new()), &plan).await;

@@ -6,8 +6,9 @@ use kafka_protocol::messages::fetch_request::ReplicaState;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{
-    BrokerId, DescribeGroupsRequest, DescribeTransactionsRequest, FetchRequest, GroupId, HeartbeatRequest,
-    ListOffsetsRequest, ListPartitionReassignmentsRequest, MetadataRequest, TransactionalId,
+    BrokerId, ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest, DescribeGroupsRequest,
+    DescribeTransactionsRequest, FetchRequest, GroupId, HeartbeatRequest, ListOffsetsRequest,
+    ListPartitionReassignmentsRequest, MetadataRequest, TransactionalId,
 };
 use kafka_protocol::protocol::StrBytes;
 use kafka_protocol::ResponseError;
@@ -40,12 +41,14 @@ pub enum Ask {
     DescribeConfigs,
     Heartbeat,
     DescribeGroups,
+    ConsumerHeartbeat,
+    DescribeConsumers,
     DescribeTransactions,
     ListReassignments,
 }
 
 impl Ask {
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 15] = [
         Self::Produce,
         Self::Produce,
         Self::Fetch(-1),
@@ -57,6 +60,8 @@ impl Ask {
         Self::DescribeConfigs,
         Self::Heartbeat,
         Self::DescribeGroups,
+        Self::ConsumerHeartbeat,
+        Self::DescribeConsumers,
         Self::DescribeTransactions,
         Self::ListReassignments,
     ];
@@ -67,8 +72,8 @@ impl Ask {
             Self::Fetch(_) => (Operation::Read, Resource::Topic),
             Self::Metadata | Self::ListOffsets => (Operation::Describe, Resource::Topic),
             Self::DescribeConfigs => (Operation::DescribeConfigs, Resource::Topic),
-            Self::Heartbeat => (Operation::Read, Resource::Group),
-            Self::DescribeGroups => (Operation::Describe, Resource::Group),
+            Self::Heartbeat | Self::ConsumerHeartbeat => (Operation::Read, Resource::Group),
+            Self::DescribeGroups | Self::DescribeConsumers => (Operation::Describe, Resource::Group),
             Self::DescribeTransactions => (Operation::Describe, Resource::TransactionalId),
             Self::ListReassignments => (Operation::Describe, Resource::Cluster),
         }
@@ -132,6 +137,15 @@ impl Ask {
             }
             Self::DescribeGroups => {
                 let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(text)]);
+                cluster.call(to, 0, |_| request).await.ok()?.0.groups.first()?.error_code
+            }
+            Self::ConsumerHeartbeat => {
+                let request = ConsumerGroupHeartbeatRequest::default().with_group_id(GroupId(text));
+                let request = request.with_member_id("nobody".into()).with_member_epoch(1);
+                cluster.call(to, 0, |_| request).await.ok()?.0.error_code
+            }
+            Self::DescribeConsumers => {
+                let request = ConsumerGroupDescribeRequest::default().with_group_ids(vec![GroupId(text)]);
                 cluster.call(to, 0, |_| request).await.ok()?.0.groups.first()?.error_code
             }
             Self::DescribeTransactions => {

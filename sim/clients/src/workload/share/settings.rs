@@ -6,10 +6,9 @@ use kafka_protocol::protocol::Request;
 use super::group::Group;
 use crate::client::Connection;
 use crate::workload::actor::Actor;
-use crate::workload::requests::{self, SET};
+use crate::workload::requests::{self, GROUP, SET};
 
-/// The type of the resource, and the source of a setting that the group has itself.
-const GROUP: i8 = 32;
+/// The source of a setting that the group has itself.
 const SET_FOR_THE_GROUP: i8 = 8;
 const OFFSET_RESET: &str = "share.auto.offset.reset";
 

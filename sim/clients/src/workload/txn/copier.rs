@@ -17,7 +17,9 @@ use crate::workload::commits::Committer;
 use crate::workload::errors::{
     FENCED_INSTANCE_ID, ILLEGAL_GENERATION, REBALANCE_IN_PROGRESS, UNKNOWN_MEMBER_ID,
 };
+use crate::workload::heartbeats::ConsumerMember;
 use crate::workload::membership::{JoinError, Membership};
+use crate::workload::subscription::{Subscription, TopicIds};
 use crate::workload::txn_plan::{ProducerPlan, TOPICS};
 
 const SESSION_MS: i32 = 3_000;
@@ -26,12 +28,43 @@ const STALLS: f64 = 0.04;
 const STALL_MS_MAX: u64 = 5_000;
 const ABORTS: f64 = 0.15;
 
+/// What keeps a zombie from committing offsets.
+enum Fence {
+    TransactionalId,
+    Classic(Membership),
+    Consumer(Box<ConsumerMember>),
+}
+
+impl Fence {
+    async fn of(actor: &mut Actor, plan: &ProducerPlan) -> Self {
+        if plan.is_shared {
+            return Self::TransactionalId;
+        }
+        if !actor.plan.groups.as_ref().is_some_and(|groups| groups.has_copiers) {
+            return Self::Classic(Membership::new(actor, GROUP.into(), None, SESSION_MS));
+        }
+        let topics = TopicIds::of(actor, &TOPICS[..1]).await;
+        let mut member = ConsumerMember::new(actor, GROUP.into(), None, topics);
+        member.subscribe(Subscription::to(&TOPICS[..1]));
+        Self::Consumer(Box::new(member))
+    }
+
+    fn committer(&self) -> Committer {
+        match self {
+            Self::TransactionalId => {
+                Committer { group: GROUP.into(), generation: -1, member: String::new(), instance: None }
+            }
+            Self::Classic(membership) => membership.committer(),
+            Self::Consumer(member) => member.committer(),
+        }
+    }
+}
+
 struct Copier {
     producer: Producer,
     caller: Caller,
     reader: Reader,
-    /// `None` if the transactional id alone fences.
-    membership: Option<Membership>,
+    fence: Fence,
     /// `None` until the member has joined the current generation.
     assigned: Option<Vec<TopicPartition>>,
     /// The group's offsets, and the request that they go back to. `None` if they may have changed.
@@ -47,7 +80,7 @@ pub async fn run(actor: &mut Actor, plan: ProducerPlan) {
         producer: Producer::new(actor, &plan, plan.id.as_str().into()),
         caller: Caller::default(),
         reader: Reader::new(false),
-        membership: (!plan.is_shared).then(|| Membership::new(actor, GROUP.into(), None, SESSION_MS)),
+        fence: Fence::of(actor, &plan).await,
         assigned: None,
         committed: None,
         input: all.partitions_of(&TOPICS[..1]),
@@ -103,9 +136,7 @@ impl Copier {
         consumed: &[(TopicPartition, Range<i64>)],
         lookup: Lookup,
     ) -> Result<bool, i16> {
-        let outsider =
-            || Committer { group: GROUP.into(), generation: -1, member: String::new(), instance: None };
-        let by = self.membership.as_ref().map_or_else(outsider, Membership::committer);
+        let by = self.fence.committer();
         let tp = actor.cluster.rng().pick(&self.output);
         self.producer.write(actor, txn, tp).await?;
         may_stall(actor).await;
@@ -122,8 +153,26 @@ impl Copier {
 
     /// Sends a heartbeat or joins. `None` if the member has to try again.
     async fn own_partitions(&mut self, actor: &mut Actor) -> Option<Vec<TopicPartition>> {
-        let Some(membership) = &mut self.membership else { return Some(self.input.clone()) };
-        let (connection, _) = self.caller.connect(actor, &To::Group(GROUP.into())).await.ok()?;
+        let to = To::Group(GROUP.into());
+        let membership = match &mut self.fence {
+            Fence::TransactionalId => return Some(self.input.clone()),
+            Fence::Classic(membership) => membership,
+            Fence::Consumer(member) => {
+                let (connection, _) = self.caller.connect(actor, &to).await.ok()?;
+                if member.heartbeat(actor, &connection).await != Ok(0) {
+                    (self.caller, self.committed) = (Caller::default(), None);
+                    return None;
+                }
+                // No transaction is open.
+                member.release(actor);
+                let owned = Some(Vec::from_iter(member.owned().keys().cloned()));
+                if self.assigned != owned {
+                    (self.assigned, self.committed) = (owned, None);
+                }
+                return self.assigned.clone();
+            }
+        };
+        let (connection, _) = self.caller.connect(actor, &to).await.ok()?;
         let error = match &self.assigned {
             Some(assigned) => match membership.heartbeat(actor, &connection).await {
                 Ok(0) => return Some(assigned.clone()),

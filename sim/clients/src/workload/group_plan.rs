@@ -1,0 +1,75 @@
+//! The topics and clients of groups with the consumer protocol (KIP-848), as data.
+
+use norn_env::seeded::Stream;
+use serde::{Deserialize, Serialize};
+
+use super::plan::{Plan, Role, TopicPlan, TrimPlan};
+
+/// The names of these topics begin with this. They have no records.
+pub const PREFIX: &str = "sub-";
+/// The topics that grow, and are never deleted.
+pub const LASTING: [&str; 2] = ["sub-a", "sub-b"];
+/// The topic that is created, grown and deleted again and again.
+pub const SHORT_LIVED: &str = "sub-x";
+
+/// What all members of these groups share.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct GroupPlan {
+    /// The partitions with which each lasting topic begins. Members commit offsets only for these.
+    pub partitions: [i32; 2],
+    /// `group.consumer.session.timeout.ms` of the brokers.
+    pub session_ms: i32,
+    /// Whether the cluster may be below the feature level of the protocol.
+    pub may_lack_level: bool,
+    /// Whether the copiers of transactions use the protocol too.
+    pub has_copiers: bool,
+}
+
+/// What a client does.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "does", rename_all = "kebab-case")]
+pub enum GroupRole {
+    /// Joins and leaves the group again and again, in `classic_percent` of the times with the classic protocol.
+    Subscribe { group: String, is_static: bool, classic_percent: u64 },
+    /// Changes the topics, and the settings of the group.
+    Administer { group: String },
+}
+
+impl Plan {
+    /// Adds a group or two with their administrator, and returns what they share.
+    pub fn add_groups(&mut self, rng: &Stream, session_ms: i32) -> &mut GroupPlan {
+        let group = |number: u64| format!("subscribers-{number}");
+        let sizes = *rng.pick::<&[u64]>(&[&[2], &[3], &[3], &[4], &[5], &[2, 2]]);
+        for (number, size) in (0..).zip(sizes) {
+            // A group returns to the classic protocol only when all its members use that.
+            let classic_percent = *rng.pick(&[0, 0, 20, 60]);
+            for _ in 0..*size {
+                let (group, is_static) = (group(number), rng.chance(0.25));
+                self.add_client(
+                    rng,
+                    Role::Grouped(GroupRole::Subscribe { group, is_static, classic_percent }),
+                );
+            }
+        }
+        if rng.chance(0.7) {
+            self.add_client(rng, Role::Grouped(GroupRole::Administer { group: group(0) }));
+        }
+        let partitions = [rng.range(2..6) as i32, rng.range(1..3) as i32];
+        self.groups.insert(GroupPlan { partitions, session_ms, ..GroupPlan::default() })
+    }
+
+    /// The lasting topics, if a client uses them.
+    pub fn group_topics(&self) -> Vec<TopicPlan> {
+        let is_used = self.clients.iter().any(|client| matches!(client.role, Role::Grouped(_)));
+        let Some(groups) = self.groups.as_ref().filter(|_| is_used) else { return vec![] };
+        let topic = |(name, partitions): (&str, i32)| TopicPlan {
+            name: name.to_owned(),
+            partitions,
+            auto: false,
+            sync: self.default_sync,
+            trim: TrimPlan::Never,
+            configs: Default::default(),
+        };
+        LASTING.into_iter().zip(groups.partitions).map(topic).collect()
+    }
+}

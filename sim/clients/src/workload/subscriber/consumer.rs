@@ -1,0 +1,134 @@
+//! One membership with the consumer protocol. The member changes its subscription, and takes its time to revoke partitions.
+
+use kafka_protocol::ResponseError::{self, *};
+use norn_env::clock::{self, Duration, Instant};
+
+use super::seat::{End, Seat};
+use crate::check::{MemberStep, TopicPartition};
+use crate::client::{CallError, Connection};
+use crate::workload::actor::Actor;
+use crate::workload::commits::Committer;
+use crate::workload::errors::UNSUPPORTED_VERSION;
+use crate::workload::heartbeats::ConsumerMember;
+use crate::workload::membership::REBALANCE_MS;
+use crate::workload::subscription::{Subscription, TopicIds};
+
+/// The first version of OffsetCommit that members of consumer groups may use.
+const WITH_MEMBER_EPOCH: i16 = 9;
+/// The probability that a member changes its subscription before a heartbeat. During a revocation that may bring a partition back.
+const RESUBSCRIBES: f64 = 0.04;
+const RESUBSCRIBES_WHILE_REVOKING: f64 = 0.15;
+/// The probability that it ends without a word.
+const VANISHES: f64 = 0.15;
+
+struct Consumer {
+    member: ConsumerMember,
+    /// When the member releases its revoked partitions.
+    releases_at: Option<Instant>,
+}
+
+pub async fn run(actor: &mut Actor, seat: &mut Seat, topics: TopicIds) -> End {
+    let mut member = ConsumerMember::new(actor, seat.group.clone(), seat.instance.clone(), topics);
+    member.subscribe(Subscription::draw(actor.cluster.rng()));
+    let mut consumer = Consumer { member, releases_at: None };
+    loop {
+        let connection = seat.connect(actor).await;
+        match consumer.step(actor, seat, &connection).await {
+            Ok(None) => {}
+            Ok(Some(End::Left)) if actor.cluster.rng().chance(VANISHES) => return End::Left,
+            Ok(Some(end)) => {
+                consumer.member.leave(actor, &connection, end == End::Left).await;
+                return end;
+            }
+            Err(CallError::Unsupported) if seat.plan.may_lack_level => return End::Unsupported,
+            Err(_) => seat.back_off(actor).await,
+        }
+    }
+}
+
+impl Consumer {
+    /// Sends a heartbeat, and works until the next one is due.
+    async fn step(
+        &mut self,
+        actor: &mut Actor,
+        seat: &mut Seat,
+        connection: &Connection,
+    ) -> Result<Option<End>, CallError> {
+        let resubscribes =
+            if self.releases_at.is_some() { RESUBSCRIBES_WHILE_REVOKING } else { RESUBSCRIBES };
+        if actor.works() && actor.cluster.rng().chance(resubscribes) {
+            self.member.subscribe(Subscription::draw(actor.cluster.rng()));
+        }
+        match self.member.heartbeat(actor, connection).await? {
+            0 => {}
+            UNSUPPORTED_VERSION => return Err(CallError::Unsupported),
+            _ => return Err(CallError::Lost),
+        }
+        let next_heartbeat = clock::now() + self.member.interval;
+        if seat.wants_commit(actor).await {
+            self.commit(actor, seat, connection).await?;
+        }
+        if seat.is_at_goal(actor, connection, self.member.subscription()).await? {
+            return Ok(Some(End::AtGoal));
+        }
+        if seat.is_over(actor) {
+            return Ok(Some(End::Left));
+        }
+        let revoked = self.member.revoked();
+        self.releases_at = (!revoked.is_empty())
+            .then(|| self.releases_at.unwrap_or_else(|| clock::now() + revocation_time(actor)));
+        match self.releases_at.filter(|at| *at <= next_heartbeat) {
+            Some(at) => {
+                clock::sleep_until(at).await;
+                let committed =
+                    self.commit_for(actor, seat, connection, self.member.committer(), &revoked).await;
+                self.member.release(actor);
+                self.releases_at = None;
+                committed?;
+            }
+            None => clock::sleep_until(next_heartbeat).await,
+        }
+        Ok(None)
+    }
+
+    /// Commits all owned partitions. Or one of them, with the epoch in which the member got it, as a request that a rebalance has
+    /// overtaken (KIP-1251).
+    async fn commit(&self, actor: &Actor, seat: &Seat, connection: &Connection) -> Result<(), CallError> {
+        let (mut by, mut owned) =
+            (self.member.committer(), Vec::from_iter(self.member.owned().keys().cloned()));
+        if !owned.is_empty() && actor.works() && actor.cluster.rng().chance(0.3) {
+            owned = vec![actor.cluster.rng().pick(&owned).clone()];
+            by.generation = self.member.owned()[&owned[0]];
+        }
+        self.commit_for(actor, seat, connection, by, &owned).await
+    }
+
+    /// The next heartbeat finds out what an error means for the member.
+    async fn commit_for(
+        &self,
+        actor: &Actor,
+        seat: &Seat,
+        connection: &Connection,
+        by: Committer,
+        partitions: &[TopicPartition],
+    ) -> Result<(), CallError> {
+        let (of, sent) = ((self.member.number(), &by, WITH_MEMBER_EPOCH), actor.history().now());
+        let Some(error) = seat.commit(actor, connection, of, partitions).await? else { return Ok(()) };
+        let refusal = ResponseError::try_from_code(error);
+        if let Some(StaleMemberEpoch | UnknownMemberId | IllegalGeneration | GroupIdNotFound) = refusal {
+            self.member.note(actor, MemberStep::Evicted { error }, actor.history().since(sent));
+        }
+        Ok(())
+    }
+}
+
+/// Mostly none, sometimes a good part of the rebalance timeout, and rarely more than that.
+fn revocation_time(actor: &Actor) -> Duration {
+    let (rng, timeout_ms) = (actor.cluster.rng(), REBALANCE_MS as u64);
+    Duration::from_millis(match rng.below(20) {
+        _ if !actor.works() => 0,
+        0 => rng.range(timeout_ms..2 * timeout_ms),
+        1..9 => rng.below(timeout_ms * 3 / 4),
+        _ => 0,
+    })
+}

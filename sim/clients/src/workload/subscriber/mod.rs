@@ -1,0 +1,40 @@
+//! The clients of groups with the consumer protocol (KIP-848). Members join and leave all the time, with either protocol, so that their
+//! groups migrate. They read no records, and commit rising numbers for the partitions that they own.
+
+mod admin;
+mod classic;
+mod consumer;
+mod goal;
+mod seat;
+
+use norn_env::clock::Duration;
+
+use self::seat::{End, Seat};
+use super::actor::Actor;
+use super::group_plan::{GroupRole, LASTING};
+use super::subscription::TopicIds;
+
+/// The longest pause between two memberships.
+const AWAY_MS_MAX: u64 = 3_000;
+
+/// Runs one process of a client.
+pub async fn run(actor: &mut Actor, role: GroupRole) {
+    let Some(plan) = actor.plan.groups.clone() else { return };
+    let (group, is_static, classic_percent) = match role {
+        GroupRole::Subscribe { group, is_static, classic_percent } => (group, is_static, classic_percent),
+        GroupRole::Administer { group } => return admin::run(actor, &plan, &group).await,
+    };
+    actor.cluster.expect_success();
+    let topics = TopicIds::of(actor, &LASTING).await;
+    let instance = is_static.then(|| format!("instance-{}", actor.cluster.client()));
+    let (mut seat, mut end) = (Seat::new(group.into(), instance, plan), End::Left);
+    while end != End::AtGoal {
+        seat.draw_stay(actor);
+        end = match end == End::Unsupported || actor.cluster.rng().below(100) < classic_percent {
+            true => classic::run(actor, &mut seat).await,
+            false => consumer::run(actor, &mut seat, topics.clone()).await,
+        };
+        let away = Duration::from_millis(actor.cluster.rng().below(AWAY_MS_MAX));
+        actor.rest(away).await;
+    }
+}

@@ -1,0 +1,132 @@
+//! What a member does in the same way with either protocol: it finds the coordinator, commits, and decides when to go.
+
+use std::sync::Arc;
+
+use norn_env::clock::{self, Duration, Instant};
+
+use super::goal::Goal;
+use crate::check::{Event, GroupEvent, TopicPartition};
+use crate::client::{CallError, Connection};
+use crate::workload::actor::Actor;
+use crate::workload::commits::{send_commit_from, Committer};
+use crate::workload::group_plan::{GroupPlan, LASTING};
+use crate::workload::subscription::Subscription;
+
+/// The probability that a member commits after a heartbeat.
+const COMMITS: f64 = 0.25;
+/// The probability that it then stalls for longer than its session, and commits as a zombie.
+const STALLS: f64 = 0.03;
+
+/// How a membership has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum End {
+    /// The member has left or vanished, and will join again.
+    Left,
+    /// The cluster is below the feature level of the consumer protocol.
+    Unsupported,
+    /// The group has reached its goal after the faults.
+    AtGoal,
+}
+
+/// The place of one client in its group.
+pub struct Seat {
+    pub group: Arc<str>,
+    pub instance: Option<String>,
+    pub plan: GroupPlan,
+    coordinator: Option<Arc<Connection>>,
+    stays_until: Instant,
+    goal: Option<Goal>,
+}
+
+impl Seat {
+    pub fn new(group: Arc<str>, instance: Option<String>, plan: GroupPlan) -> Self {
+        Self { group, instance, plan, coordinator: None, stays_until: clock::now(), goal: None }
+    }
+
+    /// Decides how long the next membership lasts.
+    pub fn draw_stay(&mut self, actor: &Actor) {
+        let rng = actor.cluster.rng();
+        let ms_max = *rng.pick(&[4_000, 15_000, 40_000]);
+        self.stays_until = clock::now() + Duration::from_millis(rng.below(ms_max));
+    }
+
+    /// Whether the membership is to end. After the faults only the goal ends it.
+    pub fn is_over(&self, actor: &Actor) -> bool {
+        actor.works() && clock::now() >= self.stays_until
+    }
+
+    pub async fn connect(&mut self, actor: &mut Actor) -> Arc<Connection> {
+        let connection = match self.coordinator.take().filter(|known| known.is_open()) {
+            Some(known) => known,
+            None => actor.cluster.coordinator(&self.group).await,
+        };
+        self.coordinator.insert(connection).clone()
+    }
+
+    /// Pauses after a failure. The next request looks for the coordinator again.
+    pub async fn back_off(&mut self, actor: &Actor) {
+        self.coordinator = None;
+        clock::sleep(Duration::from_millis(actor.cluster.rng().range(20..400))).await;
+    }
+
+    /// The partitions for which members commit.
+    pub fn committed_partitions(&self) -> Vec<TopicPartition> {
+        let mut partitions = vec![];
+        for (topic, count) in LASTING.into_iter().zip(self.plan.partitions) {
+            partitions.extend((0..count).map(|partition| TopicPartition::new(&topic.into(), partition)));
+        }
+        partitions
+    }
+
+    /// Whether the member commits now. Rarely that is after its session.
+    pub async fn wants_commit(&self, actor: &mut Actor) -> bool {
+        if actor.works() && !actor.cluster.rng().chance(COMMITS) {
+            return false;
+        }
+        if actor.cluster.rng().chance(STALLS) {
+            actor.rest(Duration::from_millis(self.plan.session_ms as u64).mul_f64(1.5)).await;
+        }
+        true
+    }
+
+    /// Commits the next number for those of the partitions that have offsets, with at least version `floor`. Returns the error code or 0,
+    /// and `None` if there is no such partition.
+    pub async fn commit(
+        &self,
+        actor: &Actor,
+        connection: &Connection,
+        (membership, by, floor): (u64, &Committer, i16),
+        partitions: &[TopicPartition],
+    ) -> Result<Option<i16>, CallError> {
+        let (offset, sent) = (actor.history().next_id() as i64, actor.history().now());
+        let committed = self.committed_partitions().into_iter().filter(|tp| partitions.contains(tp));
+        let offsets = Vec::from_iter(committed.map(|tp| (tp, offset)));
+        if offsets.is_empty() {
+            return Ok(None);
+        }
+        let error =
+            send_commit_from(floor, actor, connection, by, &offsets).await?.record_response(actor).await?;
+        if error == 0 {
+            let (broker, span) = (connection.broker(), actor.history().since(sent));
+            actor.record(Event::Group(GroupEvent::Accepted { membership, assigned: None, broker, span }));
+        }
+        Ok(Some(error))
+    }
+
+    /// Whether the faults have ended, and the group has reached the goal of a member with this subscription.
+    pub async fn is_at_goal(
+        &mut self,
+        actor: &mut Actor,
+        connection: &Connection,
+        subscription: &Subscription,
+    ) -> Result<bool, CallError> {
+        if actor.works() {
+            return Ok(false);
+        }
+        let mut partitions = self.committed_partitions();
+        partitions.retain(|tp| subscription.has(&tp.topic));
+        let session = Duration::from_millis(self.plan.session_ms as u64);
+        let goal = self.goal.get_or_insert_with(|| Goal::set(actor, self.group.clone(), partitions, session));
+        goal.is_reached(actor, connection).await
+    }
+}
