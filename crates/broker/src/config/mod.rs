@@ -44,6 +44,7 @@ pub use secret::{is_secret, Secret};
 pub use source::{env_of_property, property_of_env, Layer, Source};
 pub use table::{setting, settings, BROKER_CONFIGS};
 pub use threads::Threads;
+pub(crate) use threads::LANES_MAX;
 pub use tls::TlsSettings;
 pub use typed::{Config, Groups, Network, Offsets, Producers, QuorumTimeouts, Storage, Topics, Transactions};
 pub use values::{Stated, Values};

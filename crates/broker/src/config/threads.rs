@@ -3,7 +3,9 @@
 use norn_env::{disk::DiskThreads, task};
 
 use super::{typed::Config, values::Values};
-use crate::replication::LANES_MAX;
+
+/// The most connections for records from one broker to another. A broker accepts no more.
+pub(crate) const LANES_MAX: usize = 16;
 
 const NETWORK: &str = "num.network.threads";
 const IO: &str = "num.io.threads";

@@ -69,6 +69,7 @@ fn show_pending(state: &PartitionState) {
             ("unverified batches", state.verifications.count()),
             ("pending acks", state.replica.waiting()),
             ("operations on the log", usize::from(state.availability.is_busy()) + state.log.order_count()),
+            ("records kept for followers", usize::from(state.replication.has_tail())),
             ("syncs", state.log.sync_count()),
             ("deferred assignments", usize::from(state.leadership.has_deferred())),
             ("requests to the controller", state.replication.request_count() + resignations),

@@ -64,9 +64,13 @@ impl Replication {
         self.tail.add(context.links.tails(), written);
     }
 
+    pub fn has_tail(&self) -> bool {
+        !self.tail.is_empty()
+    }
+
     /// Must be called after each event.
     pub fn trim_tail(&mut self, replica: &Replica) {
-        if !self.tail.is_empty() {
+        if self.has_tail() {
             self.tail.trim(replica.unsent());
         }
     }

@@ -4,9 +4,6 @@
 
 use norn_protocol::types::TopicId;
 
-/// The most lanes between two brokers.
-pub(crate) const LANES_MAX: usize = 16;
-
 /// One of `count` connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Lane {
@@ -48,7 +45,7 @@ mod tests {
 
     #[test]
     fn the_partitions_of_one_leader_use_all_lanes() {
-        for (brokers, count) in [(2, 2), (3, 3), (4, 2), (4, 8), (16, LANES_MAX)] {
+        for (brokers, count) in [(2, 2), (3, 3), (4, 2), (4, 8), (16, 16)] {
             let mut loads = vec![0; count];
             (0..100 * count as i32).for_each(|led| loads[lane_of((TOPIC, led * brokers), count)] += 1);
             assert!(loads.iter().all(|load| (80..120).contains(load)), "{loads:?}");

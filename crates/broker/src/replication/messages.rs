@@ -14,11 +14,8 @@ use norn_protocol::{
 use prost::Message as _;
 use uuid::Uuid;
 
-use super::{
-    continues,
-    lane::{Lane, LANES_MAX},
-    Identity,
-};
+use super::{continues, lane::Lane, Identity};
+use crate::config::LANES_MAX;
 
 /// The version of these frames.
 const VERSION: u32 = 1;

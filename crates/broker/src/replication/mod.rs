@@ -27,7 +27,6 @@ mod throttle;
 mod transit;
 
 pub(crate) use dialer::run_senders;
-pub(crate) use lane::LANES_MAX;
 pub(crate) use links::{Links, Records, Routes, ToReplica};
 pub(crate) use pace::Pace;
 pub(crate) use receiver::Receiver;

@@ -17,7 +17,7 @@ const RECORDS_MAX: u64 = 1 << 20;
 
 /// As [`read_up_to`], if the leader has kept the next records since it wrote them.
 pub(super) fn from_tail(records: &Records, prev: EpochEnd, bytes_max: u64) -> Option<(Vec<Piece>, EpochEnd)> {
-    let is_small = norn_env::buggify!("records are replicated in small parts");
+    let is_small = norn_env::buggify!("kept records are replicated in small parts");
     let bytes_max = if is_small { 1 } else { bytes_max.min(RECORDS_MAX) };
     next_pieces(&records.chunks, prev, bytes_max).filter(|_| !records.log.is_truncated())
 }

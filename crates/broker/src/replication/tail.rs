@@ -36,7 +36,7 @@ impl TailMemory {
         let bytes = norn_env::limit!("memory for the tails of leaders", BYTES_MAX * scale, 1..20_000);
         let large = norn_env::limit!("batches that are copied for followers", SEND_FILE_BYTES_MIN, 70..500);
         TailMemory {
-            budget: Budget::of_pending_work("records that are kept for followers", bytes as u64),
+            budget: Budget::new("the memory for the tails of leaders", bytes as u64),
             send_file_min: if has_tls { usize::MAX } else { large },
         }
     }
