@@ -1,0 +1,119 @@
+"""How records reach followers: without a read of the log, in several lanes, and never corrupt. The settings of threads."""
+
+import os
+import pathlib
+
+import pytest
+from broker import Broker, admin_of, get, norn, wait_until_healthy
+from confluent_kafka import Producer
+from confluent_kafka.admin import ConfigResource
+from peer_links import create, in_sync, linked_cluster, produce, start_all, wait_until
+
+LANES = 3
+LARGE, SMALL = 300_000, 1_000
+
+
+@pytest.fixture(scope="module")
+def brokers(tmp_path_factory):
+    """A cluster at feature level 4, whose nodes allow level 5."""
+    settings = {"num.replica.fetchers": LANES, "internal.feature.level.max": 4, "broker.silence.timeout.ms": 30_000}
+    with linked_cluster(tmp_path_factory.mktemp("path"), **settings) as brokers:
+        start_all(brokers)
+        for broker in brokers:
+            broker.stop()
+            del broker.settings["internal.feature.level.max"]
+            broker.start(60)
+            wait_until_healthy(broker.bootstrap)
+        yield brokers
+
+
+def segment(broker, topic, partition=0):
+    return pathlib.Path(broker.settings["log.dirs"], f"{topic}-{partition}", f"{0:020}.log")
+
+
+def sent(broker, source):
+    lines = get(f"127.0.0.1:{broker.http}", "/metrics")[1].splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith(f"norn_replication_{source}_bytes_total "))
+
+
+def lanes(broker):
+    """The connections on which the broker sends records."""
+    return get(f"127.0.0.1:{broker.http}", "/debug/waits")[1].count(", lane ")
+
+
+def can_ask_page_cache(path):
+    with open(path, "rb") as file:
+        try:
+            return os.preadv(file.fileno(), [bytearray(1)], 0, os.RWF_NOWAIT) == 1
+        except OSError:
+            return False
+
+
+def assert_equal_logs(brokers, topic, partitions):
+    for partition in range(partitions):
+        logs = [segment(broker, topic, partition) for broker in brokers]
+        wait_until(lambda logs=logs: len({log.read_bytes() for log in logs}) == 1, brokers[0])
+
+
+def test_lanes_open_when_the_feature_level_allows_them(brokers):
+    leader = brokers[0]
+    create(leader, "lanes", [1, 2, 3], 12)
+    produce(leader, "lanes", [SMALL, LARGE], 12)
+    wait_until(lambda: lanes(leader) == 2, leader)
+    wait_until(lambda: norn("cluster", "upgrade", "-b", leader.bootstrap).returncode == 0, leader)
+    produce(leader, "lanes", [SMALL, LARGE] * 3, 12)
+    wait_until(lambda: all(lanes(broker) == 2 * LANES for broker in brokers), leader)
+    produce(leader, "lanes", [SMALL, LARGE], 12)
+    assert_equal_logs(brokers, "lanes", 12)
+
+
+@pytest.mark.parametrize("timestamps", ["CreateTime", "LogAppendTime"])
+def test_followers_in_sync_get_records_without_a_read_of_the_log(brokers, timestamps):
+    leader = brokers[0]
+    create(leader, timestamps, [1, 2, 3], **{"message.timestamp.type": timestamps})
+    produce(leader, timestamps, [SMALL])
+    large = "sendfile" if can_ask_page_cache(segment(leader, timestamps)) else "read"
+
+    def goes_by(source, size):
+        """An exchange that begins anew, as on a busy machine, does read."""
+        before = {name: sent(leader, name) for name in ("memory", "sendfile", "read")}
+        produce(leader, timestamps, [size] * 3)
+        grown = {name: sent(leader, name) - count for name, count in before.items()}
+        return grown[source] >= 6 * size and sum(grown.values()) < 6 * (size + 200)
+
+    wait_until(lambda: goes_by("memory", SMALL), leader)
+    wait_until(lambda: goes_by(large, LARGE), leader)
+    assert_equal_logs(brokers, timestamps, 1)
+
+
+def test_a_batch_that_becomes_corrupt_on_its_way_does_not_spread(brokers):
+    leader, fast, slow = brokers
+    create(leader, "corrupt", [1, 2, 3], **{"max.message.bytes": str(100 << 20)})
+    produce(leader, "corrupt", [SMALL])
+    # More than the sockets hold, so its end is still in the leader's file when that changes.
+    size = 60 << 20
+    slow.relay.rate = 1_000_000
+    producer = Producer({"bootstrap.servers": leader.bootstrap, "acks": 1, "message.max.bytes": 100 << 20, "log_level": 0})
+    producer.produce("corrupt", b"x" * size, partition=0)
+    assert producer.flush(100) == 0
+    wait_until(lambda: segment(fast, "corrupt").stat().st_size > size, fast)
+    with open(segment(leader, "corrupt"), "r+b") as file:
+        file.seek(size)
+        file.write(b"y")
+    slow.relay.rate = None
+    wait_until(lambda: segment(slow, "corrupt").stat().st_size == segment(fast, "corrupt").stat().st_size, leader)
+    assert segment(slow, "corrupt").read_bytes() == segment(fast, "corrupt").read_bytes()
+    if can_ask_page_cache(segment(leader, "corrupt")):
+        wait_until(lambda: "replaced corrupt records" in leader.log(), leader)
+        assert_equal_logs(brokers, "corrupt", 1)
+    wait_until(lambda: in_sync(leader, "corrupt") == {1, 2, 3}, leader)
+
+
+def test_kafkas_settings_size_the_threads_and_an_invalid_one_is_ignored(tmp_path):
+    with Broker(tmp_path, num__network__threads=5, num__io__threads="many") as broker:
+        names = [(task / "comm").read_text() for task in pathlib.Path(f"/proc/{broker.process.pid}/task").iterdir()]
+        assert sum(name.startswith("tokio-") for name in names) >= 5
+        assert 'num.io.threads = "many" has no effect' in broker.log()
+        admin = admin_of(broker.bootstrap)
+        [described] = [found.result(30) for found in admin.describe_configs([ConfigResource("broker", "1")]).values()]
+        assert (described["num.network.threads"].value, int(described["num.io.threads"].value) >= 8) == ("5", True)
