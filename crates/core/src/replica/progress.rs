@@ -14,6 +14,9 @@ use crate::metadata::PartitionEpoch;
 
 /// After this time without progress the leader opens the exchange again, since a message may be lost.
 pub(super) const RETRY: Duration = Duration::from_secs(1);
+/// Each unanswered Open doubles that time, up to this. A follower with very many partitions may need seconds to answer all, and
+/// another Open voids the answer that is on its way.
+const RETRY_MAX: Duration = Duration::from_secs(4);
 /// After this time the leader asks again whether an offline replica has its log open.
 const OFFLINE_RETRY: Duration = Duration::from_secs(5);
 /// How long after it was last caught up a replica holds up the high watermark to join the ISR.
@@ -53,6 +56,8 @@ pub(super) struct Progress {
     attempt: u32,
     state: State,
     retry_at: Option<Instant>,
+    /// How long the next Open waits for its answer.
+    open_timeout: Duration,
     /// No retry happens before this, since the link was still carrying earlier messages.
     retry_held_until: Instant,
     /// The last instant at which the follower had everything that the leader had at that instant. `None` since it reported that
@@ -98,6 +103,7 @@ impl Progress {
             attempt: 0,
             state: State::Idle,
             retry_at: None,
+            open_timeout: RETRY,
             retry_held_until: now,
             caught_up_at: Some(now),
             has_caught_up: false,
@@ -140,6 +146,7 @@ impl Progress {
         actions: &mut Vec<Action>,
     ) {
         self.broker_epoch = Some(broker_epoch);
+        self.open_timeout = RETRY;
         if self.acked_by != Some(broker_epoch) {
             // A new incarnation may have another disk.
             (self.flushed, self.log_start, self.is_offline) = (None, Offset::NONE, false);
@@ -167,7 +174,8 @@ impl Progress {
         }
         self.attempt += 1;
         (self.state, self.cleaned) = (State::Opening, None);
-        self.retry_at = Some(now + RETRY);
+        self.retry_at = Some(now + self.open_timeout);
+        self.open_timeout = RETRY_MAX.min(2 * self.open_timeout);
         self.send(lead, Body::Open { partition_epoch: lead.partition_epoch }, actions);
     }
 
@@ -189,6 +197,7 @@ impl Progress {
         if message.id != (OpenId { leader_epoch: lead.epoch, attempt: self.attempt }) {
             return;
         }
+        self.open_timeout = RETRY;
         match message.body {
             Body::Ready { last } => {
                 let common = if begins_anew { Some(nothing_in_common(log)) } else { divergence(log, last) };

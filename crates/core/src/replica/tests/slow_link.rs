@@ -29,6 +29,24 @@ fn records_are_not_sent_again_while_the_link_carries_them() {
 }
 
 #[test]
+fn unanswered_opens_are_repeated_less_and_less_often() {
+    let mut node = Node::leading(sync(), &[1], &[1, 2]);
+    node.acked(2, 5, 0);
+    node.append(10);
+    node.flush(10);
+    let mut opened_at_s = vec![];
+    while opened_at_s.len() < 5 {
+        let exchange = node.opened[&FOLLOWER];
+        node.now = node.replica.next_deadline().unwrap();
+        node.step(Event::Tick);
+        if node.opened[&FOLLOWER] != exchange {
+            opened_at_s.push((node.now - node.start).as_secs());
+        }
+    }
+    assert_eq!(opened_at_s, [1, 2, 4, 8, 12]);
+}
+
+#[test]
 fn a_link_that_stays_delayed_only_postpones_the_repetition() {
     assert_eq!(reopens_at(|_| 5_000), 6_000);
 }
