@@ -27,12 +27,12 @@ pub(super) struct CleanShutdown {
 }
 
 pub(super) fn encode(marker: &CleanShutdown) -> Vec<Bytes> {
-    let closed = log_state::encode(&marker.closed, frames::PAYLOAD_MAX / 2 - 16);
+    let closed = log_state::encode(&marker.closed, frames::PAYLOAD_MAX / 16 * 15);
     let mut out = BytesMut::new();
     out.put_u64_le(marker.next_sequence);
     out.put_u32_le(closed.len() as u32);
     out.put_slice(&closed);
-    out.put_slice(&log_state::encode(&marker.unopened, frames::PAYLOAD_MAX / 2));
+    out.put_slice(&log_state::encode(&marker.unopened, frames::PAYLOAD_MAX / 32 * 31 - closed.len()));
     let payload = out.freeze();
     vec![frames::header(SEQUENCE, std::slice::from_ref(&payload)), payload]
 }

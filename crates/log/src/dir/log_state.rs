@@ -133,8 +133,8 @@ pub(super) fn changed_epochs_bytes(name: &str, started: usize) -> usize {
     STATE_BYTES + name.len() + 8 + EPOCH_BYTES * started
 }
 
-/// Encodes all states with epochs, which only the journal has, and as many of the others as fit in `bytes_max`. For a
-/// log that is left out, recovery scans more, and truncates what it cannot read instead of reporting corruption.
+/// Encodes the states. `bytes_max` is the bound of a frame, which about a million logs with the longest names reach. Beyond it, logs
+/// without epochs are left out: recovery scans more of them, and truncates what it cannot read instead of reporting corruption.
 pub(super) fn encode(states: &LogStates, bytes_max: usize) -> Bytes {
     let (mut out, mut left_out) = (BytesMut::new(), 0);
     let (with_epochs, others): (Vec<_>, Vec<_>) =
@@ -151,8 +151,8 @@ pub(super) fn encode(states: &LogStates, bytes_max: usize) -> Bytes {
     if left_out > 0 {
         tracing::warn!(
             left_out,
-            "the journal's files are too small to record the flushed offsets of all logs: after a crash, the logs left out \
-             are scanned from their start; raise internal.journal.file.bytes"
+            "a data directory has too many logs to record the flushed offsets of all: after a crash, the logs left out are \
+             scanned from their start; add directories to log.dirs"
         );
     }
     out.freeze()

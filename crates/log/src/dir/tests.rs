@@ -2,6 +2,7 @@
 
 mod corrupt_journal;
 mod identity;
+mod many_logs;
 mod power_loss;
 
 use super::*;

@@ -17,8 +17,6 @@ use crate::durability::{LogKey, SyncError};
 /// The I/O in flight on one disk. The planner bounds it.
 pub(super) struct InFlight {
     disk: Disk,
-    /// The length of each file of the journal.
-    file_bytes: u64,
     times: SyncTimes,
     syncs: FuturesUnordered<BoxFuture<'static, Synced>>,
     journal: Option<BoxFuture<'static, io::Result<()>>>,
@@ -26,8 +24,8 @@ pub(super) struct InFlight {
 }
 
 impl InFlight {
-    pub fn new(disk: Disk, file_bytes: u64, times: SyncTimes) -> Self {
-        InFlight { disk, file_bytes, times, syncs: FuturesUnordered::new(), journal: None, background: None }
+    pub fn new(disk: Disk, times: SyncTimes) -> Self {
+        InFlight { disk, times, syncs: FuturesUnordered::new(), journal: None, background: None }
     }
 
     /// Adds an operation, which [`Self::next`] drives.
@@ -42,7 +40,7 @@ impl InFlight {
                     Some(if synced { self.times.clone().measure(write).boxed() } else { write.boxed() });
             }
             Action::Background(work) => {
-                self.background = Some(ready_next_file(work, self.disk.clone(), self.file_bytes).boxed());
+                self.background = Some(ready_next_file(work, self.disk.clone()).boxed());
             }
         }
     }
@@ -90,10 +88,10 @@ async fn write_journal(file: File, position: u64, buffers: Vec<Bytes>, synced: b
 }
 
 /// Frees or prepares the next file of the journal's ring.
-async fn ready_next_file(work: BackgroundTask, disk: Disk, file_bytes: u64) -> BackgroundDone {
+async fn ready_next_file(work: BackgroundTask, disk: Disk) -> BackgroundDone {
     match work {
-        BackgroundTask::Prepare(index) => {
-            BackgroundDone::Prepared(index, ring_files::prepare(&disk, index, file_bytes).await)
+        BackgroundTask::Prepare(index, bytes) => {
+            BackgroundDone::Prepared(index, bytes.end, ring_files::prepare(&disk, index, bytes).await)
         }
         BackgroundTask::Sync { first_sequence, key, file } => {
             BackgroundDone::Synced { first_sequence, key, result: file.sync_data().await }

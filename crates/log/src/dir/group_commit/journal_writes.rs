@@ -169,7 +169,7 @@ impl Planner {
 
     /// Whether epochs use much of a checkpoint, so that logs should save them to their files.
     pub fn has_many_epochs(&self) -> bool {
-        self.epochs_bytes > self.config.file_bytes as usize / 8
+        self.epochs_bytes > self.config.file_bytes as usize / 3
     }
 
     /// Whether pending high watermarks are to be recorded now. If not, this schedules them.

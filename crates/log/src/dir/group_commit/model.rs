@@ -294,7 +294,7 @@ impl World {
                     let of = self.log(&key.0);
                     Io::Background { first_sequence, key, covers: of.cached.clone(), version: of.version }
                 }
-                Action::Background(BackgroundTask::Prepare(_)) => panic!("both files are there"),
+                Action::Background(BackgroundTask::Prepare(..)) => panic!("both files are there"),
                 Action::WriteJournal { file, position, buffers, synced } => {
                     let (path, bytes) = (file.path().to_owned(), buffers.concat());
                     Io::Journal { path, position: position as usize, bytes, synced }

@@ -27,7 +27,7 @@ pub(super) const SYNCS_MAX: usize = 16;
 /// healthy disk.
 pub(super) const TIMEOUT: Duration = Duration::from_millis(5);
 /// The part of a journal file, as a divisor, that epochs may use of the checkpoint at its beginning.
-const EPOCHS_SHARE: usize = 4;
+const EPOCHS_SHARE: usize = 2;
 /// How long a group commit that wants to copy waits for the journal's write in flight. A disk that needs longer hangs,
 /// and syncs many files no faster.
 pub(super) const COPY_TIMEOUT: Duration = Duration::from_millis(50);
@@ -43,8 +43,13 @@ pub(super) struct Synced {
 
 /// A completed background task of the ring.
 pub(super) enum BackgroundDone {
-    Prepared(usize, io::Result<File>),
-    Synced { first_sequence: u64, key: SegmentKey, result: io::Result<()> },
+    /// The index of a file, and its new length.
+    Prepared(usize, u64, io::Result<File>),
+    Synced {
+        first_sequence: u64,
+        key: SegmentKey,
+        result: io::Result<()>,
+    },
 }
 
 /// An event for the planner.
@@ -381,7 +386,7 @@ impl Planner {
     fn next_background_task(&self) -> Option<BackgroundTask> {
         self.ring
             .background_task(self.needs_next_file)
-            .filter(|task| !(self.cannot_prepare && matches!(task, BackgroundTask::Prepare(_))))
+            .filter(|task| !(self.cannot_prepare && matches!(task, BackgroundTask::Prepare(..))))
     }
 
     fn begin_background(&mut self, actions: &mut Vec<Action>) {
@@ -390,8 +395,9 @@ impl Planner {
         }
         let Some(task) = self.next_background_task() else { return };
         self.is_background_busy = true;
+        self.ring.is_preparing = matches!(task, BackgroundTask::Prepare(..));
         self.background_log = match &task {
-            BackgroundTask::Prepare(_) => None,
+            BackgroundTask::Prepare(..) => None,
             BackgroundTask::Sync { key: (log, _), .. } => Some(log.clone()),
         };
         actions.push(Action::Background(task));
@@ -407,14 +413,14 @@ impl Planner {
     }
 
     fn background_done(&mut self, done: BackgroundDone) {
-        self.is_background_busy = false;
+        (self.is_background_busy, self.ring.is_preparing) = (false, false);
         self.is_full = false;
         match done {
-            BackgroundDone::Prepared(index, Ok(file)) => {
+            BackgroundDone::Prepared(index, len, Ok(file)) => {
                 (self.needs_next_file, self.must_prepare) = (false, false);
-                self.ring.prepared(index, file);
+                self.ring.prepared(index, file, len);
             }
-            BackgroundDone::Prepared(_, Err(error)) => {
+            BackgroundDone::Prepared(_, _, Err(error)) => {
                 // Without more journal files, group commits sync in place, which is slower and as safe.
                 tracing::warn!(dir = self.dir, %error, "cannot prepare a journal file; small writes to many partitions get slower");
                 self.cannot_prepare = true;

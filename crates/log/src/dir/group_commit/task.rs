@@ -46,7 +46,7 @@ impl GroupCommitTask {
         recovered: BTreeSet<Arc<str>>,
     ) -> GroupCommitTask {
         let planner = Planner::new(disk.root().display().to_string(), config, ring, logs, recovered);
-        let in_flight = InFlight::new(disk, config.file_bytes, queue.sync_times.clone());
+        let in_flight = InFlight::new(disk, queue.sync_times.clone());
         GroupCommitTask { queue, planner, in_flight, timer: None, gathering: None }
     }
 

@@ -10,6 +10,7 @@ use crate::dir::log_state::{
 use crate::durability::FileChange;
 use crate::epoch_cache::EpochStart;
 use crate::epoch_changes::EpochChange;
+use crate::frames;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use norn_protocol::types::Offset;
 use std::sync::Arc;
@@ -118,13 +119,12 @@ pub(in crate::dir) fn encode_group_commit(entries: &[Entry]) -> Vec<Bytes> {
     pieces
 }
 
-/// The payload of a checkpoint. Logs are left out if it would be longer than `bytes_max`, but never the epochs of a
-/// log.
-pub(in crate::dir) fn encode_checkpoint(live_from: u64, logs: &LogStates, bytes_max: usize) -> Bytes {
+/// The payload of a checkpoint.
+pub(in crate::dir) fn encode_checkpoint(live_from: u64, logs: &LogStates) -> Bytes {
     let mut out = BytesMut::new();
     out.put_u8(CHECKPOINT);
     out.put_u64_le(live_from);
-    out.put_slice(&log_state::encode(logs, bytes_max.saturating_sub(out.len())));
+    out.put_slice(&log_state::encode(logs, frames::PAYLOAD_MAX - out.len()));
     out.freeze()
 }
 

@@ -15,8 +15,21 @@ pub struct JournalConfig {
     /// Number of files in the ring, at least 2: one is written while the segments with ranges in the others are
     /// synced.
     pub files: usize,
-    /// Length of each file. A start after a crash reads them all.
+    /// Length of each file, unless a checkpoint needs more than half of that. A start after a crash reads them all.
     pub file_bytes: u64,
+}
+
+impl JournalConfig {
+    /// The length of a file that begins with a checkpoint of this length. Half of it stays for group commits. Lengths double, so
+    /// that files seldom grow.
+    pub(super) fn file_bytes_for(&self, checkpoint_bytes: usize) -> u64 {
+        let wanted = checkpoint_bytes
+            * norn_env::limit!("bytes of a journal file for each of its checkpoint", 2, 16..32);
+        if wanted as u64 > self.file_bytes {
+            norn_env::sometimes!("journal files grow with their checkpoint");
+        }
+        self.file_bytes * (wanted as u64).div_ceil(self.file_bytes).next_power_of_two()
+    }
 }
 
 impl Default for JournalConfig {

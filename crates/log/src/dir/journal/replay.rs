@@ -15,6 +15,9 @@ use crate::segment;
 use bytes::Bytes;
 use norn_env::disk::Open;
 
+/// Segments that are written and synced at once.
+const REPLAYED_TOGETHER: usize = 16;
+
 /// What the replay did, for the start's log line.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(in crate::dir) struct ReplayReport {
@@ -33,8 +36,17 @@ pub(in crate::dir) async fn replay(
     config: JournalConfig,
 ) -> Result<(ReplayPlan, ReplayReport), DirError> {
     let (plan, mut report) = read_plan(files, config).await?;
-    for (key, operations) in &plan.segments {
-        write_segment(files, key, operations, &mut report).await?;
+    let segments = Vec::from_iter(&plan.segments);
+    for together in segments.chunks(REPLAYED_TOGETHER) {
+        let writes = Vec::from_iter(together.iter().map(|(key, operations)| async move {
+            let mut done = ReplayReport::default();
+            write_segment(files, key, operations, &mut done).await.map(|()| done)
+        }));
+        for done in futures::future::join_all(writes).await {
+            let done = done?;
+            report.bytes_written += done.bytes_written;
+            report.segments_written += done.segments_written;
+        }
     }
     if report.segments_written > 0 {
         norn_env::sometimes!("journal-played");

@@ -5,6 +5,7 @@
 //! what happens otherwise.
 
 use super::entry::{Change, Entry, JournalFrame};
+use super::ring::segments_of;
 use crate::dir::log_state::{LogStates, RecoveryPoint};
 use crate::durability::FileChange;
 use bytes::Bytes;
@@ -110,7 +111,7 @@ impl ReplayPlan {
             Change::Epochs(change) => self.logs.entry(log).or_default().epochs.add(change),
             Change::LogDeleted => {
                 self.logs.remove(&log);
-                self.segments.retain(|(name, _), _| *name != log);
+                self.segments.extract_if(segments_of(&log, Offset(i64::MIN)), |_, _| true).for_each(drop);
             }
         }
     }
@@ -118,7 +119,7 @@ impl ReplayPlan {
     /// Drops planned writes beyond a truncation, and those into later segments. If a file of such a name exists, it
     /// was created again, and its own entry may not have become durable.
     fn truncate_segment(&mut self, log: Arc<str>, segment: Offset, len: u64) -> &mut Vec<FileOperation> {
-        self.segments.retain(|(name, base), _| *name != log || *base <= segment);
+        self.segments.extract_if(segments_of(&log, segment), |(_, base), _| *base > segment).for_each(drop);
         let operations = self.segments.entry((log, segment)).or_default();
         shorten_writes(operations, len);
         operations

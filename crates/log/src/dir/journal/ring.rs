@@ -4,6 +4,8 @@
 //! A file may be used again once every segment with ranges in it has been synced. The first frame of each file is a
 //! checkpoint, which says from which frame on the journal counts. Until that checkpoint is durable, a start would
 //! still replay older frames, so that changes of their files must be recorded.
+//!
+//! A checkpoint has the states of all logs. The files grow with it.
 
 use super::entry::{self, Change, Entry};
 use super::JournalConfig;
@@ -14,10 +16,16 @@ use bytes::Bytes;
 use norn_env::disk::File;
 use norn_protocol::types::Offset;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 /// Identifies a segment's file: the log's directory name and the segment's base offset.
 pub(in crate::dir) type SegmentKey = (Arc<str>, Offset);
+
+/// The keys of a log's segments from this one on.
+pub(super) fn segments_of(log: &Arc<str>, from: Offset) -> RangeInclusive<SegmentKey> {
+    (log.clone(), from)..=(log.clone(), Offset(i64::MAX))
+}
 
 /// The most unsynced frames that may follow the latest valid frame at a start: one with flushed offsets, and the two of a write
 /// that begins a file.
@@ -28,6 +36,8 @@ pub(super) const SEQUENCES_UNSURE: u64 = 3;
 pub(in crate::dir) struct RingFile {
     /// `None` until the file is prepared.
     pub file: Option<File>,
+    /// The preallocated bytes.
+    len: u64,
     /// Position of the next frame.
     position: u64,
     /// Sequence of the file's checkpoint; 0 while no frame in it counts.
@@ -39,7 +49,13 @@ pub(in crate::dir) struct RingFile {
 /// The journal's ring; see the module.
 #[derive(Debug)]
 pub(in crate::dir) struct Ring {
-    file_bytes: u64,
+    config: JournalConfig,
+    /// The length that files need for the latest checkpoint.
+    wanted_len: u64,
+    /// The next file is being prepared. It must not become active meanwhile: a failed sync of the zeros would lose frames.
+    pub is_preparing: bool,
+    /// The write that begins the next file is in flight, so that the file must not grow.
+    is_rotating: bool,
     files: Vec<RingFile>,
     active: Option<usize>,
     /// The file that becomes active first.
@@ -77,8 +93,8 @@ impl PlannedWrite {
 /// Background work that makes the next file of the ring usable.
 #[derive(Debug)]
 pub(in crate::dir) enum BackgroundTask {
-    /// Create and preallocate the file with this index.
-    Prepare(usize),
+    /// Preallocate these bytes of the file with this index. The bytes before them stay as they are.
+    Prepare(usize, Range<u64>),
     /// Sync a segment with ranges in the ring file that begins with this sequence.
     Sync { first_sequence: u64, key: SegmentKey, file: File },
 }
@@ -87,9 +103,18 @@ impl Ring {
     /// Creates a ring of existing files, without any frame that counts. File `first` becomes active first.
     pub fn new(config: JournalConfig, found: Vec<Option<File>>, first: usize, next_sequence: u64) -> Ring {
         assert!(found.len() >= 2, "a ring of {} files", found.len());
-        let file = |file| RingFile { file, position: 0, first_sequence: 0, dirty: BTreeMap::new() };
+        let file = |file| RingFile {
+            file,
+            len: config.file_bytes,
+            position: 0,
+            first_sequence: 0,
+            dirty: BTreeMap::new(),
+        };
         Ring {
-            file_bytes: config.file_bytes,
+            config,
+            wanted_len: config.file_bytes,
+            is_preparing: false,
+            is_rotating: false,
             files: found.into_iter().map(file).collect(),
             active: None,
             first,
@@ -123,11 +148,11 @@ impl Ring {
 
     /// The most bytes of ranges to copy in one group commit: a file must have space for several.
     pub fn copied_bytes_max(&self) -> u64 {
-        self.file_bytes / 4
+        self.config.file_bytes / 4
     }
 
     /// Plans the write of a group commit with this payload; `None` if the journal has no space for it now.
-    pub fn plan(&self, pieces: Vec<Bytes>, logs: &LogStates) -> Option<PlannedWrite> {
+    pub fn plan(&mut self, pieces: Vec<Bytes>, logs: &LogStates) -> Option<PlannedWrite> {
         match self.plan_here(&pieces) {
             Some(write) => Some(write),
             None => self.plan_rotation(Some(pieces), logs),
@@ -149,7 +174,7 @@ impl Ring {
         let active = &self.files[index];
         let payload: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
         let len = payload + frames::HEADER_LEN as u64;
-        if active.position + len > self.file_bytes {
+        if active.position + len > active.len {
             return None;
         }
         let sequence = self.next_sequence;
@@ -165,19 +190,20 @@ impl Ring {
     }
 
     /// Plans the write that begins the next file: a checkpoint, and the group commit after it.
-    pub fn plan_rotation(&self, commit: Option<Vec<Bytes>>, logs: &LogStates) -> Option<PlannedWrite> {
+    pub fn plan_rotation(&mut self, commit: Option<Vec<Bytes>>, logs: &LogStates) -> Option<PlannedWrite> {
         let index = self.next_index();
         let next = &self.files[index];
-        if !next.dirty.is_empty() {
+        if !next.dirty.is_empty() || self.is_preparing {
             return None;
         }
-        let file = next.file.clone()?;
+        let (file, file_len) = (next.file.clone()?, next.len);
         // An unsynced frame at the end of the active file keeps its sequence.
         let sequence = self.next_sequence + u64::from(self.unsynced_tail);
         let others =
             self.files.iter().enumerate().filter(|(other, file)| *other != index && !file.dirty.is_empty());
         let live_from = others.map(|(_, file)| file.first_sequence).min().unwrap_or(sequence);
-        let checkpoint = [entry::encode_checkpoint(live_from, logs, (self.file_bytes / 2) as usize)];
+        let checkpoint = [entry::encode_checkpoint(live_from, logs)];
+        self.wanted_len = self.config.file_bytes_for(checkpoint[0].len());
         let mut buffers = vec![frames::header(sequence, &checkpoint)];
         buffers.extend(checkpoint);
         if let Some(pieces) = &commit {
@@ -187,7 +213,8 @@ impl Ring {
         let len: u64 = buffers.iter().map(|piece| piece.len() as u64).sum();
         let last = sequence + u64::from(commit.is_some());
         let checkpoint = Some((sequence, live_from));
-        (len <= self.file_bytes).then_some(PlannedWrite {
+        self.is_rotating = len <= file_len;
+        self.is_rotating.then_some(PlannedWrite {
             file,
             position: 0,
             buffers,
@@ -201,7 +228,7 @@ impl Ring {
     /// Records that a write is durable, with the entries of its group commit and the segments of their ranges.
     pub fn written(&mut self, write: &PlannedWrite, entries: &[Entry], files: &BTreeMap<SegmentKey, File>) {
         if let Some((first_sequence, live_from)) = write.checkpoint {
-            self.active = Some(write.index);
+            (self.active, self.is_rotating) = (Some(write.index), false);
             let file = &mut self.files[write.index];
             assert!(file.dirty.is_empty(), "a ring file is used again with ranges that are nowhere else");
             (file.first_sequence, file.position) = (first_sequence, 0);
@@ -257,13 +284,13 @@ impl Ring {
     pub fn forget_log(&mut self, log: &Arc<str>) {
         self.unsyncable.retain(|(name, _)| name != log);
         for file in &mut self.files {
-            file.dirty.retain(|(name, _), _| name != log);
+            file.dirty.extract_if(segments_of(log, Offset(i64::MIN)), |_, _| true).for_each(drop);
         }
     }
 
-    /// Takes over a prepared file.
-    pub fn prepared(&mut self, index: usize, file: File) {
-        self.files[index].file = Some(file);
+    /// Takes over a prepared file with this length.
+    pub fn prepared(&mut self, index: usize, file: File, len: u64) {
+        (self.files[index].file, self.files[index].len) = (Some(file), len);
     }
 
     /// The next background task, which prepares or frees the file that follows the active one. The first file is
@@ -272,7 +299,12 @@ impl Ring {
     pub fn background_task(&self, wanted: bool) -> Option<BackgroundTask> {
         let next = self.next_index();
         if self.files[next].file.is_none() && (wanted || self.active.is_some()) {
-            return Some(BackgroundTask::Prepare(next));
+            return Some(BackgroundTask::Prepare(next, 0..self.wanted_len));
+        }
+        // Only a free file grows, so that a failure does not keep its segments from being synced.
+        let RingFile { file, len, dirty, .. } = &self.files[next];
+        if file.is_some() && *len < self.wanted_len && dirty.is_empty() && !self.is_rotating {
+            return Some(BackgroundTask::Prepare(next, *len..self.wanted_len));
         }
         let mut sealed: Vec<usize> =
             (0..self.files.len()).filter(|index| Some(*index) != self.active).collect();

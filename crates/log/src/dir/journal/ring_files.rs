@@ -3,14 +3,17 @@
 //! All files exist before the first frame is written, and one that is not in use is empty. So a start can tell a lost file from an
 //! unused one.
 
+use super::entry;
 use super::ring::{Ring, SEQUENCES_UNSURE};
 use super::JournalConfig;
 use crate::dir::error::DirError;
 use crate::dir::files::Files;
 use crate::dir::log_state::{LogState, LogStates};
+use crate::frames;
 use bytes::Bytes;
 use norn_env::clock::{self, Duration};
 use norn_env::disk::{File, Open};
+use std::ops::{Range, RangeInclusive};
 
 /// Directory of the ring's files. No log can have this name.
 pub(in crate::dir) const DIR: &str = ".journal";
@@ -40,12 +43,19 @@ pub(in crate::dir) async fn open_ring(
     logs: &LogStates,
     newest: Option<&str>,
 ) -> Result<Ring, DirError> {
-    let OpenFiles { mut found, outgrown } = open_files(files, config, newest).await?;
+    let checkpoint_bytes = entry::encode_checkpoint(0, logs).len();
+    let wanted_len = config.file_bytes_for(checkpoint_bytes);
+    let lens = config.file_bytes.max((checkpoint_bytes + frames::HEADER_LEN) as u64)..=wanted_len;
+    let OpenFiles { mut found, outgrown } = open_files(files, config, lens, newest).await?;
     let newest = newest.and_then(|newest| (0..config.files).find(|index| path(*index) == newest));
-    let first = first_file(files, config, &mut found, newest, logs).await;
+    let first =
+        first_file(files, JournalConfig { file_bytes: wanted_len, ..config }, &mut found, newest, logs).await;
     // The last process may have newest valid frames that it never synced and that this start has not seen. Their
     // sequences are skipped, so that such a frame is never taken for a new one.
-    let mut ring = Ring::new(config, found, first, next_sequence + SEQUENCES_UNSURE);
+    let mut ring = Ring::new(config, vec![None; config.files], first, next_sequence + SEQUENCES_UNSURE);
+    for (index, (file, len)) in found.into_iter().enumerate().filter_map(|(index, it)| Some((index, it?))) {
+        ring.prepared(index, file, len);
+    }
     if let Some(write) = ring.plan_rotation(None, logs) {
         let path = write.file.path().to_owned();
         let written = write.file.write_at(write.position, write.buffers.clone()).await;
@@ -71,7 +81,7 @@ pub(in crate::dir) async fn open_ring(
 async fn first_file(
     files: &Files,
     config: JournalConfig,
-    found: &mut [Option<File>],
+    found: &mut [Option<(File, u64)>],
     newest: Option<usize>,
     logs: &LogStates,
 ) -> usize {
@@ -84,9 +94,9 @@ async fn first_file(
     if newest.is_none() && logs.is_empty() {
         return next;
     }
-    match prepare(&files.disk, next, config.file_bytes).await {
+    match prepare(&files.disk, next, 0..config.file_bytes).await {
         Ok(file) => {
-            found[next] = Some(file);
+            found[next] = Some((file, config.file_bytes));
             next
         }
         Err(error) => {
@@ -103,18 +113,19 @@ async fn first_file(
 
 /// What was found of the ring.
 struct OpenFiles {
-    /// The files of the configured size.
-    found: Vec<Option<File>>,
+    /// The files of a usable size, with their lengths.
+    found: Vec<Option<(File, u64)>>,
     /// The newest file, if it has another size.
     outgrown: Option<String>,
 }
 
-/// Opens the files of the ring that have the configured size. Others, of another size or from an interrupted
+/// Opens the files of the ring that have one of these lengths. Others, of another size or from an interrupted
 /// preparation, are emptied, since their content is in the segments: except the newest, which has the only record of the
 /// logs' states.
 async fn open_files(
     files: &Files,
     config: JournalConfig,
+    lens: RangeInclusive<u64>,
     newest: Option<&str>,
 ) -> Result<OpenFiles, DirError> {
     let disk = &files.disk;
@@ -122,21 +133,23 @@ async fn open_files(
     // The last process may have died before it synced the names of a log's directory or of a journal file. From now on
     // this process writes there what must survive a loss of power.
     disk.sync_dir("").await.map_err(files.error("syncing the directory of", DIR))?;
-    let (mut found, mut outgrown): (Vec<Option<File>>, _) = (vec![None; config.files], None);
+    let (mut found, mut outgrown): (Vec<Option<(File, u64)>>, _) = (vec![None; config.files], None);
     for (index, slot) in found.iter_mut().enumerate() {
         let path = path(index);
-        *slot = Some(disk.open_file(&path, Open::Create).await.map_err(files.error("opening", &path))?);
+        *slot = Some((disk.open_file(&path, Open::Create).await.map_err(files.error("opening", &path))?, 0));
     }
     for entry in disk.list(DIR).await.map_err(files.error("listing", DIR))? {
         let slot = found
             .iter_mut()
             .enumerate()
             .find(|(index, _)| path(*index).ends_with(&format!("/{}", entry.name)));
-        if slot.is_some() && entry.len == config.file_bytes {
-            continue;
-        }
-        if let Some((_, slot)) = slot {
-            *slot = None;
+        match slot {
+            Some((_, Some((_, len)))) if lens.contains(&entry.len) => {
+                *len = entry.len;
+                continue;
+            }
+            Some((_, slot)) => *slot = None,
+            None => {}
         }
         let path = format!("{DIR}/{}", entry.name);
         if newest == Some(path.as_str()) {
@@ -153,32 +166,37 @@ async fn open_files(
 
 /// Takes a file out of use, durably.
 async fn empty(disk: &norn_env::disk::Disk, path: &str) -> std::io::Result<()> {
+    shorten(disk, path, 0).await
+}
+
+async fn shorten(disk: &norn_env::disk::Disk, path: &str, len: u64) -> std::io::Result<()> {
     let file = disk.open_file(path, Open::Write).await?;
-    file.truncate(0).await?;
+    file.truncate(len).await?;
     file.sync_data().await
 }
 
-/// Preallocates a file of the ring; see [`fill`]. After an error, the file occupies no space.
+/// Preallocates these bytes of a file of the ring; see [`fill`]. After an error, they occupy no space.
 pub(in crate::dir) async fn prepare(
     disk: &norn_env::disk::Disk,
     index: usize,
-    file_bytes: u64,
+    bytes: Range<u64>,
 ) -> std::io::Result<File> {
-    let prepared = fill(disk, index, file_bytes).await;
+    let prepared = fill(disk, index, bytes.clone()).await;
     if prepared.is_err() {
         // Otherwise the next attempt overwrites it.
-        let _ = empty(disk, &path(index)).await;
+        let _ = shorten(disk, &path(index), bytes.start).await;
     }
     prepared
 }
 
 /// Fills a file of the ring with zeros. Syncs of later writes then change no metadata of the file
 /// system: 36 µs instead of 56 for 4 KiB on the machine of the bench notes.
-async fn fill(disk: &norn_env::disk::Disk, index: usize, file_bytes: u64) -> std::io::Result<File> {
+async fn fill(disk: &norn_env::disk::Disk, index: usize, bytes: Range<u64>) -> std::io::Result<File> {
+    let file_bytes = bytes.end;
     let file = disk.open_file(&path(index), Open::Create).await?;
     file.allocate(file_bytes).await?;
     let zeros = Bytes::from(vec![0; PREPARE_CHUNK_BYTES.min(file_bytes as usize)]);
-    let (mut position, mut is_slow) = (0, false);
+    let (mut position, mut is_slow) = (bytes.start, false);
     while position < file_bytes {
         let length = zeros.len().min((file_bytes - position) as usize);
         file.write_at(position, vec![zeros.slice(..length)]).await?;
