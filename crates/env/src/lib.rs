@@ -12,6 +12,7 @@ pub mod crypto;
 pub mod descriptors;
 pub mod disk;
 pub mod files;
+pub mod memory;
 pub mod net;
 pub mod pending;
 pub mod probe;

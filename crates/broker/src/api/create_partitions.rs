@@ -42,8 +42,7 @@ pub(super) async fn handle(
         true => ItemResults::Each(vec![].into_iter()),
         false => {
             let create = Request::CreatePartitions { topics, validate_only: request.validate_only };
-            let capacity = creator.log_capacity();
-            ItemResults::from(mutate(call.quota.as_ref(), controller, capacity, create, deadline).await)
+            ItemResults::from(mutate(call.quota.as_ref(), controller, create, deadline).await)
         }
     };
     let results: Vec<Result<(), Failure>> = request

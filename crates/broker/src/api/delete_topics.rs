@@ -198,7 +198,7 @@ async fn delete(
         return ItemResults::Each(vec![].into_iter());
     }
     let request = Request::DeleteTopics { ids };
-    ItemResults::from(mutate(call.quota.as_ref(), controller, None, request, deadline).await)
+    ItemResults::from(mutate(call.quota.as_ref(), controller, request, deadline).await)
 }
 
 #[cfg(test)]

@@ -4,15 +4,14 @@ use std::sync::Arc;
 
 use norn_core::{
     controller::{
-        ConfigEdit, ConfigOp, ConfigTarget, CreatableTopic, CreatedTopic, Failure, LogCapacity, Request,
-        ResourceEdits, Response, Wanted,
+        ConfigEdit, ConfigOp, ConfigTarget, CreatableTopic, CreatedTopic, Failure, Request, ResourceEdits,
+        Response, Wanted,
     },
     metadata::FeatureLevel,
     txn::{TRANSACTION_STATE_SETTINGS, TRANSACTION_STATE_TOPIC},
 };
 use norn_env::{
     clock::{self, Duration, Instant},
-    descriptors::{self, Share},
     rand, select, task,
 };
 use norn_protocol::{types::TopicId, ErrorCode};
@@ -206,7 +205,7 @@ impl TopicCreator {
         let CreateOptions { validate_only, protect_internal, deadline } = options;
         self.wait_for_starting_brokers(deadline).await;
         let request = Request::CreateTopics { topics, validate_only, protect_internal };
-        match mutate(quota, &self.controller, self.log_capacity(), request, deadline).await? {
+        match mutate(quota, &self.controller, request, deadline).await? {
             Response::Topics(created) => {
                 warn_if_limited(&created);
                 Ok(created)
@@ -226,17 +225,6 @@ impl TopicCreator {
                 images.wait_for(|image| image.brokers().all(|broker| !broker.fenced || broker.shutting_down));
             let _ = task::wait(|| "other brokers to start".into(), clock::timeout_at(until, serving)).await;
         }
-    }
-
-    /// How many logs this broker can have open. `None` if the operating system does not say; then nothing is rejected.
-    ///
-    /// The limit applies to all logs of the broker. The controller compares it with all replicas that the image assigns to this
-    /// broker, so partitions created in the meantime do not invalidate it.
-    pub(super) fn log_capacity(&self) -> Option<LogCapacity> {
-        // In this order, a log that opens in between is counted once and not twice.
-        let open = self.tables.borrow().open_count();
-        let left = usize::try_from(descriptors::left(Share::NewLogs)?).unwrap_or(usize::MAX);
-        Some(LogCapacity { node: self.controller.node(), logs_max: open.saturating_add(left) })
     }
 
     /// Waits until all partitions of a new topic lead, on this broker and on others, or until the deadline.

@@ -7,11 +7,11 @@ use std::{
 
 use norn_core::{
     controller::{
-        Failure, LogCapacity, NodeError, Registration, Request, RequestHeader, Response, Upgrade,
-        OUTCOMES_MAX,
+        Failure, IsrChange, NodeError, Registration, Request, RequestHeader, Response, Upgrade, OUTCOMES_MAX,
     },
-    metadata::{Broker, Image, RequestId},
+    metadata::{Broker, FeatureLevel, Image, RequestId},
     nodes::{PartitionId, UsageReport},
+    replica::AlterOutcome,
 };
 use norn_env::{
     budget::{Budget, Permit},
@@ -29,6 +29,7 @@ use uuid::Uuid;
 
 use super::{
     catch_up::SharedRead,
+    isr_batches::IsrBatches,
     request::{Remote, RequestError, RequestSender, ATTEMPT_TIMEOUT, RETRY_PAUSE},
     unanswered::Unanswered,
 };
@@ -73,6 +74,7 @@ struct Inner {
     transactions: LocalService,
     verifications: Budget,
     shared_read: SharedRead,
+    isr_batches: IsrBatches,
 }
 
 impl Controller {
@@ -103,7 +105,7 @@ impl Controller {
             }
             registration.previous_epoch = image.borrow().broker(node).map(|broker| broker.epoch);
             let request = Request::RegisterBroker(registration.at_level(image.borrow().feature_level()));
-            match sender.request(None, None, request, clock::now() + ATTEMPT_TIMEOUT).await {
+            match sender.request(None, request, clock::now() + ATTEMPT_TIMEOUT).await {
                 Ok(Response::BrokerRegistered { epoch }) => break epoch,
                 Ok(other) => return Err(RequestError::unexpected(&other)),
                 // Another registration of this node was committed after the read.
@@ -135,6 +137,7 @@ impl Controller {
             transactions: LocalService::default(),
             verifications: Budget::of_pending_work("verifications at other nodes", VERIFICATIONS_MAX),
             shared_read: SharedRead::default(),
+            isr_batches: IsrBatches::default(),
         };
         Ok(Controller { inner: Arc::new(inner) })
     }
@@ -221,16 +224,6 @@ impl Controller {
     /// Requests a change. Returns after the change is durable and visible in this node's image, or with an error by the
     /// deadline.
     pub async fn request(&self, request: Request, deadline: Instant) -> Result<Response, RequestError> {
-        self.request_with(None, request, deadline).await
-    }
-
-    /// Like [`Controller::request`]. Also reports how many logs this broker can open.
-    pub async fn request_with(
-        &self,
-        capacity: Option<LogCapacity>,
-        request: Request,
-        deadline: Instant,
-    ) -> Result<Response, RequestError> {
         if norn_env::buggify!("a change is slow to be proposed") {
             clock::sleep_until(deadline.min(clock::now() + Duration::from_secs(1))).await;
         }
@@ -246,7 +239,14 @@ impl Controller {
         let numbered = numbered.map_err(|_| RequestError::DeadlineExceeded)?;
         let id = RequestId { node: inner.node, broker_epoch: inner.broker_epoch, counter: numbered.counter };
         let header = RequestHeader { id, lowest_unanswered: numbered.lowest_unanswered, is_retry: false };
-        inner.sender.request(Some(header), capacity, request, deadline).await
+        inner.sender.request(Some(header), request, deadline).await
+    }
+
+    /// Requests another ISR for a partition that this broker leads.
+    pub async fn alter_isr(&self, change: IsrChange) -> AlterOutcome {
+        let (this, may_batch) = (self.clone(), self.image().has_level(FeatureLevel::GROUPS));
+        let send = move |request, deadline| async move { this.request(request, deadline).await };
+        self.inner.isr_batches.alter(change, may_batch, send).await
     }
 
     /// Raises the feature level. Returns when the other brokers know it, or a second after it has risen.

@@ -8,6 +8,7 @@ mod actor;
 mod catch_up;
 mod forwarded;
 mod handle;
+mod isr_batches;
 mod members;
 mod metadata_machine;
 mod recovery;

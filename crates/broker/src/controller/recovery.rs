@@ -242,7 +242,7 @@ async fn join_dirs(
     for dir in dirs.iter_mut() {
         dir.join_cluster(cluster_id).await?;
     }
-    find_logs(dirs, logs, image, node).await
+    Ok(find_logs(dirs, logs, image, node).await)
 }
 
 /// Begins the log of a node that is its whole cluster.

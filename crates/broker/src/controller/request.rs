@@ -140,7 +140,6 @@ impl RequestSender {
     pub async fn request(
         &self,
         mut header: Option<RequestHeader>,
-        capacity: Option<LogCapacity>,
         request: Request,
         deadline: Instant,
     ) -> Result<Response, RequestError> {
@@ -152,7 +151,7 @@ impl RequestSender {
             if clock::now() >= deadline {
                 return Err(RequestError::DeadlineExceeded);
             }
-            let forwarded = Forwarded { header, capacity, request: request.clone() };
+            let forwarded = Forwarded { header, capacity: None, request: request.clone() };
             let reply = match self.remote.as_ref().and_then(|remote| Some((remote, remote.leader()?))) {
                 Some((remote, leader)) => remote.forward(leader, &forwarded, deadline).await,
                 None => self.submit(forwarded, deadline).await?,
@@ -171,7 +170,7 @@ impl RequestSender {
     /// Repeats an idempotent request until the controller has answered, without a deadline.
     pub async fn request_until_answered(&self, request: Request) -> Result<Response, RequestError> {
         loop {
-            match self.request(None, None, request.clone(), clock::now() + ATTEMPT_TIMEOUT).await {
+            match self.request(None, request.clone(), clock::now() + ATTEMPT_TIMEOUT).await {
                 Err(RequestError::DeadlineExceeded) => {}
                 answered => return answered,
             }

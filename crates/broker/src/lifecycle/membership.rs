@@ -6,7 +6,7 @@ use norn_core::{
     metadata::{Endpoint, FeatureLevel},
 };
 use norn_env::{
-    descriptors::{self, Share},
+    memory,
     net::Port,
     rand, select,
     task::{self, Handle},
@@ -121,6 +121,9 @@ async fn register(
     Ok((membership, logs))
 }
 
+/// About the memory of an idle replica. The controller rejects partitions that cannot fit in a broker.
+const REPLICA_BYTES: u64 = 16 << 10;
+
 /// `endpoint` is the one port for everything between nodes.
 fn registration(
     config: &Config,
@@ -128,7 +131,6 @@ fn registration(
     dirs: &[LogDir],
     endpoint: Option<Endpoint>,
 ) -> Registration {
-    let descriptors = descriptors::left(Share::NewLogs);
     Registration {
         node: NodeId(config.node_id),
         incarnation,
@@ -139,7 +141,7 @@ fn registration(
         rpc: endpoint,
         rack: config.rack.clone(),
         features: levels::supported(config),
-        logs_max: descriptors.map(|left| u32::try_from(left).unwrap_or(u32::MAX)),
+        logs_max: memory::limit().map(|bytes| u32::try_from(bytes / REPLICA_BYTES).unwrap_or(u32::MAX)),
         min_insync_replicas: config.topics.min_insync_replicas,
         lost_unsynced: dirs.iter().any(|dir| dir.report().lost_unsynced).then_some(config.storage.flush_mode),
         lacks_authorizer: config.is_broker() && !config.acl.enabled,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
 use norn_core::{
-    controller::{Request, Response},
+    controller::IsrChange,
     metadata::{self, PartitionEpoch},
     replica::{AlterOutcome, Body, Event, Message, Replica},
 };
@@ -18,13 +18,9 @@ use super::{
     view::FollowerReads,
 };
 use crate::{
-    controller::RequestError,
     replication::{Records, Routes, Tail, ToReplica},
     ReplicaObservation,
 };
-
-/// How long the controller may take to answer an AlterPartition request. Its outcome is unknown then, and the leader asks again.
-const ALTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// See the module.
 #[derive(Default)]
@@ -126,19 +122,14 @@ impl Replication {
             isr: isr.clone(),
         });
         let (topic, partition) = (context.id.topic_id, PartitionIndex(context.id.partition));
-        let request = Request::AlterPartition { topic, partition, leader_epoch, partition_epoch, isr };
+        let change = IsrChange { topic, partition, leader_epoch, partition_epoch, isr };
         let controller = context.controller.clone();
         let altered = async move {
             if let Some(delay) = norn_env::fail_point!("AlterPartition is lost") {
                 clock::sleep(delay).await;
                 return (number, AlterOutcome::Unknown);
             }
-            let outcome = match controller.request(request, clock::now() + ALTER_TIMEOUT).await {
-                Ok(Response::PartitionChanged { .. }) => AlterOutcome::Committed,
-                Err(RequestError::Failed(_)) => AlterOutcome::Rejected,
-                _ => AlterOutcome::Unknown,
-            };
-            (number, outcome)
+            (number, controller.alter_isr(change).await)
         };
         self.altering.push(altered.boxed());
     }

@@ -84,12 +84,12 @@ pub enum ControllerError {
     /// What one request changes is one entry of the metadata log.
     #[error("the request changes too much at once: split it")]
     BatchTooLarge,
-    /// A log that cannot be opened would leave its partition offline from the start.
+    /// The broker would run out of memory, and again at each start.
     #[error(
-        "The broker has too few file descriptors for {logs} more partition(s): the limit of open files (ulimit -n) allows \
-         only {available} more."
+        "Broker {node} can hold only {available} more partition(s), not {logs}: give it more memory, or add brokers. A build \
+         below feature level 5 needs a higher limit of open files (ulimit -n) instead."
     )]
-    TooFewDescriptors { logs: usize, available: usize },
+    TooManyReplicas { node: NodeId, logs: usize, available: usize },
     /// What only the setting allows.
     #[error("Topic {name} is internal: {what}. {INTERNAL_TOPICS_SETTING}=true on the broker allows it.")]
     InternalTopic { name: String, what: &'static str },
@@ -212,7 +212,7 @@ impl ControllerError {
             | E::TooManyQuotas
             | E::TooManyConfiguredGroups
             | E::BatchTooLarge
-            | E::TooFewDescriptors { .. }
+            | E::TooManyReplicas { .. }
             | E::InternalTopic { .. }
             | E::ImageFull { .. } => ErrorCode::PolicyViolation,
             E::NoReplicas | E::TooFewBrokers { .. } | E::NoActiveBroker { .. } => {

@@ -71,6 +71,9 @@ pub(super) fn upgrade(draft: &mut Draft<'_>, upgrade: &Upgrade) -> Result<Respon
 impl Request {
     /// The level from which on every controller knows this kind of request. Below it, the request must not be sent.
     pub fn level(&self) -> FeatureLevel {
+        if matches!(self, Request::AlterPartitions { .. }) {
+            return FeatureLevel::GROUPS;
+        }
         let is_of_group = |edits: &ResourceEdits| matches!(edits.target, ConfigTarget::Group(_));
         if matches!(self, Request::AlterConfigs { resources, .. } if resources.iter().any(is_of_group)) {
             return FeatureLevel::GROUPS;

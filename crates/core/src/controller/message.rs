@@ -117,6 +117,7 @@ impl Request {
             Request::AssignDirectories { replicas, .. } => replicas.len(),
             Request::ElectLeaders { partitions, .. } => partitions.len(),
             Request::Reassign { moves, .. } => moves.len(),
+            Request::AlterPartitions { changes } => changes.len(),
             Request::CreateAcls { acls } | Request::DeleteAcls { acls } => acls.len(),
             Request::FormCluster { .. }
             | Request::Upgrade(_)
@@ -163,8 +164,7 @@ pub struct RequestHeader {
     pub is_retry: bool,
 }
 
-/// How many logs a broker can have open: those that are open now, plus those for which it has file descriptors left. A request
-/// carries this number because the one in the broker's registration may be out of date.
+/// How many logs a broker can have open now. Only builds below feature level 5 send it, since their file descriptors bound them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LogCapacity {
     pub node: NodeId,
@@ -257,6 +257,10 @@ pub enum Request {
         partition_epoch: PartitionEpoch,
         isr: Vec<(NodeId, BrokerEpoch)>,
     },
+    /// Several of those, in one entry of the metadata log. Each succeeds or fails by itself.
+    AlterPartitions {
+        changes: Vec<IsrChange>,
+    },
     /// A leader whose write or sync failed, or hangs, resigns from its epoch; another replica in sync leads, or none.
     ResignLeadership {
         topic: TopicId,
@@ -304,6 +308,22 @@ pub enum Request {
     Barrier,
 }
 
+/// The fields of a [`Request::AlterPartition`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct IsrChange {
+    pub topic: TopicId,
+    pub partition: PartitionIndex,
+    pub leader_epoch: LeaderEpoch,
+    pub partition_epoch: PartitionEpoch,
+    pub isr: Vec<(NodeId, BrokerEpoch)>,
+}
+
+impl From<IsrChange> for Request {
+    fn from(IsrChange { topic, partition, leader_epoch, partition_epoch, isr }: IsrChange) -> Request {
+        Request::AlterPartition { topic, partition, leader_epoch, partition_epoch, isr }
+    }
+}
+
 /// What a broker process says of itself when it starts.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Registration {
@@ -324,7 +344,7 @@ pub struct Registration {
     pub rack: Option<String>,
     /// The feature levels that its build supports.
     pub features: FeatureRange,
-    /// How many logs its file descriptors allow; `None` if it has no such limit.
+    /// How many replicas it can hold; `None` if it has no such limit.
     pub logs_max: Option<u32>,
     /// The `min.insync.replicas` of its own settings.
     pub min_insync_replicas: u32,

@@ -39,11 +39,12 @@ pub use error::ControllerError;
 pub use internal::INTERNAL_TOPICS_SETTING;
 pub use levels::{Upgrade, UpgradeError};
 pub use message::{
-    Action, Asked, CreatedTopic, Event, Failure, LogCapacity, Registration, Request, RequestHeader, Response,
-    SessionEvent, Ticket, ITEMS_MAX, PROBE_TIMEOUT,
+    Action, Asked, CreatedTopic, Event, Failure, IsrChange, LogCapacity, Registration, Request,
+    RequestHeader, Response, SessionEvent, Ticket, ITEMS_MAX, PROBE_TIMEOUT,
 };
 pub(crate) use nodes::check_remaining_brokers;
 pub use nodes::{NodeError, NodeRequest};
+use reassignment::reassign;
 pub use reassignment::{PartitionMove, ReassignmentError};
 pub use sessions::SESSION_TICK;
 pub use topics::{CreatableTopic, PartitionsToCreate, PARTITIONS_MAX};
@@ -347,6 +348,7 @@ impl Request {
             Request::Charged { request, .. } => request.items(),
             Request::AlterQuotas { changes, .. } => changes.len(),
             Request::Reassign { moves, .. } => moves.len(),
+            Request::AlterPartitions { changes } => changes.len(),
             Request::CreateAcls { acls } | Request::DeleteAcls { acls } => acls.len(),
             _ => 1,
         }
@@ -393,6 +395,7 @@ fn decide(
         Request::AlterPartition { topic, partition, leader_epoch, partition_epoch, isr } => {
             replication::alter_partition(draft, topic, partition, leader_epoch, partition_epoch, &isr)
         }
+        Request::AlterPartitions { changes } => Ok(replication::alter_partitions(draft, changes)),
         Request::ResignLeadership { topic, partition, node, broker_epoch, leader_epoch, is_offline } => {
             resign(draft, sessions, (topic, partition), (node, broker_epoch), leader_epoch, is_offline)
         }
@@ -405,9 +408,7 @@ fn decide(
         Request::ElectLeaders { election, partitions } => {
             Ok(elections::elect_leaders(draft, sessions, election, &partitions))
         }
-        Request::Reassign { moves, may_change_factor } => {
-            Ok(reassignment::reassign(draft, &moves, may_change_factor))
-        }
+        Request::Reassign { moves, may_change_factor } => Ok(reassign(draft, &moves, may_change_factor)),
         Request::ChangeNodes(request) => nodes::decide(draft, request),
         Request::CreateAcls { acls } => acls::create(draft, acls),
         Request::DeleteAcls { acls } => acls::delete(draft, acls),

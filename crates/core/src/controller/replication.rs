@@ -8,7 +8,7 @@ use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, Top
 
 use super::draft::Draft;
 use super::error::ControllerError;
-use super::message::Response;
+use super::message::{Failure, IsrChange, Response};
 use super::reassignment::handed_over;
 use crate::metadata::{
     ConfigMap, ConfigResource, FlushMode, Image, Partition, PartitionEpoch, Record, Topic, KNOWN_MEMBER,
@@ -48,6 +48,16 @@ pub(super) fn alter_partition(
     }
     let next = partition.with_isr(members);
     change(draft, topic, index, next)
+}
+
+/// Decides on each change as [`alter_partition`] does.
+pub(super) fn alter_partitions(draft: &mut Draft<'_>, changes: Vec<IsrChange>) -> Response {
+    let decide = |IsrChange { topic, partition, leader_epoch, partition_epoch, isr }: IsrChange| {
+        let altered = alter_partition(draft, topic, partition, leader_epoch, partition_epoch, &isr);
+        // The outcome stays in the metadata, and no leader reads the texts.
+        altered.map(drop).map_err(|error| Failure { message: String::new(), ..Failure::from(error) })
+    };
+    Response::Items(changes.into_iter().map(decide).collect())
 }
 
 /// Replaces a leader that cannot write any more. A leader whose disk only hangs remains if no other replica can lead: the ISR

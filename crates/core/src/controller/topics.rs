@@ -172,7 +172,7 @@ fn new_partitions<'a>(
     })
 }
 
-/// Rejects partitions for which a broker has too few file descriptors. `capacity` is that of the broker that received the
+/// Rejects partitions that a broker cannot hold. `capacity` is that of the broker that received the
 /// request, and newer than its registration.
 pub(super) fn check_capacity(
     image: &Image,
@@ -189,7 +189,7 @@ pub(super) fn check_capacity(
         };
         let available = logs_max.map(|max| max.saturating_sub(image.replicas_on(node).all));
         if let Some(available) = available.filter(|available| logs > *available) {
-            return Err(ControllerError::TooFewDescriptors { logs, available });
+            return Err(ControllerError::TooManyReplicas { node, logs, available });
         }
     }
     Ok(())

@@ -45,7 +45,7 @@ pub struct Broker {
     pub rpc: Option<Endpoint>,
     pub rack: Option<String>,
     pub features: FeatureRange,
-    /// How many logs its file descriptors allow; `None` if it has no such limit.
+    /// How many replicas it can hold; `None` if it has no such limit.
     pub logs_max: Option<u32>,
     /// The `min.insync.replicas` that it applies to topics for which nothing else is set. 0 stands for 1.
     pub min_insync_replicas: u32,

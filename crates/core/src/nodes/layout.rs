@@ -23,7 +23,7 @@ pub(super) struct Host {
     pub rack: Option<String>,
     /// `None` sets no limit.
     pub space: Option<Space>,
-    /// How many more logs its file descriptors allow; `None` if it has no such limit.
+    /// How many more replicas it can hold; `None` if it has no such limit.
     pub spare_logs: Option<usize>,
 }
 

@@ -96,7 +96,7 @@ impl<'a> Loads<'a> {
         self.of_topics.get(&(topic, node)).copied().unwrap_or_default()
     }
 
-    /// Whether the broker has the space and the file descriptors for a replica of the partition.
+    /// Whether the broker has the space and the memory for a replica of the partition.
     pub fn can_take(&self, node: NodeId, partition: &Placed) -> bool {
         let has_capacity = |load: &Load<'_>| load.spare_logs > 0 && load.spare_bytes > partition.bytes;
         self.brokers.get(&node).is_some_and(has_capacity)

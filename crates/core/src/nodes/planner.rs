@@ -37,7 +37,7 @@ pub enum Obstacle {
     Leaderless,
     /// Each broker that runs and stays has a replica already.
     NoBroker,
-    /// The others lack disk space or file descriptors.
+    /// The others lack disk space or memory.
     NoSpace,
 }
 

@@ -158,7 +158,7 @@ pub fn obstacles(image: &Image, plan: &Plan) -> Vec<String> {
                  reassign the partition and run an unclean election, or delete the topic"
             }
             Obstacle::NoBroker => "each other broker that runs has a replica already: start another one",
-            Obstacle::NoSpace => "the other brokers lack disk space or file descriptors: free some, or add a broker",
+            Obstacle::NoSpace => "the other brokers lack disk space or memory: free some, or add a broker",
         };
         format!("{names} cannot leave node {node}, since {reason}")
     };

@@ -7,7 +7,7 @@ use std::{
 };
 
 use norn_core::{
-    controller::{LogCapacity, Request, Response},
+    controller::{Request, Response},
     quota::{Balance, QuotaKind},
 };
 use norn_env::clock::{self, Duration, Instant};
@@ -138,16 +138,15 @@ impl Account {
 pub(crate) async fn mutate(
     account: Option<&Account>,
     controller: &Controller,
-    capacity: Option<LogCapacity>,
     request: Request,
     deadline: Instant,
 ) -> Result<Response, RequestError> {
     let account =
         account.filter(|it| it.0.limits.get(QuotaKind::Mutation).is_some() && !request.validate_only());
-    let Some(account) = account else { return controller.request_with(capacity, request, deadline).await };
+    let Some(account) = account else { return controller.request(request, deadline).await };
     let (payer, is_strict) = (account.0.limits.payer.clone(), account.is_strict());
     let charged = Request::Charged { payer, is_strict, request: Box::new(request) };
-    let (delay_ms, response) = match controller.request_with(capacity, charged, deadline).await? {
+    let (delay_ms, response) = match controller.request(charged, deadline).await? {
         Response::Throttled { delay_ms, response } => (delay_ms, *response),
         response => return Ok(response),
     };

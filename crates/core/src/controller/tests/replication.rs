@@ -39,6 +39,28 @@ fn an_isr_changes_only_as_its_leader_last_knew_it() {
 }
 
 #[test]
+fn a_batch_of_changes_is_one_entry_and_each_succeeds_or_fails_by_itself() {
+    let mut cluster = Cluster::of(2);
+    for (name, topic) in [("a", 1), ("b", 2), ("c", 3)] {
+        cluster.assign(name, topic, &[&[1, 2]]).unwrap();
+    }
+    let shrink = |(topic, partition_epoch)| crate::controller::IsrChange {
+        topic: id(topic),
+        partition: PartitionIndex(0),
+        leader_epoch: LeaderEpoch(0),
+        partition_epoch: PartitionEpoch(partition_epoch),
+        isr: vec![(NodeId(1), BrokerEpoch(1))],
+    };
+    let request = Request::AlterPartitions { changes: [(1, 0), (2, 7), (3, 0), (1, 0)].map(shrink).into() };
+    assert_eq!(request.level(), crate::metadata::FeatureLevel::GROUPS);
+    let asking = cluster.ask_for(None, request);
+    let Response::Items(items) = &asking.response else { panic!("{:?}", asking.response) };
+    assert_eq!(Vec::from_iter(items.iter().map(Result::is_ok)), [true, false, true, false]);
+    assert_eq!(asking.batches.len(), 1);
+    assert_eq!([1, 2, 3].map(|topic| cluster.led(topic).3), [vec![1], vec![1, 2], vec![1]]);
+}
+
+#[test]
 fn a_partition_that_is_not_there_is_said_so() {
     let mut cluster = Cluster::of(1);
     cluster.assign("t", 1, &[&[1]]).unwrap();

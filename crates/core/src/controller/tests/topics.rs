@@ -186,7 +186,7 @@ fn no_more_logs_are_created_than_their_broker_can_open() {
     let three = of("three", 2, &[&[1], &[1], &[1]]);
     let (one, other) = (of("one", 3, &[&[1]]), of("other", 4, &[&[2], &[2]]));
     let Response::Topics(topics) = ask(create_all(vec![three, one, other])) else { panic!() };
-    let few = |logs, available| failed(ControllerError::TooFewDescriptors { logs, available });
+    let few = |logs, available| failed(ControllerError::TooManyReplicas { node: NodeId(1), logs, available });
     assert_eq!(topics[0], Err(few(3, 2)));
     assert!(topics[1].is_ok() && topics[2].is_ok());
     assert_eq!(ask(grow("one", 3, Some(&[&[1], &[1]]))), Response::Items(vec![Err(few(2, 1))]));

@@ -1,0 +1,174 @@
+//! Sends the ISR changes of many partitions in one request. When a broker leaves or returns, all its leaders ask at once.
+//!
+//! A change goes at once if no other is under way. Otherwise it joins the next batch, which waits for the answer to the previous one.
+//! The callers poll their batch, so no task is needed, and each partition bounds its own changes.
+
+use std::{
+    future::Future,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use futures::{
+    future::{BoxFuture, Shared, WeakShared},
+    FutureExt,
+};
+use norn_core::{
+    controller::{IsrChange, Request, Response},
+    replica::AlterOutcome,
+};
+use norn_env::clock::{self, Duration, Instant};
+
+use super::request::RequestError;
+
+/// How long the controller may take to answer. The outcome is unknown then, and the leader asks again.
+const ALTER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a batch waits for the previous one, whose answer may be lost.
+const GATHERING_MAX: Duration = Duration::from_millis(50);
+/// The changes in one batch. The controller decides on them in a few milliseconds.
+const CHANGES_MAX: usize = 1000;
+
+/// Gives an outcome for each change of a batch.
+type Sending = BoxFuture<'static, Arc<[AlterOutcome]>>;
+/// The changes of a batch; `None` once it is sent.
+type Gathered = Arc<Mutex<Option<Vec<IsrChange>>>>;
+
+/// The latest batch; see the module.
+#[derive(Default)]
+pub(super) struct IsrBatches(Mutex<Option<(Gathered, WeakShared<Sending>)>>);
+
+impl IsrBatches {
+    /// Requests a change. `send` is called if it begins a batch. Without `may_batch`, it goes alone and at once.
+    pub async fn alter<F>(
+        &self,
+        change: IsrChange,
+        may_batch: bool,
+        send: impl FnOnce(Request, Instant) -> F + Send + 'static,
+    ) -> AlterOutcome
+    where
+        F: Future<Output = Result<Response, RequestError>> + Send + 'static,
+    {
+        if !may_batch {
+            return request(vec![change], send).await[0];
+        }
+        let (position, batch) = self.join(change, send);
+        batch.await[position]
+    }
+
+    fn join<F>(
+        &self,
+        change: IsrChange,
+        send: impl FnOnce(Request, Instant) -> F + Send + 'static,
+    ) -> (usize, Shared<Sending>)
+    where
+        F: Future<Output = Result<Response, RequestError>> + Send + 'static,
+    {
+        let mut latest = lock(&self.0);
+        let previous = latest.as_ref().and_then(|(_, batch)| batch.upgrade());
+        if let (Some((gathered, _)), Some(batch)) = (&*latest, &previous) {
+            if let Some(changes) = lock(gathered).as_mut().filter(|changes| changes.len() < CHANGES_MAX) {
+                changes.push(change);
+                return (changes.len() - 1, batch.clone());
+            }
+        }
+        let gathered: Gathered = Arc::new(Mutex::new(Some(vec![change])));
+        let own = gathered.clone();
+        let sending: Sending = Box::pin(async move {
+            if let Some(previous) = previous {
+                let _ = clock::timeout_at(clock::now() + GATHERING_MAX, previous).await;
+            }
+            let changes = lock(&own).take().unwrap_or_default();
+            request(changes, send).await
+        });
+        let batch = sending.shared();
+        *latest = batch.downgrade().map(|batch| (gathered, batch));
+        (0, batch)
+    }
+}
+
+async fn request<F>(changes: Vec<IsrChange>, send: impl FnOnce(Request, Instant) -> F) -> Arc<[AlterOutcome]>
+where
+    F: Future<Output = Result<Response, RequestError>>,
+{
+    let count = changes.len();
+    let request = match <[IsrChange; 1]>::try_from(changes) {
+        Ok([change]) => Request::from(change),
+        Err(changes) => {
+            norn_env::sometimes!("ISR changes sent in a batch");
+            Request::AlterPartitions { changes }
+        }
+    };
+    let of_all = match send(request, clock::now() + ALTER_TIMEOUT).await {
+        Ok(Response::Items(items)) if items.len() == count => {
+            let outcome = |is_ok| if is_ok { AlterOutcome::Committed } else { AlterOutcome::Rejected };
+            return items.iter().map(|item| outcome(item.is_ok())).collect();
+        }
+        Ok(Response::PartitionChanged { .. }) => AlterOutcome::Committed,
+        Err(RequestError::Failed(_)) => AlterOutcome::Rejected,
+        _ => AlterOutcome::Unknown,
+    };
+    vec![of_all; count].into()
+}
+
+fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+    use norn_core::{controller::Failure, metadata::PartitionEpoch};
+    use norn_protocol::{
+        types::{LeaderEpoch, PartitionIndex, TopicId},
+        ErrorCode,
+    };
+
+    use super::*;
+
+    /// The sizes of the requests for so many changes at once. The controller rejects those of odd partitions.
+    async fn request_sizes(count: i32, may_batch: bool) -> Vec<usize> {
+        let (batches, sizes) = (IsrBatches::default(), Arc::new(Mutex::new(vec![])));
+        let (leader_epoch, partition_epoch) = (LeaderEpoch(0), PartitionEpoch(0));
+        let decide = |partition: PartitionIndex| match partition.0 % 2 {
+            0 => Ok(()),
+            _ => Err(Failure { code: ErrorCode::StaleBrokerEpoch, message: String::new() }),
+        };
+        let alter = |index: i32| {
+            let (topic, partition, sizes) = (TopicId::NONE, PartitionIndex(index), sizes.clone());
+            let send = move |request: Request, _: Instant| async move {
+                clock::sleep(Duration::from_millis(20)).await;
+                match request {
+                    Request::AlterPartitions { changes } => {
+                        lock(&sizes).push(changes.len());
+                        Ok(Response::Items(changes.iter().map(|it| decide(it.partition)).collect()))
+                    }
+                    _ => {
+                        lock(&sizes).push(1);
+                        let changed = Response::PartitionChanged { leader_epoch, partition_epoch };
+                        decide(partition).map(|()| changed).map_err(RequestError::Failed)
+                    }
+                }
+            };
+            batches.alter(
+                IsrChange { topic, partition, leader_epoch, partition_epoch, isr: vec![] },
+                may_batch,
+                send,
+            )
+        };
+        for (index, outcome) in join_all(Vec::from_iter((0..count).map(alter))).await.into_iter().enumerate()
+        {
+            assert_eq!(outcome, [AlterOutcome::Committed, AlterOutcome::Rejected][index % 2]);
+        }
+        let sizes = lock(&sizes);
+        sizes.clone()
+    }
+
+    #[test]
+    fn changes_share_requests_if_the_level_allows_it_and_each_gets_its_own_outcome() {
+        norn_env::testing::run(|| async {
+            let sizes = request_sizes(2500, true).await;
+            assert!(sizes.len() < 250 && sizes.iter().all(|size| *size <= CHANGES_MAX), "{sizes:?}");
+            assert_eq!(sizes.iter().sum::<usize>(), 2500);
+            assert_eq!(request_sizes(5, false).await, [1; 5]);
+        });
+    }
+}
