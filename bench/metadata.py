@@ -4,7 +4,6 @@
 import argparse
 import json
 import multiprocessing
-import resource
 import signal
 import statistics
 import subprocess
@@ -28,8 +27,6 @@ from broker import BINARY, ROOT, Broker
 PARTITIONS_PER_TOPIC = 3
 # Kafka's limit is 10,000 partitions in one request.
 TOPICS_PER_REQUEST = 1000
-# What a broker needs for each partition, with the share that it keeps for connections and new segments.
-DESCRIPTORS_EACH = 3
 # So many are altered and so many created, one after the other.
 CHANGES = 50
 SECONDS = 600
@@ -50,7 +47,6 @@ def main():
         raise SystemExit(f"{options.binary} is missing: make build")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     options.data.mkdir(parents=True, exist_ok=True)
-    raise_limit(10_000 + DESCRIPTORS_EACH * max(options.partitions))
     head = ["partitions", "create s", "CPU s", "ack p99 ms", "quiet", "change ms", "CPU ms", "create one ms", "KB each", "clean start s",
             "after kill s", "CPU s"]
     print("  ".join(f"{name:>13}" for name in head))
@@ -60,17 +56,6 @@ def main():
                 measured = measure(options.binary, partitions, data)
             print("  ".join(f"{value:>13}" for value in measured.values()), flush=True)
             print(json.dumps({"what": "metadata", "binary": str(options.binary), **measured}), file=out, flush=True)
-
-
-def raise_limit(descriptors):
-    """Lets brokers that are started here open so many files, or as many as may be: above the hard limit that takes root."""
-    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    limit = max(hard, descriptors)
-    try:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
-    except ValueError:
-        print(f"the limit of open files stays {hard}: the broker refuses more partitions than half of it", file=sys.stderr)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 def measure(binary, partitions, data):

@@ -39,7 +39,7 @@ def main():
     parser.add_argument("--freezes", type=int, default=2, help="SIGSTOPs of the controller's node, and as many of another")
     parser.add_argument("--mixed", type=int, default=50, help="kills, freezes and kills of two nodes at once, of one cluster under one load")
     parser.add_argument("--wide", type=int, default=9_000,
-                        help="partitions of a cluster whose nodes are killed in turn; it needs twice as many open files (ulimit -Hn)")
+                        help="partitions of a cluster whose nodes are killed in turn")
     parser.add_argument("--data", type=Path, default=ROOT / "target/bench", help="where the nodes keep their data")
     options = parser.parse_args()
     options.data.mkdir(parents=True, exist_ok=True)
