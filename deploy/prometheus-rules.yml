@@ -151,7 +151,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Segments on {{ $labels.instance }} do not roll for lack of file descriptors."
+          summary: "Files take three quarters of the file descriptors on {{ $labels.instance }}."
           manual: docs/reference/limits.md
       - alert: NornCompactionFails
         expr: kafka_log_logcleanermanager_uncleanable_partitions_count{job=~"norn.*"} > 0

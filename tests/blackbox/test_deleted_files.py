@@ -19,7 +19,7 @@ def open_segments(broker, topic):
     return sum(f"/{topic}-0" in name and ".log" in name for name in names)
 
 
-def test_an_idle_fetch_session_keeps_at_most_one_segment_of_a_deleted_topic(broker):
+def test_an_idle_fetch_session_keeps_no_segment_of_a_deleted_topic(broker):
     def run(*words):
         done = norn("topic", *words, "-b", broker.bootstrap)
         assert done.returncode == 0, done.stderr
@@ -34,4 +34,4 @@ def test_an_idle_fetch_session_keeps_at_most_one_segment_of_a_deleted_topic(brok
         wait_for(lambda: consumer.poll(1000))
         assert open_segments(broker, "gone") >= SEGMENTS
         run("delete", "gone")
-        wait_for(lambda: open_segments(broker, "gone") <= 1)
+        wait_for(lambda: open_segments(broker, "gone") == 0)

@@ -4,13 +4,12 @@ import pathlib
 import socket
 import subprocess
 from contextlib import ExitStack, closing, suppress
-from urllib.request import urlopen
 
 import pytest
-from broker import NORN, Broker
-from confluent_kafka import Consumer, Producer, TopicPartition
+from broker import Broker
+from confluent_kafka import Consumer, TopicPartition
 from peer_links import create, in_sync, linked_cluster, produce, start_all, wait_until
-from test_descriptors import SEGMENT, health, limit, segments
+from test_descriptors import SEGMENT, limit
 
 
 @pytest.fixture(scope="module")
@@ -82,28 +81,6 @@ def test_a_node_rejoins_though_clients_have_taken_all_descriptors_they_can(tmp_p
             broker.wait_for_log("could not accept connections")
         returning.start()
         wait_until(lambda: in_sync(returning, "t") == {1, 2, 3}, returning)
-
-
-def test_a_broker_whose_segments_reach_the_limit_serves_and_starts_again(tmp_path, monkeypatch):
-    limited = tmp_path / "limited"
-    limited.write_text(f'#!/bin/sh\nulimit -n 256\nexec {NORN} "$@"\n')
-    limited.chmod(0o755)
-    monkeypatch.setattr("broker.NORN", limited)
-    with Broker(tmp_path, flush__mode="async") as broker:
-        create(broker, "t", [1], **{"segment.ms": "1", "retention.ms": "-1"})
-        producer = Producer({"bootstrap.servers": broker.bootstrap, "batch.num.messages": 1})
-        for number in range(300):
-            producer.produce("t", b"x", timestamp=1_000 + 10 * number)
-            # One by one, so that the files of a roll are closed before the next: they count as well.
-            assert producer.flush(60) == 0
-        broker.wait_for_log("instead of rolling")
-        assert 170 < segments(broker, "t") <= 192
-        assert "(ulimit -n)" in health(broker)
-        with urlopen(f"http://127.0.0.1:{broker.http}/metrics", timeout=10) as metrics:
-            assert b"norn_descriptor_shortage 1" in metrics.read()
-        assert broker.stop() == 0
-        broker.start()
-        assert end_offset(broker, "t") == 300
 
 
 def test_a_log_takes_one_descriptor_however_long_its_index_is(tmp_path):

@@ -55,11 +55,6 @@ pub enum BrokerError {
          put the directory with the right one first in log.dirs"
     )]
     MetadataTwice { dirs: String },
-    #[error(
-        "the logs of {logs} partitions have {files} segments, each an open file, but only {descriptors} file descriptors are \
-         left for them: raise the limit of open files (ulimit -n)"
-    )]
-    OpenFiles { logs: u64, files: u64, descriptors: u64 },
     #[error("another process has registered with this node.id, and replaced this one: give each node its own node.id")]
     Superseded,
     #[error("{0} ended unexpectedly")]

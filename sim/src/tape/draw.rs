@@ -57,12 +57,13 @@ impl Tape {
         tape.fit_journals();
         super::racks::complete(&mut tape.world.brokers);
         limits::draw(&stream("tape/small-limits"), &mut tape);
+        limits::draw_open_files(&stream("tape/open-files"), &mut tape);
         super::security::draw(&mut tape);
         tape
     }
 
-    /// Gives the brokers of a world with idle partitions the default journal. A short one has no space for what recovery has to know of
-    /// thousands of logs, and the broker says so.
+    /// Gives the brokers of a world with idle partitions the default journal. A short one has no space for the leader epochs of
+    /// thousands of logs, and writing their files takes longer than the checks allow.
     pub(super) fn fit_journals(&mut self) {
         if self.clients.idle_partitions == 0 {
             return;

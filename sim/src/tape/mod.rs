@@ -31,6 +31,7 @@ pub use changes::BOOTSTRAP_SERVERS;
 pub use config::broker_ip;
 pub use draw::broker_count;
 pub use fork::{Aim, Fork, More};
+pub use limits::OPEN_FILES_MAX;
 use norn_clients::workload::Plan;
 use norn_env::sim::disk::Latency;
 use norn_env::sim::net::NetConfig;

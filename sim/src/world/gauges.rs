@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use norn_clients::check::{budget_limits, used_budgets, Event, History};
 use norn_clients::workload::Plan;
-use norn_env::sim::{DiskCtl, NetCtl};
+use norn_env::sim::{probes, DiskCtl, NetCtl};
 use norn_env::wait_report;
 
 use super::{BrokerHost, Presence};
+use crate::tape::OPEN_FILES_MAX;
 
 /// The limit on connections per client, including those whose end the broker has not noticed yet.
 const CONNECTIONS_PER_CLIENT: u64 = 40;
@@ -16,11 +17,15 @@ const TASKS_MAX: u64 = 3_000;
 /// The limit on open handles: per existing file, and in addition for files that are being replaced or deleted.
 const HANDLES_PER_FILE: u64 = 2;
 const HANDLES_UNDER_WAY: u64 = 200;
+/// Segments beyond the bound of their cache: those that are being opened, read or replayed.
+const SEGMENTS_UNDER_WAY: u64 = 16;
 /// Writes whose files were closed while a disk hung.
 const ABANDONED_WRITES: u64 = 50;
 /// The files of a journal, and their size by default.
 const JOURNAL_FILES: u64 = 4;
 const JOURNAL_FILE_BYTES: u64 = 16 << 20;
+/// The size that they may reach if their checkpoints need that.
+const GROWN_JOURNAL_FILE_BYTES: u64 = 2 << 20;
 /// Snapshots of the metadata: the current one, the one before it, and those that are being written and received.
 const SNAPSHOTS_MAX: u64 = 6;
 /// The default of `queued.max.request.bytes`, and the memory for records that are being decompressed.
@@ -51,7 +56,9 @@ pub fn record(plan: &Plan, brokers: &[BrokerHost], history: &History, former: &m
     // A broker may be given the data directory of another one, with that one's journal.
     let file_bytes =
         |broker: &BrokerHost| broker.largest_setting("internal.journal.file.bytes", JOURNAL_FILE_BYTES);
-    let journal_bytes = JOURNAL_FILES * brokers.iter().map(file_bytes).max().unwrap_or_default();
+    let grown =
+        (probes::hits("journal files grow with their checkpoint") > 0).then_some(GROWN_JOURNAL_FILE_BYTES);
+    let journal_bytes = JOURNAL_FILES * brokers.iter().map(file_bytes).chain(grown).max().unwrap_or_default();
     for broker in brokers {
         of_disks(broker, journal_bytes, former, gauge);
         of_memory(broker, gauge);
@@ -69,6 +76,15 @@ fn of_disks(
     let with = |part: &'static str| files.iter().filter(move |file| file.path.contains(part));
     let recent = former.0.insert(broker.key, files.len()).unwrap_or_default().max(files.len());
     gauge("open files", disks.open_files(broker.key), HANDLES_PER_FILE * recent as u64 + HANDLES_UNDER_WAY);
+    let cached_max = broker.largest_setting(OPEN_FILES_MAX, 0);
+    if cached_max > 0 {
+        let is_segment = |path: &str| path.ends_with(".log") && !path.starts_with("__cluster_metadata");
+        gauge(
+            "open segments",
+            disks.open_files_on_a_disk(broker.key, is_segment),
+            cached_max + SEGMENTS_UNDER_WAY,
+        );
+    }
     gauge(
         "bytes of journals",
         with("/.journal/").map(|file| file.len).sum(),

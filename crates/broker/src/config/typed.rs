@@ -141,6 +141,8 @@ pub struct Storage {
     pub metadata_stall_timeout: Duration,
     /// The length of each file in a data directory's journal.
     pub journal_file_bytes: u64,
+    /// A bound of the open segment files in each data directory, below the one that follows from `ulimit -n`.
+    pub open_files_max: Option<usize>,
     /// The number of metadata commands between two snapshots.
     pub metadata_snapshot_entries: u64,
 }
@@ -349,6 +351,7 @@ impl Config {
                 stall_timeout: v.millis("log.dir.stall.timeout.ms"),
                 slow_factor: v.number("log.dir.slow.factor") as u32,
                 metadata_stall_timeout: v.millis("metadata.log.stall.timeout.ms"),
+                open_files_max: v.0.number("internal.log.dir.open.files.max").map(|max| max as usize),
                 journal_file_bytes: v.number("internal.journal.file.bytes") as u64,
                 metadata_snapshot_entries: v.number("internal.metadata.snapshot.entries") as u64,
             },

@@ -2,9 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use futures::future::join_all;
 use norn_core::metadata::Image;
-use norn_env::descriptors::{self, Share};
 use norn_log::{
     dir::{FoundLogs, LogDir},
     LogId,
@@ -13,10 +11,7 @@ use norn_protocol::types::{NodeId, PartitionIndex};
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::{error::BrokerError, partition::identify_logs};
-
-/// Logs whose segments one thread counts, while another counts those of the next ones.
-const COUNTED_TOGETHER: usize = 500;
+use crate::partition::identify_logs;
 
 /// All logs on disk, each with the index of its data directory.
 pub(crate) struct LogsOnDisk {
@@ -45,15 +40,12 @@ pub(crate) fn had_metadata(dirs: &[LogDir], logs: &[FoundLogs], is_only_voter: b
 }
 
 /// Identifies the logs in all directories.
-///
-/// # Errors
-/// If there are too few file descriptors for them.
 pub(crate) async fn find_logs(
     dirs: &mut [LogDir],
     logs: Vec<FoundLogs>,
     image: &watch::Receiver<Arc<Image>>,
     node: NodeId,
-) -> Result<LogsOnDisk, BrokerError> {
+) -> LogsOnDisk {
     let mut identified = BTreeMap::new();
     let (mut unidentified, mut unfinished) = (vec![], vec![]);
     for (index, logs) in logs.into_iter().enumerate() {
@@ -72,9 +64,8 @@ pub(crate) async fn find_logs(
     let image = image.borrow().clone();
     let unidentified = identify_logs(&image, node, &mut identified, unidentified);
     discard_unfinished(dirs, unfinished).await;
-    check_descriptors(dirs, &identified).await?;
     pass_on_states(dirs, &identified).await;
-    Ok(LogsOnDisk { identified, unidentified })
+    LogsOnDisk { identified, unidentified }
 }
 
 /// Removes what interrupted creations have left. The topic may have been deleted since, and otherwise its log is created anew.
@@ -117,24 +108,4 @@ fn is_assigned(image: &Image, node: NodeId, log: &LogId, dirs: &[LogDir], index:
     let partition =
         image.topic(log.topic_id).and_then(|topic| topic.partition(PartitionIndex(log.partition)));
     partition.and_then(|partition| partition.directory_on(node)) == Some(dirs[index].meta().directory_id)
-}
-
-/// Fails if there are fewer file descriptors than segments. Otherwise some partitions would be offline, and no client could
-/// connect.
-async fn check_descriptors(dirs: &[LogDir], logs: &BTreeMap<LogId, usize>) -> Result<(), BrokerError> {
-    let Some(descriptors) = descriptors::left(Share::Start) else { return Ok(()) };
-    let mut logs_of_dir = vec![vec![]; dirs.len()];
-    for (log, dir) in logs {
-        logs_of_dir[*dir].push(log.clone());
-    }
-    let counts = dirs
-        .iter()
-        .zip(&logs_of_dir)
-        .flat_map(|(dir, logs)| logs.chunks(COUNTED_TOGETHER).map(|logs| dir.segment_files(logs.to_vec())));
-    // A log that cannot be listed will be offline, without open files.
-    let files: u64 = join_all(counts).await.into_iter().map(Result::unwrap_or_default).sum();
-    match files == 0 || files < descriptors {
-        true => Ok(()),
-        false => Err(BrokerError::OpenFiles { logs: logs.len() as u64, files, descriptors }),
-    }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use futures::future::join_all;
 use norn_env::{
     clock::{self, Duration},
-    disk::Disk,
+    disk::{CacheSize, Disk},
     task::{self, Handle, Tasks},
 };
 use norn_log::dir::{self, DirConfig, DirError, DirExit, FoundLogs, JournalConfig, LogDir, METADATA_DIR};
@@ -123,6 +123,10 @@ async fn open_dir(
     let shown = path.display();
     let disk = Disk::open(path).map_err(|source| BrokerError::Disk { dir: shown.to_string(), source })?;
     let disk = disk.with_threads(config.threads().disk);
+    let disk = disk.with_cache_size(CacheSize {
+        disks: config.storage.log_dirs.len(),
+        max: config.storage.open_files_max,
+    });
     let journal = JournalConfig { file_bytes: config.storage.journal_file_bytes, ..JournalConfig::default() };
     let (dir, task) = LogDir::open(disk, DirConfig { node_id: config.node_id, cluster_id, journal }).await?;
     let logs = dir.logs().await?;

@@ -70,7 +70,7 @@ impl Collector for Gauges {
             ),
             (
                 "norn_descriptor_shortage",
-                "1 while segments do not roll for lack of file descriptors",
+                "1 while files take three quarters of the file descriptors",
                 descriptors::shortage().is_some().into(),
             ),
         ];

@@ -57,7 +57,7 @@ pub(super) async fn take_inventory(config: &Config, open: &mut OpenDirs) -> Resu
         problems.push("a data directory that it had is missing: check log.dirs and the mounts".to_owned());
     }
     let (found, images) = (std::mem::take(&mut open.logs), watch::channel(image.clone()).1);
-    let dirs_of_logs = data_dirs::find_logs(&mut open.dirs, found, &images, node).await?.identified;
+    let dirs_of_logs = data_dirs::find_logs(&mut open.dirs, found, &images, node).await.identified;
     let logs = read_logs(&open.dirs, &dirs_of_logs, &image, &mut problems).await;
     let (prepared_for, heard_of) = (Lineage::recovery_of(log_id), recovery::heard_of(&disk).await);
     let report = Report { node, cluster_id, log_id, prepared_for, heard_of, problems, logs, metadata };

@@ -13,7 +13,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use norn_core::{metadata, replica::Event};
 use norn_env::{
-    clock::{self, Duration},
+    clock::{self, Duration, Instant},
     select, task,
 };
 use norn_log::{dir::LogDir, PartitionLog};
@@ -40,6 +40,9 @@ const REQUESTS_PER_WRITE: usize = 256;
 
 /// The producer states in one reply. Callers request the rest in further messages, between which the task appends.
 const PRODUCERS_PER_REPLY: usize = 1024;
+
+/// A partition that has waited this long for others to close saves the two syncs of a producer snapshot, if it has written little.
+const HURRY_AFTER: Duration = Duration::from_secs(3);
 
 /// What a partition's task is started with.
 pub(super) struct ActorSetup {
@@ -87,13 +90,27 @@ pub(super) struct Actor {
     pub state: PartitionState,
 }
 
-/// Runs until the partition stops.
-pub(super) async fn run(setup: ActorSetup) -> PartitionExit {
-    let mut actor = Actor::new(setup);
+/// Runs until the partition stops. The setup is boxed, since the task's future would keep its space for good.
+pub(super) async fn run(setup: Box<ActorSetup>) -> PartitionExit {
+    // The block frees the box now, and not when the task ends.
+    let mut actor = Actor::new(*{ setup });
     loop {
-        if let Some(reason) = actor.handle_next().await {
-            return Box::pin(actor.stop(reason)).await;
-        }
+        let Some(reason) = actor.handle_next().await else { continue };
+        let deadline = actor.begin_stop(reason);
+        let began = clock::now();
+        let _permit = match reason {
+            StopReason::Deleted => {
+                actor.state.publisher.release_segments();
+                return PartitionExit::Deleted;
+            }
+            StopReason::DiskFull => return PartitionExit::DiskFull,
+            StopReason::Shutdown => actor.dir.permit_close().await,
+        };
+        let waited = clock::now() - began;
+        let closed = Box::pin(clock::timeout_at(deadline + waited, actor.close(waited > HURRY_AFTER))).await;
+        return PartitionExit::Closed(closed.unwrap_or_else(|_| {
+            Err(CloseError::Failed(format!("its disk did not respond within {STOP_TIMEOUT:?}")))
+        }));
     }
 }
 
@@ -214,32 +231,19 @@ impl Actor {
         }
     }
 
-    /// Ends the task. Producers that wait for an acknowledgement learn that from their closed reply channels.
-    async fn stop(mut self, reason: StopReason) -> PartitionExit {
+    /// Ends the service, and returns the deadline of the stop. Producers that wait for an acknowledgement learn of it from their
+    /// closed reply channels.
+    fn begin_stop(&mut self, reason: StopReason) -> Instant {
         self.queue.close();
         let deadline = self.state.availability.begin_stop(reason);
         // That ends the waits of fetchers and of the partition's coordinator.
         self.state.publisher.invalidate();
         self.state.publish();
-        match reason {
-            StopReason::Deleted => {
-                self.state.publisher.release_segments();
-                PartitionExit::Deleted
-            }
-            StopReason::DiskFull => PartitionExit::DiskFull,
-            StopReason::Shutdown => {
-                PartitionExit::Closed(match clock::timeout_at(deadline, self.close()).await {
-                    Ok(closed) => closed,
-                    Err(_) => {
-                        Err(CloseError::Failed(format!("its disk did not respond within {STOP_TIMEOUT:?}")))
-                    }
-                })
-            }
-        }
+        deadline
     }
 
     /// Makes log and producer states durable, so that the next start needs no recovery of this log.
-    async fn close(mut self) -> Result<(), CloseError> {
+    async fn close(mut self, is_late: bool) -> Result<(), CloseError> {
         if self.state.availability.is_offline() {
             return Err(CloseError::Offline);
         }
@@ -258,7 +262,8 @@ impl Actor {
             Err(cause) => return Err(failed(&cause)),
         }
         update_log(&mut self.log, &mut self.state).await;
-        if !self.log.is_snapshot_current() && !self.state.repairs.blocks_producers() {
+        let is_skipped = is_late && self.log.has_short_tail();
+        if !is_skipped && !self.log.is_snapshot_current() && !self.state.repairs.blocks_producers() {
             self.log
                 .store_producer_snapshot(self.state.producers.encode())
                 .await

@@ -52,7 +52,7 @@ impl Publisher {
     /// Lets the files of a deleted log close, although an idle fetch session may keep its partition. A view needs one segment.
     pub fn release_segments(&mut self) {
         let mut view = View::clone(&self.published.view());
-        let Some(last) = view.log.segments.last().cloned() else { return };
+        let Some(last) = view.log.segments.last().map(|last| Arc::new(last.without_file())) else { return };
         view.log.start = view.log.start.max(last.base());
         view.log.segments = Arc::from([last]);
         view.compaction.rules = None;

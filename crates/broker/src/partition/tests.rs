@@ -86,7 +86,7 @@ async fn controller(dir: &LogDir, id: TopicId) -> Controller {
         remote: None,
     });
     let form = Request::FormCluster { cluster_id: "c".to_owned(), feature_level: 1 };
-    sender.request(None, None, form, soon()).await.unwrap();
+    sender.request(None, form, soon()).await.unwrap();
     let features = FeatureRange { min: 1, max: 1 };
     let registration = Registration { node: NODE, incarnation, features, ..Registration::default() };
     let controller = Controller::register(quorum, sender, image, registration).await.unwrap();
@@ -190,7 +190,7 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
 async fn start(root: &std::path::Path, batches: usize) -> (Senders, task::Handle<PartitionExit>) {
     let (setup, senders) = set_up(root, batches).await;
     let end = setup.log.end();
-    let task = task::spawn("partition", actor::run(setup));
+    let task = task::spawn("partition", actor::run(Box::new(setup)));
     while senders.published.view().unavailable.is_some() || senders.published.view().high_watermark < end {
         clock::sleep(Duration::from_millis(1)).await;
     }

@@ -158,7 +158,7 @@ fn one_request_can_create_more_topics_than_the_quorum_proposes_at_once() {
         let response = client.ask(7, &create(names.iter().map(|name| one(name)))).await;
         assert_eq!(response.topics.len(), names.len());
         for topic in &response.topics {
-            // POLICY_VIOLATION if this process has too few file descriptors.
+            // POLICY_VIOLATION if this process has too little memory.
             assert!([0, POLICY_VIOLATION].contains(&topic.error_code), "{topic:?}");
         }
         node.stop().await;

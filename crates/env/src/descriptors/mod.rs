@@ -1,7 +1,7 @@
 //! File descriptors: how many this process may have open (`ulimit -n`), and which uses may take the last of them.
 //!
-//! A rejected connection tries again, but a log that cannot open its next file goes offline. So each kind of use has
-//! a [`Share`] of the descriptors, which leaves some for more important ones.
+//! Files get half of them: the caches of segments stay within that. A rejected connection tries again, but a log that cannot open
+//! a file goes offline. So each kind of connection has a [`Share`] of the descriptors, which leaves some for more important uses.
 //!
 //! Simulated nodes have no limit.
 
@@ -11,18 +11,11 @@ mod real;
 #[cfg(not(madsim))]
 pub use real::*;
 
-/// The part of the limit that a kind of use may reach. So every created partition can be opened at a start, a broker that has run
-/// starts again and accepts connections, and clients leave descriptors for metrics and for other nodes.
+/// The part of the limit that a kind of connection may reach. So clients leave descriptors for metrics and for other nodes.
 ///
-/// Sockets divide what files leave, and files count as half of the limit at least. The rest is for the next segments of logs.
+/// Sockets divide what files leave, and files count as half of the limit at least.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Share {
-    /// Half of the limit.
-    NewLogs,
-    /// Three quarters, for files alone. Beyond it, segments grow instead of rolling.
-    Segments,
-    /// Fifteen sixteenths.
-    Start,
     /// Clients: half of what files leave.
     Connections,
     /// Metrics and health: three quarters of what files leave.
@@ -31,7 +24,7 @@ pub enum Share {
     Peers,
 }
 
-/// What to tell the operator while files take all of [`Share::Segments`]; `None` while more may be opened.
+/// What to tell the operator while files take three quarters of the descriptors, as they do if closes hang.
 pub fn shortage() -> Option<Shortage> {
     #[cfg(madsim)]
     return None;
@@ -39,24 +32,30 @@ pub fn shortage() -> Option<Shortage> {
     real::shortage()
 }
 
-/// Files take too many of the descriptors for further segments.
+/// Files take too many of the descriptors for connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "files take {files} of {limit} file descriptors, so segments grow beyond segment.bytes and segment.ms instead of rolling: \
-     raise the limit of open files (ulimit -n), or lower the retention"
+    "files take {files} of {limit} file descriptors, which leaves few for connections: raise the limit of open files (ulimit -n), \
+     and check that the disks respond"
 )]
 pub struct Shortage {
     files: u64,
     limit: u64,
 }
 
-/// The free descriptors of a share. `None` if their number is unknown: then nothing is rejected for lack of them.
-pub fn left(share: Share) -> Option<u64> {
+/// The descriptors for the caches of all disks: three eighths of the limit. `None` without a limit.
+pub(crate) fn for_cached_files() -> Option<u64> {
+    known_limit().map(|limit| limit / 8 * 3)
+}
+
+/// The descriptors for removed files that readers still hold: a sixteenth of the limit.
+pub(crate) fn for_removed_files() -> Option<u64> {
+    known_limit().map(|limit| limit / 16)
+}
+
+fn known_limit() -> Option<u64> {
     #[cfg(madsim)]
-    {
-        let _ = share;
-        None
-    }
+    return None;
     #[cfg(not(madsim))]
-    real::left(share)
+    limit().ok()
 }

@@ -6,9 +6,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use super::{Share, Shortage};
 
-/// Directory with this process's open descriptors.
-const OPEN: &str = "/proc/self/fd";
-
 /// The open files of all disks.
 static FILES: AtomicU64 = AtomicU64::new(0);
 /// Whether the log has told of the present shortage.
@@ -32,10 +29,10 @@ impl Drop for CountedFile {
 
 pub(super) fn shortage() -> Option<Shortage> {
     let (files, limit) = (FILES.load(Relaxed), limit().ok()?);
-    let shortage = (files >= Share::Segments.of(limit, files)).then_some(Shortage { files, limit });
+    let shortage = (files >= limit / 8 * 6).then_some(Shortage { files, limit });
     match shortage {
         Some(shortage) if !IS_SHORTAGE_LOGGED.swap(true, Relaxed) => tracing::warn!("{shortage}"),
-        // Retention and rolls keep the number close to the share, which is still the same shortage.
+        // A number that stays close to the bound is still the same shortage.
         None if files < limit / 8 * 5 => IS_SHORTAGE_LOGGED.store(false, Relaxed),
         _ => {}
     }
@@ -95,34 +92,11 @@ pub(crate) fn check_socket(socket: &impl AsRawFd, share: Share) -> io::Result<()
     check(socket.as_raw_fd(), limit()?, FILES.load(Relaxed), share)
 }
 
-pub(super) fn left(share: Share) -> Option<u64> {
-    let limit = limit().ok()?;
-    Some(share.of(limit, FILES.load(Relaxed)).saturating_sub(taken(limit, OPEN)?))
-}
-
-/// The number of open descriptors; `None` without /proc, or without permission to read it.
-fn taken(limit: u64, open: &str) -> Option<u64> {
-    // Linux 6.2 and later state it as the directory's size, for which no entry has to be read.
-    match std::fs::metadata(open) {
-        Ok(open) if open.len() > 0 => return Some(open.len()),
-        _ => {}
-    }
-    match std::fs::read_dir(open) {
-        Ok(open) => Some(open.count() as u64),
-        // No descriptor is left for reading the directory.
-        Err(error) if ran_out(&error) => Some(limit),
-        Err(_) => None,
-    }
-}
-
 impl Share {
     fn of(self, limit: u64, files: u64) -> u64 {
         let files = files.clamp(limit / 2, limit);
         let beside_files = |eighths| files + (limit - files) / 8 * eighths;
         match self {
-            Share::NewLogs => limit / 8 * 4,
-            Share::Segments => limit / 8 * 6,
-            Share::Start => limit - limit / 16,
             Share::Connections => beside_files(4),
             Share::Probes => beside_files(6),
             Share::Peers => beside_files(7),
@@ -164,24 +138,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_created_can_be_started_and_what_is_started_connected_to() {
+    fn each_kind_of_connection_leaves_descriptors_for_the_next() {
         for limit in [256, 300, 1024, 1 << 20] {
-            let shares = [Share::NewLogs, Share::Segments, Share::Start].map(|share| share.of(limit, 0));
-            assert!(shares.is_sorted_by(|less, more| less + 32 <= *more));
-            for files in [0, shares[0], shares[1]] {
+            for files in [0, limit / 2, limit / 8 * 6] {
                 let sockets =
                     [Share::Connections, Share::Probes, Share::Peers].map(|share| share.of(limit, files));
                 assert!(files + 32 <= sockets[0] && sockets[2] + 8 <= limit, "{files} {sockets:?}");
                 assert!(sockets.is_sorted_by(|less, more| less + 8 <= *more));
             }
         }
-        assert!(0 < left(Share::NewLogs).unwrap());
-    }
-
-    #[test]
-    fn nothing_is_rejected_if_the_number_in_use_is_unknown() {
-        assert_eq!(taken(300, "/nowhere"), None);
-        assert!((1..300).contains(&taken(300, OPEN).unwrap()));
     }
 
     #[test]

@@ -15,8 +15,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+mod cache;
 mod cached_range;
+mod descriptor;
 mod early;
+mod file;
 mod root_sync;
 
 #[cfg(not(madsim))]
@@ -32,8 +35,12 @@ mod readers;
 #[cfg(not(madsim))]
 mod real;
 
+use cache::{Cache, CachedFile};
+pub use cache::{CacheSize, CacheStats};
 pub use cached_range::CachedRange;
-use early::EarlySync;
+use descriptor::{CacheNote, Opener};
+pub use file::File;
+use file::Kind;
 #[cfg(not(madsim))]
 use real as back;
 use root_sync::RootSync;
@@ -77,27 +84,8 @@ pub struct DirEntry {
 pub struct Disk {
     back: back::Disk,
     root_sync: Arc<RootSync>,
+    cache: Arc<Cache>,
     cache_note: Option<Arc<CacheNote>>,
-}
-
-/// An open file. Clones share the descriptor. It remains usable after its path was renamed or removed.
-#[derive(Clone)]
-pub struct File {
-    back: back::File,
-    early: Arc<EarlySync>,
-    cache_note: Option<Arc<CacheNote>>,
-}
-
-/// The file of [`Disk::with_cache_note`].
-struct CacheNote {
-    disk: back::Disk,
-    path: &'static str,
-}
-
-impl CacheNote {
-    async fn empty(&self) -> io::Result<()> {
-        self.disk.open_file(self.path, Open::Write).await?.truncate(0).await
-    }
 }
 
 /// The space of the file system that a data directory is on, in bytes.
@@ -135,7 +123,13 @@ pub struct DirLock {
 impl Disk {
     /// Opens the data directory `root`, and creates it and its parents if needed. Blocks; meant for start-up.
     pub fn open(root: &Path) -> io::Result<Disk> {
-        Ok(Disk { back: back::Disk::open(root)?, root_sync: Arc::default(), cache_note: None })
+        let cache = Arc::new(Cache::new(CacheSize::default()));
+        Ok(Disk { back: back::Disk::open(root)?, root_sync: Arc::default(), cache, cache_note: None })
+    }
+
+    /// The same directory with a new cache for [`Disk::open_cached`].
+    pub fn with_cache_size(self, size: CacheSize) -> Disk {
+        Disk { cache: Arc::new(Cache::new(size)), ..self }
     }
 
     /// Changes the number of threads, for all clones. A simulated disk has none.
@@ -180,9 +174,33 @@ impl Disk {
     /// Opens the file at `path`. A power loss removes a new file until [`Disk::sync_dir`] of its directory, even if
     /// its data was synced.
     pub async fn open_file(&self, path: &str, how: Open) -> io::Result<File> {
-        let path = relative(path)?;
-        let back = self.wait("open", path, self.back.open_file(path, how)).await?;
-        Ok(File { back, early: Arc::default(), cache_note: self.cache_note.clone() })
+        Ok(File(Kind::Kept(Arc::new(self.opener().open(relative(path)?, how).await?))))
+    }
+
+    /// As [`Disk::open_file`], for files of which there may be more than descriptors. The disk's cache closes the file while
+    /// others are in use, after a sync if it has changed. Only clones of this handle may rename or remove it. After that it stays
+    /// usable unless very many such files are held; then its operations fail with `NotFound`.
+    pub async fn open_cached(&self, path: &str, how: Open) -> io::Result<File> {
+        let opened = Box::pin(CachedFile::open(self.cache.clone(), self.opener(), relative(path)?, how));
+        Ok(File(Kind::Cached(Arc::new(opened.await?))))
+    }
+
+    pub fn cache_stats(&self) -> CacheStats {
+        self.cache.stats()
+    }
+
+    /// Returns once the cache has [failed to sync](File::has_failed_write_back) another file. Wakes one caller. Cancel-safe.
+    pub async fn write_back_failed(&self) {
+        self.cache.write_back_failed.notified().await;
+    }
+
+    fn opener(&self) -> Opener {
+        Opener { back: self.back.clone(), cache_note: self.cache_note.clone() }
+    }
+
+    /// Must be awaited before a name is removed or given to another file. The box keeps this out of the futures of idle logs.
+    async fn unname(&self, path: &str) {
+        Box::pin(self.cache.unname(&self.opener(), path)).await;
     }
 
     /// Creates the directory and its missing parents.
@@ -194,6 +212,7 @@ impl Disk {
     /// Removes the directory with its content. Not atomic: a crash may leave a part of it.
     pub async fn remove_dir(&self, path: &str) -> io::Result<()> {
         let path = relative(path)?;
+        self.unname(path).await;
         self.wait("remove directory", path, self.back.remove_dir(path)).await
     }
 
@@ -208,6 +227,8 @@ impl Disk {
     /// synced, a power loss may undo the whole rename.
     pub async fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let (from, to) = (relative(from)?, relative(to)?);
+        self.unname(from).await;
+        self.unname(to).await;
         self.wait("rename", from, self.back.rename(from, to)).await
     }
 
@@ -217,6 +238,7 @@ impl Disk {
     /// job for the disk's threads.
     pub async fn replace_file(&self, path: &str, content: Vec<Bytes>) -> io::Result<()> {
         let path = relative(path)?;
+        self.unname(path).await;
         let temporary = format!("{path}{TEMPORARY_SUFFIX}");
         let replaced = self.wait("replace", path, self.back.replace_file(path, &temporary, content)).await;
         if replaced.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
@@ -240,6 +262,7 @@ impl Disk {
     /// Removes the name of a file. Open handles remain usable.
     pub async fn remove(&self, path: &str) -> io::Result<()> {
         let path = relative(path)?;
+        self.unname(path).await;
         self.wait("remove", path, self.back.remove(path)).await
     }
 
@@ -300,135 +323,6 @@ impl Disk {
 impl fmt::Debug for Disk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Disk").field(&self.root()).finish()
-    }
-}
-
-impl File {
-    /// Reads `len` bytes at `pos`; fewer only at the end of the file. Fails after a failed sync, see
-    /// [`File::sync_data`].
-    pub async fn read_at(&self, pos: u64, len: usize) -> io::Result<Bytes> {
-        let bytes = self.wait("read", self.back.read_at(pos, len)).await?;
-        self.check_trusted()?;
-        Ok(bytes)
-    }
-
-    /// Writes the buffers one after the other at `pos`. After an error, any part of them may have been written. A gap
-    /// after the old end reads as zeros. When this returns, other handles see the bytes, and they survive the death
-    /// of this process. They survive a power loss only after [`File::sync_data`].
-    pub async fn write_at(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
-        self.early.change();
-        self.wait("write", self.back.write_at(pos, bufs)).await
-    }
-
-    /// As [`File::write_at`], and begins a sync right after the write. The caller gets its outcome from
-    /// [`File::sync_data`] as usual. This saves two changes of threads if a sync follows at once, and wastes a sync
-    /// if not.
-    pub async fn write_and_begin_sync(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
-        let change = self.early.change();
-        if self.early.is_under_way() {
-            return self.wait("write", self.back.write_at(pos, bufs)).await;
-        }
-        let sync = self.wait("write", self.back.write_and_begin_sync(pos, bufs)).await?;
-        self.early.begun(change, sync);
-        Ok(())
-    }
-
-    /// [`File::write_at`] followed by [`File::sync_data`], as one job for the disk's threads. The caller is woken once. An error
-    /// may be that of the sync, so the caller must never try again. It leaves the [cache note](Disk::with_cache_note) as it is: a file
-    /// whose writes are synced at once has no earlier ones to lose.
-    pub async fn write_and_sync(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
-        self.early.change();
-        self.wait("sync", self.early.join()).await?;
-        self.wait("write and sync", self.back.write_and_sync(pos, bufs)).await?;
-        self.check_trusted()
-    }
-
-    /// Makes all completed writes, truncations and allocations durable, with the file's length (`fdatasync`). After
-    /// an error their state is unknown, on the disk and in the cache. So all reads and syncs through this handle and its clones fail
-    /// from then on, also the syncs that were under way.
-    pub async fn sync_data(&self) -> io::Result<()> {
-        // A failed sync has marked its pages clean, so another one succeeds without them.
-        let synced = self.join_or_begin_sync().await.and_then(|()| self.check_trusted());
-        if let (Err(_), Some(note)) = (&synced, &self.cache_note) {
-            // The caller reports the failed sync. A box keeps this rare path out of the future of each sync.
-            let _may_fail = Box::pin(self.wait("note the failed sync of", note.empty())).await;
-        }
-        synced
-    }
-
-    async fn join_or_begin_sync(&self) -> io::Result<()> {
-        if self.wait("sync", self.early.join()).await? {
-            return Ok(());
-        }
-        self.wait("sync", self.back.sync_data()).await
-    }
-
-    /// Sets the length: truncates the file, or extends it with zeros.
-    pub async fn truncate(&self, len: u64) -> io::Result<()> {
-        self.early.change();
-        self.wait("truncate", self.back.truncate(len)).await
-    }
-
-    /// Reserves space, so that writes of the first `len` bytes never fail with `ENOSPC`. A shorter file is extended
-    /// to `len` with zeros.
-    pub async fn allocate(&self, len: u64) -> io::Result<()> {
-        self.early.change();
-        self.wait("allocate", self.back.allocate(len)).await
-    }
-
-    /// The length in bytes, as all handles of this process see it.
-    #[allow(clippy::len_without_is_empty)]
-    pub async fn len(&self) -> io::Result<u64> {
-        self.wait("length", self.back.len()).await
-    }
-
-    /// As [`File::read_at`], but never blocks: `None` if the page cache does not have the bytes. The real disk also
-    /// gives `None` for a range beyond the end of the file.
-    pub fn read_cached(&self, pos: u64, len: usize) -> Option<io::Result<Bytes>> {
-        let read = self.back.read_cached(pos, len);
-        match self.check_trusted() {
-            Ok(()) => read,
-            Err(error) => Some(Err(error)),
-        }
-    }
-
-    /// Fails if a sync has failed, since the file may show older content than was written.
-    pub(crate) fn check_trusted(&self) -> io::Result<()> {
-        match self.back.sync_has_failed() {
-            false => Ok(()),
-            true => Err(io::Error::other(
-                "an earlier sync failed, so the file's content is unknown until it is opened again",
-            )),
-        }
-    }
-
-    /// The path, relative to its disk's root, that this file was opened with.
-    pub fn path(&self) -> &str {
-        self.back.path()
-    }
-
-    /// Reads `len` bytes at `pos` into the page cache, so that `sendfile` does not wait for the disk on its caller's
-    /// thread. The cache may evict them at any time.
-    #[cfg(not(madsim))]
-    pub(crate) async fn bring_in(&self, pos: u64, len: u64) -> io::Result<()> {
-        self.wait("read", self.back.bring_in(pos, len)).await
-    }
-
-    /// The descriptor, for `sendfile`. Valid while this handle exists.
-    #[cfg(not(madsim))]
-    pub(crate) fn raw_fd(&self) -> std::os::fd::RawFd {
-        self.back.raw_fd()
-    }
-
-    #[track_caller]
-    fn wait<'a, F: Future + 'a>(&'a self, what: &'a str, op: F) -> impl Future<Output = F::Output> + 'a {
-        crate::task::wait(move || format!("disk: {what} {}", self.back.full_path()), op)
-    }
-}
-
-impl fmt::Debug for File {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("File").field(&self.path()).finish()
     }
 }
 

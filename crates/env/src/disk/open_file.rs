@@ -19,6 +19,11 @@ impl OpenFile {
     pub(super) fn new(file: fs::File, pool: &Pool) -> OpenFile {
         OpenFile { open: Some((file, CountedFile::new())), closer: pool.closer() }
     }
+
+    /// Closes the file on the caller's thread.
+    pub(super) fn close(mut self) {
+        self.open = None;
+    }
 }
 
 impl Deref for OpenFile {
@@ -31,6 +36,8 @@ impl Deref for OpenFile {
 
 impl Drop for OpenFile {
     fn drop(&mut self) {
-        self.closer.close(self.open.take());
+        if let Some(open) = self.open.take() {
+            self.closer.close(open);
+        }
     }
 }

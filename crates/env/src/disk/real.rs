@@ -382,6 +382,18 @@ impl File {
         self.run(Lane::Meta, |file| Ok(file.metadata()?.len())).await
     }
 
+    /// Closes the file on a thread that also opens files, so that both keep pace.
+    pub(super) async fn close(self) {
+        let (disk, opened) = (self.0.disk.clone(), self.0);
+        let close = move || {
+            if let Some(opened) = Arc::into_inner(opened) {
+                opened.file.close();
+            }
+            Ok(())
+        };
+        let _dropped_without_a_thread = disk.run(Lane::Meta, close).await;
+    }
+
     pub(super) fn path(&self) -> &str {
         &self.0.path
     }
@@ -405,90 +417,4 @@ impl File {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::atomic::AtomicUsize;
-
-    use super::*;
-    use crate::testing::run;
-
-    #[test]
-    fn a_directory_that_cannot_be_created_reports_the_obstacle() {
-        let dir = tempfile::tempdir().unwrap();
-        let link = dir.path().join("link");
-        std::os::unix::fs::symlink("/nowhere/at/all", &link).unwrap();
-        let file = dir.path().join("file");
-        fs::write(&file, "").unwrap();
-        let refused = |path: &Path| Disk::open(path).err().unwrap().to_string();
-        let dangling =
-            format!("{} is a symbolic link to /nowhere/at/all, which does not exist", link.display());
-        assert_eq!(refused(&link), dangling);
-        assert_eq!(refused(&link.join("below")), dangling);
-        let own = dir.path().join("loop");
-        std::os::unix::fs::symlink(&own, &own).unwrap();
-        let error = refused(&own);
-        assert!(error.contains("which cannot be followed: Too many levels of symbolic links"), "{error}");
-        let no_directory = format!("{} is not a directory", file.display());
-        assert_eq!(refused(&file), no_directory);
-        assert_eq!(refused(&file.join("below")), no_directory);
-    }
-
-    /// The outcome of an operation that fails so for the first `failures` times, and how often it was tried.
-    fn tried(failures: usize, code: i32) -> (io::Result<()>, usize) {
-        let dir = tempfile::tempdir().unwrap();
-        let disk = Disk::open(dir.path()).unwrap();
-        let tries = Arc::new(AtomicUsize::new(0));
-        let counted = tries.clone();
-        let op = move || match counted.fetch_add(1, Ordering::SeqCst) < failures {
-            true => Err(io::Error::from_raw_os_error(code)),
-            false => Ok(()),
-        };
-        let outcome = run(|| async move { disk.run_opening(Lane::Meta, op).await });
-        (outcome, tries.load(Ordering::SeqCst))
-    }
-
-    #[test]
-    fn a_range_that_is_not_cached_is_detected() {
-        // Beside this program, since what is below the temporary directory may have no disk under it.
-        let beside = std::env::current_exe().unwrap();
-        let dir = tempfile::tempdir_in(beside.parent().unwrap()).unwrap();
-        let disk = Disk::open(dir.path()).unwrap();
-        run(|| async move {
-            let file = disk.open_file("cold", Open::CreateNew).await.unwrap();
-            let len = 10 * SAMPLE_STEP as u64 + 1;
-            file.write_at(0, vec![vec![7; len as usize].into()]).await.unwrap();
-            file.sync_data().await.unwrap();
-            assert!(file.is_cached(0, len));
-            // A look at what is not there makes the kernel begin to read it, and it may be there before the look is over.
-            let known = (0..1000).any(|_| {
-                // SAFETY: a call without pointers.
-                let dropped = unsafe { libc::posix_fadvise(file.raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
-                assert_eq!(dropped, 0);
-                !file.is_cached(0, len)
-            });
-            assert!(known);
-            touch(&file.0.file, 0, SAMPLE_STEP as u64).unwrap();
-            assert!(file.is_cached(0, SAMPLE_STEP as u64));
-            touch(&file.0.file, 0, 2 * len).unwrap();
-            assert!(file.is_cached(0, len));
-            assert!(file.read_cached(len - 1, 2).is_none(), "only a blocking read finds the end");
-        });
-    }
-
-    #[test]
-    fn an_open_is_repeated_only_for_lack_of_descriptors() {
-        let (outcome, tries) = tried(3, libc::EMFILE);
-        assert!(outcome.is_ok());
-        assert_eq!(tries, 4);
-        let (outcome, tries) = tried(3, libc::EIO);
-        assert_eq!(outcome.unwrap_err().raw_os_error(), Some(libc::EIO));
-        assert_eq!(tries, 1);
-    }
-
-    #[test]
-    fn an_open_without_a_descriptor_finally_fails_and_names_the_limit() {
-        let (outcome, tries) = tried(usize::MAX, libc::EMFILE);
-        let error = outcome.unwrap_err().to_string();
-        assert!(error.contains("ulimit -n"), "{error}");
-        assert!(tries > 2, "{tries}");
-    }
-}
+mod tests;

@@ -215,25 +215,27 @@ impl WriteHalf {
     }
 
     pub(super) async fn send_file(&mut self, file: &disk::File, pos: u64, len: u64) -> io::Result<()> {
-        let from = file.raw_fd();
         let socket: &TcpStream = self.0.as_ref();
         let (mut at, end) = (pos, pos + len);
-        // The page cache has the bytes up to here, or had them a moment ago.
-        let mut at_hand = at;
+        // The open file, and the position up to which the page cache has its bytes, or had them a moment ago.
+        let mut at_hand = None;
         while at < end {
-            if at == at_hand {
-                at_hand = end.min(at + SEND_FILE_MAX);
-                file.bring_in(at, at_hand - at).await?;
-            }
-            file.check_trusted()?;
-            let send = || send_file_once(socket.as_raw_fd(), from, at, at_hand - at);
+            let (open, until) = match at_hand.take().filter(|(_, until)| at < *until) {
+                Some(known) => known,
+                None => {
+                    let until = end.min(at + SEND_FILE_MAX);
+                    (file.bring_in(at, until - at).await?, until)
+                }
+            };
+            open.check_trusted()?;
+            let send = || send_file_once(socket.as_raw_fd(), open.raw_fd(), at, until - at);
             match socket.try_io(Interest::WRITABLE, send) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(sent) => at += sent,
+                Ok(sent) => (at, at_hand) = (at + sent, Some((open, until))),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    // While the peer is slow, the file may be closed and its bytes evicted.
+                    drop(open);
                     socket.writable().await?;
-                    // The bytes may have been evicted while the peer was slow.
-                    at_hand = at;
                 }
                 Err(error) => return Err(error),
             }

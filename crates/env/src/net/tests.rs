@@ -212,8 +212,9 @@ fn a_disk_thread_reads_uncached_bytes_before_they_are_sent() {
         // A look at what is not there makes the kernel begin to read it, and it may be there before the look is over.
         for attempt in 0.. {
             assert!(attempt < 100);
+            let descriptor = file.if_open().unwrap().unwrap().raw_fd();
             // SAFETY: a call without pointers.
-            let dropped = unsafe { libc::posix_fadvise(file.raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
+            let dropped = unsafe { libc::posix_fadvise(descriptor, 0, 0, libc::POSIX_FADV_DONTNEED) };
             assert_eq!(dropped, 0);
             let before = readers();
             let ((_cr, mut cw), (sr, _sw)) = pair().await;

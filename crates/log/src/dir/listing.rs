@@ -7,7 +7,6 @@ use super::LogDir;
 use crate::error::LogError;
 use crate::log_id::LogId;
 use crate::partition;
-use crate::segment::LOG_SUFFIX;
 
 /// The logs in a data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,21 +51,6 @@ impl LogDir {
             }
         }
         Ok(found)
-    }
-
-    /// The number of segments of all these logs. Each has a file that is open while its log is. A log that cannot be
-    /// listed counts as none.
-    pub async fn segment_files(&self, logs: Vec<LogId>) -> Result<u64, DirError> {
-        let disk = self.disk().clone();
-        let count = async move {
-            let mut segments = 0;
-            for log in logs {
-                let files = disk.list(&log.dir_name()).await.unwrap_or_default();
-                segments += files.iter().filter(|file| file.name.ends_with(LOG_SUFFIX)).count() as u64;
-            }
-            segments
-        };
-        self.disk().run_together(count).await.map_err(self.files.error("listing", "."))
     }
 
     /// Writes the `partition.metadata` of a log that lacks it, durably.

@@ -10,6 +10,7 @@ use crate::error::LogError;
 use crate::log_id::{LogId, RenameReason};
 use crate::partition::{self, LastShutdown, OpenLog, PartitionLog, Recovered, Visitor};
 use crate::segment::LOG_SUFFIX;
+use norn_env::budget::Permit;
 use norn_env::task;
 use norn_protocol::types::Offset;
 use std::collections::BTreeMap;
@@ -130,6 +131,11 @@ impl LogDir {
         self.queue.push(log, Submission::Describe(reply));
         let answer = task::wait(|| "group commit: the state of a log".to_owned(), answer).await;
         answer.map_err(|_| LogError::from(queue::ended()))
+    }
+
+    /// Waits until few enough other logs are being closed.
+    pub async fn permit_close(&self) -> Permit {
+        self.closes.acquire(1).await
     }
 
     /// Closes a log: everything is durable, and the next start need not scan it.

@@ -96,6 +96,8 @@ pub type DirExit = Result<(), DirError>;
 
 /// The new logs that a directory creates at once. File systems create files on the CPU, which requests need too.
 const CREATIONS_MAX: u64 = 2;
+/// The logs that a directory closes at once: enough to fill group commits, but few enough to bound the memory.
+const CLOSES_MAX: u64 = 128;
 
 /// A handle on an open data directory. Clones are cheap.
 #[derive(Clone)]
@@ -117,6 +119,7 @@ pub struct LogDir {
     queue: Arc<Queue>,
     group_commit: GroupCommitHandle,
     creations: Budget,
+    closes: Budget,
     health: watch::Receiver<Health>,
     /// Set once the clean-shutdown marker is durable.
     has_marker: Arc<OnceLock<()>>,
@@ -181,6 +184,7 @@ impl LogDir {
             group_commit: GroupCommitHandle::new(Arc::new(Submit(queue.clone()))),
             queue,
             creations: Budget::of_pending_work("new logs", CREATIONS_MAX),
+            closes: Budget::new("the logs that are being closed", CLOSES_MAX),
             health,
             has_marker,
             closing: Arc::new(trigger),

@@ -127,7 +127,7 @@ impl PartitionLog {
         norn_env::sometimes!("cleaner has renamed a segment");
         self.sync_dir().await?;
         let file =
-            self.disk.open_file(&path, Open::Write).await.map_err(|e| self.failed("open", &path, e))?;
+            self.disk.open_cached(&path, Open::Write).await.map_err(|e| self.failed("open", &path, e))?;
         let interval = self.config.index_interval_bytes;
         let segment = Arc::new(Segment::opened(self.disk.clone(), file, base, interval, opened));
         // A seal would hide corrupt ranges from the next start.

@@ -188,6 +188,21 @@ impl PartitionLog {
         self.shared.fault.get().cloned()
     }
 
+    /// Takes the log offline if the disk's cache has failed to sync one of its segments.
+    pub fn check_write_backs(&self) -> Result<(), LogError> {
+        if self.disk.cache_stats().failed_write_backs == 0 {
+            return Ok(());
+        }
+        let Some(segment) = self.segments.iter().find(|it| it.file().has_failed_write_back()) else {
+            return Ok(());
+        };
+        Err(self.failed(
+            "sync",
+            segment.file().path(),
+            io::Error::other("it failed before the file was closed"),
+        ))
+    }
+
     /// A snapshot of the log for readers.
     pub fn view(&self) -> LogView {
         LogView {

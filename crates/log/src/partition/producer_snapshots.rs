@@ -18,6 +18,8 @@ pub(crate) const SNAPSHOT_SUFFIX: &str = ".snapshot";
 const SNAPSHOTS_KEPT: usize = 2;
 /// A new snapshot is due after this many bytes, which bounds what a start has to scan.
 const SNAPSHOT_BYTES: u64 = 64 << 20;
+/// A start scans this many bytes about as fast as it reads a snapshot.
+const SHORT_TAIL_BYTES: u64 = 64 << 10;
 
 /// One step in the recovery of a log's producer states: snapshots from the newest on, until the visitor accepts one, then the batches
 /// after that, in order.
@@ -49,6 +51,11 @@ impl PartitionLog {
     /// Whether a new snapshot is due.
     pub fn snapshot_due(&self) -> bool {
         self.bytes_since_snapshot >= SNAPSHOT_BYTES.min(self.config.segment_bytes)
+    }
+
+    /// Whether so little was written since the last snapshot that another would not make a start faster.
+    pub fn has_short_tail(&self) -> bool {
+        self.bytes_since_snapshot < SHORT_TAIL_BYTES
     }
 
     /// Makes a snapshot due if the start could not use the newest. Otherwise each start of an idle log would read its records again.

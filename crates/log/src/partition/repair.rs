@@ -150,8 +150,11 @@ impl PartitionLog {
     /// Replaces the first segment, which is closed, by an empty one from `base` on. A start that finds both removes the old one.
     async fn rebase_first_segment(&mut self, base: Offset) -> Result<(), LogError> {
         let path = path(&self.dir, base, LOG_SUFFIX);
-        let file =
-            self.disk.open_file(&path, Open::CreateNew).await.map_err(|e| self.failed("create", &path, e))?;
+        let file = self
+            .disk
+            .open_cached(&path, Open::CreateNew)
+            .await
+            .map_err(|e| self.failed("create", &path, e))?;
         self.disk.sync_dir(&self.dir).await.map_err(|e| self.failed("sync", &self.dir, e))?;
         let next = self.segments[0].next_offset();
         let opened = Opened { verified_from: u64::MAX, ..Opened::empty(next) };

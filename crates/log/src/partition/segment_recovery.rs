@@ -58,7 +58,7 @@ impl SegmentRecovery<'_> {
     ) -> Result<RecoveredSegment, LogError> {
         let path = self.name.path(&self.open.dir, LOG_SUFFIX);
         let io = || LogError::io("recover", path.as_str());
-        let file = self.open.disk.open_file(&path, Open::Write).await.map_err(io())?;
+        let file = self.open.disk.open_cached(&path, Open::Write).await.map_err(io())?;
         // The whole segment was durable if it lies below the flushed offset, or if the log was closed.
         let was_flushed = match self.open.last_shutdown {
             LastShutdown::Clean(_) => true,

@@ -136,6 +136,13 @@ impl Segment {
         Opened { size, next, max_ts, has_empty, verified_from, entries: index.map(|index| index.entries) }
     }
 
+    /// A stand-in for a segment of a deleted log: it has the same bounds, and keeps no file open.
+    pub fn without_file(&self) -> Segment {
+        let Seal { size, next, max_ts, has_empty } = self.seal();
+        let opened = Opened { size, next, max_ts, has_empty, verified_from: u64::MAX, entries: None };
+        Segment::opened(self.disk.clone(), self.file.closed(), self.base, self.interval, opened)
+    }
+
     /// Offset of the segment's first record. It names the segment within its log.
     pub fn base(&self) -> Offset {
         self.base
@@ -297,7 +304,7 @@ impl Segment {
     }
 
     async fn stored_index(&self, size: u64, next: Offset) -> io::Result<Option<Vec<Entry>>> {
-        let Some(file) = none_if_missing(self.disk.open_file(&self.index_path(), Open::Read).await)? else {
+        let Some(file) = none_if_missing(self.disk.open_cached(&self.index_path(), Open::Read).await)? else {
             return Ok(None);
         };
         let len = file.len().await?;

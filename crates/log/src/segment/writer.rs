@@ -4,7 +4,6 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use norn_env::descriptors;
 use norn_env::disk::{Disk, Open};
 use norn_protocol::batch::{Batch, BatchHeader};
 use norn_protocol::types::Offset;
@@ -35,7 +34,7 @@ enum IndexFile {
 impl Writer {
     /// Creates the segment with this base offset. The caller syncs the directory.
     pub async fn create(disk: &Disk, dir: &str, base: Offset, interval: u32) -> io::Result<Writer> {
-        let file = disk.open_file(&path(dir, base, LOG_SUFFIX), Open::CreateNew).await?;
+        let file = disk.open_cached(&path(dir, base, LOG_SUFFIX), Open::CreateNew).await?;
         let segment = Arc::new(Segment::created(disk.clone(), file, base, interval));
         Ok(Writer::resume(segment, disk, None, 0, 0))
     }
@@ -73,11 +72,7 @@ impl Writer {
                 if batch.header.is_empty() { timestamp } else { *first_ts.get_or_insert(timestamp) };
             let is_due =
                 size > limits.segment_bytes || timestamp.saturating_sub(first_ts) > limits.segment_ms;
-            // Each segment is an open file. With too many, the broker could accept no connection, and not start again.
-            let full = size > SEGMENT_BYTES_MAX
-                || last >= OFFSETS_MAX
-                || index_full
-                || is_due && descriptors::shortage().is_none();
+            let full = size > SEGMENT_BYTES_MAX || last >= OFFSETS_MAX || index_full || is_due;
             !(started && full)
         };
         batches.iter().take_while(fits).count()
@@ -134,8 +129,8 @@ impl Writer {
         if new.is_empty() && (!seal || *entries == 0) {
             return Ok(());
         }
-        // Not kept open: a log counts as one descriptor, and blocks are megabytes of records apart.
-        let file = self.disk.open_file(&self.segment.index_path(), Open::Create).await?;
+        // Not kept open: blocks are megabytes of records apart.
+        let file = self.disk.open_cached(&self.segment.index_path(), Open::Create).await?;
         let mut bytes = Vec::with_capacity(2);
         if !new.is_empty() {
             bytes.push(encode_block(&new, self.segment.has_empty_batches()));

@@ -109,12 +109,12 @@ fn start_watchdog() {
     }
 }
 
-/// Raises the limit of open files to the maximum, since each segment of each log is an open file.
+/// Raises the limit of open files to the maximum, so that connections and the cache of segment files get many.
 fn raise_descriptor_limit() {
     match descriptors::raise_limit() {
         Ok(Raised { from, to }) => tracing::info!("up to {to} open files (the limit was {from})"),
         Err(error) => tracing::warn!(
-            "could not raise the limit of open files (ulimit -n), which limits the number of partitions: {error}"
+            "could not raise the limit of open files (ulimit -n), which limits connections and open segments: {error}"
         ),
     }
 }

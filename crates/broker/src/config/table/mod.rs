@@ -330,7 +330,7 @@ const PRODUCERS: [ConfigDef; 3] = [
 ];
 
 /// For tests and the simulator, which need small files, frequent snapshots and older builds.
-const INTERNAL: [ConfigDef; 5] = [
+const INTERNAL: [ConfigDef; 6] = [
     nullable(
         "internal.feature.level.max",
         Short,
@@ -343,7 +343,14 @@ const INTERNAL: [ConfigDef; 5] = [
         Long,
         "16777216",
         Allowed::Between(32_768, 1 << 30),
-        "Length of each file in a data directory's journal: at least a hundred bytes for each partition.",
+        "Length of each file in a data directory's journal. They grow if the states of its logs need more than half.",
+    )
+    .hidden(),
+    nullable(
+        "internal.log.dir.open.files.max",
+        Int,
+        Allowed::AtLeast(2),
+        "Most segment files that a data directory keeps open, if that is less than the limit of open files allows.",
     )
     .hidden(),
     with_default(

@@ -2,6 +2,7 @@
 //! a broker that nobody asks pays only for a few counters.
 
 mod consumer_lag;
+mod open_files;
 mod series;
 mod syncs;
 mod topics;
@@ -15,7 +16,9 @@ use norn_log::dir::LogDir;
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 use tokio::sync::watch;
 
-use self::{consumer_lag::ConsumerLag, syncs::SyncMetrics, topics::TopicMetrics};
+use self::{
+    consumer_lag::ConsumerLag, open_files::OpenFileMetrics, syncs::SyncMetrics, topics::TopicMetrics,
+};
 use crate::{
     config::Config, controller::Controller, coordinator::Coordinators, metrics::Metrics,
     partition::PartitionTable,
@@ -25,6 +28,7 @@ use crate::{
 pub(crate) struct Load {
     topics: TopicMetrics,
     lag: ConsumerLag,
+    files: OpenFileMetrics,
 }
 
 impl Load {
@@ -39,7 +43,11 @@ impl Load {
         let series_max = config.values().value("metrics.series.max").and_then(|max| max.trim().parse().ok());
         let series_max: usize = series_max.unwrap_or_default();
         let topics = TopicMetrics::new(tables.clone(), series_max);
-        let load = Arc::new(Load { topics, lag: ConsumerLag::new(controller, tables, groups, series_max) });
+        let load = Arc::new(Load {
+            topics,
+            lag: ConsumerLag::new(controller, tables, groups, series_max),
+            files: OpenFileMetrics::of(dirs),
+        });
         metrics.register_collector(LoadCollector(Arc::downgrade(&load)));
         metrics.register_collector(SyncMetrics::of(dirs));
         load
@@ -58,6 +66,7 @@ impl Collector for LoadCollector {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         let Some(load) = self.0.upgrade() else { return Ok(()) };
         load.topics.encode(&mut encoder)?;
+        load.files.encode(&mut encoder)?;
         load.lag.encode(&mut encoder)
     }
 }

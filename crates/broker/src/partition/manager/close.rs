@@ -15,7 +15,7 @@ use crate::partition::{
     control_mailbox::StopReason,
 };
 
-/// How long all partitions together may take to close. The next start recovers the others.
+/// How long the shutdown waits after the last partition that has closed. The next start recovers the others.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The partitions that a message names at most.
@@ -42,7 +42,6 @@ impl PartitionManager {
         self.opening = opening.filter(|opening| is_deleted(&opening.log)).collect();
         self.background.clear();
         self.free_reserves().await;
-        let deadline = clock::now() + CLOSE_TIMEOUT;
         let mut logs = BTreeMap::new();
         for (id, open) in std::mem::take(&mut self.open) {
             if !open.is_deleted {
@@ -56,8 +55,7 @@ impl PartitionManager {
         let offline = self.offline.values().chain(self.reopening.values());
         let offline = offline.map(|offline| offline.log.to_string()).collect();
         let mut report = CloseReport { offline, failed: vec![] };
-        let closed = clock::timeout_at(deadline, self.close_all(&mut logs, &mut report));
-        if task::wait(|| "the partitions to close".into(), closed).await.is_err() {
+        if !task::wait(|| "the partitions to close".into(), self.close_all(&mut logs, &mut report)).await {
             report.failed.push(self.timeout_message(&logs));
         }
         report
@@ -74,22 +72,28 @@ impl PartitionManager {
     }
 
     /// Waits until all tasks have ended and the logs of all deleted topics are renamed. Removes a log from `logs` when its
-    /// task has ended.
-    async fn close_all(&mut self, logs: &mut BTreeMap<Id, (LogId, usize)>, report: &mut CloseReport) {
+    /// task has ended. Returns false after a timeout.
+    async fn close_all(&mut self, logs: &mut BTreeMap<Id, (LogId, usize)>, report: &mut CloseReport) -> bool {
+        let mut deadline = clock::now() + CLOSE_TIMEOUT;
         while !(self.tasks.is_empty() && self.opening.is_empty() && self.renaming.is_empty()) {
             select! {
                 Some(renamed) = self.renaming.next(), if !self.renaming.is_empty() => self.log_renamed(renamed),
                 Some(opened) = self.opening.next(), if !self.opening.is_empty() => self.delete_opened(opened),
                 Some((name, exit)) = self.tasks.join_next(), if !self.tasks.is_empty() => match exit {
                     Ok((id, exit)) => {
+                        if matches!(exit, PartitionExit::Closed(Ok(()))) {
+                            deadline = clock::now() + CLOSE_TIMEOUT;
+                        }
                         if let Some((log, dir)) = logs.remove(&id) {
                             self.task_closed(log, dir, exit, report);
                         }
                     }
                     Err(_) => report.failed.push(format!("{name} was stopped")),
                 },
+                () = clock::sleep_until(deadline) => return false,
             }
         }
+        true
     }
 
     fn task_closed(&mut self, log: LogId, dir: usize, exit: PartitionExit, report: &mut CloseReport) {

@@ -29,12 +29,17 @@ use std::{
 
 pub(crate) use close::CloseReport;
 use deletion::{LogDeleter, RenamedLog};
-use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
+use futures::{
+    future::BoxFuture,
+    stream::{self, FuturesUnordered},
+    FutureExt, StreamExt,
+};
 use log_opening::{LogOpening, OpenOutcome};
 use name_reservations::NameReservations;
 use norn_core::metadata::{self, Image, TopicConfig};
 use norn_env::{
     clock::{self, Duration, Instant},
+    disk::Disk,
     select,
     task::{self, Handle, Shutdown, Tasks},
 };
@@ -210,6 +215,14 @@ impl PartitionManager {
         self.measure_free_space();
         let mut shutdown = self.setup.shutdown.clone();
         let shown = norn_env::pending::PendingWork::of("the partition manager");
+        let failures_of = |dir: &LogDir| {
+            let next = |disk: Disk| async move {
+                disk.write_back_failed().await;
+                Some(((), disk))
+            };
+            stream::unfold(dir.disk().clone(), next).boxed()
+        };
+        let mut failed_write_backs = stream::select_all(self.setup.dirs.iter().map(failures_of));
         loop {
             let image = images.borrow_and_update().clone();
             self.reconcile_image(image);
@@ -233,6 +246,8 @@ impl PartitionManager {
                     Err(_) => error!("{name} was stopped"),
                 },
                 _ = self.started.changed(), if !self.starting.is_empty() => self.publish_started(),
+                // Each partition checks its files first.
+                Some(()) = failed_write_backs.next() => self.trigger_retention(),
                 _ = clock::sleep_until(retention) => {
                     retention = clock::now() + self.setup.storage.retention_check_interval;
                     self.trigger_retention();

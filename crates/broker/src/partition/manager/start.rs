@@ -141,7 +141,7 @@ impl PartitionManager {
             published: published.clone(),
             dir_stalls,
         };
-        let setup = ActorSetup {
+        let setup = Box::new(ActorSetup {
             log: opened.log,
             dir: self.setup.dirs[dir].clone(),
             queue,
@@ -151,7 +151,7 @@ impl PartitionManager {
             hidden: opened.hidden,
             is_incomplete: opened.is_incomplete,
             state,
-        };
+        });
         self.tasks.spawn(format!("partition {log}"), async move { (id, actor::run(setup).await) });
         self.names.reserve(&log, dir);
         let open = OpenPartition { partition, published, log, dir, assignment, config, is_deleted: false };

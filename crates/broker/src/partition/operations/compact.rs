@@ -44,7 +44,7 @@ pub(in crate::partition) async fn serve_cleaner(
 /// Closes the active segment.
 pub(super) async fn roll(log: &mut PartitionLog, state: &mut PartitionState) -> Result<(), LogError> {
     // A roll that fails takes the log offline, and this one can wait.
-    if !state.context.free_space.admits_clients() || norn_env::descriptors::shortage().is_some() {
+    if !state.context.free_space.admits_clients() {
         return Ok(());
     }
     let Some(rolled) = serve_during(state, log.roll()).await else { return Ok(()) };

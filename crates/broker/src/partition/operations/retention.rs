@@ -60,6 +60,9 @@ pub(in crate::partition) async fn enforce_retention(
     state: &mut PartitionState,
     producer_ttl: Duration,
 ) {
+    if let Some(cause) = log.check_write_backs().err().filter(|_| !state.availability.is_offline()) {
+        return state.log_failed(&cause);
+    }
     // A segment that lacks its newest records seems older than it is.
     if state.availability.is_offline() || state.repairs.is_restoring() {
         return;

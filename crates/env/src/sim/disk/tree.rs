@@ -322,11 +322,15 @@ impl Tree {
 
     /// All files by path, as a process sees them.
     pub(super) fn walk(&self) -> Vec<(String, &Content)> {
+        self.nodes().into_iter().map(|(path, node)| (path, &node.content)).collect()
+    }
+
+    fn nodes(&self) -> Vec<(String, &Node)> {
         let mut found = Vec::new();
         let mut todo = vec![(String::new(), ROOT)];
         while let Some((path, ino)) = todo.pop() {
             if let Some(node) = self.files.get(&ino) {
-                found.push((path, &node.content));
+                found.push((path, node));
             } else if let Some(dir) = self.dirs.get(&ino) {
                 let separator = if path.is_empty() { "" } else { "/" };
                 todo.extend(dir.names.iter().map(|(name, ino)| (format!("{path}{separator}{name}"), *ino)));
@@ -334,6 +338,12 @@ impl Tree {
         }
         found.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         found
+    }
+
+    /// The open handles of the files whose paths are selected.
+    pub(super) fn opens_of(&self, selects: impl Fn(&str) -> bool) -> u64 {
+        let nodes = self.nodes().into_iter();
+        nodes.filter(|(path, _)| selects(path)).map(|(_, node)| node.opens).sum()
     }
 
     /// Bytes of storage that all files use. Removed files use none, durably removed or not.

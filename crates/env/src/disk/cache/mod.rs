@@ -1,0 +1,319 @@
+//! The cache of a disk's open files: closes the least recently used ones, and opens them again on demand.
+//!
+//! - [`table`] decides; this file performs the I/O. Its lock is never held across a disk operation.
+//! - A file is synced before it is closed, and a failed sync stays with its handle.
+//! - A handle never gets another file's content. Before a name changes, its handles lose the right to open it. They keep their
+//!   descriptors for readers that are under way, within a bound of their own.
+//! - A read keeps its descriptor until it ends, also if the cache has given it up meanwhile.
+
+mod table;
+#[cfg(test)]
+mod tests;
+
+use std::future::Future;
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::Notify;
+
+use self::table::{FailedSync, Id, Table};
+use super::descriptor::{untrusted, Descriptor, Opener};
+use super::Open;
+use crate::budget::Budget;
+use crate::{descriptors, task};
+
+/// Files that are being opened. Each takes a descriptor beyond the limit until another is closed.
+const OPENS_MAX: u64 = 8;
+/// Files that are being synced to make space: as many as a disk syncs at once.
+const WRITE_BACKS_MAX: u64 = 8;
+
+/// How many files a cache keeps open.
+#[derive(Clone, Copy, Debug)]
+pub struct CacheSize {
+    /// The number of disks that divide the process's descriptors.
+    pub disks: usize,
+    /// A bound below this disk's part of them.
+    pub max: Option<usize>,
+}
+
+impl Default for CacheSize {
+    fn default() -> Self {
+        CacheSize { disks: 1, max: None }
+    }
+}
+
+/// The state of a cache, for metrics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CacheStats {
+    /// Open files, with those that are removed.
+    pub open: u64,
+    /// How often a closed file was opened again.
+    pub reopens: u64,
+    /// How often a file was synced so that it could be closed.
+    pub write_backs: u64,
+    /// How many of those syncs have failed.
+    pub failed_write_backs: u64,
+}
+
+/// See the module.
+pub(super) struct Cache {
+    size: CacheSize,
+    table: Mutex<Table<Descriptor>>,
+    opens: Budget,
+    /// Changes that wait until fewer files are dirty.
+    write_backs: Budget,
+    /// Wakes those when a change or a sync has ended.
+    progress: Notify,
+    pub write_back_failed: Notify,
+    reopen_count: AtomicU64,
+    write_back_count: AtomicU64,
+    failure_count: AtomicU64,
+}
+
+impl Cache {
+    pub fn new(size: CacheSize) -> Cache {
+        Cache {
+            size,
+            table: Mutex::new(Table::new()),
+            opens: Budget::new("the files that are being opened", OPENS_MAX),
+            write_backs: Budget::new("the syncs that make space among the open files", WRITE_BACKS_MAX),
+            progress: Notify::new(),
+            write_back_failed: Notify::new(),
+            reopen_count: AtomicU64::new(0),
+            write_back_count: AtomicU64::new(0),
+            failure_count: AtomicU64::new(0),
+        }
+    }
+
+    pub fn stats(&self) -> CacheStats {
+        let table = self.table();
+        CacheStats {
+            open: (table.open_count() + table.unnamed_count()) as u64,
+            reopens: self.reopen_count.load(Relaxed),
+            write_backs: self.write_back_count.load(Relaxed),
+            failed_write_backs: self.failure_count.load(Relaxed),
+        }
+    }
+
+    fn table(&self) -> MutexGuard<'_, Table<Descriptor>> {
+        // Nothing under this lock can panic half-way through a change.
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Changes the table so that a waiting change may go on.
+    fn advance<T>(&self, change: impl FnOnce(&mut Table<Descriptor>) -> T) -> T {
+        let changed = change(&mut self.table());
+        if self.write_backs.in_flight() > 0 {
+            self.progress.notify_waiters();
+        }
+        changed
+    }
+
+    /// This disk's part of some of the process's descriptors.
+    fn part(&self, of: Option<u64>) -> usize {
+        of.and_then(|all| usize::try_from(all).ok()).map_or(usize::MAX, |all| all / self.size.disks.max(1))
+    }
+
+    /// Opens the file of a slot, and closes another if too many are open then. The caller has a permit of `opens`.
+    async fn open(&self, opener: &Opener, id: Id, path: &str, how: Open) -> io::Result<Descriptor> {
+        let opened = opener.open(path, how).await;
+        // Asked each time, since the process's limit may change while it runs.
+        let limit = self.part(descriptors::for_cached_files()).min(self.size.max.unwrap_or(usize::MAX));
+        let (descriptor, surplus) = {
+            let mut table = self.table();
+            table.set_limit(limit);
+            let surplus = opened.map(|opened| table.opened(id, opened));
+            (table.used(id).ok_or_else(|| removed(path)), surplus)
+        };
+        match surplus {
+            // Opens must not outrun slow closes.
+            Ok(surplus) => _ = futures::future::join_all(surplus.into_iter().map(Descriptor::close)).await,
+            Err(error) if descriptor.is_err() => return Err(error),
+            Err(_) => {}
+        }
+        descriptor
+    }
+
+    /// Must be awaited before a file or directory is removed, renamed or replaced.
+    pub async fn unname(&self, opener: &Opener, path: &str) {
+        let files = self.table().below(path);
+        if files.is_empty() {
+            return;
+        }
+        let max = self.part(descriptors::for_removed_files()).max(2);
+        for (path, id) in files {
+            // A mass of closed files must not displace the open ones, which are more likely to have readers.
+            let (mut kept, is_wanted) = {
+                let mut table = self.table();
+                (table.used(id), table.get(id).is_some() && table.unnamed_count() < max / 2)
+            };
+            if kept.is_none() && is_wanted && descriptors::shortage().is_none() {
+                crate::sometimes!("closed file opened for its readers, before it is removed");
+                let _permit = self.opens.acquire(1).await;
+                // After an error, the readers get one too.
+                kept = opener.open(&path, Open::Write).await.ok();
+            }
+            let _closed = self.advance(|table| {
+                table.unname(id, kept.as_ref());
+                table.limit_unnamed(max)
+            });
+        }
+    }
+
+    /// Waits until the file may be changed, and syncs other files to that end.
+    async fn make_space(&self, id: Id) {
+        let _permit = self.write_backs.acquire(1).await;
+        loop {
+            let progress = self.progress.notified();
+            let selected = {
+                let mut table = self.table();
+                if table.begin_change(id, false) {
+                    return;
+                }
+                table.begin_write_back()
+            };
+            match selected {
+                Some((other, descriptor, changes)) => self.write_back(other, descriptor, changes).await,
+                None => task::wait(|| "a write or a sync of another open file".to_owned(), progress).await,
+            }
+        }
+    }
+
+    async fn write_back(&self, id: Id, descriptor: Descriptor, changes: u64) {
+        let _ends = Guard { cache: self, id, end: Table::end_write_back };
+        crate::sometimes!("file synced so that it can be closed");
+        self.write_back_count.fetch_add(1, Relaxed);
+        let synced = descriptor.sync_data().await;
+        self.table().sync_ended(id, synced.as_ref().map(|()| changes).map_err(|_| FailedSync::WriteBack));
+        if let Err(error) = synced {
+            tracing::error!(file = descriptor.path(), %error, "sync of a file failed before it was closed");
+            self.failure_count.fetch_add(1, Relaxed);
+            self.write_back_failed.notify_one();
+        }
+    }
+}
+
+/// Ends a change or a write-back, also if its future is dropped.
+struct Guard<'a> {
+    cache: &'a Cache,
+    id: Id,
+    end: fn(&mut Table<Descriptor>, Id),
+}
+
+impl Drop for Guard<'_> {
+    fn drop(&mut self) {
+        self.cache.advance(|table| (self.end)(table, self.id));
+    }
+}
+
+/// A file of a cache.
+pub(super) struct CachedFile {
+    cache: Arc<Cache>,
+    opener: Opener,
+    id: Id,
+    pub path: Arc<str>,
+    /// How it is opened again.
+    how: Open,
+}
+
+impl CachedFile {
+    pub async fn open(cache: Arc<Cache>, opener: Opener, path: &str, how: Open) -> io::Result<CachedFile> {
+        let path: Arc<str> = path.into();
+        let id = cache.table().add(path.clone());
+        let again = if how == Open::Read { Open::Read } else { Open::Write };
+        let file = CachedFile { cache, opener, id, path, how: again };
+        let _permit = file.cache.opens.acquire(1).await;
+        file.cache.open(&file.opener, id, &file.path, how).await?;
+        Ok(file)
+    }
+
+    /// The descriptor, if the file is open now. Fails after a failed sync.
+    pub fn if_open(&self) -> io::Result<Option<Descriptor>> {
+        let mut table = self.cache.table();
+        match table.get(self.id).and_then(|slot| slot.failed) {
+            Some(_) => Err(untrusted()),
+            None => Ok(table.used(self.id)),
+        }
+    }
+
+    /// Whether a sync has failed that the file's owner has not asked for.
+    pub fn has_failed_write_back(&self) -> bool {
+        self.cache.table().get(self.id).is_some_and(|slot| slot.failed == Some(FailedSync::WriteBack))
+    }
+
+    /// Opens the closed file, and runs `operation`. That counts as a part of the open, so that opens do not outrun slow reads.
+    pub async fn reopened<T, F>(&self, operation: impl FnOnce(Descriptor) -> F) -> io::Result<T>
+    where
+        F: Future<Output = io::Result<T>>,
+    {
+        let _permit = self.cache.opens.acquire(1).await;
+        let (open, is_unnamed) = {
+            let mut table = self.cache.table();
+            (table.used(self.id), table.get(self.id).is_some_and(|slot| slot.is_unnamed))
+        };
+        let descriptor = match open {
+            Some(descriptor) => descriptor,
+            None if is_unnamed => return Err(removed(&self.path)),
+            None => {
+                crate::sometimes!("closed file opened again");
+                self.cache.reopen_count.fetch_add(1, Relaxed);
+                self.cache.open(&self.opener, self.id, &self.path, self.how).await?
+            }
+        };
+        operation(descriptor).await
+    }
+
+    /// The descriptor for a change. The file counts as dirty from now on, and the change ends with the guard.
+    pub async fn begin_change(&self) -> io::Result<(Descriptor, impl Sized + Send + '_)> {
+        let (cache, id) = (&*self.cache, self.id);
+        if !cache.table().begin_change(id, cache.write_backs.in_flight() > 0) {
+            Box::pin(cache.make_space(id)).await;
+        }
+        let guard = Guard { cache, id, end: Table::end_change };
+        let open = {
+            let mut table = cache.table();
+            let is_lost = table.get(id).is_some_and(|slot| slot.failed == Some(FailedSync::WriteBack));
+            (!is_lost).then(|| table.used(id))
+        };
+        let descriptor = match open.ok_or_else(untrusted)? {
+            Some(descriptor) => descriptor,
+            None => Box::pin(self.reopened(|descriptor| async { Ok(descriptor) })).await?,
+        };
+        Ok((descriptor, guard))
+    }
+
+    pub async fn sync_data(&self) -> io::Result<()> {
+        let (open, changes) = {
+            let table = self.cache.table();
+            let slot = table.get(self.id).expect("a handle keeps its slot");
+            if slot.failed.is_some() {
+                return Err(untrusted());
+            }
+            // Only clean files are closed. One that was never synced may have the unsynced writes of an earlier process.
+            if slot.descriptor.is_none() && (slot.synced.is_some() || slot.is_unnamed) {
+                return Ok(());
+            }
+            (slot.descriptor.clone(), slot.changes)
+        };
+        let descriptor = match open {
+            Some(descriptor) => descriptor,
+            None => Box::pin(self.reopened(|descriptor| async { Ok(descriptor) })).await?,
+        };
+        let synced = descriptor.sync_data().await;
+        let outcome = synced.as_ref().map(|()| changes).map_err(|_| FailedSync::Owner);
+        self.cache.advance(|table| table.sync_ended(self.id, outcome));
+        synced
+    }
+}
+
+impl Drop for CachedFile {
+    fn drop(&mut self) {
+        let _closed = self.cache.advance(|table| table.remove(self.id));
+    }
+}
+
+/// The error of a handle that has neither a descriptor nor a name.
+pub(super) fn removed(path: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::NotFound, format!("{path} was removed, and is closed"))
+}

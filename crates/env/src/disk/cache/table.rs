@@ -1,0 +1,305 @@
+//! Decides which files of a cache are open. Pure; `D` is a descriptor.
+//!
+//! A file with unsynced changes is never closed. The operating system may forget a failed write-back once no descriptor is open, and
+//! a later sync would then succeed without the data. So such *dirty* files have a bound of their own, below that of all open files.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+/// Identifies a handle and its clones. Never used twice.
+pub(super) type Id = u64;
+
+/// The lists of files, each from the least recently used on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum List {
+    Clean,
+    Dirty,
+    /// Open files whose names are gone.
+    Unnamed,
+}
+
+/// Whose sync of a file has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FailedSync {
+    Owner,
+    WriteBack,
+}
+
+pub(super) struct Slot<D> {
+    path: Arc<str>,
+    pub descriptor: Option<D>,
+    /// The list that has the file, and its key there.
+    place: Option<(List, u64)>,
+    /// Changes in progress.
+    writers: u32,
+    /// Changes that have ended.
+    pub changes: u64,
+    /// Those that had ended when the last successful sync began.
+    pub synced: Option<u64>,
+    /// The cache syncs the file. Changes wait, or a busy file would never become clean.
+    is_written_back: bool,
+    pub failed: Option<FailedSync>,
+    /// The path may belong to another file by now.
+    pub is_unnamed: bool,
+}
+
+impl<D> Slot<D> {
+    fn list(&self) -> Option<List> {
+        let is_unsynced = self.changes > self.synced.unwrap_or(0) && self.failed.is_none();
+        match self.is_unnamed {
+            true => self.descriptor.as_ref().map(|_| List::Unnamed),
+            false if self.writers > 0 || self.is_written_back || is_unsynced => Some(List::Dirty),
+            false => self.descriptor.as_ref().map(|_| List::Clean),
+        }
+    }
+}
+
+/// See the module. Methods return the descriptors to close.
+pub(super) struct Table<D> {
+    /// The most open files with names, at least 2.
+    limit: usize,
+    slots: HashMap<Id, Slot<D>>,
+    by_path: BTreeSet<(Arc<str>, Id)>,
+    lists: [BTreeMap<u64, Id>; 3],
+    /// The open files with names.
+    open: usize,
+    /// The source of ids and of the keys in lists.
+    counter: u64,
+}
+
+impl<D: Clone> Table<D> {
+    pub fn new() -> Self {
+        let (slots, by_path, lists) = Default::default();
+        Table { limit: usize::MAX, slots, by_path, lists, open: 0, counter: 0 }
+    }
+
+    pub fn set_limit(&mut self, limit: usize) {
+        self.limit = limit.max(2);
+    }
+
+    pub fn open_count(&self) -> usize {
+        self.open
+    }
+
+    pub fn unnamed_count(&self) -> usize {
+        self.lists[List::Unnamed as usize].len()
+    }
+
+    pub fn get(&self, id: Id) -> Option<&Slot<D>> {
+        self.slots.get(&id)
+    }
+
+    /// Adds a file that is not open yet.
+    pub fn add(&mut self, path: Arc<str>) -> Id {
+        self.counter += 1;
+        self.by_path.insert((path.clone(), self.counter));
+        let slot = Slot {
+            path,
+            descriptor: None,
+            place: None,
+            writers: 0,
+            changes: 0,
+            synced: None,
+            is_written_back: false,
+            failed: None,
+            is_unnamed: false,
+        };
+        self.slots.insert(self.counter, slot);
+        self.counter
+    }
+
+    /// The last handle of a file is gone.
+    pub fn remove(&mut self, id: Id) -> Option<D> {
+        self.unname(id, None);
+        let descriptor = self.change(id, |slot| slot.descriptor.take()).flatten();
+        self.slots.remove(&id);
+        descriptor
+    }
+
+    /// The descriptor of an open file, which counts as used now.
+    pub fn used(&mut self, id: Id) -> Option<D> {
+        let slot = self.slots.get_mut(&id)?;
+        // A file that is still far from being closed keeps its place, which spares busy ones the work.
+        let is_old =
+            |(list, key): &(List, u64)| *list != List::Dirty && self.counter - key > self.limit as u64 / 8;
+        if let Some((list, key)) = slot.place.filter(is_old) {
+            self.counter += 1;
+            self.lists[list as usize].remove(&key);
+            self.lists[list as usize].insert(self.counter, id);
+            slot.place = Some((list, self.counter));
+        }
+        slot.descriptor.clone()
+    }
+
+    /// Takes over a new descriptor, unless the file has one, or its name has changed since the open began.
+    pub fn opened(&mut self, id: Id, descriptor: D) -> Vec<D> {
+        if !self.get(id).is_some_and(|slot| slot.descriptor.is_none() && !slot.is_unnamed) {
+            return vec![descriptor];
+        }
+        self.change(id, |slot| slot.descriptor = Some(descriptor));
+        let mut surplus = vec![];
+        while self.open > self.limit {
+            let Some(oldest) = self.oldest(List::Clean).find(|other| *other != id) else { break };
+            surplus.extend(self.change(oldest, |slot| slot.descriptor.take()).flatten());
+        }
+        surplus
+    }
+
+    /// Begins a change of a file, unless another must be written back first. With `yields`, others wait for that already.
+    pub fn begin_change(&mut self, id: Id, yields: bool) -> bool {
+        let has_space = !yields && !self.is_full_of_dirty();
+        let Some(slot) = self.slots.get_mut(&id) else { return true };
+        if slot.is_written_back || !(has_space || slot.is_unnamed || slot.list() == Some(List::Dirty)) {
+            return false;
+        }
+        // Dirty files are in the order of their last changes.
+        if let Some((list, key)) = slot.place.take() {
+            self.lists[list as usize].remove(&key);
+        }
+        self.change(id, |slot| slot.writers += 1);
+        true
+    }
+
+    pub fn end_change(&mut self, id: Id) {
+        self.change(id, |slot| {
+            slot.writers -= 1;
+            slot.changes += u64::from(slot.descriptor.is_some());
+        });
+    }
+
+    /// A quarter of the files stays clean, so that a reader never waits for a sync.
+    fn is_full_of_dirty(&self) -> bool {
+        self.lists[List::Dirty as usize].len() >= self.limit - self.limit.div_ceil(4)
+    }
+
+    /// If too many files are dirty, selects one to sync. Returns it with the number of its changes.
+    pub fn begin_write_back(&mut self) -> Option<(Id, D, u64)> {
+        let is_idle = |id: &Id| self.get(*id).is_some_and(|slot| slot.writers == 0 && !slot.is_written_back);
+        let id = self.oldest(List::Dirty).find(is_idle).filter(|_| self.is_full_of_dirty())?;
+        let slot = self.slots.get_mut(&id)?;
+        let descriptor = slot.descriptor.clone()?;
+        slot.is_written_back = true;
+        Some((id, descriptor, slot.changes))
+    }
+
+    pub fn end_write_back(&mut self, id: Id) {
+        self.change(id, |slot| slot.is_written_back = false);
+    }
+
+    /// A sync that began after this many changes has ended.
+    pub fn sync_ended(&mut self, id: Id, outcome: Result<u64, FailedSync>) {
+        self.change(id, |slot| match outcome {
+            Ok(changes) => slot.synced = slot.synced.max(Some(changes)),
+            Err(whose) => slot.failed = slot.failed.or(Some(whose)),
+        });
+    }
+
+    /// The files at this path, or in the directory of this path.
+    pub fn below(&self, path: &str) -> Vec<(Arc<str>, Id)> {
+        let from = |first: String| self.by_path.range((Arc::<str>::from(first), 0_u64)..);
+        let inside = format!("{path}/");
+        let same = from(path.to_owned()).take_while(|(other, _)| **other == *path);
+        same.chain(from(inside.clone()).take_while(|(other, _)| other.starts_with(&inside)))
+            .cloned()
+            .collect()
+    }
+
+    /// The file's name is about to change, so that it can never be opened again. If it is closed, it gets `spare`.
+    pub fn unname(&mut self, id: Id, spare: Option<&D>) {
+        let path = self.change(id, |slot| {
+            slot.is_unnamed = true;
+            slot.descriptor = slot.descriptor.take().or_else(|| spare.cloned());
+            slot.path.clone()
+        });
+        if let Some(path) = path {
+            self.by_path.remove(&(path, id));
+        }
+    }
+
+    /// Closes a file without a name for good, if more than `max` are open.
+    pub fn limit_unnamed(&mut self, max: usize) -> Option<D> {
+        let oldest = self.oldest(List::Unnamed).next().filter(|_| self.unnamed_count() > max)?;
+        self.change(oldest, |slot| slot.descriptor.take())?
+    }
+
+    fn oldest(&self, list: List) -> impl Iterator<Item = Id> + '_ {
+        self.lists[list as usize].values().copied()
+    }
+
+    /// Changes a slot, and moves it to the list where it belongs then.
+    fn change<T>(&mut self, id: Id, change: impl FnOnce(&mut Slot<D>) -> T) -> Option<T> {
+        let slot = self.slots.get_mut(&id)?;
+        let counted = |slot: &Slot<D>| usize::from(slot.descriptor.is_some() && !slot.is_unnamed);
+        self.open -= counted(slot);
+        let changed = change(slot);
+        self.open += counted(slot);
+        if slot.list() != slot.place.map(|(list, _)| list) {
+            if let Some((list, key)) = slot.place {
+                self.lists[list as usize].remove(&key);
+            }
+            self.counter += 1;
+            slot.place = slot.list().map(|list| (list, self.counter));
+            if let Some((list, key)) = slot.place {
+                self.lists[list as usize].insert(key, id);
+            }
+        }
+        Some(changed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const FILES: usize = 12;
+
+    #[test]
+    fn a_directory_covers_its_files_and_not_those_of_a_longer_name() {
+        let mut table = Table::<()>::new();
+        let ids = ["t-1/a", "t-1.x/a", "t-10/a", "t-1/b"].map(|path| table.add(path.into()));
+        let below = |path| Vec::from_iter(table.below(path).into_iter().map(|(_, id)| id));
+        assert_eq!(below("t-1"), [ids[0], ids[3]]);
+        assert_eq!(below("t-10/a"), [ids[2]]);
+    }
+
+    proptest! {
+        #[test]
+        fn the_bound_holds_and_no_unsynced_file_is_closed(
+            limit in 2..9usize,
+            steps in prop::collection::vec((0..FILES, 0..8u8), 1..200),
+        ) {
+            let mut table = Table::new();
+            table.set_limit(limit);
+            let mut ids = [(); FILES].map(|()| table.add("file".into()));
+            let mut unsynced = BTreeSet::new();
+            for (file, step) in steps {
+                let (id, is_write) = (ids[file], step < 4);
+                while is_write && !table.begin_change(id, false) {
+                    let (other, _, changes) = table.begin_write_back().expect("no change is in progress");
+                    prop_assert!(unsynced.remove(&other));
+                    table.sync_ended(other, Ok(changes));
+                    table.end_write_back(other);
+                }
+                if table.used(id).is_none() {
+                    prop_assert!(table.opened(id, id).iter().all(|closed| !unsynced.contains(closed)));
+                }
+                prop_assert_eq!(table.used(id), Some(id));
+                if is_write {
+                    unsynced.insert(id);
+                    table.end_change(id);
+                } else if step == 4 {
+                    table.sync_ended(id, Ok(table.get(id).unwrap().changes));
+                    unsynced.remove(&id);
+                } else if step == 5 {
+                    prop_assert_eq!(table.remove(id), Some(id));
+                    unsynced.remove(&id);
+                    ids[file] = table.add("file".into());
+                }
+                let open = ids.iter().filter(|id| table.get(**id).unwrap().descriptor.is_some()).count();
+                prop_assert!(open == table.open_count() && open <= limit);
+            }
+        }
+    }
+}

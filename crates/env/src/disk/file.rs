@@ -1,0 +1,158 @@
+//! The handle of a file, which keeps its descriptor or borrows one from the disk's cache.
+
+use std::fmt;
+use std::future::Future;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::cache::{removed, CachedFile};
+use super::descriptor::Descriptor;
+
+/// An open file. Clones share the descriptor. It remains usable after its path was renamed or removed; but see
+/// [`Disk::open_cached`](super::Disk::open_cached).
+#[derive(Clone)]
+pub struct File(pub(super) Kind);
+
+#[derive(Clone)]
+pub(super) enum Kind {
+    Kept(Arc<Descriptor>),
+    Cached(Arc<CachedFile>),
+    /// Only the path of a file.
+    Closed(Arc<str>),
+}
+
+impl File {
+    /// A handle with the same path that keeps no file open, and fails each operation.
+    pub fn closed(&self) -> File {
+        File(Kind::Closed(self.path().into()))
+    }
+
+    /// Reads `len` bytes at `pos`; fewer only at the end of the file. Fails after a failed sync, see
+    /// [`File::sync_data`].
+    pub async fn read_at(&self, pos: u64, len: usize) -> io::Result<Bytes> {
+        self.read(move |open| async move { open.read_at(pos, len).await }).await
+    }
+
+    /// Writes the buffers one after the other at `pos`. After an error, any part of them may have been written. A gap
+    /// after the old end reads as zeros. When this returns, other handles see the bytes, and they survive the death
+    /// of this process. They survive a power loss only after [`File::sync_data`].
+    pub async fn write_at(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
+        let (open, _change) = self.begin_change().await?;
+        open.write_at(pos, bufs).await
+    }
+
+    /// As [`File::write_at`], and begins a sync right after the write. The caller gets its outcome from
+    /// [`File::sync_data`] as usual. This saves two changes of threads if a sync follows at once, and wastes a sync
+    /// if not.
+    pub async fn write_and_begin_sync(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
+        let (open, _change) = self.begin_change().await?;
+        open.write_and_begin_sync(pos, bufs).await
+    }
+
+    /// [`File::write_at`] followed by [`File::sync_data`], as one job for the disk's threads. The caller is woken once. An error
+    /// may be that of the sync, so the caller must never try again. It leaves the [cache note](super::Disk::with_cache_note) as it is:
+    /// a file whose writes are synced at once has no earlier ones to lose.
+    pub async fn write_and_sync(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
+        let (open, _change) = self.begin_change().await?;
+        open.write_and_sync(pos, bufs).await
+    }
+
+    /// Makes all completed writes, truncations and allocations durable, with the file's length (`fdatasync`). After
+    /// an error their state is unknown, on the disk and in the cache. So all reads and syncs through this handle and its clones fail
+    /// from then on, also the syncs that were under way.
+    pub async fn sync_data(&self) -> io::Result<()> {
+        match &self.0 {
+            Kind::Kept(open) => open.sync_data().await,
+            Kind::Cached(file) => file.sync_data().await,
+            Kind::Closed(path) => Err(removed(path)),
+        }
+    }
+
+    /// Sets the length: truncates the file, or extends it with zeros.
+    pub async fn truncate(&self, len: u64) -> io::Result<()> {
+        let (open, _change) = self.begin_change().await?;
+        open.truncate(len).await
+    }
+
+    /// Reserves space, so that writes of the first `len` bytes never fail with `ENOSPC`. A shorter file is extended
+    /// to `len` with zeros.
+    pub async fn allocate(&self, len: u64) -> io::Result<()> {
+        let (open, _change) = self.begin_change().await?;
+        open.allocate(len).await
+    }
+
+    /// The length in bytes, as all handles of this process see it.
+    #[allow(clippy::len_without_is_empty)]
+    pub async fn len(&self) -> io::Result<u64> {
+        self.read(|open| async move { open.len().await }).await
+    }
+
+    /// As [`File::read_at`], but never blocks: `None` if the file is closed, or the page cache does not have the bytes. The real
+    /// disk also gives `None` for a range beyond the end of the file.
+    pub fn read_cached(&self, pos: u64, len: usize) -> Option<io::Result<Bytes>> {
+        match self.if_open() {
+            Ok(open) => open?.read_cached(pos, len),
+            Err(error) => Some(Err(error)),
+        }
+    }
+
+    /// Whether the disk's cache has failed to sync the file. All its operations fail then.
+    pub fn has_failed_write_back(&self) -> bool {
+        matches!(&self.0, Kind::Cached(file) if file.has_failed_write_back())
+    }
+
+    /// The path, relative to its disk's root, that this file was opened with.
+    pub fn path(&self) -> &str {
+        match &self.0 {
+            Kind::Kept(open) => open.path(),
+            Kind::Cached(file) => &file.path,
+            Kind::Closed(path) => path,
+        }
+    }
+
+    /// Reads `len` bytes at `pos` into the page cache, so that `sendfile` does not wait for the disk on its caller's
+    /// thread. The cache may evict them at any time. Returns the descriptor, which must not be kept while a peer is slow.
+    #[cfg(not(madsim))]
+    pub(crate) async fn bring_in(&self, pos: u64, len: u64) -> io::Result<Descriptor> {
+        self.read(move |open| async move { open.bring_in(pos, len).await.map(|()| open) }).await
+    }
+
+    pub(crate) fn if_open(&self) -> io::Result<Option<Descriptor>> {
+        match &self.0 {
+            Kind::Kept(open) => Ok(Some(Descriptor::clone(open))),
+            Kind::Cached(file) => file.if_open(),
+            Kind::Closed(_) => Ok(None),
+        }
+    }
+
+    async fn read<T, F>(&self, operation: impl FnOnce(Descriptor) -> F + Send + 'static) -> io::Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = io::Result<T>> + Send + 'static,
+    {
+        if let Some(open) = self.if_open()? {
+            return operation(open).await;
+        }
+        let Kind::Cached(file) = self.0.clone() else { return Err(removed(self.path())) };
+        // A task frees its permit even if the reader is not polled, as behind a client that takes no responses.
+        let read =
+            crate::task::spawn("disk: read of a closed file", async move { file.reopened(operation).await });
+        read.await.unwrap_or_else(|stopped| Err(io::Error::other(stopped)))
+    }
+
+    async fn begin_change(&self) -> io::Result<(Descriptor, Option<impl Sized + Send + '_>)> {
+        match &self.0 {
+            Kind::Kept(open) => Ok((Descriptor::clone(open), None)),
+            Kind::Cached(file) => file.begin_change().await.map(|(open, change)| (open, Some(change))),
+            Kind::Closed(path) => Err(removed(path)),
+        }
+    }
+}
+
+impl fmt::Debug for File {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("File").field(&self.path()).finish()
+    }
+}
