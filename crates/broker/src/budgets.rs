@@ -93,7 +93,7 @@ impl Budgets {
         self.0.conversions.get(dir).map(|conversions| &conversions.produce)
     }
 
-    /// Batches that were read from the log directory `dir`, until they are converted into messages.
+    /// Batches that were read from the log directory `dir`, until they are converted into messages, or scanned for a share group.
     pub fn fetch_conversion(&self, dir: usize) -> Option<&Budget> {
         self.0.conversions.get(dir).map(|conversions| &conversions.fetch)
     }

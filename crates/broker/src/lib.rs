@@ -6,6 +6,7 @@
 //! | `api` | handles requests, one file for each API |
 //! | `partition`, `coordinator` | own the state of partitions, consumer groups and transactions |
 //! | `transactions` | makes the calls between transaction coordinators and partitions |
+//! | `share` | decides which records each member of a share group gets |
 //! | `cleaner` | compacts logs |
 //! | `controller` | connects this node to the cluster's metadata |
 //! | `metrics`, `health` | count what happens; report troubles of the node and its cluster |
@@ -42,6 +43,7 @@ mod replication;
 mod rpc;
 pub mod security;
 mod server;
+mod share;
 mod transactions;
 
 pub use controller::{StoredBatch, StoredMetadata, StoredMetadataError};
@@ -51,4 +53,4 @@ pub use levels::EXEMPT_TAG;
 pub use lifecycle::{start, Broker};
 pub use lost_majority::{CarriedOut, RecoveryError, Survivor};
 pub use migration::MigrationError;
-pub use observation::{GroupObservation, Observation, ReplicaObservation};
+pub use observation::{GroupObservation, Observation, ReplicaObservation, ShareObservation};

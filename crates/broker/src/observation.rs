@@ -7,7 +7,7 @@ use norn_core::{
     replica::ReplicaState,
 };
 use norn_log::LogId;
-use norn_protocol::types::{BrokerEpoch, NodeId, Offset, TopicId};
+use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicId};
 
 /// The value of an `observe!` in this crate.
 #[derive(Debug)]
@@ -26,6 +26,19 @@ pub enum Observation {
     Replica(LogId, ReplicaObservation),
     /// Of the coordinator of this partition of the offsets topic.
     Group(TopicId, i32, GroupObservation),
+    /// Of the leader of this partition, for this share group.
+    Share(Arc<str>, TopicId, i32, ShareObservation),
+}
+
+/// What the task of a share-partition shows.
+#[derive(Debug)]
+pub enum ShareObservation {
+    /// The leader has read the state and written it back.
+    Loaded { leader_epoch: LeaderEpoch, start: Offset },
+    /// The leader drops the state, with all locks.
+    Unloaded,
+    /// The leader locks these offsets for a member.
+    Acquired { first: Offset, last: Offset, delivery_count: i16 },
 }
 
 /// What the task of a partition shows.

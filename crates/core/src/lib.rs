@@ -21,6 +21,7 @@ pub mod record_rules;
 pub mod recovery;
 pub mod repair;
 pub mod replica;
+pub mod share;
 pub mod throttle;
 mod time;
 pub mod txn;

@@ -2,6 +2,8 @@
 //! records. A response becomes a list of parts: bytes in memory, and ranges of files that the kernel sends directly
 //! to the socket. The tests compare the result with the crate's encoder.
 
+pub mod share;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::response::EncodeError;
@@ -280,21 +282,32 @@ impl<F> Writer<F> {
     /// Tag 0 of the response. Its size precedes it.
     fn endpoints(&mut self, endpoints: &[NodeEndpoint]) -> Result<(), String> {
         let outer = std::mem::take(&mut self.buf);
+        self.endpoint_array(endpoints)?;
+        let inner = std::mem::replace(&mut self.buf, outer);
+        put_uvarint(&mut self.buf, 0);
+        put_uvarint(&mut self.buf, inner.len() as u32);
+        self.buf.extend_from_slice(&inner);
+        Ok(())
+    }
+
+    fn endpoint_array(&mut self, endpoints: &[NodeEndpoint]) -> Result<(), String> {
         self.array_len(Some(endpoints.len()))?;
         for endpoint in endpoints {
             self.buf.put_i32(endpoint.node.0);
             self.string(&endpoint.host)?;
             self.buf.put_i32(endpoint.port);
-            match &endpoint.rack {
-                None => put_uvarint(&mut self.buf, 0),
-                Some(rack) => self.string(rack)?,
-            }
+            self.nullable_string(endpoint.rack.as_deref())?;
             self.no_tags();
         }
-        let inner = std::mem::replace(&mut self.buf, outer);
-        put_uvarint(&mut self.buf, 0);
-        put_uvarint(&mut self.buf, inner.len() as u32);
-        self.buf.extend_from_slice(&inner);
+        Ok(())
+    }
+
+    /// Only in flexible versions.
+    fn nullable_string(&mut self, text: Option<&str>) -> Result<(), String> {
+        match text {
+            None => put_uvarint(&mut self.buf, 0),
+            Some(text) => self.string(text)?,
+        }
         Ok(())
     }
 

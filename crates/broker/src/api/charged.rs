@@ -32,7 +32,7 @@ pub(super) async fn handle(
 }
 
 fn finish(account: &Account, Responder { key, version, .. }: Responder, response: Response) -> Response {
-    if key == ApiKey::Fetch {
+    if matches!(key, ApiKey::Fetch | ApiKey::ShareFetch) {
         account.charge_bytes(QuotaKind::Fetch, response.size());
     }
     match account.throttle_time_ms() {

@@ -8,7 +8,7 @@ use std::{
 use norn_core::acl::Principal;
 use norn_env::budget::Budget;
 
-use super::fetch::sessions::FetchSessions;
+use super::{fetch::sessions::FetchSessions, share::sessions::ShareSessions};
 use crate::security::quotas::Throttle;
 
 /// What the handlers know about a connection. It lives as long as the connection.
@@ -20,6 +20,7 @@ pub(crate) struct Client {
     anonymous: Principal,
     /// Only the Fetch responses of this connection lock it. They are made one after another.
     pub fetch_sessions: Mutex<FetchSessions>,
+    pub share_sessions: ShareSessions,
     pub throttle: Arc<Throttle>,
 }
 
@@ -33,6 +34,7 @@ impl Client {
             principal: OnceLock::new(),
             anonymous: Principal::anonymous(),
             fetch_sessions,
+            share_sessions: ShareSessions::default(),
             throttle: Arc::default(),
         }
     }

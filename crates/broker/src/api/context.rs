@@ -16,6 +16,7 @@ use crate::{
     nodes::Meter,
     producer_ids::ProducerIds,
     security::{audit::Audit, authorizer::Authorizer, quotas::Quotas, sasl::Logins, tls::NodeTls},
+    share::Shares,
 };
 
 /// All connections share one. A handler clones the `Arc` of a component that its pending response needs.
@@ -32,6 +33,7 @@ pub(crate) struct Context {
     pub replicas: Arc<Replicas>,
     pub coordinators: Arc<Coordinators>,
     pub transactions: Arc<TxnCoordinators>,
+    pub shares: Arc<Shares>,
     pub data_dirs: Arc<DataDirs>,
     pub meter: Arc<Meter>,
     pub producer_ids: Arc<ProducerIds>,

@@ -73,6 +73,9 @@ mod replicas;
 mod rules;
 mod sasl_authenticate;
 mod sasl_handshake;
+mod share;
+mod share_acknowledge;
+mod share_fetch;
 mod strings;
 mod sync_group;
 mod topics;
@@ -205,6 +208,8 @@ handlers! {
     ListTransactions => list_transactions(transactions) needs items,
     ListConfigResources => list_config_resources(controller) needs cluster(DescribeConfigs),
     DescribeTopicPartitions => describe_topic_partitions(controller) needs items,
+    ShareFetch => share_fetch(replicas, shares, config) needs group(Read) and items,
+    ShareAcknowledge => share_acknowledge(replicas, shares) needs group(Read) and items,
     AddRaftVoter => add_raft_voter(controller, cluster_id) needs cluster(Alter),
     RemoveRaftVoter => remove_raft_voter(controller, cluster_id) needs cluster(Alter),
 }

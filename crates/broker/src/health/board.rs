@@ -1,7 +1,7 @@
 //! What the components of a broker tell each other about its health.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
@@ -24,12 +24,13 @@ pub(crate) struct Report {
     pub redirected: Option<Arc<Image>>,
 }
 
-/// Each part has one writer: the watcher, the partition that an entry names, the check of removals, and the shutdown.
+/// Each part has one writer: the watcher, the partition or share-partition that an entry names, the check of removals, and the shutdown.
 #[derive(Debug, Default)]
 pub(crate) struct Board {
     report: watch::Sender<Arc<Report>>,
     stuck: Mutex<BTreeMap<LogId, Vec<NodeId>>>,
     blocked_removals: watch::Sender<BTreeMap<NodeId, String>>,
+    stalled_shares: watch::Sender<BTreeSet<String>>,
     /// Set when the shutdown begins, for partitions that lead only later.
     pub shutdown: OnceLock<Handover>,
 }
@@ -69,6 +70,23 @@ impl Board {
 
     pub(super) fn blocked_removals(&self) -> BTreeMap<NodeId, String> {
         self.blocked_removals.borrow().clone()
+    }
+
+    /// Whether the share-partition with this name waits for its coordinator.
+    pub fn set_stalled_share(&self, name: String, is_stalled: bool) {
+        self.stalled_shares
+            .send_if_modified(|all| if is_stalled { all.insert(name) } else { all.remove(&name) });
+    }
+
+    pub(super) fn stalled_shares(&self) -> Partitions {
+        let mut stalled = Partitions::default();
+        self.stalled_shares.borrow().iter().for_each(|name| stalled.add(name));
+        stalled
+    }
+
+    /// Changes with [`Self::stalled_shares`].
+    pub(super) fn watch_stalled_shares(&self) -> watch::Receiver<BTreeSet<String>> {
+        self.stalled_shares.subscribe()
     }
 
     pub(super) fn stuck_by_node(&self) -> BTreeMap<NodeId, Partitions> {

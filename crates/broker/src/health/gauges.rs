@@ -5,13 +5,10 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 use norn_core::health::Subject;
 use norn_env::descriptors;
 use norn_protocol::types::NodeId;
-use prometheus_client::{
-    collector::Collector,
-    encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::{gauge::ConstGauge, MetricType},
-};
+use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 
 use super::Board;
+use crate::metrics::encode_gauges;
 
 #[derive(Debug)]
 pub(super) struct Gauges {
@@ -22,7 +19,7 @@ pub(super) struct Gauges {
 impl Collector for Gauges {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         let (mut no_quorum, mut isolated, mut stuck) = (0, 0, 0);
-        let (mut frozen, mut blocked) = (0, 0);
+        let (mut frozen, mut blocked, mut shares) = (0, 0, 0);
         let (mut fenced, mut unreachable) = (BTreeSet::new(), BTreeSet::new());
         for trouble in &self.board.report().troubles {
             match trouble.subject {
@@ -33,6 +30,7 @@ impl Collector for Gauges {
                 Subject::Stuck(_) => stuck += trouble.count,
                 Subject::Frozen => frozen = trouble.count,
                 Subject::BlockedRemoval(_) => blocked += 1,
+                Subject::StalledShares => shares = trouble.count,
             }
         }
         let gauges = [
@@ -52,6 +50,7 @@ impl Collector for Gauges {
                 "Fenced brokers with a vote or replicas, as this node knows them",
                 fenced.len(),
             ),
+            ("norn_share_stalled_partitions", "Share-partitions whose state cannot be stored", shares),
             ("norn_stuck_replicas", "Followers of partitions led here that make no progress", stuck),
             (
                 "norn_frozen_topics",
@@ -74,9 +73,6 @@ impl Collector for Gauges {
                 descriptors::shortage().is_some().into(),
             ),
         ];
-        gauges.iter().try_for_each(|(name, help, value)| {
-            let gauge = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-            ConstGauge::new(*value as i64).encode(gauge)
-        })
+        encode_gauges(&mut encoder, gauges.map(|(name, help, value)| (name, help, value as i64)))
     }
 }

@@ -83,22 +83,29 @@ async fn probe_quorum(controller: &Controller, confirm: watch::Sender<Instant>) 
     }
 }
 
-/// A node without peers has no troubles but frozen topics. It is fenced only while it starts or stops, so the facts omit its image.
+/// A node without peers has no troubles but frozen topics and stalled share-partitions. It is fenced only while it starts or stops,
+/// so the facts omit its image.
 async fn watch_single_node(watched: &Watched) {
     let (mut troubles, mut frozen) = (Troubles::default(), FrozenTopics::default());
     let (node, mut images) = (watched.controller.node(), watched.controller.images());
-    let without_brokers = Image::default();
+    let (without_brokers, board) = (Image::default(), watched.controller.health());
+    let mut shares = board.watch_stalled_shares();
     loop {
         let (image, now) = (images.borrow_and_update().clone(), clock::now());
         let frozen = frozen.on(node, &image, &watched.effective_config);
-        let facts = Facts { frozen, ..Facts::of(node, &without_brokers, now) };
+        let facts = Facts {
+            frozen,
+            stalled_shares: board.stalled_shares(),
+            ..Facts::of(node, &without_brokers, now)
+        };
         let report = Report { troubles: step(&mut troubles, &facts, now), ..Report::default() };
         watched.controller.health().publish(report);
         let next = async {
             clock::sleep(TICK).await;
-            if images.changed().await.is_err() {
-                // The quorum has ended, and reports why.
-                std::future::pending::<()>().await;
+            select! {
+                // After an error the quorum has ended, and reports why.
+                Ok(()) = images.changed() => {}
+                _ = shares.changed() => {}
             }
         };
         task::idle(|| "a new image to check".into(), next).await;
@@ -171,6 +178,7 @@ impl Watched {
             isolated,
             frozen: frozen.on(node, &image, &self.effective_config),
             blocked_removals: self.controller.health().blocked_removals(),
+            stalled_shares: self.controller.health().stalled_shares(),
         };
         Report { troubles: step(troubles, &facts, now), unready, redirected }
     }

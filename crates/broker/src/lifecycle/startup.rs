@@ -53,6 +53,7 @@ use crate::{
         tls::{NodeTls, TlsMetrics},
     },
     server::{self, listeners},
+    share::Shares,
     transactions::HangingTransactions,
 };
 
@@ -343,6 +344,7 @@ fn context(
         transactions: coordination.transactions,
         meter: Arc::new(Meter::new(&config, partitions.table.clone(), data_dirs.clone())),
         data_dirs,
+        shares: Arc::new(Shares::new(&config, &controller, &budgets, &partitions.metrics)),
         producer_ids: coordination.producer_ids,
         quotas: Quotas::new(&config, controller.images(), stopping.clone(), &partitions.metrics),
         authorizer,

@@ -7,6 +7,7 @@ mod gauges;
 mod jwks;
 mod replication;
 mod request_times;
+mod shares;
 mod transactions;
 mod txn_coordinators;
 
@@ -33,6 +34,8 @@ pub(crate) use jwks::JwksMetrics;
 pub(crate) use replication::RecordSource;
 use replication::ReplicationMetrics;
 use request_times::RequestTimes;
+pub(crate) use shares::ShareGauges;
+use shares::ShareMetrics;
 use transactions::TransactionMetrics;
 pub(crate) use txn_coordinators::{GaugeShare, TxnCoordinatorMetrics};
 
@@ -64,6 +67,7 @@ pub(crate) struct Metrics {
     pub cleaner: CleanerMetrics,
     pub jwks: JwksMetrics,
     pub conversions: ConversionMetrics,
+    pub share: ShareMetrics,
     pub transactions: TransactionMetrics,
     pub txn_coordinators: TxnCoordinatorMetrics,
     requests: Family<RequestLabel, Counter>,
@@ -109,6 +113,7 @@ impl Metrics {
             cleaner: CleanerMetrics::default(),
             jwks: JwksMetrics::default(),
             conversions: ConversionMetrics::default(),
+            share: ShareMetrics::default(),
             transactions: TransactionMetrics::default(),
             txn_coordinators: TxnCoordinatorMetrics::default(),
             requests,
@@ -165,6 +170,7 @@ impl Metrics {
         self.cleaner.register(r);
         self.jwks.register(r);
         self.conversions.register(r);
+        self.share.register(r);
         self.transactions.register(r);
         self.txn_coordinators.register(r);
         let controller = "kafka_controller_kafkacontroller_activecontrollercount";

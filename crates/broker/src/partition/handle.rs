@@ -122,6 +122,19 @@ impl Partition {
         }
     }
 
+    /// The offset up to which a `read_committed` consumer at `offset` may read. Fails at records whose marker is corrupt.
+    pub fn committed_end(&self, view: &View, offset: Offset) -> Result<Offset, ErrorCode> {
+        let end = view.last_stable;
+        match view.in_doubt.iter().find(|unread| offset < unread.at) {
+            Some(unread) if unread.from.max(view.log_start) <= offset => {
+                self.report_corrupt(unread.at);
+                Err(view.corrupt_code(unread.at))
+            }
+            Some(unread) => Ok(end.min(unread.from)),
+            None => Ok(end),
+        }
+    }
+
     /// Has the task search the other replicas for the corrupt records at `first`.
     pub fn report_corrupt(&self, first: Offset) {
         self.control.report_corrupt(first);

@@ -17,7 +17,7 @@ pub(crate) struct ReadySet {
 
 impl ReadySet {
     /// Adds a slot. Wakes the reader unless the slot is already in the set.
-    pub(super) fn add(&self, slot: u32) {
+    pub fn add(&self, slot: u32) {
         let is_new = self.slots.lock().unwrap_or_else(PoisonError::into_inner).insert(slot);
         if is_new {
             self.wake.notify_one();

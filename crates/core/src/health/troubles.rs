@@ -53,6 +53,8 @@ pub struct Facts<'a> {
     pub frozen: BTreeMap<String, String>,
     /// The leaving nodes whose removals cannot go on, each with the reasons.
     pub blocked_removals: BTreeMap<NodeId, String>,
+    /// The share-partitions led here whose coordinators do not answer.
+    pub stalled_shares: Partitions,
 }
 
 /// Identifies a trouble while its details change.
@@ -65,6 +67,7 @@ pub enum Subject {
     Stuck(NodeId),
     Frozen,
     BlockedRemoval(NodeId),
+    StalledShares,
 }
 
 impl Subject {
@@ -80,6 +83,9 @@ impl Subject {
             Subject::Stuck(node) => format!("the replicas on node {node} are no longer reported as stuck"),
             Subject::Frozen => "this node honours the settings of all its topics again".to_owned(),
             Subject::BlockedRemoval(node) => format!("the removal of node {node} is no longer blocked"),
+            Subject::StalledShares => {
+                "no share-partition of this node waits for its state any more".to_owned()
+            }
         }
     }
 
@@ -89,7 +95,11 @@ impl Subject {
             Subject::Fenced(_) => FENCED_FOR,
             Subject::Unreachable(..) => SILENT_FOR,
             Subject::BlockedRemoval(_) => BLOCKED_FOR,
-            Subject::NoQuorum | Subject::Isolated | Subject::Stuck(_) | Subject::Frozen => Duration::ZERO,
+            Subject::NoQuorum
+            | Subject::Isolated
+            | Subject::Stuck(_)
+            | Subject::Frozen
+            | Subject::StalledShares => Duration::ZERO,
         }
     }
 }
@@ -154,6 +164,7 @@ impl<'a> Facts<'a> {
             isolated: Partitions::default(),
             frozen: BTreeMap::new(),
             blocked_removals: BTreeMap::new(),
+            stalled_shares: Partitions::default(),
         }
     }
 
@@ -207,8 +218,16 @@ impl<'a> Facts<'a> {
                 format!("the removal of node {node} cannot go on: {reasons}"),
             );
         }
-        troubles.extend(self.frozen_topics());
-        troubles
+        troubles.into_iter().chain(self.frozen_topics()).chain(self.stalled_shares()).collect()
+    }
+
+    fn stalled_shares(&self) -> Option<Trouble> {
+        let stalled = Some(&self.stalled_shares).filter(|stalled| stalled.count > 0)?;
+        let text = format!(
+            "share consumers get no records of {stalled}, since this node cannot read or store that state: check that the \
+             partitions of __share_group_state have leaders, and enough replicas in sync"
+        );
+        Some(Trouble { subject: Subject::StalledShares, count: stalled.count, text })
     }
 
     fn frozen_topics(&self) -> Option<Trouble> {

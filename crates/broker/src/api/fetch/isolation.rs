@@ -13,23 +13,15 @@ use norn_protocol::{
 use super::subscription::PartitionRequest;
 use crate::partition::{Partition, View};
 
-/// The offset up to which the request may read. Fails if it begins at records whose marker is corrupt.
+/// The offset up to which the request may read.
 pub(super) fn readable_end(
     partition: &Partition,
     view: &View,
     request: PartitionRequest,
 ) -> Result<Offset, ErrorCode> {
-    if !request.reads_committed {
-        return Ok(view.high_watermark);
-    }
-    let end = view.last_stable;
-    match view.in_doubt.iter().find(|unread| request.offset < unread.at) {
-        Some(unread) if unread.from.max(view.log_start) <= request.offset => {
-            partition.report_corrupt(unread.at);
-            Err(view.corrupt_code(unread.at))
-        }
-        Some(unread) => Ok(end.min(unread.from)),
-        None => Ok(end),
+    match request.reads_committed {
+        true => partition.committed_end(view, request.offset),
+        false => Ok(view.high_watermark),
     }
 }
 

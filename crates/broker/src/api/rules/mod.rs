@@ -38,6 +38,19 @@ named_by!(OfGroup, group_id: OffsetCommitRequest, JoinGroupRequest, HeartbeatReq
 named_by!(OfGroup, group_id: OffsetDeleteRequest, AddOffsetsToTxnRequest, TxnOffsetCommitRequest);
 named_by!(OfTransaction, transactional_id: AddOffsetsToTxnRequest, EndTxnRequest, TxnOffsetCommitRequest);
 
+/// Their group id may be null, which their handlers reject.
+macro_rules! of_share_group {
+    ($($request:ident),*) => {$(
+        impl OfGroup for m::$request {
+            fn group_id(&self) -> &str {
+                self.group_id.as_ref().map_or("", |id| id.as_str())
+            }
+        }
+    )*};
+}
+
+of_share_group!(ShareFetchRequest, ShareAcknowledgeRequest);
+
 /// Every client may send the request.
 pub(super) async fn nothing<R>(_call: &Call, _request: &R) -> Option<Reply> {
     None

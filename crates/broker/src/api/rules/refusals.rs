@@ -61,6 +61,7 @@ with_code!(
     AddOffsetsToTxnRequest
 );
 with_code!(EndTxnRequest, DescribeLogDirsRequest, ListConfigResourcesRequest);
+with_message!(ShareFetchRequest, ShareAcknowledgeRequest);
 with_message!(
     DescribeAclsRequest,
     ListPartitionReassignmentsRequest,

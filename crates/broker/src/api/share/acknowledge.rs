@@ -1,0 +1,78 @@
+//! Passes the acknowledgements of a request to their share-partitions, and waits until all are stored.
+
+use norn_core::share::{AckError, Acks};
+use norn_env::{
+    clock::{self, Duration, Instant},
+    task,
+};
+use norn_protocol::ErrorCode;
+
+use super::{
+    answers::{Answers, Unconfirmed},
+    request::ShareRequest,
+    session::{PartitionId, Session},
+};
+use crate::{
+    api::Yielder,
+    share::{Acknowledged, LinkError},
+};
+
+/// Enough for a failover of the share coordinator. With the reads that follow, it is less than the 30 s for which clients wait.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// The acknowledgements of one partition in a request.
+pub(in crate::api) type PartitionAcks = (PartitionId, Result<Acks, AckError>);
+
+pub(in crate::api) async fn acknowledge_all(
+    request: &ShareRequest,
+    session: &Session,
+    all: Vec<PartitionAcks>,
+    answers: &mut Answers,
+) {
+    let (deadline, mut yielder) = (clock::now() + CONFIRM_TIMEOUT, Yielder::default());
+    let mut sent = Vec::with_capacity(all.len());
+    for (id, acks) in all {
+        yielder.tick().await;
+        sent.push((id, send(request, session, (id, acks), deadline).await));
+    }
+    for (id, sent) in sent {
+        let confirmed = match sent {
+            Ok(Some(acknowledged)) => confirmation(acknowledged, deadline).await,
+            other => other.map(drop),
+        };
+        // A request may name a partition twice.
+        let answer = answers.of(id);
+        answer.unconfirmed = answer.unconfirmed.or(confirmed.err());
+    }
+}
+
+/// `None` if there is nothing to acknowledge.
+async fn send(
+    request: &ShareRequest,
+    session: &Session,
+    (id, acks): PartitionAcks,
+    deadline: Instant,
+) -> Result<Option<Acknowledged>, Unconfirmed> {
+    request.authorize(id).await.map_err(Unconfirmed::Failed)?;
+    let acks = acks.map_err(Unconfirmed::Rejected)?;
+    if acks.is_empty() {
+        return Ok(None);
+    }
+    let Some(link) = session.link(id) else {
+        request.led(id).map_err(Unconfirmed::Failed)?;
+        return Err(Unconfirmed::Rejected(acks.without_locks()));
+    };
+    link.acknowledge(acks, deadline).await.map(Some).map_err(|error| match error {
+        LinkError::Closed => Unconfirmed::Failed(ErrorCode::NotLeaderOrFollower),
+        LinkError::Failed(code) => Unconfirmed::Failed(code),
+    })
+}
+
+async fn confirmation(acknowledged: Acknowledged, deadline: Instant) -> Result<(), Unconfirmed> {
+    let confirmed = clock::timeout_at(deadline, acknowledged);
+    match task::wait(|| "acknowledgements to be stored".into(), confirmed).await {
+        Ok(Ok(result)) => result.map_err(Unconfirmed::Rejected),
+        Ok(Err(_)) => Err(Unconfirmed::Failed(ErrorCode::NotLeaderOrFollower)),
+        Err(_) => Err(Unconfirmed::Failed(ErrorCode::RequestTimedOut)),
+    }
+}

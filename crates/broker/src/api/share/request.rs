@@ -1,0 +1,84 @@
+//! The sender of a ShareFetch or a ShareAcknowledge, and the checks that both make.
+
+use std::sync::Arc;
+
+use kafka_protocol::{messages::GroupId, protocol::StrBytes};
+use norn_core::{
+    acl::{Operation, Resource},
+    controller::Failure,
+    metadata::FeatureLevel,
+};
+use norn_protocol::{types::LeaderEpoch, ErrorCode};
+
+use super::{session::PartitionId, sessions::SessionId};
+use crate::{
+    api::{partition_lookup::PartitionLookup, Access, Call, Client, Replicas},
+    partition::Partition,
+    share::Shares,
+};
+
+/// Clients choose a UUID.
+const MEMBER_ID_LEN_MAX: usize = 255;
+
+/// What the pending response needs.
+pub(in crate::api) struct ShareRequest {
+    pub id: SessionId,
+    pub client: Arc<Client>,
+    pub access: Access,
+    pub replicas: Arc<Replicas>,
+    pub shares: Arc<Shares>,
+}
+
+impl ShareRequest {
+    pub fn new(
+        call: &Call,
+        (group, member): (&Option<GroupId>, &Option<StrBytes>),
+        replicas: &Arc<Replicas>,
+        shares: &Arc<Shares>,
+    ) -> Result<Self, Failure> {
+        replicas.controller.image().require_level(FeatureLevel::GROUPS, "A share group")?;
+        let group = group.as_ref().map_or("", |id| id.as_str());
+        let member = member.as_ref().map_or("", |id| id.as_str());
+        if group.is_empty() || group.len() > i16::MAX as usize {
+            return Err(invalid("The group id must have 1 to 32,767 bytes."));
+        }
+        if member.is_empty() || member.len() > MEMBER_ID_LEN_MAX {
+            return Err(invalid(format!("The member id must have 1 to {MEMBER_ID_LEN_MAX} bytes.")));
+        }
+        Ok(ShareRequest {
+            id: SessionId { group: group.into(), member: member.into() },
+            client: call.client.clone(),
+            access: call.access.clone(),
+            replicas: replicas.clone(),
+            shares: shares.clone(),
+        })
+    }
+
+    /// To fetch and to acknowledge, a member needs READ on the topic.
+    pub(super) async fn authorize(&self, (topic_id, _): PartitionId) -> Result<(), ErrorCode> {
+        if !self.access.is_restricted() {
+            return Ok(());
+        }
+        let name = self.replicas.controller.image().topic(topic_id).map(|topic| topic.name.clone());
+        let name = name.ok_or(ErrorCode::UnknownTopicId)?;
+        self.access.check(Operation::Read, Resource::topic(&name)).await
+    }
+
+    /// The partition with its leader epoch, if this broker leads it.
+    pub(super) fn led(
+        &self,
+        (topic_id, index): PartitionId,
+    ) -> Result<(Arc<Partition>, LeaderEpoch), ErrorCode> {
+        let partition = PartitionLookup::new(&self.replicas).resolve(None, topic_id, index)?;
+        let view = partition.view();
+        match view.unavailable {
+            None => Ok((partition, view.epoch)),
+            Some(ErrorCode::KafkaStorageError) => Err(ErrorCode::KafkaStorageError),
+            Some(_) => Err(ErrorCode::NotLeaderOrFollower),
+        }
+    }
+}
+
+pub(in crate::api) fn invalid(message: impl Into<String>) -> Failure {
+    Failure { code: ErrorCode::InvalidRequest, message: message.into() }
+}

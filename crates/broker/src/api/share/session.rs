@@ -1,0 +1,135 @@
+//! One share session: the partitions from which a member fetches here, and its links to their tasks.
+//!
+//! A request asks only the partitions that may have records. The others wake the session.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use norn_core::metadata::GroupSettings;
+use norn_env::{budget::Permit, clock::Instant};
+use norn_protocol::{types::TopicId, ErrorCode};
+
+use crate::{
+    partition::ReadySet,
+    share::{Link, Waker},
+};
+
+/// The partitions of one session.
+pub(in crate::api) const PARTITIONS_MAX: usize = 100_000;
+
+/// A topic's id and a partition's index.
+pub(in crate::api) type PartitionId = (TopicId, i32);
+
+pub(super) struct Slot {
+    pub id: PartitionId,
+    pub link: Option<Link>,
+    /// When the last lock of the link expires.
+    pub locked_until: Option<Instant>,
+    /// The error in the last response.
+    pub reported: Option<ErrorCode>,
+}
+
+pub(in crate::api) struct Session {
+    slots: BTreeMap<u32, Slot>,
+    by_id: BTreeMap<PartitionId, u32>,
+    next_slot: u32,
+    /// The slots from which the member no longer fetches. It may still acknowledge their records.
+    forgotten: BTreeSet<u32>,
+    /// The slots to ask for records.
+    pending: BTreeSet<u32>,
+    /// The slot that is asked first, so that all get their turn.
+    cursor: u32,
+    ready: Arc<ReadySet>,
+    settings: Option<GroupSettings>,
+    _permit: Permit,
+}
+
+impl Session {
+    pub(super) fn new(_permit: Permit) -> Self {
+        Session {
+            slots: BTreeMap::new(),
+            by_id: BTreeMap::new(),
+            next_slot: 0,
+            forgotten: BTreeSet::new(),
+            pending: BTreeSet::new(),
+            cursor: 0,
+            ready: Arc::default(),
+            settings: None,
+            _permit,
+        }
+    }
+
+    /// Returns false if the session is full.
+    pub fn add(&mut self, id: PartitionId) -> bool {
+        if let Some(slot) = self.by_id.get(&id) {
+            if self.forgotten.remove(slot) {
+                self.pending.insert(*slot);
+            }
+            return true;
+        }
+        if self.slots.len() >= PARTITIONS_MAX {
+            return false;
+        }
+        while self.slots.contains_key(&self.next_slot) {
+            self.next_slot = self.next_slot.wrapping_add(1);
+        }
+        self.slots.insert(self.next_slot, Slot { id, link: None, locked_until: None, reported: None });
+        self.by_id.insert(id, self.next_slot);
+        self.pending.insert(self.next_slot);
+        true
+    }
+
+    pub fn forget(&mut self, id: PartitionId) {
+        if let Some(slot) = self.by_id.get(&id) {
+            self.pending.remove(slot);
+            self.forgotten.insert(*slot);
+        }
+    }
+
+    /// Removes the forgotten partitions whose locks have expired.
+    pub fn remove_forgotten(&mut self, now: Instant) {
+        let (slots, by_id) = (&mut self.slots, &mut self.by_id);
+        self.forgotten.retain(|slot| {
+            let is_locked = slots[slot].locked_until.is_some_and(|until| now < until);
+            if !is_locked {
+                by_id.remove(&slots[slot].id);
+                slots.remove(slot);
+            }
+            is_locked
+        });
+    }
+
+    pub(super) fn fetches_nothing(&self) -> bool {
+        self.slots.len() == self.forgotten.len()
+    }
+
+    /// With other settings, a partition may have records although nothing has happened to it.
+    pub(super) fn follow(&mut self, settings: GroupSettings) {
+        if self.settings.replace(settings) != Some(settings) {
+            self.add_pending(Vec::from_iter(self.slots.keys().copied()));
+        }
+    }
+
+    pub(super) fn ready(&self) -> Arc<ReadySet> {
+        self.ready.clone()
+    }
+
+    pub(super) fn add_pending(&mut self, slots: impl IntoIterator<Item = u32>) {
+        let is_fetched = |slot: &u32| self.slots.contains_key(slot) && !self.forgotten.contains(slot);
+        self.pending.extend(slots.into_iter().filter(is_fetched));
+    }
+
+    /// Takes the pending slot whose turn it is.
+    pub(super) fn next_pending(&mut self) -> Option<(Waker, &mut Slot)> {
+        let slot = *self.pending.range(self.cursor..).next().or(self.pending.first())?;
+        self.pending.remove(&slot);
+        self.cursor = slot.wrapping_add(1);
+        Some((Waker { ready: self.ready.clone(), slot }, self.slots.get_mut(&slot)?))
+    }
+
+    pub(super) fn link(&self, id: PartitionId) -> Option<&Link> {
+        self.slots.get(self.by_id.get(&id)?)?.link.as_ref().filter(|link| !link.is_closed())
+    }
+}

@@ -1,0 +1,100 @@
+//! ShareAcknowledge (key 79, KIP-932): accepts, releases or rejects records that the session holds, or closes the session.
+
+use std::sync::Arc;
+
+use kafka_protocol::{
+    messages::{
+        share_acknowledge_response::{
+            LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareAcknowledgeTopicResponse,
+        },
+        BrokerId, ShareAcknowledgeRequest, ShareAcknowledgeResponse,
+    },
+    protocol::StrBytes,
+};
+use norn_core::{controller::Failure, share::Acks};
+use norn_protocol::{types::TopicId, ErrorCode};
+
+use super::{
+    error_code,
+    share::{
+        acknowledge::{acknowledge_all, PartitionAcks},
+        answers::{Answer, Answers, Unconfirmed},
+        request::ShareRequest,
+        sessions::INITIAL_EPOCH,
+    },
+    Call, Replicas, Yielder,
+};
+use crate::{server::Reply, share::Shares};
+
+pub(super) async fn handle(
+    call: Call,
+    body: ShareAcknowledgeRequest,
+    replicas: &Arc<Replicas>,
+    shares: &Arc<Shares>,
+) -> Reply {
+    let request = match ShareRequest::new(&call, (&body.group_id, &body.member_id), replicas, shares) {
+        Ok(request) => request,
+        Err(failure) => return call.ready(&failed(failure)),
+    };
+    let (mut acks, mut yielder) = (vec![], Yielder::default());
+    for topic in &body.topics {
+        for partition in &topic.partitions {
+            yielder.tick().await;
+            let batches = partition.acknowledgement_batches.iter();
+            let parsed = Acks::parse(
+                batches.map(|it| (it.first_offset, it.last_offset, it.acknowledge_types.as_slice())),
+            );
+            acks.push(((TopicId(topic.topic_id), partition.partition_index), parsed));
+        }
+    }
+    let (responder, epoch) = (call.responder(), body.share_session_epoch);
+    Reply::Pending(Box::pin(async move {
+        responder.respond(&acknowledge(&request, epoch, acks).await.unwrap_or_else(failed))
+    }))
+}
+
+async fn acknowledge(
+    request: &ShareRequest,
+    epoch: i32,
+    acks: Vec<PartitionAcks>,
+) -> Result<ShareAcknowledgeResponse, Failure> {
+    if epoch == INITIAL_EPOCH {
+        let message = "Only a ShareFetch can open a share session.".to_owned();
+        return Err(Failure { code: ErrorCode::InvalidShareSessionEpoch, message });
+    }
+    let (sessions, mut answers) = (&request.client.share_sessions, Answers::default());
+    let session = sessions.take(&request.id, epoch)?;
+    acknowledge_all(request, &session, acks, &mut answers).await;
+    sessions.put_back(&request.id, epoch, session);
+    let (topics, endpoints) = answers.finish(request);
+    let topics = topics.into_iter().map(|(id, partitions)| {
+        let partitions = partitions.into_iter().map(partition_data).collect();
+        ShareAcknowledgeTopicResponse::default().with_topic_id(id.0).with_partitions(partitions)
+    });
+    let endpoints = endpoints.into_iter().map(|endpoint| {
+        NodeEndpoint::default()
+            .with_node_id(BrokerId(endpoint.node.0))
+            .with_host(StrBytes::from_string(endpoint.host))
+            .with_port(endpoint.port)
+            .with_rack(endpoint.rack.map(StrBytes::from_string))
+    });
+    Ok(ShareAcknowledgeResponse::default()
+        .with_responses(topics.collect())
+        .with_node_endpoints(endpoints.collect()))
+}
+
+fn partition_data(
+    (index, Answer { unconfirmed, leader: (node, epoch), .. }): (i32, Answer),
+) -> PartitionData {
+    PartitionData::default()
+        .with_partition_index(index)
+        .with_error_code(error_code(unconfirmed.map(Unconfirmed::code)))
+        .with_error_message(unconfirmed.and_then(Unconfirmed::message).map(StrBytes::from_string))
+        .with_current_leader(LeaderIdAndEpoch::default().with_leader_id(node.0).with_leader_epoch(epoch.0))
+}
+
+fn failed(Failure { code, message }: Failure) -> ShareAcknowledgeResponse {
+    ShareAcknowledgeResponse::default()
+        .with_error_code(code.code())
+        .with_error_message(Some(StrBytes::from_string(message)))
+}

@@ -1,0 +1,347 @@
+//! The task of one share-partition.
+//!
+//! - It owns the [`SharePartition`]: which records are available, locked or finished.
+//! - Share sessions send to it through a bounded queue. It never waits for a read or a write before it takes the next message.
+//! - It sends to the share coordinator, and wakes the sessions that wait for records.
+//! - It ends with the leader epoch, or when its last session is gone and all is stored. Its callers then get [`LinkError::Closed`].
+//!
+//! [`LinkError::Closed`]: super::LinkError::Closed
+
+use std::sync::Arc;
+
+use norn_core::{
+    metadata::GroupSettings,
+    share::{count, AckType, Acks, Change, Holder, Outcome, SharePartition, Writes},
+    share_state::Version,
+};
+use norn_env::{
+    clock::{self, Duration, Instant},
+    pending::PendingWork,
+    select, task,
+};
+use norn_protocol::{fetch::Part, types::Offset, ErrorCode};
+use tokio::sync::mpsc;
+
+use super::{
+    confirmations::Confirmations,
+    context::Led,
+    members::Members,
+    message::{Acquire, Delivery, Message, Offer},
+    reader::Found,
+    reads::Reads,
+    store::{Store, Stored},
+};
+use crate::{
+    observation::ShareObservation,
+    partition::{ReadySet, View},
+};
+
+/// How long a former leader tries to store the acknowledgements that it has taken. Otherwise their records are delivered again.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
+
+enum State {
+    /// With the error of the last attempt.
+    Loading(Option<ErrorCode>),
+    Loaded {
+        records: Box<SharePartition>,
+        version: Version,
+        is_written_back: bool,
+    },
+}
+
+/// What members could get, if anything: the readable end, and the offsets that are available again.
+type Supply = Option<(Offset, usize)>;
+
+pub(super) struct Actor {
+    led: Arc<Led>,
+    /// Those of the latest request.
+    settings: GroupSettings,
+    state: State,
+    store: Store,
+    writes: Writes,
+    confirmations: Confirmations,
+    members: Members,
+    reads: Reads,
+    /// The waiting members are woken when this changes.
+    supply: Supply,
+    /// The same when the current read began.
+    supply_of_read: Supply,
+}
+
+impl Actor {
+    pub fn new(led: Led) -> Self {
+        let led = Arc::new(led);
+        Actor {
+            settings: led.context.defaults.of(&led.context.controller.image(), &led.key.group),
+            state: State::Loading(None),
+            store: Store::new(led.clone()),
+            writes: Writes::default(),
+            confirmations: Confirmations::default(),
+            members: Members::default(),
+            reads: Reads::new(),
+            supply: None,
+            supply_of_read: None,
+            led,
+        }
+    }
+
+    pub async fn run(mut self, mut messages: mpsc::Receiver<Message>) {
+        let (partition, changes) = (self.led.partition.clone(), Arc::new(ReadySet::default()));
+        partition.watch(&changes, 0);
+        let pending = PendingWork::of(format_args!("share-partition {}", self.led.name()));
+        loop {
+            changes.take();
+            let now = clock::now();
+            if !self.advance(partition.view(), now) || (self.is_unused(now) && messages.is_empty()) {
+                break;
+            }
+            pending.show(|| [("acknowledgements", self.confirmations.len())]);
+            let timer = self.next_timer(now);
+            select! {
+                () = partition.stopped() => break,
+                stored = self.store.next() => self.on_stored(stored),
+                (request, found) = self.reads.next() => self.on_read(request, found),
+                holder = self.members.departure() => self.on_departure(holder),
+                Some(message) = task::idle(|| "a share session".into(), messages.recv()) => self.on_message(message),
+                () = changes.changed() => {}
+                () = sleep_until(timer) => {}
+            }
+        }
+        drop(messages);
+        self.finish().await;
+    }
+
+    /// Follows the log and the clock, and begins what can begin. Returns false if the leader epoch is over.
+    fn advance(&mut self, view: Arc<View>, now: Instant) -> bool {
+        if view.epoch != self.led.epoch || view.unavailable.is_some() {
+            return false;
+        }
+        if let State::Loaded { records, .. } = &mut self.state {
+            records.set_log_start(view.log_start);
+            let expired = records.expire(now);
+            if expired > 0 {
+                norn_env::sometimes!("a lock of a share group expires");
+                self.led.context.metrics.share.lock_timeouts.inc_by(expired as u64);
+            }
+            let end = readable_end(&view, &self.settings);
+            let supply = records.has_records(end, &self.settings).then_some((end, records.available()));
+            if std::mem::replace(&mut self.supply, supply) != supply && supply.is_some() {
+                self.members.wake_waiting();
+            }
+        }
+        while let Some(request) = self.reads.next_request() {
+            self.serve(request, &view, now);
+        }
+        self.store_and_confirm(now);
+        true
+    }
+
+    fn store_and_confirm(&mut self, now: Instant) {
+        let State::Loaded { records, version, .. } = &mut self.state else { return };
+        for change in records.take_changes() {
+            self.writes.require();
+            if let Change::Unlocked(offsets, Outcome::Exhausted) = change {
+                norn_env::sometimes!("a record reaches the delivery limit of a share group");
+                self.led.context.metrics.share.archived.inc_by(count(&offsets) as u64);
+            }
+        }
+        if self.writes.begin(now) {
+            self.store.write(*version, records.progress());
+        }
+        self.confirmations.confirm(&self.writes, now);
+    }
+
+    fn is_unused(&self, now: Instant) -> bool {
+        self.members.is_empty() && (matches!(self.state, State::Loading(_)) || self.writes.is_idle(now))
+    }
+
+    fn next_timer(&self, now: Instant) -> Option<Instant> {
+        let State::Loaded { records, .. } = &self.state else { return None };
+        records.next_expiry().into_iter().chain(self.writes.waits_until(now)).min()
+    }
+
+    fn on_message(&mut self, message: Message) {
+        match message {
+            Message::Join(join) => self.members.add(join, self.writes.require()),
+            Message::Acquire(request) => {
+                self.settings = request.want.settings;
+                self.reads.add(request);
+            }
+            Message::Acknowledge { holder, acks, reply } => {
+                let applied = match &mut self.state {
+                    State::Loaded { records, .. } => records.acknowledge(holder, &acks),
+                    State::Loading(_) => Err(acks.without_locks()),
+                };
+                match applied {
+                    Ok(()) => {
+                        self.count_acks(&acks);
+                        self.confirmations.add(self.writes.require(), reply);
+                    }
+                    Err(error) => _ = reply.send(Err(error)),
+                }
+            }
+        }
+    }
+
+    fn count_acks(&self, acks: &Acks) {
+        let metrics = &self.led.context.metrics.share;
+        for (offsets, kind) in acks.iter() {
+            let counter = match kind {
+                AckType::Accept => &metrics.accepted,
+                AckType::Release => &metrics.released,
+                AckType::Reject => &metrics.rejected,
+                AckType::Gap => continue,
+            };
+            counter.inc_by(count(&offsets) as u64);
+        }
+    }
+
+    fn on_departure(&mut self, holder: Holder) {
+        if let State::Loaded { records, .. } = &mut self.state {
+            records.release_all(holder);
+        }
+    }
+
+    /// Answers a request for records, or begins its read.
+    fn serve(&mut self, request: Acquire, view: &Arc<View>, now: Instant) {
+        let holder = request.holder;
+        let Some((admission, asked)) = self.members.asked(holder, request.want.received, now) else { return };
+        let offer = match &self.state {
+            State::Loading(Some(error)) => Err(*error),
+            State::Loading(None) => Ok(Offer::Postponed),
+            State::Loaded { records, .. } => {
+                match records.plan(
+                    readable_end(view, &self.settings),
+                    request.want.records_max,
+                    &self.settings,
+                ) {
+                    None => Ok(Offer::Nothing),
+                    Some(_) if !self.writes.permits_delivery(admission, asked) => Ok(Offer::Postponed),
+                    Some(plan) => {
+                        self.members.set_postponed(holder, None);
+                        self.supply_of_read = self.supply;
+                        return self.reads.begin(request, self.led.clone(), view.clone(), plan);
+                    }
+                }
+            }
+        };
+        self.members.set_postponed(holder, matches!(offer, Ok(Offer::Postponed)).then_some(asked));
+        self.members.set_waiting(holder);
+        let _ = request.reply.send(offer);
+    }
+
+    fn on_read(&mut self, request: Acquire, found: Result<Found, ErrorCode>) {
+        if !request.reply.is_closed() && self.members.contains(request.holder) {
+            let offer = found.map(|found| self.offer(&request, &found));
+            let _ = request.reply.send(offer);
+        }
+    }
+
+    /// Acquires what a read has found.
+    fn offer(&mut self, Acquire { holder, want, .. }: &Acquire, found: &Found) -> Offer {
+        let State::Loaded { records, .. } = &mut self.state else {
+            unreachable!("an unload cancels the read")
+        };
+        if found.spans.is_empty() || (!found.is_full && (1..want.bytes_min).contains(&found.bytes)) {
+            match self.supply == self.supply_of_read {
+                true => self.members.set_waiting(*holder),
+                false => self.members.wake(*holder),
+            }
+            return Offer::Short(found.bytes);
+        }
+        let acquisition = records.acquire(*holder, &found.spans, &self.settings, clock::now());
+        if acquisition.ranges.is_empty() {
+            // Records may follow the batches that were skipped.
+            self.members.wake(*holder);
+            return Offer::Nothing;
+        }
+        let metrics = &self.led.context.metrics;
+        for (offsets, deliveries) in &acquisition.ranges {
+            metrics.share.acquired.inc_by(count(offsets) as u64);
+            let (first, last) = (offsets.start, offsets.end.plus(-1));
+            self.led.observe(ShareObservation::Acquired { first, last, delivery_count: *deliveries });
+        }
+        let batches = found.parts(&acquisition.spans);
+        let bytes = batches.iter().map(Part::len).sum();
+        metrics.fetched(bytes);
+        self.led.partition.traffic().fetched(bytes);
+        Offer::Records(Delivery { batches, acquired: acquisition.ranges })
+    }
+
+    fn on_stored(&mut self, stored: Stored) {
+        match stored {
+            Stored::Loaded { records, version, is_of_earlier_leader } => {
+                if is_of_earlier_leader {
+                    norn_env::sometimes!("a new leader takes over a share-partition");
+                }
+                self.state = State::Loaded { records, version, is_written_back: false };
+                self.writes.loaded(is_of_earlier_leader);
+                self.members.wake_all();
+            }
+            Stored::Written(written) => {
+                let State::Loaded { records, version, is_written_back } = &mut self.state else { return };
+                *version = written;
+                if !std::mem::replace(is_written_back, true) {
+                    let (leader_epoch, start) = (self.led.epoch, records.start());
+                    self.led.observe(ShareObservation::Loaded { leader_epoch, start });
+                }
+                self.writes.succeeded(clock::now());
+                self.members.wake_postponed();
+            }
+            Stored::Refused(error) => self.reload(Some(error)),
+            Stored::Fenced => self.reload(None),
+        }
+    }
+
+    fn reload(&mut self, error: Option<ErrorCode>) {
+        self.unload(error);
+        self.store.load_again();
+    }
+
+    /// Drops the state with its locks.
+    fn unload(&mut self, error: Option<ErrorCode>) {
+        if let State::Loaded { is_written_back: true, .. } =
+            std::mem::replace(&mut self.state, State::Loading(error))
+        {
+            self.led.observe(ShareObservation::Unloaded);
+        }
+        self.supply = None;
+        self.reads.cancel();
+        self.confirmations.abandon();
+        self.members.wake_all();
+    }
+
+    /// Sends the members away. Their acknowledgements can still be stored, until the next leader has taken the state over.
+    async fn finish(mut self) {
+        self.reads = Reads::new();
+        self.members.wake_all();
+        let deadline = clock::now() + FINISH_TIMEOUT;
+        loop {
+            let now = clock::now();
+            self.store_and_confirm(now);
+            if self.confirmations.is_empty() || now >= deadline {
+                break;
+            }
+            let timer = self.writes.waits_until(now).map_or(deadline, |until| until.min(deadline));
+            select! {
+                stored = self.store.next() => self.on_stored(stored),
+                () = clock::sleep_until(timer) => {}
+            }
+        }
+        self.unload(None);
+    }
+}
+
+fn readable_end(view: &View, settings: &GroupSettings) -> Offset {
+    match settings.share_read_committed {
+        true => view.last_stable,
+        false => view.high_watermark,
+    }
+}
+
+async fn sleep_until(at: Option<Instant>) {
+    match at {
+        Some(at) => clock::sleep_until(at).await,
+        None => std::future::pending().await,
+    }
+}

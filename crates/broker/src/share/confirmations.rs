@@ -1,0 +1,40 @@
+//! The acknowledgements that are applied, and wait for their write.
+
+use std::collections::VecDeque;
+
+use norn_core::share::{AckError, WriteNumber, Writes};
+use norn_env::clock::Instant;
+use tokio::sync::oneshot;
+
+type Reply = oneshot::Sender<Result<(), AckError>>;
+
+/// In the order of their writes. Each belongs to a request that still waits, which bounds their number.
+#[derive(Default)]
+pub(super) struct Confirmations(VecDeque<(WriteNumber, Reply)>);
+
+impl Confirmations {
+    pub fn add(&mut self, write: WriteNumber, reply: Reply) {
+        self.0.retain(|(_, reply)| !reply.is_closed());
+        self.0.push_back((write, reply));
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn confirm(&mut self, writes: &Writes, now: Instant) {
+        let stored = self.0.partition_point(|(write, _)| writes.permits_confirmation(*write, now));
+        for (_, reply) in self.0.drain(..stored) {
+            let _ = reply.send(Ok(()));
+        }
+    }
+
+    /// Their outcome is unknown: a write may have succeeded before its repetition was rejected.
+    pub fn abandon(&mut self) {
+        self.0.clear();
+    }
+}

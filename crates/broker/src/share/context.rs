@@ -1,0 +1,43 @@
+//! What the tasks of share-partitions need of the broker.
+
+use std::sync::Arc;
+
+use norn_core::{metadata::GroupDefaults, share_state::ShareKey};
+use norn_protocol::types::LeaderEpoch;
+
+use crate::{
+    budgets::Budgets,
+    controller::Controller,
+    metrics::Metrics,
+    observation::{Observation, ShareObservation},
+    partition::Partition,
+};
+
+/// All tasks share one.
+pub(super) struct ShareContext {
+    pub controller: Controller,
+    pub defaults: GroupDefaults,
+    pub budgets: Budgets,
+    pub metrics: Arc<Metrics>,
+}
+
+/// One share-partition in one leader epoch. Its task shares this with the reads and writes that it has begun.
+pub(super) struct Led {
+    pub context: Arc<ShareContext>,
+    pub key: ShareKey,
+    pub partition: Arc<Partition>,
+    pub epoch: LeaderEpoch,
+}
+
+impl Led {
+    /// For messages. The group's id is a user's text, and may be long.
+    pub fn name(&self) -> String {
+        let group: String = self.key.group.chars().take(100).collect();
+        format!("{}-{} of {group:?}", self.partition.topic(), self.key.partition)
+    }
+
+    pub fn observe(&self, observation: ShareObservation) {
+        let ShareKey { group, topic_id, partition } = &self.key;
+        norn_env::observe!(Observation::Share(group.clone(), *topic_id, partition.0, observation));
+    }
+}

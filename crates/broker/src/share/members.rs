@@ -1,0 +1,95 @@
+//! The sessions that use a share-partition, and which of them wait for records.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
+use norn_core::share::{Holder, WriteNumber};
+use norn_env::clock::Instant;
+
+use super::message::{Join, Waker};
+
+struct Member {
+    waker: Waker,
+    /// The member gets records after this write, which fails if the state was reset.
+    admission: WriteNumber,
+    /// Since when its requests wait for a write.
+    postponed_at: Option<Instant>,
+}
+
+/// Bounded by `group.share.max.share.sessions`.
+#[derive(Default)]
+pub(super) struct Members {
+    members: BTreeMap<Holder, Member>,
+    departures: FuturesUnordered<BoxFuture<'static, Holder>>,
+    /// Those that wait for records, in the order in which they have asked.
+    waiting: Vec<Holder>,
+    is_waiting: BTreeSet<Holder>,
+    /// Those that wait for a write.
+    postponed: BTreeSet<Holder>,
+}
+
+impl Members {
+    pub fn add(&mut self, Join { holder, waker, present }: Join, admission: WriteNumber) {
+        self.members.insert(holder, Member { waker, admission, postponed_at: None });
+        self.departures.push(present.map(move |_| holder).boxed());
+    }
+
+    /// Waits until a session drops its link, and removes it.
+    pub async fn departure(&mut self) -> Holder {
+        let Some(holder) = self.departures.next().await else { return std::future::pending().await };
+        self.members.remove(&holder);
+        self.postponed.remove(&holder);
+        if self.is_waiting.remove(&holder) {
+            self.waiting.retain(|other| *other != holder);
+        }
+        holder
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.members.is_empty()
+    }
+
+    pub fn contains(&self, holder: Holder) -> bool {
+        self.members.contains_key(&holder)
+    }
+
+    /// The write that admits a member, and since when its request, which has arrived at `received`, asks for records.
+    pub fn asked(&self, holder: Holder, received: Instant, now: Instant) -> Option<(WriteNumber, Instant)> {
+        let member = self.members.get(&holder)?;
+        Some((member.admission, member.postponed_at.map_or(now, |at| at.max(received))))
+    }
+
+    /// The member's request waits for a write since that time, or for none.
+    pub fn set_postponed(&mut self, holder: Holder, since: Option<Instant>) {
+        if let Some(member) = self.members.get_mut(&holder) {
+            member.postponed_at = since;
+            self.postponed.extend(since.map(|_| holder));
+        }
+    }
+
+    pub fn set_waiting(&mut self, holder: Holder) {
+        if self.is_waiting.insert(holder) {
+            self.waiting.push(holder);
+        }
+    }
+
+    pub fn wake(&self, holder: Holder) {
+        if let Some(member) = self.members.get(&holder) {
+            member.waker.wake();
+        }
+    }
+
+    /// The member that has waited longest is woken first, so that they take turns.
+    pub fn wake_waiting(&mut self) {
+        self.is_waiting.clear();
+        std::mem::take(&mut self.waiting).into_iter().for_each(|holder| self.wake(holder));
+    }
+
+    pub fn wake_postponed(&mut self) {
+        std::mem::take(&mut self.postponed).into_iter().for_each(|holder| self.wake(holder));
+    }
+
+    pub fn wake_all(&self) {
+        self.members.values().for_each(|member| member.waker.wake());
+    }
+}

@@ -1,0 +1,80 @@
+//! What share sessions send to the task of a share-partition, and its replies.
+
+use std::sync::Arc;
+
+use norn_core::{
+    metadata::GroupSettings,
+    share::{AckError, Acks, Holder, Offsets},
+};
+use norn_env::{clock::Instant, disk::File};
+use norn_protocol::{fetch::Part, ErrorCode};
+use tokio::sync::oneshot;
+
+use crate::partition::ReadySet;
+
+pub(super) enum Message {
+    Join(Join),
+    Acquire(Acquire),
+    Acknowledge { holder: Holder, acks: Acks, reply: oneshot::Sender<Result<(), AckError>> },
+}
+
+/// The result of acknowledgements. A closed channel means an unknown outcome.
+pub(crate) type Acknowledged = oneshot::Receiver<Result<(), AckError>>;
+
+pub(super) struct Join {
+    pub holder: Holder,
+    pub waker: Waker,
+    /// Closes when the session drops its link.
+    pub present: oneshot::Receiver<()>,
+}
+
+/// Tells a session to ask for a partition's records again.
+#[derive(Clone)]
+pub(crate) struct Waker {
+    pub ready: Arc<ReadySet>,
+    pub slot: u32,
+}
+
+impl Waker {
+    pub(super) fn wake(&self) {
+        self.ready.add(self.slot);
+    }
+}
+
+pub(super) struct Acquire {
+    pub holder: Holder,
+    pub want: Want,
+    pub reply: oneshot::Sender<Result<Offer, ErrorCode>>,
+}
+
+/// What a ShareFetch still has space for.
+#[derive(Clone, Copy)]
+pub(crate) struct Want {
+    /// Exceeded by the rest of the last batch.
+    pub records_max: usize,
+    pub bytes_max: u64,
+    /// Fewer are not acquired, if they are all that the partition has.
+    pub bytes_min: u64,
+    /// Whether the first batch may exceed `bytes_max` (KIP-74).
+    pub at_least_one_batch: bool,
+    pub settings: GroupSettings,
+    /// When the request has arrived.
+    pub received: Instant,
+}
+
+/// The reply to a request for records. Unless it has some, the task wakes the session when that may have changed.
+pub(crate) enum Offer {
+    Records(Delivery),
+    Nothing,
+    /// The state is being read or written, and there may be records after that.
+    Postponed,
+    /// The partition has only so many bytes, or with 0, none that fit.
+    Short(u64),
+}
+
+/// Whole batches, and the offsets in them that are now locked, with their delivery counts.
+#[derive(Default)]
+pub(crate) struct Delivery {
+    pub batches: Vec<Part<File>>,
+    pub acquired: Vec<(Offsets, i16)>,
+}

@@ -1,0 +1,139 @@
+//! Finds the task of a share-partition, and starts it for the first session that asks.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use norn_core::{
+    metadata::{GroupSettings, Image},
+    share::Holder,
+    share_state::ShareKey,
+};
+use norn_env::{
+    budget::Budget,
+    clock::Instant,
+    task::{self, Handle},
+};
+use norn_protocol::{
+    types::{LeaderEpoch, PartitionIndex},
+    ErrorCode,
+};
+use tokio::sync::mpsc;
+use tracing::warn;
+
+use super::{
+    actor::Actor,
+    context::{Led, ShareContext},
+    link::{Link, LinkError},
+    message::{Message, Waker},
+};
+use crate::{
+    budgets::Budgets,
+    config::Config,
+    controller::Controller,
+    metrics::{Metrics, ShareGauges},
+    partition::Partition,
+};
+
+/// Each session has one message in a queue at a time, and a task takes them without waiting for anything.
+const QUEUE_LEN: usize = 256;
+
+/// The share-partitions in use on one broker. Each takes about 10 kB.
+const SHARE_PARTITIONS_MAX: u64 = 100_000;
+
+/// The tasks end when this is dropped.
+pub(crate) struct Shares {
+    context: Arc<ShareContext>,
+    /// `group.share.max.share.sessions`
+    pub session_slots: Budget,
+    task_slots: Budget,
+    // Never locked across an await.
+    tasks: Mutex<Tasks>,
+}
+
+#[derive(Default)]
+struct Tasks {
+    by_key: BTreeMap<ShareKey, (mpsc::Sender<Message>, Handle<()>)>,
+    /// Tasks that have ended are removed when the map has this length, which doubles.
+    prune_at: usize,
+    holders: u64,
+    has_warned: bool,
+}
+
+impl Shares {
+    pub fn new(config: &Config, controller: &Controller, budgets: &Budgets, metrics: &Arc<Metrics>) -> Self {
+        let settings = &config.group_protocols;
+        let session_slots = Budget::of_pending_work("share sessions", settings.share_sessions_max as u64);
+        let task_slots = Budget::new("share-partitions", SHARE_PARTITIONS_MAX);
+        metrics.register_collector(ShareGauges {
+            sessions: session_slots.clone(),
+            partitions: task_slots.clone(),
+        });
+        let context = ShareContext {
+            controller: controller.clone(),
+            defaults: settings.defaults,
+            budgets: budgets.clone(),
+            metrics: metrics.clone(),
+        };
+        Shares { context: Arc::new(context), session_slots, task_slots, tasks: Mutex::default() }
+    }
+
+    pub fn settings(&self, image: &Image, group: &str) -> GroupSettings {
+        self.context.defaults.of(image, group)
+    }
+
+    /// Makes a session known to the task of the partition, which this broker leads in `epoch`.
+    pub async fn link(
+        &self,
+        group: &Arc<str>,
+        (partition, epoch): (Arc<Partition>, LeaderEpoch),
+        waker: Waker,
+        deadline: Instant,
+    ) -> Result<Link, LinkError> {
+        let (topic_id, index) = (partition.topic_id(), PartitionIndex(partition.index()));
+        let key = ShareKey { group: group.clone(), topic_id, partition: index };
+        let (link, join) =
+            self.find_or_start(Led { context: self.context.clone(), key, partition, epoch }, waker)?;
+        if let Some(join) = join {
+            link.send(join, deadline).await?;
+        }
+        Ok(link)
+    }
+
+    /// Also returns the link's first message, unless a new task has got it.
+    fn find_or_start(&self, led: Led, waker: Waker) -> Result<(Link, Option<Message>), LinkError> {
+        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        tasks.holders += 1;
+        let holder = Holder(tasks.holders);
+        if let Some((queue, _)) = tasks.by_key.get(&led.key).filter(|(queue, _)| !queue.is_closed()) {
+            let (link, join) = Link::new(holder, waker, queue.clone());
+            return Ok((link, Some(join)));
+        }
+        let Some(slot) = self.task_slots.try_acquire(1) else {
+            if !std::mem::replace(&mut tasks.has_warned, true) {
+                warn!("share groups use {SHARE_PARTITIONS_MAX} partitions here, and get no records of more: add brokers");
+            }
+            return Err(LinkError::Failed(ErrorCode::UnknownServerError));
+        };
+        if tasks.by_key.len() >= tasks.prune_at {
+            tasks.by_key.retain(|_, (_, task)| !task.is_finished());
+            tasks.prune_at = 2 * tasks.by_key.len() + 1;
+        }
+        let (queue, messages) = mpsc::channel(QUEUE_LEN);
+        let (link, join) = Link::new(holder, waker, queue.clone());
+        // A task without members ends at once.
+        assert!(queue.try_send(join).is_ok(), "a new queue has space");
+        let (key, name) = (led.key.clone(), format!("share-partition {}", led.name()));
+        let ending = tasks.by_key.remove(&key);
+        let run = async move {
+            let _slot = slot;
+            if let Some((_, task)) = ending {
+                let _ = task::wait(|| "the end of the former task".into(), task).await;
+            }
+            Actor::new(led).run(messages).await;
+        };
+        tasks.by_key.insert(key, (queue, task::spawn(name, run)));
+        Ok((link, None))
+    }
+}

@@ -1,0 +1,96 @@
+//! The acknowledgements of one request for one partition.
+
+use norn_protocol::{types::Offset, ErrorCode};
+
+use super::runs::{count, Offsets};
+
+/// What a member says about a record that it has acquired.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AckType {
+    /// The offset has no record, since compaction has removed it.
+    Gap,
+    Accept,
+    Release,
+    Reject,
+}
+
+/// Why none of the acknowledgements takes effect.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum AckError {
+    #[error("Acknowledged offsets must be at least 0, ascend, and not overlap.")]
+    Offsets,
+    #[error("A batch of acknowledgements needs one type, or one for each of its offsets.")]
+    Count,
+    #[error("{0} is no type of acknowledgement: use 0 (gap), 1 (accept), 2 (release) or 3 (reject).")]
+    Type(i8),
+    #[error(
+        "This share session holds no lock on offset {0}: it has expired (share.record.lock.duration.ms), the record is \
+         acknowledged already, or the session or the leader has changed."
+    )]
+    NotLocked(Offset),
+}
+
+impl AckError {
+    pub fn code(self) -> ErrorCode {
+        match self {
+            AckError::Offsets | AckError::Count | AckError::Type(_) => ErrorCode::InvalidRequest,
+            AckError::NotLocked(_) => ErrorCode::InvalidRecordState,
+        }
+    }
+}
+
+/// Ascending ranges that do not overlap, each with its type.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Acks(Vec<(Offsets, AckType)>);
+
+impl Acks {
+    /// Takes the batches of a request: the first offset, the last one, and the types.
+    pub fn parse<'a>(batches: impl IntoIterator<Item = (i64, i64, &'a [i8])>) -> Result<Acks, AckError> {
+        let mut acks = Acks::default();
+        for (first, last, types) in batches {
+            let lowest = acks.0.last().map_or(0, |(before, _)| before.end.0);
+            if first < lowest || last < first || last == i64::MAX {
+                return Err(AckError::Offsets);
+            }
+            let offsets = Offset(first)..Offset(last + 1);
+            match types {
+                [code] => acks.push(offsets, *code)?,
+                _ if types.len() != count(&offsets) => return Err(AckError::Count),
+                _ => (first..=last)
+                    .zip(types)
+                    .try_for_each(|(at, code)| acks.push(Offset(at)..Offset(at + 1), *code))?,
+            }
+        }
+        Ok(acks)
+    }
+
+    fn push(&mut self, offsets: Offsets, code: i8) -> Result<(), AckError> {
+        let kind = match code {
+            0 => AckType::Gap,
+            1 => AckType::Accept,
+            2 => AckType::Release,
+            3 => AckType::Reject,
+            other => return Err(AckError::Type(other)),
+        };
+        match self.0.last_mut() {
+            Some((before, its_kind)) if before.end == offsets.start && *its_kind == kind => {
+                before.end = offsets.end
+            }
+            _ => self.0.push((offsets, kind)),
+        }
+        Ok(())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (Offsets, AckType)> + '_ {
+        self.0.iter().cloned()
+    }
+
+    /// The error if the member holds no lock at all.
+    pub fn without_locks(&self) -> AckError {
+        AckError::NotLocked(self.0.first().map_or(Offset::NONE, |(offsets, _)| offsets.start))
+    }
+}

@@ -1,0 +1,16 @@
+//! Which records of a partition each member of a share group gets (KIP-932), as the partition's leader decides it.
+//!
+//! `partition` has the state of the records, `acks` the acknowledgements that change it, and `writes` decides when that state is
+//! stored, and what has to wait for that. The stored form is that of [`share_state`](crate::share_state).
+
+mod acks;
+mod partition;
+mod runs;
+#[cfg(test)]
+mod tests;
+mod writes;
+
+pub use acks::{AckError, AckType, Acks};
+pub use partition::{Acquisition, Change, Holder, Outcome, Plan, SharePartition, Span, IN_FLIGHT_MAX};
+pub use runs::{count, Offsets};
+pub use writes::{WriteNumber, Writes};

@@ -1,0 +1,329 @@
+//! The state of one partition's records for one share group.
+//!
+//! Offsets from `end` on were never delivered. Each offset below it is available again, locked by a member, or finished. The first
+//! two are *in flight*, and only they take memory. So a record that stays locked does not hold up those behind it.
+
+use std::time::Instant;
+
+use norn_protocol::types::Offset;
+
+use super::{
+    acks::{AckError, AckType, Acks},
+    runs::{count, Offsets, Runs},
+};
+use crate::{
+    metadata::GroupSettings,
+    share_state::{DeliveryState, Progress, StateBatch, BATCHES_MAX},
+};
+
+/// The rest of a batch may exceed `share.partition.max.record.locks`, but never this. Each offset in flight needs at most two stored
+/// batches: its own, and one for the finished offsets behind it.
+pub const IN_FLIGHT_MAX: usize = BATCHES_MAX / 2;
+
+/// Who holds locks: one share session on one partition.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Holder(pub u64);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Lock {
+    holder: Holder,
+    /// With the present one.
+    deliveries: i16,
+    /// Whether they have reached the delivery limit.
+    is_last: bool,
+    until: Instant,
+}
+
+/// How a lock ends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    Accepted,
+    /// By a rejection, or as an offset without a record.
+    Rejected,
+    /// The records are available again.
+    Released,
+    /// They were released after their last delivery, and are archived.
+    Exhausted,
+}
+
+/// A change that has to be stored.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Change {
+    Unlocked(Offsets, Outcome),
+    /// The offsets are archived without a delivery.
+    Skipped(Offsets),
+    /// All offsets below this one are finished.
+    Start(Offset),
+}
+
+/// What to read from the log for a member.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Plan {
+    /// Ascending, and never empty.
+    pub ranges: Vec<Offsets>,
+    /// The read may end once it has so many records within the ranges.
+    pub records_max: usize,
+}
+
+/// One batch of the log.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Span {
+    pub offsets: Offsets,
+    /// False for markers, for empty batches, and under `read_committed` for aborted ones.
+    pub has_records: bool,
+}
+
+/// What a member gets.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Acquisition {
+    /// Ascending, each with its delivery count.
+    pub ranges: Vec<(Offsets, i16)>,
+    /// The indexes of the spans that contain them.
+    pub spans: Vec<usize>,
+}
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub struct SharePartition {
+    /// The first offset in flight, or else `end`.
+    start: Offset,
+    end: Offset,
+    log_start: Offset,
+    /// With the number of deliveries so far.
+    available: Runs<i16>,
+    locked: Runs<Lock>,
+    changes: Vec<Change>,
+}
+
+impl SharePartition {
+    /// From a stored state. Offsets from `unchanged_below` on may name other records than when it was written, after an unclean
+    /// election, so what it says about them is dropped.
+    pub fn restore(start: Offset, batches: &[StateBatch], unchanged_below: Offset) -> Self {
+        let mut end = start.min(unchanged_below);
+        let mut available = Runs::new();
+        for batch in batches {
+            let offsets = batch.first.max(end)..batch.last.plus(1).min(unchanged_below);
+            if offsets.is_empty() {
+                continue;
+            }
+            available.insert(end..offsets.start, 0);
+            end = offsets.end;
+            if batch.state == DeliveryState::Available {
+                available.insert(offsets, batch.delivery_count);
+            }
+        }
+        let start = available.first().unwrap_or(end);
+        SharePartition {
+            start,
+            end,
+            log_start: Offset::ZERO,
+            available,
+            locked: Runs::new(),
+            changes: vec![],
+        }
+    }
+
+    /// The state to store. Locks are not part of it: their records count as available, without the present delivery.
+    pub fn progress(&self) -> Progress {
+        let locked = self.locked.iter().map(|(offsets, lock)| (offsets, lock.deliveries - 1));
+        let mut in_flight: Vec<_> = self.available.iter().chain(locked).collect();
+        in_flight.sort_by_key(|(offsets, _)| offsets.start);
+        let (mut batches, mut at) = (vec![], self.start);
+        let mut add = |offsets: Offsets, state, delivery_count| {
+            if !offsets.is_empty() {
+                batches.push(StateBatch {
+                    first: offsets.start,
+                    last: offsets.end.plus(-1),
+                    state,
+                    delivery_count,
+                });
+            }
+        };
+        for (offsets, deliveries) in in_flight {
+            add(at..offsets.start, DeliveryState::Archived, 0);
+            at = offsets.end;
+            if deliveries > 0 {
+                add(offsets, DeliveryState::Available, deliveries);
+            }
+        }
+        add(at..self.end, DeliveryState::Archived, 0);
+        Progress { start_offset: Some(self.start), batches }
+    }
+
+    pub fn start(&self) -> Offset {
+        self.start
+    }
+
+    /// The number of offsets that wait for another delivery.
+    pub fn available(&self) -> usize {
+        self.available.count()
+    }
+
+    pub fn in_flight(&self) -> usize {
+        self.available.count() + self.locked.count()
+    }
+
+    /// The changes since the last call, in their order.
+    pub fn take_changes(&mut self) -> Vec<Change> {
+        std::mem::take(&mut self.changes)
+    }
+
+    /// How many more offsets may be delivered for the first time.
+    fn capacity(&self, settings: &GroupSettings) -> usize {
+        settings.share_record_locks_max.min(IN_FLIGHT_MAX).saturating_sub(self.in_flight())
+    }
+
+    /// Whether a member could acquire offsets below `readable_end`.
+    pub fn has_records(&self, readable_end: Offset, settings: &GroupSettings) -> bool {
+        self.available.first().is_some_and(|first| first < readable_end)
+            || (self.end < readable_end && self.capacity(settings) > 0)
+    }
+
+    /// The next offsets below `readable_end` for a member that wants `records_max` records. Released ones come first.
+    pub fn plan(&self, readable_end: Offset, records_max: usize, settings: &GroupSettings) -> Option<Plan> {
+        let (mut ranges, mut records) = (vec![], 0);
+        for (offsets, _) in self.available.within(self.start..readable_end) {
+            if records >= records_max {
+                break;
+            }
+            records += count(&offsets);
+            ranges.push(offsets);
+        }
+        if records < records_max && self.end < readable_end && self.capacity(settings) > 0 {
+            records += self.capacity(settings);
+            ranges.push(self.end..readable_end);
+        }
+        (!ranges.is_empty()).then_some(Plan { ranges, records_max: records.min(records_max) })
+    }
+
+    /// Locks all that the batches have for a member, and archives those without records. The spans ascend. They may have been read
+    /// for an earlier state.
+    pub fn acquire(
+        &mut self,
+        holder: Holder,
+        spans: &[Span],
+        settings: &GroupSettings,
+        now: Instant,
+    ) -> Acquisition {
+        let mut acquisition = Acquisition::default();
+        let until = now + settings.share_record_lock_duration;
+        for (index, span) in spans.iter().enumerate() {
+            let fresh = self.take_fresh(span, settings);
+            let mut parts = self.available.take(span.offsets.clone());
+            parts.extend(fresh.map(|offsets| (offsets, 0)));
+            if !span.has_records {
+                self.changes.extend(parts.into_iter().map(|(offsets, _)| Change::Skipped(offsets)));
+                continue;
+            }
+            if !parts.is_empty() {
+                acquisition.spans.push(index);
+            }
+            for (offsets, earlier) in parts {
+                let deliveries = earlier.saturating_add(1);
+                let is_last = deliveries >= settings.share_delivery_count_limit;
+                self.locked.insert(offsets.clone(), Lock { holder, deliveries, is_last, until });
+                match acquisition.ranges.last_mut() {
+                    Some((before, its)) if before.end == offsets.start && *its == deliveries => {
+                        before.end = offsets.end
+                    }
+                    _ => acquisition.ranges.push((offsets, deliveries)),
+                }
+            }
+        }
+        self.advance_start();
+        acquisition
+    }
+
+    /// Moves `end` over the offsets of the batch that were never delivered, as far as the limits allow.
+    fn take_fresh(&mut self, span: &Span, settings: &GroupSettings) -> Option<Offsets> {
+        if !span.offsets.contains(&self.end) || (span.has_records && self.capacity(settings) == 0) {
+            return None;
+        }
+        let mut fresh = self.end..span.offsets.end;
+        if span.has_records {
+            fresh.end = fresh.end.min(self.end.plus((IN_FLIGHT_MAX - self.in_flight()) as i64));
+        }
+        self.end = fresh.end;
+        Some(fresh)
+    }
+
+    /// Applies all acknowledgements or none. Those of records that the log has deleted are ignored.
+    pub fn acknowledge(&mut self, holder: Holder, acks: &Acks) -> Result<(), AckError> {
+        for (offsets, _) in acks.iter() {
+            let mut at = offsets.start.max(self.log_start);
+            for (part, lock) in self.locked.within(at..offsets.end) {
+                if part.start != at || lock.holder != holder {
+                    break;
+                }
+                at = part.end;
+            }
+            if at < offsets.end {
+                return Err(AckError::NotLocked(at));
+            }
+        }
+        for (offsets, kind) in acks.iter() {
+            self.unlock(offsets, kind);
+        }
+        self.advance_start();
+        Ok(())
+    }
+
+    /// When the next lock expires.
+    pub fn next_expiry(&self) -> Option<Instant> {
+        self.locked.iter().map(|(_, lock)| lock.until).min()
+    }
+
+    /// Releases the locks that have expired. Returns the number of their offsets.
+    pub fn expire(&mut self, now: Instant) -> usize {
+        self.release_if(|lock| lock.until <= now)
+    }
+
+    /// Releases the locks of a session that has ended.
+    pub fn release_all(&mut self, holder: Holder) {
+        self.release_if(|lock| lock.holder == holder);
+    }
+
+    fn release_if(&mut self, is_over: impl Fn(&Lock) -> bool) -> usize {
+        let before = self.locked.count();
+        let over: Vec<_> = self.locked.iter().filter(|(_, lock)| is_over(lock)).collect();
+        for (offsets, _) in over {
+            self.unlock(offsets, AckType::Release);
+        }
+        self.advance_start();
+        before - self.locked.count()
+    }
+
+    fn unlock(&mut self, offsets: Offsets, kind: AckType) {
+        for (part, lock) in self.locked.take(offsets) {
+            let outcome = match kind {
+                AckType::Accept => Outcome::Accepted,
+                AckType::Reject | AckType::Gap => Outcome::Rejected,
+                AckType::Release if lock.is_last => Outcome::Exhausted,
+                AckType::Release => Outcome::Released,
+            };
+            if outcome == Outcome::Released {
+                self.available.insert(part.clone(), lock.deliveries);
+            }
+            self.changes.push(Change::Unlocked(part, outcome));
+        }
+    }
+
+    /// Finishes all offsets that the log has deleted, also locked ones.
+    pub fn set_log_start(&mut self, log_start: Offset) {
+        self.log_start = self.log_start.max(log_start);
+        if log_start > self.start {
+            self.available.take(self.start..log_start);
+            self.locked.take(self.start..log_start);
+            self.end = self.end.max(log_start);
+            self.advance_start();
+        }
+    }
+
+    fn advance_start(&mut self) {
+        let start = self.available.first().into_iter().chain(self.locked.first()).min().unwrap_or(self.end);
+        assert!(start >= self.start, "a finished offset stays finished");
+        if std::mem::replace(&mut self.start, start) != start {
+            self.changes.push(Change::Start(start));
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Decides when a leader stores a share-partition, and what has to wait for a write.
+//!
+//! One write is in flight, and the next covers all changes since. A write also proves that no other leader has taken the state over,
+//! and that nobody has reset it. So a leader delivers records only shortly after a write, under a lease. Its successor confirms
+//! nothing until that lease is over: a deposed leader then cannot deliver a record whose acceptance was confirmed.
+
+use std::time::{Duration, Instant};
+
+/// How long after the beginning of a successful write a leader may deliver. A busy one writes far more often anyway.
+const LEASE: Duration = Duration::from_millis(250);
+/// How long a successor waits for the lease. The rest allows for clocks of different speeds.
+const LEASE_WAIT: Duration = Duration::from_millis(300);
+
+/// Numbers the writes of one task, from 1.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct WriteNumber(u64);
+
+#[derive(Clone, Copy, Debug)]
+struct Write {
+    number: WriteNumber,
+    began: Instant,
+}
+
+impl Write {
+    fn proves(self, needed: WriteNumber, asked: Instant) -> bool {
+        self.number >= needed && asked <= self.began + LEASE
+    }
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct Writes {
+    /// The number of the last write that has begun.
+    begun: WriteNumber,
+    is_required: bool,
+    in_flight: Option<Write>,
+    committed: Option<Write>,
+    /// Whether an earlier leader can still renew its lease.
+    has_predecessor: bool,
+    /// When the lease of such a leader is over.
+    confirms_from: Option<Instant>,
+}
+
+impl Writes {
+    /// The state was read, perhaps from a deposed coordinator. It counts once it is written back.
+    pub fn loaded(&mut self, is_of_earlier_leader: bool) {
+        self.has_predecessor |= is_of_earlier_leader;
+        (self.is_required, self.in_flight, self.committed) = (true, None, None);
+    }
+
+    /// Asks for a write that begins from now on, and returns its number.
+    pub fn require(&mut self) -> WriteNumber {
+        self.is_required = true;
+        WriteNumber(self.begun.0 + 1)
+    }
+
+    /// Whether to write the present state now.
+    pub fn begin(&mut self, now: Instant) -> bool {
+        let begins = self.is_required && self.in_flight.is_none();
+        if begins {
+            self.begun.0 += 1;
+            (self.is_required, self.in_flight) = (false, Some(Write { number: self.begun, began: now }));
+        }
+        begins
+    }
+
+    /// The write in flight is committed.
+    pub fn succeeded(&mut self, now: Instant) {
+        self.committed = self.in_flight.take();
+        if std::mem::take(&mut self.has_predecessor) {
+            self.confirms_from = Some(now + LEASE_WAIT);
+        }
+    }
+
+    /// Whether a member may get records for which it has `asked` at that time, and for whose admission the write `needed` was
+    /// required. If not, a write that allows it is in flight or required.
+    pub fn permits_delivery(&mut self, needed: WriteNumber, asked: Instant) -> bool {
+        let proves = |write: Option<Write>| write.is_some_and(|write| write.proves(needed, asked));
+        self.is_required |= !proves(self.committed) && !proves(self.in_flight);
+        proves(self.committed)
+    }
+
+    /// Whether an acknowledgement that has required this write may be confirmed.
+    pub fn permits_confirmation(&self, needed: WriteNumber, now: Instant) -> bool {
+        self.committed.is_some_and(|write| write.number >= needed) && self.waits_until(now).is_none()
+    }
+
+    /// The end of the predecessor's lease, while that lasts.
+    pub fn waits_until(&self, now: Instant) -> Option<Instant> {
+        self.confirms_from.filter(|from| now < *from)
+    }
+
+    /// Whether all is stored, and a later task of this leader has nothing to wait for.
+    pub fn is_idle(&self, now: Instant) -> bool {
+        !self.is_required && self.in_flight.is_none() && self.waits_until(now).is_none()
+    }
+}
