@@ -118,6 +118,10 @@ impl PendingAcks {
             // The sender may have timed out.
             let _ = reply.send(result);
         } else if let Some((acks, response)) = self.written.remove(&slot) {
+            if self.written.is_empty() {
+                // An emptied tree keeps a node, which adds up over very many idle partitions.
+                self.written = BTreeMap::new();
+            }
             if let (Acks::All, Ok(first)) = (acks, result) {
                 context.observe(|| ReplicaObservation::Acknowledged(first));
             } else if let (Acks::Leader, Ok(first)) = (acks, result) {

@@ -32,6 +32,10 @@ impl PendingAcks {
         let entry = self.by_last.first_entry().filter(|entry| entry.key().0 < end)?;
         let ((last, slot), pending) = entry.remove_entry();
         self.by_deadline.remove(&(pending.deadline, last, slot));
+        if self.by_last.is_empty() {
+            // Emptied trees keep a node each, which adds up over very many idle partitions.
+            *self = PendingAcks::default();
+        }
         Some((slot, pending.first))
     }
 
