@@ -1,0 +1,215 @@
+"""Share consumers of the Java client and of librdkafka, on three nodes, also through kills and moves."""
+
+import contextlib
+import itertools
+import threading
+import time
+import uuid
+
+import kafka
+import pytest
+from broker import get, wait_until_healthy
+from cluster import wait_for
+from commands import Commands
+from confluent_kafka import Producer
+from share_members import PROMPT, Java, Librdkafka, configure
+from share_session import Session
+from share_wire import ACCEPT
+from voters import bootstrap, three_voters
+
+NOT_LEADER = 6
+STATE_TOPIC = "__share_group_state"
+SETTINGS = {**PROMPT, "share.coordinator.state.topic.replication.factor": 3, "log.cleaner.backoff.ms": 50,
+            "transaction.state.log.num.partitions": 1}
+
+
+@pytest.fixture(scope="module")
+def clients():
+    with contextlib.closing(Java()) as java:
+        yield {"java": java, "librdkafka": Librdkafka()}
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory, clients):
+    with three_voters(tmp_path_factory.mktemp("cluster"), lambda _, node: node.settings.update(SETTINGS)) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def commands(nodes):
+    return Commands(bootstrap(nodes), **{"topic.metadata.refresh.fast.interval.ms": 10, "reconnect.backoff.max.ms": 200})
+
+
+@pytest.fixture
+def topic():
+    return f"t{uuid.uuid4().hex[:8]}"
+
+
+@contextlib.contextmanager
+def groups(clients, commands, topic, members=1, **settings):
+    """A group of each client."""
+    with contextlib.ExitStack() as running:
+        started = []
+        for name, client in clients.items():
+            configure(commands, f"{name}-{topic}", **settings)
+            started.append(running.enter_context(client.members(members, commands.flags[1], f"{name}-{topic}", topic)))
+        yield started
+
+
+def test_records_are_accepted_released_and_rejected_up_to_the_delivery_limit(clients, commands, topic):
+    commands.create(topic, replicas=3)
+    numbers = [str(number) for number in range(300)]
+    commands.write(topic, ["reject", "release-once", *numbers[:100], "release"])
+    with groups(clients, commands, topic, members=2, delivery_count_limit=3, record_lock_duration_ms=60_000) as both:
+        commands.write(topic, numbers[100:200], compression="lz4")
+        wait_for(lambda: all(len(group.deliveries("release")) == 3 for group in both))
+        commands.write(topic, numbers[200:])
+        wait_for(lambda: all(group.confirmed() == {"reject", "release-once", *numbers} for group in both))
+    for group in both:
+        assert sorted(group.deliveries("release")) == [1, 2, 3] and sorted(group.deliveries("release-once")) == [1, 2]
+        assert all(group.deliveries(value) == [1] for value in ["reject", *numbers])
+
+
+def test_a_record_whose_lock_expires_is_delivered_again(clients, commands, topic):
+    commands.create(topic, replicas=3)
+    commands.write(topic, ["slow"])
+    with groups(clients, commands, topic, record_lock_duration_ms=1000, delivery_count_limit=10) as both:
+        wait_for(lambda: all(group.confirmed() for group in both))
+    for group in both:
+        assert [event.kind for event in group.events[:3]] == ["got", "unconfirmed", "got"] and group.deliveries("slow")[-1] > 1
+
+
+def test_read_committed_members_get_neither_aborted_nor_open_transactions(clients, commands, topic):
+    commands.create(topic, replicas=3)
+    producer = Producer({**commands.settings, "transactional.id": topic})
+    producer.init_transactions(60)
+    for value, end in [("aborted", producer.abort_transaction), ("committed", producer.commit_transaction), ("open", None)]:
+        producer.begin_transaction()
+        producer.produce(topic, value)
+        assert producer.flush(60) == 0
+        if end:
+            end(60)
+    commands.write(topic, ["behind"])
+    with groups(clients, commands, topic, isolation_level="read_committed") as both:
+        wait_for(lambda: all(group.confirmed() for group in both))
+        assert all(group.values() == {"committed"} for group in both)
+        producer.abort_transaction(60)
+        wait_for(lambda: all(group.confirmed() == {"committed", "behind"} for group in both))
+    assert all(group.values() == {"committed", "behind"} for group in both)
+
+
+def test_members_get_what_compaction_has_left(clients, commands, topic):
+    commands.create(topic, replicas=3, cleanup__policy="compact", internal__segment__bytes=4000, max__compaction__lag__ms=200)
+    producer = Producer({**commands.settings, "batch.num.messages": 7, "max.in.flight": 1})
+    # Some batches lose all their records, and others those at the start or the end. The holes exceed the limit of records in flight.
+    keys = [number if number % 20 == 3 else -1 for number in range(1000)]
+    for number, key in enumerate(keys):
+        producer.produce(topic, str(number), str(key))
+    assert producer.flush(60) == 0
+    left = {str(number) for number, key in enumerate(keys) if key >= 0} | {"999"}
+    wait_for(lambda: set(commands.values(topic)) == left)
+    with groups(clients, commands, topic, partition_max_record_locks=100) as both:
+        wait_for(lambda: all(group.confirmed() >= left for group in both))
+    assert all(group.values() == left for group in both)
+
+
+def test_a_follower_names_the_leader_with_its_address(nodes, commands, topic):
+    commands.create(topic, replicas=3)
+    led_by = leader(commands, topic)
+    with Session(nodes[led_by % 3].port, "g", topic) as session:
+        session.fetch()
+        # The follower may still be opening its replica.
+        wait_for(lambda: session.acknowledge((0, 0, ACCEPT)) == NOT_LEADER)
+        response = session.fetch()
+    assert [(each["error_code"], each["leader"]) for each in response["partitions"]] == [(NOT_LEADER, led_by)]
+    assert response["endpoints"] == {led_by: ("127.0.0.1", nodes[led_by - 1].port)}
+
+
+@contextlib.contextmanager
+def load(commands, topic):
+    """Produces numbers to three partitions. The list has those that are acknowledged."""
+    producer = Producer({**commands.settings, "enable.idempotence": True, "message.timeout.ms": 0})
+    written, done = [], threading.Event()
+
+    def produce():
+        for number in itertools.takewhile(lambda _: not done.is_set(), itertools.count()):
+            producer.produce(topic, str(number), partition=number % 3, on_delivery=lambda _, it: written.append(it.value().decode()))
+            producer.poll(0)
+            time.sleep(0.005)
+
+    thread = threading.Thread(target=produce, daemon=True)
+    thread.start()
+    try:
+        yield written
+    finally:
+        done.set()
+        thread.join()
+    assert producer.flush(60) == 0
+
+
+def leader(commands, topic):
+    return commands.admin.list_topics(topic, 60).topics[topic].partitions[0].leader
+
+
+def move(commands, topic, replicas):
+    """Moves partition 0 to these nodes."""
+    with contextlib.closing(kafka.KafkaAdminClient(bootstrap_servers=commands.flags[1])) as admin:
+        moves = {kafka.TopicPartition(topic, 0): replicas}
+        assert admin.alter_partition_reassignments(moves) == dict.fromkeys(moves)
+        wait_for(lambda: not admin.list_partition_reassignments())
+
+
+def wait_for_progress(both):
+    """Until each group has confirmations in each partition, from now on."""
+    now = time.monotonic()
+    wait_for(lambda: all({event.record[0] for event in group.all("confirmed") if event.at > now} == {0, 1, 2} for group in both))
+
+
+def returned(group):
+    """The deliveries of records that were confirmed before. Another member may still get a response that was under way."""
+    confirmed, found = {}, []
+    for event in group.events:
+        earlier = confirmed.setdefault(event.record, event) if event.kind == "confirmed" else confirmed.get(event.record)
+        if event.kind == "got" and earlier and (earlier.member == event.member or earlier.at + 2 < event.at):
+            found.append((earlier, event))
+    return found
+
+
+@pytest.mark.parametrize("victims", [[STATE_TOPIC], pytest.param([STATE_TOPIC, "__consumer_offsets", None] * 2, marks=pytest.mark.full)],
+                         ids=["short", "long"])
+def test_no_record_is_skipped_or_returns_through_kills_and_moves(clients, nodes, commands, topic, victims):
+    commands.create(topic, partitions=3, replicas=3)
+    with groups(clients, commands, topic, members=2, delivery_count_limit=10) as both:
+        with load(commands, topic) as written:
+            wait_for_progress(both)
+            for victim in victims:
+                node = nodes[leader(commands, victim or topic) - 1]
+                node.kill()
+                wait_for_progress(both)
+                node.start(60)
+                wait_until_healthy(bootstrap(nodes))
+            for moved in (topic, STATE_TOPIC):
+                move(commands, moved, sorted({1, 2, 3} - {leader(commands, moved)}))
+                wait_for_progress(both)
+            move(commands, STATE_TOPIC, [1, 2, 3])
+        wait_for(lambda: all(group.values() >= set(written) for group in both))
+    assert [returned(group) for group in both] == [[], []]
+
+
+@pytest.mark.full
+def test_a_state_that_cannot_be_stored_shows_in_health_and_confirms_nothing(clients, nodes, commands, topic):
+    commands.create(topic, replicas=3)
+    commands.write(topic, ["first"])
+    with groups(clients, commands, topic) as both:
+        wait_for(lambda: all(group.confirmed() for group in both))
+        led_by = nodes[leader(commands, topic) - 1]
+        commands.done("topic", "config", STATE_TOPIC, "--set", "min.insync.replicas=3")
+        node = next(node for node in nodes if node is not led_by)
+        node.stop()
+        commands.write(topic, ["second"])
+        wait_for(lambda: "norn_share_stalled_partitions 2" in get(f"127.0.0.1:{led_by.http}", "/metrics")[1])
+        led_by.wait_for_log("share consumers get no records of")
+        assert all(group.confirmed() == {"first"} for group in both)
+        node.start(60)
+        wait_for(lambda: all("second" in group.values() for group in both))
+        wait_until_healthy(bootstrap(nodes))

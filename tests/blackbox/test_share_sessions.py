@@ -1,0 +1,230 @@
+"""ShareFetch and ShareAcknowledge, request by request."""
+
+import contextlib
+import time
+import uuid
+
+import pytest
+from acl_rows import group as of_group
+from acl_rows import topic as of_topic
+from acl_server import READ, SETTINGS, TOPIC_DENIED, Connection, Server, batch, codes
+from broker import Broker, get
+from cluster import wait_for
+from commands import Commands
+from kafka.record.default_records import DefaultRecordBatchBuilder
+from secured_broker import SecuredBroker
+from share_members import PROMPT, configure
+from share_session import Session, acquired
+from share_wire import ACCEPT, REJECT, RELEASE
+
+CORRUPT_MESSAGE, UNKNOWN_TOPIC, UNSUPPORTED_VERSION, INVALID_REQUEST, UNKNOWN_TOPIC_ID = 2, 3, 35, 42, 100
+INVALID_RECORD_STATE, SESSION_NOT_FOUND, INVALID_SESSION_EPOCH, SESSION_LIMIT_REACHED = 121, 122, 123, 133
+SESSIONS_MAX = 20
+HOUR_MS = 3_600_000
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    settings = {**PROMPT, "group.share.max.share.sessions": SESSIONS_MAX, "group.share.max.size": 10,
+                "group.share.record.lock.duration.ms": 60_000}
+    with Broker(tmp_path_factory.mktemp("node"), **settings) as running:
+        yield running
+        assert "panicked" not in running.log(), running.log()
+
+
+class Queue(contextlib.ExitStack):
+    """A topic with one partition, and a group of the same name."""
+
+    def __init__(self, node):
+        super().__init__()
+        self.node, self.name, self.commands = node, f"q{uuid.uuid4().hex[:8]}", Commands(node.bootstrap)
+        self.commands.create(self.name)
+        self.configure()
+
+    def configure(self, **settings):
+        configure(self.commands, self.name, **settings)
+
+    def session(self, group=None):
+        return self.enter_context(Session(self.node.port, group or self.name, self.name))
+
+    def member(self, group=None):
+        return self.session(group).join()
+
+    def append(self, *counts, value=b"v", age_ms=0):
+        """Appends a batch with each of these numbers of records."""
+        with Connection(self.node.port) as connection:
+            for count in counts:
+                builder = DefaultRecordBatchBuilder(2, 0, False, -1, -1, -1, 1 << 20)
+                for delta in range(count):
+                    builder.append(delta, int(time.time() * 1000) - age_ms, None, value, [])
+                data = [{"name": self.name, "partition_data": [{"index": 0, "records": bytes(builder.build())}]}]
+                assert not codes(connection.ask("Produce", 9, acks=-1, timeout_ms=60_000, topic_data=data))
+
+
+@pytest.fixture
+def queue(node):
+    with Queue(node) as opened:
+        yield opened
+
+
+def metric(node, name):
+    lines = get(f"127.0.0.1:{node.http}", "/metrics")[1].splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith(f"norn_share_{name} "))
+
+
+def test_a_record_has_one_holder_whose_acknowledgements_count_together_or_not_at_all(node, queue):
+    queue.append(4, 4)
+    first, second, accepted = queue.member(), queue.member(), metric(node, "accepted_records_total")
+    assert first.acquire(max_records=1) == [(0, 3, 1)], "the rest of a batch exceeds max_records"
+    assert second.acquire() == [(4, 7, 1)]
+    assert first.acknowledge((0, 4, ACCEPT)) == INVALID_RECORD_STATE
+    assert [first.acknowledge(*acks) for acks in ([(0, 3, 9)], [(0, 3, 1, 1)], [(2, 3, 1), (0, 1, 1)])] == [INVALID_REQUEST] * 3
+    assert first.acknowledge((0, 3, RELEASE, ACCEPT, REJECT, RELEASE)) == 0
+    assert first.acknowledge((1, 1, ACCEPT)) == INVALID_RECORD_STATE
+    assert second.acquire((4, 7, ACCEPT)) == [(0, 0, 2), (3, 3, 2)]
+    assert first.acquire(wait_ms=0) == []
+    assert metric(node, "accepted_records_total") == accepted + 5
+
+
+def test_a_session_counts_its_epochs_and_releases_its_records_at_its_end(queue):
+    queue.append(3)
+    closing, leaving, last = queue.member(), queue.member(), queue.member()
+    assert closing.fetch(epoch=1)["error_code"] == SESSION_NOT_FOUND and closing.acknowledge(epoch=0) == INVALID_SESSION_EPOCH
+    assert closing.fetch((0, 0, ACCEPT), epoch=0)["error_code"] == INVALID_REQUEST
+    assert closing.acquire() == [(0, 2, 1)]
+    assert closing.fetch(epoch=2)["error_code"] == INVALID_SESSION_EPOCH
+    assert closing.acknowledge((0, 0, ACCEPT), epoch=-1) == 0 and closing.acknowledge(epoch=1) == SESSION_NOT_FOUND
+    assert leaving.acquire() == [(1, 2, 2)]
+    # Its long poll outlasts the locks.
+    leaving.begin_fetch(wait_ms=600_000)
+    leaving.__exit__()
+    assert last.acquire(wait_ms=50_000) == [(1, 2, 3)]
+
+
+def test_a_long_poll_ends_with_new_records_with_released_ones_and_with_space_in_flight(queue):
+    queue.configure(partition_max_record_locks=100)
+    holder, waiting = queue.member(), queue.member()
+    holder.begin_fetch(wait_ms=60_000)
+    queue.append(100, 100)
+    assert acquired(holder.end_fetch()) == [(0, 99, 1)] and waiting.acquire(wait_ms=0) == []
+    for acks, expected in [((0, 0, RELEASE), (0, 0, 2)), ((1, 99, ACCEPT), (100, 199, 1))]:
+        waiting.begin_fetch(wait_ms=60_000)
+        assert holder.acknowledge(acks) == 0
+        assert acquired(waiting.end_fetch()) == [expected]
+
+
+def test_a_fetch_keeps_to_min_bytes_and_max_bytes(queue):
+    member = queue.member()
+    queue.append(1, 1, 1, value=bytes(1000))
+    assert member.acquire(max_bytes=1) == [(0, 0, 1)]
+    assert member.acquire(min_bytes=5000, max_bytes=10_000, wait_ms=100) == [(1, 2, 1)]
+    member.begin_fetch(min_bytes=2000, wait_ms=60_000)
+    queue.append(1, 1, value=bytes(1000))
+    assert acquired(member.end_fetch()) == [(3, 4, 1)]
+
+
+def test_a_forgotten_partition_gets_no_records_but_takes_acknowledgements(queue):
+    queue.append(1, 1)
+    member = queue.member()
+    assert member.acquire(max_records=1) == [(0, 0, 1)]
+    assert member.acquire(forget=[0]) == []
+    assert member.acknowledge((0, 0, ACCEPT)) == 0
+    assert member.acquire() == [(1, 1, 1)]
+
+
+def test_a_new_group_begins_where_its_setting_says(queue):
+    queue.append(2, age_ms=3 * HOUR_MS)
+    queue.append(2, age_ms=HOUR_MS)
+    starts = {"earliest": 0, "by_duration:PT2H": 2, "by_duration:PT1M": 4, "latest": 4}
+    members = []
+    for number, reset in enumerate(starts):
+        configure(queue.commands, f"{queue.name}-{number}", auto_offset_reset=reset)
+        members.append(queue.member(f"{queue.name}-{number}"))
+    found = [member.acquire(wait_ms=0) for member in members]
+    queue.append(1)
+    assert [(ranges or member.acquire())[0][0] for ranges, member in zip(found, members, strict=True)] == list(starts.values())
+
+
+def test_deleted_records_are_finished_also_while_they_are_locked(queue):
+    queue.append(5, 5)
+    member = queue.member()
+    assert member.acquire(max_records=1) == [(0, 4, 1)]
+    topics = [{"name": queue.name, "partitions": [{"partition_index": 0, "offset": 7}]}]
+    assert not codes(member.ask("DeleteRecords", 2, topics=topics, timeout_ms=60_000))
+    assert member.acquire((0, 4, RELEASE)) == [(7, 9, 1)]
+
+
+def test_what_is_confirmed_survives_a_kill(node, queue):
+    queue.append(6)
+    member = queue.member()
+    assert member.acquire() == [(0, 5, 1)] and member.acknowledge((1, 4, ACCEPT, RELEASE, REJECT, ACCEPT)) == 0
+    node.kill()
+    node.start()
+    assert queue.member().acquire() == [(0, 0, 1), (2, 2, 2), (5, 5, 1)]
+
+
+def test_a_corrupt_batch_is_neither_delivered_nor_skipped(node, queue):
+    queue.append(1, 1, 1, value=b"intact")
+    member = queue.member()
+    [segment] = (node.directory / "data" / f"{queue.name}-0").glob("*.log")
+    with open(segment, "r+b") as file:
+        content = file.read(1000)
+        file.seek(content.index(b"intact", content.index(b"intact") + 1))
+        file.write(b"X")
+    assert member.acquire() == [(0, 0, 1)]
+    for _ in range(2):
+        [partition] = member.fetch(wait_ms=60_000)["partitions"]
+        assert (partition["error_code"], partition["acquired"]) == (CORRUPT_MESSAGE, [])
+
+
+def test_a_client_without_a_group_or_a_topic_gets_an_error(queue):
+    assert codes(queue.session().fetch(wait_ms=60_000)) == {UNKNOWN_TOPIC}
+    lost, nameless = queue.session(), queue.session()
+    lost.topic_id, nameless.member = uuid.uuid4(), None
+    assert codes(lost.fetch(wait_ms=60_000)) == {UNKNOWN_TOPIC_ID} and codes(nameless.fetch()) == {INVALID_REQUEST}
+
+
+def test_sessions_are_limited_and_their_tasks_end_with_them(node, queue):
+    wait_for(lambda: metric(node, "sessions") == 0)
+    queue.member()
+    assert [queue.session().fetch()["error_code"] for _ in range(SESSIONS_MAX + 1)] == [0] * SESSIONS_MAX + [SESSION_LIMIT_REACHED]
+    assert metric(node, "sessions") == SESSIONS_MAX
+    queue.close()
+    wait_for(lambda: metric(node, "sessions") == metric(node, "partitions") == 0)
+
+
+def test_records_count_towards_the_fetch_quota(queue):
+    queue.append(100, value=bytes(5000))
+    member = queue.member()
+    quota = {"entity": [{"entity_type": "user", "entity_name": None}], "ops": [{"key": "consumer_byte_rate", "value": 1000.0}]}
+    assert not codes(member.ask("AlterClientQuotas", 1, entries=[quota]))
+    response = member.fetch(wait_ms=60_000)
+    with Connection(queue.node.port) as other:
+        quota["ops"] = [{"key": "consumer_byte_rate", "value": 0.0, "remove": True}]
+        assert not codes(other.ask("AlterClientQuotas", 1, entries=[quota]))
+    assert acquired(response) == [(0, 99, 1)] and response["throttle_ms"] > 0
+
+
+def test_a_member_needs_its_grant_on_the_topic_for_each_request(tmp_path):
+    with SecuredBroker(tmp_path, "SASL_PLAINTEXT", **{**SETTINGS, **PROMPT}) as broker, Server(broker.port) as server:
+        server.topic("t")
+        server.grant("u0", of_group(READ), of_topic(READ))
+        with Session(broker.port, "g", "t", "u0") as member:
+            assert member.join().acquire(wait_ms=0) == []
+            member.begin_fetch(wait_ms=60_000)
+            server.revoke("u0")
+            server.grant("u0", of_group(READ))
+            data = [{"name": "t", "partition_data": [{"index": 0, "records": batch()}]}]
+            assert not codes(server.admin.ask("Produce", 9, acks=-1, timeout_ms=60_000, topic_data=data))
+            assert not any(each["records"] for each in member.end_fetch()["partitions"])
+            assert codes(member.fetch(wait_ms=60_000)) == {TOPIC_DENIED}
+            assert member.acknowledge((0, 0, ACCEPT)) == TOPIC_DENIED
+
+
+def test_share_sessions_wait_for_their_feature_level(tmp_path):
+    with Broker(tmp_path, **{"internal.feature.level.max": 4}) as old:
+        Commands(old.bootstrap).create("t")
+        with Session(old.port, "g", "t") as session:
+            response = session.fetch()
+            assert response["error_code"] == session.acknowledge() == UNSUPPORTED_VERSION
+            assert "norn cluster upgrade" in response["message"]
