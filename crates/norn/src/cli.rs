@@ -95,7 +95,7 @@ enum Command {
     /// Manage topics, and produce and consume their records
     #[command(subcommand)]
     Topic(TopicCommand),
-    /// List, describe and delete consumer groups, and reset their offsets
+    /// List, describe, configure and delete consumer groups and share groups, and reset their offsets
     #[command(subcommand)]
     Group(GroupCommand),
     /// List and describe transactions

@@ -1,4 +1,4 @@
-//! `norn topic config` and `norn cluster config`: the settings that change without a restart.
+//! `norn topic config`, `norn group config` and `norn cluster config`: the settings that change without a restart.
 
 use clap::Args;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
@@ -10,10 +10,12 @@ use serde_json::json;
 
 use crate::client::{str_bytes, Client, ClientError, Connection, Grant};
 use crate::columns::{Columns, Format};
+use crate::output::printable;
 
 /// `ConfigResource.Type`.
 const TOPIC_RESOURCE: i8 = 2;
 const BROKER_RESOURCE: i8 = 4;
+const GROUP_RESOURCE: i8 = 32;
 /// `AlterConfigOp.OpType`.
 const SET: i8 = 0;
 const DELETE: i8 = 1;
@@ -41,6 +43,7 @@ pub struct ConfigArgs {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Resource<'a> {
     Topic(&'a str),
+    Group(&'a str),
     Broker(i32),
     /// The defaults of all brokers.
     Cluster,
@@ -133,6 +136,7 @@ impl<'a> Resource<'a> {
                     2 => ("broker", matches!(self, Resource::Broker(_))),
                     3 => ("cluster", self == Resource::Cluster),
                     4 => ("static", false),
+                    8 => ("group", true),
                     _ => ("default", false),
                 };
                 let (name, value) = (config.name.to_string(), config.value.map(|value| value.to_string()));
@@ -145,6 +149,7 @@ impl<'a> Resource<'a> {
     fn in_request(self) -> (i8, StrBytes) {
         match self {
             Resource::Topic(name) => (TOPIC_RESOURCE, str_bytes(name)),
+            Resource::Group(name) => (GROUP_RESOURCE, str_bytes(name)),
             Resource::Broker(id) => (BROKER_RESOURCE, StrBytes::from_string(id.to_string())),
             Resource::Cluster => (BROKER_RESOURCE, StrBytes::default()),
         }
@@ -160,6 +165,7 @@ impl<'a> Resource<'a> {
     fn grant(self, operation: Operation) -> Grant<'a> {
         match self {
             Resource::Topic(name) => Grant::topic(operation, name),
+            Resource::Group(name) => Grant::group(operation, name),
             Resource::Broker(_) | Resource::Cluster => Grant::cluster(operation),
         }
     }
@@ -169,6 +175,7 @@ impl std::fmt::Display for Resource<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Resource::Topic(name) => write!(f, "topic {name}"),
+            Resource::Group(name) => write!(f, "group {}", printable(name)),
             Resource::Broker(id) => write!(f, "broker {id}"),
             Resource::Cluster => f.write_str("the cluster"),
         }

@@ -111,6 +111,22 @@ impl Access {
         }))
     }
 
+    /// The same client, for decisions long after the request. It keeps no part of the request's frame.
+    pub(super) fn lasting(&self) -> Access {
+        Access(self.0.as_deref().map(|Restricted { authorizer, principal, peer, key, .. }| {
+            let (authorizer, principal, has_caught_up) =
+                (authorizer.clone(), principal.clone(), AtomicBool::new(true));
+            Arc::new(Restricted {
+                authorizer,
+                principal,
+                peer: *peer,
+                key: *key,
+                client_id: None,
+                has_caught_up,
+            })
+        }))
+    }
+
     /// Whether anything can be denied.
     pub(super) fn is_restricted(&self) -> bool {
         self.0.is_some()

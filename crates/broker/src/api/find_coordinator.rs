@@ -109,7 +109,9 @@ async fn prepare_topic(
             creator.prepare_transaction_topic(deadline).await.map_err(failure)?;
             Ok(TRANSACTION_STATE_TOPIC)
         }
-        KEY_SHARE => Err(unsupported("Norn does not support share groups yet".to_owned())),
+        KEY_SHARE => Err(unsupported(
+            "Only brokers call share coordinators: ask for the coordinator of the group".to_owned(),
+        )),
         _ => Err(failure(ErrorCode::InvalidRequest)),
     }
 }

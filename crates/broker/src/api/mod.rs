@@ -23,6 +23,8 @@ mod api_versions;
 mod call;
 mod charged;
 mod client;
+mod consumer_group_describe;
+mod consumer_group_heartbeat;
 mod context;
 mod create_acls;
 mod create_partitions;
@@ -206,6 +208,8 @@ handlers! {
     UnregisterBroker => unregister_broker(controller) needs cluster(Alter),
     DescribeTransactions => describe_transactions(transactions) needs items,
     ListTransactions => list_transactions(transactions) needs items,
+    ConsumerGroupHeartbeat => consumer_group_heartbeat(coordinators, controller, config) needs group(Read) and items,
+    ConsumerGroupDescribe => consumer_group_describe(coordinators, controller) needs items,
     ListConfigResources => list_config_resources(controller) needs cluster(DescribeConfigs),
     DescribeTopicPartitions => describe_topic_partitions(controller) needs items,
     ShareFetch => share_fetch(replicas, shares, config) needs group(Read) and items,

@@ -3,6 +3,7 @@
 //! the connection, and the test would fail.
 
 mod admin;
+mod consumer_groups;
 mod groups;
 mod offsets;
 mod old_clients;
@@ -85,6 +86,7 @@ fn every_version_of_every_api_gets_a_valid_response() {
         leader_epochs(&mut run).await;
         find_coordinator(&mut run).await;
         groups::all(&mut run).await;
+        consumer_groups::all(&mut run).await;
         offsets::all(&mut run).await;
         old_clients::all(&mut run).await;
         configs(&mut run).await;

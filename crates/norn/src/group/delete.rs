@@ -1,10 +1,10 @@
 //! `norn group delete`.
 
 use kafka_protocol::messages::{DeleteGroupsRequest, GroupId};
-use norn_core::acl::Operation;
+use norn_core::{acl::Operation, group::GroupType};
 use norn_protocol::ErrorCode;
 
-use super::describe::Group;
+use super::read::Group;
 use crate::client::{str_bytes, until_ready, Client, ClientError, Grant};
 use crate::columns::count;
 use crate::output::printable;
@@ -36,8 +36,8 @@ async fn delete(client: &mut Client, name: &str, dry_run: bool) -> Result<String
         let code = if group.exists() { ErrorCode::NonEmptyGroup } else { ErrorCode::GroupIdNotFound };
         return Err(ClientError::Rejected { what: what(), code, message: None });
     }
-    let subject =
-        format!("group {} with {}", printable(name), count(group.committed.len(), "committed offset"));
+    let noun = if group.described.kind == GroupType::Share { "start offset" } else { "committed offset" };
+    let subject = format!("group {} with {}", printable(name), count(group.committed.len(), noun));
     if dry_run {
         return Ok(format!("would delete {subject}\n"));
     }

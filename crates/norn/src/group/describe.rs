@@ -2,19 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
-use kafka_protocol::messages::{DescribeGroupsRequest, GroupId, ListGroupsRequest};
-use norn_core::acl::Operation;
-use norn_protocol::{ErrorCode, StrBytes};
+use kafka_protocol::messages::ListGroupsRequest;
+use norn_core::{acl::Operation, group::GroupType};
+use norn_protocol::ErrorCode;
 use serde_json::{json, Value};
 
-use crate::client::assignment::assigned_partitions;
+use super::read::{Described, Group, Member};
 use crate::client::offsets::{self, Offsets, LATEST};
-use crate::client::{committed, str_bytes, until_ready, Client, ClientError, Grant, Leaders, Partition};
+use crate::client::{until_ready, Client, ClientError, Leaders, Partition};
 use crate::columns::{count, Columns, Format};
 use crate::output::printable;
 
-/// Lists the groups of all brokers, with their states.
+/// Lists the groups of all brokers, with their states and types.
 pub async fn list(client: &mut Client, format: Format) -> Result<String, ClientError> {
     let mut groups = BTreeMap::new();
     for id in client.brokers().await? {
@@ -28,12 +27,20 @@ pub async fn list(client: &mut Client, format: Format) -> Result<String, ClientE
             Ok(response)
         });
         for group in response.await?.groups {
-            groups.insert(group.group_id.0.to_string(), (group.group_state, group.protocol_type));
+            groups.insert(group.group_id.0.to_string(), group);
         }
     }
-    let mut columns = Columns::new(&["GROUP", "STATE", "PROTOCOL"]);
-    for (name, (state, protocol)) in groups {
-        columns.row([name, state.to_string(), protocol.to_string()]);
+    let mut columns = Columns::new(&["GROUP", "STATE", "PROTOCOL", "TYPE"]);
+    for (name, group) in groups {
+        // Brokers that state no type have only one.
+        let kind =
+            if group.group_type.is_empty() { GroupType::Classic.name() } else { group.group_type.as_str() };
+        columns.row([
+            name,
+            group.group_state.to_string(),
+            group.protocol_type.to_string(),
+            kind.to_lowercase(),
+        ]);
     }
     Ok(format.table(&columns))
 }
@@ -53,139 +60,63 @@ pub async fn describe(client: &mut Client, names: &[String], format: Format) -> 
     Ok(format.either(|| described.iter().map(|(_, json)| json.clone()).collect(), text))
 }
 
-/// What a group's coordinator knows.
-pub(super) struct Group {
-    coordinator: i32,
-    pub described: DescribedGroup,
-    pub committed: Offsets,
-}
-
-impl Group {
-    /// A denial names `operation`, which is what the caller is about to do.
-    pub async fn read(client: &mut Client, name: &str, operation: Operation) -> Result<Group, ClientError> {
-        until_ready(async || {
-            let coordinator = client.coordinator(name, operation).await?;
-            let described = describe_group(client, coordinator, name).await?;
-            Ok(Group { coordinator, described, committed: committed(client, name).await? })
-        })
-        .await
-    }
-
-    pub fn exists(&self) -> bool {
-        &*self.described.group_state != "Dead" || !self.committed.is_empty()
-    }
-}
-
 /// The description as text and as JSON.
 async fn describe_one(
     client: &mut Client,
     name: &str,
     group: &Group,
 ) -> Result<(String, Value), ClientError> {
-    let Group { coordinator, described: group, committed } = group;
-    let owners = owners(group);
-    let partitions: BTreeSet<Partition> = committed.keys().chain(owners.keys()).cloned().collect();
+    let Group { coordinator, described, committed } = group;
+    let Described { kind, state, assignor, members } = described;
+    let assigned = members.iter().flat_map(|member| &member.partitions);
+    let partitions: BTreeSet<Partition> = committed.keys().chain(assigned).cloned().collect();
     // Partitions without a leader, and those of deleted topics, have no end.
     let leaders = Leaders::of_existing(client, partitions.iter().map(|(topic, _)| topic.as_str())).await?;
     let (ends, _) = offsets::list(client, &leaders, &partitions, LATEST, false).await;
-    let rows = || {
-        partitions.iter().map(|partition| Row {
-            partition,
-            committed: committed.get(partition).copied(),
-            end: ends.get(partition).copied(),
-            owner: owners.get(partition).copied(),
-        })
-    };
-    let (state, assignor) =
-        (group.group_state.as_str(), Some(group.protocol_data.as_str()).filter(|it| !it.is_empty()));
-    let text = format!(
-        "group {}: {state}, {}, coordinator {coordinator}, assignor {}\n{}",
-        printable(name),
-        count(group.members.len(), "member"),
-        printable(assignor.unwrap_or("-")),
-        table(rows(), &idle_members(group, &owners)),
-    );
-    let member = |member: &DescribedGroupMember| {
-        json!({
-            "member": member.member_id.as_str(),
-            "host": member.client_host.as_str(),
-            "client": member.client_id.as_str(),
-        })
-    };
+    let mut columns = table(described, committed, &ends);
+    let assignor = Some(assignor.as_str()).filter(|it| !it.is_empty());
+    let member =
+        |member: &Member| json!({ "member": member.id, "host": member.host, "client": member.client });
     let json = json!({
         "group": name,
+        "type": kind.name(),
         "state": state,
         "coordinator": coordinator,
         "assignor": assignor,
-        "members": Vec::from_iter(group.members.iter().map(member)),
-        "partitions": table(rows(), &[]).to_json(),
+        "members": Vec::from_iter(members.iter().map(member)),
+        "partitions": columns.to_json(),
     });
+    for idle in members.iter().filter(|member| member.partitions.is_empty()) {
+        columns.values(json!([null, null, null, null, null, idle.id, idle.host, idle.client]));
+    }
+    let text = format!(
+        "group {}: {state}, {}, coordinator {coordinator}, assignor {}, type {}\n{columns}",
+        printable(name),
+        count(members.len(), "member"),
+        printable(assignor.unwrap_or("-")),
+        kind.name(),
+    );
     Ok((text, json))
 }
 
-async fn describe_group(
-    client: &mut Client,
-    coordinator: i32,
-    name: &str,
-) -> Result<DescribedGroup, ClientError> {
-    let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(str_bytes(name))]);
-    let response = client.broker(coordinator).await?.call(&request).await?;
-    let group = response.groups.into_iter().next().unwrap_or_default();
-    if group.error_code == ErrorCode::GroupIdNotFound.code() {
-        // Before version 6, the state of a group that does not exist is "Dead" without an error.
-        return Ok(group.with_group_state(StrBytes::from_static_str("Dead")));
-    }
-    Grant::group(Operation::Describe, name).check(
-        || format!("group {name}"),
-        group.error_code,
-        group.error_message.as_deref(),
-    )?;
-    Ok(group)
-}
-
-/// The member to which each partition is assigned.
-fn owners(group: &DescribedGroup) -> BTreeMap<Partition, &DescribedGroupMember> {
-    let mut owners = BTreeMap::new();
+/// A row for each partition and each of its members, of which only a share group has several.
+fn table(group: &Described, committed: &Offsets, ends: &Offsets) -> Columns {
+    let mut columns = Columns::new(match group.kind {
+        GroupType::Share => &["TOPIC", "PARTITION", "START", "END", "LAG", "MEMBER", "HOST", "CLIENT"],
+        _ => &["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER", "HOST", "CLIENT"],
+    });
+    let mut owners: BTreeMap<&Partition, Vec<&Member>> = committed.keys().map(|it| (it, vec![])).collect();
     for member in &group.members {
-        for partition in assigned_partitions(&member.member_assignment) {
-            owners.insert(partition, member);
+        member.partitions.iter().for_each(|partition| owners.entry(partition).or_default().push(member));
+    }
+    for (partition, members) in owners {
+        let ((topic, index), committed, end) = (partition, committed.get(partition), ends.get(partition));
+        let lag = end.zip(committed).map(|(end, committed)| end.saturating_sub(*committed).max(0));
+        let nobody = members.is_empty().then_some([None; 3]);
+        let members = members.iter().map(|member| [&member.id, &member.host, &member.client].map(Some));
+        for [id, host, client] in members.chain(nobody) {
+            columns.values(json!([topic, index, committed, end, lag, id, host, client]));
         }
-    }
-    owners
-}
-
-/// The members without partitions.
-fn idle_members<'a>(
-    group: &'a DescribedGroup,
-    owners: &BTreeMap<Partition, &DescribedGroupMember>,
-) -> Vec<&'a DescribedGroupMember> {
-    let assigned: BTreeSet<&str> = owners.values().map(|member| &*member.member_id).collect();
-    group.members.iter().filter(|member| !assigned.contains(&*member.member_id)).collect()
-}
-
-struct Row<'a> {
-    partition: &'a Partition,
-    committed: Option<i64>,
-    end: Option<i64>,
-    owner: Option<&'a DescribedGroupMember>,
-}
-
-fn table<'a>(rows: impl Iterator<Item = Row<'a>>, idle: &[&DescribedGroupMember]) -> Columns {
-    let mut columns =
-        Columns::new(&["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER", "HOST", "CLIENT"]);
-    let member = |member: Option<&DescribedGroupMember>| -> [Option<String>; 3] {
-        let fields = member.map(|member| [&member.member_id, &member.client_host, &member.client_id]);
-        fields.map_or(Default::default(), |fields| fields.map(|field| Some(field.to_string())))
-    };
-    for row in rows {
-        let (topic, index) = row.partition;
-        let lag = row.end.zip(row.committed).map(|(end, committed)| end.saturating_sub(committed).max(0));
-        let [id, host, client] = member(row.owner);
-        columns.values(json!([topic, index, row.committed, row.end, lag, id, host, client]));
-    }
-    for idle_member in idle {
-        let [id, host, client] = member(Some(idle_member));
-        columns.values(json!([null, null, null, null, null, id, host, client]));
     }
     columns
 }
@@ -195,25 +126,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_contains_the_lag_and_members_without_partitions() {
-        let member = DescribedGroupMember::default()
-            .with_member_id(str_bytes("m-1"))
-            .with_client_host(str_bytes("/127.0.0.1"))
-            .with_client_id(str_bytes("app"));
-        let (first, second, gone) = (("t".into(), 0), ("t".into(), 1), ("old".into(), 0));
-        let rows = [
-            Row { partition: &gone, committed: Some(3), end: None, owner: None },
-            Row { partition: &first, committed: Some(7), end: Some(10), owner: Some(&member) },
-            Row { partition: &second, committed: None, end: Some(4), owner: Some(&member) },
-        ];
-        let idle = member.clone().with_member_id(str_bytes("m-2"));
+    fn the_table_contains_the_lag_and_each_member_of_a_partition() {
+        let [first, second, gone]: [Partition; 3] = [("t".into(), 0), ("t".into(), 1), ("old".into(), 0)];
+        let member = |id: &str, partitions: Vec<Partition>| Member {
+            id: id.to_owned(),
+            host: "/127.0.0.1".to_owned(),
+            client: "app".to_owned(),
+            partitions,
+        };
+        let members =
+            vec![member("m-1", vec![first.clone(), second.clone()]), member("m-2", vec![second.clone()])];
+        let group =
+            Described { kind: GroupType::Share, state: String::new(), assignor: String::new(), members };
+        let committed = Offsets::from([(gone, 3), (first.clone(), 7)]);
         assert_eq!(
-            table(rows.into_iter(), &[&idle]).to_string(),
-            "TOPIC  PARTITION  COMMITTED  END  LAG  MEMBER  HOST        CLIENT\n\
-             old    0          3          -    -    -       -           -\n\
-             t      0          7          10   3    m-1     /127.0.0.1  app\n\
-             t      1          -          4    -    m-1     /127.0.0.1  app\n\
-             -      -          -          -    -    m-2     /127.0.0.1  app\n"
+            table(&group, &committed, &Offsets::from([(first, 10), (second, 4)])).to_string(),
+            "TOPIC  PARTITION  START  END  LAG  MEMBER  HOST        CLIENT\n\
+             old    0          3      -    -    -       -           -\n\
+             t      0          7      10   3    m-1     /127.0.0.1  app\n\
+             t      1          -      4    -    m-1     /127.0.0.1  app\n\
+             t      1          -      4    -    m-2     /127.0.0.1  app\n"
         );
     }
 }

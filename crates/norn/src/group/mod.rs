@@ -1,12 +1,15 @@
-//! `norn group`: the commands for consumer groups.
+//! `norn group`: the commands for consumer groups and share groups.
 
 mod delete;
 mod describe;
+mod read;
 mod reset;
+mod start_offsets;
 
 use clap::Subcommand;
 
 use crate::columns::Format;
+use crate::configs::{ConfigArgs, Resource};
 use crate::failed::Failed;
 use crate::position::FORMS;
 use crate::target::Bootstrap;
@@ -19,7 +22,7 @@ Examples:
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {
-    /// List groups with their states
+    /// List groups with their states and types
     List {
         #[command(flatten)]
         format: Format,
@@ -38,6 +41,15 @@ pub(crate) enum GroupCommand {
     /// Set the offsets from which a group without members reads next
     #[command(after_help = format!("{FORMS}\n\n{RESET_EXAMPLES}"))]
     ResetOffsets(ResetArgs),
+    /// Show or change the settings of a consumer group or share group, also before it exists
+    #[command(after_help = "Example:\n  norn group config workers share.auto.offset.reset=earliest")]
+    Config {
+        name: String,
+        #[command(flatten)]
+        asked: ConfigArgs,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
     /// Delete groups without members, and their committed offsets
     Delete {
         #[arg(required = true)]
@@ -60,6 +72,9 @@ pub(crate) async fn run(command: GroupCommand) -> Result<String, Failed> {
             describe::describe(&mut at.connect().await?, &names, format).await?
         }
         GroupCommand::ResetOffsets(asked) => reset::run(&asked).await?,
+        GroupCommand::Config { name, asked, at } => {
+            asked.run(&mut at.connect().await?, Resource::Group(&name)).await?
+        }
         GroupCommand::Delete { names, dry_run, if_exists, at } => {
             delete::run(&mut at.connect().await?, &names, dry_run, if_exists).await?
         }

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
-use norn_core::acl::Operation;
+use norn_core::{acl::Operation, group::GroupType};
 use norn_protocol::ErrorCode;
 use serde_json::json;
 
-use super::describe::Group;
+use super::{read::Group, start_offsets};
 use crate::client::offsets::{self, Offsets};
 use crate::client::{retrying, Client, ClientError, Committer, Leaders, Partition, FAILOVER_TIMEOUT};
 use crate::columns::{count, Columns, Format};
@@ -29,6 +29,9 @@ pub(crate) struct ResetArgs {
     /// A topic, or some of its partitions; may be repeated [default: all partitions with a committed offset]
     #[arg(long, short, value_name = "NAME[:0,1]", value_parser = topic_with_partitions)]
     topic: Vec<(String, Vec<i32>)>,
+    /// If the group does not exist, make it a share group
+    #[arg(long)]
+    share: bool,
     /// Show the new offsets, and commit none
     #[arg(long)]
     dry_run: bool,
@@ -80,14 +83,26 @@ pub(super) async fn run(asked: &ResetArgs) -> Result<String, Failed> {
         offsets.insert(partition, new);
     }
     if !asked.dry_run {
-        let committer = Committer::outside(name);
-        retrying(FAILOVER_TIMEOUT, async || committer.commit(&mut client, &offsets).await).await?;
+        let is_share = asked.share || group.described.kind == GroupType::Share;
+        retrying(FAILOVER_TIMEOUT, async || store(&mut client, name, is_share, &offsets).await).await?;
     }
     let (verb, offsets) =
         (if asked.dry_run { "would reset" } else { "reset" }, count(offsets.len(), "offset"));
     Ok(asked
         .format
         .either(|| columns.to_json(), || format!("{columns}{verb} {offsets} of group {}\n", printable(name))))
+}
+
+async fn store(
+    client: &mut Client,
+    name: &str,
+    is_share: bool,
+    offsets: &Offsets,
+) -> Result<(), ClientError> {
+    match is_share {
+        true => start_offsets::set(client, name, offsets).await,
+        false => Committer::outside(name).commit(client, offsets).await,
+    }
 }
 
 async fn partitions(

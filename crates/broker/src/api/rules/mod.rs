@@ -35,6 +35,7 @@ macro_rules! named_by {
 }
 
 named_by!(OfGroup, group_id: OffsetCommitRequest, JoinGroupRequest, HeartbeatRequest, LeaveGroupRequest, SyncGroupRequest);
+named_by!(OfGroup, group_id: ConsumerGroupHeartbeatRequest);
 named_by!(OfGroup, group_id: OffsetDeleteRequest, AddOffsetsToTxnRequest, TxnOffsetCommitRequest);
 named_by!(OfTransaction, transactional_id: AddOffsetsToTxnRequest, EndTxnRequest, TxnOffsetCommitRequest);
 

@@ -63,6 +63,7 @@ with_code!(
 with_code!(EndTxnRequest, DescribeLogDirsRequest, ListConfigResourcesRequest);
 with_message!(ShareFetchRequest, ShareAcknowledgeRequest);
 with_message!(
+    ConsumerGroupHeartbeatRequest,
     DescribeAclsRequest,
     ListPartitionReassignmentsRequest,
     DescribeQuorumRequest,

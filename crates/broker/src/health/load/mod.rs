@@ -2,6 +2,7 @@
 //! a broker that nobody asks pays only for a few counters.
 
 mod consumer_lag;
+mod groups;
 mod open_files;
 mod series;
 mod syncs;
@@ -17,7 +18,8 @@ use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 use tokio::sync::watch;
 
 use self::{
-    consumer_lag::ConsumerLag, open_files::OpenFileMetrics, syncs::SyncMetrics, topics::TopicMetrics,
+    consumer_lag::ConsumerLag, groups::GroupCounts, open_files::OpenFileMetrics, syncs::SyncMetrics,
+    topics::TopicMetrics,
 };
 use crate::{
     config::Config, controller::Controller, coordinator::Coordinators, metrics::Metrics,
@@ -29,6 +31,7 @@ pub(crate) struct Load {
     topics: TopicMetrics,
     lag: ConsumerLag,
     files: OpenFileMetrics,
+    groups: GroupCounts,
 }
 
 impl Load {
@@ -43,10 +46,12 @@ impl Load {
         let series_max = config.values().value("metrics.series.max").and_then(|max| max.trim().parse().ok());
         let series_max: usize = series_max.unwrap_or_default();
         let topics = TopicMetrics::new(tables.clone(), series_max);
+        let lag = ConsumerLag::new(controller, tables, groups.clone(), series_max);
         let load = Arc::new(Load {
             topics,
-            lag: ConsumerLag::new(controller, tables, groups, series_max),
+            lag,
             files: OpenFileMetrics::of(dirs),
+            groups: GroupCounts::new(groups),
         });
         metrics.register_collector(LoadCollector(Arc::downgrade(&load)));
         metrics.register_collector(SyncMetrics::of(dirs));
@@ -55,7 +60,7 @@ impl Load {
 
     /// Measures what needs other tasks and nodes.
     pub async fn measure(&self) {
-        self.lag.measure().await;
+        futures::future::join(self.lag.measure(), self.groups.measure()).await;
     }
 }
 
@@ -67,6 +72,7 @@ impl Collector for LoadCollector {
         let Some(load) = self.0.upgrade() else { return Ok(()) };
         load.topics.encode(&mut encoder)?;
         load.files.encode(&mut encoder)?;
+        load.groups.encode(&mut encoder)?;
         load.lag.encode(&mut encoder)
     }
 }

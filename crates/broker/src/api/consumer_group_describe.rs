@@ -1,0 +1,130 @@
+//! ConsumerGroupDescribe (key 69, KIP-848): epochs, members and assignments of consumer groups.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use kafka_protocol::messages::{
+    consumer_group_describe_response::{Assignment as Assigned, DescribedGroup, Member, TopicPartitions},
+    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, GroupId, TopicName,
+};
+use kafka_protocol::protocol::StrBytes;
+use norn_core::{
+    acl::{Operation, Resource, OPERATIONS_NOT_ASKED},
+    assignor::Assignment,
+    group::{DescribedConsumer, DescribedConsumerGroup, Refusal},
+    metadata::Image,
+};
+use norn_protocol::ErrorCode;
+
+use super::{
+    group::{query_groups, COORDINATOR_TIMEOUT},
+    strings::{nullable_str_bytes, shared_str, str_bytes},
+    Access, Call, Yielder,
+};
+use crate::{controller::Controller, coordinator::Coordinators, server::Reply};
+
+/// From this version on, a member's description says which protocol it speaks.
+const MEMBER_TYPE_SINCE: i16 = 1;
+
+pub(super) async fn handle(
+    call: Call,
+    request: ConsumerGroupDescribeRequest,
+    coordinators: &Arc<Coordinators>,
+    controller: &Controller,
+) -> Reply {
+    let (responder, deadline) = (call.responder(), call.received + COORDINATOR_TIMEOUT);
+    let (access, coordinators, controller) = (call.access.clone(), coordinators.clone(), controller.clone());
+    Reply::Pending(Box::pin(async move {
+        let (mut groups, mut seen, mut yielder) = (vec![], BTreeSet::new(), Yielder::default());
+        let mut ids = vec![];
+        for id in &request.group_ids {
+            yielder.tick().await;
+            // Duplicates are omitted, since a description is much longer than the id that requests it.
+            ids.extend(seen.insert(id).then(|| shared_str(id)));
+        }
+        let results = query_groups(&access, &coordinators, deadline, ids, |state, id| {
+            state.describe_consumer_group(id)
+        })
+        .await;
+        let image = controller.image();
+        for (id, result) in results {
+            yielder.tick().await;
+            let described = match result.unwrap_or_else(|error| Err(error.into())) {
+                Ok(group) => describe(&group, &image, &access, responder.version).await,
+                Err(refusal) => Err(refusal),
+            };
+            let response = match described {
+                Ok(response) => response.with_authorized_operations(
+                    access.operations(request.include_authorized_operations, Resource::group(&id)),
+                ),
+                Err(Refusal { code, message }) => DescribedGroup::default()
+                    .with_error_code(code.code())
+                    .with_error_message(message.map(StrBytes::from_string))
+                    .with_authorized_operations(OPERATIONS_NOT_ASKED),
+            };
+            groups.push(response.with_group_id(GroupId(str_bytes(&id))));
+        }
+        responder.respond(&ConsumerGroupDescribeResponse::default().with_groups(groups))
+    }))
+}
+
+/// As in Kafka, the client must be allowed to describe each assigned topic.
+async fn describe(
+    group: &DescribedConsumerGroup,
+    image: &Image,
+    access: &Access,
+    version: i16,
+) -> Result<DescribedGroup, Refusal> {
+    let (mut members, mut checked, mut yielder) = (vec![], BTreeSet::new(), Yielder::default());
+    for member in &group.members {
+        yielder.tick().await;
+        for id in member.assigned.keys().chain(member.target.keys()) {
+            yielder.tick().await;
+            let Some(topic) = image.topic(*id).filter(|_| checked.insert(*id)) else { continue };
+            if access.check(Operation::Describe, Resource::topic(&topic.name)).await.is_err() {
+                let message =
+                    "The group has described topic(s) that the client is not authorized to describe.";
+                return Err(Refusal {
+                    code: ErrorCode::TopicAuthorizationFailed,
+                    message: Some(message.to_owned()),
+                });
+            }
+        }
+        let described = describe_member(member, image);
+        members.push(match version >= MEMBER_TYPE_SINCE {
+            true => described.with_member_type(i8::from(!member.is_classic)),
+            false => described,
+        });
+    }
+    Ok(DescribedGroup::default()
+        .with_group_state(str_bytes(group.state))
+        .with_group_epoch(group.epoch)
+        .with_assignment_epoch(group.assignment_epoch)
+        .with_assignor_name(str_bytes(group.assignor.name()))
+        .with_members(members))
+}
+
+fn describe_member(member: &DescribedConsumer, image: &Image) -> Member {
+    Member::default()
+        .with_member_id(str_bytes(&member.member_id))
+        .with_instance_id(nullable_str_bytes(&member.instance_id))
+        .with_rack_id(nullable_str_bytes(&member.rack_id))
+        .with_member_epoch(member.epoch)
+        .with_client_id(str_bytes(&member.client_id))
+        .with_client_host(str_bytes(&member.client_host))
+        .with_subscribed_topic_names(
+            member.topic_names.iter().map(|name| TopicName(str_bytes(name))).collect(),
+        )
+        .with_subscribed_topic_regex(nullable_str_bytes(&member.pattern))
+        .with_assignment(named(&member.assigned, image))
+        .with_target_assignment(named(&member.target, image))
+}
+
+/// Deleted topics are left out.
+fn named(assignment: &Assignment, image: &Image) -> Assigned {
+    let topics = assignment.iter().filter_map(|(id, indexes)| {
+        let name = TopicName(str_bytes(&image.topic(*id)?.name));
+        let topic = TopicPartitions::default().with_topic_id(id.0).with_topic_name(name);
+        Some(topic.with_partitions(indexes.iter().map(|index| index.0).collect()))
+    });
+    Assigned::default().with_topic_partitions(topics.collect())
+}

@@ -1,0 +1,75 @@
+//! How many groups of each type and state this broker coordinates.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use norn_core::group::{Coordinator, StateFilter};
+use norn_env::clock::{self, Duration, Instant};
+use norn_protocol::ErrorCode;
+use prometheus_client::{
+    encoding::{DescriptorEncoder, EncodeMetric},
+    metrics::{gauge::ConstGauge, MetricType},
+};
+
+use crate::coordinator::{await_response, CoordinatorHandle, Coordinators};
+
+/// How long all coordinators may take.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// The groups that a coordinator lists at once, in less than a millisecond.
+const GROUPS_AT_ONCE: usize = 1024;
+
+/// By type and state.
+type Counts = BTreeMap<(&'static str, &'static str), i64>;
+
+pub(super) struct GroupCounts {
+    groups: Arc<Coordinators>,
+    latest: Mutex<Counts>,
+}
+
+impl GroupCounts {
+    pub fn new(groups: Arc<Coordinators>) -> GroupCounts {
+        GroupCounts { groups, latest: Mutex::default() }
+    }
+
+    pub async fn measure(&self) {
+        // These series always exist, so that a sum over them is never absent.
+        let mut counts = Counts::from(["classic", "consumer", "share"].map(|kind| ((kind, "Stable"), 0)));
+        let deadline = clock::now() + TIMEOUT;
+        for coordinator in self.groups.all() {
+            // A coordinator that loads or ends has no groups to count.
+            let _ = count(&coordinator, &mut counts, deadline).await;
+        }
+        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = counts;
+    }
+
+    pub fn encode(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        let help = "Groups that this broker coordinates, by type (classic, consumer or share) and state";
+        let mut family = encoder.encode_descriptor("norn_groups", help, None, MetricType::Gauge)?;
+        for ((kind, state), count) in self.latest.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+            ConstGauge::new(*count).encode(family.encode_family(&[("type", *kind), ("state", *state)])?)?;
+        }
+        Ok(())
+    }
+}
+
+async fn count(
+    coordinator: &CoordinatorHandle,
+    counts: &mut Counts,
+    deadline: Instant,
+) -> Result<(), ErrorCode> {
+    let mut after: Option<Arc<str>> = None;
+    loop {
+        let read = move |state: &Coordinator| {
+            state.list_groups(&StateFilter::default(), after.as_ref(), GROUPS_AT_ONCE)
+        };
+        let (listed, last) = await_response(coordinator.query(deadline, read).await?, deadline).await??;
+        listed.iter().for_each(|group| *counts.entry((group.kind.name(), group.state)).or_default() += 1);
+        if last.is_none() {
+            return Ok(());
+        }
+        after = last;
+    }
+}
