@@ -8,13 +8,14 @@ import struct
 from collections.abc import Callable
 from dataclasses import dataclass
 
+import group_wire
 from acl_server import (ALTER, ALTER_CONFIGS, CLUSTER, CLUSTER_ACTION, CLUSTER_DENIED, CREATE, DELETE, DESCRIBE, DESCRIBE_CONFIGS, GROUP,
                         GROUP_DENIED, IDEMPOTENT_WRITE, READ, TOPIC, TOPIC_DENIED, TRANSACTIONAL_ID, TRANSACTIONAL_ID_DENIED, WRITE, Acl,
                         acl_filter, batch)
 
 DENIAL = {TOPIC: TOPIC_DENIED, GROUP: GROUP_DENIED, CLUSTER: CLUSTER_DENIED, TRANSACTIONAL_ID: TRANSACTIONAL_ID_DENIED}
 # The types of resources with settings.
-OF_TOPIC, OF_BROKER = 2, 4
+OF_TOPIC, OF_BROKER, OF_GROUP = 2, 4, 32
 NO_NODE = 77
 
 
@@ -82,6 +83,7 @@ OFFSETS = [{"name": "t", "partitions": [{"partition_index": 0, "committed_offset
 MEMBER = {"group_id": "g", "member_id": "nobody"}
 PRODUCER = {"transactional_id": "x", "producer_id": 1 << 40, "producer_epoch": 0}
 TOPIC_SETTINGS = {"resource_type": OF_TOPIC, "resource_name": "t"}
+GROUP_SETTINGS = {"resource_type": OF_GROUP, "resource_name": "g"}
 BROKER_SETTINGS = {"resource_type": OF_BROKER, "resource_name": ""}
 
 RECORDS = [
@@ -123,6 +125,9 @@ GROUPS = [
         groups=[{"group_id": "g", "topics": INDEXES}]),
     row("OffsetDelete", group(DELETE), topic(READ, "other"), group_id="g",
         topics=[{"name": "other", "partitions": [{"partition_index": 0}]}]),
+    row("ConsumerGroupHeartbeat", group(READ), topic(DESCRIBE),
+        fields=lambda version, _: {"body": group_wire.heartbeat("g", "nobody", 7, version=version, topics=["t"])}),
+    row("ConsumerGroupDescribe", group(DESCRIBE), body=group_wire.description("g")),
     row("DescribeGroups", group(DESCRIBE), groups=["g"]),
     row("ListGroups", group(DESCRIBE), instead=(Acl(DESCRIBE),), shows=lists("groups", "group_id", "g")),
     row("DeleteGroups", Acl(DELETE, GROUP, "missing"), groups_names=["missing"]),
@@ -154,6 +159,9 @@ SETTINGS = [
     row("AlterConfigs", Acl(ALTER_CONFIGS), variant="of brokers", resources=[BROKER_SETTINGS], validate_only=True),
     row("IncrementalAlterConfigs", topic(ALTER_CONFIGS), resources=[TOPIC_SETTINGS], validate_only=True),
     row("IncrementalAlterConfigs", Acl(ALTER_CONFIGS), variant="of brokers", resources=[BROKER_SETTINGS], validate_only=True),
+    row("DescribeConfigs", group(DESCRIBE_CONFIGS), variant="of a group", resources=[{**GROUP_SETTINGS, "configuration_keys": None}]),
+    row("AlterConfigs", group(ALTER_CONFIGS), variant="of a group", resources=[GROUP_SETTINGS], validate_only=True),
+    row("IncrementalAlterConfigs", group(ALTER_CONFIGS), variant="of a group", resources=[GROUP_SETTINGS], validate_only=True),
     row("ListConfigResources", Acl(DESCRIBE_CONFIGS)),
 ]
 

@@ -9,6 +9,7 @@ import socket
 import struct
 from typing import NamedTuple
 
+import group_wire
 from cluster import wait_for
 from kafka.protocol import admin, consumer, metadata, producer, sasl
 from kafka.record.default_records import DefaultRecordBatchBuilder
@@ -35,8 +36,8 @@ SETTINGS = {
 }
 
 MESSAGES = {name: getattr(module, name) for module in (admin, consumer, metadata, producer, sasl) for name in dir(module)}
-# kafka-python lacks these APIs. Their responses begin with a throttle time and an error code.
-RAW_KEYS = {"UnregisterBroker": 64, "AddRaftVoter": 80, "RemoveRaftVoter": 81}
+# kafka-python lacks these APIs. Their responses begin with a throttle time and an error code, unless `group_wire` reads them.
+RAW_KEYS = {"UnregisterBroker": 64, "AddRaftVoter": 80, "RemoveRaftVoter": 81, **group_wire.KEYS}
 
 
 class Acl(NamedTuple):
@@ -121,6 +122,8 @@ class Connection:
     def receive(self, api, version):
         if not (frame := self.receive_frame()):
             return None
+        if api in group_wire.ANSWERS:
+            return group_wire.ANSWERS[api](frame)
         if api in RAW_KEYS:
             return {"error_code": int.from_bytes(frame[9:11], "big", signed=True)}
         return MESSAGES[f"{api}Response"].decode(frame, version=version, header=True).to_dict(json=False)

@@ -1,4 +1,5 @@
-//! Properties of what the commands parse: their arguments and input, and the bytes of brokers and of other consumers.
+//! Properties of what the commands parse: their arguments and input, and the bytes of brokers and of other consumers. Also
+//! the patterns and settings of groups.
 
 use norn::client::assignment::{
     assigned_partitions, encode_assignment, encode_subscription, subscribed_topics,
@@ -6,12 +7,13 @@ use norn::client::assignment::{
 use norn::client::scram::Scram;
 use norn::position::Position;
 use norn::record_json;
-use norn_core::metadata::ScramMechanism;
+use norn_core::assignor::Pattern;
+use norn_core::metadata::{OffsetReset, ScramMechanism};
 
 /// The first byte selects the parser. No input makes one panic, and what it accepts reads back the same once it is written again.
 pub fn commands(input: &[u8]) {
     let Some((parser, input)) = input.split_first() else { return };
-    match parser % 5 {
+    match parser % 7 {
         0 => match Position::parse(&String::from_utf8_lossy(input), 1_000_000) {
             Some(Position::BeforeEnd(number) | Position::Offset(number) | Position::Time(number)) => {
                 assert!(number >= 0)
@@ -32,6 +34,16 @@ pub fn commands(input: &[u8]) {
             let mut partitions = assigned_partitions(input);
             partitions.sort();
             assert_eq!(assigned_partitions(&encode_assignment(&partitions)), partitions);
+        }
+        5 => {
+            let Ok(pattern) = Pattern::compile(&String::from_utf8_lossy(input)) else { return };
+            let is_plain = pattern.as_str().bytes().all(|byte| byte.is_ascii_alphanumeric());
+            assert!(pattern.matches(pattern.as_str()) || !is_plain);
+        }
+        6 => {
+            if let Some(OffsetReset::ByDuration(age)) = OffsetReset::parse(&String::from_utf8_lossy(input)) {
+                assert!(i64::try_from(age.as_millis()).is_ok());
+            }
         }
         _ => {
             let (scram, _) = Scram::begin(ScramMechanism::Sha256, "user", "nonce".to_owned());
@@ -56,6 +68,8 @@ mod tests {
         b"\x02\0\0\0\0\0\x02\0\x01t\0\x02uv\xff\xff\xff\xff",
         b"\x03\0\0\0\0\0\x01\0\x01t\0\0\0\x02\0\0\0\0\0\0\0\x05\xff\xff\xff\xff",
         b"\x04r=nonce+more,s=c2FsdA==,i=4096",
+        b"\x05(^orders-\\d+)|\\Qa.b\\E[a-z]{2,9}",
+        b"\x06by_duration:P1DT2H3M4.5S",
     ];
 
     proptest! {

@@ -1,0 +1,339 @@
+"""Groups with the consumer protocol (KIP-848): real members, their errors, the settings of groups, and the tools."""
+
+import contextlib
+import os
+import re
+import struct
+import subprocess
+
+import pytest
+from acl_server import DESCRIBE, GROUP, READ, SETTINGS, TOPIC, TOPIC_DENIED, Acl, Connection, Server
+from broker import Broker, get, wait_until_healthy
+from cluster import wait_for
+from commands import Commands, numbers
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
+from group_members import TIMEOUT_S, Group, Java, Librdkafka
+from group_wire import LEAVING, NO_TAGS, NULL, description, heartbeat, heartbeat_answer, text, texts
+from secured_broker import SecuredBroker
+from voters import bootstrap, three_voters
+
+QUICK = {"group.consumer.heartbeat.interval.ms": 100, "group.consumer.min.heartbeat.interval.ms": 100, "offsets.topic.num.partitions": 2,
+         "transaction.state.log.num.partitions": 1, "share.coordinator.state.topic.num.partitions": 1}
+UNSUPPORTED_VERSION, INVALID_REQUEST, GROUP_ID_NOT_FOUND, UNRELEASED_INSTANCE_ID, UNSUPPORTED_ASSIGNOR, BAD_PATTERN = 35, 42, 69, 111, 112, 128
+COORDINATOR_IS_MISSING = (14, 15, 16)
+SHARE_GROUP_HEARTBEAT = 76
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with Broker(tmp_path_factory.mktemp("broker"), **QUICK) as running:
+        yield running
+        assert "panicked" not in running.log(), running.log()
+
+
+@pytest.fixture(scope="module")
+def cli(node):
+    return Commands(node.bootstrap)
+
+
+@pytest.fixture
+def raw(node):
+    with Connection(node.port) as connection:
+        yield connection
+
+
+def answered(connection, group, ask):
+    """Repeats a request while the group has no coordinator."""
+    def is_answered():
+        connection.ask("FindCoordinator", 1, key=group, key_type=0)
+        answers.append(ask())
+        return answers[-1]["error_code"] not in COORDINATOR_IS_MISSING
+
+    answers = []
+    wait_for(is_answered)
+    return answers[-1]
+
+
+def beat(connection, group, *member, **fields):
+    return answered(connection, group, lambda: connection.ask("ConsumerGroupHeartbeat", 1, body=heartbeat(group, *member, **fields)))
+
+
+def share_beat(connection, group, epoch, topics=None):
+    def ask():
+        body = text(group) + text("sharer") + struct.pack(">i", epoch) + NULL + texts(topics) + NO_TAGS
+        connection.send_frame(struct.pack(">hhihb", SHARE_GROUP_HEARTBEAT, 1, 1, -1, 0) + body)
+        return heartbeat_answer(connection.receive_frame())
+
+    return answered(connection, group, ask)
+
+
+def until_assigned(answer, again):
+    """Sends heartbeats in the epoch of the last answer until one has partitions."""
+    def has_partitions():
+        assert answers[-1]["error_code"] == 0, answers[-1]
+        return answers[-1]["assignment"] or answers.append(again(answers[-1]["member_epoch"]))
+
+    answers = [answer]
+    wait_for(has_partitions)
+    return answers[-1]
+
+
+def described(cli, group):
+    return cli.json("group", "describe", group)[0]
+
+
+def types(cli):
+    return {listed["group"]: listed["type"] for listed in cli.json("group", "list")}
+
+
+def spread(cli, topic, partitions, values):
+    producer, errors = Producer({**cli.settings, "enable.idempotence": True}), []
+    for index, value in enumerate(values):
+        producer.produce(topic, value, partition=index % partitions, on_delivery=lambda error, _: errors.append(error))
+    assert producer.flush(TIMEOUT_S) == 0 and not any(errors), errors
+
+
+@pytest.mark.parametrize("rounds", [1, pytest.param(5, marks=pytest.mark.full)])
+def test_members_work_through_kills_of_their_coordinator_and_of_leaders(tmp_path, rounds):
+    with three_voters(tmp_path, lambda _, node: node.settings.update(QUICK)) as nodes, Group(bootstrap(nodes), "workers") as group:
+        cli, written = Commands(bootstrap(nodes)), []
+
+        def write():
+            values = numbers(len(written), len(written) + 60)
+            spread(cli, "jobs", 6, values)
+            written.extend(values)
+
+        @contextlib.contextmanager
+        def killed(node_id):
+            write()
+            nodes[node_id - 1].kill()
+            yield
+            write()
+            group.wait_for_values(written)
+            nodes[node_id - 1].start(60)
+            wait_until_healthy(bootstrap(nodes))
+
+        cli.create("jobs", 6, 3)
+        java, _ = group.join(Java, "jobs"), group.join(Librdkafka, "jobs")
+        group.wait_for_shares(3, 3)
+        for _ in range(rounds):
+            with killed(described(cli, "workers")["coordinator"]):
+                third = group.join(Librdkafka, "jobs")
+                group.wait_for_shares(2, 2, 2)
+            with killed(cli.admin.list_topics("jobs", TIMEOUT_S).topics["jobs"].partitions[min(java.partitions)[1]].leader):
+                third.leave()
+                group.wait_for_shares(3, 3)
+        assert all(member.values for member in group.members)
+        group.wait_until(lambda: sum(cli.committed("workers", "jobs", 6)) == len(written))
+
+
+@pytest.mark.parametrize("client", [Librdkafka, pytest.param(Java, marks=pytest.mark.full)])
+def test_a_pattern_follows_new_grown_and_deleted_topics(node, cli, client):
+    prefix = client.__name__
+    cli.create(f"{prefix}-1")
+    cli.create(f"{prefix}-1.old")
+    with Group(node.bootstrap, prefix) as group:
+        member = group.join(client, f"^{prefix}-[0-9]+")
+        group.wait_until(lambda: member.partitions == {(f"{prefix}-1", 0)})
+        cli.create(f"{prefix}-2", 2)
+        group.wait_for_shares(3)
+        cli.done("topic", "add-partitions", f"{prefix}-2", "--total", 3)
+        cli.done("topic", "delete", f"{prefix}-1")
+        group.wait_until(lambda: member.partitions == {(f"{prefix}-2", index) for index in range(3)})
+
+
+def test_a_static_member_returns_to_its_partitions_and_disturbs_nobody(node, cli, raw):
+    cli.create("static", 4)
+    with Group(node.bootstrap, "static") as group:
+        first, other = (group.join(Librdkafka, "static", group__instance__id=name, group__remote__assignor="range") for name in "ab")
+        group.wait_for_shares(2, 2)
+        assert first.partitions == {("static", 0), ("static", 1)}
+        assert beat(raw, "static", "twin", topics=["static"], instance="a")["error_code"] == UNRELEASED_INSTANCE_ID
+        changes = list(other.changes)
+        first.leave()
+        again = group.join(Librdkafka, "static", group__instance__id="a", group__remote__assignor="range")
+        group.wait_until(lambda: again.partitions == {("static", 0), ("static", 1)})
+        assert other.changes == changes and described(cli, "static")["assignor"] == "range"
+
+
+def test_a_transaction_commits_the_offsets_of_a_member_and_not_of_a_former_one(cli):
+    cli.create("input")
+    cli.write("input", numbers(5))
+    producer = Producer({**cli.settings, "transactional.id": "copier"})
+    producer.init_transactions(TIMEOUT_S)
+    settings = {"group.id": "copiers", "group.protocol": "consumer", "auto.offset.reset": "earliest", "enable.auto.commit": False}
+    with contextlib.closing(Consumer({**cli.settings, **settings})) as consumer:
+        consumer.subscribe(["input"])
+        assert consumer.poll(TIMEOUT_S).value() == b"0"
+        member = consumer.consumer_group_metadata()
+        for offset, end in [(2, producer.commit_transaction), (4, producer.abort_transaction)]:
+            producer.begin_transaction()
+            producer.send_offsets_to_transaction([TopicPartition("input", 0, offset)], member, TIMEOUT_S)
+            end(TIMEOUT_S)
+    wait_for(lambda: not described(cli, "copiers")["members"])
+    producer.begin_transaction()
+    with pytest.raises(KafkaException, match=r"UNKNOWN_MEMBER_ID|Unknown member"):
+        producer.send_offsets_to_transaction([TopicPartition("input", 0, 5)], member, TIMEOUT_S)
+    producer.abort_transaction(TIMEOUT_S)
+    assert cli.committed("copiers", "input") == [2]
+
+
+@pytest.mark.parametrize("strategy", ["range", "cooperative-sticky"])
+def test_a_running_group_migrates_in_both_directions(node, cli, strategy):
+    cli.create(strategy, 4)
+    classic = {"group.protocol": "classic", "heartbeat.interval.ms": 100, "partition.assignment.strategy": strategy}
+    with Group(node.bootstrap, strategy) as group:
+        def step(kind, shares, values):
+            group.wait_until(lambda: types(cli).get(strategy) == kind)
+            group.wait_for_shares(*shares)
+            spread(cli, strategy, 4, values)
+            group.wait_for_values(values)
+
+        old = group.join(Librdkafka, strategy, **classic)
+        step("classic", [4], numbers(20))
+        new = group.join(Librdkafka, strategy)
+        step("consumer", [2, 2], numbers(20, 40))
+        new.leave()
+        step("classic", [4], numbers(40, 60))
+        assert new.values and old.values >= set(numbers(40, 60))
+        group.wait_until(lambda: cli.committed(strategy, strategy, 4) == [15] * 4)
+
+
+def test_the_consume_command_shares_a_consumer_group(node, cli):
+    cli.create("mixed", 2)
+    with Group(node.bootstrap, "mixed") as group:
+        member = group.join(Librdkafka, "mixed")
+        group.wait_for_shares(2)
+        with cli.running("topic", "consume", "mixed", "-g", "mixed", "-n", 1, stdout=subprocess.PIPE) as command:
+            group.wait_for_shares(1)
+            ((_, kept),) = member.partitions
+            cli.write("mixed", ["printed"], partition=1 - kept)
+            assert command.communicate(timeout=TIMEOUT_S)[0] == "printed\n" and command.returncode == 0
+        group.wait_for_shares(2)
+    assert cli.committed("mixed", "mixed", 2)[1 - kept] == 1
+
+
+def test_a_bad_heartbeat_gets_kafkas_error_and_changes_nothing(cli, raw):
+    cli.create("kept")
+    epoch = until_assigned(beat(raw, "kept", topics=["kept"]), lambda epoch: beat(raw, "kept", "m", epoch))["member_epoch"]
+    before = described(cli, "kept")
+    for fields, code, words in [({"pattern": "a)|(b"}, BAD_PATTERN, "not a valid regular expression"),
+                                ({"topics": [], "assignor": "sticky"}, UNSUPPORTED_ASSIGNOR, "Supported assignors: uniform, range"),
+                                ({"topics": [], "instance": " "}, INVALID_REQUEST, "InstanceId")]:
+        for target in [("never",), ("kept", "other"), ("kept", "m", epoch)]:
+            answer = beat(raw, *target, **fields)
+            assert answer["error_code"] == code and words in answer["error_message"], (target, answer)
+    assert "never" not in types(cli) and described(cli, "kept") == before
+    assert beat(raw, "kept", "m", epoch)["member_epoch"] == epoch
+
+
+def test_a_group_of_another_kind_is_not_found(cli, raw):
+    join = {"session_timeout_ms": 600_000, "protocol_type": "connect", "protocols": [{"name": "default", "metadata": b""}]}
+    assert answered(raw, "connect", lambda: raw.ask("JoinGroup", 0, group_id="connect", member_id="", **join))["error_code"] == 0
+    assert share_beat(raw, "sharing", 0, ["missing"])["error_code"] == 0
+    for name, kind in [("connect", "classic"), ("sharing", "share")]:
+        assert beat(raw, name, topics=["t"])["error_code"] == GROUP_ID_NOT_FOUND
+        assert raw.ask("ConsumerGroupDescribe", 1, body=description(name))["error_code"] == GROUP_ID_NOT_FOUND
+        assert (described(cli, name)["type"], len(described(cli, name)["members"])) == (kind, 1)
+
+
+def test_a_group_has_settings_of_its_own(cli, raw):
+    for setting, words in [("consumer.heartbeat.interval.ms=99", "100 to 15000"), ("retention.ms=1", "Unknown group config"),
+                           ("share.auto.offset.reset=by_duration:1h", "by_duration:PnDTnHnMn.nS")]:
+        assert words in cli.failed("group", "config", "tuned", "share.isolation.level=read_committed", setting)
+    assert cli.json("group", "config", "tuned") == []
+    cli.done("group", "config", "tuned", "consumer.heartbeat.interval.ms=777")
+    assert cli.json("group", "config", "tuned") == [{"setting": "consumer.heartbeat.interval.ms", "value": "777", "source": "group"}]
+    listed = raw.ask("ListConfigResources", 1, resource_types=[32])["config_resources"]
+    assert "tuned" in [resource["resource_name"] for resource in listed]
+    epoch = beat(raw, "tuned", topics=[])["member_epoch"]
+    wait_for(lambda: beat(raw, "tuned", "m", epoch)["interval_ms"] == 777)
+    cli.done("group", "config", "tuned", "--unset", "consumer.heartbeat.interval.ms")
+    wait_for(lambda: beat(raw, "tuned", "m", epoch)["interval_ms"] == 100)
+    inherited = {"setting": "consumer.heartbeat.interval.ms", "value": "100", "source": "static"}
+    assert inherited in cli.json("group", "config", "tuned", "--all")
+
+
+@pytest.mark.parametrize("kind", ["consumer", "share"])
+def test_the_commands_and_metrics_cover_the_group(node, cli, raw, kind):
+    def send(epoch, topics=None):
+        return share_beat(raw, name, epoch, topics) if kind == "share" else beat(raw, name, "m", epoch, topics=topics)
+
+    name, column = f"{kind}-admin", "start" if kind == "share" else "committed"
+    cli.create(name, 2)
+    cli.write(name, numbers(10))
+    until_assigned(send(0, [name]), send)
+    shown = described(cli, name)
+    assert types(cli)[name] == shown["type"] == kind
+    assert [row["member"] for row in shown["partitions"]] == [shown["members"][0]["member"]] * 2
+    assert re.search(rf'^norn_groups{{type="{kind}",state="\w+"}} [1-9]', get(f"127.0.0.1:{node.http}", "/metrics")[1], re.MULTILINE)
+    for words in [("reset-offsets", name, "--topic", name, "--to", "start"), ("delete", name)]:
+        assert "stop them first" in cli.failed("group", *words)
+    assert send(LEAVING)["error_code"] == 0
+    cli.done("group", "reset-offsets", name, "--topic", f"{name}:0", "--to", 3)
+    cli.done("group", "reset-offsets", name, "--shift-by", 1)
+    assert [(row[column], row["lag"]) for row in described(cli, name)["partitions"]] == [(4, 6)]
+    cli.done("group", "delete", name)
+    assert name not in types(cli)
+    cli.done("group", "reset-offsets", name, "--topic", name, "--to", "end", *["--share"] * (kind == "share"))
+    assert [row[column] for row in described(cli, name)["partitions"]] == [10, 0]
+
+
+def test_a_pattern_and_a_description_reveal_only_permitted_topics(tmp_path):
+    with SecuredBroker(tmp_path, "SASL_PLAINTEXT", **{**QUICK, **SETTINGS}) as broker, Server(broker.port) as server:
+        open_id, _ = server.topic("open"), server.topic("secret")
+        user = server.user(Acl(READ, GROUP, "g"), Acl(DESCRIBE, TOPIC, "open"))
+        answer = until_assigned(beat(user, "g", pattern=".*"), lambda epoch: beat(user, "g", "m", epoch))
+        assert [str(topic_id) for topic_id in answer["assignment"]] == [str(open_id)]
+        assert user.ask("ConsumerGroupDescribe", 1, body=description("g"))["error_code"] == 0
+        stranger = server.user(Acl(DESCRIBE, GROUP, "g"))
+        assert stranger.ask("ConsumerGroupDescribe", 1, body=description("g"))["error_code"] == TOPIC_DENIED
+
+
+def test_the_protocol_and_the_settings_wait_for_their_level_and_outlast_a_restart(tmp_path):
+    def finalized():
+        features = raw.ask("ApiVersions", 4, client_software_name="test", client_software_version="1")["finalized_features"]
+        return {feature["name"] for feature in features} & {"group.version", "share.version"}
+
+    with Broker(tmp_path, **QUICK, internal__feature__level__max=4) as node:
+        cli, change = Commands(node.bootstrap), ("group", "config", "g", "share.delivery.count.limit=3")
+        del node.settings["internal.feature.level.max"]
+        node.stop()
+        with Connection(node.start().port) as raw:
+            answer = beat(raw, "g", topics=[])
+            assert answer["error_code"] == UNSUPPORTED_VERSION and "norn cluster upgrade" in answer["error_message"]
+            assert "norn cluster upgrade" in cli.failed(*change) and not finalized() and not types(cli)
+            cli.done("cluster", "upgrade")
+            cli.done(*change)
+            epoch = beat(raw, "g", topics=[])["member_epoch"]
+            assert epoch > 0 and len(finalized()) == 2
+        node.kill()
+        with Connection(node.start().port) as raw:
+            assert beat(raw, "g", "m", epoch)["error_code"] == 0
+        assert [row["value"] for row in cli.json("group", "config", "g")] == ["3"]
+
+
+@pytest.mark.kafka_tools
+def test_kafkas_tools_list_describe_configure_reset_and_delete(node, cli, raw):
+    def tool(name, *args):
+        java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{os.environ['KAFKA_LIBS']}/*", name, "--bootstrap-server", node.bootstrap]
+        ran = subprocess.run([*java, *args], capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+        assert ran.returncode == 0 and "Error" not in ran.stdout + ran.stderr, ran.stdout + ran.stderr
+        return " ".join(ran.stdout.split())
+
+    def consumer_groups(*args):
+        return tool("org.apache.kafka.tools.consumer.group.ConsumerGroupCommand", "--group", "tooled", *args)
+
+    cli.create("tooled", 2)
+    cli.write("tooled", numbers(5))
+    until_assigned(beat(raw, "tooled", topics=["tooled"]), lambda epoch: beat(raw, "tooled", "m", epoch))
+    assert "tooled Consumer consumer" in tool("org.apache.kafka.tools.GroupsCommand", "--list", "--consumer")
+    assert "tooled:0,1" in consumer_groups("--describe", "--members", "--verbose")
+    assert "uniform Stable 1" in consumer_groups("--describe", "--state")
+    entity = ("kafka.admin.ConfigCommand", "--entity-type", "groups")
+    tool(*entity, "--entity-name", "tooled", "--alter", "--add-config", "consumer.session.timeout.ms=50000")
+    assert "consumer.session.timeout.ms=50000" in tool(*entity, "--describe")
+    beat(raw, "tooled", "m", LEAVING)
+    consumer_groups("--reset-offsets", "--topic", "tooled", "--to-latest", "--execute")
+    assert cli.committed("tooled", "tooled", 2) == [5, 0]
+    assert "successful" in consumer_groups("--delete") and "tooled" not in types(cli)
