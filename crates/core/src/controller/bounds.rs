@@ -24,7 +24,7 @@ pub const IMAGE_BYTES_MAX: usize = 128 << 20;
 pub(super) const QUOTA_ENTITIES_MAX: usize = 100_000;
 
 /// The most groups with settings of their own.
-pub(super) const CONFIGURED_GROUPS_MAX: usize = 100_000;
+const CONFIGURED_GROUPS_MAX: usize = 100_000;
 
 /// The longest host name that there is (RFC 1035).
 const HOST_BYTES_MAX: usize = 255;
@@ -112,9 +112,8 @@ pub(super) fn check_group(
 ) -> Result<(), ControllerError> {
     check_text("the group id", group, NAME_LEN_MAX)?;
     after.values().try_for_each(|value| check_value(value))?;
-    if before.is_empty() && !after.is_empty() && image.configured_groups().len() >= CONFIGURED_GROUPS_MAX {
-        return Err(ControllerError::TooManyConfiguredGroups);
-    }
+    let groups = image.configured_groups().len() + usize::from(before.is_empty() && !after.is_empty());
+    check_count("the list of groups with settings", groups, CONFIGURED_GROUPS_MAX)?;
     check_image(image, size_of_group(group, after).saturating_sub(size_of_group(group, before)))
 }
 

@@ -6,7 +6,7 @@ use norn_protocol::ErrorCode;
 use uuid::Uuid;
 
 use super::acls::AclError;
-use super::bounds::{CONFIGURED_GROUPS_MAX, CONFIG_VALUE_BYTES_MAX, IMAGE_BYTES_MAX, QUOTA_ENTITIES_MAX};
+use super::bounds::{CONFIG_VALUE_BYTES_MAX, IMAGE_BYTES_MAX, QUOTA_ENTITIES_MAX};
 use super::internal::INTERNAL_TOPICS_SETTING;
 use super::levels::UpgradeError;
 use super::message::ITEMS_MAX;
@@ -172,10 +172,6 @@ pub enum ControllerError {
     ImageFull { bytes: usize, added: usize },
     #[error("{QUOTA_ENTITIES_MAX} entities have quotas, which is the most. Use defaults, or delete some.")]
     TooManyQuotas,
-    #[error(
-        "{CONFIGURED_GROUPS_MAX} groups have settings, which is the most. Delete those that are not needed."
-    )]
-    TooManyConfiguredGroups,
     #[error("The throttling quota has been exceeded.")]
     MutationQuota,
 }
@@ -210,7 +206,6 @@ impl ControllerError {
             E::TooManyPartitions { .. }
             | E::TooManyItems { .. }
             | E::TooManyQuotas
-            | E::TooManyConfiguredGroups
             | E::BatchTooLarge
             | E::TooManyReplicas { .. }
             | E::InternalTopic { .. }

@@ -8,6 +8,7 @@ mod configs;
 mod departures;
 mod elections;
 mod flushing;
+mod groups;
 mod histories;
 mod internal;
 mod invariants;

@@ -1,0 +1,54 @@
+//! Changes of the settings of groups.
+
+use super::*;
+use crate::metadata::FeatureLevel;
+
+fn at_level(level: FeatureLevel) -> Cluster {
+    let mut cluster = Cluster::with(settings());
+    cluster.ask(Request::FormCluster { cluster_id: "c".into(), feature_level: level.0 });
+    let features = level.and_below();
+    cluster.start(Request::RegisterBroker(Registration { features, ..registration(1, 1, &[]) }));
+    cluster
+}
+
+fn set(group: &str, name: &str, value: &str) -> Request {
+    alter(ConfigTarget::Group(group.into()), Wanted::Edited(vec![edit(name, ConfigOp::Set, Some(value))]))
+}
+
+fn error(response: Response) -> Option<ErrorCode> {
+    match response {
+        Response::Items(items) => items[0].as_ref().err().map(|failure| failure.code),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_group_without_settings_leaves_nothing_in_the_image() {
+    let mut cluster = at_level(FeatureLevel::GROUPS);
+    let bytes = cluster.image().bytes();
+    assert_eq!(error(cluster.ask(set("g", "share.delivery.count.limit", " +3"))), None);
+    assert_eq!(cluster.image().group_configs("g").unwrap()["share.delivery.count.limit"], "3");
+    assert!(cluster.image().bytes() > bytes);
+    assert_eq!(error(cluster.ask(alter(ConfigTarget::Group("g".into()), Wanted::Exactly(vec![])))), None);
+    assert_eq!((cluster.image().configured_groups().len(), cluster.image().bytes()), (0, bytes));
+}
+
+#[test]
+fn an_invalid_change_is_rejected() {
+    let mut cluster = at_level(FeatureLevel::GROUPS);
+    for (name, value) in
+        [("retention.ms", "1"), ("share.isolation.level", "some"), ("share.session.timeout.ms", "0")]
+    {
+        assert_eq!(error(cluster.ask(set("g", name, value))), Some(ErrorCode::InvalidConfig), "{name}");
+    }
+    let long = set(&"g".repeat(40_000), "share.delivery.count.limit", "3");
+    assert_eq!(error(cluster.ask(long)), Some(ErrorCode::InvalidRequest));
+    assert_eq!(cluster.image().configured_groups().len(), 0);
+}
+
+#[test]
+fn a_change_waits_for_its_level() {
+    let request = || set("g", "share.delivery.count.limit", "3");
+    assert_eq!(request().level(), FeatureLevel::GROUPS);
+    assert_eq!(error(at_level(FeatureLevel::SECURITY).ask(request())), Some(ErrorCode::UnsupportedVersion));
+}
