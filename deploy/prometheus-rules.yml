@@ -80,6 +80,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot honour the settings of {{ $value }} topics."
           manual: docs/operating/upgrades.md
+      - alert: NornSharePartitionsStalled
+        expr: norn_share_stalled_partitions{job=~"norn.*"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot store the state of {{ $value }} share-partitions."
+          manual: docs/operating/consumers.md
       - alert: NornRemovalBlocked
         expr: norn_blocked_removals{job=~"norn.*"} > 0
         for: 10m

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 import group_wire
+import share_wire
 from acl_server import (ALTER, ALTER_CONFIGS, CLUSTER, CLUSTER_ACTION, CLUSTER_DENIED, CREATE, DELETE, DESCRIBE, DESCRIBE_CONFIGS, GROUP,
                         GROUP_DENIED, IDEMPOTENT_WRITE, READ, TOPIC, TOPIC_DENIED, TRANSACTIONAL_ID, TRANSACTIONAL_ID_DENIED, WRITE, Acl,
                         acl_filter, batch)
@@ -91,6 +92,9 @@ RECORDS = [
     row("Produce", transaction(WRITE), topic(WRITE), variant="in a transaction", versions=range(3, 100),
         fields=produce(batch(producer_id=1 << 40, epoch=0), "x")),
     row("Fetch", topic(READ), fields=fetch),
+    row("ShareFetch", group(READ), topic(READ), fields=lambda _, topic_id: {"body": share_wire.fetch("g", "nobody", 0, topic_id)}),
+    # Its topics count only within a session, which test_share_sessions.py has.
+    row("ShareAcknowledge", group(READ), fields=lambda _, topic_id: {"body": share_wire.acknowledge("g", "nobody", -1, topic_id)}),
     row("ListOffsets", topic(DESCRIBE), replica_id=-1, topics=[{"name": "t", "partitions": [{"partition_index": 0, "timestamp": -1}]}]),
     row("OffsetForLeaderEpoch", topic(DESCRIBE), instead=(Acl(CLUSTER_ACTION),), topics=[{"topic": "t", "partitions": [{"partition": 0}]}]),
     row("DeleteRecords", topic(DELETE), timeout_ms=30_000, topics=[{"name": "t", "partitions": [{"partition_index": 0, "offset": 0}]}]),

@@ -10,6 +10,7 @@ import struct
 from typing import NamedTuple
 
 import group_wire
+import share_wire
 from cluster import wait_for
 from kafka.protocol import admin, consumer, metadata, producer, sasl
 from kafka.record.default_records import DefaultRecordBatchBuilder
@@ -36,8 +37,9 @@ SETTINGS = {
 }
 
 MESSAGES = {name: getattr(module, name) for module in (admin, consumer, metadata, producer, sasl) for name in dir(module)}
-# kafka-python lacks these APIs. Their responses begin with a throttle time and an error code, unless `group_wire` reads them.
-RAW_KEYS = {"UnregisterBroker": 64, "AddRaftVoter": 80, "RemoveRaftVoter": 81, **group_wire.KEYS}
+# kafka-python lacks these APIs. Their responses begin with a throttle time and an error code, unless they have a reader.
+RAW_KEYS = {"UnregisterBroker": 64, "AddRaftVoter": 80, "RemoveRaftVoter": 81, **group_wire.KEYS, **share_wire.KEYS}
+RAW_ANSWERS = {**group_wire.ANSWERS, **share_wire.ANSWERS}
 
 
 class Acl(NamedTuple):
@@ -122,8 +124,8 @@ class Connection:
     def receive(self, api, version):
         if not (frame := self.receive_frame()):
             return None
-        if api in group_wire.ANSWERS:
-            return group_wire.ANSWERS[api](frame)
+        if api in RAW_ANSWERS:
+            return RAW_ANSWERS[api](frame)
         if api in RAW_KEYS:
             return {"error_code": int.from_bytes(frame[9:11], "big", signed=True)}
         return MESSAGES[f"{api}Response"].decode(frame, version=version, header=True).to_dict(json=False)

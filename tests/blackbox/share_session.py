@@ -6,8 +6,9 @@ import uuid
 import share_wire
 from acl_server import Connection
 from cluster import wait_for
+from group_wire import NO_TAGS, NULL, heartbeat_answer, text, texts
 
-HEARTBEAT, FETCH, ACKNOWLEDGE = 76, 78, 79
+HEARTBEAT = 76
 
 
 class Session(Connection):
@@ -22,9 +23,6 @@ class Session(Connection):
         self.topic_id = self.ask("Metadata", 12, topics=[{"name": self.topic}], allow_auto_topic_creation=False)["topics"][0]["topic_id"]
         return self.topic_id
 
-    def request(self, key, body):
-        self.send_frame(struct.pack(">hhihb", key, 1, 1, -1, 0) + body)
-
     def join(self):
         """Waits for an assignment, before which the group has no state for the topic."""
         epoch = 0
@@ -32,10 +30,11 @@ class Session(Connection):
         def is_assigned():
             nonlocal epoch
             self.ask("FindCoordinator", 1, key=self.group, key_type=0)
-            self.request(HEARTBEAT, share_wire.heartbeat(self.group, self.member, epoch, self.topic))
-            response = share_wire.heartbeat_response(self.receive_frame())
-            epoch = 0 if response["error_code"] else response["epoch"]
-            return response["assigned"]
+            body = text(self.group) + text(self.member) + struct.pack(">i", epoch) + NULL + texts([self.topic]) + NO_TAGS
+            self.send_frame(struct.pack(">hhihb", HEARTBEAT, 1, 1, -1, 0) + body)
+            response = heartbeat_answer(self.receive_frame())
+            epoch = 0 if response["error_code"] else response["member_epoch"]
+            return response["assignment"]
 
         wait_for(is_assigned)
         return self
@@ -46,10 +45,10 @@ class Session(Connection):
         return epoch
 
     def begin_fetch(self, *acks, epoch=None, **limits):
-        self.request(FETCH, share_wire.fetch(self.group, self.member, self.next_epoch(epoch), self.topic_id, {0: acks}, **limits))
+        self.send("ShareFetch", 1, body=share_wire.fetch(self.group, self.member, self.next_epoch(epoch), self.topic_id, acks, **limits))
 
     def end_fetch(self):
-        return share_wire.fetch_response(self.receive_frame())
+        return self.receive("ShareFetch", 1)
 
     def fetch(self, *acks, **options):
         self.begin_fetch(*acks, **options)
@@ -61,8 +60,8 @@ class Session(Connection):
 
     def acknowledge(self, *acks, epoch=None):
         """The error code of the request, or else that of the partition."""
-        self.request(ACKNOWLEDGE, share_wire.acknowledge(self.group, self.member, self.next_epoch(epoch), self.topic_id, {0: acks}))
-        response = share_wire.acknowledge_response(self.receive_frame())
+        body = share_wire.acknowledge(self.group, self.member, self.next_epoch(epoch), self.topic_id, acks)
+        response = self.ask("ShareAcknowledge", 1, body=body)
         return response["error_code"] or response["partitions"][0]["error_code"]
 
 

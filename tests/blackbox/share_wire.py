@@ -1,104 +1,53 @@
-"""The requests of share consumers, which kafka-python lacks. Each function encodes the body of one, or decodes that of a response."""
+"""Bodies of ShareFetch and ShareAcknowledge, which kafka-python lacks."""
 
 import struct
-import uuid
 
+from group_wire import NO_TAGS, Reader, array, text
+
+KEYS = {"ShareFetch": 78, "ShareAcknowledge": 79}
 GAP, ACCEPT, RELEASE, REJECT = range(4)
-NO_TAGS = b"\0"
 
 
-def uvarint(number):
-    return bytes([number]) if number < 128 else bytes([number & 127 | 128]) + uvarint(number >> 7)
-
-
-def string(text):
-    return b"\0" if text is None else uvarint(len(text.encode()) + 1) + text.encode()
-
-
-def array(items):
-    return uvarint(len(items) + 1) + b"".join(items)
-
-
-def topics(topic_id, acks):
-    """`acks` has the batches of each partition: their first and last offsets, and their types."""
+def first_partition(topic_id, acks):
+    """Each of the `acks` has a first offset, a last one, and its types."""
     def batch(first, last, *types):
         return struct.pack(">qq", first, last) + array([struct.pack(">b", kind) for kind in types]) + NO_TAGS
 
-    partitions = [struct.pack(">i", index) + array([batch(*each) for each in batches]) + NO_TAGS for index, batches in acks.items()]
-    return array([topic_id.bytes + array(partitions) + NO_TAGS] if acks else [])
+    return array([topic_id.bytes + array([bytes(4) + array([batch(*each) for each in acks]) + NO_TAGS]) + NO_TAGS])
 
 
-def heartbeat(group, member, epoch, topic):
-    return string(group) + string(member) + struct.pack(">i", epoch) + string(None) + array([string(topic)]) + NO_TAGS
-
-
-def fetch(group, member, epoch, topic_id, acks, wait_ms=0, min_bytes=1, max_bytes=1 << 20, max_records=500, forget=()):
+def fetch(group, member, epoch, topic_id, acks=(), *, wait_ms=0, min_bytes=1, max_bytes=1 << 20, max_records=500, forgets=False):
     limits = struct.pack(">6i", epoch, wait_ms, min_bytes, max_bytes, max_records, max_records)
-    forgotten = [topic_id.bytes + array([struct.pack(">i", index) for index in forget]) + NO_TAGS] if forget else []
-    return string(group) + string(member) + limits + topics(topic_id, acks) + array(forgotten) + NO_TAGS
+    forgotten = [topic_id.bytes + array([bytes(4)]) + NO_TAGS] * forgets
+    return text(group) + text(member) + limits + first_partition(topic_id, acks) + array(forgotten) + NO_TAGS
 
 
-def acknowledge(group, member, epoch, topic_id, acks):
-    return string(group) + string(member) + struct.pack(">i", epoch) + topics(topic_id, acks) + NO_TAGS
+def acknowledge(group, member, epoch, topic_id, acks=()):
+    return text(group) + text(member) + struct.pack(">i", epoch) + first_partition(topic_id, acks) + NO_TAGS
 
 
-class Reader:
-    """Reads a response without tagged fields, from its throttle time on."""
+def answer(frame, is_fetch):
+    """With the partitions of all topics in one list."""
+    def structs(read):
+        return reader.array(lambda: (read(), reader.read(1))[0])
 
-    def __init__(self, frame):
-        self.rest = frame[5:]
+    def error(prefix=""):
+        return {f"{prefix}error_code": reader.number(2), f"{prefix}message": reader.text()}
 
-    def take(self, count):
-        taken, self.rest = self.rest[:count], self.rest[count:]
-        return taken
+    def partition():
+        fields = {"index": reader.number(4), **error(), **(error("acknowledge_") if is_fetch else {}), "leader": reader.number(4)}
+        reader.read(5)
+        if is_fetch:
+            fields["records"] = reader.read(reader.varint() - 1)
+            fields["acquired"] = structs(lambda: (reader.number(8), reader.number(8), reader.number(2)))
+        return fields
 
-    def numbers(self, layout):
-        return struct.unpack(">" + layout, self.take(struct.calcsize(">" + layout)))
-
-    def uvarint(self):
-        [byte] = self.take(1)
-        return byte if byte < 128 else byte - 128 + 128 * self.uvarint()
-
-    def bytes(self):
-        return self.take(max(self.uvarint() - 1, 0))
-
-    def error(self, prefix=""):
-        return {f"{prefix}error_code": self.numbers("h")[0], f"{prefix}message": self.bytes().decode()}
-
-    def structs(self, read):
-        return [(read(), self.take(1))[0] for _ in range(self.uvarint() - 1)]
-
-    def head(self):
-        return {"throttle_ms": self.numbers("i")[0], **self.error()}
-
-    def partitions(self, fields):
-        def partition():
-            return {"index": self.numbers("i")[0], **self.error(), **fields()}
-
-        by_topic = self.structs(lambda: (uuid.UUID(bytes=self.take(16)), self.structs(partition))[1])
-        endpoints = self.structs(lambda: (self.numbers("i")[0], (self.bytes().decode(), self.numbers("i")[0]), self.bytes())[:2])
-        assert self.rest == NO_TAGS
-        return {"partitions": [each for partitions in by_topic for each in partitions], "endpoints": dict(endpoints)}
-
-
-def heartbeat_response(frame):
-    """`assigned` is None unless the assignment has changed."""
     reader = Reader(frame)
-    head, _member, (epoch, _interval, has_assignment) = reader.head(), reader.bytes(), reader.numbers("iib")
-    assigned = reader.structs(lambda: (reader.take(16), reader.numbers(f"{reader.uvarint() - 1}i"))[1]) if has_assignment > 0 else None
-    return {**head, "epoch": epoch, "assigned": assigned}
+    head = {"throttle_ms": int.from_bytes(frame[5:9], "big"), **error(), "lock_ms": reader.number(4) if is_fetch else None}
+    topics = structs(lambda: (reader.read(16), structs(partition))[1])
+    endpoints = structs(lambda: (reader.number(4), (reader.text(), reader.number(4)), reader.text())[:2])
+    assert reader.read() == NO_TAGS
+    return {**head, "partitions": [each for partitions in topics for each in partitions], "endpoints": dict(endpoints)}
 
 
-def fetch_response(frame):
-    reader = Reader(frame)
-
-    def fields():
-        return {**reader.error("acknowledge_"), "leader": reader.numbers("iix")[0], "records": reader.bytes(),
-                "acquired": reader.structs(lambda: reader.numbers("qqh"))}
-
-    return {**reader.head(), "lock_ms": reader.numbers("i")[0], **reader.partitions(fields)}
-
-
-def acknowledge_response(frame):
-    reader = Reader(frame)
-    return {**reader.head(), **reader.partitions(lambda: {"leader": reader.numbers("iix")[0]})}
+ANSWERS = {"ShareFetch": lambda frame: answer(frame, True), "ShareAcknowledge": lambda frame: answer(frame, False)}

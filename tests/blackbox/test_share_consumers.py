@@ -203,7 +203,7 @@ def test_a_state_that_cannot_be_stored_shows_in_health_and_confirms_nothing(clie
     with groups(clients, commands, topic) as both:
         wait_for(lambda: all(group.confirmed() for group in both))
         led_by = nodes[leader(commands, topic) - 1]
-        commands.done("topic", "config", STATE_TOPIC, "--set", "min.insync.replicas=3")
+        commands.done("topic", "config", STATE_TOPIC, "min.insync.replicas=3")
         node = next(node for node in nodes if node is not led_by)
         node.stop()
         commands.write(topic, ["second"])

@@ -127,7 +127,7 @@ def test_a_forgotten_partition_gets_no_records_but_takes_acknowledgements(queue)
     queue.append(1, 1)
     member = queue.member()
     assert member.acquire(max_records=1) == [(0, 0, 1)]
-    assert member.acquire(forget=[0]) == []
+    assert member.acquire(forgets=True) == []
     assert member.acknowledge((0, 0, ACCEPT)) == 0
     assert member.acquire() == [(1, 1, 1)]
 
