@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use norn_core::{
+    group::{GroupSnapshot, RemovalCause},
     metadata::{Image, PartitionEpoch, State},
     replica::ReplicaState,
 };
@@ -88,5 +89,18 @@ pub enum GroupObservation {
     Answers {
         request: u64,
         has_changed: bool,
+    },
+    /// The committed state of a consumer group after an append, or without one after the load. It precedes the replies that
+    /// depend on it. `None` if the group is deleted, or a classic one.
+    Committed {
+        append: Option<u64>,
+        group: Arc<str>,
+        state: Option<GroupSnapshot>,
+    },
+    /// A consumer group removes a member. That is not committed yet.
+    Removed {
+        group: Arc<str>,
+        member: Arc<str>,
+        cause: RemovalCause,
     },
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use thiserror::Error;
+use uuid::Uuid;
 
 /// Why a key or value cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -65,6 +66,10 @@ impl Reader {
 
     pub(crate) fn i64(&mut self) -> Result<i64, RecordError> {
         Ok(i64::from_be_bytes(self.array()?))
+    }
+
+    pub(crate) fn uuid(&mut self) -> Result<Uuid, RecordError> {
+        Ok(Uuid::from_bytes(self.array()?))
     }
 
     fn unsigned_varint(&mut self) -> Result<u32, RecordError> {
@@ -186,6 +191,17 @@ impl Writer {
         writer
     }
 
+    /// The bytes of a tagged field.
+    pub(crate) fn field(write: impl FnOnce(&mut Writer)) -> Vec<u8> {
+        let mut writer = Writer { bytes: BytesMut::new() };
+        write(&mut writer);
+        writer.bytes.into()
+    }
+
+    pub(crate) fn uuid(&mut self, value: Uuid) {
+        self.bytes.put_slice(value.as_bytes());
+    }
+
     pub(crate) fn i8(&mut self, value: i8) {
         self.bytes.put_i8(value);
     }
@@ -219,9 +235,20 @@ impl Writer {
 
     /// Writes a string of a flexible version, which begins with its length + 1 as an unsigned varint.
     pub(crate) fn compact_string(&mut self, value: &str) {
-        let len = u32::try_from(value.len()).expect("names are bounded when a request is validated");
+        self.compact_bytes(value.as_bytes());
+    }
+
+    pub(crate) fn compact_nullable_string(&mut self, value: Option<&str>) {
+        match value {
+            Some(value) => self.compact_string(value),
+            None => self.unsigned_varint(0),
+        }
+    }
+
+    pub(crate) fn compact_bytes(&mut self, value: &[u8]) {
+        let len = u32::try_from(value.len()).expect("a frame is shorter than 2 GiB");
         self.unsigned_varint(len + 1);
-        self.bytes.put_slice(value.as_bytes());
+        self.bytes.put_slice(value);
     }
 
     fn unsigned_varint(&mut self, mut value: u32) {

@@ -1,4 +1,4 @@
-//! DescribeGroups (key 15): state and members of groups.
+//! DescribeGroups (key 15): state and members of classic groups.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use kafka_protocol::messages::{
 };
 use norn_core::{
     acl::{Resource, OPERATIONS_NOT_ASKED},
-    group::DescribedGroup as Described,
+    group::{Coordinator, DescribedGroup as Described},
 };
 use norn_protocol::ErrorCode;
 
@@ -32,9 +32,10 @@ pub(super) async fn handle(
     let access = call.access.clone();
     Reply::Pending(Box::pin(async move {
         let ids = request.groups.iter().map(|group| shared_str(&group.0)).collect();
-        let results =
-            query_groups(&access, &coordinators, deadline, ids, |state, group| state.describe_group(group))
-                .await;
+        // The error says whether a group of another type has the id.
+        let describe =
+            |state: &Coordinator, id: &str| state.describe_group(id).ok_or(state.group_type(id).is_some());
+        let results = query_groups(&access, &coordinators, deadline, ids, describe).await;
         let (mut groups, mut yielder) = (Vec::with_capacity(results.len()), Yielder::default());
         for (group, result) in results {
             yielder.tick().await;
@@ -43,15 +44,18 @@ pub(super) async fn handle(
                 .with_authorized_operations(OPERATIONS_NOT_ASKED);
             let allowed = access.operations(request.include_authorized_operations, Resource::group(&group));
             groups.push(match result {
-                Ok(Some(group)) => fill(response.with_authorized_operations(allowed), group),
-                Ok(None) if responder.version >= NOT_FOUND_SINCE => {
-                    let message = format!("Group {group} not found.");
+                Ok(Ok(group)) => fill(response.with_authorized_operations(allowed), group),
+                Ok(Err(has_other_type)) if responder.version >= NOT_FOUND_SINCE => {
+                    let reason = if has_other_type { "is not a classic group" } else { "not found" };
+                    let message = format!("Group {group} {reason}.");
                     response
                         .with_group_state(str_bytes("Dead"))
                         .with_error_code(ErrorCode::GroupIdNotFound.code())
                         .with_error_message(Some(str_bytes(&message)))
                 }
-                Ok(None) => response.with_group_state(str_bytes("Dead")).with_authorized_operations(allowed),
+                Ok(Err(_)) => {
+                    response.with_group_state(str_bytes("Dead")).with_authorized_operations(allowed)
+                }
                 Err(error) => response.with_error_code(error.code()),
             });
         }

@@ -18,9 +18,6 @@ use crate::{
     server::Reply,
 };
 
-/// The only supported type of groups, in the words of KIP-848.
-const CLASSIC: &str = "classic";
-
 /// Groups that a coordinator lists in one query.
 const PAGE_GROUPS_MAX: usize = 1024;
 
@@ -34,12 +31,11 @@ pub(super) async fn handle(
     let access = call.access.clone();
     Reply::Pending(Box::pin(async move {
         let mut yielder = Yielder::default();
-        let mut includes_classic = request.types_filter.is_empty();
+        let mut states = StateFilter::default();
         for kind in &request.types_filter {
             yielder.tick().await;
-            includes_classic |= kind.as_str().eq_ignore_ascii_case(CLASSIC);
+            states.add_type(kind.as_str());
         }
-        let mut states = StateFilter::default();
         for state in &request.states_filter {
             yielder.tick().await;
             states.add(state.as_str());
@@ -47,7 +43,7 @@ pub(super) async fn handle(
         let states = Arc::new(states);
         let mut groups = vec![];
         let mut failed = None;
-        for coordinator in coordinators.all().into_iter().filter(|_| includes_classic) {
+        for coordinator in coordinators.all() {
             match list(&coordinator, &states, deadline).await {
                 Ok(listed) => groups.extend(listed),
                 // The coordinator has just ended.
@@ -56,7 +52,7 @@ pub(super) async fn handle(
             }
         }
         // Groups without a coordinator must not seem deleted. Those of other partitions are listed by their leaders.
-        if includes_classic && coordinators.is_any_missing() {
+        if coordinators.is_any_missing() {
             failed.get_or_insert(ErrorCode::CoordinatorLoadInProgress);
         }
         let mut listed = Vec::with_capacity(groups.len());
@@ -70,7 +66,7 @@ pub(super) async fn handle(
                 .with_group_id(GroupId(str_bytes(&group.group_id)))
                 .with_protocol_type(str_bytes(&group.protocol_type))
                 .with_group_state(str_bytes(group.state))
-                .with_group_type(str_bytes(CLASSIC));
+                .with_group_type(str_bytes(group.kind.name()));
             listed.push(response);
         }
         let response = ListGroupsResponse::default();

@@ -71,17 +71,19 @@ pub(super) async fn handle(
             Some(topics) => Remaining::Named(chunks(topics.iter().map(of_topics).collect()).await),
             None => Remaining::All { after: None, ended: false },
         };
-        queries.push((group.group_id.clone(), remaining));
+        let member = (group.member_id.as_ref().map_or_else(Arc::default, shared_str), group.member_epoch);
+        queries.push((group.group_id.clone(), member, remaining));
     }
     Reply::Pending(Box::pin(async move {
         // The queries start only when it is time to respond. Otherwise the offsets of many groups would stay in memory until the
         // peer has read the earlier responses.
         let deadline = clock::now() + COORDINATOR_TIMEOUT;
         let mut groups = Vec::with_capacity(queries.len());
-        for (group_id, remaining) in queries {
+        for (group_id, member, remaining) in queries {
             yielder.tick().await;
             let query =
                 GroupQuery::new(&coordinators, &controller, shared_str(&group_id.0), deadline, remaining);
+            let query = GroupQuery { member: Some(member), ..query };
             let response = OffsetFetchResponseGroup::default().with_group_id(group_id);
             groups.push(match query.run(&access, require_stable).await {
                 Ok(topics) => response.with_topics(group_topics(topics).await),
@@ -139,13 +141,15 @@ enum Remaining {
     Named(VecDeque<Partitions>),
 }
 
-type ChunkResponse = Result<oneshot::Receiver<Result<FetchedPart, ErrorCode>>, ErrorCode>;
+type ChunkResponse = Result<oneshot::Receiver<Result<Result<FetchedPart, ErrorCode>, ErrorCode>>, ErrorCode>;
 
 /// Reads the offsets of one group from its coordinator, chunk by chunk.
 struct GroupQuery {
     coordinator: Result<CoordinatorHandle, ErrorCode>,
     controller: Controller,
     group_id: Arc<str>,
+    /// The member id and epoch, which the coordinator checks with the first chunk.
+    member: Option<(Arc<str>, i32)>,
     deadline: Instant,
     remaining: Remaining,
 }
@@ -162,6 +166,7 @@ impl GroupQuery {
             coordinator: coordinators.of(&group_id),
             controller: controller.clone(),
             group_id,
+            member: None,
             deadline,
             remaining,
         }
@@ -183,9 +188,13 @@ impl GroupQuery {
             Err(error) => return Some(Err(*error)),
         };
         let (controller, group_id) = (self.controller.clone(), self.group_id.clone());
-        let read = move |state: &Coordinator| {
+        let member = self.member.take();
+        let read = move |state: &Coordinator| -> Result<FetchedPart, ErrorCode> {
+            if let Some((member_id, member_epoch)) = member {
+                state.validate_fetch(&group_id, &member_id, member_epoch)?;
+            }
             let image = controller.image();
-            match chunk {
+            Ok(match chunk {
                 Chunk::Named(partitions) => FetchedPart {
                     topics: state.fetch_offsets(&group_id, &partitions, require_stable, &*image),
                     last: None,
@@ -197,7 +206,7 @@ impl GroupQuery {
                     require_stable,
                     &*image,
                 ),
-            }
+            })
         };
         Some(coordinator.query(self.deadline, read).await)
     }
@@ -208,7 +217,7 @@ impl GroupQuery {
         let is_named = matches!(self.remaining, Remaining::Named(_));
         let mut topics: Vec<FetchedTopic> = vec![];
         while let Some(response) = self.send_next(require_stable).await {
-            let chunk = await_response(response?, self.deadline).await??;
+            let chunk = await_response(response?, self.deadline).await.flatten()??;
             if let Remaining::All { after, ended } = &mut self.remaining {
                 *ended = chunk.last.is_none();
                 *after = chunk.last;

@@ -10,7 +10,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
-use norn_core::group::{AppendToken, Slot, TransactionWrite};
+use norn_core::group::{AppendToken, Slot, TopicShapes, TransactionWrite};
 use norn_env::{clock, pending::PendingWork, select, task};
 use norn_protocol::{
     batch::Batch,
@@ -43,8 +43,8 @@ pub(crate) struct Setup<M: Machine> {
     pub queue: mpsc::Receiver<Message<M>>,
     /// Set once the partition is read.
     pub loaded: watch::Sender<bool>,
-    /// Changes whenever topics are deleted. The coordinator then compares its topics with the image, so it misses none.
-    pub deletions: watch::Receiver<u64>,
+    /// Changes whenever topics are created or deleted, or get more partitions. The image is never older.
+    pub shapes: watch::Receiver<TopicShapes>,
 }
 
 /// Why a coordinator ended.
@@ -80,6 +80,8 @@ struct Actor<M: Machine> {
     appends: FuturesUnordered<BoxFuture<'static, AppendOutcome>>,
     calls: FuturesUnordered<BoxFuture<'static, M::Event>>,
     deadline_order: DeadlineOrder,
+    /// The topics as the state has last been told of them.
+    shapes: TopicShapes,
     shown: PendingWork,
 }
 
@@ -112,8 +114,8 @@ pub(crate) async fn run<M: Machine>(setup: Setup<M>) -> CoordinatorEnd {
                 (_, Err(AppendFailure::Unknown(error))) => break CoordinatorEnd::AppendUnknown(error),
             },
             Some(event) = actor.calls.next(), if !actor.calls.is_empty() => actor.step(event).await,
-            changed = actor.setup.deletions.changed() => match changed {
-                Ok(()) => actor.topics_deleted().await,
+            changed = actor.setup.shapes.changed() => match changed {
+                Ok(()) => actor.topics_changed().await,
                 Err(_) => break CoordinatorEnd::Shutdown,
             },
             _ = std::future::ready(()), if deadline_is_next => {
@@ -142,7 +144,9 @@ impl<M: Machine> Actor<M> {
         let (topic_id, index) = (setup.partition.topic_id(), setup.partition.index());
         let seat = Seat { topic_id, index: PartitionIndex(index), epoch: setup.epoch };
         M::observe(&seat, GroupObservation::Started);
+        let shapes = setup.shapes.borrow().clone();
         Actor {
+            shapes,
             shown: PendingWork::of(format_args!("the coordinator of {}-{index}", M::TOPIC)),
             setup,
             seat,
@@ -206,9 +210,17 @@ impl<M: Machine> Actor<M> {
         self.step(M::appended(token, Ok(first))).await;
     }
 
-    async fn topics_deleted(&mut self) {
-        let Some(event) = M::topics_deleted() else { return };
-        self.step(event).await;
+    async fn topics_changed(&mut self) {
+        let shapes = self.setup.shapes.borrow_and_update().clone();
+        let changes = shapes.changes_since(&self.shapes);
+        self.shapes = shapes;
+        if let Some(event) = changes.has_deletions.then(M::topics_deleted).flatten() {
+            self.decide(event);
+        }
+        if let Some(event) = M::topics_changed(changes) {
+            self.decide(event);
+        }
+        self.perform().await;
     }
 
     async fn step(&mut self, event: M::Event) {

@@ -1,38 +1,114 @@
 //! Connects `norn_core::group` to a coordinator's task.
 
+use std::sync::Arc;
+
+use futures::FutureExt;
 use norn_core::{
     group::{
-        Action, AppendToken, Coordinator, Event, GroupConfig, Loader, Record, Response, TransactionWrite,
+        Action, AppendToken, Coordinator, Event, GroupConfig, GroupType, Job, Loader, Note, Record,
+        RemovalCause, Response, TopicChanges, TransactionWrite,
     },
     metadata::Image,
     Millis,
 };
-use norn_env::clock::{self, Instant};
+use norn_env::{
+    budget::Budget,
+    clock::{self, Instant},
+    task,
+};
 use norn_protocol::{
     batch::{self, Batch, BatchHeader, BatchOptions, EndMarker},
     types::{Offset, Sequence},
     ErrorCode,
 };
-use tracing::debug;
+use tracing::{debug, info, warn};
 
 use super::machine::{batch_of, Effect, Machine, Milestone, Seat};
-use crate::{GroupObservation, Observation};
+use crate::{controller::Controller, metrics::Metrics, GroupObservation, Observation};
 
 /// The internal topic that holds offsets and group metadata.
 pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
+
+/// Assignors and patterns that run at once on a broker: a large group does not stop the others, and many groups take few
+/// threads.
+const JOBS_MAX: u64 = 4;
+
+/// What all group coordinators of a broker share.
+pub(crate) struct GroupContext {
+    pub config: GroupConfig,
+    pub controller: Controller,
+    pub metrics: Arc<Metrics>,
+    jobs: Budget,
+}
+
+impl GroupContext {
+    pub fn new(config: GroupConfig, controller: Controller, metrics: Arc<Metrics>) -> GroupContext {
+        GroupContext { config, controller, metrics, jobs: Budget::new("jobs of groups", JOBS_MAX) }
+    }
+
+    /// Runs a job on a thread for blocking work. It is a task of its own: a coordinator that waits for space in its
+    /// partition's queue does not poll its calls, and must not keep a permit meanwhile.
+    async fn run(self: Arc<Self>, job: Job) -> Event {
+        let running = task::spawn("a job of a group", async move {
+            let _permit = self.jobs.acquire(1).await;
+            let image = self.controller.image();
+            task::blocking("assign partitions", move || job.run(&*image)).await
+        });
+        match running.await {
+            Ok(event) => event,
+            // The runtime is shutting down, and the coordinator with it.
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    fn note(&self, seat: &Seat, group: Arc<str>, note: Note) {
+        match note {
+            Note::Committed { append, state } => {
+                let append = append.map(|token| token.0);
+                Coordinator::observe(seat, GroupObservation::Committed { append, group, state });
+            }
+            Note::RolledBack { cause } => {
+                warn!(?group, "changes of a consumer group were not written, its members try again: {cause}");
+            }
+            Note::Assigned { epoch } => {
+                norn_env::sometimes!("target assignment of a consumer group computed");
+                debug!(?group, epoch, "computed a target assignment");
+            }
+            Note::Removed { member, cause } => {
+                match cause {
+                    RemovalCause::SessionTimeout => {
+                        info!(?group, ?member, "removing a member whose session has expired")
+                    }
+                    RemovalCause::RebalanceTimeout => {
+                        info!(?group, ?member, "removing a member that has missed its rebalance timeout");
+                    }
+                    RemovalCause::Left | RemovalCause::Replaced => {}
+                }
+                Coordinator::observe(seat, GroupObservation::Removed { group, member, cause });
+            }
+            Note::Migrated { to } => {
+                match to {
+                    GroupType::Classic => norn_env::sometimes!("consumer group became a classic one"),
+                    _ => norn_env::sometimes!("classic group became a consumer group"),
+                }
+                info!(?group, "the group is a {} group now", to.name());
+            }
+        }
+    }
+}
 
 impl Machine for Coordinator {
     const TOPIC: &'static str = OFFSETS_TOPIC;
     const KIND: &'static str = "group";
 
-    type Context = GroupConfig;
+    type Context = Arc<GroupContext>;
     type Loader = Loader;
     type Event = Event;
     type Action = Action;
     type Response = Response;
 
-    fn loader(config: &GroupConfig, _: &Seat) -> Loader {
-        Loader::new(config.clone())
+    fn loader(context: &Arc<GroupContext>, _: &Seat) -> Loader {
+        Loader::new(context.config.clone())
     }
 
     fn apply(loader: &mut Loader, header: &BatchHeader, record: &batch::Record) -> Result<(), String> {
@@ -89,7 +165,11 @@ impl Machine for Coordinator {
         Some(Event::TopicsDeleted)
     }
 
-    fn effect(action: Action, _: &GroupConfig, seat: &Seat) -> Effect<Self> {
+    fn topics_changed(changes: TopicChanges) -> Option<Event> {
+        Some(Event::TopicsChanged(changes))
+    }
+
+    fn effect(action: Action, context: &Arc<GroupContext>, seat: &Seat) -> Effect<Self> {
         match action {
             Action::Reply { slot, response } => {
                 probe(&response);
@@ -104,6 +184,12 @@ impl Machine for Coordinator {
                 let batch = batch_of(records.iter().map(Record::encode), BatchOptions::default());
                 Effect::Append { token, records: records.len(), batch }
             }
+            Action::Run(job) => Effect::Call(context.clone().run(job).boxed()),
+            Action::Note { group, note } => {
+                context.note(seat, group, note);
+                Effect::Done
+            }
+            Action::Share(action) => super::share_groups::effect(action, context, seat),
         }
     }
 
@@ -125,7 +211,7 @@ impl Machine for Coordinator {
     fn observed_append(action: &Action) -> Option<AppendToken> {
         match action {
             Action::Append { token, .. } => Some(*token),
-            Action::Reply { .. } => None,
+            _ => None,
         }
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use norn_core::{
-    group::{AppendToken, Slot, TransactionWrite},
+    group::{AppendToken, Slot, TopicChanges, TransactionWrite},
     metadata::Image,
 };
 use norn_env::clock::{self, Instant};
@@ -55,6 +55,10 @@ pub(crate) trait Machine: Sized + Send + 'static {
     fn deadline_reached() -> Self::Event;
     /// `None` if the state does not depend on the existing topics.
     fn topics_deleted() -> Option<Self::Event>;
+    /// `None` if the state does not depend on new topics and partitions.
+    fn topics_changed(_changes: TopicChanges) -> Option<Self::Event> {
+        None
+    }
 
     fn effect(action: Self::Action, context: &Self::Context, seat: &Seat) -> Effect<Self>;
 

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use norn_core::metadata::{Image, ImageDelta};
+use norn_core::{group::TopicShapes, metadata::Image};
 use norn_env::{
     clock::{self, Duration, Instant},
     select,
@@ -45,10 +45,10 @@ pub(crate) struct CoordinatorManager<M: Machine> {
     tasks: Tasks<(i32, CoordinatorEnd)>,
     /// Coordinators started so far. Each gets this number as its incarnation.
     started: u64,
-    /// The last image that was compared for deleted topics.
+    /// The last image that was compared for changed topics.
     image: Arc<Image>,
-    /// Incremented whenever topics are deleted.
-    deletions: watch::Sender<u64>,
+    /// The topics of that image.
+    shapes: watch::Sender<TopicShapes>,
     /// Signaled when a watched partition changes.
     moved: Arc<ReadySet>,
     watched: BTreeMap<(TopicId, i32), Weak<Partition>>,
@@ -71,7 +71,7 @@ impl<M: Machine> CoordinatorManager<M> {
             tasks: Tasks::new(),
             started: 0,
             image: Arc::default(),
-            deletions: watch::Sender::new(0),
+            shapes: watch::Sender::new(TopicShapes::default()),
             moved: Arc::default(),
             watched: BTreeMap::new(),
         };
@@ -84,7 +84,7 @@ impl<M: Machine> CoordinatorManager<M> {
             norn_env::pending::PendingWork::of(format_args!("the manager of {} coordinators", M::KIND));
         loop {
             let image = images.borrow_and_update().clone();
-            self.report_deleted_topics(image);
+            self.report_changed_topics(image);
             self.start_missing();
             shown.show(|| [("coordinators to start again", self.not_before.len())]);
             let retry = self.not_before.values().min().copied();
@@ -148,7 +148,7 @@ impl<M: Machine> CoordinatorManager<M> {
                 controller: self.controller.clone(),
                 queue,
                 loaded,
-                deletions: self.deletions.subscribe(),
+                shapes: self.shapes.subscribe(),
             };
             let running = run(setup);
             self.tasks
@@ -176,10 +176,11 @@ impl<M: Machine> CoordinatorManager<M> {
         self.table.send_replace(Arc::new(self.running.clone()));
     }
 
-    /// Notifies all coordinators if topics were deleted since the last image.
-    fn report_deleted_topics(&mut self, image: Arc<Image>) {
-        if !ImageDelta::between(&self.image, &image).deleted.is_empty() {
-            self.deletions.send_modify(|deletions| *deletions += 1);
+    /// Notifies all coordinators if topics have changed since the last image.
+    fn report_changed_topics(&mut self, image: Arc<Image>) {
+        let mut shapes = self.shapes.borrow().clone();
+        if shapes.follow(&self.image, &image) {
+            self.shapes.send_replace(shapes);
         }
         self.image = image;
     }

@@ -12,7 +12,7 @@ mod manager;
 mod transactions;
 mod txn_service;
 
-pub(crate) use groups::OFFSETS_TOPIC;
+pub(crate) use groups::{GroupContext, OFFSETS_TOPIC};
 pub(crate) use handle::{await_response, CoordinatorHandle, Coordinators};
 pub(crate) use manager::CoordinatorManager;
 pub(crate) use transactions::{TxnContext, TxnMachine};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::future::join;
 use norn_core::{
-    group::{self, CleanupLimits, GroupConfig},
+    group::{self, CleanupLimits, ConsumerConfig, GroupConfig},
     txn::TxnConfig,
 };
 use norn_env::{clock::Duration, task::Shutdown};
@@ -15,7 +15,7 @@ use crate::{
     component::Component,
     config::Config,
     controller::Controller,
-    coordinator::{CoordinatorManager, Coordinators, TxnContext, TxnCoordinators, TxnMachine},
+    coordinator::{CoordinatorManager, Coordinators, GroupContext, TxnContext, TxnCoordinators, TxnMachine},
     metrics::Metrics,
     partition::PartitionTable,
     producer_ids::ProducerIds,
@@ -50,7 +50,7 @@ pub(super) fn start(
     let (group_manager, groups) = CoordinatorManager::<group::Coordinator>::new(
         partitions.clone(),
         controller.clone(),
-        group_config(config),
+        Arc::new(GroupContext::new(group_config(config), controller.clone(), metrics.clone())),
     );
     let (txn_manager, coordinators) =
         CoordinatorManager::<TxnMachine>::new(partitions.clone(), controller.clone(), context);
@@ -68,7 +68,7 @@ pub(super) fn start(
 }
 
 fn group_config(config: &Config) -> GroupConfig {
-    let (groups, offsets) = (&config.groups, &config.offsets);
+    let (groups, offsets, protocols) = (&config.groups, &config.offsets, &config.group_protocols);
     let millis = |duration: Duration| i32::try_from(duration.as_millis()).unwrap_or(i32::MAX);
     GroupConfig {
         initial_rebalance_delay: groups.initial_rebalance_delay,
@@ -80,5 +80,12 @@ fn group_config(config: &Config) -> GroupConfig {
         retention_check_interval: offsets.retention_check_interval,
         append_timeout: offsets.commit_timeout,
         cleanup: CleanupLimits::default(),
+        defaults: protocols.defaults,
+        consumer: ConsumerConfig {
+            members_max: protocols.consumer_max_size,
+            assignors: protocols.consumer_assignors.clone(),
+            migration: protocols.migration,
+        },
+        share: Default::default(),
     }
 }

@@ -5,8 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use norn_protocol::{ErrorCode, PartitionIndex};
 
+use super::consumer::{GroupSnapshot, HeartbeatAnswer, RemovalCause};
 use super::event::{AppendToken, Event, Slot};
+use super::groups::GroupType;
+use super::job::Job;
 use super::records::Record;
+use super::share::{ShareAction, ShareResponse};
 use super::transaction::TransactionWrite;
 
 /// An order to the caller. Actions are performed in the order given.
@@ -17,6 +21,45 @@ pub enum Action {
     /// Append these records as one batch to the coordinator's partition, and report the outcome with
     /// [`Event::Appended`]. The coordinator keeps the replies that depend on it until then.
     Append { token: AppendToken, records: Vec<Record>, transaction: Option<TransactionWrite> },
+    /// Run the job beside the coordinator, and pass on the event that it returns.
+    Run(Job),
+    /// Show what has happened to a consumer group: in the log, in metrics, or to the simulator.
+    Note { group: Arc<str>, note: Note },
+    Share(ShareAction),
+}
+
+/// A fact about a consumer group.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Note {
+    /// The committed state after an append, or without one after the load. `None` if it is no consumer group any more.
+    Committed { append: Option<AppendToken>, state: Option<GroupSnapshot> },
+    /// An append was rejected, and with it all changes that were not committed.
+    RolledBack { cause: ErrorCode },
+    /// The target assignment of this group epoch is staged.
+    Assigned { epoch: i32 },
+    /// The removal of a member is staged.
+    Removed { member: Arc<str>, cause: RemovalCause },
+    /// The group has changed its type while it had members.
+    Migrated { to: GroupType },
+}
+
+/// The error of a request whose response has a message too.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    pub code: ErrorCode,
+    pub message: Option<String>,
+}
+
+impl Refusal {
+    pub fn new(code: ErrorCode, message: impl Into<String>) -> Refusal {
+        Refusal { code, message: Some(message.into()) }
+    }
+}
+
+impl From<ErrorCode> for Refusal {
+    fn from(code: ErrorCode) -> Refusal {
+        Refusal { code, message: None }
+    }
 }
 
 /// A response, of the same kind as its request.
@@ -26,6 +69,8 @@ pub enum Response {
     Sync(SyncResponse),
     Heartbeat(Result<(), ErrorCode>),
     Leave(Result<Vec<LeftMember>, ErrorCode>),
+    ConsumerHeartbeat(Result<HeartbeatAnswer, Refusal>),
+    Share(ShareResponse),
     CommitOffsets(OffsetsResponse),
     DeleteOffsets(Result<OffsetsResponse, ErrorCode>),
     DeleteGroup(Result<(), ErrorCode>),
@@ -144,6 +189,8 @@ impl Response {
             Response::Sync(_) => Response::Sync(SyncResponse::rejected(error)),
             Response::Heartbeat(_) => Response::Heartbeat(Err(error)),
             Response::Leave(_) => Response::Leave(Err(error)),
+            Response::ConsumerHeartbeat(_) => Response::ConsumerHeartbeat(Err(error.into())),
+            Response::Share(response) => Response::Share(response.failed(error)),
             Response::CommitOffsets(mut response) => {
                 response.fail(error);
                 Response::CommitOffsets(response)
@@ -167,7 +214,7 @@ impl Event {
     /// Rejects a request while there is no loaded coordinator: with COORDINATOR_LOAD_IN_PROGRESS while the partition
     /// is being read, with NOT_COORDINATOR after it was lost. `None` for events that are not requests.
     ///
-    /// A heartbeat succeeds during the load, since the member must not lose its partitions because of it (Kafka's
+    /// A classic heartbeat succeeds during the load, since the member must not lose its partitions because of it (Kafka's
     /// `GroupCoordinatorService.heartbeat`).
     pub fn rejected(self, error: ErrorCode) -> Option<(Slot, Response)> {
         Some(match self {
@@ -180,13 +227,15 @@ impl Event {
                 (slot, Response::Heartbeat(if loading { Ok(()) } else { Err(error) }))
             }
             Event::Leave { slot, .. } => (slot, Response::Leave(Err(error))),
+            Event::ConsumerHeartbeat { slot, .. } => (slot, Response::ConsumerHeartbeat(Err(error.into()))),
+            Event::Share(event) => event.rejected(error).map(|(slot, it)| (slot, Response::Share(it)))?,
             Event::CommitOffsets { slot, request } => {
                 (slot, Response::CommitOffsets(OffsetsResponse::of_commit(&request, error)))
             }
             Event::DeleteOffsets { slot, .. } => (slot, Response::DeleteOffsets(Err(error))),
             Event::DeleteGroup { slot, .. } => (slot, Response::DeleteGroup(Err(error))),
             Event::EndTransaction { slot, .. } => (slot, Response::EndTransaction(Err(error))),
-            Event::TopicsDeleted | Event::Appended { .. } | Event::DeadlineReached => return None,
+            Event::Computed { .. } | Event::TopicsChanged(_) | Event::TopicsDeleted | Event::Appended { .. } | Event::DeadlineReached => return None,
         })
     }
 }

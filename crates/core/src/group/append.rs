@@ -36,6 +36,8 @@ pub(super) enum FollowUp {
     GroupDeleted { group: Arc<str>, is_last: bool },
     /// The cleanup continues. A vacant group whose last offsets were removed is removed too.
     Cleaned { expires: bool, vacant: Option<Arc<str>> },
+    /// A consumer or share group commits or rolls back its changes, and appends the next ones.
+    Staged { group: Arc<str> },
 }
 
 impl FollowUp {

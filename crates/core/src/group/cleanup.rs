@@ -11,18 +11,18 @@ use std::time::Duration;
 
 use norn_protocol::{ErrorCode, TopicId};
 
-use super::action::Response;
+use super::action::{Note, Response};
 use super::append::FollowUp;
 use super::config::CleanupLimits;
 use super::context::StepContext;
-use super::coordinator::Groups;
-use super::event::Slot;
+use super::error::is_too_large;
+use super::event::{AppendToken, Slot};
+use super::groups::{Group, Groups};
 use super::offsets;
 use super::records::{OffsetValue, Record};
-use super::state::{Group, State};
+use super::share;
 use super::timers::Timer;
 use super::topics::{is_same, Partition};
-use crate::Millis;
 
 /// Delay until a pass is repeated whose records could not be written.
 const RETRY: Duration = Duration::from_secs(10);
@@ -64,8 +64,7 @@ impl Cleanup {
     /// Halves the size of batches if the partition has rejected this one as too large. Returns false if that does not
     /// help.
     fn shrink_batches(&mut self, records: usize, error: ErrorCode) -> bool {
-        let too_large = matches!(error, ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge);
-        let shrinks = too_large && records > 1;
+        let shrinks = is_too_large(error) && records > 1 && self.limits.batch_bytes > 1;
         if shrinks {
             self.limits.batch_bytes = (self.limits.batch_bytes / 2).max(1);
         }
@@ -129,7 +128,7 @@ impl StepContext<'_> {
             Progress::After(group) => Bound::Excluded(group.clone()),
             Progress::Start => Bound::Unbounded,
         };
-        let known = groups.range((after.clone(), Bound::Unbounded)).next().map(|(group, _)| group);
+        let known = groups.starting_at(after.as_ref()).next().map(|(group, _)| group);
         let next = known.into_iter().chain(self.offsets.next_in_flight(after)).min()?;
         Some((next.clone(), None))
     }
@@ -179,9 +178,8 @@ impl StepContext<'_> {
         let removes_all = is_whole && expires && self.removes_all_offsets(&group_id, &records);
         match group {
             Some(group) if removes_all && group.is_vacant() => {
-                // Nothing can be added to a Dead group, so that nothing follows its tombstones.
-                group.state = State::Dead;
-                records.push(Record::Group { group: group_id.clone(), value: None });
+                group.set_dead(true);
+                records.extend(group.tombstones());
                 self.cleanup.appends += 1;
                 self.append(records, None, FollowUp::Cleaned { expires, vacant: Some(group_id) });
             }
@@ -259,14 +257,14 @@ impl StepContext<'_> {
     pub(super) fn cleaned(
         &mut self,
         groups: &mut Groups,
-        records: usize,
+        (token, records): (AppendToken, usize),
         result: Result<(), ErrorCode>,
         (expires, vacant): (bool, Option<Arc<str>>),
     ) {
         self.cleanup.appends -= 1;
         let Err(error) = result else {
             if let Some(group_id) = vacant {
-                groups.remove(&group_id);
+                self.remove_group(groups, &group_id, token);
             }
             if self.cleanup.pass.is_some() {
                 self.set(Timer::Cleanup, Duration::ZERO);
@@ -274,7 +272,7 @@ impl StepContext<'_> {
             return;
         };
         if let Some(group) = vacant.and_then(|group_id| groups.get_mut(&group_id)) {
-            group.state = State::Empty;
+            group.set_dead(false);
         }
         let expires = expires || self.cleanup.pass.as_ref().is_some_and(|pass| pass.expires);
         self.cleanup.pass = Some(Pass { expires, progress: Progress::Start });
@@ -282,30 +280,45 @@ impl StepContext<'_> {
         self.set(Timer::Cleanup, delay);
     }
 
-    /// DeleteGroups, for one group: a group without members is deleted with all its offsets. The reply is sent after
-    /// the last batch.
-    pub(super) fn delete_group(&mut self, groups: &mut Groups, slot: Slot, group_id: &str) {
+    /// DeleteGroups, for one group. A share group first deletes the state of its partitions.
+    pub(super) fn delete_group(&mut self, groups: &mut Groups, slot: Slot, group_id: Arc<str>) {
+        match groups.get(&group_id) {
+            Some(Group::Share(_)) => share::delete_group(groups, slot, group_id, self),
+            _ => self.write_deletion(groups, slot, &group_id),
+        }
+    }
+
+    /// Deletes a group without members, with all its offsets. The reply is sent after the last batch.
+    pub(super) fn write_deletion(&mut self, groups: &mut Groups, slot: Slot, group_id: &Arc<str>) {
         let result = match groups.get_mut(group_id) {
             None => Err(ErrorCode::GroupIdNotFound),
             Some(group) if group.is_dead() => Err(ErrorCode::CoordinatorNotAvailable),
             Some(group) if !group.is_empty() => Err(ErrorCode::NonEmptyGroup),
+            Some(group) if !group.is_idle() => Err(ErrorCode::CoordinatorNotAvailable),
             Some(group) => Ok(group),
         };
         match result {
             Err(error) => self.reply(slot, Response::DeleteGroup(Err(error))),
             Ok(group) => {
-                for member_id in std::mem::take(&mut group.pending_join) {
-                    self.cancel_session(&group.id, &member_id);
+                if let Group::Classic(group) = &mut *group {
+                    group.forget_pending_joins(self);
                 }
-                // Nothing can be added to a Dead group, so that nothing follows its tombstones.
-                group.state = State::Dead;
-                self.delete_next_batch(group.id.clone(), Some((slot, Response::DeleteGroup(Ok(())))));
+                group.set_dead(true);
+                self.delete_next_batch(groups, group_id.clone(), Some((slot, Response::DeleteGroup(Ok(())))));
             }
         }
     }
 
+    /// Removes a group whose tombstones the append has committed.
+    fn remove_group(&mut self, groups: &mut Groups, group_id: &Arc<str>, append: AppendToken) {
+        self.subscribers.forget(group_id);
+        if let Some(Group::Consumer(_)) = groups.remove(group_id) {
+            self.note(group_id, Note::Committed { append: Some(append), state: None });
+        }
+    }
+
     /// Appends the next batch of a deleted group's tombstones.
-    fn delete_next_batch(&mut self, group: Arc<str>, reply: Option<(Slot, Response)>) {
+    fn delete_next_batch(&mut self, groups: &Groups, group: Arc<str>, reply: Option<(Slot, Response)>) {
         let keys = self.cleanup.limits.keys_per_step;
         let partitions = self.offsets.written_after(&group, None, keys);
         let mut is_last = partitions.len() < keys;
@@ -319,7 +332,7 @@ impl StepContext<'_> {
         }
         let mut records = batch.records;
         if is_last {
-            records.push(Record::Group { group: group.clone(), value: None });
+            records.extend(groups.get(&group).into_iter().flat_map(Group::tombstones));
         }
         self.append(records, reply, FollowUp::GroupDeleted { group, is_last });
     }
@@ -328,7 +341,7 @@ impl StepContext<'_> {
     pub(super) fn group_deleted(
         &mut self,
         groups: &mut Groups,
-        records: usize,
+        (token, records): (AppendToken, usize),
         result: Result<(), ErrorCode>,
         (group, is_last): (Arc<str>, bool),
         reply: &mut Option<(Slot, Response)>,
@@ -338,11 +351,11 @@ impl StepContext<'_> {
             Err(error) => self.cleanup.shrink_batches(records, error),
         };
         if goes_on {
-            self.delete_next_batch(group, reply.take());
+            self.delete_next_batch(groups, group, reply.take());
         } else if result.is_ok() {
-            groups.remove(&group);
+            self.remove_group(groups, &group, token);
         } else if let Some(group) = groups.get_mut(&group) {
-            group.state = State::Empty;
+            group.set_dead(false);
         }
     }
 }
@@ -366,23 +379,5 @@ impl TombstoneBatch {
     fn push(&mut self, group: &Arc<str>, partition: Partition) {
         self.bytes += offsets::tombstone_bytes(group, &partition.0);
         self.records.push(offsets::tombstone(group, partition));
-    }
-}
-
-impl Group {
-    /// The time since when an offset is unused; `None` while members may use it.
-    fn unused_since(&self, value: &OffsetValue) -> Option<Millis> {
-        match (&self.protocol_type, &self.state) {
-            (_, State::Dead) => None,
-            (None, _) => Some(value.committed_at),
-            // Kafka counts from when the group became empty, even if the offset was committed later, for example by
-            // an administrator's reset. Norn takes the later of the two, so that such an offset is retained as
-            // promised.
-            (Some(_), State::Empty) => {
-                Some(self.state_since.map_or(value.committed_at, |since| since.max(value.committed_at)))
-            }
-            (Some(_), State::Stable) if self.subscribed_topics.is_some() => Some(value.committed_at),
-            (Some(_), _) => None,
-        }
     }
 }

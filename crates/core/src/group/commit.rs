@@ -8,11 +8,11 @@ use super::action::{OffsetsResponse, PartitionOutcome, Response};
 use super::append::FollowUp;
 use super::config::NAME_LEN_MAX;
 use super::context::StepContext;
-use super::coordinator::Groups;
 use super::event::{CommitRequest, DeleteOffsetsRequest, PartitionCommit, Slot};
+use super::groups::{Group, Groups};
 use super::offsets;
 use super::records::{OffsetValue, Record};
-use super::state::Group;
+use super::state::ClassicGroup;
 use super::topics::is_same;
 use super::transaction::TransactionWrite;
 use crate::producer::Ending;
@@ -103,6 +103,11 @@ impl StepContext<'_> {
                 _ => Err(ErrorCode::IllegalGeneration),
             };
         };
+        let group = match group {
+            Group::Classic(group) => group,
+            Group::Consumer(group) => return group.validate_commit(request),
+            Group::Share(_) => return Err(ErrorCode::GroupIdNotFound),
+        };
         group.validate_commit(request)?;
         // A producer sends the offsets of a transaction, so they do not show that the member is alive.
         if request.transaction.is_none() && (group.is_stable() || group.is_preparing()) {
@@ -114,21 +119,21 @@ impl StepContext<'_> {
     /// Handles OffsetDelete, for topics that no member is subscribed to.
     pub(super) fn delete_offsets(&mut self, groups: &mut Groups, slot: Slot, request: DeleteOffsetsRequest) {
         let group = match groups.get(&request.group_id) {
-            None => return self.reply(slot, Response::DeleteOffsets(Err(ErrorCode::GroupIdNotFound))),
+            None | Some(Group::Share(_)) => return self.reply(slot, Response::DeleteOffsets(Err(ErrorCode::GroupIdNotFound))),
             Some(group) => group,
         };
         if group.is_dead() {
             return self.reply(slot, Response::DeleteOffsets(Err(ErrorCode::CoordinatorNotAvailable)));
         }
-        if !group.is_empty() && !group.uses_consumer_protocol() {
+        if matches!(group, Group::Classic(group) if !group.is_empty() && !group.uses_consumer_protocol()) {
             return self.reply(slot, Response::DeleteOffsets(Err(ErrorCode::NonEmptyGroup)));
         }
         let mut records = Vec::new();
         let mut outcome = |topic: &Arc<str>, partition: PartitionIndex| {
             let error = group.is_subscribed_to(topic).then_some(ErrorCode::GroupSubscribedToTopic);
             let key = (topic.clone(), partition);
-            if error.is_none() && self.offsets.is_written(&group.id, &key) {
-                records.push(offsets::tombstone(&group.id, key));
+            if error.is_none() && self.offsets.is_written(&request.group_id, &key) {
+                records.push(offsets::tombstone(&request.group_id, key));
             }
             PartitionOutcome { partition, error }
         };
@@ -145,7 +150,7 @@ impl StepContext<'_> {
     }
 }
 
-impl Group {
+impl ClassicGroup {
     /// Kafka's `ClassicGroup.validateOffsetCommit`.
     fn validate_commit(&self, request: &CommitRequest) -> Result<(), ErrorCode> {
         if self.is_dead() {

@@ -2,8 +2,12 @@
 
 use std::time::Duration;
 
+use super::share::ShareConfig;
+use crate::assignor::Assignor;
+use crate::metadata::{GroupDefaults, MigrationPolicy};
+
 /// Settings of one coordinator.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct GroupConfig {
     /// `group.initial.rebalance.delay.ms`: how long the first members of an empty group wait for more.
     pub initial_rebalance_delay: Duration,
@@ -23,6 +27,31 @@ pub struct GroupConfig {
     /// `offsets.commit.timeout.ms`: how long a reply waits for its records to be committed.
     pub append_timeout: Duration,
     pub cleanup: CleanupLimits,
+    /// The settings that each group may override.
+    pub defaults: GroupDefaults,
+    pub consumer: ConsumerConfig,
+    pub share: ShareConfig,
+}
+
+/// Settings of consumer groups.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ConsumerConfig {
+    /// `group.consumer.max.size`
+    pub members_max: usize,
+    /// `group.consumer.assignors`: the first is the default.
+    pub assignors: Vec<Assignor>,
+    /// `group.consumer.migration.policy`
+    pub migration: MigrationPolicy,
+}
+
+impl Default for ConsumerConfig {
+    fn default() -> ConsumerConfig {
+        ConsumerConfig {
+            members_max: i32::MAX as usize,
+            assignors: vec![Assignor::Uniform, Assignor::Range],
+            migration: MigrationPolicy::Bidirectional,
+        }
+    }
 }
 
 /// Limits of the removal of offsets and groups.
@@ -69,6 +98,9 @@ impl Default for GroupConfig {
             retention_check_interval: Duration::from_secs(10 * 60),
             append_timeout: Duration::from_secs(5),
             cleanup: CleanupLimits::default(),
+            defaults: GroupDefaults::default(),
+            consumer: ConsumerConfig::default(),
+            share: ShareConfig::default(),
         }
     }
 }

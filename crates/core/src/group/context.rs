@@ -5,15 +5,18 @@ use std::time::{Duration, Instant};
 
 use norn_protocol::ErrorCode;
 
-use super::action::{Action, JoinResponse, Response, SyncResponse};
+use super::action::{Action, JoinResponse, Note, Response, SyncResponse};
 use super::append::{Appends, FollowUp};
 use super::cleanup::Cleanup;
 use super::config::GroupConfig;
-use super::event::{AppendToken, Slot};
+use super::event::{AppendToken, Event, Slot};
+use super::job::{Job, JobId};
 use super::offsets::Offsets;
 use super::records::Record;
+use super::subscribed::Subscribers;
 use super::timers::{Timer, Timers};
 use super::topics::Topics;
+use crate::metadata::GroupSettings;
 use crate::Millis;
 
 /// Everything of the coordinator except its groups, so that a group can use it while it is borrowed.
@@ -25,6 +28,8 @@ pub(super) struct StepContext<'a> {
     pub(super) appends: &'a mut Appends,
     pub(super) offsets: &'a mut Offsets,
     pub(super) cleanup: &'a mut Cleanup,
+    pub(super) subscribers: &'a mut Subscribers,
+    pub(super) last_job: &'a mut JobId,
     pub(super) topics: &'a dyn Topics,
     pub(super) actions: &'a mut Vec<Action>,
     /// The last append of this step.
@@ -66,6 +71,25 @@ impl StepContext<'_> {
         self.actions.push(Action::Append { token, records, transaction });
         self.appended = Some(token);
         token
+    }
+
+    pub(super) fn next_job(&mut self) -> JobId {
+        self.last_job.0 += 1;
+        *self.last_job
+    }
+
+    /// Orders work outside of the coordinator's steps.
+    pub(super) fn run(&mut self, work: impl Fn(&dyn Topics) -> Event + Send + Sync + 'static) {
+        self.actions.push(Action::Run(Job(Arc::new(work))));
+    }
+
+    pub(super) fn note(&mut self, group: &Arc<str>, note: Note) {
+        self.actions.push(Action::Note { group: group.clone(), note });
+    }
+
+    /// The settings of a consumer or share group: its own, or else the broker's.
+    pub(super) fn settings(&self, group: &str) -> GroupSettings {
+        self.config.defaults.resolve(self.topics.group_configs(group))
     }
 
     pub(super) fn set(&mut self, timer: Timer, after: Duration) {

@@ -1,8 +1,8 @@
 //! The coordinator of all groups that belong to one partition of `__consumer_offsets`.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use norn_protocol::{ErrorCode, ProducerId};
 
@@ -10,15 +10,20 @@ use super::action::{Action, LeftMember, Response};
 use super::append::{Appends, FollowUp, PendingAppend};
 use super::cleanup::Cleanup;
 use super::config::{GroupConfig, METADATA_BYTES_MAX, NAME_LEN_MAX};
+use super::consumer;
 use super::context::StepContext;
 use super::error;
 use super::event::{
     AppendToken, Event, HeartbeatRequest, JoinRequest, LeaveRequest, LeavingMember, Slot, SyncRequest,
 };
+use super::groups::{Group, Groups};
+use super::job::JobId;
 use super::offsets::Offsets;
 use super::records::Record;
-use super::state::Group;
-use super::timers::{Timer, Timers};
+use super::shapes::TopicChanges;
+use super::share;
+use super::subscribed::Subscribers;
+use super::timers::{ConsumerTimer, Timer, Timers};
 use super::topics::Topics;
 use super::transaction::TransactionWrite;
 use crate::Millis;
@@ -30,11 +35,13 @@ use crate::Millis;
 #[derive(Debug, Default)]
 pub struct Coordinator {
     pub(super) config: GroupConfig,
-    pub(super) groups: BTreeMap<Arc<str>, Group>,
+    pub(super) groups: Groups,
     pub(super) offsets: Offsets,
     pub(super) timers: Timers,
     pub(super) appends: Appends,
     pub(super) cleanup: Cleanup,
+    pub(super) subscribers: Subscribers,
+    pub(super) last_job: JobId,
 }
 
 impl Coordinator {
@@ -49,19 +56,7 @@ impl Coordinator {
         actions: &mut Vec<Action>,
     ) {
         let (groups, ctx) = &mut self.context(now, wall, topics, actions);
-        match event {
-            Event::Join { slot, request } => join(groups, slot, request, ctx),
-            Event::Sync { slot, request } => sync(groups, slot, request, ctx),
-            Event::Heartbeat { slot, request } => heartbeat(groups, slot, &request, ctx),
-            Event::Leave { slot, request } => leave(groups, slot, request, ctx),
-            Event::CommitOffsets { slot, request } => ctx.commit_offsets(groups, slot, request),
-            Event::DeleteOffsets { slot, request } => ctx.delete_offsets(groups, slot, request),
-            Event::DeleteGroup { slot, group_id } => ctx.delete_group(groups, slot, &group_id),
-            Event::EndTransaction { slot, ending } => ctx.end_transaction(slot, ending),
-            Event::TopicsDeleted => ctx.begin_cleanup(false),
-            Event::Appended { token, result } => appended(groups, token, result, ctx),
-            Event::DeadlineReached => deadline_reached(groups, ctx),
-        }
+        handle(groups, event, ctx);
     }
 
     /// The time of the next [`Event::DeadlineReached`].
@@ -83,8 +78,12 @@ impl Coordinator {
                 actions.push(Action::Reply { slot, response: response.failed(error) });
             }
         }
-        for group in self.groups.values_mut() {
-            group.reject_all(error, actions);
+        for (_, group) in self.groups.iter_mut() {
+            match group {
+                Group::Classic(group) => group.reject_all(error, actions),
+                Group::Consumer(group) => group.reject_all(error, actions),
+                Group::Share(group) => group.reject_all(error, actions),
+            }
         }
     }
 
@@ -95,7 +94,7 @@ impl Coordinator {
         topics: &'a dyn Topics,
         actions: &'a mut Vec<Action>,
     ) -> (&'a mut Groups, StepContext<'a>) {
-        let Coordinator { config, groups, offsets, timers, appends, cleanup } = self;
+        let Coordinator { config, groups, offsets, timers, appends, cleanup, subscribers, last_job } = self;
         let ctx = StepContext {
             now,
             wall,
@@ -104,6 +103,8 @@ impl Coordinator {
             appends,
             offsets,
             cleanup,
+            subscribers,
+            last_job,
             topics,
             actions,
             appended: None,
@@ -112,7 +113,30 @@ impl Coordinator {
     }
 }
 
-pub(super) type Groups = BTreeMap<Arc<str>, Group>;
+fn handle(groups: &mut Groups, event: Event, ctx: &mut StepContext) {
+    let Some(event) = consumer::defer(groups, event, ctx) else { return };
+    match event {
+        Event::Join { slot, request } => join(groups, slot, request, ctx),
+        Event::Sync { slot, request } => sync(groups, slot, request, ctx),
+        Event::Heartbeat { slot, request } => heartbeat(groups, slot, &request, ctx),
+        Event::Leave { slot, request } => leave(groups, slot, request, ctx),
+        Event::ConsumerHeartbeat { slot, request } => consumer::heartbeat(groups, slot, *request, ctx),
+        Event::Computed { group, job, result } => {
+            if let Some(group) = groups.consumer_mut(&group) {
+                group.computed(job, result, ctx);
+            }
+        }
+        Event::Share(event) => share::step(groups, event, ctx),
+        Event::CommitOffsets { slot, request } => ctx.commit_offsets(groups, slot, request),
+        Event::DeleteOffsets { slot, request } => ctx.delete_offsets(groups, slot, request),
+        Event::DeleteGroup { slot, group_id } => ctx.delete_group(groups, slot, group_id),
+        Event::EndTransaction { slot, ending } => ctx.end_transaction(slot, ending),
+        Event::TopicsDeleted => ctx.begin_cleanup(false),
+        Event::TopicsChanged(changes) => topics_changed(&changes, ctx),
+        Event::Appended { token, result } => appended(groups, token, result, ctx),
+        Event::DeadlineReached => deadline_reached(groups, ctx),
+    }
+}
 
 fn join(groups: &mut Groups, slot: Slot, request: JoinRequest, ctx: &mut StepContext) {
     if let Err(error) = validate_join(&request, ctx.config) {
@@ -120,10 +144,13 @@ fn join(groups: &mut Groups, slot: Slot, request: JoinRequest, ctx: &mut StepCon
     }
     let group_id = request.group_id.clone();
     if request.member_id.is_empty() {
-        groups.entry(group_id.clone()).or_insert_with(|| Group::new(group_id.clone()));
+        groups.ensure(&group_id);
     }
-    let Some(group) = groups.get_mut(&group_id) else {
-        return ctx.reject_join(slot, request.member_id, ErrorCode::UnknownMemberId);
+    let group = match groups.get_mut(&group_id) {
+        Some(Group::Classic(group)) => group,
+        Some(Group::Consumer(group)) => return group.classic_join(slot, request, ctx),
+        Some(Group::Share(_)) => return ctx.reject_join(slot, request.member_id, ErrorCode::InconsistentGroupProtocol),
+        None => return ctx.reject_join(slot, request.member_id, ErrorCode::UnknownMemberId),
     };
     group.join(slot, request, ctx);
     if group.is_untouched() && !ctx.offsets.has_any(&group_id) {
@@ -159,21 +186,28 @@ fn is_valid_group_id(group_id: &str) -> bool {
 
 fn sync(groups: &mut Groups, slot: Slot, request: SyncRequest, ctx: &mut StepContext) {
     match find(groups, &request.group_id) {
-        Ok(group) => group.sync(slot, request, ctx),
+        Ok(Group::Classic(group)) => group.sync(slot, request, ctx),
+        Ok(Group::Consumer(group)) => group.classic_sync(slot, &request, ctx),
+        Ok(Group::Share(_)) => ctx.reject_sync(slot, ErrorCode::UnknownMemberId),
         Err(error) => ctx.reject_sync(slot, error),
     }
 }
 
 fn heartbeat(groups: &mut Groups, slot: Slot, request: &HeartbeatRequest, ctx: &mut StepContext) {
-    let result = find(groups, &request.group_id).and_then(|group| group.heartbeat(request, ctx));
+    let result = find(groups, &request.group_id).and_then(|group| match group {
+        Group::Classic(group) => group.heartbeat(request, ctx),
+        Group::Consumer(group) => group.classic_heartbeat(request, ctx),
+        Group::Share(_) => Err(ErrorCode::UnknownMemberId),
+    });
     ctx.reply(slot, Response::Heartbeat(result));
 }
 
 fn leave(groups: &mut Groups, slot: Slot, request: LeaveRequest, ctx: &mut StepContext) {
     match find(groups, &request.group_id) {
-        Ok(group) => group.leave(slot, request.members, ctx),
+        Ok(Group::Classic(group)) => group.leave(slot, request.members, ctx),
+        Ok(Group::Consumer(group)) => group.classic_leave(slot, request.members, ctx),
         // For a missing group, each member gets its own error, as in Kafka's `GroupCoordinatorService.leaveGroup`.
-        Err(ErrorCode::UnknownMemberId) => {
+        Ok(Group::Share(_)) | Err(ErrorCode::UnknownMemberId) => {
             let unknown = |member: LeavingMember| LeftMember {
                 member_id: member.member_id,
                 instance_id: member.instance_id,
@@ -192,6 +226,21 @@ fn find<'a>(groups: &'a mut Groups, group_id: &str) -> Result<&'a mut Group, Err
         return Err(ErrorCode::InvalidGroupId);
     }
     groups.get_mut(group_id).ok_or(ErrorCode::UnknownMemberId)
+}
+
+/// Makes the groups that are concerned handle the changes, a bounded number of them in each step.
+fn topics_changed(changes: &TopicChanges, ctx: &mut StepContext) {
+    let subscribers = changes.names.iter().flat_map(|name| ctx.subscribers.of(name));
+    let mut timers: BTreeSet<Timer> = subscribers.map(|group| Timer::Topics { group: group.clone() }).collect();
+    if changes.affects_patterns {
+        let timer = |group: &Arc<str>| Timer::Consumer { group: group.clone(), timer: ConsumerTimer::Patterns };
+        timers.extend(ctx.subscribers.with_patterns.iter().map(timer));
+    }
+    for timer in timers {
+        if !ctx.timers.is_set(&timer) {
+            ctx.set(timer, Duration::ZERO);
+        }
+    }
 }
 
 fn appended(groups: &mut Groups, token: AppendToken, result: Result<(), ErrorCode>, ctx: &mut StepContext) {
@@ -219,7 +268,7 @@ fn complete_append(
         for record in records {
             if let Record::Offset { group, topic, partition, value } = record {
                 if value.is_some() {
-                    groups.entry(group.clone()).or_insert_with(|| Group::new(group.clone()));
+                    groups.ensure(&group);
                 }
                 ctx.offsets.apply(group, (topic, partition), value);
             }
@@ -229,19 +278,20 @@ fn complete_append(
     match follow_up {
         FollowUp::Nothing | FollowUp::Transaction(_) => {}
         FollowUp::Assignment { group, assignments } => {
-            if let Some(group) = groups.get_mut(&group) {
+            if let Some(group) = groups.classic_mut(&group) {
                 group.assignment_written(token, assignments, result, ctx);
             }
         }
         FollowUp::StaticMember { group, replaced } => {
-            if let Some(group) = groups.get_mut(&group) {
+            if let Some(group) = groups.classic_mut(&group) {
                 group.static_member_written(*replaced, result, ctx);
             }
         }
         FollowUp::GroupDeleted { group, is_last } => {
-            ctx.group_deleted(groups, count, appended, (group, is_last), &mut reply)
+            ctx.group_deleted(groups, (token, count), appended, (group, is_last), &mut reply)
         }
-        FollowUp::Cleaned { expires, vacant } => ctx.cleaned(groups, count, appended, (expires, vacant)),
+        FollowUp::Cleaned { expires, vacant } => ctx.cleaned(groups, (token, count), appended, (expires, vacant)),
+        FollowUp::Staged { group } => staged_written(groups, &group, token, appended, ctx),
     }
     if let Some((slot, response)) = reply {
         let response = match result {
@@ -249,6 +299,28 @@ fn complete_append(
             Err(error) => response.failed(error),
         };
         ctx.reply(slot, response);
+    }
+}
+
+fn staged_written(
+    groups: &mut Groups,
+    id: &Arc<str>,
+    token: AppendToken,
+    result: Result<(), ErrorCode>,
+    ctx: &mut StepContext,
+) {
+    if let Some(Group::Share(group)) = groups.get_mut(id) {
+        group.written(token, result, ctx);
+        if !group.exists() {
+            ctx.subscribers.forget(id);
+            groups.remove(id);
+        }
+        return;
+    }
+    for deferred in consumer::written(groups, id, token, result, ctx) {
+        // Its reply must not wait for the append of another request.
+        ctx.appended = None;
+        handle(groups, deferred, ctx);
     }
 }
 
@@ -273,7 +345,7 @@ fn apply_in_transaction(
 /// Applies a record of a transaction, which can only be an offset. It creates its group, like any offset.
 pub(super) fn add_pending(groups: &mut Groups, offsets: &mut Offsets, producer: ProducerId, record: Record) {
     if let Record::Offset { group, topic, partition, value: Some(value) } = record {
-        groups.entry(group.clone()).or_insert_with(|| Group::new(group.clone()));
+        groups.ensure(&group);
         offsets.pending.add(producer, group, (topic, partition), value);
     }
 }
@@ -290,18 +362,39 @@ fn deadline_reached(groups: &mut Groups, ctx: &mut StepContext) {
                 ctx.begin_cleanup(true);
             }
             Timer::Cleanup => ctx.continue_cleanup(groups),
-            Timer::Session { group, member } => {
-                if let Some(group) = groups.get_mut(&group) {
-                    group.session_deadline(&member, ctx);
+            Timer::Session { group, member } => match groups.get_mut(&group) {
+                Some(Group::Classic(group)) => group.session_deadline(&member, ctx),
+                Some(Group::Consumer(group)) => group.session_deadline(&member, ctx),
+                Some(Group::Share(group)) => group.session_deadline(&member, ctx),
+                None => {}
+            },
+            Timer::Resume { group } => match groups.get_mut(&group) {
+                Some(Group::Consumer(group)) => group.resume(ctx),
+                Some(Group::Share(group)) => group.resume(ctx),
+                Some(Group::Classic(_)) | None => {}
+            },
+            Timer::Topics { group } => match groups.get_mut(&group) {
+                Some(Group::Consumer(group)) => group.topics_changed(ctx),
+                Some(Group::Share(group)) => group.topics_changed(ctx),
+                Some(Group::Classic(_)) | None => {}
+            },
+            Timer::Consumer { group, timer } => {
+                if let Some(group) = groups.consumer_mut(&group) {
+                    group.deadline(timer, ctx);
+                }
+            }
+            Timer::Share { group, timer } => {
+                if let Some(Group::Share(group)) = groups.get_mut(&group) {
+                    group.deadline(timer, ctx);
                 }
             }
             Timer::Join { group } => {
-                if let Some(group) = groups.get_mut(&group) {
+                if let Some(group) = groups.classic_mut(&group) {
                     group.join_deadline(ctx);
                 }
             }
             Timer::Sync { group } => {
-                if let Some(group) = groups.get_mut(&group) {
+                if let Some(group) = groups.classic_mut(&group) {
                     group.sync_deadline(ctx);
                 }
             }
@@ -317,16 +410,21 @@ fn append_deadline(groups: &mut Groups, token: AppendToken, ctx: &mut StepContex
     let reply = append.reply.take();
     match &append.follow_up {
         FollowUp::Assignment { group, .. } => {
-            if let Some(group) = groups.get_mut(group) {
+            if let Some(group) = groups.classic_mut(group) {
                 group.assignment_timed_out(token, error, ctx);
             }
         }
         FollowUp::StaticMember { group, replaced } => {
-            if let Some(group) = groups.get_mut(group) {
+            if let Some(group) = groups.classic_mut(group) {
                 let member_id = replaced.new_id.clone();
                 group.static_member_timed_out(&member_id, error, ctx);
             }
         }
+        FollowUp::Staged { group } => match groups.get_mut(group) {
+            Some(Group::Consumer(group)) => group.append_timed_out(ctx),
+            Some(Group::Share(group)) => group.append_timed_out(ctx),
+            Some(Group::Classic(_)) | None => {}
+        },
         FollowUp::Nothing
         | FollowUp::Transaction(_)
         | FollowUp::GroupDeleted { .. }

@@ -20,3 +20,8 @@ pub(super) fn of_append(error: ErrorCode) -> ErrorCode {
         other => other,
     }
 }
+
+/// Whether the partition would accept a smaller batch.
+pub(super) fn is_too_large(error: ErrorCode) -> bool {
+    matches!(error, ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge)
+}

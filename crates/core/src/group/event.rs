@@ -6,6 +6,10 @@ use bytes::Bytes;
 use norn_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId};
 use uuid::Uuid;
 
+use super::consumer::{Computed, ConsumerHeartbeat};
+use super::job::JobId;
+use super::shapes::TopicChanges;
+use super::share::ShareEvent;
 use super::transaction::Transaction;
 use crate::producer::Ending;
 
@@ -36,6 +40,17 @@ pub enum Event {
         slot: Slot,
         request: LeaveRequest,
     },
+    ConsumerHeartbeat {
+        slot: Slot,
+        request: Box<ConsumerHeartbeat>,
+    },
+    /// The result of an [`Action::Run`](super::Action::Run) of a consumer group.
+    Computed {
+        group: Arc<str>,
+        job: JobId,
+        result: Computed,
+    },
+    Share(ShareEvent),
     CommitOffsets {
         slot: Slot,
         request: CommitRequest,
@@ -55,6 +70,8 @@ pub enum Event {
     },
     /// Topics were deleted from the metadata image. The offsets that groups committed for them are removed.
     TopicsDeleted,
+    /// The groups that subscribe to these topics need another assignment.
+    TopicsChanged(TopicChanges),
     /// The records of an append are committed, as the high watermark has passed them; or they were rejected, and are
     /// not in the log. If neither is certain, since the partition has lost its epoch or its disk, the caller unloads
     /// the coordinator instead.
@@ -74,6 +91,10 @@ impl Event {
             Self::Sync { .. } => "sync",
             Self::Heartbeat { .. } => "heartbeat",
             Self::Leave { .. } => "leave",
+            Self::ConsumerHeartbeat { .. } => "consumer-heartbeat",
+            Self::Computed { .. } => "computed",
+            Self::Share(event) => event.name(),
+            Self::TopicsChanged(_) => "topics-changed",
             Self::CommitOffsets { .. } => "commit-offsets",
             Self::DeleteOffsets { .. } => "delete-offsets",
             Self::DeleteGroup { .. } => "delete-group",
@@ -91,11 +112,15 @@ impl Event {
             Self::Sync { request, .. } => Some(&request.group_id),
             Self::Heartbeat { request, .. } => Some(&request.group_id),
             Self::Leave { request, .. } => Some(&request.group_id),
+            Self::ConsumerHeartbeat { request, .. } => Some(&request.group_id),
+            Self::Computed { group, .. } => Some(group),
+            Self::Share(event) => event.group(),
             Self::CommitOffsets { request, .. } => Some(&request.group_id),
             Self::DeleteOffsets { request, .. } => Some(&request.group_id),
             Self::DeleteGroup { group_id, .. } => Some(group_id),
             Self::EndTransaction { .. }
             | Self::TopicsDeleted
+            | Self::TopicsChanged(_)
             | Self::Appended { .. }
             | Self::DeadlineReached => None,
         }
@@ -174,7 +199,7 @@ pub struct LeavingMember {
 #[derive(Clone, Debug, PartialEq)]
 pub struct CommitRequest {
     pub group_id: Arc<str>,
-    /// Negative if the client assigns its partitions itself.
+    /// In a consumer group, the member epoch. Negative if the client assigns its partitions itself.
     pub generation: i32,
     pub member_id: Arc<str>,
     pub instance_id: Option<Arc<str>>,

@@ -11,10 +11,10 @@ use super::config::{NEW_MEMBER_JOIN_TIMEOUT, PENDING_MEMBERS_MAX};
 use super::context::StepContext;
 use super::event::{JoinRequest, Slot};
 use super::member::Member;
-use super::state::{Group, State};
+use super::state::{ClassicGroup, State};
 use super::timers::Timer;
 
-impl Group {
+impl ClassicGroup {
     /// Handles JoinGroup: the member joins the next generation, or gets the current one if nothing has changed.
     pub(super) fn join(&mut self, slot: Slot, request: JoinRequest, ctx: &mut StepContext) {
         if self.is_dead() {
@@ -293,6 +293,6 @@ fn no_member() -> Arc<str> {
     Arc::from("")
 }
 
-fn member_id_for(name: &str, fresh: Uuid) -> Arc<str> {
+pub(super) fn member_id_for(name: &str, fresh: Uuid) -> Arc<str> {
     Arc::from(format!("{name}-{fresh}"))
 }

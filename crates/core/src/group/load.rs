@@ -1,16 +1,25 @@
 //! Loads a coordinator from the records of its partition.
+//!
+//! Compaction leaves any subset of the older records of a key, so a release of a partition may be missing before its next
+//! owner's record. The loader therefore keeps the last value of each key, and builds consumer and share groups at the end.
 
-use std::time::Instant;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use norn_protocol::{ErrorCode, ProducerId, TopicId};
 
 use super::action::Action;
 use super::cleanup::Cleanup;
 use super::config::GroupConfig;
+use super::consumer::ConsumerGroup;
+use super::context::StepContext;
 use super::coordinator::{add_pending, Coordinator};
+use super::groups::Group;
 use super::pending::PendingOffsets;
-use super::records::{Record, RecordError};
-use super::state::Group;
+use super::records::{ConsumerRecord, Record, RecordError};
+use super::share::{ShareGroup, ShareRecord};
+use super::state::{ClassicGroup, State};
 use super::timers::Timer;
 use super::topics::Topics;
 use crate::Millis;
@@ -20,18 +29,46 @@ use crate::Millis;
 #[derive(Debug, Default)]
 pub struct Loader {
     coordinator: Coordinator,
+    consumer: LastValues<ConsumerRecord>,
+    share: LastValues<ShareRecord>,
+}
+
+/// The last value of each key that has one, by group.
+#[derive(Debug)]
+struct LastValues<R>(BTreeMap<Arc<str>, BTreeMap<Vec<u8>, R>>);
+
+impl<R> Default for LastValues<R> {
+    fn default() -> Self {
+        LastValues(BTreeMap::new())
+    }
+}
+
+impl<R> LastValues<R> {
+    /// A tombstone removes only its own key. Returns whether the group has no key left.
+    fn set(&mut self, group: &Arc<str>, key: &[u8], record: Option<R>) -> bool {
+        let keys = self.0.entry(group.clone()).or_default();
+        match record {
+            Some(record) => keys.insert(key.to_vec(), record),
+            None => keys.remove(key),
+        };
+        keys.is_empty() && self.0.remove(group).is_some()
+    }
+
+    fn into_groups(self) -> impl Iterator<Item = (Arc<str>, Vec<R>)> {
+        self.0.into_iter().map(|(group, keys)| (group, keys.into_values().collect()))
+    }
 }
 
 impl Loader {
     pub fn new(config: GroupConfig) -> Loader {
         let cleanup = Cleanup::new(config.cleanup);
-        Loader { coordinator: Coordinator { config, cleanup, ..Coordinator::default() } }
+        Loader { coordinator: Coordinator { config, cleanup, ..Coordinator::default() }, ..Loader::default() }
     }
 
-    /// Applies the next record. Records of the newer group protocols are skipped.
+    /// Applies the next record. Records of unknown types are skipped.
     pub fn apply_record(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), RecordError> {
         if let Some(record) = Record::decode(key, value)? {
-            self.apply(record);
+            self.apply(record, key, value.is_some());
         }
         Ok(())
     }
@@ -60,19 +97,33 @@ impl Loader {
         self.coordinator.offsets.pending = PendingOffsets::default();
     }
 
-    fn apply(&mut self, record: Record) {
-        let groups = &mut self.coordinator.groups;
-        match record {
+    fn apply(&mut self, record: Record, key: &[u8], has_value: bool) {
+        let Coordinator { groups, offsets, .. } = &mut self.coordinator;
+        let ended = match record {
             Record::Offset { group, topic, partition, value } => {
                 if value.is_some() {
-                    groups.entry(group.clone()).or_insert_with(|| Group::new(group.clone()));
+                    groups.ensure(&group);
                 }
-                self.coordinator.offsets.apply(group, (topic, partition), value);
+                return offsets.apply(group, (topic, partition), value);
             }
             Record::Group { group, value: Some(value) } => {
-                groups.insert(group.clone(), Group::loaded(group, value));
+                let loaded = ClassicGroup::loaded(group.clone(), value);
+                return groups.insert(group, Group::Classic(Box::new(loaded)));
             }
             Record::Group { group, value: None } => {
+                groups.insert(group.clone(), Group::simple(group.clone()));
+                Some(group)
+            }
+            Record::Consumer { group, record } => {
+                self.consumer.set(&group, key, has_value.then_some(record)).then_some(group)
+            }
+            Record::Share { group, record } => {
+                self.share.set(&group, key, has_value.then_some(record)).then_some(group)
+            }
+        };
+        // After a migration the group keeps its offsets. After a deletion it has none.
+        if let Some(group) = ended.filter(|group| !offsets.has_stored(group)) {
+            if groups.classic_mut(&group).is_some_and(|classic| classic.is_untouched()) {
                 groups.remove(&group);
             }
         }
@@ -84,13 +135,17 @@ impl Loader {
     pub fn finish_loading(mut self, now: Instant, wall: Millis) -> Coordinator {
         let mut actions = Vec::new();
         let (groups, ctx) = &mut self.coordinator.context(now, wall, &NotAsked, &mut actions);
-        for group in groups.values_mut() {
-            for member in group.members.iter() {
-                ctx.set_session(&group.id, &member.id, member.session_timeout());
-            }
-            if group.members.len() > ctx.config.members_max {
-                // The limit was lowered: the members that rejoin first stay.
-                group.rebalance(ctx);
+        for (id, records) in self.share.into_groups() {
+            groups.insert(id.clone(), Group::Share(Box::new(ShareGroup::loaded(id, records))));
+        }
+        for (id, records) in self.consumer.into_groups() {
+            groups.insert(id.clone(), Group::Consumer(Box::new(ConsumerGroup::loaded(id, &records))));
+        }
+        for (id, group) in groups.iter_mut() {
+            match group {
+                Group::Classic(group) => group.resume(ctx),
+                // These need the topics and their own settings.
+                Group::Consumer(_) | Group::Share(_) => ctx.set(Timer::Resume { group: id.clone() }, Duration::ZERO),
             }
         }
         ctx.set(Timer::Retention, ctx.config.retention_check_interval);
@@ -109,7 +164,38 @@ impl Topics for NotAsked {
     }
 }
 
-impl Group {
+impl ClassicGroup {
+    /// Begins to serve a group that was loaded, converted or suspended. Its members get a full session timeout.
+    pub(super) fn resume(&mut self, ctx: &mut StepContext) {
+        for member in self.members.iter() {
+            ctx.set_session(&self.id, &member.id, member.session_timeout());
+        }
+        // If the limit was lowered, the members that rejoin first stay.
+        let is_too_large = self.members.len() > ctx.config.members_max;
+        if self.members.is_empty() {
+            self.state = State::Empty;
+        } else if is_too_large || self.leader.is_none() || !self.is_stable() {
+            self.state = State::Stable;
+            self.rebalance(ctx);
+        }
+    }
+
+    /// Stops serving the group, since it becomes a consumer group. Members with a pending request join again.
+    pub(super) fn suspend(&mut self, ctx: &mut StepContext) {
+        self.reject_all(ErrorCode::RebalanceInProgress, ctx.actions);
+        self.forget_pending_joins(ctx);
+        self.pending_sync.clear();
+        ctx.timers.cancel(&Timer::Join { group: self.id.clone() });
+        ctx.timers.cancel(&Timer::Sync { group: self.id.clone() });
+    }
+
+    /// Forgets the ids that were assigned and not used yet.
+    pub(super) fn forget_pending_joins(&mut self, ctx: &mut StepContext) {
+        for member_id in std::mem::take(&mut self.pending_join) {
+            ctx.cancel_session(&self.id, &member_id);
+        }
+    }
+
     /// Rejects all pending requests of the group's members.
     pub(super) fn reject_all(&mut self, error: ErrorCode, actions: &mut Vec<Action>) {
         use super::action::{JoinResponse, Response, SyncResponse};

@@ -11,10 +11,10 @@ use super::append::FollowUp;
 use super::context::StepContext;
 use super::event::{AppendToken, HeartbeatRequest, LeavingMember, Slot, SyncRequest};
 use super::member::Member;
-use super::state::{AssignmentAppend, Group, State};
+use super::state::{AssignmentAppend, ClassicGroup, State};
 use super::timers::Timer;
 
-impl Group {
+impl ClassicGroup {
     /// Handles SyncGroup: the leader sends the assignment, and all members get theirs once it is in the log.
     pub(super) fn sync(&mut self, slot: Slot, request: SyncRequest, ctx: &mut StepContext) {
         if let Err(error) = self.validate_sync(&request) {

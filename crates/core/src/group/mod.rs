@@ -1,4 +1,4 @@
-//! Consumer groups: the classic group protocol as a pure state machine.
+//! Groups as a pure state machine: those of the classic protocol, consumer groups (`consumer`) and share groups (`share`).
 //!
 //! A [`Coordinator`] keeps all groups of one partition of `__consumer_offsets`. Its interface is `step`, which turns [`Event`]s
 //! into [`Action`]s, and `next_deadline`. A reply that depends on records is sent only once they are committed, and a committed
@@ -13,21 +13,29 @@ mod cleanup;
 mod commit;
 mod committed;
 mod config;
+mod consumer;
 mod context;
 mod coordinator;
 mod error;
 mod event;
+mod groups;
+mod job;
 mod join;
 mod load;
 mod member;
 mod membership;
 mod offsets;
+mod pacing;
 mod partition;
 mod pending;
 mod read;
 mod rebalance;
 mod records;
+mod shapes;
+pub mod share;
+mod staged;
 mod state;
+mod subscribed;
 mod subscription;
 mod timers;
 mod topics;
@@ -37,20 +45,24 @@ mod transaction;
 mod tests;
 
 pub use action::{
-    Action, JoinResponse, JoinedMember, LeftMember, OffsetsResponse, PartitionOutcome, Response, SyncResponse,
+    Action, JoinResponse, JoinedMember, LeftMember, Note, OffsetsResponse, PartitionOutcome, Refusal, Response, SyncResponse,
 };
 pub use committed::{Committed, CommittedKey};
-pub use config::{CleanupLimits, GroupConfig, NAME_LEN_MAX, NEW_MEMBER_JOIN_TIMEOUT, PENDING_MEMBERS_MAX};
+pub use consumer::{Computed, ConsumerHeartbeat, DescribedConsumer, DescribedConsumerGroup, Describer, GroupSnapshot, HeartbeatAnswer, MemberSnapshot, RemovalCause};
+pub use config::{CleanupLimits, ConsumerConfig, GroupConfig, NAME_LEN_MAX, NEW_MEMBER_JOIN_TIMEOUT, PENDING_MEMBERS_MAX};
 pub use coordinator::Coordinator;
 pub use event::{
     AppendToken, CommitRequest, DeleteOffsetsRequest, Event, HeartbeatRequest, JoinRequest, LeaveRequest,
     LeavingMember, PartitionCommit, Protocol, Slot, SyncRequest, TopicCommits,
 };
+pub use groups::GroupType;
+pub use job::{Job, JobId};
 pub use load::Loader;
 pub use partition::partition_for;
 pub use read::{
     DescribedGroup, DescribedMember, FetchedOffset, FetchedPart, FetchedTopic, ListedGroup, StateFilter,
 };
-pub use records::{GroupValue, MemberValue, OffsetValue, Record, RecordError, RecordKey};
+pub use records::{ClassicMetadata, ConsumerRecord, CurrentAssignment, GroupEpoch, GroupValue, MemberMetadata, MemberState, MemberValue, OffsetValue, Owned, Record, RecordError, RecordKey, ResolvedPattern, TargetEpoch};
+pub use shapes::{TopicChanges, TopicShapes};
 pub use topics::Topics;
 pub use transaction::{Transaction, TransactionWrite};

@@ -65,9 +65,12 @@ impl Offsets {
 
     /// Whether the group has offsets, or may have some once a pending append or a transaction completes.
     pub(super) fn has_any(&self, group: &str) -> bool {
-        self.committed.contains_key(group)
-            || self.in_flight.contains_key(group)
-            || self.pending.of_group(group).is_some()
+        self.has_stored(group) || self.in_flight.contains_key(group)
+    }
+
+    /// Whether the log has committed offsets of the group, in open transactions or not.
+    pub(super) fn has_stored(&self, group: &str) -> bool {
+        self.committed.contains_key(group) || self.pending.of_group(group).is_some()
     }
 
     /// Whether an open transaction has an offset for this partition of the existing topic. One whose append is pending counts:
@@ -190,7 +193,7 @@ fn offset_records(records: &[Record]) -> impl Iterator<Item = (&Arc<str>, Partit
         Record::Offset { group, topic, partition, value } => {
             Some((group, (topic.clone(), *partition), value))
         }
-        Record::Group { .. } => None,
+        Record::Group { .. } | Record::Consumer { .. } | Record::Share { .. } => None,
     })
 }
 

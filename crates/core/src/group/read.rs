@@ -8,8 +8,10 @@ use bytes::Bytes;
 use norn_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex};
 
 use super::coordinator::Coordinator;
+use super::groups::{Group, GroupType};
 use super::records::OffsetValue;
-use super::state::{Group, State};
+use super::state::{ClassicGroup, State};
+use super::subscription::CONSUMER_PROTOCOL;
 use super::topics::Topics;
 
 /// A committed offset as OffsetFetch returns it; `Offset::NONE` if there is none.
@@ -45,6 +47,7 @@ pub struct ListedGroup {
     /// Empty for a group that only commits offsets.
     pub protocol_type: Arc<str>,
     pub state: &'static str,
+    pub kind: GroupType,
 }
 
 /// A group as DescribeGroups shows it.
@@ -70,12 +73,13 @@ pub struct DescribedMember {
     pub assignment: Bytes,
 }
 
-/// The states that a ListGroups request selects, in any case; all states if it names none. A request may name very
+/// The states and types that a ListGroups request selects, in any case; all if it names none. A request may name very
 /// many.
 #[derive(Clone, Debug, Default)]
 pub struct StateFilter {
     names_any: bool,
     wanted: BTreeSet<&'static str>,
+    types: Option<BTreeSet<GroupType>>,
 }
 
 impl StateFilter {
@@ -85,12 +89,35 @@ impl StateFilter {
         self.wanted.extend(STATE_NAMES.into_iter().find(|state| state.eq_ignore_ascii_case(name)));
     }
 
+    /// Adds a type by its name in the request.
+    pub fn add_type(&mut self, name: &str) {
+        let kind = GroupType::ALL.into_iter().find(|kind| kind.name().eq_ignore_ascii_case(name));
+        self.types.get_or_insert_default().extend(kind);
+    }
+
+    fn has_type(&self, kind: GroupType) -> bool {
+        self.types.as_ref().is_none_or(|types| types.contains(&kind))
+    }
+
     fn has(&self, state: &'static str) -> bool {
         !self.names_any || self.wanted.contains(state)
     }
 }
 
 impl Coordinator {
+    /// Checks the member that OffsetFetch names from version 9 on. Only consumer groups do.
+    pub fn validate_fetch(&self, group_id: &str, member_id: &str, member_epoch: i32) -> Result<(), ErrorCode> {
+        match self.groups.get(group_id).and_then(Group::visible) {
+            Some(Group::Consumer(group)) => group.validate_fetch(member_id, member_epoch),
+            _ => Ok(()),
+        }
+    }
+
+    /// The type of a group; `None` if it does not exist.
+    pub fn group_type(&self, group_id: &str) -> Option<GroupType> {
+        self.groups.get(group_id).and_then(Group::visible).map(Group::kind)
+    }
+
     /// OffsetFetch for these partitions. A missing group has no offsets, which is no error. Offsets of deleted topics
     /// are not returned, even if a topic with the same name exists among `topics`.
     pub fn fetch_offsets(
@@ -158,23 +185,25 @@ impl Coordinator {
         let after = after.map_or(Bound::Unbounded, Bound::Excluded);
         let mut last = None;
         let mut listed = Vec::new();
-        for (id, group) in self.groups.range::<Arc<str>, _>((after, Bound::Unbounded)).take(most) {
+        for (id, group) in self.groups.starting_at(after).take(most) {
             last = Some(id.clone());
-            if wanted.has(group.state_name()) {
-                listed.push(ListedGroup {
-                    group_id: id.clone(),
-                    protocol_type: group.protocol_type.clone().unwrap_or_else(nothing),
-                    state: group.state_name(),
-                });
+            let Some(group) = group.visible().filter(|group| wanted.has_type(group.kind())) else { continue };
+            let (protocol_type, state) = match group {
+                Group::Classic(group) => (group.protocol_type.clone().unwrap_or_else(nothing), group.state_name()),
+                Group::Consumer(group) => (Arc::from(CONSUMER_PROTOCOL), group.state_name()),
+                Group::Share(group) => (Arc::from(GroupType::Share.name()), group.state_name()),
+            };
+            if wanted.has(state) {
+                listed.push(ListedGroup { group_id: id.clone(), protocol_type, state, kind: group.kind() });
             }
         }
         (listed, last)
     }
 
-    /// Describes a group; `None` if it does not exist. DescribeGroups returns GROUP_ID_NOT_FOUND then from version 6
+    /// Describes a classic group; `None` if there is none. DescribeGroups returns GROUP_ID_NOT_FOUND then from version 6
     /// on, and a group in state "Dead" before.
     pub fn describe_group(&self, group_id: &str) -> Option<DescribedGroup> {
-        let group = self.groups.get(group_id)?;
+        let Group::Classic(group) = self.groups.get(group_id)?.visible()? else { return None };
         let stable = group.is_stable();
         let protocol = group.protocol.clone().filter(|_| stable).unwrap_or_else(nothing);
         let members = group.members.iter().map(|member| DescribedMember {
@@ -211,14 +240,16 @@ impl FetchedOffset {
     }
 }
 
-const EMPTY: &str = "Empty";
+pub(super) const EMPTY: &str = "Empty";
 const PREPARING: &str = "PreparingRebalance";
 const COMPLETING: &str = "CompletingRebalance";
-const STABLE: &str = "Stable";
-const DEAD: &str = "Dead";
-const STATE_NAMES: [&str; 5] = [EMPTY, PREPARING, COMPLETING, STABLE, DEAD];
+pub(super) const ASSIGNING: &str = "Assigning";
+pub(super) const RECONCILING: &str = "Reconciling";
+pub(super) const STABLE: &str = "Stable";
+pub(super) const DEAD: &str = "Dead";
+const STATE_NAMES: [&str; 7] = [EMPTY, PREPARING, COMPLETING, ASSIGNING, RECONCILING, STABLE, DEAD];
 
-impl Group {
+impl ClassicGroup {
     /// The state's name in Kafka's responses.
     pub(super) fn state_name(&self) -> &'static str {
         match self.state {

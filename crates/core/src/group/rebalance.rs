@@ -9,13 +9,13 @@ use norn_protocol::ErrorCode;
 use super::action::Response;
 use super::append::FollowUp;
 use super::context::StepContext;
-use super::state::{Group, Initial, Joining, State};
+use super::state::{ClassicGroup, Initial, Joining, State};
 use super::timers::Timer;
 
 /// The shortest wait if only static members are left and none has rejoined, whatever their rebalance timeouts are.
 const STATIC_REJOIN_WAIT_MIN: Duration = Duration::from_millis(100);
 
-impl Group {
+impl ClassicGroup {
     /// Begins a rebalance, or continues the current one.
     pub(super) fn rebalance(&mut self, ctx: &mut StepContext) {
         match &self.state {

@@ -1,4 +1,4 @@
-//! One group: its state, its members, and what follows from them without time or writes.
+//! One classic group: its state, its members, and what follows from them without time or writes.
 //!
 //! The rules are those of Kafka's `ClassicGroup`. Other files have the requests: joins (`join`), rebalances
 //! (`rebalance`), syncs, heartbeats and leaves (`membership`).
@@ -13,7 +13,7 @@ use norn_protocol::ErrorCode;
 use super::action::JoinedMember;
 use super::event::{AppendToken, Protocol};
 use super::member::{Member, Members};
-use super::records::{GroupValue, MemberValue, Record};
+use super::records::{GroupValue, MemberValue, OffsetValue, Record};
 use super::subscription::{self, CONSUMER_PROTOCOL};
 use crate::Millis;
 
@@ -60,7 +60,7 @@ pub(super) struct AssignmentAppend {
 
 /// A group of the classic protocol.
 #[derive(Clone, Debug)]
-pub(super) struct Group {
+pub(super) struct ClassicGroup {
     pub(super) id: Arc<str>,
     pub(super) state: State,
     pub(super) state_since: Option<Millis>,
@@ -80,9 +80,9 @@ pub(super) struct Group {
     pub(super) subscribed_topics: Option<BTreeSet<Arc<str>>>,
 }
 
-impl Group {
-    pub(super) fn new(id: Arc<str>) -> Group {
-        Group {
+impl ClassicGroup {
+    pub(super) fn new(id: Arc<str>) -> ClassicGroup {
+        ClassicGroup {
             id,
             state: State::Empty,
             state_since: None,
@@ -99,8 +99,8 @@ impl Group {
     }
 
     /// The group from a record of the log.
-    pub(super) fn loaded(id: Arc<str>, value: GroupValue) -> Group {
-        let mut group = Group::new(id);
+    pub(super) fn loaded(id: Arc<str>, value: GroupValue) -> ClassicGroup {
+        let mut group = ClassicGroup::new(id);
         group.generation = value.generation;
         group.state_since = value.state_since;
         group.protocol_type = Some(value.protocol_type).filter(|kind| !kind.is_empty());
@@ -311,6 +311,22 @@ impl Group {
         match &self.subscribed_topics {
             Some(topics) => topics.contains(topic),
             None => self.uses_consumer_protocol(),
+        }
+    }
+
+    /// The time since when an offset is unused; `None` while members may use it.
+    pub(super) fn unused_since(&self, value: &OffsetValue) -> Option<Millis> {
+        match (&self.protocol_type, &self.state) {
+            (_, State::Dead) => None,
+            (None, _) => Some(value.committed_at),
+            // Kafka counts from when the group became empty, even if the offset was committed later, for example by
+            // an administrator's reset. Norn takes the later of the two, so that such an offset is retained as
+            // promised.
+            (Some(_), State::Empty) => {
+                Some(self.state_since.map_or(value.committed_at, |since| since.max(value.committed_at)))
+            }
+            (Some(_), State::Stable) if self.subscribed_topics.is_some() => Some(value.committed_at),
+            (Some(_), _) => None,
         }
     }
 

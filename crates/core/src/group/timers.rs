@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::event::AppendToken;
+use super::share::ShareTimer;
 
 /// The most timers that one step handles, since each may remove a member and begin a rebalance.
 const DUE_AT_ONCE_MAX: usize = 256;
@@ -24,6 +25,23 @@ pub(super) enum Timer {
     Retention,
     /// The cleanup continues.
     Cleanup,
+    /// A consumer or share group continues after a load, or after a rejected append.
+    Resume { group: Arc<str> },
+    /// A topic of a consumer or share group has changed. One change may concern more groups than a step can handle.
+    Topics { group: Arc<str> },
+    Consumer { group: Arc<str>, timer: ConsumerTimer },
+    Share { group: Arc<str>, timer: ShareTimer },
+}
+
+/// A deadline of a consumer group.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ConsumerTimer {
+    /// This member must have given up partitions; or, with the classic protocol, have joined or synced.
+    Rebalance(Arc<str>),
+    /// Requests that wait for a target assignment are answered.
+    Release,
+    /// The group's patterns may stand for other topics.
+    Patterns,
 }
 
 /// All active timers.
@@ -45,6 +63,10 @@ impl Timers {
         if let Some(at) = self.set_for.remove(timer) {
             self.by_time.remove(&(at, timer.clone()));
         }
+    }
+
+    pub(super) fn is_set(&self, timer: &Timer) -> bool {
+        self.set_for.contains_key(timer)
     }
 
     /// The earliest deadline.

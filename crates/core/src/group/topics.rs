@@ -5,20 +5,55 @@ use std::sync::Arc;
 use norn_protocol::{PartitionIndex, TopicId};
 
 use super::records::OffsetValue;
-use crate::metadata::Image;
+use crate::metadata::{ConfigMap, Image};
 
 /// A partition, by the name of its topic.
 pub(super) type Partition = (Arc<str>, PartitionIndex);
 
-/// The existing topics.
+/// The existing topics, and the settings of groups. Offsets and classic groups need only the ids.
 pub trait Topics {
     /// The id of the topic with this name; `None` if there is none.
     fn id_of(&self, name: &str) -> Option<TopicId>;
+
+    /// The id of the topic with this name, and the number of its partitions.
+    fn partitions_of(&self, _name: &str) -> Option<(TopicId, u32)> {
+        None
+    }
+
+    fn name_of(&self, _id: TopicId) -> Option<Arc<str>> {
+        None
+    }
+
+    /// The names of all topics.
+    fn names(&self) -> Vec<Arc<str>> {
+        Vec::new()
+    }
+
+    /// The group's own settings.
+    fn group_configs(&self, _group: &str) -> Option<&ConfigMap> {
+        None
+    }
 }
 
 impl Topics for Image {
     fn id_of(&self, name: &str) -> Option<TopicId> {
         self.topic_by_name(name).map(|topic| topic.id)
+    }
+
+    fn partitions_of(&self, name: &str) -> Option<(TopicId, u32)> {
+        self.topic_by_name(name).map(|topic| (topic.id, topic.partition_count().unsigned_abs()))
+    }
+
+    fn name_of(&self, id: TopicId) -> Option<Arc<str>> {
+        self.topic(id).map(|topic| topic.name.clone())
+    }
+
+    fn names(&self) -> Vec<Arc<str>> {
+        self.topics().map(|topic| topic.name.clone()).collect()
+    }
+
+    fn group_configs(&self, group: &str) -> Option<&ConfigMap> {
+        Image::group_configs(self, group)
     }
 }
 

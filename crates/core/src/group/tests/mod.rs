@@ -1,6 +1,7 @@
 //! Tests the group protocol with scripts, which have input and expected output as text, and with properties of random
 //! runs.
 
+mod consumer;
 mod model;
 mod ops;
 mod script;

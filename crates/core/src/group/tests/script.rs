@@ -14,6 +14,8 @@
 //! list [STATE] [after=GROUP] [most=N]              fetch GROUP [TOPIC/PARTITION] .. [stable]
 //! topics TOPIC=ID|none .. [unreported]             marker SLOT PRODUCER commit|abort, after a commit with producer=N
 //! ```
+//!
+//! The commands for consumer groups are in `consumer/script.rs`.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -24,6 +26,7 @@ use norn_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId};
 use uuid::Uuid;
 
 use super::super::*;
+use super::consumer::script as consumer;
 use super::world::{ending, transaction, World};
 
 /// Fails if any block has another output, and prints the script with the actual output.
@@ -51,7 +54,7 @@ pub(super) fn run(name: &str, script: &str) {
     );
 }
 
-struct Args<'a> {
+pub(super) struct Args<'a> {
     words: Vec<&'a str>,
 }
 
@@ -60,19 +63,19 @@ impl<'a> Args<'a> {
         Args { words: line.split_whitespace().collect() }
     }
 
-    fn word(&self, at: usize) -> &'a str {
+    pub(super) fn word(&self, at: usize) -> &'a str {
         self.words.get(at).unwrap_or_else(|| panic!("{:?} lacks a word", self.words))
     }
 
-    fn number<T: std::str::FromStr>(&self, at: usize) -> T {
+    pub(super) fn number<T: std::str::FromStr>(&self, at: usize) -> T {
         self.word(at).parse().unwrap_or_else(|_| panic!("{:?}: word {at} is no number", self.words))
     }
 
-    fn slot(&self) -> Slot {
+    pub(super) fn slot(&self) -> Slot {
         Slot(self.number(1))
     }
 
-    fn group(&self) -> Arc<str> {
+    pub(super) fn group(&self) -> Arc<str> {
         Arc::from(self.word(2))
     }
 
@@ -81,16 +84,16 @@ impl<'a> Args<'a> {
         self.words.iter().filter_map(move |word| word.strip_prefix(&key))
     }
 
-    fn get(&self, key: &str) -> Option<&'a str> {
+    pub(super) fn get(&self, key: &str) -> Option<&'a str> {
         self.all(key).next()
     }
 
-    fn or<T: std::str::FromStr>(&self, key: &str, default: T) -> T {
+    pub(super) fn or<T: std::str::FromStr>(&self, key: &str, default: T) -> T {
         let parse = |value: &str| value.parse().unwrap_or_else(|_| panic!("{key}={value}"));
         self.get(key).map_or(default, parse)
     }
 
-    fn has(&self, word: &str) -> bool {
+    pub(super) fn has(&self, word: &str) -> bool {
         self.words.contains(&word)
     }
 
@@ -121,6 +124,7 @@ fn config(args: &Args) -> GroupConfig {
             batch_bytes: args.or("bytes", 10_000),
             appends: args.or("appends", 8),
         },
+        consumer: consumer::config(args),
         ..GroupConfig::default()
     }
 }
@@ -139,9 +143,11 @@ fn command(world: &mut World, args: &Args) -> String {
         "fetch" => return fetch(world, args),
         "describe" => return describe(world, args.word(1)),
         "list" => return list(world, args),
-        _ => world.step(event(args)),
+        "group" => return consumer::describe(world, args),
+        _ => consumer::command(world, args).unwrap_or_else(|| world.step(event(args))),
     };
-    actions.iter().map(|action| format!("{}\n", show(action))).collect()
+    let is_shown = |action: &&Action| !matches!(action, Action::Note { .. });
+    actions.iter().filter(is_shown).map(|action| format!("{}\n", show(action))).collect()
 }
 
 /// Sets the ids of these topics. The coordinator learns of deletions, unless they are `unreported`.
@@ -207,7 +213,7 @@ fn id(short: &str) -> Arc<str> {
     }
 }
 
-fn shorten(id: &str) -> String {
+pub(super) fn shorten(id: &str) -> String {
     match id.len().checked_sub(37).and_then(|at| Some((&id[..at], Uuid::parse_str(&id[at + 1..]).ok()?))) {
         Some((client, slot)) => format!("{client}~{}", slot.as_u128()),
         None => id.to_string(),
@@ -231,6 +237,7 @@ fn join(args: &Args) -> JoinRequest {
     };
     let protocols = match args.get("subscribe") {
         Some(topics) => vec![Protocol { name: Arc::from("range"), metadata: subscription(topics) }],
+        None if args.get("consumes").is_some() => consumer::protocols(args),
         None => args.get("protocols").unwrap_or("range:s").split(',').map(protocol).collect(),
     };
     JoinRequest {
@@ -252,7 +259,7 @@ fn join(args: &Args) -> JoinRequest {
 fn sync(args: &Args) -> SyncRequest {
     let assigned = |pair: &str| {
         let (member, assignment) = pair.split_once(':').unwrap_or((pair, ""));
-        (id(member), Bytes::copy_from_slice(assignment.as_bytes()))
+        (id(member), consumer::classic_assignment(assignment))
     };
     SyncRequest {
         group_id: args.group(),
@@ -344,7 +351,7 @@ fn list(world: &World, args: &Args) -> String {
 }
 
 fn text(bytes: &Bytes) -> String {
-    String::from_utf8_lossy(bytes).escape_default().to_string()
+    consumer::show_classic_assignment(bytes).unwrap_or_else(|| String::from_utf8_lossy(bytes).escape_default().to_string())
 }
 
 fn maybe(error: Option<ErrorCode>) -> String {
@@ -367,6 +374,8 @@ fn show(action: &Action) -> String {
             }
         }
         Action::Reply { slot, response } => format!("{} <- {}", slot.0, show_response(response)),
+        Action::Run(_) => "job".into(),
+        other => format!("{other:?}"),
     }
 }
 
@@ -378,6 +387,8 @@ fn show_record(record: &Record) -> String {
         Record::Offset { group, topic, partition, value: None } => {
             format!("{group} {topic}/{partition} gone")
         }
+        Record::Consumer { record, .. } => consumer::show_record(record),
+        Record::Share { .. } => format!("{record:?}"),
         Record::Group { group, value: None } => format!("{group} gone"),
         Record::Group { group, value: Some(value) } => {
             let member =
@@ -418,6 +429,8 @@ fn show_response(response: &Response) -> String {
         }
         Response::Sync(SyncResponse { error: Some(error), .. }) => format!("sync: {error}"),
         Response::Sync(sync) => format!("sync: {:?}", text(&sync.assignment)),
+        Response::ConsumerHeartbeat(result) => consumer::show_answer(result),
+        Response::Share(response) => format!("{response:?}"),
         Response::Heartbeat(result) => format!("heartbeat: {}", maybe(result.err())),
         Response::Leave(Err(error)) => format!("leave: {error}"),
         Response::Leave(Ok(left)) => {

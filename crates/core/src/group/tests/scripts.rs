@@ -23,4 +23,9 @@ scripts! {
     groups;
     loading;
     transactions;
+    consumer_members;
+    consumer_failures;
+    consumer_topics;
+    consumer_offsets;
+    consumer_migration;
 }

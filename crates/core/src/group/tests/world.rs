@@ -1,10 +1,12 @@
 //! A coordinator with a log that the test commits. Both the scripts and the properties use it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use norn_protocol::batch::EndMarker;
 use norn_protocol::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId};
+use uuid::Uuid;
 
 use super::super::*;
 use crate::producer::{Cause, Ending, Verified};
@@ -27,16 +29,30 @@ pub(super) struct World {
     /// The appends that are part of a transaction, whether they are in the log or not.
     pub(super) writes: BTreeMap<(u64, AppendToken), TransactionWrite>,
     pub(super) topics: TopicIds,
+    /// Jobs that have not run yet.
+    pub(super) jobs: Vec<Job>,
 }
 
 /// The ids of topics by name; `None` for a topic that does not exist. Any other topic exists, with an id that matches
-/// any.
+/// any. Consumer groups see only the topics that also have a number of partitions.
 #[derive(Clone, Default)]
-pub(super) struct TopicIds(pub(super) BTreeMap<String, Option<TopicId>>);
+pub(super) struct TopicIds(pub(super) BTreeMap<String, Option<TopicId>>, BTreeMap<Arc<str>, (TopicId, u32)>);
 
 impl Topics for TopicIds {
     fn id_of(&self, name: &str) -> Option<TopicId> {
         self.0.get(name).copied().unwrap_or(Some(TopicId::NONE))
+    }
+
+    fn partitions_of(&self, name: &str) -> Option<(TopicId, u32)> {
+        self.1.get(name).copied()
+    }
+
+    fn name_of(&self, id: TopicId) -> Option<Arc<str>> {
+        self.1.iter().find(|(_, shape)| shape.0 == id).map(|(name, _)| name.clone())
+    }
+
+    fn names(&self) -> Vec<Arc<str>> {
+        self.1.keys().cloned().collect()
     }
 }
 
@@ -67,6 +83,7 @@ impl World {
             log: BTreeMap::new(),
             writes: BTreeMap::new(),
             topics: TopicIds::default(),
+            jobs: Vec::new(),
         }
     }
 
@@ -89,6 +106,9 @@ impl World {
 
     fn remember_appends(&mut self, actions: &[Action]) {
         for action in actions {
+            if let Action::Run(job) = action {
+                self.jobs.push(job.clone());
+            }
             if let Action::Append { token, records, transaction } = action {
                 self.writes.extend(transaction.map(|write| ((self.life, *token), write)));
                 self.pending.insert(*token, records.clone());
@@ -103,6 +123,40 @@ impl World {
             self.log.insert((self.life, token), records);
         }
         self.step(Event::Appended { token, result })
+    }
+
+    /// Runs the oldest job, if there is one.
+    pub(super) fn run_job(&mut self) -> Vec<Action> {
+        if self.jobs.is_empty() {
+            return Vec::new();
+        }
+        let event = self.jobs.remove(0).run(&self.topics);
+        self.step(event)
+    }
+
+    /// Runs jobs, meets deadlines and commits appends, until only time could change anything.
+    pub(super) fn drain(&mut self) -> Vec<Action> {
+        let mut actions = self.advance(Duration::ZERO);
+        for _ in 0..10_000 {
+            match self.pending.keys().next().copied() {
+                _ if !self.jobs.is_empty() => actions.extend(self.run_job()),
+                Some(token) => actions.extend(self.end_append(token, Ok(()))),
+                None => return actions,
+            }
+            actions.extend(self.advance(Duration::ZERO));
+        }
+        panic!("the coordinator never stops writing");
+    }
+
+    /// Gives a topic this id and number of partitions, or deletes it. Returns the event that reports it.
+    pub(super) fn set_topic(&mut self, name: &str, shape: Option<(u128, u32)>) -> Event {
+        let shape = shape.map(|(id, partitions)| (TopicId(Uuid::from_u128(id)), partitions));
+        self.topics.0.insert(name.to_owned(), shape.map(|(id, _)| id));
+        match shape {
+            Some(shape) => self.topics.1.insert(name.into(), shape),
+            None => self.topics.1.remove(name),
+        };
+        Event::TopicsChanged(TopicChanges { names: vec![name.into()], has_deletions: false, affects_patterns: true })
     }
 
     /// Advances the time, and reports every deadline at its time.
@@ -147,6 +201,7 @@ impl World {
         let loaded = self.loaded();
         std::mem::replace(&mut self.coordinator, loaded).unload(&mut actions);
         self.pending.clear();
+        self.jobs.clear();
         self.life += 1;
         actions
     }

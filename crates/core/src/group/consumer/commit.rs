@@ -1,0 +1,75 @@
+//! Who may commit and fetch the offsets of a consumer group, and when they expire.
+
+use std::sync::Arc;
+
+use norn_protocol::ErrorCode;
+
+use super::group::ConsumerGroup;
+use crate::group::event::CommitRequest;
+use crate::group::records::OffsetValue;
+use crate::Millis;
+
+impl ConsumerGroup {
+    /// Kafka's `ConsumerGroup.validateOffsetCommit`. A member may commit a partition with any epoch since it got it
+    /// (KIP-1251), so that an unrelated rebalance aborts no transaction.
+    pub(in crate::group) fn validate_commit(&self, request: &CommitRequest) -> Result<(), ErrorCode> {
+        if self.is_dead {
+            return Err(ErrorCode::CoordinatorNotAvailable);
+        }
+        // The head of a closing group has only tombstones.
+        let state = if self.closing.is_some() { self.state.committed() } else { self.state.head() };
+        let (epoch, in_transaction) = (request.generation, request.transaction.is_some());
+        // TxnOffsetCommit names no member before version 3.
+        let is_anonymous = in_transaction && request.member_id.is_empty() && request.instance_id.is_none();
+        if epoch < 0 && (state.members.is_empty() || is_anonymous) {
+            return Ok(());
+        }
+        let member = state.members.get(&request.member_id).ok_or(ErrorCode::UnknownMemberId)?;
+        // The version that knows that error is the first with member epochs.
+        if !in_transaction && !member.is_classic() && !request.knows_group_id_not_found {
+            return Err(ErrorCode::UnsupportedVersion);
+        }
+        let current = &member.current;
+        let mut partitions = (request.topics.iter())
+            .flat_map(|topic| topic.partitions.iter().map(|commit| (topic.topic_id, commit.partition)));
+        let is_owner_since = |partition| current.assignment_epoch(&partition).is_some_and(|since| since <= epoch);
+        if epoch == current.epoch || (!member.is_classic() && epoch < current.epoch && partitions.all(is_owner_since)) {
+            Ok(())
+        } else if in_transaction || member.is_classic() {
+            Err(ErrorCode::IllegalGeneration)
+        } else {
+            Err(ErrorCode::StaleMemberEpoch)
+        }
+    }
+
+    /// Kafka's `ConsumerGroup.validateOffsetFetch`. An administrator names no member.
+    pub(in crate::group) fn validate_fetch(&self, member_id: &str, epoch: i32) -> Result<(), ErrorCode> {
+        if member_id.is_empty() && epoch < 0 {
+            return Ok(());
+        }
+        match self.state.committed().members.get(member_id) {
+            None => Err(ErrorCode::UnknownMemberId),
+            Some(member) if member.current.epoch == epoch => Ok(()),
+            Some(member) if member.is_classic() => Err(ErrorCode::IllegalGeneration),
+            Some(_) => Err(ErrorCode::StaleMemberEpoch),
+        }
+    }
+
+    pub(in crate::group) fn is_subscribed_to(&self, topic: &Arc<str>) -> bool {
+        [self.state.head(), self.state.committed()].iter().any(|state| state.subscribed.contains(topic))
+    }
+
+    /// The time since when an offset is unused; `None` while that is not known.
+    pub(in crate::group) fn unused_since(&self, value: &OffsetValue) -> Option<Millis> {
+        let state = self.state.committed();
+        if self.is_dead || !self.is_idle() || state.needs_target() {
+            None
+        } else if state.members.is_empty() {
+            // Kafka counts from the commit, and so removes the offset of a quiet partition as soon as the last member
+            // leaves. Norn also counts from that moment, as for a classic group.
+            Some(value.committed_at.max(state.target.assigned_at))
+        } else {
+            Some(value.committed_at)
+        }
+    }
+}

@@ -1,0 +1,381 @@
+//! One consumer group: its staged state, and the timers and requests of its members. Both protocols use these operations.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use norn_protocol::ErrorCode;
+
+use super::held::{Api, Asked, HeldRequests};
+use super::migration;
+use super::planner::Planner;
+use super::read::GroupSnapshot;
+use super::reconcile;
+use super::request::{Computed, HeartbeatAnswer, RemovalCause, JOIN_EPOCH};
+use super::state::{Member, State};
+use crate::group::action::{Action, JoinResponse, Note, Response};
+use crate::group::context::StepContext;
+use crate::group::event::Event;
+use crate::group::groups::Group;
+use crate::group::job::JobId;
+use crate::group::member::millis;
+use crate::group::pacing::waiting_interval;
+use crate::group::records::{
+    partitions_of, ConsumerRecord, CurrentAssignment, MemberMetadata, MemberState, Record,
+};
+use crate::group::staged::Staged;
+use crate::group::subscription::CONSUMER_PROTOCOL;
+use crate::group::timers::{ConsumerTimer, Timer};
+
+/// A group of the consumer protocol. It may have members of the classic protocol too.
+#[derive(Debug)]
+pub(in crate::group) struct ConsumerGroup {
+    pub(super) id: Arc<str>,
+    pub(super) state: Staged<State>,
+    pub(super) planner: Planner,
+    pub(super) held: HeldRequests,
+    /// Since when members have lacked their target.
+    pub(super) waiting_since: BTreeMap<Arc<str>, Instant>,
+    pub(super) origin: Origin,
+    pub(super) closing: Option<Closing>,
+    /// The records of a downgrade did not fit into a batch. It is tried again once a member is gone.
+    pub(super) is_too_large_to_downgrade: bool,
+    /// The group is being deleted.
+    pub(in crate::group) is_dead: bool,
+}
+
+#[derive(Debug)]
+pub(super) enum Origin {
+    /// No record of the group is committed. If the first ones are rejected, this classic group takes its place again.
+    New(Option<Group>),
+    /// The state is still the one that was loaded, and no note has shown it.
+    Loaded,
+    Stored,
+}
+
+/// The group's tombstones are staged. With their commit, a classic group takes its place.
+#[derive(Debug)]
+pub(super) struct Closing {
+    /// `None` if the group has no members.
+    pub(super) successor: Option<Group>,
+    /// Requests of members, which the successor handles.
+    pub(super) deferred: Vec<Event>,
+}
+
+impl ConsumerGroup {
+    pub(super) fn new(id: Arc<str>, state: State, origin: Origin) -> ConsumerGroup {
+        ConsumerGroup {
+            state: Staged::new(id.clone(), state),
+            planner: Planner::new(id.clone()),
+            id,
+            held: HeldRequests::default(),
+            waiting_since: BTreeMap::new(),
+            origin,
+            closing: None,
+            is_too_large_to_downgrade: false,
+            is_dead: false,
+        }
+    }
+
+    /// The group from the last value of each of its keys. It needs [`ConsumerGroup::resume`].
+    pub(in crate::group) fn loaded(id: Arc<str>, records: &[ConsumerRecord]) -> ConsumerGroup {
+        let mut group = ConsumerGroup::new(id, State::loaded(records), Origin::Loaded);
+        group.planner.pause(group.state.head());
+        group
+    }
+
+    /// Continues after a load or a rollback. Members without a timer get a full timeout.
+    pub(in crate::group) fn resume(&mut self, ctx: &mut StepContext) {
+        if matches!(self.origin, Origin::Loaded) {
+            self.origin = Origin::Stored;
+            let state = Some(GroupSnapshot(self.state.committed().clone()));
+            ctx.note(&self.id, Note::Committed { append: None, state });
+        }
+        for (id, member) in self.state.head().members.iter() {
+            if !ctx.timers.is_set(&Timer::Session { group: self.id.clone(), member: id.clone() }) {
+                self.keep_session(id, member, ctx);
+            }
+            if member.current.state == MemberState::Unrevoked {
+                self.expect_rebalance(id, member, ctx);
+            }
+        }
+        self.planner.resume(&mut self.state, ctx.topics);
+        self.advance(ctx);
+    }
+
+    /// Does what follows from the changes so far, and appends them.
+    pub(super) fn advance(&mut self, ctx: &mut StepContext) {
+        if self.closing.is_none() && !self.is_dead && !self.downgrade(ctx) {
+            self.planner.plan(&mut self.state, ctx);
+        }
+        ctx.subscribers.follow(&self.id, &self.state.head().subscribed);
+        if self.planner.patterns.is_any_used() {
+            ctx.subscribers.with_patterns.insert(self.id.clone());
+        } else {
+            ctx.subscribers.with_patterns.remove(&self.id);
+        }
+        self.state.flush(ctx);
+    }
+
+    /// Begins to become a classic group, if only classic members are left. Returns whether it does.
+    fn downgrade(&mut self, ctx: &mut StepContext) -> bool {
+        if self.planner.is_paused() || self.is_too_large_to_downgrade {
+            return false;
+        }
+        let Some((group, record)) = migration::downgraded(&self.id, self.state.head(), ctx) else { return false };
+        self.close(Some((Group::Classic(Box::new(group)), record)), ctx);
+        true
+    }
+
+    /// Stages the group's tombstones and the record of its successor, as one change.
+    pub(super) fn close(&mut self, successor: Option<(Group, Record)>, ctx: &mut StepContext) {
+        let (successor, record) = successor.unzip();
+        self.held.reject_all(ErrorCode::RebalanceInProgress, ctx.actions);
+        let mut records = self.tombstones();
+        records.extend(record);
+        self.state.stage(None, records);
+        self.closing = Some(Closing { successor, deferred: Vec::new() });
+    }
+
+    /// In the order that Kafka's loader expects: members first, and the group epoch last.
+    pub(in crate::group) fn tombstones(&self) -> Vec<Record> {
+        let records = self.state.head().records().into_iter().rev().map(ConsumerRecord::into_tombstone);
+        Record::of_consumer_group(&self.id, records)
+    }
+
+    pub(in crate::group) fn computed(&mut self, job: JobId, result: Computed, ctx: &mut StepContext) {
+        if self.planner.end_job(job) && self.closing.is_none() && !self.is_dead {
+            self.planner.apply(result, &mut self.state, ctx);
+            self.schedule_release(ctx);
+            self.advance(ctx);
+        }
+    }
+
+    /// A subscribed topic was created, deleted or replaced, or has more partitions.
+    pub(in crate::group) fn topics_changed(&mut self, ctx: &mut StepContext) {
+        self.planner.topics_changed(&mut self.state);
+        self.advance(ctx);
+    }
+
+    pub(in crate::group) fn deadline(&mut self, timer: ConsumerTimer, ctx: &mut StepContext) {
+        match timer {
+            ConsumerTimer::Release => {
+                for (id, asked) in self.held.release(self.state.head().target.epoch, ctx.now) {
+                    self.answer(&id, asked, ctx);
+                }
+                self.schedule_release(ctx);
+            }
+            ConsumerTimer::Patterns => self.planner.patterns.invalidate(),
+            ConsumerTimer::Rebalance(id) => {
+                let is_late = |member: &Member| member.is_classic() || member.current.state == MemberState::Unrevoked;
+                if self.state.head().members.get(&id).is_some_and(is_late) {
+                    self.remove_member(&id, RemovalCause::RebalanceTimeout, ctx);
+                }
+            }
+        }
+        self.advance(ctx);
+    }
+
+    pub(in crate::group) fn session_deadline(&mut self, id: &Arc<str>, ctx: &mut StepContext) {
+        if self.state.head().members.contains_key(id) {
+            self.remove_member(id, RemovalCause::SessionTimeout, ctx);
+            self.advance(ctx);
+        }
+    }
+
+    pub(in crate::group) fn append_timed_out(&mut self, ctx: &mut StepContext) {
+        self.reject_all(ErrorCode::CoordinatorNotAvailable, ctx.actions);
+        self.state.timed_out(ctx);
+    }
+
+    /// Rejects all pending requests.
+    pub(in crate::group) fn reject_all(&mut self, error: ErrorCode, actions: &mut Vec<Action>) {
+        self.state.reject_all(error, actions);
+        self.held.reject_all(error, actions);
+        let deferred = self.closing.iter_mut().flat_map(|closing| closing.deferred.drain(..));
+        let rejected = deferred.filter_map(|event| event.rejected(error));
+        actions.extend(rejected.map(|(slot, response)| Action::Reply { slot, response }));
+    }
+
+    /// The member that has sent a request.
+    pub(super) fn member(&self, id: &str, instance_id: Option<&str>) -> Result<&Member, ErrorCode> {
+        let head = self.state.head();
+        match instance_id.map(|instance_id| head.instance(instance_id)) {
+            None => head.members.get(id).ok_or(ErrorCode::UnknownMemberId),
+            Some(None) => Err(ErrorCode::UnknownMemberId),
+            Some(Some((holder, member))) if &**holder == id => Ok(member),
+            Some(Some(_)) => Err(ErrorCode::FencedInstanceId),
+        }
+    }
+
+    /// Adds or changes a member. A static one takes over the partitions of the `replaced` member. Returns whether the group
+    /// needs another target because of it.
+    pub(super) fn update_member(
+        &mut self,
+        id: &Arc<str>,
+        metadata: MemberMetadata,
+        replaced: Option<&Arc<str>>,
+        ctx: &mut StepContext,
+    ) -> bool {
+        let head = self.state.head();
+        let old = head.members.get(replaced.unwrap_or(id));
+        let is_alike = |old: &MemberMetadata| {
+            (&old.topic_names, &old.pattern, &old.assignor)
+                == (&metadata.topic_names, &metadata.pattern, &metadata.assignor)
+        };
+        // A job that is running knows only the replaced id.
+        let needs_target =
+            !old.is_some_and(|old| is_alike(&old.metadata)) || (replaced.is_some() && head.needs_target());
+        let mut records = Vec::new();
+        if let Some((replaced, old)) = replaced.zip(old) {
+            let current =
+                CurrentAssignment { epoch: JOIN_EPOCH, previous_epoch: JOIN_EPOCH, ..(*old.current).clone() };
+            let new = Member { metadata: Arc::new(metadata), target: old.target.clone(), current: Arc::new(current) };
+            records.extend(Member::tombstones(replaced).into_iter().chain(new.records(id)));
+        } else if old.is_none_or(|old| *old.metadata != metadata) {
+            records.push(ConsumerRecord::Member(id.clone(), Some(Arc::new(metadata))));
+        }
+        records.extend(needs_target.then(|| head.next_epoch()));
+        self.stage(id, records);
+        if let Some(replaced) = replaced {
+            self.forget(replaced, RemovalCause::Replaced, ctx);
+        }
+        needs_target
+    }
+
+    pub(super) fn remove_member(&mut self, id: &Arc<str>, cause: RemovalCause, ctx: &mut StepContext) {
+        let next_epoch = self.state.head().next_epoch();
+        self.stage(id, Member::tombstones(id).into_iter().chain([next_epoch]));
+        self.forget(id, cause, ctx);
+    }
+
+    fn forget(&mut self, id: &Arc<str>, cause: RemovalCause, ctx: &mut StepContext) {
+        let error = match cause {
+            RemovalCause::Replaced => ErrorCode::FencedInstanceId,
+            _ => ErrorCode::UnknownMemberId,
+        };
+        self.held.reject(id, error, ctx.actions);
+        self.waiting_since.remove(id);
+        self.is_too_large_to_downgrade = false;
+        ctx.cancel_session(&self.id, id);
+        ctx.timers.cancel(&self.rebalance_timer(id));
+        ctx.note(&self.id, Note::Removed { member: id.clone(), cause });
+    }
+
+    /// Stages a change of one member.
+    pub(super) fn stage(&mut self, member: &Arc<str>, records: impl IntoIterator<Item = ConsumerRecord>) {
+        self.state.stage(Some(member), Record::of_consumer_group(&self.id, records));
+    }
+
+    /// Answers a member, after its target is computed if it `may_wait`.
+    pub(super) fn answer_or_hold(&mut self, id: &Arc<str>, asked: Asked, may_wait: bool, ctx: &mut StepContext) {
+        // What the earlier request claims is outdated, and its response is not read.
+        self.held.reject(id, ErrorCode::CoordinatorNotAvailable, ctx.actions);
+        let head = self.state.head();
+        if let Some(member) = head.members.get(id) {
+            self.keep_session(id, member, ctx);
+        }
+        if !may_wait || !head.needs_target() {
+            return self.answer(id, asked, ctx);
+        }
+        let until = self.held.hold(id.clone(), asked, head.group.epoch, ctx.now);
+        let timer = self.timer(ConsumerTimer::Release);
+        if !ctx.timers.is_set(&timer) {
+            ctx.timers.set(timer, until);
+        }
+    }
+
+    fn schedule_release(&self, ctx: &mut StepContext) {
+        let timer = self.timer(ConsumerTimer::Release);
+        match self.held.next_due(self.state.head().target.epoch, ctx.now) {
+            Some(at) => ctx.timers.set(timer, at),
+            None => ctx.timers.cancel(&timer),
+        }
+    }
+
+    /// Reconciles a member, and replies once its assignment is committed.
+    fn answer(&mut self, id: &Arc<str>, asked: Asked, ctx: &mut StepContext) {
+        let head = self.state.head();
+        let Some(mut member) = head.members.get(id).cloned() else {
+            return ctx.actions.push(asked.rejected(id, ErrorCode::UnknownMemberId));
+        };
+        let next = match self.planner.is_target_incomplete() {
+            true => reconcile::provisional(head, &member, asked.claimed.as_ref()),
+            false => reconcile::next(head, &member, asked.claimed.as_ref()),
+        };
+        let is_reassigned = next.as_ref().is_some_and(|next| !next.assigned.keys().eq(member.current.assigned.keys()));
+        if let Some(next) = next {
+            member.current = Arc::new(next);
+            self.stage(id, [ConsumerRecord::Current(id.clone(), Some(member.current.clone()))]);
+            ctx.timers.cancel(&self.rebalance_timer(id));
+        }
+        let response = match asked.api {
+            Api::Heartbeat { needs_assignment } => {
+                if member.current.state == MemberState::Unrevoked {
+                    self.expect_rebalance(id, &member, ctx);
+                }
+                let sends = needs_assignment || is_reassigned;
+                Response::ConsumerHeartbeat(Ok(HeartbeatAnswer {
+                    member_id: id.clone(),
+                    member_epoch: member.current.epoch,
+                    interval: self.interval(id, &member, ctx),
+                    assignment: sends.then(|| Arc::new(partitions_of(&member.current.assigned))),
+                }))
+            }
+            Api::ClassicJoin => {
+                // The member must sync in this time.
+                ctx.set(self.rebalance_timer(id), millis(member.metadata.rebalance_timeout_ms));
+                Response::Join(join_response(id, &member))
+            }
+        };
+        self.state.reply_for(id, asked.slot, response, ctx);
+    }
+
+    fn interval(&mut self, id: &Arc<str>, member: &Member, ctx: &StepContext) -> Duration {
+        let (head, usual) = (self.state.head(), ctx.settings(&self.id).consumer_heartbeat_interval);
+        if head.has_its_target(member) && !head.needs_target() {
+            self.waiting_since.remove(id);
+            return usual;
+        }
+        let since = *self.waiting_since.entry(id.clone()).or_insert(ctx.now);
+        waiting_interval(ctx.now.saturating_duration_since(since), usual)
+    }
+
+    pub(super) fn keep_session(&self, id: &Arc<str>, member: &Member, ctx: &mut StepContext) {
+        let timeout = match &member.metadata.classic {
+            Some(classic) => millis(classic.session_timeout_ms),
+            None => ctx.settings(&self.id).consumer_session_timeout,
+        };
+        ctx.set_session(&self.id, id, timeout);
+    }
+
+    /// Starts the member's rebalance timeout, unless it runs already.
+    pub(super) fn expect_rebalance(&self, id: &Arc<str>, member: &Member, ctx: &mut StepContext) {
+        let timer = self.rebalance_timer(id);
+        if !ctx.timers.is_set(&timer) {
+            ctx.set(timer, millis(member.metadata.rebalance_timeout_ms));
+        }
+    }
+
+    pub(super) fn rebalance_timer(&self, member: &Arc<str>) -> Timer {
+        self.timer(ConsumerTimer::Rebalance(member.clone()))
+    }
+
+    fn timer(&self, timer: ConsumerTimer) -> Timer {
+        Timer::Consumer { group: self.id.clone(), timer }
+    }
+}
+
+/// A classic member has its epoch as the generation. The group has no leader, so that no client assigns.
+fn join_response(id: &Arc<str>, member: &Member) -> JoinResponse {
+    JoinResponse {
+        error: None,
+        generation: member.current.epoch,
+        protocol_type: Some(Arc::from(CONSUMER_PROTOCOL)),
+        protocol_name: member.protocols().first().map(|protocol| protocol.name.clone()),
+        leader: Arc::from(""),
+        skip_assignment: false,
+        member_id: id.clone(),
+        members: Vec::new(),
+    }
+}

@@ -1,0 +1,162 @@
+//! Keeps the target assignment of a group up to date. It runs one job at a time, and stages the results.
+//!
+//! A target is stored under the group epoch of its input, even if that has risen since. So constant joins cannot starve it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::patterns::{self, Patterns};
+use super::request::Computed;
+use super::state::State;
+use super::target;
+use crate::group::action::Note;
+use crate::group::context::StepContext;
+use crate::group::event::Event;
+use crate::group::job::JobId;
+use crate::group::records::{ConsumerRecord, GroupEpoch, Record, ResolvedPattern, TargetEpoch};
+use crate::group::staged::Staged;
+use crate::group::topics::Topics;
+
+#[derive(Debug)]
+pub(super) struct Planner {
+    group: Arc<str>,
+    pub(super) patterns: Patterns,
+    job: Option<JobId>,
+    /// The two kinds of job alternate while both are needed.
+    last_matched_patterns: bool,
+    /// After a load or a rollback: the planner stages nothing until it is resumed.
+    is_paused: bool,
+    /// Only some batches of a target may have been committed.
+    is_target_incomplete: bool,
+}
+
+impl Planner {
+    pub(super) fn new(group: Arc<str>) -> Planner {
+        Planner {
+            group,
+            patterns: Patterns::default(),
+            job: None,
+            last_matched_patterns: false,
+            is_paused: false,
+            is_target_incomplete: false,
+        }
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
+    pub(super) fn is_target_incomplete(&self) -> bool {
+        self.is_target_incomplete
+    }
+
+    /// Abandons the running job, since the group continues from this committed state.
+    pub(super) fn pause(&mut self, state: &State) {
+        self.job = None;
+        self.is_paused = true;
+        self.is_target_incomplete = state.needs_target();
+    }
+
+    /// Ends a pause. The metadata hash reveals changes of topics that the group has missed.
+    pub(super) fn resume(&mut self, state: &mut Staged<State>, topics: &dyn Topics) {
+        self.is_paused = false;
+        self.patterns.invalidate();
+        let head = state.head();
+        if !head.needs_target() && head.subscribed.hash(topics) != head.group.metadata_hash {
+            self.topics_changed(state);
+        }
+    }
+
+    pub(super) fn topics_changed(&self, state: &mut Staged<State>) {
+        if !self.is_paused && !state.head().members.is_empty() {
+            let record = state.head().next_epoch();
+            self.stage(state, [record]);
+        }
+    }
+
+    /// Does what the head needs next.
+    pub(super) fn plan(&mut self, state: &mut Staged<State>, ctx: &mut StepContext) {
+        if self.is_paused {
+            return;
+        }
+        let head = state.head();
+        self.patterns.retain(&head.patterns);
+        let unused = head.resolved.keys().filter(|pattern| !head.patterns.contains(pattern));
+        let unused: Vec<_> = unused.map(|pattern| ConsumerRecord::Pattern(pattern.clone(), None)).collect();
+        self.stage(state, unused);
+        let head = state.head();
+        if head.members.is_empty() && head.needs_target() {
+            let epoch = head.group.epoch;
+            self.complete_target(state, epoch, 0, ctx);
+        } else if self.job.is_none() {
+            self.start_job(head, ctx);
+        }
+    }
+
+    fn start_job(&mut self, head: &State, ctx: &mut StepContext) {
+        let assigns = head.needs_target() && (self.last_matched_patterns || !self.patterns.is_any_stale());
+        if !assigns && !self.patterns.is_any_stale() {
+            self.last_matched_patterns = false;
+            return;
+        }
+        let (group, job) = (self.group.clone(), ctx.next_job());
+        (self.job, self.last_matched_patterns) = (Some(job), !assigns);
+        let done = move |result| Event::Computed { group: group.clone(), job, result };
+        if assigns {
+            let (state, assignors) = (head.clone(), ctx.config.consumer.assignors.clone());
+            ctx.run(move |topics| done(target::compute(&state, &assignors, topics)));
+        } else {
+            let stale = self.patterns.take_stale();
+            ctx.run(move |topics| done(patterns::resolve(&stale, topics)));
+        }
+    }
+
+    /// Ends the job. Returns false if it was abandoned.
+    pub(super) fn end_job(&mut self, job: JobId) -> bool {
+        self.job.take_if(|running| *running == job).is_some()
+    }
+
+    pub(super) fn apply(&mut self, result: Computed, state: &mut Staged<State>, ctx: &mut StepContext) {
+        match result {
+            // The group has been empty meanwhile.
+            Computed::Target { epoch, .. } if epoch <= state.head().target.epoch => {}
+            Computed::Target { epoch, metadata_hash, changed } => {
+                for (member, target) in changed {
+                    if state.head().members.contains_key(&member) {
+                        self.stage(state, [ConsumerRecord::Target(member, Some(target))]);
+                    }
+                }
+                self.complete_target(state, epoch, metadata_hash, ctx);
+                ctx.note(&self.group, Note::Assigned { epoch });
+            }
+            Computed::Patterns(resolved) => {
+                for (pattern, topics) in resolved {
+                    self.resolve(pattern, topics, state, ctx);
+                }
+            }
+        }
+    }
+
+    /// The target's epoch is its last record, so that a loader can tell an incomplete target.
+    fn complete_target(&mut self, state: &mut Staged<State>, epoch: i32, metadata_hash: i64, ctx: &StepContext) {
+        let group = GroupEpoch { metadata_hash, ..state.head().group };
+        let hash = (group != state.head().group).then_some(ConsumerRecord::Epoch(Some(group)));
+        let target = ConsumerRecord::TargetEpoch(Some(TargetEpoch { epoch, assigned_at: ctx.wall }));
+        self.stage(state, hash.into_iter().chain([target]));
+        self.is_target_incomplete = false;
+    }
+
+    fn resolve(&self, pattern: Arc<str>, topics: BTreeSet<Arc<str>>, state: &mut Staged<State>, ctx: &StepContext) {
+        let head = state.head();
+        let is_unchanged = head.resolved.get(&pattern).map_or(topics.is_empty(), |known| known.topics == topics);
+        if head.patterns.contains(&pattern) && !is_unchanged {
+            let resolved = Arc::new(ResolvedPattern { topics, resolved_at: ctx.wall });
+            let records = [ConsumerRecord::Pattern(pattern, Some(resolved)), head.next_epoch()];
+            self.stage(state, records);
+        }
+    }
+
+    fn stage(&self, state: &mut Staged<State>, records: impl IntoIterator<Item = ConsumerRecord>) {
+        state.stage(None, Record::of_consumer_group(&self.group, records));
+    }
+}

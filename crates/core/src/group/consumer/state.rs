@@ -1,0 +1,223 @@
+//! What the records of a consumer group say, with the indexes that follow from it.
+//!
+//! The state depends only on the last value of each key, not on their order, since compaction leaves any subset of the older
+//! ones. All maps are persistent, so a clone is cheap.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use norn_protocol::{PartitionIndex, TopicId};
+
+use crate::assignor::Assignment;
+use crate::group::event::Protocol;
+use crate::group::records::{
+    ConsumerRecord, CurrentAssignment, GroupEpoch, MemberMetadata, MemberState, Record, ResolvedPattern,
+    TargetEpoch,
+};
+use crate::group::staged::Replay;
+use crate::group::subscribed::{Counted, Subscribed};
+
+/// The epoch of a new group, whose target assignment is empty. A member has an epoch of 0 only while it joins.
+pub(super) const FIRST_EPOCH: i32 = 1;
+
+pub(super) type PartitionId = (TopicId, PartitionIndex);
+
+/// The three records of a member. A missing one has its default.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Member {
+    pub(super) metadata: Arc<MemberMetadata>,
+    pub(super) target: Arc<Assignment>,
+    pub(super) current: Arc<CurrentAssignment>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct State {
+    pub(super) group: GroupEpoch,
+    pub(super) target: TargetEpoch,
+    pub(super) members: OrdMap<Arc<str>, Member>,
+    pub(super) resolved: OrdMap<Arc<str>, Arc<ResolvedPattern>>,
+    /// The number of members that own a partition: 1, unless the log has lost records.
+    owners: OrdMap<PartitionId, u32>,
+    /// Member ids by instance id.
+    instances: OrdMap<Arc<str>, Arc<str>>,
+    /// The topics that members name, and those of resolved patterns.
+    pub(super) subscribed: Subscribed,
+    pub(super) patterns: Counted,
+    /// The protocols of the classic members, and the number of those members.
+    pub(super) protocols: Counted,
+    pub(super) classic_members: usize,
+}
+
+impl Member {
+    pub(super) fn is_classic(&self) -> bool {
+        self.metadata.classic.is_some()
+    }
+
+    /// Empty unless the member uses the classic protocol.
+    pub(super) fn protocols(&self) -> &[Protocol] {
+        self.metadata.classic.as_ref().map_or(&[], |classic| classic.protocols.as_slice())
+    }
+
+    /// The records that store the member under this id.
+    pub(super) fn records(&self, id: &Arc<str>) -> [ConsumerRecord; 3] {
+        [
+            ConsumerRecord::Member(id.clone(), Some(self.metadata.clone())),
+            ConsumerRecord::Target(id.clone(), Some(self.target.clone())),
+            ConsumerRecord::Current(id.clone(), Some(self.current.clone())),
+        ]
+    }
+
+    /// The tombstones of a member, in the order that Kafka's loader expects.
+    pub(super) fn tombstones(id: &Arc<str>) -> [ConsumerRecord; 3] {
+        [
+            ConsumerRecord::Current(id.clone(), None),
+            ConsumerRecord::Target(id.clone(), None),
+            ConsumerRecord::Member(id.clone(), None),
+        ]
+    }
+}
+
+impl CurrentAssignment {
+    /// The epoch in which the member got a partition that it owns.
+    pub(super) fn assignment_epoch(&self, partition: &PartitionId) -> Option<i32> {
+        self.assigned.get(partition).or_else(|| self.revoking.get(partition)).copied()
+    }
+
+    /// The partitions that this assignment owns and `other` does not.
+    fn owned_beyond<'a>(&'a self, other: &'a CurrentAssignment) -> impl Iterator<Item = &'a PartitionId> {
+        let revoking = self.revoking.keys().filter(|partition| !self.assigned.contains_key(partition));
+        self.assigned.keys().chain(revoking).filter(|partition| other.assignment_epoch(partition).is_none())
+    }
+}
+
+impl Replay for State {
+    fn apply(&mut self, record: &Record) {
+        if let Record::Consumer { record, .. } = record {
+            self.set(record);
+        }
+    }
+}
+
+impl State {
+    /// The state from the last value of each key.
+    pub(super) fn loaded(records: &[ConsumerRecord]) -> State {
+        let mut state = State::default();
+        for record in records {
+            state.set(record);
+        }
+        // Only a log that has lost records has an epoch above the one that it derives from.
+        let highest = state.members.values().map(|member| member.current.epoch).max().unwrap_or(0).max(FIRST_EPOCH);
+        if highest > state.target.epoch || state.target.epoch > state.group.epoch {
+            state.target.epoch = state.target.epoch.max(highest);
+            state.group.epoch = state.group.epoch.max(state.target.epoch.saturating_add(1));
+        }
+        state
+    }
+
+    /// One record for each key.
+    pub(super) fn records(&self) -> Vec<ConsumerRecord> {
+        let epochs = [ConsumerRecord::Epoch(Some(self.group)), ConsumerRecord::TargetEpoch(Some(self.target))];
+        let pattern = |(pattern, resolved): (&Arc<str>, &Arc<ResolvedPattern>)| {
+            ConsumerRecord::Pattern(pattern.clone(), Some(resolved.clone()))
+        };
+        let members = self.members.iter().flat_map(|(id, member)| member.records(id));
+        epochs.into_iter().chain(self.resolved.iter().map(pattern)).chain(members).collect()
+    }
+
+    pub(super) fn is_owned(&self, partition: &PartitionId) -> bool {
+        self.owners.contains_key(partition)
+    }
+
+    /// The static member with this instance id.
+    pub(super) fn instance(&self, instance_id: &str) -> Option<(&Arc<str>, &Member)> {
+        let id = self.instances.get(instance_id)?;
+        Some((id, self.members.get(id)?))
+    }
+
+    /// Whether the target assignment is older than the group epoch.
+    pub(super) fn needs_target(&self) -> bool {
+        self.target.epoch < self.group.epoch
+    }
+
+    pub(super) fn has_its_target(&self, member: &Member) -> bool {
+        member.current.state == MemberState::Stable && member.current.epoch == self.target.epoch
+    }
+
+    /// The record that raises the group epoch.
+    pub(super) fn next_epoch(&self) -> ConsumerRecord {
+        ConsumerRecord::Epoch(Some(GroupEpoch { epoch: self.group.epoch.saturating_add(1), ..self.group }))
+    }
+
+    fn set(&mut self, record: &ConsumerRecord) {
+        match record {
+            ConsumerRecord::Epoch(epoch) => self.group = epoch.unwrap_or_default(),
+            ConsumerRecord::TargetEpoch(epoch) => self.target = epoch.unwrap_or_default(),
+            ConsumerRecord::Member(id, Some(metadata)) => self.set_metadata(id, metadata.clone()),
+            ConsumerRecord::Member(id, None) => {
+                self.set_current(id, Arc::default());
+                self.set_metadata(id, Arc::default());
+                self.members.remove(id);
+            }
+            ConsumerRecord::Target(id, target) => self.member(id).target = target.clone().unwrap_or_default(),
+            ConsumerRecord::Current(id, current) => self.set_current(id, current.clone().unwrap_or_default()),
+            ConsumerRecord::Pattern(pattern, resolved) => {
+                let before = match resolved {
+                    Some(resolved) => self.resolved.insert(pattern.clone(), resolved.clone()),
+                    None => self.resolved.remove(pattern),
+                };
+                let none = BTreeSet::new();
+                let before = before.as_ref().map_or(&none, |before| &before.topics);
+                self.resubscribe(before, resolved.as_ref().map_or(&none, |resolved| &resolved.topics));
+            }
+        }
+    }
+
+    fn member(&mut self, id: &Arc<str>) -> &mut Member {
+        if !self.members.contains_key(id) {
+            self.members.insert(id.clone(), Member::default());
+        }
+        self.members.get_mut(id).expect("inserted above")
+    }
+
+    fn set_metadata(&mut self, id: &Arc<str>, new: Arc<MemberMetadata>) {
+        let old = std::mem::replace(&mut self.member(id).metadata, new.clone());
+        if let Some(instance_id) = old.instance_id.as_ref().filter(|it| self.instances.get(*it) == Some(id)) {
+            self.instances.remove(instance_id);
+        }
+        if let Some(instance_id) = &new.instance_id {
+            self.instances.insert(instance_id.clone(), id.clone());
+        }
+        self.resubscribe(&old.topic_names, &new.topic_names);
+        self.patterns.remove(&old.pattern);
+        self.patterns.add(&new.pattern);
+        self.protocols.remove(protocol_names(&old));
+        self.protocols.add(protocol_names(&new));
+        self.classic_members += usize::from(new.classic.is_some());
+        self.classic_members -= usize::from(old.classic.is_some());
+    }
+
+    fn resubscribe(&mut self, old: &BTreeSet<Arc<str>>, new: &BTreeSet<Arc<str>>) {
+        self.subscribed.remove(old.difference(new));
+        self.subscribed.add(new.difference(old));
+    }
+
+    fn set_current(&mut self, id: &Arc<str>, new: Arc<CurrentAssignment>) {
+        let old = std::mem::replace(&mut self.member(id).current, new.clone());
+        for released in old.owned_beyond(&new) {
+            if let Some(owners @ 2..) = self.owners.remove(released) {
+                self.owners.insert(*released, owners - 1);
+            }
+        }
+        for acquired in new.owned_beyond(&old) {
+            if let Some(owners) = self.owners.insert(*acquired, 1) {
+                self.owners.insert(*acquired, owners + 1);
+            }
+        }
+    }
+}
+
+/// The protocols of a classic member, each once.
+fn protocol_names(metadata: &MemberMetadata) -> BTreeSet<&Arc<str>> {
+    metadata.classic.iter().flat_map(|classic| &classic.protocols).map(|protocol| &protocol.name).collect()
+}

@@ -1,0 +1,57 @@
+//! Computes the target assignment of a group. It runs outside a step, on a copy of the group's state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use norn_protocol::TopicId;
+
+use super::request::Computed;
+use super::state::State;
+use crate::assignor::{self, Assignor};
+use crate::group::records::MemberMetadata;
+use crate::group::topics::Topics;
+
+pub(super) fn compute(state: &State, assignors: &[Assignor], topics: &dyn Topics) -> Computed {
+    // Members with equal subscriptions share one set of topics.
+    let mut numbers = BTreeMap::new();
+    let mut subscriptions = Vec::new();
+    let mut subscription_of = Vec::with_capacity(state.members.len());
+    for metadata in state.members.values().map(|member| &member.metadata) {
+        subscription_of.push(*numbers.entry((&metadata.topic_names, &metadata.pattern)).or_insert_with(|| {
+            subscriptions.push(topic_ids(state, metadata, topics));
+            subscriptions.len() - 1
+        }));
+    }
+    let members: Vec<_> = (state.members.iter().zip(subscription_of))
+        .map(|((id, member), number)| assignor::Member {
+            id,
+            instance_id: member.metadata.instance_id.as_deref(),
+            topics: &subscriptions[number],
+            target: &member.target,
+        })
+        .collect();
+    let partitions = state.subscribed.names().filter_map(|name| topics.partitions_of(name)).collect();
+    let targets = preferred_assignor(state, assignors).assign(&members, &partitions);
+    let changed = state.members.iter().zip(targets).filter(|((_, member), target)| *member.target != *target);
+    Computed::Target {
+        epoch: state.group.epoch,
+        metadata_hash: state.subscribed.hash(topics),
+        changed: changed.map(|((id, _), target)| (id.clone(), Arc::new(target))).collect(),
+    }
+}
+
+fn topic_ids(state: &State, metadata: &MemberMetadata, topics: &dyn Topics) -> BTreeSet<TopicId> {
+    let resolved = metadata.pattern.as_ref().and_then(|pattern| state.resolved.get(pattern));
+    let names = metadata.topic_names.iter().chain(resolved.into_iter().flat_map(|resolved| &resolved.topics));
+    names.filter_map(|name| topics.id_of(name)).collect()
+}
+
+/// The enabled assignor that most members name; of several, the first of `assignors`.
+pub(super) fn preferred_assignor(state: &State, assignors: &[Assignor]) -> Assignor {
+    let votes = |assignor: &Assignor| {
+        let named = state.members.values().filter_map(|member| member.metadata.assignor.as_deref());
+        named.filter(|name| *name == assignor.name()).count()
+    };
+    // `max_by_key` returns the last of equals, hence the reversal.
+    assignors.iter().copied().rev().max_by_key(votes).unwrap_or(Assignor::Uniform)
+}

@@ -1,0 +1,187 @@
+//! The groups of a coordinator. Classic, consumer and share groups have one space of ids.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use super::consumer::ConsumerGroup;
+use super::records::{OffsetValue, Record};
+use super::share::ShareGroup;
+use super::state::{ClassicGroup, State};
+use crate::Millis;
+
+/// The protocol of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum GroupType {
+    /// One of the members assigns the partitions.
+    Classic,
+    /// The coordinator assigns the partitions (KIP-848).
+    Consumer,
+    /// The members share the records of partitions (KIP-932).
+    Share,
+}
+
+impl GroupType {
+    pub const ALL: [GroupType; 3] = [GroupType::Classic, GroupType::Consumer, GroupType::Share];
+
+    /// The type's name in ListGroups.
+    pub fn name(self) -> &'static str {
+        match self {
+            GroupType::Classic => "classic",
+            GroupType::Consumer => "consumer",
+            GroupType::Share => "share",
+        }
+    }
+}
+
+/// A group of any type.
+#[derive(Debug)]
+pub(super) enum Group {
+    Classic(Box<ClassicGroup>),
+    Consumer(Box<ConsumerGroup>),
+    Share(Box<ShareGroup>),
+}
+
+impl Group {
+    /// A group that has only offsets.
+    pub(super) fn simple(id: Arc<str>) -> Group {
+        Group::Classic(Box::new(ClassicGroup::new(id)))
+    }
+
+    pub(super) fn kind(&self) -> GroupType {
+        match self {
+            Group::Classic(_) => GroupType::Classic,
+            Group::Consumer(_) => GroupType::Consumer,
+            Group::Share(_) => GroupType::Share,
+        }
+    }
+
+    /// The group that readers see. A consumer group appears when its first records are committed.
+    pub(super) fn visible(&self) -> Option<&Group> {
+        match self {
+            Group::Consumer(group) if !group.is_stored() => group.predecessor(),
+            _ => Some(self),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        match self {
+            Group::Classic(group) => group.is_empty(),
+            Group::Consumer(group) => group.is_empty(),
+            Group::Share(group) => group.is_empty(),
+        }
+    }
+
+    /// Whether no change waits for its append, and would follow the group's tombstones.
+    pub(super) fn is_idle(&self) -> bool {
+        match self {
+            Group::Classic(_) => true,
+            Group::Consumer(group) => group.is_idle(),
+            Group::Share(group) => group.is_idle(),
+        }
+    }
+
+    /// Whether the group expires with its last offset.
+    pub(super) fn is_vacant(&self) -> bool {
+        match self {
+            Group::Classic(group) => group.is_vacant(),
+            Group::Consumer(group) => group.is_empty() && group.is_idle() && !group.is_dead,
+            Group::Share(_) => false,
+        }
+    }
+
+    pub(super) fn is_dead(&self) -> bool {
+        match self {
+            Group::Classic(group) => group.is_dead(),
+            Group::Consumer(group) => group.is_dead,
+            Group::Share(group) => group.is_dead,
+        }
+    }
+
+    /// Begins or abandons the deletion of an empty group. Nothing can be added to a dead group, so that nothing follows
+    /// its tombstones.
+    pub(super) fn set_dead(&mut self, is_dead: bool) {
+        match self {
+            Group::Classic(group) => group.state = if is_dead { State::Dead } else { State::Empty },
+            Group::Consumer(group) => group.is_dead = is_dead,
+            Group::Share(group) => group.is_dead = is_dead,
+        }
+    }
+
+    /// The tombstones of all records of the group but its offsets.
+    pub(super) fn tombstones(&self) -> Vec<Record> {
+        match self {
+            Group::Classic(group) => vec![Record::Group { group: group.id.clone(), value: None }],
+            Group::Consumer(group) => group.tombstones(),
+            Group::Share(group) => group.tombstones(),
+        }
+    }
+
+    /// Whether members may consume the topic, so that its offsets must stay.
+    pub(super) fn is_subscribed_to(&self, topic: &Arc<str>) -> bool {
+        match self {
+            Group::Classic(group) => group.is_subscribed_to(topic),
+            Group::Consumer(group) => group.is_subscribed_to(topic),
+            Group::Share(_) => false,
+        }
+    }
+
+    /// The time since when an offset is unused; `None` while members may use it.
+    pub(super) fn unused_since(&self, value: &OffsetValue) -> Option<Millis> {
+        match self {
+            Group::Classic(group) => group.unused_since(value),
+            Group::Consumer(group) => group.unused_since(value),
+            Group::Share(_) => Some(value.committed_at),
+        }
+    }
+}
+
+/// All groups of a coordinator, by id.
+#[derive(Debug, Default)]
+pub(super) struct Groups(BTreeMap<Arc<str>, Group>);
+
+impl Groups {
+    pub(super) fn get(&self, id: &str) -> Option<&Group> {
+        self.0.get(id)
+    }
+
+    pub(super) fn get_mut(&mut self, id: &str) -> Option<&mut Group> {
+        self.0.get_mut(id)
+    }
+
+    pub(super) fn classic_mut(&mut self, id: &str) -> Option<&mut ClassicGroup> {
+        match self.0.get_mut(id) {
+            Some(Group::Classic(group)) => Some(group),
+            _ => None,
+        }
+    }
+
+    pub(super) fn consumer_mut(&mut self, id: &str) -> Option<&mut ConsumerGroup> {
+        match self.0.get_mut(id) {
+            Some(Group::Consumer(group)) => Some(group),
+            _ => None,
+        }
+    }
+
+    /// Creates a group for offsets, unless the id has one.
+    pub(super) fn ensure(&mut self, id: &Arc<str>) {
+        self.0.entry(id.clone()).or_insert_with(|| Group::simple(id.clone()));
+    }
+
+    pub(super) fn insert(&mut self, id: Arc<str>, group: Group) {
+        self.0.insert(id, group);
+    }
+
+    pub(super) fn remove(&mut self, id: &str) -> Option<Group> {
+        self.0.remove(id)
+    }
+
+    /// The groups from this bound on, in the order of their ids.
+    pub(super) fn starting_at(&self, bound: Bound<&Arc<str>>) -> impl Iterator<Item = (&Arc<str>, &Group)> + use<'_> {
+        self.0.range::<Arc<str>, _>((bound, Bound::Unbounded))
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&Arc<str>, &mut Group)> {
+        self.0.iter_mut()
+    }
+}

@@ -1,0 +1,115 @@
+//! The topics of a consumer or share group, and the index from a topic to its groups.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use imbl::ordmap::DiffItem;
+use imbl::OrdMap;
+
+use super::topics::Topics;
+
+/// Names, each with the number of its users. A clone is cheap.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Counted(OrdMap<Arc<str>, usize>);
+
+/// The names of the topics that a group's members subscribe to.
+pub(super) type Subscribed = Counted;
+
+impl Counted {
+    pub(super) fn add<'a>(&mut self, names: impl IntoIterator<Item = &'a Arc<str>>) {
+        for name in names {
+            self.0.insert(name.clone(), self.count(name) + 1);
+        }
+    }
+
+    pub(super) fn remove<'a>(&mut self, names: impl IntoIterator<Item = &'a Arc<str>>) {
+        for name in names {
+            match self.count(name) {
+                0 | 1 => self.0.remove(name),
+                count => self.0.insert(name.clone(), count - 1),
+            };
+        }
+    }
+
+    pub(super) fn count(&self, name: &str) -> usize {
+        self.0.get(name).copied().unwrap_or(0)
+    }
+
+    pub(super) fn contains(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.0.keys()
+    }
+
+    /// The metadata hash: FNV-1a over the ids and partition counts of those topics that exist; 0 if none does.
+    pub(super) fn hash(&self, topics: &dyn Topics) -> i64 {
+        const BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+        const PRIME: u64 = 0x0100_0000_01b3;
+        let existing = self.names().filter_map(|name| topics.partitions_of(name));
+        let bytes = existing.flat_map(|(id, count)| id.0.into_bytes().into_iter().chain(count.to_be_bytes()));
+        (bytes.fold(BASIS, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(PRIME)) ^ BASIS) as i64
+    }
+}
+
+/// Finds the groups that a change of a topic concerns.
+#[derive(Debug, Default)]
+pub(super) struct Subscribers {
+    by_topic: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
+    by_group: BTreeMap<Arc<str>, Subscribed>,
+    /// The groups with patterns, which any new topic may match.
+    pub(super) with_patterns: BTreeSet<Arc<str>>,
+}
+
+impl Subscribers {
+    /// Sets the topics of a group. It costs what has changed since the last call.
+    pub(super) fn follow(&mut self, group: &Arc<str>, topics: &Subscribed) {
+        let before = self.by_group.remove(group).unwrap_or_default();
+        for item in before.0.diff(&topics.0) {
+            match item {
+                DiffItem::Add(topic, _) => {
+                    self.by_topic.entry(topic.clone()).or_default().insert(group.clone());
+                }
+                DiffItem::Remove(topic, _) => {
+                    let Some(groups) = self.by_topic.get_mut(topic) else { continue };
+                    groups.remove(group);
+                    if groups.is_empty() {
+                        self.by_topic.remove(topic);
+                    }
+                }
+                DiffItem::Update { .. } => {}
+            }
+        }
+        if !topics.0.is_empty() {
+            self.by_group.insert(group.clone(), topics.clone());
+        }
+    }
+
+    pub(super) fn forget(&mut self, group: &Arc<str>) {
+        self.follow(group, &Subscribed::default());
+        self.with_patterns.remove(group);
+    }
+
+    pub(super) fn of(&self, topic: &str) -> impl Iterator<Item = &Arc<str>> + use<'_> {
+        self.by_topic.get(topic).into_iter().flatten()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_follows_a_topic_until_its_last_subscriber_is_gone() {
+        let (group, topic): (Arc<str>, Arc<str>) = ("g".into(), "t".into());
+        let (mut index, mut topics) = (Subscribers::default(), Subscribed::default());
+        topics.add([&topic, &topic]);
+        for expected in [1, 1, 0] {
+            index.follow(&group, &topics);
+            assert_eq!(index.of("t").count(), expected);
+            topics.remove([&topic]);
+        }
+        assert!(index.by_topic.is_empty() && index.by_group.is_empty());
+    }
+}

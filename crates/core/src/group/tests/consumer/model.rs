@@ -1,0 +1,250 @@
+//! Random runs of one group with members of both protocols, rejected appends, lost responses and new coordinators.
+//!
+//! No partition has two owners. Each request gets one reply. Any compaction of the log loads as the committed state. Without
+//! further faults, each partition gets an owner.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use norn_protocol::{ErrorCode, PartitionIndex};
+use proptest::prelude::*;
+
+use super::client::{Client, Partitions, GROUP};
+use super::CLASSIC_TOPIC;
+use crate::group::tests::world::World;
+use crate::group::*;
+
+const CLIENTS: usize = 4;
+
+#[derive(Clone, Debug)]
+enum Op {
+    /// Replaces a client without a word, as after a crash.
+    Start { client: usize, is_classic: bool, is_static: bool, has_pattern: bool },
+    Send { client: usize, is_response_lost: bool },
+    Revoke(usize),
+    TogglePattern(usize),
+    Leave(usize),
+    EndAppend(Result<(), ErrorCode>),
+    RunJob,
+    /// All clients get some requests through.
+    Calm,
+    Advance(u64),
+    AddPartition,
+    ToggleTopic,
+    Delete,
+    Reload,
+    /// Each bit keeps or removes a record that has a successor.
+    Compact(u64),
+}
+
+fn op() -> impl Strategy<Value = Op> {
+    let client = || 0..CLIENTS;
+    let start = (client(), prop::bool::weighted(0.4), prop::bool::weighted(0.3), any::<bool>());
+    let errors = prop::sample::select(vec![ErrorCode::NotEnoughReplicas, ErrorCode::MessageTooLarge]);
+    prop_oneof![
+        5 => start.prop_map(|(client, is_classic, is_static, has_pattern)| Op::Start { client, is_classic, is_static, has_pattern }),
+        30 => (client(), prop::bool::weighted(0.15)).prop_map(|(client, is_response_lost)| Op::Send { client, is_response_lost }),
+        6 => client().prop_map(Op::Revoke),
+        1 => client().prop_map(Op::TogglePattern),
+        3 => client().prop_map(Op::Leave),
+        16 => Just(Op::EndAppend(Ok(()))),
+        3 => errors.prop_map(|error| Op::EndAppend(Err(error))),
+        10 => Just(Op::RunJob),
+        4 => Just(Op::Calm),
+        6 => prop::sample::select(vec![0, 600, 1100, 6000, 21_000]).prop_map(Op::Advance),
+        1 => Just(Op::AddPartition),
+        1 => Just(Op::ToggleTopic),
+        1 => Just(Op::Delete),
+        2 => Just(Op::Reload),
+        2 => any::<u64>().prop_map(Op::Compact),
+    ]
+}
+
+struct Run {
+    world: World,
+    clients: BTreeMap<usize, Client>,
+    /// The requests without a reply, each with the client that waits for it.
+    asked: BTreeMap<Slot, Option<usize>>,
+    /// The slots whose responses do not arrive.
+    lost: BTreeSet<Slot>,
+    counter: u64,
+    partitions: u32,
+}
+
+impl Run {
+    fn new() -> Run {
+        let mut world = World::new(GroupConfig { initial_rebalance_delay: Duration::ZERO, ..GroupConfig::default() });
+        world.set_topic(CLASSIC_TOPIC, Some((1, 4)));
+        Run { world, clients: BTreeMap::new(), asked: BTreeMap::new(), lost: BTreeSet::new(), counter: 1, partitions: 4 }
+    }
+
+    fn slot(&mut self, client: Option<usize>) -> Slot {
+        self.counter += 1;
+        self.asked.insert(Slot(self.counter), client);
+        Slot(self.counter)
+    }
+
+    fn apply(&mut self, op: Op) {
+        match op {
+            Op::Start { client, is_classic, is_static, has_pattern } => {
+                self.stop(client);
+                self.counter += 1;
+                let id = Arc::from(if is_classic { String::new() } else { format!("m{}", self.counter) });
+                let instance_id = is_static.then(|| Arc::from(format!("i{client}")));
+                self.clients.insert(client, Client { id, instance_id, is_classic, has_pattern, ..Client::default() });
+            }
+            Op::Send { client, is_response_lost } => self.send(client, is_response_lost),
+            Op::Revoke(client) => self.clients.get_mut(&client).into_iter().for_each(Client::revoke),
+            Op::TogglePattern(client) => {
+                if let Some(client) = self.clients.get_mut(&client) {
+                    (client.has_pattern, client.sends_all) = (!client.has_pattern, true);
+                }
+            }
+            Op::Leave(client) => {
+                if let Some(client) = self.stop(client) {
+                    let slot = self.slot(None);
+                    self.step(client.leave(slot));
+                }
+            }
+            Op::EndAppend(result) => {
+                if let Some(token) = self.world.pending.keys().next().copied() {
+                    self.with(|world| world.end_append(token, result));
+                }
+            }
+            Op::RunJob => self.with(World::run_job),
+            Op::Calm => (0..4).for_each(|_| self.round(Duration::ZERO)),
+            Op::Advance(ms) => self.with(|world| world.advance(Duration::from_millis(ms))),
+            Op::AddPartition => {
+                self.partitions += 1;
+                let event = self.world.set_topic(CLASSIC_TOPIC, Some((1, self.partitions)));
+                self.step(event);
+            }
+            Op::ToggleTopic => {
+                self.counter += 1;
+                let shape = self.world.topics.partitions_of("b").is_none().then_some((u128::from(self.counter), 3));
+                let event = self.world.set_topic("b", shape);
+                self.step(event);
+            }
+            Op::Delete => {
+                let slot = self.slot(None);
+                self.step(Event::DeleteGroup { slot, group_id: GROUP.into() });
+            }
+            Op::Reload => self.with(World::reload),
+            Op::Compact(kept) => self.check_compacted(kept),
+        }
+    }
+
+    fn stop(&mut self, client: usize) -> Option<Client> {
+        self.asked.values_mut().filter(|asker| **asker == Some(client)).for_each(|asker| *asker = None);
+        self.clients.remove(&client)
+    }
+
+    fn send(&mut self, client: usize, is_response_lost: bool) {
+        if !self.clients.contains_key(&client) || self.asked.values().any(|asker| *asker == Some(client)) {
+            return;
+        }
+        let slot = self.slot(Some(client));
+        self.lost.extend(is_response_lost.then_some(slot));
+        let event = self.clients.get_mut(&client).expect("checked above").request(slot);
+        self.step(event);
+    }
+
+    /// Each client revokes and sends, and the coordinator completes all that it can.
+    fn round(&mut self, pause: Duration) {
+        for client in 0..CLIENTS {
+            self.apply(Op::Revoke(client));
+            self.send(client, false);
+            self.with(World::drain);
+        }
+        self.with(|world| world.advance(pause));
+    }
+
+    fn step(&mut self, event: Event) {
+        self.with(|world| world.step(event));
+    }
+
+    /// Delivers the actions of a change of the world, and checks the owners after each.
+    fn with(&mut self, change: impl FnOnce(&mut World) -> Vec<Action>) {
+        for action in change(&mut self.world) {
+            match action {
+                Action::Reply { slot, response } => {
+                    let asker = self.asked.remove(&slot).expect("one reply for each request");
+                    let Some(client) = asker.and_then(|client| self.clients.get_mut(&client)) else { continue };
+                    match self.lost.remove(&slot) {
+                        true => client.sends_all = true,
+                        false => client.receive(&response, self.partitions),
+                    }
+                }
+                Action::Note { note: Note::Removed { member, .. }, .. } => {
+                    self.clients.values_mut().filter(|client| client.id == member).for_each(Client::lose_all);
+                }
+                _ => {}
+            }
+        }
+        self.check_exclusive();
+    }
+
+    /// A client that the group has removed is not bound by it.
+    fn check_exclusive(&mut self) {
+        let classic = self.world.coordinator.describe_group(GROUP).into_iter().flat_map(|group| group.members);
+        let consumers = self.world.coordinator.consumer_group(GROUP).into_iter().flat_map(|group| group.members());
+        let members: BTreeSet<_> = classic.map(|it| it.member_id).chain(consumers.map(|it| it.member_id)).collect();
+        let mut owned = Partitions::new();
+        for client in self.clients.values_mut().filter(|client| !client.owned.is_empty()) {
+            if !members.contains(&client.id) {
+                client.lose_all();
+            }
+            assert!(client.owned.iter().all(|partition| owned.insert(*partition)), "a second owner: {client:?}");
+        }
+    }
+
+    fn check_compacted(&self, kept: u64) {
+        let log: Vec<_> = self.world.log.values().flatten().map(Record::encode).collect();
+        let last: BTreeMap<_, _> = log.iter().enumerate().map(|(at, (key, _))| (key, at)).collect();
+        let mut loader = Loader::new(self.world.config.clone());
+        for (at, (key, value)) in log.iter().enumerate() {
+            if last[key] == at || kept.rotate_right(at as u32) & 1 == 1 {
+                loader.apply_record(key, value.as_deref()).expect("the coordinator's own record");
+            }
+        }
+        let loaded = loader.finish_loading(self.world.instant(), self.world.wall());
+        assert_eq!(loaded.consumer_groups(), self.world.coordinator.consumer_groups());
+    }
+
+    /// Runs until the sessions of all crashed clients have expired, and the others have their partitions.
+    fn check_progress(&mut self) {
+        (0..24).for_each(|_| self.round(Duration::from_secs(4)));
+        // Only the leader of a classic group notices new partitions.
+        self.clients.values_mut().for_each(|client| client.sends_all = true);
+        (0..16).for_each(|_| self.round(Duration::from_secs(1)));
+        self.with(World::drain);
+        assert!(self.asked.is_empty(), "unanswered: {:?}", self.asked);
+        assert_eq!(self.world.coordinator.uncommitted(), 0);
+        let mut topics = Vec::from_iter(self.clients.values().next().map(|_| CLASSIC_TOPIC));
+        topics.extend(self.clients.values().any(|client| client.has_pattern && !client.is_classic).then_some("b"));
+        let shapes = topics.into_iter().filter_map(|name| self.world.topics.partitions_of(name));
+        let expected: Partitions =
+            shapes.flat_map(|(id, count)| (0..count as i32).map(move |index| (id, PartitionIndex(index)))).collect();
+        let owned: Partitions = self.clients.values().flat_map(|client| client.owned.iter().copied()).collect();
+        assert_eq!(owned, expected, "{:#?}", self.clients);
+        if !self.clients.is_empty() {
+            let is_classic = self.clients.values().all(|client| client.is_classic);
+            let kind = if is_classic { GroupType::Classic } else { GroupType::Consumer };
+            let listed = self.world.coordinator.list_groups(&StateFilter::default(), None, 1).0;
+            assert_eq!((listed[0].kind, listed[0].state), (kind, "Stable"));
+        }
+    }
+}
+
+proptest! {
+    #[test]
+    fn partitions_have_one_owner_and_get_one_in_the_end(ops in prop::collection::vec(op(), 0..160)) {
+        let mut run = Run::new();
+        for op in ops {
+            run.apply(op);
+        }
+        run.check_progress();
+        run.check_compacted(0);
+    }
+}
