@@ -236,7 +236,7 @@ impl Cluster {
             Observation::Image(image) if image.applied() == self.image.applied() => {
                 RemovalCheck::compare(process.node, &self.image, image)
             }
-            Observation::Image(_) => Ok(()),
+            Observation::Image(_) | Observation::Share(..) => Ok(()),
             Observation::Snapshot(state) => LevelCheck::snapshot(state),
             Observation::ControllerElected { term, applied } => {
                 self.quorum.controller_elected(process.node, *term, *applied)

@@ -313,6 +313,8 @@ impl Actor {
 
     /// Sends the members away. Their acknowledgements can still be stored, until the next leader has taken the state over.
     async fn finish(mut self) {
+        // The locks are void from now on, although the state stays for the last writes.
+        self.led.observe(ShareObservation::Unloaded);
         self.reads = Reads::new();
         self.members.wake_all();
         let deadline = clock::now() + FINISH_TIMEOUT;

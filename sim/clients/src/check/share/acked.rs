@@ -1,6 +1,6 @@
 //! `share-acked`: no record is acquired after its acceptance or rejection was confirmed, whoever leads and coordinates by then.
 //!
-//! Only a reset brings records back. And a deposed leader hands out what it has until it hears of its successor.
+//! Only a reset brings records back. A deposed leader has no excuse: it delivers under a lease, which its successor waits for.
 
 use std::time::Duration;
 
@@ -36,7 +36,6 @@ fn returned(
     let later = ledger.locks[&offset].iter().find(|again| {
         again.call.span.sent > answer.span.done
             && !may_be_reset(ledger, answer, again)
-            && !is_deposed(ledger, ctx, answer, again.call)
             && !may_be_lost(log, ctx, tp, first, again)
     })?;
     let at = answer.span.done.as_secs_f64();
@@ -49,19 +48,6 @@ fn may_be_reset(ledger: &Ledger<'_>, answer: ShareCall, again: &Lock) -> bool {
             && reset.sent <= again.call.span.done
             && reset.acked.is_none_or(|acked| acked >= answer.span.sent)
     })
-}
-
-/// Whether the later acquisition may be that of a leader from before the one that answered.
-fn is_deposed(ledger: &Ledger<'_>, ctx: &CheckContext, answer: ShareCall, again: ShareCall) -> bool {
-    let Some(causes) = ctx.causes.as_ref().filter(|_| ledger.knows_leaders()) else {
-        let has_led =
-            |lock: &Lock| lock.call.broker == again.broker && lock.call.span.sent < answer.span.done;
-        return again.broker != answer.broker && ledger.locks.values().flatten().any(has_led);
-    };
-    let former = ledger.leader_epoch(again.broker, again.span.sent);
-    let is_older =
-        former.zip(ledger.leader_epoch(answer.broker, answer.span.done)).is_some_and(|(a, b)| a < b);
-    is_older && causes.explain(None, again.span)
 }
 
 /// Under `flush.mode=async`, a power loss may give the offset to another record, or make the group forget that it has a state.
@@ -80,7 +66,7 @@ mod tests {
     use super::super::testing::*;
     use super::*;
     use crate::check::testing::{ctx, secs, topic};
-    use crate::check::{Causes, FaultSpan, Trim};
+    use crate::check::Trim;
 
     /// Offset 5 is acknowledged at second 3, with this answer, and acquired again at second 20.
     fn returns(kind: AckType, error: i16) -> Vec<ShareEvent> {
@@ -109,20 +95,6 @@ mod tests {
             |to, acked, at| problems(&ctx(), &[reset(to, acked, at), returns(AckType::Accept, 0)].concat());
         assert_eq!([with(5, Some(true), 10), with(5, None, 2)], [0, 0]);
         assert_eq!([with(6, Some(true), 10), with(5, Some(false), 10), with(5, Some(true), 2)], [1, 1, 1]);
-    }
-
-    #[test]
-    fn a_deposed_leader_is_excused_until_the_cluster_has_recovered() {
-        let found = |its_epoch, recovered| {
-            let mut events =
-                [vec![loaded(1, its_epoch, 0), loaded(0, 2, 0)], returns(AckType::Accept, 0)].concat();
-            let Some(ShareEvent::Fetched { call, .. }) = events.last_mut() else { unreachable!() };
-            call.broker = 1;
-            let spans = vec![FaultSpan { client: None, span: secs(1)..=secs(recovered) }];
-            let causes = Causes { spans, first_fault: None, lasting_since: None, idle_max: secs(600) };
-            problems(&CheckContext { causes: Some(causes), ..CheckContext::default() }, &events)
-        };
-        assert_eq!([found(1, 25), found(3, 25), found(1, 15)], [0, 1, 1]);
     }
 
     #[test]

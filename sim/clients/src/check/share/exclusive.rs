@@ -63,7 +63,7 @@ mod tests {
     use crate::check::testing::{ctx, topic};
 
     fn problems(events: &[ShareEvent]) -> usize {
-        verdict(check, &[topic(true, Trim::Never)], &ctx(), &[&[loaded(0, 0, 0)][..], events].concat())
+        verdict(check, &[topic(true, Trim::Never)], &ctx(), &[&[loaded(0, 0)][..], events].concat())
     }
 
     /// Session 1 has offset 5 from second 1 on, and lasts until `alive`. Session 2 gets the offset at second `again`.
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn only_a_load_of_the_same_broker_excuses() {
-        let with_load = |broker, at| [twice(5, 20), vec![loaded(broker, 1, at)]].concat();
+        let with_load = |broker, at| [twice(5, 20), vec![loaded(broker, at)]].concat();
         assert_eq!([(0, 3), (1, 3), (0, 7)].map(|(broker, at)| problems(&with_load(broker, at))), [0, 1, 1]);
     }
 

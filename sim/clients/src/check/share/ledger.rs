@@ -35,10 +35,10 @@ pub struct Reset {
     pub acked: Option<Duration>,
 }
 
-/// A leader has loaded the state in a leader epoch, or dropped it.
+/// A leader has loaded the state, or dropped it.
 struct Load {
     broker: usize,
-    leader_epoch: Option<i32>,
+    has_state: bool,
     at: Duration,
 }
 
@@ -98,10 +98,8 @@ impl<'a> Ledger<'a> {
                 self.resets.entry(reset).and_modify(|reset| reset.acked = Some(at));
             }
             ShareEvent::ResetDone { reset, .. } => _ = self.resets.remove(&reset),
-            ShareEvent::Loaded { broker, leader_epoch, at, .. } => {
-                self.loads.push(Load { broker, leader_epoch: Some(leader_epoch), at });
-            }
-            ShareEvent::Unloaded { broker, at } => self.loads.push(Load { broker, leader_epoch: None, at }),
+            ShareEvent::Loaded { broker, at, .. } => self.loads.push(Load { broker, has_state: true, at }),
+            ShareEvent::Unloaded { broker, at } => self.loads.push(Load { broker, has_state: false, at }),
             ShareEvent::Unreadable { .. } | ShareEvent::Drained { .. } | ShareEvent::LastDelivery { .. } => {}
         }
     }
@@ -123,15 +121,10 @@ impl<'a> Ledger<'a> {
         !self.loads.is_empty()
     }
 
-    /// The leader epoch in which the broker had the state just before this time.
-    pub fn leader_epoch(&self, broker: usize, at: Duration) -> Option<i32> {
-        self.loads.iter().rfind(|load| load.broker == broker && load.at < at)?.leader_epoch
-    }
-
     /// Whether the broker is known to have kept its state in memory throughout the span.
     pub fn is_kept(&self, broker: usize, span: Span) -> bool {
-        let is_within = |load: &Load| load.broker == broker && (span.sent..=span.done).contains(&load.at);
-        self.leader_epoch(broker, span.sent).is_some() && !self.loads.iter().any(is_within)
+        let last = self.loads.iter().rfind(|load| load.broker == broker && load.at <= span.done);
+        last.is_some_and(|load| load.has_state && load.at < span.sent)
     }
 }
 

@@ -142,7 +142,7 @@ mod tests {
 
     /// The log has the offsets 0 to 2, and the group reaches its end.
     fn problems(events: &[ShareEvent]) -> usize {
-        let events = [&[loaded(0, 0, 0)][..], events, &[drained(3, false)]].concat();
+        let events = [&[loaded(0, 0)][..], events, &[drained(3, false)]].concat();
         verdict(check, &[topic(true, Trim::Never), final_read(0, &[0, 1, 2])], &ctx(), &events)
     }
 

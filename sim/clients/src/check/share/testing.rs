@@ -45,6 +45,6 @@ pub fn reset(to: i64, acked: Option<bool>, at: u64) -> Vec<ShareEvent> {
     [ShareEvent::ResetSent { reset: 1, to, at: secs(at) }].into_iter().chain(done).collect()
 }
 
-pub fn loaded(broker: usize, leader_epoch: i32, at: u64) -> ShareEvent {
-    ShareEvent::Loaded { broker, leader_epoch, start: 0, at: secs(at) }
+pub fn loaded(broker: usize, at: u64) -> ShareEvent {
+    ShareEvent::Loaded { broker, leader_epoch: 0, start: 0, at: secs(at) }
 }

@@ -59,6 +59,10 @@ fn rest_of_break(actor: &Actor) -> Option<Duration> {
 }
 
 async fn take_break(actor: &mut Actor, consumer: &mut Consumer, positions: &BTreeMap<TopicPartition, i64>) {
+    // The records of the last responses then wait for the end of the break.
+    if actor.cluster.rng().chance(0.5) {
+        actor.cluster.hang_up();
+    }
     consumer.leave(actor).await;
     if consumer.plan.resets {
         actor.rest(LEFT_WITHIN).await;
