@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use norn_core::{
-    group::{GroupSnapshot, RemovalCause},
+    group::{GroupSnapshot, Record, RemovalCause},
     metadata::{Image, PartitionEpoch, State},
     replica::ReplicaState,
 };
@@ -79,6 +79,11 @@ pub enum GroupObservation {
     Appends {
         request: u64,
         append: u64,
+    },
+    /// The records of an append outside a transaction, without offsets.
+    Writes {
+        append: u64,
+        records: Vec<Record>,
     },
     /// The partition has answered that the records of an append begin at this offset.
     Appended {

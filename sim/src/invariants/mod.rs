@@ -10,6 +10,7 @@ mod level;
 mod moves;
 mod partition;
 mod quorum;
+mod reload;
 mod removals;
 mod restarts;
 #[cfg(test)]
@@ -32,6 +33,7 @@ use self::leader_acks::{LeaderAckCheck, Moment};
 use self::level::LevelCheck;
 use self::partition::PartitionCheck;
 use self::quorum::QuorumCheck;
+use self::reload::ReloadCheck;
 use self::removals::RemovalCheck;
 use self::restarts::{RestartCheck, DISK_FAULTS};
 use crate::faults::injector::FaultLog;
@@ -71,6 +73,8 @@ struct Cluster {
     leader_acks: BTreeMap<(TopicId, i32), LeaderAckCheck>,
     broker_count: usize,
     groups: BTreeMap<(NodeId, TopicId, i32), GroupCheck>,
+    /// By the key of the host, and the partition.
+    reloads: BTreeMap<(u64, i32), ReloadCheck>,
     quorum: QuorumCheck,
     restarts: RestartCheck,
     level: LevelCheck,
@@ -83,12 +87,21 @@ struct Cluster {
 }
 
 impl Invariants {
-    /// Checks these brokers from now on, if they are several. The clients of a single broker see all that it does.
+    /// Checks these brokers from now on, if they are several. The clients of a single broker see all that it does, but not what its
+    /// coordinators would load.
     pub fn watch(brokers: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<FaultLog>>) -> Self {
         let voters = (1..).zip(brokers.iter()).filter(|(_, host)| host.spec.is_voter()).map(|(id, _)| id);
         let quorum = QuorumCheck::new(voters.collect());
         let cluster =
             Arc::new(Mutex::new(Cluster { quorum, broker_count: brokers.len(), ..Cluster::default() }));
+        let of_groups = cluster.clone();
+        probes::add_observer(move |value| {
+            let Some(Observation::Group(_, index, observation)) = value.downcast_ref() else { return };
+            let mut cluster = of_groups.lock().expect("no holder panics");
+            let check = cluster.reloads.entry((node::current(), *index)).or_insert_with(ReloadCheck::new);
+            let checked = check.observe(observation);
+            cluster.note(checked);
+        });
         if brokers.len() > 1 {
             let cluster = cluster.clone();
             probes::add_observer(move |value| {
@@ -155,6 +168,10 @@ impl Cluster {
                     .and(self.of_quorum(process.node, observation))
             }
         };
+        self.note(checked);
+    }
+
+    fn note(&mut self, checked: Checked) {
         let Err(Finding { checker, detail }) = checked else { return };
         if self.findings.iter().all(|known| known.checker != checker) {
             tracing::warn!(target: "norn_sim::invariant", "{checker}: {detail}");

@@ -181,6 +181,7 @@ impl Machine for Coordinator {
                 Effect::AppendInTransaction { token, write, batch: batch_in_transaction(write, &records) }
             }
             Action::Append { token, records, transaction: None } => {
+                norn_env::observe!(Observation::Group(seat.topic_id, seat.index.0, writes(token, &records)));
                 let batch = batch_of(records.iter().map(Record::encode), BatchOptions::default());
                 Effect::Append { token, records: records.len(), batch }
             }
@@ -232,6 +233,12 @@ fn batch_in_transaction(write: TransactionWrite, records: &[Record]) -> Result<B
             batch_of(records.iter().map(Record::encode), options)
         }
     }
+}
+
+/// What the simulator needs of an append to load groups again.
+fn writes(token: AppendToken, records: &[Record]) -> GroupObservation {
+    let of_groups = records.iter().filter(|record| !matches!(record, Record::Offset { .. }));
+    GroupObservation::Writes { append: token.0, records: of_groups.cloned().collect() }
 }
 
 /// Tells the simulator of the situations of a group that a response shows.

@@ -15,9 +15,9 @@ use crate::workload::subscription::{Subscription, TopicIds};
 
 /// The first version of OffsetCommit that members of consumer groups may use.
 const WITH_MEMBER_EPOCH: i16 = 9;
-/// The probability that a member changes its subscription before a heartbeat. During a revocation that may bring a partition back.
-const RESUBSCRIBES: f64 = 0.04;
-const RESUBSCRIBES_WHILE_REVOKING: f64 = 0.15;
+/// The probability that a member changes its subscription within a second. During a revocation that may bring a partition back.
+const RESUBSCRIBES: f64 = 0.05;
+const RESUBSCRIBES_WHILE_REVOKING: f64 = 0.3;
 /// The probability that it ends without a word.
 const VANISHES: f64 = 0.15;
 
@@ -25,12 +25,14 @@ struct Consumer {
     member: ConsumerMember,
     /// When the member releases its revoked partitions.
     releases_at: Option<Instant>,
+    /// The partitions that it has released last, with the number of its membership and its identity then.
+    released: Option<(u64, Committer, Vec<TopicPartition>)>,
 }
 
 pub async fn run(actor: &mut Actor, seat: &mut Seat, topics: TopicIds) -> End {
     let mut member = ConsumerMember::new(actor, seat.group.clone(), seat.instance.clone(), topics);
     member.subscribe(Subscription::draw(actor.cluster.rng()));
-    let mut consumer = Consumer { member, releases_at: None };
+    let mut consumer = Consumer { member, releases_at: None, released: None };
     loop {
         let connection = seat.connect(actor).await;
         match consumer.step(actor, seat, &connection).await {
@@ -56,7 +58,7 @@ impl Consumer {
     ) -> Result<Option<End>, CallError> {
         let resubscribes =
             if self.releases_at.is_some() { RESUBSCRIBES_WHILE_REVOKING } else { RESUBSCRIBES };
-        if actor.works() && actor.cluster.rng().chance(resubscribes) {
+        if actor.works() && actor.cluster.rng().chance(resubscribes * self.member.interval.as_secs_f64()) {
             self.member.subscribe(Subscription::draw(actor.cluster.rng()));
         }
         match self.member.heartbeat(actor, connection).await? {
@@ -67,6 +69,7 @@ impl Consumer {
         let next_heartbeat = clock::now() + self.member.interval;
         if seat.wants_commit(actor).await {
             self.commit(actor, seat, connection).await?;
+            self.commit_too_late(actor, seat, connection).await?;
         }
         if seat.is_at_goal(actor, connection, self.member.subscription()).await? {
             return Ok(Some(End::AtGoal));
@@ -84,6 +87,7 @@ impl Consumer {
                     self.commit_for(actor, seat, connection, self.member.committer(), &revoked).await;
                 self.member.release(actor);
                 self.releases_at = None;
+                self.released = Some((self.member.number(), self.member.committer(), revoked));
                 committed?;
             }
             None => clock::sleep_until(next_heartbeat).await,
@@ -101,6 +105,29 @@ impl Consumer {
             by.generation = self.member.owned()[&owned[0]];
         }
         self.commit_for(actor, seat, connection, by, &owned).await
+    }
+
+    /// Commits released partitions in the epoch of their release, as a delayed request. Others may have owned them since, even if
+    /// the member has them again.
+    async fn commit_too_late(
+        &mut self,
+        actor: &Actor,
+        seat: &Seat,
+        connection: &Connection,
+    ) -> Result<(), CallError> {
+        let Some((number, by, partitions)) = self.released.take() else { return Ok(()) };
+        let is_past = number == self.member.number() && by.generation < self.member.committer().generation;
+        // A coordinator that has lost records may be in that epoch again.
+        if !is_past || !actor.plan.offsets_sync || !actor.works() {
+            return Ok(());
+        }
+        if seat.commit(actor, connection, (number, &by, WITH_MEMBER_EPOCH), &partitions).await? == Some(0) {
+            let (member, epoch) = (&by.member, by.generation);
+            actor.unexpected(format!(
+                "{member} has committed partitions that it had released in epoch {epoch}"
+            ));
+        }
+        Ok(())
     }
 
     /// The next heartbeat finds out what an error means for the member.

@@ -12,10 +12,12 @@ use crate::workload::commits::{send_commit_from, Committer};
 use crate::workload::group_plan::{GroupPlan, LASTING};
 use crate::workload::subscription::Subscription;
 
-/// The probability that a member commits after a heartbeat.
-const COMMITS: f64 = 0.25;
-/// The probability that it then stalls for longer than its session, and commits as a zombie.
+/// The longest pause between two commits.
+const COMMITS_WITHIN_MS: u64 = 5_000;
+/// The probability that a member stalls for longer than its session, and then commits as a zombie.
 const STALLS: f64 = 0.03;
+/// The pause between two commits after the faults, and between two looks at the goal.
+const GOAL_POLL_INTERVAL: Duration = Duration::from_millis(400);
 
 /// How a membership has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,12 +37,24 @@ pub struct Seat {
     pub plan: GroupPlan,
     coordinator: Option<Arc<Connection>>,
     stays_until: Instant,
+    next_commit: Instant,
     goal: Option<Goal>,
+    next_look: Instant,
 }
 
 impl Seat {
     pub fn new(group: Arc<str>, instance: Option<String>, plan: GroupPlan) -> Self {
-        Self { group, instance, plan, coordinator: None, stays_until: clock::now(), goal: None }
+        let now = clock::now();
+        Self {
+            group,
+            instance,
+            plan,
+            coordinator: None,
+            stays_until: now,
+            next_commit: now,
+            goal: None,
+            next_look: now,
+        }
     }
 
     /// Decides how long the next membership lasts.
@@ -79,10 +93,12 @@ impl Seat {
     }
 
     /// Whether the member commits now. Rarely that is after its session.
-    pub async fn wants_commit(&self, actor: &mut Actor) -> bool {
-        if actor.works() && !actor.cluster.rng().chance(COMMITS) {
+    pub async fn wants_commit(&mut self, actor: &mut Actor) -> bool {
+        if clock::now() < self.next_commit {
             return false;
         }
+        let pause = Duration::from_millis(actor.cluster.rng().below(COMMITS_WITHIN_MS));
+        self.next_commit = clock::now() + if actor.works() { pause } else { GOAL_POLL_INTERVAL };
         if actor.cluster.rng().chance(STALLS) {
             actor.rest(Duration::from_millis(self.plan.session_ms as u64).mul_f64(1.5)).await;
         }
@@ -120,9 +136,10 @@ impl Seat {
         connection: &Connection,
         subscription: &Subscription,
     ) -> Result<bool, CallError> {
-        if actor.works() {
+        if actor.works() || clock::now() < self.next_look {
             return Ok(false);
         }
+        self.next_look = clock::now() + GOAL_POLL_INTERVAL;
         let mut partitions = self.committed_partitions();
         partitions.retain(|tp| subscription.has(&tp.topic));
         let session = Duration::from_millis(self.plan.session_ms as u64);
