@@ -7,6 +7,7 @@
 //! | `partition`, `coordinator` | own the state of partitions, consumer groups and transactions |
 //! | `transactions` | makes the calls between transaction coordinators and partitions |
 //! | `share` | decides which records each member of a share group gets |
+//! | `share_state` | makes the calls to share coordinators |
 //! | `cleaner` | compacts logs |
 //! | `controller` | connects this node to the cluster's metadata |
 //! | `metrics`, `health` | count what happens; report troubles of the node and its cluster |
@@ -44,6 +45,7 @@ mod rpc;
 pub mod security;
 mod server;
 mod share;
+mod share_state;
 mod transactions;
 
 pub use controller::{StoredBatch, StoredMetadata, StoredMetadataError};

@@ -22,6 +22,7 @@ pub mod recovery;
 pub mod repair;
 pub mod replica;
 pub mod share;
+pub mod share_state;
 pub mod throttle;
 mod time;
 pub mod txn;

@@ -24,6 +24,8 @@ pub enum RecordError {
     NotUtf8,
     #[error("transaction state {0}, which no log has")]
     UnknownState(i8),
+    #[error("batches of a share-partition that overlap, or have an unknown state")]
+    InvalidShareState,
     #[error("version {version} of {format}, which this node does not know")]
     UnknownVersion { format: &'static str, version: i16 },
 }

@@ -31,6 +31,7 @@ use super::{
     catch_up::SharedRead,
     isr_batches::IsrBatches,
     request::{Remote, RequestError, RequestSender, ATTEMPT_TIMEOUT, RETRY_PAUSE},
+    share_calls::ShareCalls,
     unanswered::Unanswered,
 };
 use crate::rpc::ReadRecordsResponse;
@@ -73,6 +74,7 @@ struct Inner {
     health: Arc<Board>,
     transactions: LocalService,
     verifications: Budget,
+    share_calls: ShareCalls,
     shared_read: SharedRead,
     isr_batches: IsrBatches,
 }
@@ -124,6 +126,7 @@ impl Controller {
         let in_flight_max = norn_env::limit!("requests to the controller", OUTCOMES_MAX / 2, 16..32);
         let in_flight =
             Budget::of_pending_work("this broker's requests to the controller", in_flight_max as u64);
+        let share_calls = ShareCalls::new(node, sender.remote.as_ref());
         let inner = Inner {
             quorum,
             sender,
@@ -136,6 +139,7 @@ impl Controller {
             health: Arc::default(),
             transactions: LocalService::default(),
             verifications: Budget::of_pending_work("verifications at other nodes", VERIFICATIONS_MAX),
+            share_calls,
             shared_read: SharedRead::default(),
             isr_batches: IsrBatches::default(),
         };
@@ -366,6 +370,10 @@ impl Controller {
             answer.inspect_err(|status| debug!(%node, "no answer about transactions: {status}")).ok()
         };
         clock::timeout_at(deadline, asked).await.ok().flatten().ok_or(ErrorCode::NetworkException)
+    }
+
+    pub fn share_calls(&self) -> &ShareCalls {
+        &self.inner.share_calls
     }
 
     /// Repeats a request until the controller has answered, without a deadline.

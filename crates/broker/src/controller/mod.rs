@@ -13,6 +13,7 @@ mod members;
 mod metadata_machine;
 mod recovery;
 mod request;
+mod share_calls;
 mod stored;
 mod unanswered;
 

@@ -9,11 +9,15 @@ mod handle;
 mod load;
 mod machine;
 mod manager;
+mod share_service;
+mod share_states;
 mod transactions;
 mod txn_service;
 
 pub(crate) use groups::{GroupContext, OFFSETS_TOPIC};
 pub(crate) use handle::{await_response, CoordinatorHandle, Coordinators};
 pub(crate) use manager::CoordinatorManager;
+pub(crate) use share_service::ShareCoordinators;
+pub(crate) use share_states::{ShareContext, ShareMachine};
 pub(crate) use transactions::{TxnContext, TxnMachine};
 pub(crate) use txn_service::TxnCoordinators;

@@ -1,8 +1,8 @@
-//! Starts the coordinators of groups and of transactions.
+//! Starts the coordinators of groups, transactions and share-partitions.
 
 use std::sync::Arc;
 
-use futures::future::join;
+use futures::future::join3;
 use norn_core::{
     group::{self, CleanupLimits, ConsumerConfig, GroupConfig},
     txn::TxnConfig,
@@ -15,7 +15,7 @@ use crate::{
     component::Component,
     config::Config,
     controller::Controller,
-    coordinator::{CoordinatorManager, Coordinators, GroupContext, TxnContext, TxnCoordinators, TxnMachine},
+    coordinator::{CoordinatorManager, Coordinators, GroupContext, ShareContext, ShareCoordinators, ShareMachine, TxnContext, TxnCoordinators, TxnMachine},
     metrics::Metrics,
     partition::PartitionTable,
     producer_ids::ProducerIds,
@@ -27,7 +27,7 @@ pub(super) struct Coordination {
     pub producer_ids: Arc<ProducerIds>,
 }
 
-/// The component runs the managers of both kinds. `stopping` is signaled when the broker stops serving clients.
+/// The component runs the managers of all kinds. `stopping` is signaled when the broker stops serving clients.
 pub(super) fn start(
     config: &Config,
     controller: &Controller,
@@ -61,8 +61,16 @@ pub(super) fn start(
         controller: controller.clone(),
     });
     controller.serve_transactions(transactions.clone());
+    let context = ShareContext { controller: controller.clone(), metrics: metrics.clone() };
+    let (share_manager, shares) =
+        CoordinatorManager::<ShareMachine>::new(partitions.clone(), controller.clone(), context);
+    let coordinators = Coordinators::new(shares, controller.clone(), stopping.clone());
+    let shares = Arc::new(ShareCoordinators { coordinators, controller: controller.clone() });
+    controller.share_calls().serve(shares.clone());
     let managers = Component::spawn("coordinator manager", |shutdown| async move {
-        join(group_manager.run(shutdown.clone()), txn_manager.run(shutdown)).await;
+        let (groups, transactions) = (group_manager.run(shutdown.clone()), txn_manager.run(shutdown.clone()));
+        join3(groups, transactions, share_manager.run(shutdown)).await;
+        drop(shares);
     });
     (managers, Coordination { transactions, producer_ids })
 }

@@ -9,6 +9,7 @@ mod replication;
 mod request_times;
 mod shares;
 mod transactions;
+mod share_coordinators;
 mod txn_coordinators;
 
 use std::sync::{
@@ -37,6 +38,7 @@ use request_times::RequestTimes;
 pub(crate) use shares::ShareGauges;
 use shares::ShareMetrics;
 use transactions::TransactionMetrics;
+use share_coordinators::ShareCoordinatorMetrics;
 pub(crate) use txn_coordinators::{GaugeShare, TxnCoordinatorMetrics};
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -70,6 +72,7 @@ pub(crate) struct Metrics {
     pub share: ShareMetrics,
     pub transactions: TransactionMetrics,
     pub txn_coordinators: TxnCoordinatorMetrics,
+    pub share_coordinators: ShareCoordinatorMetrics,
     requests: Family<RequestLabel, Counter>,
     request_seconds: Family<RequestLabel, RequestTimes>,
     by_api: Vec<(i16, Counter, RequestTimes)>,
@@ -116,6 +119,7 @@ impl Metrics {
             share: ShareMetrics::default(),
             transactions: TransactionMetrics::default(),
             txn_coordinators: TxnCoordinatorMetrics::default(),
+            share_coordinators: ShareCoordinatorMetrics::default(),
             requests,
             request_seconds,
             by_api,
@@ -173,6 +177,7 @@ impl Metrics {
         self.share.register(r);
         self.transactions.register(r);
         self.txn_coordinators.register(r);
+        self.share_coordinators.register(r);
         let controller = "kafka_controller_kafkacontroller_activecontrollercount";
         r.register(controller, "1 on the broker that is the controller", self.active_controller.clone());
         let compacted = "Bytes in compacted topics";

@@ -25,7 +25,7 @@ use super::{
     repairs::MetadataRepairs,
 };
 use crate::{
-    controller::RequestSender, nodes::Meter, replication::Receiver, rpc::LocalService,
+    controller::RequestSender, nodes::Meter, replication::Receiver, rpc::{Local, LocalService, ShareService},
     security::tls::PeerTransport,
 };
 
@@ -79,6 +79,7 @@ pub(crate) struct PeerContext {
     /// Set once the partitions are open. Weak, since the data directories must close with the broker.
     pub meter: OnceLock<Weak<Meter>>,
     pub transactions: LocalService,
+    pub share_states: Local<dyn ShareService>,
     /// `controller.quorum.request.timeout.ms`.
     pub(super) request_timeout: Duration,
     /// The way to the controller's task, once that runs.
@@ -124,6 +125,7 @@ impl PeerContext {
             repairs: MetadataRepairs::default(),
             meter: OnceLock::new(),
             transactions: LocalService::default(),
+            share_states: Local::default(),
             request_timeout,
             controller: watch::Sender::default(),
             replication: watch::Sender::default(),

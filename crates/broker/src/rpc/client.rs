@@ -19,6 +19,7 @@ use hyper::{body::Incoming, client::conn::http2};
 use norn_core::{
     metadata::{Endpoint, Image},
     nodes::{PartitionId, UsageReport},
+    share_state::Outcome,
 };
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -36,6 +37,7 @@ use super::{
     high_watermarks::{HighWatermarks, HIGH_WATERMARKS},
     members::{ChangeRequest, ChangeResponse, CHANGE_MEMBERS},
     runtime::{Clock, ConnectionTasks},
+    share_state::{ShareAnswer, ShareCall, ShareRequests, SHARE_STATE},
     transactions::{Question, TxnAnswer, TxnCall, TRANSACTIONS},
     usage::{UsageRequest, UsageResponse, USAGE},
     watched::{self, PING_TIMEOUT},
@@ -163,6 +165,16 @@ impl Clients {
         deadline: Instant,
     ) -> Result<TxnAnswer, Status> {
         self.query((node, endpoint), TRANSACTIONS, TxnCall { question: Some(question) }, deadline).await
+    }
+
+    /// Asks a broker's share coordinators. Doing so twice does no harm.
+    pub async fn share_state(
+        &self,
+        to: (NodeId, &Endpoint),
+        requests: ShareRequests,
+        deadline: Instant,
+    ) -> Result<Vec<Outcome>, Status> {
+        self.query(to, SHARE_STATE, ShareCall::new(requests), deadline).await.map(ShareAnswer::into_outcomes)
     }
 
     /// Asks a node where its metadata log ends.

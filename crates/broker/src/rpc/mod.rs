@@ -11,6 +11,7 @@
 //! - `norn.Broker/Usage` reports the sizes of logs and the space on disks, for plans of moves (`usage`).
 //! - `norn.Broker/HighWatermarks` says where the partitions of a leader end, for the lag of consumers (`high_watermarks`).
 //! - `norn.Broker/Transactions` verifies partitions, writes markers, and looks for open transactions (`transactions`).
+//! - `norn.Broker/ShareState` reads and changes the stored state of share-partitions (`share_state`).
 //! - `norn.Quorum/LogEnd` says where the metadata log of a node ends, for DescribeQuorum.
 //! - `norn.Quorum/ChangeMembers` hands a change of the voters to the leader of the quorum (`members`).
 //!
@@ -19,17 +20,21 @@
 mod client;
 mod drain;
 mod high_watermarks;
+mod local;
 mod members;
 mod runtime;
 mod server;
+mod share_state;
 mod transactions;
 mod usage;
 mod watched;
 
 pub(crate) use client::Clients;
 pub(crate) use drain::{drain_leaders, DrainRequest};
+pub(crate) use local::Local;
 pub(crate) use members::{change_members, failure_of, ChangeRequest};
 pub(crate) use server::serve;
+pub(crate) use share_state::{ShareRequests, ShareService};
 pub(crate) use transactions::{
     FindOpen, LocalService, Question, Target, TxnAnswer, TxnService, Verify, WriteMarkers,
 };

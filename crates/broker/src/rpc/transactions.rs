@@ -1,7 +1,7 @@
 //! `norn.Broker/Transactions` carries the calls between transaction coordinators and the leaders of partitions. Each may be
 //! repeated. A broker sends the same messages to itself, without the network.
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use norn_core::txn::{Marker, Verification};
@@ -12,6 +12,8 @@ use norn_protocol::{
 };
 use uuid::Uuid;
 
+use super::local::Local;
+
 pub(super) const TRANSACTIONS: &str = "/norn.Broker/Transactions";
 
 /// Answers these calls on one broker.
@@ -19,18 +21,12 @@ pub(crate) trait TxnService: Send + Sync {
     fn answer(self: Arc<Self>, question: Question, deadline: Instant) -> BoxFuture<'static, TxnAnswer>;
 }
 
-/// The service of a broker, once it runs. Weak, since the data directories must close with the broker.
-#[derive(Default)]
-pub(crate) struct LocalService(OnceLock<Weak<dyn TxnService>>);
+pub(crate) type LocalService = Local<dyn TxnService>;
 
 impl LocalService {
-    pub fn set(&self, service: &Arc<dyn TxnService>) {
-        self.0.get_or_init(|| Arc::downgrade(service));
-    }
-
     /// `None` while the broker starts or stops.
     pub async fn answer(&self, question: Question, deadline: Instant) -> Option<TxnAnswer> {
-        let service = self.0.get()?.upgrade()?;
+        let service = self.get()?;
         Some(service.answer(question, deadline).await)
     }
 }

@@ -3,6 +3,7 @@
 
 use super::error::ControllerError;
 use crate::metadata::{is_internal, ConfigLayers, ConfigMap, FlushMode, Topic, TopicConfig};
+use crate::share_state::SHARE_STATE_TOPIC;
 use crate::txn::TRANSACTION_STATE_TOPIC;
 
 /// The broker's setting that allows such changes.
@@ -18,7 +19,7 @@ pub(super) fn protect_from_growth(topic: &Topic) -> Result<(), ControllerError> 
     protect(topic, "its partitions cannot change: each group and transactional id belongs to one by its hash")
 }
 
-/// Rejects topic settings under which the records of an internal topic expire, or those of transactions may be lost.
+/// Rejects topic settings under which the records of an internal topic expire, or those of transactions or share groups may be lost.
 /// `layers` are the brokers' settings.
 pub(super) fn protect_from_expiry(
     name: &str,
@@ -29,7 +30,7 @@ pub(super) fn protect_from_expiry(
     let may_lose = config.flush_mode != FlushMode::Sync || config.unclean_leader_election;
     let what = if is_internal(name) && config.cleanup_policy.delete {
         "its records cannot expire: cleanup.policy must be compact"
-    } else if name == TRANSACTION_STATE_TOPIC && may_lose {
+    } else if matches!(name, TRANSACTION_STATE_TOPIC | SHARE_STATE_TOPIC) && may_lose {
         "it cannot lose records: flush.mode must be sync, and unclean.leader.election.enable false"
     } else {
         return Ok(());

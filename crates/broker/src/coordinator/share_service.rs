@@ -1,0 +1,68 @@
+//! The way to this broker's share coordinators, for the calls of all brokers.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use futures::{future::BoxFuture, FutureExt};
+use norn_core::{
+    group::partition_for,
+    share_state::{Event, Outcome, StateError, SHARE_STATE_TOPIC},
+};
+use norn_env::clock::Instant;
+use norn_protocol::types::PartitionIndex;
+
+use super::{
+    handle::{await_response, Coordinators},
+    share_states::ShareMachine,
+};
+use crate::{
+    controller::Controller,
+    rpc::{ShareRequests, ShareService},
+};
+
+/// Owned by the task of the coordinators' managers, so the broker answers no calls before or after it.
+pub(crate) struct ShareCoordinators {
+    pub coordinators: Coordinators<ShareMachine>,
+    pub controller: Controller,
+}
+
+/// The requests of one event, and their positions in the call.
+type Chunk = (Vec<usize>, ShareRequests);
+
+impl ShareCoordinators {
+    /// Splits the requests by their coordinators.
+    fn chunks(&self, requests: ShareRequests) -> BTreeMap<PartitionIndex, Chunk> {
+        let (image, mut chunks) = (self.controller.image(), BTreeMap::<PartitionIndex, Chunk>::new());
+        let Some(topic) = image.topic_by_name(SHARE_STATE_TOPIC) else { return chunks };
+        for (position, (key, request)) in requests.into_iter().enumerate() {
+            let index = partition_for(&key.coordinator_key(), topic.partition_count());
+            let chunk = chunks.entry(index).or_default();
+            chunk.0.push(position);
+            chunk.1.push((key, request));
+        }
+        chunks
+    }
+
+    async fn ask(self: Arc<Self>, requests: ShareRequests, deadline: Instant) -> Vec<Outcome> {
+        let mut outcomes = vec![Err(StateError::Unavailable); requests.len()];
+        let mut submitted = vec![];
+        for (index, (positions, requests)) in self.chunks(requests) {
+            let Ok(coordinator) = self.coordinators.at(index) else { continue };
+            if let Ok(response) = coordinator.submit(deadline, |slot| Event::Requests { slot, requests }).await {
+                submitted.push((positions, response));
+            }
+        }
+        for (positions, response) in submitted {
+            let answered = await_response(response, deadline).await.flatten().unwrap_or_default();
+            for (position, outcome) in positions.into_iter().zip(answered) {
+                outcomes[position] = outcome;
+            }
+        }
+        outcomes
+    }
+}
+
+impl ShareService for ShareCoordinators {
+    fn answer(self: Arc<Self>, requests: ShareRequests, deadline: Instant) -> BoxFuture<'static, Vec<Outcome>> {
+        self.ask(requests, deadline).boxed()
+    }
+}

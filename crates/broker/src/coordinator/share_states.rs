@@ -1,0 +1,137 @@
+//! Connects `norn_core::share_state` to a coordinator's task.
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+use norn_core::{
+    group::AppendToken,
+    metadata::Image,
+    share_state::{Action, Coordinator, Event, Loader, Record, Response, SHARE_STATE_TOPIC},
+    Millis,
+};
+use norn_env::clock::{self, Duration, Instant};
+use norn_protocol::{
+    batch::{self, BatchHeader, BatchOptions},
+    types::{Offset, TopicId},
+    ErrorCode,
+};
+
+use super::machine::{batch_of, Effect, Machine, Milestone, Seat};
+use crate::{
+    controller::Controller,
+    metrics::{GaugeShare, Metrics},
+};
+
+/// How long a coordinator waits for the newest metadata. It asks again if it still needs it.
+const METADATA_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What all share coordinators of a broker have in common.
+#[derive(Clone)]
+pub(crate) struct ShareContext {
+    pub controller: Controller,
+    pub metrics: Arc<Metrics>,
+}
+
+/// A loaded share coordinator, with its part of the metrics.
+pub(crate) struct ShareMachine {
+    core: Coordinator,
+    partitions: GaugeShare,
+}
+
+impl Machine for ShareMachine {
+    const TOPIC: &'static str = SHARE_STATE_TOPIC;
+    const KIND: &'static str = "share-partition";
+
+    type Context = ShareContext;
+    type Loader = (Loader, Arc<Metrics>);
+    type Event = Event;
+    type Action = Action;
+    type Response = Response;
+
+    fn loader(context: &ShareContext, _: &Seat) -> Self::Loader {
+        (Loader::default(), context.metrics.clone())
+    }
+
+    fn apply((loader, _): &mut Self::Loader, header: &BatchHeader, record: &batch::Record) -> Result<(), String> {
+        let Some(key) = record.key.as_ref().filter(|_| !header.is_control()) else { return Ok(()) };
+        if let Some(decoded) = Record::decode(key, record.value.as_deref()).map_err(|cause| cause.to_string())? {
+            loader.apply(decoded);
+        }
+        Ok(())
+    }
+
+    fn finish_loading((loader, metrics): Self::Loader) -> Self {
+        let core = loader.finish_loading(clock::now());
+        let partitions = GaugeShare::of(&metrics.share_coordinators.partitions, core.partition_count());
+        ShareMachine { core, partitions }
+    }
+
+    fn handle(&mut self, event: Event, _: &Seat, image: &Image, actions: &mut Vec<Action>) {
+        let exists = |topic_id: TopicId| image.topic(topic_id).is_some();
+        self.core.step(event, (clock::now(), Millis(clock::wall_ms())), &exists, actions);
+        self.partitions.set(self.core.partition_count());
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.core.next_deadline()
+    }
+
+    fn pending_changes(&self) -> usize {
+        self.core.uncommitted()
+    }
+
+    fn end(self, actions: &mut Vec<Action>) {
+        self.core.unload(actions);
+    }
+
+    fn while_loading(_: Event) -> Option<Response> {
+        Some(Err(ErrorCode::CoordinatorLoadInProgress))
+    }
+
+    fn appended(token: AppendToken, result: Result<Offset, ErrorCode>) -> Event {
+        Event::Appended { token, result: result.map(drop) }
+    }
+
+    fn deadline_reached() -> Event {
+        Event::DeadlineReached
+    }
+
+    fn topics_deleted() -> Option<Event> {
+        Some(Event::TopicsDeleted)
+    }
+
+    fn effect(action: Action, context: &ShareContext, _: &Seat) -> Effect<Self> {
+        let metrics = &context.metrics.share_coordinators;
+        match action {
+            Action::Reply { slot, response } => {
+                if let Err(error) = &response {
+                    metrics.note_failure(*error);
+                }
+                Effect::Reply { slot, response }
+            }
+            Action::Append { token, records } => {
+                metrics.writes.inc_by(records.len() as u64);
+                let batch = batch_of(records.iter().map(Record::encode), BatchOptions::default());
+                Effect::Append { token, records: records.len(), batch }
+            }
+            Action::CheckTopics { topics } => Effect::Call(check_topics(context.controller.clone(), topics).boxed()),
+        }
+    }
+
+    fn probe(milestone: Milestone) {
+        match milestone {
+            Milestone::Loaded => norn_env::sometimes!("share coordinator loaded"),
+            Milestone::RequestWhileLoading => {}
+            Milestone::Appended => norn_env::sometimes!("share state appended"),
+            Milestone::Committed => norn_env::sometimes!("share state committed, before its response"),
+        }
+    }
+}
+
+async fn check_topics(controller: Controller, mut topics: Vec<TopicId>) -> Event {
+    match controller.current_image(clock::now() + METADATA_TIMEOUT).await {
+        Ok(image) => topics.retain(|topic_id| image.topic(*topic_id).is_none()),
+        Err(_) => topics.clear(),
+    }
+    Event::TopicsChecked { deleted: topics }
+}

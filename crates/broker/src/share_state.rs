@@ -1,0 +1,137 @@
+//! Reads and changes the stored state of share-partitions, wherever their share coordinators run. The leaders of partitions, the
+//! group coordinators and the handlers of the offset APIs use it.
+
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+use norn_core::{
+    group::partition_for,
+    metadata::Image,
+    share_state::{
+        Outcome, Progress, Request, ShareKey, Snapshot, StateError, Version, SHARE_STATE_TOPIC,
+    },
+};
+use norn_env::{
+    clock::{self, Duration, Instant},
+    task,
+};
+use norn_protocol::types::{LeaderEpoch, NodeId};
+
+use crate::{controller::Controller, rpc::ShareRequests};
+
+/// The pause before the second attempt. It doubles up to the second value.
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// The most requests of one call, and the most bytes of the group ids in them.
+const REQUESTS_MAX: usize = 2048;
+const ID_BYTES_MAX: usize = 1 << 20;
+
+/// Each method repeats its calls until the deadline, after which the error is [`StateError::Unavailable`].
+#[derive(Clone)]
+pub(crate) struct ShareStates {
+    controller: Controller,
+}
+
+impl ShareStates {
+    pub fn new(controller: Controller) -> ShareStates {
+        ShareStates { controller }
+    }
+
+    /// A deposed coordinator may answer. Only a write that replaces the snapshot shows that it was the newest.
+    pub async fn read(&self, key: &ShareKey, deadline: Instant) -> Result<Snapshot, StateError> {
+        self.ask_one(key, Request::Read, deadline).await?.ok_or(StateError::Unavailable)
+    }
+
+    /// Returns the new version once it is committed.
+    pub async fn write(
+        &self,
+        key: &ShareKey,
+        replaces: Version,
+        leader_epoch: LeaderEpoch,
+        progress: &Progress,
+        deadline: Instant,
+    ) -> Result<Version, StateError> {
+        let request = Request::Write { replaces, leader_epoch, progress: progress.clone() };
+        self.ask_one(key, request, deadline).await.map(|_| replaces.next())
+    }
+
+    /// One outcome for each request, in their order. All are for one group, and none is a `Read` or a `Write`.
+    pub async fn ask_all(&self, requests: ShareRequests, deadline: Instant) -> Vec<Outcome> {
+        let id_bytes = requests.first().map_or(0, |(key, _)| key.group.len());
+        let at_once = (ID_BYTES_MAX / id_bytes.max(1)).clamp(1, REQUESTS_MAX);
+        let mut outcomes = Vec::with_capacity(requests.len());
+        for requests in requests.chunks(at_once) {
+            outcomes.extend(self.ask(requests, deadline).await);
+        }
+        outcomes
+    }
+
+    async fn ask_one(&self, key: &ShareKey, request: Request, deadline: Instant) -> Outcome {
+        self.ask(&[(key.clone(), request)], deadline).await.pop().unwrap_or(Err(StateError::Unavailable))
+    }
+
+    async fn ask(&self, requests: &[(ShareKey, Request)], deadline: Instant) -> Vec<Outcome> {
+        let mut outcomes = vec![Err(StateError::Unavailable); requests.len()];
+        let (mut open, mut pause) = (requests.len(), PAUSE_MIN);
+        while clock::now() < deadline {
+            self.attempt(requests, &mut outcomes, deadline).await;
+            let before = std::mem::replace(&mut open, outcomes.iter().filter(|outcome| is_open(outcome)).count());
+            if open == 0 {
+                break;
+            } else if open < before {
+                // A coordinator takes only as many changes as one append holds.
+                continue;
+            }
+            let paused = clock::sleep_until(deadline.min(clock::now() + pause));
+            task::wait(|| "the next attempt to reach a share coordinator".into(), paused).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
+        outcomes
+    }
+
+    /// Sends the requests without an outcome, in one call to each broker.
+    async fn attempt(&self, requests: &[(ShareKey, Request)], outcomes: &mut [Outcome], deadline: Instant) {
+        let mut image = self.controller.image();
+        if image.topic_by_name(SHARE_STATE_TOPIC).is_none() {
+            let Ok(current) = self.controller.current_image(deadline).await else { return };
+            image = current;
+        }
+        let has_topic = image.topic_by_name(SHARE_STATE_TOPIC).is_some();
+        let mut by_node: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+        for (index, ((key, request), outcome)) in requests.iter().zip(outcomes.iter_mut()).enumerate() {
+            match request {
+                _ if !is_open(outcome) => {}
+                Request::Delete { .. } if !has_topic => *outcome = Ok(None),
+                Request::Read | Request::Summarize | Request::Write { .. } if !has_topic => {
+                    *outcome = Err(StateError::Missing)
+                }
+                _ => {
+                    if let Some(node) = coordinator_of(&image, key) {
+                        by_node.entry(node).or_default().push(index);
+                    }
+                }
+            }
+        }
+        let mut calls = Vec::with_capacity(by_node.len());
+        for (node, indexes) in &by_node {
+            let asked = indexes.iter().map(|index| requests[*index].clone()).collect();
+            calls.push(self.controller.share_calls().ask(*node, asked, deadline));
+        }
+        let answers = join_all(calls).await;
+        for (indexes, answer) in by_node.values().zip(answers) {
+            for (index, outcome) in indexes.iter().zip(answer.unwrap_or_default()) {
+                outcomes[*index] = outcome;
+            }
+        }
+    }
+}
+
+fn is_open(outcome: &Outcome) -> bool {
+    matches!(outcome, Err(StateError::Unavailable))
+}
+
+fn coordinator_of(image: &Image, key: &ShareKey) -> Option<NodeId> {
+    let topic = image.topic_by_name(SHARE_STATE_TOPIC)?;
+    topic.partition(partition_for(&key.coordinator_key(), topic.partition_count()))?.leader
+}

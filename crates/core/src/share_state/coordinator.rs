@@ -1,0 +1,228 @@
+//! The coordinator of all share-partitions that belong to one partition of `__share_group_state`.
+//!
+//! A share-partition has at most one record in flight, and shows only committed state. The coordinator itself removes the state
+//! of deleted topics, since their groups may be gone or idle.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use norn_protocol::types::{ErrorCode, TopicId};
+
+use super::event::{Action, Event, Outcome, Request};
+use super::records::Record;
+use super::rules::{self, Decision};
+use super::snapshot::{ShareKey, StateError};
+use super::table::Table;
+use crate::group::{AppendToken, Slot, NAME_LEN_MAX};
+use crate::Millis;
+
+/// The most bytes of an append with more than one record. They take about a millisecond.
+const APPEND_BYTES_MAX: usize = 64 << 10;
+
+/// The pause before the search for the state of deleted topics continues, after it has made no progress.
+const SWEEP_PAUSE: Duration = Duration::from_secs(1);
+
+/// Applies the partition's records from first to last, and becomes the coordinator.
+#[derive(Debug, Default)]
+pub struct Loader {
+    table: Table,
+}
+
+impl Loader {
+    pub fn apply(&mut self, record: Record) {
+        self.table.apply(record);
+    }
+
+    /// Creates the coordinator, once all records up to the log end offset are applied and committed.
+    pub fn finish_loading(self, now: Instant) -> Coordinator {
+        let sweep = Sweep { at: Some(now), ..Sweep::default() };
+        Coordinator { table: self.table, appends: BTreeMap::new(), busy: BTreeSet::new(), next_token: 0, sweep }
+    }
+}
+
+/// The loaded share-partitions of one partition. It never writes or calls itself.
+#[derive(Debug)]
+pub struct Coordinator {
+    table: Table,
+    appends: BTreeMap<AppendToken, PendingAppend>,
+    /// The keys of the records in `appends`.
+    busy: BTreeSet<ShareKey>,
+    next_token: u64,
+    sweep: Sweep,
+}
+
+#[derive(Debug)]
+struct PendingAppend {
+    records: Vec<Record>,
+    /// Sent once the records are committed. `None` for the sweep.
+    reply: Option<(Slot, Vec<Outcome>)>,
+}
+
+/// The removal of the state of deleted topics.
+#[derive(Debug, Default)]
+struct Sweep {
+    /// When it continues. `None` while nothing is to do, or while it waits.
+    at: Option<Instant>,
+    /// Whether it waits for a check or an append. It looks at all topics again afterwards.
+    is_waiting: bool,
+    deleted: BTreeSet<TopicId>,
+}
+
+impl Sweep {
+    fn wake(&mut self, now: Instant) {
+        if !self.is_waiting {
+            self.at.get_or_insert(now);
+        }
+    }
+
+    fn resume(&mut self, now: Instant, has_progressed: bool) {
+        self.is_waiting = false;
+        self.at = Some(if has_progressed { now } else { now + SWEEP_PAUSE });
+    }
+}
+
+impl Coordinator {
+    /// Handles one event at `now`. `wall` is the time for records, and `exists` tells the topics of this node's image.
+    pub fn step(
+        &mut self,
+        event: Event,
+        (now, wall): (Instant, Millis),
+        exists: &dyn Fn(TopicId) -> bool,
+        actions: &mut Vec<Action>,
+    ) {
+        match event {
+            Event::Requests { slot, requests } => self.requests(slot, requests, wall, actions),
+            Event::Appended { token, result } => self.appended(token, result, now, exists, actions),
+            Event::TopicsDeleted => self.sweep.wake(now),
+            Event::TopicsChecked { deleted } => {
+                self.sweep.resume(now, !deleted.is_empty());
+                self.sweep.deleted.extend(deleted);
+            }
+            Event::DeadlineReached => {
+                if self.sweep.at.take_if(|at| *at <= now).is_some() {
+                    self.continue_sweep(now, exists, actions);
+                }
+            }
+        }
+    }
+
+    /// The time of the next [`Event::DeadlineReached`].
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.sweep.at
+    }
+
+    /// The number of appends without an outcome.
+    pub fn uncommitted(&self) -> usize {
+        self.appends.len()
+    }
+
+    /// The number of share-partitions with a state.
+    pub fn partition_count(&self) -> usize {
+        self.table.count()
+    }
+
+    /// Ends the coordinator. All pending requests are answered with NOT_COORDINATOR.
+    pub fn unload(self, actions: &mut Vec<Action>) {
+        let replies = self.appends.into_values().filter_map(|append| append.reply);
+        actions.extend(replies.map(|(slot, _)| Action::Reply { slot, response: Err(ErrorCode::NotCoordinator) }));
+    }
+
+    fn requests(
+        &mut self,
+        slot: Slot,
+        requests: Vec<(ShareKey, Request)>,
+        wall: Millis,
+        actions: &mut Vec<Action>,
+    ) {
+        let (mut records, mut outcomes) = (vec![], Vec::with_capacity(requests.len()));
+        let mut bytes = 0;
+        for (key, request) in requests {
+            let only_reads = matches!(request, Request::Read | Request::Summarize);
+            let decision = if key.group.len() > NAME_LEN_MAX {
+                Err(StateError::Invalid)
+            } else if !only_reads && (bytes > APPEND_BYTES_MAX || self.busy.contains(&key)) {
+                Err(StateError::Unavailable)
+            } else {
+                rules::decide(self.table.get(&key), request, wall)
+            };
+            outcomes.push(decision.and_then(|decision| match decision {
+                Decision::Answer(snapshot) => Ok(snapshot),
+                Decision::Store(value) => {
+                    let record = Record { key, value: value.map(Arc::new) };
+                    bytes += record.bytes();
+                    if bytes > APPEND_BYTES_MAX && !records.is_empty() {
+                        return Err(StateError::Unavailable);
+                    }
+                    self.busy.insert(record.key.clone());
+                    records.push(record);
+                    Ok(None)
+                }
+            }));
+        }
+        if records.is_empty() {
+            actions.push(Action::Reply { slot, response: Ok(outcomes) });
+        } else {
+            self.append(PendingAppend { records, reply: Some((slot, outcomes)) }, actions);
+        }
+    }
+
+    fn append(&mut self, append: PendingAppend, actions: &mut Vec<Action>) {
+        let token = AppendToken(self.next_token);
+        self.next_token += 1;
+        actions.push(Action::Append { token, records: append.records.clone() });
+        self.appends.insert(token, append);
+    }
+
+    fn appended(
+        &mut self,
+        token: AppendToken,
+        result: Result<(), ErrorCode>,
+        now: Instant,
+        exists: &dyn Fn(TopicId) -> bool,
+        actions: &mut Vec<Action>,
+    ) {
+        let Some(PendingAppend { records, reply }) = self.appends.remove(&token) else { return };
+        for record in &records {
+            self.busy.remove(&record.key);
+        }
+        if result.is_ok() {
+            if records.iter().any(|record| record.value.is_some() && !exists(record.key.topic_id)) {
+                self.sweep.wake(now);
+            }
+            records.into_iter().for_each(|record| self.table.apply(record));
+        }
+        match reply {
+            Some((slot, outcomes)) => actions.push(Action::Reply { slot, response: result.map(|()| outcomes) }),
+            None => self.sweep.resume(now, result.is_ok()),
+        }
+    }
+
+    fn continue_sweep(&mut self, now: Instant, exists: &dyn Fn(TopicId) -> bool, actions: &mut Vec<Action>) {
+        let table = &self.table;
+        self.sweep.deleted.retain(|topic_id| table.keys_of(*topic_id).next().is_some());
+        if self.sweep.deleted.is_empty() {
+            let topics: Vec<TopicId> = table.topics().filter(|topic_id| !exists(*topic_id)).collect();
+            if !topics.is_empty() {
+                self.sweep.is_waiting = true;
+                actions.push(Action::CheckTopics { topics });
+            }
+            return;
+        }
+        let mut bytes = 0;
+        let records: Vec<Record> = (self.sweep.deleted.iter().flat_map(|topic_id| table.keys_of(*topic_id)))
+            .filter(|key| !self.busy.contains(*key))
+            .map(|key| Record { key: key.clone(), value: None })
+            .take_while(|record| {
+                bytes += record.bytes();
+                bytes <= APPEND_BYTES_MAX
+            })
+            .collect();
+        if records.is_empty() {
+            return self.sweep.resume(now, false);
+        }
+        self.busy.extend(records.iter().map(|record| record.key.clone()));
+        self.sweep.is_waiting = true;
+        self.append(PendingAppend { records, reply: None }, actions);
+    }
+}

@@ -1,0 +1,48 @@
+//! The committed state of one coordinator's share-partitions, by topic.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use norn_protocol::types::TopicId;
+
+use super::records::{Record, Stored};
+use super::snapshot::ShareKey;
+
+#[derive(Debug, Default)]
+pub(super) struct Table {
+    /// No topic is without share-partitions.
+    by_topic: BTreeMap<TopicId, BTreeMap<ShareKey, Arc<Stored>>>,
+    len: usize,
+}
+
+impl Table {
+    pub fn apply(&mut self, Record { key, value }: Record) {
+        let topic_id = key.topic_id;
+        let of_topic = self.by_topic.entry(topic_id).or_default();
+        self.len -= of_topic.len();
+        match value {
+            Some(stored) => of_topic.insert(key, stored),
+            None => of_topic.remove(&key),
+        };
+        self.len += of_topic.len();
+        if of_topic.is_empty() {
+            self.by_topic.remove(&topic_id);
+        }
+    }
+
+    pub fn get(&self, key: &ShareKey) -> Option<&Stored> {
+        self.by_topic.get(&key.topic_id)?.get(key).map(Arc::as_ref)
+    }
+
+    pub fn count(&self) -> usize {
+        self.len
+    }
+
+    pub fn topics(&self) -> impl Iterator<Item = TopicId> + '_ {
+        self.by_topic.keys().copied()
+    }
+
+    pub fn keys_of(&self, topic_id: TopicId) -> impl Iterator<Item = &ShareKey> {
+        self.by_topic.get(&topic_id).into_iter().flat_map(BTreeMap::keys)
+    }
+}
