@@ -178,7 +178,7 @@ model-mutants: ## put known bugs into the state machines, and check that their m
 	tests/model-mutants.sh quorum
 
 FUZZ  ?= frame_decoder
-fuzz: ## fuzz FUZZ=frame_decoder|record_batch|message_set|log_recovery|commands|compaction|config_file|group_record|keys|producer_snapshot|format1|recovery_report|sasl|transaction_record (needs cargo-fuzz and nightly)
+fuzz: ## fuzz FUZZ=frame_decoder|record_batch|message_set|log_recovery|commands|compaction|config_file|group_record|keys|producer_snapshot|format1|recovery_report|sasl|share_record|transaction_record (needs cargo-fuzz and nightly)
 	$(CARGO) +nightly fuzz run --fuzz-dir fuzz $(FUZZ)
 
 bench: build tools ## measure throughput and latency

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 import group_wire
+import share_group_wire
 import share_wire
 from acl_server import (ALTER, ALTER_CONFIGS, CLUSTER, CLUSTER_ACTION, CLUSTER_DENIED, CREATE, DELETE, DESCRIBE, DESCRIBE_CONFIGS, GROUP,
                         GROUP_DENIED, IDEMPOTENT_WRITE, READ, TOPIC, TOPIC_DENIED, TRANSACTIONAL_ID, TRANSACTIONAL_ID_DENIED, WRITE, Acl,
@@ -132,6 +133,12 @@ GROUPS = [
     row("ConsumerGroupHeartbeat", group(READ), topic(DESCRIBE),
         fields=lambda version, _: {"body": group_wire.heartbeat("g", "nobody", 7, version=version, topics=["t"])}),
     row("ConsumerGroupDescribe", group(DESCRIBE), body=group_wire.description("g")),
+    row("ShareGroupHeartbeat", group(READ), topic(DESCRIBE), body=share_group_wire.heartbeat("g", "nobody", 7, ["t"])),
+    row("ShareGroupDescribe", group(DESCRIBE), body=group_wire.description("g")),
+    row("DescribeShareGroupOffsets", group(DESCRIBE), topic(DESCRIBE), versions=range(1),
+        body=share_group_wire.describe_offsets("g", {"t": [0]})),
+    row("AlterShareGroupOffsets", group(READ), topic(READ), body=share_group_wire.alter_offsets("g", {"t": {0: 0}})),
+    row("DeleteShareGroupOffsets", group(DELETE), topic(READ), body=share_group_wire.delete_offsets("g", "t")),
     row("DescribeGroups", group(DESCRIBE), groups=["g"]),
     row("ListGroups", group(DESCRIBE), instead=(Acl(DESCRIBE),), shows=lists("groups", "group_id", "g")),
     row("DeleteGroups", Acl(DELETE, GROUP, "missing"), groups_names=["missing"]),

@@ -10,6 +10,7 @@ import struct
 from typing import NamedTuple
 
 import group_wire
+import share_group_wire
 import share_wire
 from cluster import wait_for
 from kafka.protocol import admin, consumer, metadata, producer, sasl
@@ -34,12 +35,14 @@ SETTINGS = {
     "authorizer.class.name": AUTHORIZER,
     "offsets.topic.num.partitions": "1",
     "transaction.state.log.num.partitions": "1",
+    "share.coordinator.state.topic.num.partitions": "1",
 }
 
 MESSAGES = {name: getattr(module, name) for module in (admin, consumer, metadata, producer, sasl) for name in dir(module)}
 # kafka-python lacks these APIs. Their responses begin with a throttle time and an error code, unless they have a reader.
-RAW_KEYS = {"UnregisterBroker": 64, "AddRaftVoter": 80, "RemoveRaftVoter": 81, **group_wire.KEYS, **share_wire.KEYS}
-RAW_ANSWERS = {**group_wire.ANSWERS, **share_wire.ANSWERS}
+RAW_KEYS = {"UnregisterBroker": 64, "AddRaftVoter": 80, "RemoveRaftVoter": 81, **group_wire.KEYS, **share_wire.KEYS,
+            **share_group_wire.KEYS}
+RAW_ANSWERS = {**group_wire.ANSWERS, **share_wire.ANSWERS, **share_group_wire.ANSWERS}
 
 
 class Acl(NamedTuple):

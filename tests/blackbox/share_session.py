@@ -1,14 +1,11 @@
 """A member of a share group whose requests a test makes one by one."""
 
-import struct
 import uuid
 
+import share_group_wire
 import share_wire
 from acl_server import Connection
 from cluster import wait_for
-from group_wire import NO_TAGS, NULL, heartbeat_answer, text, texts
-
-HEARTBEAT = 76
 
 
 class Session(Connection):
@@ -30,9 +27,7 @@ class Session(Connection):
         def is_assigned():
             nonlocal epoch
             self.ask("FindCoordinator", 1, key=self.group, key_type=0)
-            body = text(self.group) + text(self.member) + struct.pack(">i", epoch) + NULL + texts([self.topic]) + NO_TAGS
-            self.send_frame(struct.pack(">hhihb", HEARTBEAT, 1, 1, -1, 0) + body)
-            response = heartbeat_answer(self.receive_frame())
+            response = self.ask("ShareGroupHeartbeat", 1, body=share_group_wire.heartbeat(self.group, self.member, epoch, [self.topic]))
             epoch = 0 if response["error_code"] else response["member_epoch"]
             return response["assignment"]
 

@@ -16,6 +16,7 @@ mod producer_snapshot;
 mod record_batch;
 mod recovery_report;
 mod sasl;
+mod share_record;
 mod transaction_record;
 
 pub use commands::commands;
@@ -31,6 +32,7 @@ pub use producer_snapshot::producer_snapshot;
 pub use record_batch::record_batch;
 pub use recovery_report::recovery_report;
 pub use sasl::sasl;
+pub use share_record::share_record;
 pub use transaction_record::transaction_record;
 
 #[cfg(test)]

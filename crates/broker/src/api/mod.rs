@@ -18,6 +18,7 @@ mod alter_configs;
 mod alter_partition_reassignments;
 mod alter_replica_log_dirs;
 mod alter_resources;
+mod alter_share_group_offsets;
 mod alter_user_scram_credentials;
 mod api_versions;
 mod call;
@@ -32,6 +33,7 @@ mod create_topics;
 mod delete_acls;
 mod delete_groups;
 mod delete_records;
+mod delete_share_group_offsets;
 mod delete_topics;
 mod describe_acls;
 mod describe_client_quotas;
@@ -41,6 +43,7 @@ mod describe_groups;
 mod describe_log_dirs;
 mod describe_producers;
 mod describe_quorum;
+mod describe_share_group_offsets;
 mod describe_topic_partitions;
 mod describe_transactions;
 mod describe_user_scram_credentials;
@@ -78,6 +81,9 @@ mod sasl_handshake;
 mod share;
 mod share_acknowledge;
 mod share_fetch;
+mod share_group;
+mod share_group_describe;
+mod share_group_heartbeat;
 mod strings;
 mod sync_group;
 mod topics;
@@ -212,10 +218,15 @@ handlers! {
     ConsumerGroupDescribe => consumer_group_describe(coordinators, controller) needs items,
     ListConfigResources => list_config_resources(controller) needs cluster(DescribeConfigs),
     DescribeTopicPartitions => describe_topic_partitions(controller) needs items,
+    ShareGroupHeartbeat => share_group_heartbeat(coordinators, controller, topic_creator) needs group(Read) and items,
+    ShareGroupDescribe => share_group_describe(coordinators, controller) needs items,
     ShareFetch => share_fetch(replicas, shares, config) needs group(Read) and items,
     ShareAcknowledge => share_acknowledge(replicas, shares) needs group(Read) and items,
     AddRaftVoter => add_raft_voter(controller, cluster_id) needs cluster(Alter),
     RemoveRaftVoter => remove_raft_voter(controller, cluster_id) needs cluster(Alter),
+    DescribeShareGroupOffsets => describe_share_group_offsets(coordinators, controller) needs items,
+    AlterShareGroupOffsets => alter_share_group_offsets(coordinators, controller, topic_creator) needs group(Read) and items,
+    DeleteShareGroupOffsets => delete_share_group_offsets(coordinators, controller) needs group(Delete) and items,
 }
 
 /// Parses one request and calls its handler. Returns when the request is in the queues of its owners.

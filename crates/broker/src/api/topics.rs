@@ -7,7 +7,8 @@ use norn_core::{
         ConfigEdit, ConfigOp, ConfigTarget, CreatableTopic, CreatedTopic, Failure, Request, ResourceEdits,
         Response, Wanted,
     },
-    metadata::FeatureLevel,
+    metadata::{FeatureLevel, Topic},
+    share_state::{SHARE_STATE_SETTINGS, SHARE_STATE_TOPIC},
     txn::{TRANSACTION_STATE_SETTINGS, TRANSACTION_STATE_TOPIC},
 };
 use norn_env::{
@@ -20,7 +21,7 @@ use tracing::{info, warn};
 use uuid::Uuid;
 
 use crate::{
-    config::{Config, Offsets, Transactions},
+    config::{Config, Offsets, ShareStateTopic, Transactions},
     controller::{Controller, RequestError},
     coordinator::OFFSETS_TOPIC,
     partition::PartitionTable,
@@ -43,6 +44,7 @@ pub(crate) struct TopicCreator {
     /// The settings of the offsets topic.
     offsets: Offsets,
     transactions: Transactions,
+    share_state: ShareStateTopic,
     /// The partitions and replicas of topics that are created on demand.
     auto_created: (i32, i16),
     started: Instant,
@@ -59,6 +61,7 @@ impl TopicCreator {
             tables,
             offsets: config.offsets.clone(),
             transactions: config.transactions.clone(),
+            share_state: config.group_protocols.share_state.clone(),
             auto_created: config.auto_created(),
             started: clock::now(),
         }
@@ -73,8 +76,12 @@ impl TopicCreator {
         deadline: Instant,
     ) -> Vec<(String, ErrorCode)> {
         let has_transactions = self.controller.image().has_level(FeatureLevel::EXACTLY_ONCE);
-        let is_internal =
-            |name: &String| name == OFFSETS_TOPIC || has_transactions && name == TRANSACTION_STATE_TOPIC;
+        let has_shares = self.controller.image().has_level(FeatureLevel::GROUPS);
+        let is_internal = |name: &String| {
+            name == OFFSETS_TOPIC
+                || has_transactions && name == TRANSACTION_STATE_TOPIC
+                || has_shares && name == SHARE_STATE_TOPIC
+        };
         let (internal, names): (Vec<_>, Vec<_>) = names.into_iter().partition(is_internal);
         let (partitions, factor) = self.auto_created;
         let topics =
@@ -91,6 +98,7 @@ impl TopicCreator {
         for name in internal {
             let created = match name.as_str() {
                 OFFSETS_TOPIC => self.create_offsets_topic(deadline).await,
+                SHARE_STATE_TOPIC => self.prepare_share_topic(deadline).await,
                 _ => self.prepare_transaction_topic(deadline).await,
             };
             results.push((name, created));
@@ -148,8 +156,26 @@ impl TopicCreator {
             );
             return self.create_internal(topic, "transactions", deadline).await;
         };
+        self.add_settings(topic, &TRANSACTION_STATE_SETTINGS, deadline).await
+    }
+
+    /// The same for the state of share groups.
+    pub(super) async fn prepare_share_topic(&self, deadline: Instant) -> Result<(), ErrorCode> {
+        let image = self.controller.image();
+        if let Some(topic) = image.topic_by_name(SHARE_STATE_TOPIC) {
+            return self.add_settings(topic, &SHARE_STATE_SETTINGS, deadline).await;
+        }
+        let ShareStateTopic { num_partitions, replication_factor, min_isr, segment_bytes, .. } = self.share_state;
+        let mut configs = internal_configs(segment_bytes, &SHARE_STATE_SETTINGS);
+        configs.push(("min.insync.replicas".to_owned(), Some(min_isr.to_string())));
+        let topic = automatically_placed(SHARE_STATE_TOPIC, num_partitions, replication_factor, configs);
+        self.create_internal(topic, "share groups", deadline).await
+    }
+
+    /// Gives a topic those of the settings that it lacks.
+    async fn add_settings(&self, topic: &Topic, settings: &[(&str, &str)], deadline: Instant) -> Result<(), ErrorCode> {
         let mut edits = vec![];
-        for (name, value) in TRANSACTION_STATE_SETTINGS {
+        for &(name, value) in settings {
             if !topic.configs.contains_key(name) {
                 edits.push(ConfigEdit {
                     name: name.to_owned(),
@@ -159,7 +185,7 @@ impl TopicCreator {
             }
         }
         if !edits.is_empty() {
-            let target = ConfigTarget::Topic(TRANSACTION_STATE_TOPIC.to_owned());
+            let target = ConfigTarget::Topic(topic.name.to_string());
             let resources = vec![ResourceEdits { target, wanted: Wanted::Edited(edits) }];
             let altered = self
                 .controller

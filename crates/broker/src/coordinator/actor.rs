@@ -142,7 +142,7 @@ pub(crate) async fn run<M: Machine>(setup: Setup<M>) -> CoordinatorEnd {
 impl<M: Machine> Actor<M> {
     fn new(setup: Setup<M>) -> Self {
         let (topic_id, index) = (setup.partition.topic_id(), setup.partition.index());
-        let seat = Seat { topic_id, index: PartitionIndex(index), epoch: setup.epoch };
+        let seat = Seat { topic_id, index: PartitionIndex(index), epoch: setup.epoch, last_commit: Offset::NONE };
         M::observe(&seat, GroupObservation::Started);
         let shapes = setup.shapes.borrow().clone();
         Actor {
@@ -207,6 +207,7 @@ impl<M: Machine> Actor<M> {
     async fn committed(&mut self, token: AppendToken, first: Offset) {
         M::observe(&self.seat, GroupObservation::Appended { append: token.0, first });
         M::probe(Milestone::Committed);
+        self.seat.last_commit = self.seat.last_commit.max(first);
         self.step(M::appended(token, Ok(first))).await;
     }
 

@@ -78,6 +78,8 @@ pub(crate) struct Seat {
     pub topic_id: TopicId,
     pub index: PartitionIndex,
     pub epoch: LeaderEpoch,
+    /// Where the latest append that this coordinator has committed begins.
+    pub last_commit: Offset,
 }
 
 /// What the task does for an action of its core.

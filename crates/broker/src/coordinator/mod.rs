@@ -9,6 +9,7 @@ mod handle;
 mod load;
 mod machine;
 mod manager;
+mod share_groups;
 mod share_service;
 mod share_states;
 mod transactions;

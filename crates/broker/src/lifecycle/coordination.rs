@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::future::join3;
 use norn_core::{
-    group::{self, CleanupLimits, ConsumerConfig, GroupConfig},
+    group::{self, share::ShareConfig, CleanupLimits, ConsumerConfig, GroupConfig},
     txn::TxnConfig,
 };
 use norn_env::{clock::Duration, task::Shutdown};
@@ -94,6 +94,10 @@ fn group_config(config: &Config) -> GroupConfig {
             assignors: protocols.consumer_assignors.clone(),
             migration: protocols.migration,
         },
-        share: Default::default(),
+        share: ShareConfig {
+            members_max: config.group_protocols.share_max_size,
+            retry_pause_max: config.group_protocols.share_initialize_retry,
+            write_timeout: config.group_protocols.share_state.write_timeout,
+        },
     }
 }

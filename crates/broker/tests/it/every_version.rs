@@ -7,6 +7,7 @@ mod consumer_groups;
 mod groups;
 mod offsets;
 mod old_clients;
+mod share_groups;
 mod share_sessions;
 mod transactions;
 
@@ -89,6 +90,7 @@ fn every_version_of_every_api_gets_a_valid_response() {
         groups::all(&mut run).await;
         consumer_groups::all(&mut run).await;
         share_sessions::all(&mut run).await;
+        share_groups::all(&mut run).await;
         offsets::all(&mut run).await;
         old_clients::all(&mut run).await;
         configs(&mut run).await;

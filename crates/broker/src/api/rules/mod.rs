@@ -37,6 +37,7 @@ macro_rules! named_by {
 named_by!(OfGroup, group_id: OffsetCommitRequest, JoinGroupRequest, HeartbeatRequest, LeaveGroupRequest, SyncGroupRequest);
 named_by!(OfGroup, group_id: ConsumerGroupHeartbeatRequest);
 named_by!(OfGroup, group_id: OffsetDeleteRequest, AddOffsetsToTxnRequest, TxnOffsetCommitRequest);
+named_by!(OfGroup, group_id: ShareGroupHeartbeatRequest, AlterShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequest);
 named_by!(OfTransaction, transactional_id: AddOffsetsToTxnRequest, EndTxnRequest, TxnOffsetCommitRequest);
 
 /// Their group id may be null, which their handlers reject.

@@ -61,6 +61,7 @@ with_code!(
     AddOffsetsToTxnRequest
 );
 with_code!(EndTxnRequest, DescribeLogDirsRequest, ListConfigResourcesRequest);
+with_message!(ShareGroupHeartbeatRequest, AlterShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequest);
 with_message!(ShareFetchRequest, ShareAcknowledgeRequest);
 with_message!(
     ConsumerGroupHeartbeatRequest,

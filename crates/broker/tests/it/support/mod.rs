@@ -55,6 +55,7 @@ impl Node {
             ("group.min.session.timeout.ms", "100"),
             ("offsets.topic.num.partitions", "2"),
             ("transaction.state.log.num.partitions", "2"),
+            ("share.coordinator.state.topic.num.partitions", "2"),
             ("internal.journal.file.bytes", "1048576"),
             ("internal.reserve.bytes", "65536"),
         ];

@@ -1,0 +1,84 @@
+//! DeleteShareGroupOffsets (key 92, KIP-932): deletes the state that a share group without members has for some topics.
+
+use std::collections::BTreeSet;
+
+use kafka_protocol::messages::{
+    delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic as TopicResult,
+    DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse,
+};
+use norn_core::{
+    acl::{Operation, Resource},
+    group::{
+        share::{Failures, ShareEvent},
+        Refusal, Slot,
+    },
+};
+use norn_protocol::{
+    types::{PartitionIndex, TopicId},
+    ErrorCode,
+};
+
+use super::{
+    share_group::{change_offsets, denial, error_fields, require_level},
+    strings::{shared_str, str_bytes},
+    Call, Responder, Yielder,
+};
+use crate::{
+    controller::Controller,
+    coordinator::Coordinators,
+    server::{self, Reply},
+};
+
+pub(super) async fn handle(
+    call: Call,
+    request: DeleteShareGroupOffsetsRequest,
+    coordinators: &Coordinators,
+    controller: &Controller,
+) -> Reply {
+    let (responder, group_id) = (call.responder(), request.group_id);
+    if let Err(refusal) = require_level(&call, controller).await {
+        return Reply::Ready(encode(responder, vec![], Err(refusal)));
+    }
+    let image = controller.image();
+    let (mut topics, mut results, mut yielder) = (BTreeSet::new(), vec![], Yielder::default());
+    for asked in request.topics {
+        yielder.tick().await;
+        let allowed = call.access.check(Operation::Read, Resource::topic(&asked.topic_name)).await;
+        let found = allowed.map_err(denial).and_then(|()| {
+            let topic = image.topic_by_name(&asked.topic_name).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+            Ok(topic.id)
+        });
+        let result = TopicResult::default().with_topic_name(asked.topic_name);
+        results.push(match found.map_err(error_fields) {
+            Ok(topic_id) => {
+                topics.insert(topic_id);
+                result.with_topic_id(topic_id.0)
+            }
+            Err((code, message)) => result.with_error_code(code).with_error_message(message),
+        });
+    }
+    if results.iter().all(|topic| topic.error_code == ErrorCode::TopicAuthorizationFailed.code()) {
+        return Reply::Ready(encode(responder, results, Ok(Failures::new())));
+    }
+    let group = shared_str(&group_id);
+    let event = move |slot: Slot| ShareEvent::DeleteOffsets { slot, group, topics };
+    change_offsets(&call, coordinators, &group_id, event, move |outcome| encode(responder, results, outcome)).await
+}
+
+fn encode(responder: Responder, mut results: Vec<TopicResult>, outcome: Result<Failures, Refusal>) -> server::Response {
+    let response = DeleteShareGroupOffsetsResponse::default();
+    let failures = match outcome.map_err(error_fields) {
+        Ok(failures) => failures,
+        Err((code, message)) => return responder.respond(&response.with_error_code(code).with_error_message(message)),
+    };
+    for topic in results.iter_mut().filter(|topic| topic.error_code == 0) {
+        let topic_id = TopicId(topic.topic_id);
+        let mut of_topic = failures.range((topic_id, PartitionIndex(0))..=(topic_id, PartitionIndex(i32::MAX)));
+        if let Some((_, error)) = of_topic.next() {
+            topic.error_code = error.code();
+            let has_none = *error == ErrorCode::UnknownTopicOrPartition;
+            topic.error_message = has_none.then(|| str_bytes("There is no offset information to delete."));
+        }
+    }
+    responder.respond(&response.with_responses(results))
+}

@@ -1,0 +1,155 @@
+//! DescribeShareGroupOffsets (key 90, KIP-932): the stored start offsets of share groups. The group's coordinator knows which
+//! partitions have a state, and the share coordinators know the offsets.
+
+use std::{collections::{BTreeMap, BTreeSet}, sync::Arc};
+
+use kafka_protocol::messages::{
+    describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestTopic as AskedTopic,
+    describe_share_group_offsets_response::{
+        DescribeShareGroupOffsetsResponseGroup as GroupOffsets,
+        DescribeShareGroupOffsetsResponsePartition as PartitionOffset,
+        DescribeShareGroupOffsetsResponseTopic as TopicOffsets,
+    },
+    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, TopicName,
+};
+use norn_core::{
+    acl::{Operation, Resource},
+    group::{
+        share::{PartitionKey, StoredPartitions},
+        Refusal,
+    },
+    metadata::Image,
+    share_state::{Outcome, Request, ShareKey, StateError},
+};
+use norn_env::clock::{self, Duration, Instant};
+use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+
+use super::{
+    group::{query_groups, COORDINATOR_TIMEOUT},
+    share_group::{denial, error_fields, require_level},
+    strings::{shared_str, str_bytes},
+    Access, Call, Yielder,
+};
+use crate::{controller::Controller, coordinator::Coordinators, server::Reply, share_state::ShareStates};
+
+/// How long the share coordinators may take for one group. A partition without an answer then has an error.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) async fn handle(
+    call: Call,
+    mut request: DescribeShareGroupOffsetsRequest,
+    coordinators: &Arc<Coordinators>,
+    controller: &Controller,
+) -> Reply {
+    let level = require_level(&call, controller).await;
+    let (responder, deadline) = (call.responder(), call.received + COORDINATOR_TIMEOUT);
+    let (access, coordinators, controller) = (call.access.clone(), coordinators.clone(), controller.clone());
+    Reply::Pending(Box::pin(async move {
+        // A repeated question for all topics would multiply the response.
+        let mut seen = BTreeSet::new();
+        request.groups.retain(|group| group.topics.is_some() || seen.insert(shared_str(&group.group_id)));
+        let ids = request.groups.iter().map(|group| shared_str(&group.group_id)).collect();
+        let results =
+            query_groups(&access, &coordinators, deadline, ids, |state, group| state.share_partitions(group)).await;
+        let (mut groups, mut yielder) = (Vec::with_capacity(results.len()), Yielder::default());
+        for (asked, (group, stored)) in request.groups.into_iter().zip(results) {
+            yielder.tick().await;
+            let response = GroupOffsets::default().with_group_id(asked.group_id);
+            let stored = level.clone().and_then(|()| stored.map_err(Refusal::from));
+            groups.push(match stored.map_err(error_fields) {
+                Ok(stored) => {
+                    let image = controller.image();
+                    let mut topics = match asked.topics {
+                        Some(topics) => named(topics, &access, &image, &mut yielder).await,
+                        None => all(&stored, &access, &image),
+                    };
+                    let states = ShareStates::new(controller.clone());
+                    fill(&mut topics, &group, &stored, &states, deadline).await;
+                    response.with_topics(topics)
+                }
+                Err((code, message)) => response.with_error_code(code).with_error_message(message),
+            });
+        }
+        responder.respond(&DescribeShareGroupOffsetsResponse::default().with_groups(groups))
+    }))
+}
+
+fn without_offset(index: i32) -> PartitionOffset {
+    let partition = PartitionOffset::default().with_partition_index(index);
+    partition.with_start_offset(Offset::NONE.0).with_leader_epoch(LeaderEpoch::NONE.0)
+}
+
+/// The topics of a request, as yet without offsets. A denied one has no id. As in Kafka, a missing one has no error.
+async fn named(asked: Vec<AskedTopic>, access: &Access, image: &Image, yielder: &mut Yielder) -> Vec<TopicOffsets> {
+    let mut topics = Vec::with_capacity(asked.len());
+    for AskedTopic { topic_name, partitions: indexes, .. } in asked {
+        yielder.tick().await;
+        let allowed = access.check(Operation::Describe, Resource::topic(&topic_name)).await;
+        let topic_id = allowed.ok().and_then(|()| image.topic_by_name(&topic_name)).map_or(TopicId::NONE, |it| it.id);
+        let (code, message) = allowed.err().map_or((0, None), |code| error_fields(denial(code)));
+        let mut partitions = Vec::with_capacity(indexes.len());
+        for index in indexes {
+            yielder.tick().await;
+            partitions.push(without_offset(index).with_error_code(code).with_error_message(message.clone()));
+        }
+        topics.push(TopicOffsets::default().with_topic_name(topic_name).with_topic_id(topic_id.0).with_partitions(partitions));
+    }
+    topics
+}
+
+/// The topics for which the group has state, and which the client may describe, as yet without offsets.
+fn all(stored: &StoredPartitions, access: &Access, image: &Image) -> Vec<TopicOffsets> {
+    let existing = stored.names.keys().filter_map(|topic_id| image.topic(*topic_id));
+    let allowed = existing.filter(|topic| access.permits(Operation::Describe, Resource::topic(&topic.name)));
+    let topics = allowed.map(|topic| {
+        TopicOffsets::default()
+            .with_topic_name(TopicName(str_bytes(&topic.name)))
+            .with_topic_id(topic.id.0)
+            .with_partitions(stored.partitions(topic.id).map(|index| without_offset(index.0)).collect())
+    });
+    let mut topics: Vec<TopicOffsets> = topics.filter(|topic| !topic.partitions.is_empty()).collect();
+    topics.sort_by(|one, other| one.topic_name.as_str().cmp(other.topic_name.as_str()));
+    topics
+}
+
+/// Sets the offsets of those partitions that have a state. Each is read once, however often the request names it.
+async fn fill(
+    topics: &mut [TopicOffsets],
+    group: &Arc<str>,
+    stored: &StoredPartitions,
+    states: &ShareStates,
+    deadline: Instant,
+) {
+    let (mut outcomes, mut yielder) = (BTreeMap::<PartitionKey, Outcome>::new(), Yielder::default());
+    for topic in topics.iter() {
+        for partition in &topic.partitions {
+            yielder.tick().await;
+            let key = (TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
+            if stored.contains(key.0, key.1) {
+                outcomes.insert(key, Err(StateError::Unavailable));
+            }
+        }
+    }
+    let summarize = |&(topic_id, partition): &PartitionKey| {
+        (ShareKey { group: group.clone(), topic_id, partition }, Request::Summarize)
+    };
+    let requests = outcomes.keys().map(summarize).collect();
+    let answers = states.ask_all(requests, deadline.min(clock::now() + READ_TIMEOUT)).await;
+    outcomes.values_mut().zip(answers).for_each(|(outcome, answer)| *outcome = answer);
+    for topic in topics {
+        for partition in &mut topic.partitions {
+            yielder.tick().await;
+            match outcomes.get(&(TopicId(topic.topic_id), PartitionIndex(partition.partition_index))) {
+                None | Some(Ok(None) | Err(StateError::Missing)) => {}
+                Some(Ok(Some(snapshot))) => {
+                    partition.start_offset = snapshot.progress.start_offset.unwrap_or(Offset::NONE).0;
+                    partition.leader_epoch = snapshot.leader_epoch.0;
+                }
+                Some(Err(error)) => {
+                    partition.error_code = error.error_code().code();
+                    partition.error_message = Some(str_bytes(&error.to_string()));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! What the handlers of share groups have in common.
+
+use kafka_protocol::protocol::StrBytes;
+use norn_core::{
+    group::{
+        share::{Failures, ShareEvent, ShareResponse},
+        Event, Refusal, Response, Slot,
+    },
+    metadata::FeatureLevel,
+};
+use norn_env::clock::Duration;
+use norn_protocol::ErrorCode;
+
+use super::{
+    access,
+    group::{ask_coordinator, COORDINATOR_TIMEOUT},
+    Call,
+};
+use crate::{
+    controller::Controller,
+    coordinator::Coordinators,
+    server::{self, Reply},
+};
+
+/// How long the creation of `__share_group_state` may take. Then the client gets COORDINATOR_NOT_AVAILABLE, and retries.
+pub(super) const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Clients give up after UNSUPPORTED_VERSION, so a lagging image must not cause it.
+pub(super) async fn require_level(call: &Call, controller: &Controller) -> Result<(), Refusal> {
+    if controller.image().has_level(FeatureLevel::GROUPS) {
+        return Ok(());
+    }
+    let image = controller.current_image(call.received + COORDINATOR_TIMEOUT).await;
+    let image = image.map_err(|_| ErrorCode::CoordinatorNotAvailable)?;
+    let level = image.require_level(FeatureLevel::GROUPS, "A share group");
+    level.map_err(|too_low| Refusal::new(ErrorCode::UnsupportedVersion, too_low.to_string()))
+}
+
+/// A denial with Kafka's message.
+pub(super) fn denial(code: ErrorCode) -> Refusal {
+    Refusal::new(code, access::failure(code).message)
+}
+
+/// The error code and the message of a response.
+pub(super) fn error_fields(refusal: impl Into<Refusal>) -> (i16, Option<StrBytes>) {
+    let Refusal { code, message } = refusal.into();
+    (code.code(), message.map(StrBytes::from_string))
+}
+
+/// Sends a change of offsets to the group's coordinator. `encode` makes the client's response from the outcome.
+pub(super) async fn change_offsets(
+    call: &Call,
+    coordinators: &Coordinators,
+    group_id: &str,
+    event: impl FnOnce(Slot) -> ShareEvent + Send + 'static,
+    encode: impl FnOnce(Result<Failures, Refusal>) -> server::Response + Send + 'static,
+) -> Reply {
+    coordinators.await_loaded(group_id).await;
+    let deadline = call.received + COORDINATOR_TIMEOUT;
+    let encode = |response: Result<Response, ErrorCode>| {
+        encode(match response {
+            Ok(Response::Share(ShareResponse::Offsets(outcome))) => outcome,
+            Ok(_) => Err(ErrorCode::UnknownServerError.into()),
+            Err(error) => Err(error.into()),
+        })
+    };
+    ask_coordinator(call, coordinators, group_id, deadline, |slot| Event::Share(event(slot)), encode).await
+}

@@ -1,0 +1,105 @@
+//! ShareGroupDescribe (key 77, KIP-932): state and members of share groups.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use kafka_protocol::messages::{
+    share_group_describe_response::{Assignment, DescribedGroup, Member, TopicPartitions},
+    GroupId, ShareGroupDescribeRequest, ShareGroupDescribeResponse, TopicName,
+};
+use norn_core::{
+    acl::{Operation, Resource, OPERATIONS_NOT_ASKED},
+    group::{
+        share::{DescribedShareGroup, DescribedShareMember, ASSIGNOR_NAME},
+        Refusal,
+    },
+    metadata::Image,
+};
+use norn_protocol::ErrorCode;
+
+use super::{
+    group::{query_groups, COORDINATOR_TIMEOUT},
+    share_group::{error_fields, require_level},
+    strings::{nullable_str_bytes, shared_str, str_bytes},
+    Access, Call, Yielder,
+};
+use crate::{controller::Controller, coordinator::Coordinators, server::Reply};
+
+pub(super) async fn handle(
+    call: Call,
+    request: ShareGroupDescribeRequest,
+    coordinators: &Arc<Coordinators>,
+    controller: &Controller,
+) -> Reply {
+    let level = require_level(&call, controller).await;
+    let (responder, deadline) = (call.responder(), call.received + COORDINATOR_TIMEOUT);
+    let (access, coordinators, controller) = (call.access.clone(), coordinators.clone(), controller.clone());
+    Reply::Pending(Box::pin(async move {
+        // A repeated id would multiply the response.
+        let mut seen = BTreeSet::new();
+        let ids = request.group_ids.iter().map(|id| shared_str(id)).filter(|id| seen.insert(id.clone())).collect();
+        let results =
+            query_groups(&access, &coordinators, deadline, ids, |state, group| state.describe_share_group(group)).await;
+        let (mut groups, mut yielder) = (Vec::with_capacity(results.len()), Yielder::default());
+        for (group, result) in results {
+            yielder.tick().await;
+            let described = match level.clone().and_then(|()| result?) {
+                Ok(described) => fill(described, &access, &controller.image(), &mut yielder).await,
+                Err(refusal) => Err(refusal),
+            };
+            let response = match described.map_err(error_fields) {
+                Ok(response) => response.with_authorized_operations(
+                    access.operations(request.include_authorized_operations, Resource::group(&group)),
+                ),
+                Err((code, message)) => DescribedGroup::default()
+                    .with_error_code(code)
+                    .with_error_message(message)
+                    .with_authorized_operations(OPERATIONS_NOT_ASKED),
+            };
+            groups.push(response.with_group_id(GroupId(str_bytes(&group))));
+        }
+        responder.respond(&ShareGroupDescribeResponse::default().with_groups(groups))
+    }))
+}
+
+/// As in Kafka, a client that may not describe an assigned topic learns nothing of the group.
+async fn fill(
+    group: DescribedShareGroup,
+    access: &Access,
+    image: &Image,
+    yielder: &mut Yielder,
+) -> Result<DescribedGroup, Refusal> {
+    let mut members = Vec::with_capacity(group.members.len());
+    for DescribedShareMember { id, metadata, current } in group.members {
+        let mut topics = Vec::with_capacity(current.partitions.len());
+        for (topic_id, indexes) in current.partitions.iter() {
+            yielder.tick().await;
+            let Some(topic) = image.topic(*topic_id) else { continue };
+            if access.check(Operation::Describe, Resource::topic(&topic.name)).await.is_err() {
+                let message = "The group has described topic(s) that the client is not authorized to describe.";
+                return Err(Refusal::new(ErrorCode::TopicAuthorizationFailed, message));
+            }
+            topics.push(
+                TopicPartitions::default()
+                    .with_topic_id(topic_id.0)
+                    .with_topic_name(TopicName(str_bytes(&topic.name)))
+                    .with_partitions(indexes.iter().map(|index| index.0).collect()),
+            );
+        }
+        members.push(
+            Member::default()
+                .with_member_id(str_bytes(&id))
+                .with_rack_id(nullable_str_bytes(&metadata.rack_id))
+                .with_member_epoch(current.epoch)
+                .with_client_id(str_bytes(&metadata.client_id))
+                .with_client_host(str_bytes(&metadata.client_host))
+                .with_subscribed_topic_names(metadata.topic_names.iter().map(|it| TopicName(str_bytes(it))).collect())
+                .with_assignment(Assignment::default().with_topic_partitions(topics)),
+        );
+    }
+    Ok(DescribedGroup::default()
+        .with_group_state(str_bytes(group.state))
+        .with_group_epoch(group.epoch)
+        .with_assignment_epoch(group.assignment_epoch)
+        .with_assignor_name(str_bytes(ASSIGNOR_NAME))
+        .with_members(members))
+}

@@ -1,0 +1,73 @@
+//! Performs the actions of share groups for the group coordinator.
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+use norn_core::{
+    group::{
+        share::{Failures, PartitionKey, ShareAction, ShareEvent, StateChange},
+        Coordinator, Event,
+    },
+    share_state::{Fence, Request, ShareKey},
+};
+use norn_env::clock::{self, Duration};
+use norn_protocol::ErrorCode;
+use tracing::warn;
+
+use super::{
+    groups::GroupContext,
+    machine::{Effect, Seat},
+};
+use crate::share_state::ShareStates;
+
+pub(super) fn effect(action: ShareAction, context: &Arc<GroupContext>, seat: &Seat) -> Effect<Coordinator> {
+    match action {
+        ShareAction::ChangeStates { group, job, changes } => {
+            norn_env::sometimes!("share group's intent committed, before its call");
+            let fence = Fence { log: seat.topic_id, epoch: seat.epoch, offset: seat.last_commit };
+            let (states, timeout) = (ShareStates::new(context.controller.clone()), context.config.share.write_timeout);
+            let call = async move {
+                let failures = change_states(&states, &group, changes, fence, timeout).await;
+                Event::Share(ShareEvent::StatesChanged { group, job, failures })
+            };
+            Effect::Call(call.boxed())
+        }
+        ShareAction::ReportOverflow { group } => {
+            warn!(
+                ?group,
+                "some partitions of a share group are not assigned, since it has more than its record can list: \
+                 split the group, or delete its offsets of topics that it no longer reads"
+            );
+            Effect::Done
+        }
+    }
+}
+
+async fn change_states(
+    states: &ShareStates,
+    group: &Arc<str>,
+    changes: Vec<(PartitionKey, StateChange)>,
+    fence: Fence,
+    timeout: Duration,
+) -> Failures {
+    let request = |&((topic_id, partition), change): &(PartitionKey, StateChange)| {
+        let request = match change {
+            StateChange::Ensure => Request::Ensure { fence },
+            StateChange::Reset(start_offset) => Request::Initialize { fence, start_offset },
+            StateChange::Delete => Request::Delete { fence },
+        };
+        (ShareKey { group: group.clone(), topic_id, partition }, request)
+    };
+    let requests = changes.iter().map(request).collect();
+    let outcomes = states.ask_all(requests, clock::now() + timeout).await;
+    if let Some(cause) = outcomes.iter().find_map(|outcome| outcome.as_ref().err()) {
+        warn!(
+            ?group,
+            "could not change the state of some partitions of a share group: {cause}. Check that all partitions of \
+             __share_group_state have a leader and enough replicas in sync"
+        );
+    }
+    // A fenced call comes from a deposed coordinator, so clients should look for the present one in each case.
+    let failed = changes.iter().zip(outcomes).filter(|(_, outcome)| outcome.is_err());
+    failed.map(|((key, _), _)| (*key, ErrorCode::CoordinatorNotAvailable)).collect()
+}

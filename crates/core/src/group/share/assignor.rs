@@ -1,0 +1,102 @@
+//! The `simple` assignor. Each partition gets a member, and each member gets a partition of its topics. Members share a partition
+//! only if there are more members than partitions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use norn_protocol::types::{PartitionIndex, TopicId};
+
+use super::state::ShareState;
+use crate::assignor::Assignment;
+use crate::group::topics::Topics;
+
+pub const ASSIGNOR_NAME: &str = "simple";
+
+/// The assignment that the members get with their next heartbeats.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Target {
+    /// The group epoch of the assignor's input.
+    pub(super) epoch: i32,
+    pub(super) members: BTreeMap<Arc<str>, Arc<Assignment>>,
+}
+
+/// The ids of a member's topics, and the partitions that it should keep.
+pub(super) type Subscriber<'a> = (Vec<TopicId>, &'a Assignment);
+
+impl Target {
+    /// Assigns the initialized partitions. A member keeps those of the `former` target where it can, or else its own.
+    pub(super) fn of(state: &ShareState, former: &Target, topics: &dyn Topics) -> Target {
+        let subscribers = state.members.iter().map(|(id, member)| {
+            let ids = member.metadata.topic_names.iter().filter_map(|name| topics.id_of(name));
+            (ids.collect(), &**former.members.get(id).unwrap_or(&member.current.partitions))
+        });
+        let assigned = assign(&subscribers.collect::<Vec<Subscriber>>(), &state.stored.initialized);
+        let members = state.members.keys().cloned().zip(assigned.into_iter().map(Arc::new));
+        Target { epoch: state.epoch, members: members.collect() }
+    }
+}
+
+/// One assignment for each member, in their order. The topics with the same subscribers are balanced together.
+pub(super) fn assign(members: &[Subscriber], assignable: &Assignment) -> Vec<Assignment> {
+    let mut subscribers: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
+    for (member, (topics, _)) in members.iter().enumerate() {
+        topics.iter().for_each(|topic_id| subscribers.entry(*topic_id).or_default().push(member));
+    }
+    let mut pools: BTreeMap<Vec<usize>, Vec<(TopicId, PartitionIndex)>> = BTreeMap::new();
+    for (topic_id, of_topic) in subscribers {
+        let partitions = assignable.get(&topic_id).into_iter().flatten();
+        pools.entry(of_topic).or_default().extend(partitions.map(|partition| (topic_id, *partition)));
+    }
+    let mut assigned = vec![Assignment::new(); members.len()];
+    for (pool, partitions) in pools.iter().filter(|(_, partitions)| !partitions.is_empty()) {
+        let topics: Vec<TopicId> = partitions.chunk_by(|a, b| a.0 == b.0).map(|of_topic| of_topic[0].0).collect();
+        let mut former = vec![];
+        for (at, member) in pool.iter().enumerate() {
+            for topic_id in &topics {
+                let own = members[*member].1.get(topic_id).into_iter().flatten();
+                let found = own.filter_map(|partition| partitions.binary_search(&(*topic_id, *partition)).ok());
+                former.extend(found.map(|partition| (at, partition)));
+            }
+        }
+        for (at, partition) in pair(pool.len(), partitions.len(), former) {
+            let (topic_id, partition) = partitions[partition];
+            assigned[pool[at]].entry(topic_id).or_default().insert(partition);
+        }
+    }
+    assigned
+}
+
+/// Pairs of a member and a partition, by their positions. Of the kind that there are more of, each is in one pair.
+fn pair(members: usize, partitions: usize, mut former: Vec<(usize, usize)>) -> Vec<(usize, usize)> {
+    if members > partitions {
+        return spread(members, partitions, &former).into_iter().enumerate().collect();
+    }
+    former.iter_mut().for_each(|pair| *pair = (pair.1, pair.0));
+    spread(partitions, members, &former).into_iter().zip(0..).collect()
+}
+
+/// The bin of each item. The bins' sizes differ by at most one. `former` has the pairs of an item and a bin that should stay.
+fn spread(items: usize, bins: usize, former: &[(usize, usize)]) -> Vec<usize> {
+    let (size, mut larger) = (items / bins, items % bins);
+    let (mut bin_of, mut sizes) = (vec![None; items], vec![0; bins]);
+    for limit in [size, size + 1] {
+        for &(item, bin) in former {
+            if bin_of[item].is_none() && sizes[bin] < limit && (sizes[bin] < size || larger > 0) {
+                larger -= usize::from(sizes[bin] == size);
+                sizes[bin] += 1;
+                bin_of[item] = Some(bin);
+            }
+        }
+    }
+    // Round by round, so that neighbouring partitions go to different members.
+    let (mut free, mut open): (Vec<usize>, Vec<usize>) = (vec![], (0..bins).collect());
+    for round in 0.. {
+        open.retain(|bin| sizes[*bin] + round < size);
+        if open.is_empty() {
+            break;
+        }
+        free.extend(&open);
+    }
+    let mut free = free.into_iter().chain((0..bins).filter(|bin| sizes[*bin] <= size).take(larger));
+    bin_of.into_iter().map(|bin| bin.or_else(|| free.next()).expect("the bins have room for all items")).collect()
+}

@@ -1,0 +1,87 @@
+//! The state of a share group, as its records have it. A clone is cheap.
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+
+use super::records::{MemberAssignment, MemberMetadata, ShareRecord};
+use super::stored::StoredPartitions;
+use crate::group::records::Record;
+use crate::group::staged::Replay;
+use crate::group::subscribed::Subscribed;
+use crate::group::topics::Topics;
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Member {
+    pub metadata: Arc<MemberMetadata>,
+    pub current: MemberAssignment,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct ShareState {
+    /// Rises with each change that needs a new assignment. 0 until the group has a record.
+    pub epoch: i32,
+    /// The metadata hash of the subscribed topics, when the epoch rose.
+    pub hash: i64,
+    pub members: OrdMap<Arc<str>, Member>,
+    pub subscribed: Subscribed,
+    pub stored: Arc<StoredPartitions>,
+}
+
+impl ShareState {
+    /// The state of these records, which may be any subset of those that the group has written.
+    pub fn of(records: &[ShareRecord]) -> ShareState {
+        let mut state = ShareState::default();
+        records.iter().for_each(|record| state.replay(record));
+        let epochs = state.members.values().map(|member| member.current.epoch);
+        state.epoch = epochs.fold(state.epoch.max(1), i32::max);
+        state
+    }
+
+    pub fn exists(&self) -> bool {
+        self.epoch > 0
+    }
+
+    /// The record that raises the epoch, for a change that consists of it and of `others`. As in Kafka, an empty group has the
+    /// epoch 1.
+    pub fn next_epoch(&self, others: &[ShareRecord], topics: &dyn Topics) -> ShareRecord {
+        let mut next = self.clone();
+        others.iter().for_each(|record| next.replay(record));
+        ShareRecord::Epoch(Some((self.epoch.max(1).saturating_add(1), next.subscribed.hash(topics))))
+    }
+
+    fn replay(&mut self, record: &ShareRecord) {
+        match record {
+            ShareRecord::Member { id, value: Some(metadata) } => {
+                let member = self.members.entry(id.clone()).or_default();
+                let before = std::mem::replace(&mut member.metadata, metadata.clone());
+                self.subscribed.add(metadata.topic_names.iter());
+                self.subscribed.remove(before.topic_names.iter());
+            }
+            ShareRecord::Assignment { id, value: Some(current) } => {
+                self.members.entry(id.clone()).or_default().current = current.clone();
+            }
+            // Both tombstones of a member are in one batch.
+            ShareRecord::Member { id, value: None } | ShareRecord::Assignment { id, value: None } => {
+                if let Some(member) = self.members.remove(id) {
+                    self.subscribed.remove(member.metadata.topic_names.iter());
+                }
+            }
+            ShareRecord::Epoch(value) => (self.epoch, self.hash) = value.unwrap_or_default(),
+            ShareRecord::Stored(value) => self.stored = value.clone().unwrap_or_default(),
+        }
+    }
+}
+
+impl Replay for ShareState {
+    fn apply(&mut self, record: &Record) {
+        if let Record::Share { record, .. } = record {
+            self.replay(record);
+        }
+    }
+}
+
+/// The records of the log for these of one group.
+pub(super) fn records_of(group: &Arc<str>, records: impl IntoIterator<Item = ShareRecord>) -> Vec<Record> {
+    records.into_iter().map(|record| Record::Share { group: group.clone(), record }).collect()
+}

@@ -1,0 +1,312 @@
+//! Has the share coordinators create, reset and delete the state of one group's partitions.
+//!
+//! One operation runs at a time, in three steps: the group commits its intent, calls the share coordinators, and commits the
+//! result. So a new coordinator knows all partitions that may have a state, and completes what its predecessor has begun.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use norn_protocol::types::{ErrorCode, Offset, PartitionIndex, TopicId};
+
+use super::event::{Failures, PartitionKey, ShareAction, ShareResponse, ShareTimer, StateChange};
+use super::records::ShareRecord;
+use super::state::{records_of, ShareState};
+use super::stored::{StoredPartitions, STORED_BYTES_MAX};
+use crate::assignor::Assignment;
+use crate::group::context::StepContext;
+use crate::group::staged::{Staged, RETRY};
+use crate::group::timers::Timer;
+use crate::group::topics::Topics;
+use crate::group::{Action, JobId, Refusal, Response, Slot};
+
+/// The most requests that wait for the running operation.
+const WAITING_MAX: usize = 16;
+
+/// A request that needs an empty group.
+#[derive(Debug)]
+pub(super) enum Command {
+    AlterOffsets(BTreeMap<PartitionKey, Option<Offset>>),
+    DeleteOffsets(BTreeSet<TopicId>),
+    DeleteGroup,
+}
+
+/// Who waits for an operation.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Client {
+    pub slot: Slot,
+    pub deletes_group: bool,
+}
+
+impl Client {
+    pub fn refuse(self, refusal: impl Into<Refusal>, actions: &mut Vec<Action>) {
+        let refusal = refusal.into();
+        let response = match self.deletes_group {
+            true => Response::DeleteGroup(Err(refusal.code)),
+            false => Response::Share(ShareResponse::Offsets(Err(refusal))),
+        };
+        actions.push(Action::Reply { slot: self.slot, response });
+    }
+}
+
+/// What an operation does.
+#[derive(Debug, Default)]
+struct Plan {
+    intent: StoredPartitions,
+    changes: Vec<(PartitionKey, StateChange)>,
+    /// The parts of a request that need no call.
+    failures: Failures,
+}
+
+#[derive(Debug)]
+struct Operation {
+    client: Option<Client>,
+    intent: Arc<StoredPartitions>,
+    changes: Vec<(PartitionKey, StateChange)>,
+    failures: Failures,
+    /// `None` until the intent is committed.
+    call: Option<JobId>,
+}
+
+#[derive(Debug)]
+pub(super) struct Storage {
+    group: Arc<str>,
+    running: Option<Operation>,
+    waiting: VecDeque<(Client, Command)>,
+    /// Whether the stored partitions may differ from those that the group needs.
+    is_due: bool,
+    /// Initialized partitions whose state the share coordinators have yet to confirm.
+    unchecked: BTreeSet<PartitionKey>,
+}
+
+impl Storage {
+    pub fn new(group: Arc<str>) -> Storage {
+        Storage { group, running: None, waiting: VecDeque::new(), is_due: false, unchecked: BTreeSet::new() }
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.running.is_none() && self.waiting.is_empty()
+    }
+
+    /// Whether a request runs or waits, so that the group must stay empty.
+    pub fn has_clients(&self) -> bool {
+        !self.waiting.is_empty() || self.running.as_ref().is_some_and(|running| running.client.is_some())
+    }
+
+    /// The subscriptions or the topics have changed.
+    pub fn wake(&mut self) {
+        self.is_due = true;
+    }
+
+    /// Checks that the partitions still have their state, which a damaged `__share_group_state` may have lost. It also fences the
+    /// calls that are still under way, before members use the state.
+    pub fn check_all(&mut self, stored: &StoredPartitions) {
+        self.unchecked = keys(&stored.initialized).collect();
+        self.is_due = true;
+    }
+
+    pub fn submit(&mut self, client: Client, command: Command, actions: &mut Vec<Action>) {
+        match self.waiting.len() < WAITING_MAX {
+            true => self.waiting.push_back((client, command)),
+            false => client.refuse(ErrorCode::CoordinatorLoadInProgress, actions),
+        }
+    }
+
+    /// Fails all requests. A call that is under way still ends its operation.
+    pub fn reject_all(&mut self, error: ErrorCode, actions: &mut Vec<Action>) {
+        let running = self.running.as_mut().and_then(|running| running.client.take());
+        for client in running.into_iter().chain(self.waiting.drain(..).map(|(client, _)| client)) {
+            client.refuse(error, actions);
+        }
+        if let Some(abandoned) = self.running.take_if(|running| running.call.is_none()) {
+            self.check_again(&abandoned.changes, |_| true);
+        }
+    }
+
+    /// Begins the next operation, or makes the call of the one whose intent is committed.
+    pub fn advance(&mut self, staged: &mut Staged<ShareState>, ctx: &mut StepContext) {
+        while self.running.is_none() {
+            let Some((client, command)) = self.waiting.pop_front() else { break };
+            match plan_command(command, &staged.head().stored, ctx.topics) {
+                Ok(plan) => self.begin(Some(client), plan, staged),
+                Err(refusal) => client.refuse(refusal, ctx.actions),
+            }
+        }
+        if self.running.is_none() && staged.accepts() && std::mem::take(&mut self.is_due) {
+            let plan = self.plan_upkeep(staged.head(), ctx);
+            if !plan.changes.is_empty() || plan.intent != *staged.head().stored {
+                self.begin(None, plan, staged);
+            }
+        }
+        let is_committed = |running: &&mut Operation| Arc::ptr_eq(&running.intent, &staged.committed().stored);
+        if let Some(running) = self.running.as_mut().filter(|running| running.call.is_none()).filter(is_committed) {
+            let (group, job, changes) = (self.group.clone(), ctx.next_job(), running.changes.clone());
+            running.call = Some(job);
+            ctx.actions.push(Action::Share(ShareAction::ChangeStates { group, job, changes }));
+        }
+    }
+
+    /// Writes the intent even if it is unchanged, since the call needs a record of its own as its fence.
+    fn begin(&mut self, client: Option<Client>, plan: Plan, staged: &mut Staged<ShareState>) {
+        let Plan { intent, changes, failures } = plan;
+        let intent = Arc::new(intent);
+        let creation = (!staged.head().exists()).then_some(ShareRecord::Epoch(Some((1, 0))));
+        let records = creation.into_iter().chain([ShareRecord::Stored(Some(intent.clone()))]);
+        staged.stage(None, records_of(&self.group, records));
+        self.running = Some(Operation { client, intent, changes, failures, call: None });
+    }
+
+    /// Creates the state of new subscribed partitions, and repeats what has failed.
+    fn plan_upkeep(&mut self, state: &ShareState, ctx: &mut StepContext) -> Plan {
+        let mut intent = without_deleted_topics(&state.stored, ctx.topics);
+        let (mut room, mut fits) = (STORED_BYTES_MAX.saturating_sub(intent.bytes()), true);
+        for name in state.subscribed.names() {
+            let Some((topic_id, count)) = ctx.topics.partitions_of(name) else { continue };
+            if !intent.deleting.contains(&topic_id) {
+                fits &= partitions(topic_id, count).all(|key| intent.add(name, key, &mut room));
+            }
+        }
+        if !fits {
+            ctx.actions.push(Action::Share(ShareAction::ReportOverflow { group: self.group.clone() }));
+        }
+        let mut ensured = std::mem::take(&mut self.unchecked);
+        ensured.retain(|(topic_id, partition)| intent.contains(*topic_id, *partition));
+        ensured.extend(keys(&intent.initializing));
+        let mut changes: Vec<_> = ensured.into_iter().map(|key| (key, StateChange::Ensure)).collect();
+        changes.extend(deletions(intent.deleting.iter().copied(), &intent, ctx.topics));
+        Plan { intent, changes, failures: Failures::new() }
+    }
+
+    /// Ends the operation of this call. Returns the request that deletes the group, once no state is left.
+    pub fn finish(
+        &mut self,
+        job: JobId,
+        failed: Failures,
+        staged: &mut Staged<ShareState>,
+        ctx: &mut StepContext,
+    ) -> Option<Slot> {
+        let Operation { client, changes, mut failures, .. } =
+            self.running.take_if(|running| running.call == Some(job))?;
+        if let Some(Client { slot, .. }) = client.filter(|client| client.deletes_group && failed.is_empty()) {
+            self.reject_all(ErrorCode::CoordinatorLoadInProgress, ctx.actions);
+            return Some(slot);
+        }
+        self.stage_result(&changes, &failed, staged, ctx);
+        if !failed.is_empty() {
+            self.check_again(&changes, |key| failed.contains_key(key));
+            let timer = Timer::Share { group: self.group.clone(), timer: ShareTimer::Retry };
+            ctx.set(timer, RETRY.min(ctx.config.share.retry_pause_max));
+        }
+        match client {
+            Some(client) if client.deletes_group => client.refuse(ErrorCode::CoordinatorNotAvailable, ctx.actions),
+            Some(Client { slot, .. }) => {
+                failures.extend(failed);
+                staged.reply_after_all(slot, Response::Share(ShareResponse::Offsets(Ok(failures))), ctx);
+            }
+            None => {}
+        }
+        None
+    }
+
+    fn stage_result(
+        &mut self,
+        changes: &[(PartitionKey, StateChange)],
+        failed: &Failures,
+        staged: &mut Staged<ShareState>,
+        ctx: &StepContext,
+    ) {
+        let state = staged.head();
+        let (mut stored, mut has_more, mut deleted) = (StoredPartitions::clone(&state.stored), false, BTreeSet::new());
+        for (key, change) in changes {
+            if *change == StateChange::Delete {
+                deleted.insert(key.0);
+            } else if !failed.contains_key(key) {
+                has_more |= stored.confirm(key.0, key.1);
+            }
+        }
+        for (topic_id, _) in failed.keys() {
+            deleted.remove(topic_id);
+        }
+        if has_more || !deleted.is_empty() {
+            // Members may have subscribed to a topic whose deletion was left.
+            self.is_due |= !deleted.is_empty();
+            deleted.into_iter().for_each(|topic_id| stored.forget(topic_id));
+            let epoch = (has_more && !state.members.is_empty()).then(|| state.next_epoch(&[], ctx.topics));
+            let records = [ShareRecord::Stored(Some(Arc::new(stored)))].into_iter().chain(epoch);
+            staged.stage(None, records_of(&self.group, records));
+        }
+    }
+
+    fn check_again(&mut self, changes: &[(PartitionKey, StateChange)], is_open: impl Fn(&PartitionKey) -> bool) {
+        let ensured = changes.iter().filter(|(key, change)| *change == StateChange::Ensure && is_open(key));
+        self.unchecked.extend(ensured.map(|(key, _)| *key));
+    }
+}
+
+fn plan_command(command: Command, stored: &StoredPartitions, topics: &dyn Topics) -> Result<Plan, Refusal> {
+    let mut plan = Plan { intent: without_deleted_topics(stored, topics), ..Plan::default() };
+    let mut deleted = match command {
+        Command::AlterOffsets(offsets) => return plan_resets(plan, offsets, topics),
+        Command::DeleteOffsets(topic_ids) => topic_ids,
+        Command::DeleteGroup => plan.intent.names.keys().copied().collect(),
+    };
+    deleted.retain(|topic_id| {
+        let has_state = plan.intent.begin_deletion(*topic_id);
+        if !has_state {
+            plan.failures.insert((*topic_id, PartitionIndex(0)), ErrorCode::UnknownTopicOrPartition);
+        }
+        has_state
+    });
+    plan.changes = deletions(deleted.into_iter(), &plan.intent, topics);
+    Ok(plan)
+}
+
+fn plan_resets(
+    mut plan: Plan,
+    offsets: BTreeMap<PartitionKey, Option<Offset>>,
+    topics: &dyn Topics,
+) -> Result<Plan, Refusal> {
+    let mut room = STORED_BYTES_MAX.saturating_sub(plan.intent.bytes());
+    for (key, start_offset) in offsets {
+        let Some(name) = topics.name_of(key.0) else {
+            plan.failures.insert(key, ErrorCode::UnknownTopicOrPartition);
+            continue;
+        };
+        if plan.intent.deleting.contains(&key.0) {
+            let message = format!("The earlier offsets of the topic {name} are still being deleted.");
+            return Err(Refusal::new(ErrorCode::CoordinatorLoadInProgress, message));
+        }
+        if !plan.intent.add(&name, key, &mut room) {
+            let message = "The share group has too many partitions: delete the offsets of some topics first.";
+            return Err(Refusal::new(ErrorCode::PolicyViolation, message.to_owned()));
+        }
+        plan.changes.push((key, StateChange::Reset(start_offset)));
+    }
+    Ok(plan)
+}
+
+/// The share coordinators remove the state of deleted topics themselves.
+fn without_deleted_topics(stored: &StoredPartitions, topics: &dyn Topics) -> StoredPartitions {
+    let mut rest = stored.clone();
+    for (topic_id, _) in stored.names.iter().filter(|(topic_id, name)| topics.id_of(name) != Some(**topic_id)) {
+        rest.forget(*topic_id);
+    }
+    rest
+}
+
+/// The record does not say which partitions of a deleting topic had a state.
+fn deletions(
+    topic_ids: impl Iterator<Item = TopicId>,
+    stored: &StoredPartitions,
+    topics: &dyn Topics,
+) -> Vec<(PartitionKey, StateChange)> {
+    let existing = topic_ids.filter_map(|topic_id| topics.partitions_of(stored.names.get(&topic_id)?));
+    existing.flat_map(|(topic_id, count)| partitions(topic_id, count)).map(|key| (key, StateChange::Delete)).collect()
+}
+
+fn partitions(topic_id: TopicId, count: u32) -> impl Iterator<Item = PartitionKey> {
+    (0..count).map(move |index| (topic_id, PartitionIndex(index as i32)))
+}
+
+fn keys(partitions: &Assignment) -> impl Iterator<Item = PartitionKey> + '_ {
+    partitions.iter().flat_map(|(topic_id, of_topic)| of_topic.iter().map(move |partition| (*topic_id, *partition)))
+}

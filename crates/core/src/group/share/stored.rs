@@ -1,0 +1,92 @@
+//! The partitions for which a share group has, or may have, a state at the share coordinators.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use norn_protocol::types::{PartitionIndex, TopicId};
+
+use crate::assignor::Assignment;
+
+/// The most bytes of the record, which must fit into the default `max.message.bytes` together with the group's epoch.
+pub(super) const STORED_BYTES_MAX: usize = 768 << 10;
+const PARTITION_BYTES: usize = 4;
+
+/// The bytes of a topic without its partitions. It may be in two of the record's lists.
+fn topic_bytes(name: &str) -> usize {
+    2 * (name.len() + 24)
+}
+
+/// Kafka's `ShareGroupStatePartitionMetadataValue`. A partition is listed before its state is created, and until that is deleted.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoredPartitions {
+    /// Of all topics below.
+    pub names: BTreeMap<TopicId, Arc<str>>,
+    /// Their state may be missing, so they are not assigned.
+    pub initializing: Assignment,
+    pub initialized: Assignment,
+    /// Topics that may have a state left. They are in neither of the other lists.
+    pub deleting: BTreeSet<TopicId>,
+}
+
+impl StoredPartitions {
+    /// The partitions of a topic whose state is in use, or about to be.
+    pub fn partitions(&self, topic_id: TopicId) -> impl Iterator<Item = PartitionIndex> + '_ {
+        [&self.initialized, &self.initializing].into_iter().filter_map(move |it| it.get(&topic_id)).flatten().copied()
+    }
+
+    pub fn contains(&self, topic_id: TopicId, partition: PartitionIndex) -> bool {
+        let lists = [&self.initialized, &self.initializing];
+        lists.iter().any(|list| list.get(&topic_id).is_some_and(|partitions| partitions.contains(&partition)))
+    }
+
+    /// An upper bound of the encoded size.
+    pub(super) fn bytes(&self) -> usize {
+        let partitions: usize = self.initializing.values().chain(self.initialized.values()).map(BTreeSet::len).sum();
+        partitions * PARTITION_BYTES + self.names.values().map(|name| topic_bytes(name)).sum::<usize>()
+    }
+
+    /// Lists a partition as initializing, unless it is listed. Returns false if that would take more than `room` bytes.
+    pub(super) fn add(
+        &mut self,
+        name: &Arc<str>,
+        (topic_id, partition): (TopicId, PartitionIndex),
+        room: &mut usize,
+    ) -> bool {
+        if self.contains(topic_id, partition) {
+            return true;
+        }
+        let bytes = PARTITION_BYTES + if self.names.contains_key(&topic_id) { 0 } else { topic_bytes(name) };
+        let Some(left) = room.checked_sub(bytes) else { return false };
+        *room = left;
+        self.names.entry(topic_id).or_insert_with(|| name.clone());
+        self.initializing.entry(topic_id).or_default().insert(partition);
+        true
+    }
+
+    /// Notes that a partition has its state. Returns whether that is news.
+    pub(super) fn confirm(&mut self, topic_id: TopicId, partition: PartitionIndex) -> bool {
+        let Some(partitions) = self.initializing.get_mut(&topic_id) else { return false };
+        let was_initializing = partitions.remove(&partition);
+        if partitions.is_empty() {
+            self.initializing.remove(&topic_id);
+        }
+        was_initializing && self.initialized.entry(topic_id).or_default().insert(partition)
+    }
+
+    /// Lists a topic as deleting. Returns false if it is not listed at all.
+    pub(super) fn begin_deletion(&mut self, topic_id: TopicId) -> bool {
+        let is_listed = self.names.contains_key(&topic_id);
+        if is_listed {
+            self.initializing.remove(&topic_id);
+            self.initialized.remove(&topic_id);
+            self.deleting.insert(topic_id);
+        }
+        is_listed
+    }
+
+    pub(super) fn forget(&mut self, topic_id: TopicId) {
+        self.begin_deletion(topic_id);
+        self.deleting.remove(&topic_id);
+        self.names.remove(&topic_id);
+    }
+}

@@ -1,0 +1,75 @@
+//! Properties of the `simple` assignor.
+
+use std::collections::BTreeMap;
+
+use norn_protocol::types::{PartitionIndex, TopicId};
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+use uuid::Uuid;
+
+use crate::assignor::Assignment;
+use crate::group::share::assignor::{assign, Subscriber};
+
+fn topic(number: usize) -> TopicId {
+    TopicId(Uuid::from_u128(number as u128 + 1))
+}
+
+fn assignable(counts: &[i32]) -> Assignment {
+    let existing = counts.iter().enumerate().filter(|(_, count)| **count > 0);
+    existing.map(|(number, count)| (topic(number), (0..*count).map(PartitionIndex).collect())).collect()
+}
+
+fn pairs(assignment: &Assignment) -> Vec<(TopicId, PartitionIndex)> {
+    assignment.iter().flat_map(|(id, partitions)| partitions.iter().map(move |it| (*id, *it))).collect()
+}
+
+/// Each member's topics are the bits of a number.
+fn run(subscriptions: &[u8], former: &[Assignment], assignable: &Assignment) -> Vec<Assignment> {
+    let none = Assignment::new();
+    let members = subscriptions.iter().enumerate().map(|(member, bits)| {
+        ((0..4).filter(|bit| (bits >> bit) & 1 == 1).map(topic).collect(), former.get(member).unwrap_or(&none))
+    });
+    assign(&members.collect::<Vec<Subscriber>>(), assignable)
+}
+
+fn is_level(counts: impl Iterator<Item = usize> + Clone) -> bool {
+    counts.clone().max().unwrap_or(0) <= counts.min().unwrap_or(0) + 1
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 400, rng_seed: RngSeed::Fixed(932), ..ProptestConfig::default() })]
+
+    #[test]
+    fn partitions_and_members_all_have_a_partner_and_keep_it(
+        earlier in proptest::collection::vec(0..16_u8, 0..12),
+        subscriptions in proptest::collection::vec(0..16_u8, 0..12),
+        counts in any::<[[u8; 4]; 2]>(),
+    ) {
+        let [before, all] = counts.map(|counts| assignable(&counts.map(|count| i32::from(count % 7))));
+        let assigned = run(&subscriptions, &run(&earlier, &[], &before), &all);
+        let subscribes = |bits: u8, id: TopicId| (0..4).any(|bit| (bits >> bit) & 1 == 1 && topic(bit) == id);
+        for (bits, own) in subscriptions.iter().zip(&assigned) {
+            prop_assert!(pairs(own).iter().all(|it| subscribes(*bits, it.0) && pairs(&all).contains(it)));
+            prop_assert_eq!(own.is_empty(), !all.keys().any(|id| subscribes(*bits, *id)));
+        }
+        for partition in pairs(&all) {
+            let is_wanted = subscriptions.iter().any(|bits| subscribes(*bits, partition.0));
+            prop_assert_eq!(assigned.iter().any(|own| pairs(own).contains(&partition)), is_wanted);
+        }
+        prop_assert_eq!(run(&subscriptions, &assigned, &all), assigned);
+    }
+
+    #[test]
+    fn equal_subscribers_are_level_and_a_new_one_moves_only_its_own_part(members in 1..30_usize, count in 1..30_i32) {
+        let all = assignable(&[count, count / 2]);
+        let before = run(&vec![3; members], &[], &all);
+        let after = run(&vec![3; members + 1], &before, &all);
+        let mut sharers = BTreeMap::new();
+        after.iter().flat_map(pairs).for_each(|partition| *sharers.entry(partition).or_insert(0_usize) += 1);
+        prop_assert!(is_level(after.iter().map(|own| pairs(own).len())) && is_level(sharers.values().copied()));
+        prop_assert_eq!(sharers.values().sum::<usize>(), sharers.len().max(members + 1));
+        for (old, new) in before.iter().zip(&after) {
+            prop_assert!(pairs(new).iter().all(|partition| pairs(old).contains(partition)));
+        }
+    }
+}

@@ -1,0 +1,6 @@
+//! Tests of share groups.
+
+mod assignor;
+mod histories;
+mod rig;
+mod rules;

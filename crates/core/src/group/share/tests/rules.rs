@@ -1,0 +1,128 @@
+//! Single rules of share groups.
+
+use std::time::Duration;
+
+use norn_protocol::types::{ErrorCode, PartitionIndex};
+
+use super::rig::{alter, delete_group, delete_offsets, done, heartbeat, Rig, GROUP};
+use crate::group::share::ShareResponse;
+use crate::group::{HeartbeatAnswer, Response};
+use crate::share_state::{Fence, Request};
+
+const JOBS: Option<&[&str]> = Some(&["jobs"]);
+
+fn count(answer: &HeartbeatAnswer) -> Option<usize> {
+    answer.assignment.as_ref().map(|assignment| assignment.values().map(|partitions| partitions.len()).sum())
+}
+
+fn error(response: Response) -> Option<ErrorCode> {
+    match response {
+        Response::Share(ShareResponse::Heartbeat(answer)) => answer.err().map(|refusal| refusal.code),
+        Response::Share(ShareResponse::Offsets(outcome)) => {
+            outcome.map_or_else(|refusal| Some(refusal.code), |failures| failures.into_values().next())
+        }
+        Response::DeleteGroup(outcome) => outcome.err(),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_member_returns_soon_for_its_partitions_and_gets_a_lost_response_again() {
+    let mut rig = Rig::new();
+    rig.set_topic("jobs", 2);
+    let joined = rig.beat("a", 0, JOBS).unwrap();
+    assert_eq!((count(&joined), joined.interval), (Some(0), Duration::from_millis(100)));
+    let assigned = rig.beat("a", joined.member_epoch, None).unwrap();
+    assert_eq!((count(&assigned), assigned.interval), (Some(2), Duration::from_secs(5)));
+    assert_eq!(rig.beat("a", joined.member_epoch, None), Ok(assigned.clone()));
+    assert_eq!(count(&rig.beat("a", assigned.member_epoch, None).unwrap()), None);
+    rig.set_topic("jobs", 3);
+    rig.settle();
+    assert_eq!(count(&rig.beat("a", assigned.member_epoch, None).unwrap()), Some(3));
+    assert_eq!(error(rig.ask(heartbeat("a", joined.member_epoch, None))), Some(ErrorCode::FencedMemberEpoch));
+}
+
+#[test]
+fn rejected_requests_change_nothing() {
+    let mut rig = Rig::new();
+    let topic_id = rig.set_topic("jobs", 1);
+    assert_eq!(error(rig.ask(heartbeat("a", 3, None))), Some(ErrorCode::GroupIdNotFound));
+    assert_eq!(error(rig.ask(delete_offsets(topic_id))), Some(ErrorCode::GroupIdNotFound));
+    for (member, epoch, topics) in [("", 0, JOBS), ("a", 0, None), ("a", -2, JOBS), (&*"a".repeat(40_000), 0, JOBS)] {
+        assert_eq!(error(rig.ask(heartbeat(member, epoch, topics))), Some(ErrorCode::InvalidRequest));
+    }
+    assert!(rig.log.is_empty() && rig.core.describe_share_group(GROUP).is_err());
+    for member in ["a", "b", "c"] {
+        rig.beat(member, 0, JOBS).unwrap();
+    }
+    let log = rig.log.clone();
+    assert_eq!(error(rig.ask(heartbeat("d", 0, JOBS))), Some(ErrorCode::GroupMaxSizeReached));
+    assert_eq!(error(rig.ask(heartbeat("d", 1, None))), Some(ErrorCode::UnknownMemberId));
+    for response in [rig.ask(alter(topic_id, 0, 5)), rig.ask(delete_offsets(topic_id)), rig.ask(delete_group)] {
+        assert_eq!(error(response), Some(ErrorCode::NonEmptyGroup));
+    }
+    assert_eq!((rig.start_offset(topic_id, 0), &rig.log), (Some(-1), &log));
+}
+
+#[test]
+fn a_silent_member_is_removed_also_by_the_next_coordinator() {
+    let mut rig = Rig::new();
+    rig.beat("a", 0, JOBS).unwrap();
+    rig.fail_over(true);
+    for (seconds, state) in [(0, "Stable"), (44, "Stable"), (2, "Empty")] {
+        rig.pass(Duration::from_secs(seconds));
+        rig.settle();
+        assert_eq!(rig.core.describe_share_group(GROUP).unwrap().state, state);
+    }
+}
+
+#[test]
+fn nobody_joins_during_a_reset_and_the_new_offset_stays() {
+    let mut rig = Rig::new();
+    let topic_id = rig.set_topic("jobs", 2);
+    let reset = rig.submit(alter(topic_id, 1, 17));
+    assert_eq!(error(rig.ask(heartbeat("a", 0, JOBS))), Some(ErrorCode::CoordinatorLoadInProgress));
+    assert_eq!(rig.replies.remove(&reset), Some(done()));
+    rig.beat("a", 0, JOBS).unwrap();
+    assert_eq!([0, 1].map(|partition| rig.start_offset(topic_id, partition)), [Some(-1), Some(17)]);
+}
+
+#[test]
+fn the_next_coordinator_completes_a_deletion() {
+    let mut rig = Rig::new();
+    let topic_id = rig.set_topic("jobs", 1);
+    assert_eq!(rig.ask(alter(topic_id, 0, 17)), done());
+    rig.submit(delete_offsets(topic_id));
+    rig.fail_over(true);
+    rig.settle();
+    assert_eq!(rig.start_offset(topic_id, 0), None);
+    assert_eq!(error(rig.ask(delete_offsets(topic_id))), Some(ErrorCode::UnknownTopicOrPartition));
+}
+
+#[test]
+fn the_next_coordinator_creates_a_state_that_was_lost() {
+    let mut rig = Rig::new();
+    let topic_id = rig.set_topic("jobs", 1);
+    rig.beat("a", 0, JOBS).unwrap();
+    let fence = Fence { log: topic_id, ..Fence::default() };
+    rig.ask_states((topic_id, PartitionIndex(0)), Request::Delete { fence }).unwrap();
+    rig.fail_over(true);
+    rig.settle();
+    assert_eq!(rig.start_offset(topic_id, 0), Some(-1));
+}
+
+#[test]
+fn a_partition_whose_share_coordinator_is_down_holds_up_no_other() {
+    let mut rig = Rig::new();
+    rig.set_topic("jobs", 3);
+    rig.submit(heartbeat("a", 0, JOBS));
+    rig.end_append(Ok(()));
+    rig.end_append(Ok(()));
+    rig.end_call(2);
+    rig.settle();
+    let partial = rig.beat("a", 1, None).unwrap();
+    assert_eq!(count(&partial), Some(2));
+    rig.pass(Duration::from_secs(1));
+    rig.settle();
+    assert_eq!(count(&rig.beat("a", partial.member_epoch, None).unwrap()), Some(3));
+}

@@ -1,0 +1,231 @@
+//! The share coordinator with a log, and random histories of calls that arrive late, twice, or around a failover.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Instant;
+
+use norn_protocol::types::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId};
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+use uuid::Uuid;
+
+use super::*;
+use crate::group::{AppendToken, Slot};
+use crate::Millis;
+
+const TOPIC: TopicId = TopicId(Uuid::from_u128(1));
+
+fn key(partition: i32) -> ShareKey {
+    ShareKey { group: "g".into(), topic_id: TOPIC, partition: PartitionIndex(partition) }
+}
+
+fn fence(offset: i64) -> Fence {
+    Fence { log: TopicId(Uuid::from_u128(9)), epoch: LeaderEpoch(0), offset: Offset(offset) }
+}
+
+fn progress(start: i64) -> Progress {
+    let (first, last) = (Offset(start + 1), Offset(start + 2));
+    let batch = StateBatch { first, last, state: DeliveryState::Acknowledged, delivery_count: 1 };
+    Progress { start_offset: Some(Offset(start)), batches: vec![batch] }
+}
+
+fn write(replaces: Version, leader_epoch: i32, start: i64) -> Request {
+    Request::Write { replaces, leader_epoch: LeaderEpoch(leader_epoch), progress: progress(start) }
+}
+
+struct Rig {
+    core: Coordinator,
+    now: Instant,
+    /// The newest value of each key, as compaction leaves it.
+    log: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    appends: VecDeque<(AppendToken, Vec<Record>)>,
+    replies: BTreeMap<Slot, Response>,
+    checks: Vec<Vec<TopicId>>,
+    knows_topic: bool,
+    slots: u64,
+}
+
+impl Rig {
+    #[allow(clippy::disallowed_methods, reason = "some instant to count from")]
+    fn new() -> Rig {
+        let now = Instant::now();
+        let (core, log, appends) = (Loader::default().finish_loading(now), BTreeMap::new(), VecDeque::new());
+        Rig { core, now, log, appends, replies: BTreeMap::new(), checks: vec![], knows_topic: true, slots: 0 }
+    }
+
+    fn step(&mut self, event: Event) {
+        let (mut actions, exists) = (vec![], self.knows_topic);
+        self.core.step(event, (self.now, Millis(5)), &|_| exists, &mut actions);
+        self.perform(actions);
+    }
+
+    fn perform(&mut self, actions: Vec<Action>) {
+        for action in actions {
+            match action {
+                Action::Reply { slot, response } => assert!(self.replies.insert(slot, response).is_none()),
+                Action::Append { token, records } => self.appends.push_back((token, records)),
+                Action::CheckTopics { topics } => self.checks.push(topics),
+            }
+        }
+    }
+
+    fn submit(&mut self, requests: Vec<(ShareKey, Request)>) -> Slot {
+        self.slots += 1;
+        self.step(Event::Requests { slot: Slot(self.slots), requests });
+        Slot(self.slots)
+    }
+
+    fn store(&mut self, records: &[Record]) {
+        for (key, value) in records.iter().map(Record::encode) {
+            self.log.insert(key.to_vec(), value.map(|value| value.to_vec()));
+        }
+    }
+
+    fn end_append(&mut self, result: Result<(), ErrorCode>) {
+        let Some((token, records)) = self.appends.pop_front() else { return };
+        if result.is_ok() {
+            self.store(&records);
+        }
+        self.step(Event::Appended { token, result });
+    }
+
+    fn ask(&mut self, request: Request) -> Outcome {
+        let slot = self.submit(vec![(key(0), request)]);
+        self.end_append(Ok(()));
+        self.replies.remove(&slot).unwrap().unwrap().remove(0)
+    }
+
+    fn read(&mut self) -> Option<Snapshot> {
+        let slot = self.submit(vec![(key(0), Request::Read)]);
+        self.replies.remove(&slot).unwrap().unwrap().remove(0).ok().flatten()
+    }
+
+    /// With `keeps`, the appends in flight are in the log of the next coordinator.
+    fn fail_over(&mut self, keeps: bool) {
+        for (_, records) in std::mem::take(&mut self.appends).into_iter().filter(|_| keeps) {
+            self.store(&records);
+        }
+        let (mut loader, mut actions) = (Loader::default(), vec![]);
+        for (key, value) in &self.log {
+            loader.apply(Record::decode(key, value.as_deref()).unwrap().unwrap());
+        }
+        std::mem::replace(&mut self.core, loader.finish_loading(self.now)).unload(&mut actions);
+        self.perform(actions);
+    }
+
+    fn reach_deadline(&mut self) {
+        self.now = self.now.max(self.core.next_deadline().expect("a deadline"));
+        self.step(Event::DeadlineReached);
+    }
+}
+
+#[test]
+fn a_write_needs_the_newest_version_and_no_earlier_leader() {
+    let mut rig = Rig::new();
+    assert_eq!(rig.ask(Request::Read), Err(StateError::Missing));
+    rig.ask(Request::Ensure { fence: fence(10) }).unwrap();
+    let first = rig.read().unwrap().version;
+    assert_eq!(rig.ask(write(first, 3, 100)), Ok(None));
+    assert_eq!(rig.ask(write(first, 3, 100)), Ok(None), "a repeat");
+    assert_eq!(rig.ask(write(first, 3, 101)), Err(StateError::Stale));
+    assert_eq!(rig.ask(write(first.next(), 2, 102)), Err(StateError::Deposed));
+    assert_eq!(rig.ask(write(first.next(), 3, -5)), Err(StateError::Invalid));
+    let summary = rig.ask(Request::Summarize).unwrap().unwrap();
+    assert_eq!(summary.progress, Progress { start_offset: Some(Offset(100)), batches: vec![] });
+}
+
+#[test]
+fn a_reset_fences_leaders_and_a_check_fences_late_resets() {
+    let mut rig = Rig::new();
+    let reset = |offset| Request::Initialize { fence: fence(offset), start_offset: Some(Offset(7)) };
+    rig.ask(reset(10)).unwrap();
+    let first = rig.read().unwrap().version;
+    rig.ask(write(first, 3, 100)).unwrap();
+    rig.ask(Request::Ensure { fence: fence(30) }).unwrap();
+    rig.fail_over(true);
+    assert_eq!(rig.ask(reset(20)), Err(StateError::Stale));
+    assert_eq!(rig.ask(Request::Delete { fence: fence(20) }), Err(StateError::Stale));
+    assert_eq!(rig.read().map(|it| (it.version, it.progress)), Some((first.next(), progress(100))));
+    rig.ask(Request::Delete { fence: fence(40) }).unwrap();
+    rig.ask(reset(50)).unwrap();
+    assert_eq!(rig.ask(write(first, 3, 100)), Err(StateError::Stale));
+    assert_eq!(rig.read().unwrap().leader_epoch, LeaderEpoch::NONE);
+}
+
+#[test]
+fn the_state_of_a_topic_goes_only_once_its_deletion_is_confirmed() {
+    let mut rig = Rig::new();
+    let mut open = Vec::from_iter((0..1500).map(|partition| (key(partition), Request::Ensure { fence: fence(1) })));
+    while !open.is_empty() {
+        let slot = rig.submit(open.clone());
+        assert!(rig.appends[0].1.len() < 1000, "one append takes only a part");
+        rig.end_append(Ok(()));
+        let mut outcomes = rig.replies.remove(&slot).unwrap().unwrap().into_iter();
+        open.retain(|_| outcomes.next() == Some(Err(StateError::Unavailable)));
+    }
+    rig.knows_topic = false;
+    for deleted in [vec![], vec![TOPIC]] {
+        rig.reach_deadline();
+        assert_eq!((rig.checks.pop(), rig.core.partition_count()), (Some(vec![TOPIC]), 1500));
+        rig.step(Event::TopicsChecked { deleted });
+    }
+    rig.reach_deadline();
+    rig.end_append(Err(ErrorCode::NotEnoughReplicas));
+    while rig.core.next_deadline().is_some() {
+        rig.reach_deadline();
+        rig.end_append(Ok(()));
+    }
+    assert_eq!(rig.core.partition_count(), 0);
+    assert!(rig.log.values().all(Option::is_none));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 300, rng_seed: RngSeed::Fixed(932), ..ProptestConfig::default() })]
+
+    /// Each new write and reset has a higher start offset than all before it. So a start offset that falls shows a call that has
+    /// overwritten a later one.
+    #[test]
+    fn no_late_call_undoes_a_confirmed_one(steps in proptest::collection::vec((0..12_u8, 0..1000_usize), 0..200)) {
+        let mut rig = Rig::new();
+        rig.ask(Request::Initialize { fence: fence(0), start_offset: Some(Offset(0)) }).unwrap();
+        let (mut sent, mut asked) = (Vec::<(i64, Request)>::new(), BTreeMap::new());
+        let (mut floor, mut replaced) = (0, BTreeSet::new());
+        for (number, (kind, choice)) in (1_i64..).zip(steps) {
+            let seen = rig.read().unwrap();
+            let start = seen.progress.start_offset.unwrap().0;
+            prop_assert!(start >= floor, "{start} after {floor}");
+            floor = start;
+            match kind {
+                0..=2 => sent.push((number, write(seen.version, (number / 20) as i32, number))),
+                3 => {
+                    // The group is empty at a reset, and is checked before members use it again.
+                    let reset = Request::Initialize { fence: fence(2 * number), start_offset: Some(Offset(number)) };
+                    sent.push((number, reset));
+                    rig.fail_over(true);
+                    let request = match choice % 2 {
+                        0 => sent[sent.len() - 1].1.clone(),
+                        _ => Request::Ensure { fence: fence(2 * number + 1) },
+                    };
+                    prop_assert_eq!(rig.ask(request), Ok(None));
+                }
+                4..=7 if !sent.is_empty() => {
+                    let call = sent[sent.len() - 1 - choice % sent.len().min(4)].clone();
+                    asked.insert(rig.submit(vec![(key(0), call.1.clone())]), call);
+                }
+                8..=9 => rig.end_append(Ok(())),
+                10 => rig.end_append(Err(ErrorCode::NotEnoughReplicas)),
+                _ => rig.fail_over(choice.is_multiple_of(2)),
+            }
+            for (slot, response) in std::mem::take(&mut rig.replies) {
+                let (start, request) = asked.remove(&slot).unwrap();
+                if response == Ok(vec![Ok(None)]) {
+                    floor = floor.max(start);
+                    if let Request::Write { replaces: Version { state_epoch, snapshot_epoch }, .. } = request {
+                        replaced.insert(((state_epoch, snapshot_epoch), start));
+                    }
+                }
+            }
+        }
+        let versions = BTreeSet::from_iter(replaced.iter().map(|(version, _)| version));
+        prop_assert_eq!(versions.len(), replaced.len(), "two writes have replaced one version");
+    }
+}

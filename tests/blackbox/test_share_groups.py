@@ -1,0 +1,199 @@
+"""The members and the offsets of share groups, request by request and with Kafka's tool."""
+
+import os
+import subprocess
+import uuid
+
+import group_wire
+import pytest
+import share_group_wire as wire
+from acl_server import Connection, codes
+from broker import Broker, get
+from cluster import wait_for
+from commands import Commands, numbers
+from confluent_kafka.admin import NewPartitions
+from share_members import PROMPT, configure
+from share_session import Session
+from share_wire import ACCEPT
+
+UNKNOWN_TOPIC, LOADING, NOT_AVAILABLE, NOT_COORDINATOR, UNKNOWN_MEMBER, UNSUPPORTED_VERSION, INVALID_REQUEST = 3, 14, 15, 16, 25, 35, 42
+NON_EMPTY_GROUP, GROUP_NOT_FOUND, GROUP_FULL, FENCED_EPOCH = 68, 69, 81, 110
+STATE_TOPIC = "__share_group_state"
+SETTINGS = {**PROMPT, "group.share.max.size": 3, "share.coordinator.state.topic.num.partitions": 2, "log.cleaner.backoff.ms": 50,
+            "share.coordinator.state.topic.segment.bytes": 1000, "offsets.topic.segment.bytes": 1000}
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with Broker(tmp_path_factory.mktemp("node"), **SETTINGS) as running:
+        yield running
+        assert "panicked" not in running.log(), running.log()
+
+
+class Group:
+    """A share group, and a topic of the same name with two partitions."""
+
+    def __init__(self, node):
+        self.node, self.name, self.commands = node, f"s{uuid.uuid4().hex[:8]}", Commands(node.bootstrap)
+        self.epochs, self.assigned = {}, {}
+        self.commands.create(self.name, 2)
+        configure(self.commands, self.name)
+
+    def ask(self, api, version=0, **fields):
+        """Repeats the request while a coordinator is missing."""
+        responses = []
+
+        def is_answered():
+            with Connection(self.node.port) as connection:
+                connection.ask("FindCoordinator", 1, key=self.name, key_type=0)
+                responses.append(connection.ask(api, version, **fields))
+            return not codes(responses[-1]) & {LOADING, NOT_AVAILABLE, NOT_COORDINATOR}
+
+        wait_for(is_answered)
+        return responses[-1]
+
+    def beat(self, member, epoch=None):
+        """The error code."""
+        epoch = self.epochs.get(member, 0) if epoch is None else epoch
+        answer = self.ask("ShareGroupHeartbeat", 1, body=wire.heartbeat(self.name, member, epoch, None if epoch else [self.name]))
+        if not answer["error_code"]:
+            self.epochs[member] = answer["member_epoch"]
+        if answer["assignment"] is not None:
+            self.assigned[member] = [index for indexes in answer["assignment"].values() for index in indexes]
+        return answer["error_code"]
+
+    def settles_at(self, members, partitions):
+        """Until each member has a partition, and all together have one of these lists."""
+        def is_settled():
+            assert not any(self.beat(member) for member in members)
+            own = [self.assigned[member] for member in members]
+            return all(own) and sorted(index for indexes in own for index in indexes) in partitions
+
+        wait_for(is_settled)
+
+    def offsets(self, partitions=None):
+        described = self.ask("DescribeShareGroupOffsets", body=wire.describe_offsets(self.name, partitions))
+        assert not codes(described), described
+        return [each["start_offset"] for topic in described["topics"] for each in topic["partitions"]]
+
+    def alter(self, offsets):
+        return codes(self.ask("AlterShareGroupOffsets", body=wire.alter_offsets(self.name, {self.name: offsets})))
+
+    def delete_offsets(self):
+        return codes(self.ask("DeleteShareGroupOffsets", body=wire.delete_offsets(self.name, self.name)))
+
+    def delete(self):
+        return codes(self.ask("DeleteGroups", 2, groups_names=[self.name]))
+
+    def description(self):
+        return self.ask("ShareGroupDescribe", 1, body=group_wire.description(self.name))
+
+    def consume(self):
+        """The first range of partition 0 that a new member gets. It accepts that, and leaves."""
+        with Session(self.node.port, self.name, self.name) as session:
+            first, last, deliveries = session.join().acquire()[0]
+            assert session.acknowledge((first, last, ACCEPT)) == 0
+            assert self.beat(session.member, -1) == 0
+        return first, deliveries
+
+
+@pytest.fixture
+def group(node):
+    return Group(node)
+
+
+def stored_states(node):
+    metrics = get(f"127.0.0.1:{node.http}", "/metrics")[1].splitlines()
+    return next(int(line.split()[1]) for line in metrics if line.startswith("norn_share_states "))
+
+
+def test_members_split_partitions_and_share_them_when_there_are_too_few(group):
+    group.settles_at("ab", [[0, 1]])
+    group.settles_at("abc", [[0, 0, 1], [0, 1, 1]])
+    assert [group.beat("d"), group.beat("d", 1), group.beat("a", 1000), group.beat("", 0)] == [
+        GROUP_FULL, UNKNOWN_MEMBER, FENCED_EPOCH, INVALID_REQUEST]
+    group.commands.admin.create_partitions([NewPartitions(group.name, 4)])[group.name].result(60)
+    group.settles_at("abc", [[0, 1, 2, 3]])
+    assert group.beat("c", -1) == 0
+    group.settles_at("ab", [[0, 1, 2, 3]])
+    listed = group.ask("ListGroups", 5, states_filter=["Stable"], types_filter=["share"])["groups"]
+    assert [(each["protocol_type"], each["group_type"]) for each in listed if each["group_id"] == group.name] == [("share", "share")]
+    assert group.alter({0: 1}) == group.delete_offsets() == group.delete() == {NON_EMPTY_GROUP}
+
+
+def test_a_reset_delivers_accepted_records_again_and_a_deletion_starts_anew(group):
+    group.commands.write(group.name, numbers(10))
+    assert group.alter({0: 4}) == set() and group.description()["state"] == "Empty"
+    assert group.consume() == (4, 1)
+    assert group.offsets({group.name: [0]})[0] > 4
+    assert group.alter({0: 2, 1: -2, 7: 0}) == {INVALID_REQUEST, UNKNOWN_TOPIC}
+    assert group.offsets({group.name: [0, 7], "missing": [0]}) == [2, -1, -1]
+    assert group.consume() == (2, 1)
+    assert group.delete_offsets() == set() and group.offsets() == []
+    assert group.delete_offsets() == {UNKNOWN_TOPIC}
+    assert group.consume() == (0, 1)
+    assert group.delete() == set() and codes(group.description()) == group.delete_offsets() == {GROUP_NOT_FOUND}
+    assert group.consume() == (0, 1)
+
+
+def test_a_group_of_another_kind_is_refused_and_unchanged(node, group):
+    offsets = [{"name": group.name, "partitions": [{"partition_index": 0, "committed_offset": 7}]}]
+    assert not codes(group.ask("OffsetCommit", 8, group_id=group.name, generation_id_or_member_epoch=-1, topics=offsets))
+    assert {group.beat("a")} == group.alter({0: 1}) == group.delete_offsets() == codes(group.description()) == {GROUP_NOT_FOUND}
+    assert group.commands.committed(group.name, group.name) == [7]
+    share = Group(node)
+    assert share.alter({0: 1}) == set()
+    assert codes(share.ask("OffsetCommit", 8, group_id=share.name, generation_id_or_member_epoch=-1, topics=offsets)) == {GROUP_NOT_FOUND}
+    assert codes(share.ask("ConsumerGroupHeartbeat", 1, body=group_wire.heartbeat(share.name, topics=[share.name]))) == {GROUP_NOT_FOUND}
+    assert share.offsets() == [1]
+
+
+def test_the_state_survives_compaction_and_a_kill_and_goes_with_its_topic(tmp_path):
+    with Broker(tmp_path, **SETTINGS) as node:
+        group = Group(node)
+        assert group.alter({1: 5}) == set()
+        for offset in range(40):
+            assert group.alter({0: offset}) == set()
+        group.settles_at("a", [[0, 1]])
+        wait_for(lambda: len(group.commands.read(STATE_TOPIC)) < 25)
+        node.kill()
+        node.start()
+        assert group.offsets() == [39, 5] and group.beat("a") == 0 and stored_states(node) == 2
+        assert "cannot be deleted" in group.commands.failed("topic", "delete", STATE_TOPIC, "--yes")
+        Commands(node.bootstrap).done("topic", "delete", group.name, "--yes")
+        wait_for(lambda: group.beat("a") == 0 and not group.assigned["a"])
+        wait_for(lambda: stored_states(node) == 0)
+        assert group.offsets() == []
+
+
+def test_below_its_feature_level_a_share_group_is_refused_with_the_remedy(tmp_path):
+    with Broker(tmp_path, **{"internal.feature.level.max": 4}) as node, Connection(node.port) as connection:
+        requests = [("ShareGroupHeartbeat", 1, wire.heartbeat("g", "m", 0, ["t"])), ("ShareGroupDescribe", 1, group_wire.description("g")),
+                    ("DescribeShareGroupOffsets", 0, wire.describe_offsets("g")), ("DeleteShareGroupOffsets", 0, wire.delete_offsets("g")),
+                    ("AlterShareGroupOffsets", 0, wire.alter_offsets("g", {"t": {0: 0}}))]
+        for api, version, body in requests:
+            response = connection.ask(api, version, body=body)
+            assert response["error_code"] == UNSUPPORTED_VERSION and "norn cluster upgrade" in response["error_message"], api
+        assert connection.ask("Metadata", 12, topics=None)["topics"] == []
+
+
+@pytest.mark.kafka_tools
+def test_kafkas_tool_lists_describes_resets_and_deletes(node, group):
+    def tool(*args):
+        java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{os.environ['KAFKA_LIBS']}/*",
+                "org.apache.kafka.tools.consumer.group.ShareGroupCommand", "--bootstrap-server", node.bootstrap, "--timeout", "60000"]
+        ran = subprocess.run([*java, *args], capture_output=True, text=True, timeout=120, check=False)
+        assert ran.returncode == 0 and "Error" not in ran.stdout + ran.stderr, ran.stdout + ran.stderr
+        return " ".join(ran.stdout.split())
+
+    name = group.name
+    group.commands.write(name, numbers(10))
+    assert group.consume() == (0, 1)
+    assert f"{name} Empty" in tool("--list", "--state")
+    tool("--reset-offsets", "--group", name, "--topic", f"{name}:0", "--to-earliest", "--execute")
+    assert f"{name} {name} 0 0 " in tool("--describe", "--group", name)
+    group.settles_at(["member"], [[0, 1]])
+    assert f"{name}:0,1" in tool("--describe", "--group", name, "--members")
+    assert group.beat("member", -1) == 0
+    assert f"{name} Successful" in tool("--delete-offsets", "--group", name, "--topic", name) and group.offsets() == []
+    assert "was successful" in tool("--delete", "--group", name) and codes(group.description()) == {GROUP_NOT_FOUND}
