@@ -7,9 +7,7 @@ use futures::future::join_all;
 use norn_core::{
     group::partition_for,
     metadata::Image,
-    share_state::{
-        Outcome, Progress, Request, ShareKey, Snapshot, StateError, Version, SHARE_STATE_TOPIC,
-    },
+    share_state::{Outcome, Progress, Request, ShareKey, Snapshot, StateError, Version, SHARE_STATE_TOPIC},
 };
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -76,7 +74,8 @@ impl ShareStates {
         let (mut open, mut pause) = (requests.len(), PAUSE_MIN);
         while clock::now() < deadline {
             self.attempt(requests, &mut outcomes, deadline).await;
-            let before = std::mem::replace(&mut open, outcomes.iter().filter(|outcome| is_open(outcome)).count());
+            let before =
+                std::mem::replace(&mut open, outcomes.iter().filter(|outcome| is_open(outcome)).count());
             if open == 0 {
                 break;
             } else if open < before {

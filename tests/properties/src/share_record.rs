@@ -29,7 +29,9 @@ mod tests {
 
     use norn_core::assignor::Assignment;
     use norn_core::group::share::{MemberAssignment, MemberMetadata, StoredPartitions};
-    use norn_core::share_state::{DeliveryState, Fence, Progress, ShareKey, Snapshot, StateBatch, Stored, Version};
+    use norn_core::share_state::{
+        DeliveryState, Fence, Progress, ShareKey, Snapshot, StateBatch, Stored, Version,
+    };
     use norn_core::Millis;
     use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
     use proptest::prelude::*;
@@ -44,18 +46,23 @@ mod tests {
             state: DeliveryState::ALL[at as usize % 3],
             delivery_count: 2,
         };
-        let progress = Progress { start_offset: Some(Offset(0)), batches: (0..i64::from(count)).map(batch).collect() };
+        let progress =
+            Progress { start_offset: Some(Offset(0)), batches: (0..i64::from(count)).map(batch).collect() };
         let version = Version { state_epoch: 7, snapshot_epoch: count };
         let snapshot = Snapshot { version, leader_epoch: LeaderEpoch(1), progress };
         let key = ShareKey { group: "g".into(), topic_id: TopicId::NONE, partition: PartitionIndex(0) };
-        Record { key, value: Some(Arc::new(Stored { snapshot, fence: Fence::default(), written_at: Millis(1) })) }
+        Record {
+            key,
+            value: Some(Arc::new(Stored { snapshot, fence: Fence::default(), written_at: Millis(1) })),
+        }
     }
 
     fn of_group(count: i32) -> [ShareRecord; 4] {
         let partitions = Assignment::from([(TopicId::NONE, (0..=count).map(PartitionIndex).collect())]);
         let topic_names = Arc::new((0..count).map(|number| Arc::from(number.to_string())).collect());
         let metadata = MemberMetadata { rack_id: Some("r".into()), topic_names, ..MemberMetadata::default() };
-        let current = MemberAssignment { epoch: 3, previous_epoch: 2, partitions: Arc::new(partitions.clone()) };
+        let current =
+            MemberAssignment { epoch: 3, previous_epoch: 2, partitions: Arc::new(partitions.clone()) };
         let names = [(TopicId::NONE, Arc::from("t"))].into();
         let stored = StoredPartitions { names, initialized: partitions, ..StoredPartitions::default() };
         [

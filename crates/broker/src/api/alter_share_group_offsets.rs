@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use kafka_protocol::messages::{
     alter_share_group_offsets_request::AlterShareGroupOffsetsRequestTopic as AskedTopic,
     alter_share_group_offsets_response::{
-        AlterShareGroupOffsetsResponsePartition as PartitionResult, AlterShareGroupOffsetsResponseTopic as TopicResult,
+        AlterShareGroupOffsetsResponsePartition as PartitionResult,
+        AlterShareGroupOffsetsResponseTopic as TopicResult,
     },
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse,
 };
@@ -61,7 +62,8 @@ pub(super) async fn handle(
     }
     let group = shared_str(&group_id);
     let event = move |slot: Slot| ShareEvent::AlterOffsets { slot, group, offsets };
-    change_offsets(&call, coordinators, &group_id, event, move |outcome| encode(responder, results, outcome)).await
+    change_offsets(&call, coordinators, &group_id, event, move |outcome| encode(responder, results, outcome))
+        .await
 }
 
 /// The offsets for the coordinator, and the results with the errors of all other partitions.
@@ -95,11 +97,17 @@ async fn admit(call: &Call, asked: Vec<AskedTopic>, image: &Image) -> (Offsets, 
     (offsets, results)
 }
 
-fn encode(responder: Responder, mut results: Vec<TopicResult>, outcome: Result<Failures, Refusal>) -> server::Response {
+fn encode(
+    responder: Responder,
+    mut results: Vec<TopicResult>,
+    outcome: Result<Failures, Refusal>,
+) -> server::Response {
     let response = AlterShareGroupOffsetsResponse::default();
     let failures = match outcome.map_err(error_fields) {
         Ok(failures) => failures,
-        Err((code, message)) => return responder.respond(&response.with_error_code(code).with_error_message(message)),
+        Err((code, message)) => {
+            return responder.respond(&response.with_error_code(code).with_error_message(message))
+        }
     };
     for topic in &mut results {
         for partition in topic.partitions.iter_mut().filter(|partition| partition.error_code == 0) {

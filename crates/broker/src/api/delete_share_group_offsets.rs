@@ -62,18 +62,26 @@ pub(super) async fn handle(
     }
     let group = shared_str(&group_id);
     let event = move |slot: Slot| ShareEvent::DeleteOffsets { slot, group, topics };
-    change_offsets(&call, coordinators, &group_id, event, move |outcome| encode(responder, results, outcome)).await
+    change_offsets(&call, coordinators, &group_id, event, move |outcome| encode(responder, results, outcome))
+        .await
 }
 
-fn encode(responder: Responder, mut results: Vec<TopicResult>, outcome: Result<Failures, Refusal>) -> server::Response {
+fn encode(
+    responder: Responder,
+    mut results: Vec<TopicResult>,
+    outcome: Result<Failures, Refusal>,
+) -> server::Response {
     let response = DeleteShareGroupOffsetsResponse::default();
     let failures = match outcome.map_err(error_fields) {
         Ok(failures) => failures,
-        Err((code, message)) => return responder.respond(&response.with_error_code(code).with_error_message(message)),
+        Err((code, message)) => {
+            return responder.respond(&response.with_error_code(code).with_error_message(message))
+        }
     };
     for topic in results.iter_mut().filter(|topic| topic.error_code == 0) {
         let topic_id = TopicId(topic.topic_id);
-        let mut of_topic = failures.range((topic_id, PartitionIndex(0))..=(topic_id, PartitionIndex(i32::MAX)));
+        let mut of_topic =
+            failures.range((topic_id, PartitionIndex(0))..=(topic_id, PartitionIndex(i32::MAX)));
         if let Some((_, error)) = of_topic.next() {
             topic.error_code = error.code();
             let has_none = *error == ErrorCode::UnknownTopicOrPartition;

@@ -1,7 +1,10 @@
 //! DescribeShareGroupOffsets (key 90, KIP-932): the stored start offsets of share groups. The group's coordinator knows which
 //! partitions have a state, and the share coordinators know the offsets.
 
-use std::{collections::{BTreeMap, BTreeSet}, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use kafka_protocol::messages::{
     describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestTopic as AskedTopic,
@@ -50,7 +53,8 @@ pub(super) async fn handle(
         request.groups.retain(|group| group.topics.is_some() || seen.insert(shared_str(&group.group_id)));
         let ids = request.groups.iter().map(|group| shared_str(&group.group_id)).collect();
         let results =
-            query_groups(&access, &coordinators, deadline, ids, |state, group| state.share_partitions(group)).await;
+            query_groups(&access, &coordinators, deadline, ids, |state, group| state.share_partitions(group))
+                .await;
         let (mut groups, mut yielder) = (Vec::with_capacity(results.len()), Yielder::default());
         for (asked, (group, stored)) in request.groups.into_iter().zip(results) {
             yielder.tick().await;
@@ -80,19 +84,30 @@ fn without_offset(index: i32) -> PartitionOffset {
 }
 
 /// The topics of a request, as yet without offsets. A denied one has no id. As in Kafka, a missing one has no error.
-async fn named(asked: Vec<AskedTopic>, access: &Access, image: &Image, yielder: &mut Yielder) -> Vec<TopicOffsets> {
+async fn named(
+    asked: Vec<AskedTopic>,
+    access: &Access,
+    image: &Image,
+    yielder: &mut Yielder,
+) -> Vec<TopicOffsets> {
     let mut topics = Vec::with_capacity(asked.len());
     for AskedTopic { topic_name, partitions: indexes, .. } in asked {
         yielder.tick().await;
         let allowed = access.check(Operation::Describe, Resource::topic(&topic_name)).await;
-        let topic_id = allowed.ok().and_then(|()| image.topic_by_name(&topic_name)).map_or(TopicId::NONE, |it| it.id);
+        let topic_id =
+            allowed.ok().and_then(|()| image.topic_by_name(&topic_name)).map_or(TopicId::NONE, |it| it.id);
         let (code, message) = allowed.err().map_or((0, None), |code| error_fields(denial(code)));
         let mut partitions = Vec::with_capacity(indexes.len());
         for index in indexes {
             yielder.tick().await;
             partitions.push(without_offset(index).with_error_code(code).with_error_message(message.clone()));
         }
-        topics.push(TopicOffsets::default().with_topic_name(topic_name).with_topic_id(topic_id.0).with_partitions(partitions));
+        topics.push(
+            TopicOffsets::default()
+                .with_topic_name(topic_name)
+                .with_topic_id(topic_id.0)
+                .with_partitions(partitions),
+        );
     }
     topics
 }

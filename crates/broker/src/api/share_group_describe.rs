@@ -36,9 +36,12 @@ pub(super) async fn handle(
     Reply::Pending(Box::pin(async move {
         // A repeated id would multiply the response.
         let mut seen = BTreeSet::new();
-        let ids = request.group_ids.iter().map(|id| shared_str(id)).filter(|id| seen.insert(id.clone())).collect();
-        let results =
-            query_groups(&access, &coordinators, deadline, ids, |state, group| state.describe_share_group(group)).await;
+        let ids =
+            request.group_ids.iter().map(|id| shared_str(id)).filter(|id| seen.insert(id.clone())).collect();
+        let results = query_groups(&access, &coordinators, deadline, ids, |state, group| {
+            state.describe_share_group(group)
+        })
+        .await;
         let (mut groups, mut yielder) = (Vec::with_capacity(results.len()), Yielder::default());
         for (group, result) in results {
             yielder.tick().await;
@@ -75,7 +78,8 @@ async fn fill(
             yielder.tick().await;
             let Some(topic) = image.topic(*topic_id) else { continue };
             if access.check(Operation::Describe, Resource::topic(&topic.name)).await.is_err() {
-                let message = "The group has described topic(s) that the client is not authorized to describe.";
+                let message =
+                    "The group has described topic(s) that the client is not authorized to describe.";
                 return Err(Refusal::new(ErrorCode::TopicAuthorizationFailed, message));
             }
             topics.push(
@@ -92,7 +96,9 @@ async fn fill(
                 .with_member_epoch(current.epoch)
                 .with_client_id(str_bytes(&metadata.client_id))
                 .with_client_host(str_bytes(&metadata.client_host))
-                .with_subscribed_topic_names(metadata.topic_names.iter().map(|it| TopicName(str_bytes(it))).collect())
+                .with_subscribed_topic_names(
+                    metadata.topic_names.iter().map(|it| TopicName(str_bytes(it))).collect(),
+                )
                 .with_assignment(Assignment::default().with_topic_partitions(topics)),
         );
     }

@@ -165,7 +165,8 @@ impl TopicCreator {
         if let Some(topic) = image.topic_by_name(SHARE_STATE_TOPIC) {
             return self.add_settings(topic, &SHARE_STATE_SETTINGS, deadline).await;
         }
-        let ShareStateTopic { num_partitions, replication_factor, min_isr, segment_bytes, .. } = self.share_state;
+        let ShareStateTopic { num_partitions, replication_factor, min_isr, segment_bytes, .. } =
+            self.share_state;
         let mut configs = internal_configs(segment_bytes, &SHARE_STATE_SETTINGS);
         configs.push(("min.insync.replicas".to_owned(), Some(min_isr.to_string())));
         let topic = automatically_placed(SHARE_STATE_TOPIC, num_partitions, replication_factor, configs);
@@ -173,7 +174,12 @@ impl TopicCreator {
     }
 
     /// Gives a topic those of the settings that it lacks.
-    async fn add_settings(&self, topic: &Topic, settings: &[(&str, &str)], deadline: Instant) -> Result<(), ErrorCode> {
+    async fn add_settings(
+        &self,
+        topic: &Topic,
+        settings: &[(&str, &str)],
+        deadline: Instant,
+    ) -> Result<(), ErrorCode> {
         let mut edits = vec![];
         for &(name, value) in settings {
             if !topic.configs.contains_key(name) {

@@ -142,7 +142,8 @@ pub(crate) async fn run<M: Machine>(setup: Setup<M>) -> CoordinatorEnd {
 impl<M: Machine> Actor<M> {
     fn new(setup: Setup<M>) -> Self {
         let (topic_id, index) = (setup.partition.topic_id(), setup.partition.index());
-        let seat = Seat { topic_id, index: PartitionIndex(index), epoch: setup.epoch, last_commit: Offset::NONE };
+        let seat =
+            Seat { topic_id, index: PartitionIndex(index), epoch: setup.epoch, last_commit: Offset::NONE };
         M::observe(&seat, GroupObservation::Started);
         let shapes = setup.shapes.borrow().clone();
         Actor {

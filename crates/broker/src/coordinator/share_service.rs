@@ -47,7 +47,9 @@ impl ShareCoordinators {
         let mut submitted = vec![];
         for (index, (positions, requests)) in self.chunks(requests) {
             let Ok(coordinator) = self.coordinators.at(index) else { continue };
-            if let Ok(response) = coordinator.submit(deadline, |slot| Event::Requests { slot, requests }).await {
+            if let Ok(response) =
+                coordinator.submit(deadline, |slot| Event::Requests { slot, requests }).await
+            {
                 submitted.push((positions, response));
             }
         }
@@ -62,7 +64,11 @@ impl ShareCoordinators {
 }
 
 impl ShareService for ShareCoordinators {
-    fn answer(self: Arc<Self>, requests: ShareRequests, deadline: Instant) -> BoxFuture<'static, Vec<Outcome>> {
+    fn answer(
+        self: Arc<Self>,
+        requests: ShareRequests,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Vec<Outcome>> {
         self.ask(requests, deadline).boxed()
     }
 }

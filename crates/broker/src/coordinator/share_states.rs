@@ -52,9 +52,15 @@ impl Machine for ShareMachine {
         (Loader::default(), context.metrics.clone())
     }
 
-    fn apply((loader, _): &mut Self::Loader, header: &BatchHeader, record: &batch::Record) -> Result<(), String> {
+    fn apply(
+        (loader, _): &mut Self::Loader,
+        header: &BatchHeader,
+        record: &batch::Record,
+    ) -> Result<(), String> {
         let Some(key) = record.key.as_ref().filter(|_| !header.is_control()) else { return Ok(()) };
-        if let Some(decoded) = Record::decode(key, record.value.as_deref()).map_err(|cause| cause.to_string())? {
+        if let Some(decoded) =
+            Record::decode(key, record.value.as_deref()).map_err(|cause| cause.to_string())?
+        {
             loader.apply(decoded);
         }
         Ok(())
@@ -114,7 +120,9 @@ impl Machine for ShareMachine {
                 let batch = batch_of(records.iter().map(Record::encode), BatchOptions::default());
                 Effect::Append { token, records: records.len(), batch }
             }
-            Action::CheckTopics { topics } => Effect::Call(check_topics(context.controller.clone(), topics).boxed()),
+            Action::CheckTopics { topics } => {
+                Effect::Call(check_topics(context.controller.clone(), topics).boxed())
+            }
         }
     }
 

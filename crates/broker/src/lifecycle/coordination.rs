@@ -15,7 +15,10 @@ use crate::{
     component::Component,
     config::Config,
     controller::Controller,
-    coordinator::{CoordinatorManager, Coordinators, GroupContext, ShareContext, ShareCoordinators, ShareMachine, TxnContext, TxnCoordinators, TxnMachine},
+    coordinator::{
+        CoordinatorManager, Coordinators, GroupContext, ShareContext, ShareCoordinators, ShareMachine,
+        TxnContext, TxnCoordinators, TxnMachine,
+    },
     metrics::Metrics,
     partition::PartitionTable,
     producer_ids::ProducerIds,

@@ -7,9 +7,9 @@ mod gauges;
 mod jwks;
 mod replication;
 mod request_times;
+mod share_coordinators;
 mod shares;
 mod transactions;
-mod share_coordinators;
 mod txn_coordinators;
 
 use std::sync::{
@@ -35,10 +35,10 @@ pub(crate) use jwks::JwksMetrics;
 pub(crate) use replication::RecordSource;
 use replication::ReplicationMetrics;
 use request_times::RequestTimes;
+use share_coordinators::ShareCoordinatorMetrics;
 pub(crate) use shares::ShareGauges;
 use shares::ShareMetrics;
 use transactions::TransactionMetrics;
-use share_coordinators::ShareCoordinatorMetrics;
 pub(crate) use txn_coordinators::{GaugeShare, TxnCoordinatorMetrics};
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]

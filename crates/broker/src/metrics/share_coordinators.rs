@@ -27,7 +27,9 @@ impl ShareCoordinatorMetrics {
     /// Counts a request that a coordinator has answered with this error. Callers repeat it at once, so few are logged.
     pub fn note_failure(&self, error: ErrorCode) {
         if error != ErrorCode::NotCoordinator && (self.failed_writes.inc() + 1).is_power_of_two() {
-            warn!("share consumers wait, since a partition of __share_group_state rejects their state: {error}");
+            warn!(
+                "share consumers wait, since a partition of __share_group_state rejects their state: {error}"
+            );
         }
     }
 }

@@ -25,7 +25,10 @@ use super::{
     repairs::MetadataRepairs,
 };
 use crate::{
-    controller::RequestSender, nodes::Meter, replication::Receiver, rpc::{Local, LocalService, ShareService},
+    controller::RequestSender,
+    nodes::Meter,
+    replication::Receiver,
+    rpc::{Local, LocalService, ShareService},
     security::tls::PeerTransport,
 };
 

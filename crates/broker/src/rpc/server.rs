@@ -77,7 +77,9 @@ async fn answer(request: http::Request<Body>, context: Arc<PeerContext>) -> http
         DRAIN_LEADERS => unary(request, move |asked| drain_leaders(asked, context.clone(), deadline)).await,
         CHANGE_MEMBERS => unary(request, move |asked| change_members(asked, context.clone(), deadline)).await,
         TRANSACTIONS => unary(request, move |asked| transactions(asked, context.clone(), deadline)).await,
-        SHARE_STATE => unary(request, move |asked| share_state(asked, context.share_states.get(), deadline)).await,
+        SHARE_STATE => {
+            unary(request, move |asked| share_state(asked, context.share_states.get(), deadline)).await
+        }
         USAGE => unary(request, move |UsageRequest {}| usage(context.clone())).await,
         HIGH_WATERMARKS => unary(request, move |asked| high_watermarks(asked, context.clone())).await,
         LOG_END => unary(request, move |LogEndRequest {}| log_end(context.clone(), deadline)).await,

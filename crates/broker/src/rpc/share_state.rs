@@ -19,7 +19,11 @@ pub(crate) type ShareRequests = Vec<(ShareKey, Request)>;
 
 /// Answers these calls on one broker, with one outcome for each request.
 pub(crate) trait ShareService: Send + Sync {
-    fn answer(self: Arc<Self>, requests: ShareRequests, deadline: Instant) -> BoxFuture<'static, Vec<Outcome>>;
+    fn answer(
+        self: Arc<Self>,
+        requests: ShareRequests,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Vec<Outcome>>;
 }
 
 /// Answers the call of another node.

@@ -17,14 +17,24 @@ use super::transaction::TransactionWrite;
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Reply to the pending request of this slot.
-    Reply { slot: Slot, response: Response },
+    Reply {
+        slot: Slot,
+        response: Response,
+    },
     /// Append these records as one batch to the coordinator's partition, and report the outcome with
     /// [`Event::Appended`]. The coordinator keeps the replies that depend on it until then.
-    Append { token: AppendToken, records: Vec<Record>, transaction: Option<TransactionWrite> },
+    Append {
+        token: AppendToken,
+        records: Vec<Record>,
+        transaction: Option<TransactionWrite>,
+    },
     /// Run the job beside the coordinator, and pass on the event that it returns.
     Run(Job),
     /// Show what has happened to a consumer group: in the log, in metrics, or to the simulator.
-    Note { group: Arc<str>, note: Note },
+    Note {
+        group: Arc<str>,
+        note: Note,
+    },
     Share(ShareAction),
 }
 
@@ -235,7 +245,11 @@ impl Event {
             Event::DeleteOffsets { slot, .. } => (slot, Response::DeleteOffsets(Err(error))),
             Event::DeleteGroup { slot, .. } => (slot, Response::DeleteGroup(Err(error))),
             Event::EndTransaction { slot, .. } => (slot, Response::EndTransaction(Err(error))),
-            Event::Computed { .. } | Event::TopicsChanged(_) | Event::TopicsDeleted | Event::Appended { .. } | Event::DeadlineReached => return None,
+            Event::Computed { .. }
+            | Event::TopicsChanged(_)
+            | Event::TopicsDeleted
+            | Event::Appended { .. }
+            | Event::DeadlineReached => return None,
         })
     }
 }

@@ -119,7 +119,9 @@ impl StepContext<'_> {
     /// Handles OffsetDelete, for topics that no member is subscribed to.
     pub(super) fn delete_offsets(&mut self, groups: &mut Groups, slot: Slot, request: DeleteOffsetsRequest) {
         let group = match groups.get(&request.group_id) {
-            None | Some(Group::Share(_)) => return self.reply(slot, Response::DeleteOffsets(Err(ErrorCode::GroupIdNotFound))),
+            None | Some(Group::Share(_)) => {
+                return self.reply(slot, Response::DeleteOffsets(Err(ErrorCode::GroupIdNotFound)))
+            }
             Some(group) => group,
         };
         if group.is_dead() {

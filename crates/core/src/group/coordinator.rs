@@ -149,7 +149,9 @@ fn join(groups: &mut Groups, slot: Slot, request: JoinRequest, ctx: &mut StepCon
     let group = match groups.get_mut(&group_id) {
         Some(Group::Classic(group)) => group,
         Some(Group::Consumer(group)) => return group.classic_join(slot, request, ctx),
-        Some(Group::Share(_)) => return ctx.reject_join(slot, request.member_id, ErrorCode::InconsistentGroupProtocol),
+        Some(Group::Share(_)) => {
+            return ctx.reject_join(slot, request.member_id, ErrorCode::InconsistentGroupProtocol)
+        }
         None => return ctx.reject_join(slot, request.member_id, ErrorCode::UnknownMemberId),
     };
     group.join(slot, request, ctx);
@@ -231,9 +233,11 @@ fn find<'a>(groups: &'a mut Groups, group_id: &str) -> Result<&'a mut Group, Err
 /// Makes the groups that are concerned handle the changes, a bounded number of them in each step.
 fn topics_changed(changes: &TopicChanges, ctx: &mut StepContext) {
     let subscribers = changes.names.iter().flat_map(|name| ctx.subscribers.of(name));
-    let mut timers: BTreeSet<Timer> = subscribers.map(|group| Timer::Topics { group: group.clone() }).collect();
+    let mut timers: BTreeSet<Timer> =
+        subscribers.map(|group| Timer::Topics { group: group.clone() }).collect();
     if changes.affects_patterns {
-        let timer = |group: &Arc<str>| Timer::Consumer { group: group.clone(), timer: ConsumerTimer::Patterns };
+        let timer =
+            |group: &Arc<str>| Timer::Consumer { group: group.clone(), timer: ConsumerTimer::Patterns };
         timers.extend(ctx.subscribers.with_patterns.iter().map(timer));
     }
     for timer in timers {
@@ -290,7 +294,9 @@ fn complete_append(
         FollowUp::GroupDeleted { group, is_last } => {
             ctx.group_deleted(groups, (token, count), appended, (group, is_last), &mut reply)
         }
-        FollowUp::Cleaned { expires, vacant } => ctx.cleaned(groups, (token, count), appended, (expires, vacant)),
+        FollowUp::Cleaned { expires, vacant } => {
+            ctx.cleaned(groups, (token, count), appended, (expires, vacant))
+        }
         FollowUp::Staged { group } => staged_written(groups, &group, token, appended, ctx),
     }
     if let Some((slot, response)) = reply {

@@ -177,7 +177,10 @@ impl Groups {
     }
 
     /// The groups from this bound on, in the order of their ids.
-    pub(super) fn starting_at(&self, bound: Bound<&Arc<str>>) -> impl Iterator<Item = (&Arc<str>, &Group)> + use<'_> {
+    pub(super) fn starting_at(
+        &self,
+        bound: Bound<&Arc<str>>,
+    ) -> impl Iterator<Item = (&Arc<str>, &Group)> + use<'_> {
         self.0.range::<Arc<str>, _>((bound, Bound::Unbounded))
     }
 

@@ -145,7 +145,9 @@ impl Loader {
             match group {
                 Group::Classic(group) => group.resume(ctx),
                 // These need the topics and their own settings.
-                Group::Consumer(_) | Group::Share(_) => ctx.set(Timer::Resume { group: id.clone() }, Duration::ZERO),
+                Group::Consumer(_) | Group::Share(_) => {
+                    ctx.set(Timer::Resume { group: id.clone() }, Duration::ZERO)
+                }
             }
         }
         ctx.set(Timer::Retention, ctx.config.retention_check_interval);

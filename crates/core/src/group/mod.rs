@@ -45,11 +45,17 @@ mod transaction;
 mod tests;
 
 pub use action::{
-    Action, JoinResponse, JoinedMember, LeftMember, Note, OffsetsResponse, PartitionOutcome, Refusal, Response, SyncResponse,
+    Action, JoinResponse, JoinedMember, LeftMember, Note, OffsetsResponse, PartitionOutcome, Refusal,
+    Response, SyncResponse,
 };
 pub use committed::{Committed, CommittedKey};
-pub use consumer::{Computed, ConsumerHeartbeat, DescribedConsumer, DescribedConsumerGroup, Describer, GroupSnapshot, HeartbeatAnswer, MemberSnapshot, RemovalCause};
-pub use config::{CleanupLimits, ConsumerConfig, GroupConfig, NAME_LEN_MAX, NEW_MEMBER_JOIN_TIMEOUT, PENDING_MEMBERS_MAX};
+pub use config::{
+    CleanupLimits, ConsumerConfig, GroupConfig, NAME_LEN_MAX, NEW_MEMBER_JOIN_TIMEOUT, PENDING_MEMBERS_MAX,
+};
+pub use consumer::{
+    Computed, ConsumerHeartbeat, DescribedConsumer, DescribedConsumerGroup, Describer, GroupSnapshot,
+    HeartbeatAnswer, MemberSnapshot, RemovalCause,
+};
 pub use coordinator::Coordinator;
 pub use event::{
     AppendToken, CommitRequest, DeleteOffsetsRequest, Event, HeartbeatRequest, JoinRequest, LeaveRequest,
@@ -62,7 +68,10 @@ pub use partition::partition_for;
 pub use read::{
     DescribedGroup, DescribedMember, FetchedOffset, FetchedPart, FetchedTopic, ListedGroup, StateFilter,
 };
-pub use records::{ClassicMetadata, ConsumerRecord, CurrentAssignment, GroupEpoch, GroupValue, MemberMetadata, MemberState, MemberValue, OffsetValue, Owned, Record, RecordError, RecordKey, ResolvedPattern, TargetEpoch};
+pub use records::{
+    ClassicMetadata, ConsumerRecord, CurrentAssignment, GroupEpoch, GroupValue, MemberMetadata, MemberState,
+    MemberValue, OffsetValue, Owned, Record, RecordError, RecordKey, ResolvedPattern, TargetEpoch,
+};
 pub use shapes::{TopicChanges, TopicShapes};
 pub use topics::Topics;
 pub use transaction::{Transaction, TransactionWrite};

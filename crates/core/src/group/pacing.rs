@@ -17,7 +17,8 @@ mod tests {
     #[test]
     fn the_interval_is_short_while_owners_may_answer_and_never_above_the_usual_one() {
         let ms = Duration::from_millis;
-        let cases = [(0, 5000, 100), (5200, 5000, 100), (9000, 5000, 1000), (60_000, 5000, 5000), (0, 20, 20)];
+        let cases =
+            [(0, 5000, 100), (5200, 5000, 100), (9000, 5000, 1000), (60_000, 5000, 5000), (0, 20, 20)];
         for (waited, usual, expected) in cases {
             assert_eq!(waiting_interval(ms(waited), ms(usual)), ms(expected), "{waited} of {usual}");
         }

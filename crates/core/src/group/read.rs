@@ -106,7 +106,12 @@ impl StateFilter {
 
 impl Coordinator {
     /// Checks the member that OffsetFetch names from version 9 on. Only consumer groups do.
-    pub fn validate_fetch(&self, group_id: &str, member_id: &str, member_epoch: i32) -> Result<(), ErrorCode> {
+    pub fn validate_fetch(
+        &self,
+        group_id: &str,
+        member_id: &str,
+        member_epoch: i32,
+    ) -> Result<(), ErrorCode> {
         match self.groups.get(group_id).and_then(Group::visible) {
             Some(Group::Consumer(group)) => group.validate_fetch(member_id, member_epoch),
             _ => Ok(()),
@@ -189,7 +194,9 @@ impl Coordinator {
             last = Some(id.clone());
             let Some(group) = group.visible().filter(|group| wanted.has_type(group.kind())) else { continue };
             let (protocol_type, state) = match group {
-                Group::Classic(group) => (group.protocol_type.clone().unwrap_or_else(nothing), group.state_name()),
+                Group::Classic(group) => {
+                    (group.protocol_type.clone().unwrap_or_else(nothing), group.state_name())
+                }
                 Group::Consumer(group) => (Arc::from(CONSUMER_PROTOCOL), group.state_name()),
                 Group::Share(group) => (Arc::from(GroupType::Share.name()), group.state_name()),
             };

@@ -133,7 +133,9 @@ impl<S: Replay> Staged<S> {
     fn reply_at(&mut self, at: Option<usize>, slot: Slot, response: Response, ctx: &mut StepContext) {
         match at {
             None => ctx.reply(slot, response),
-            Some(_) if self.is_overdue() => ctx.reply(slot, response.failed(ErrorCode::CoordinatorNotAvailable)),
+            Some(_) if self.is_overdue() => {
+                ctx.reply(slot, response.failed(ErrorCode::CoordinatorNotAvailable))
+            }
             Some(at) => self.queue[at].replies.push((slot, response)),
         }
     }
@@ -183,7 +185,8 @@ impl<S: Replay> Staged<S> {
             for record in &change.records {
                 self.committed.apply(record);
             }
-            if let Some(member) = change.member.filter(|member| self.last_of.get(member) == Some(&self.first)) {
+            if let Some(member) = change.member.filter(|member| self.last_of.get(member) == Some(&self.first))
+            {
                 self.last_of.remove(&member);
             }
             self.first += 1;

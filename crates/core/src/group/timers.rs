@@ -14,11 +14,18 @@ const DUE_AT_ONCE_MAX: usize = 256;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
     /// The session of a member, or of an assigned id, expires.
-    Session { group: Arc<str>, member: Arc<str> },
+    Session {
+        group: Arc<str>,
+        member: Arc<str>,
+    },
     /// The join phase of a rebalance ends.
-    Join { group: Arc<str> },
+    Join {
+        group: Arc<str>,
+    },
     /// The members of a new generation must have synced.
-    Sync { group: Arc<str> },
+    Sync {
+        group: Arc<str>,
+    },
     /// A reply does not wait any longer for its records to be committed.
     Append(AppendToken),
     /// The next search for expired offsets begins.
@@ -26,11 +33,21 @@ pub(super) enum Timer {
     /// The cleanup continues.
     Cleanup,
     /// A consumer or share group continues after a load, or after a rejected append.
-    Resume { group: Arc<str> },
+    Resume {
+        group: Arc<str>,
+    },
     /// A topic of a consumer or share group has changed. One change may concern more groups than a step can handle.
-    Topics { group: Arc<str> },
-    Consumer { group: Arc<str>, timer: ConsumerTimer },
-    Share { group: Arc<str>, timer: ShareTimer },
+    Topics {
+        group: Arc<str>,
+    },
+    Consumer {
+        group: Arc<str>,
+        timer: ConsumerTimer,
+    },
+    Share {
+        group: Arc<str>,
+        timer: ShareTimer,
+    },
 }
 
 /// A deadline of a consumer group.

@@ -37,7 +37,13 @@ impl Loader {
     /// Creates the coordinator, once all records up to the log end offset are applied and committed.
     pub fn finish_loading(self, now: Instant) -> Coordinator {
         let sweep = Sweep { at: Some(now), ..Sweep::default() };
-        Coordinator { table: self.table, appends: BTreeMap::new(), busy: BTreeSet::new(), next_token: 0, sweep }
+        Coordinator {
+            table: self.table,
+            appends: BTreeMap::new(),
+            busy: BTreeSet::new(),
+            next_token: 0,
+            sweep,
+        }
     }
 }
 
@@ -125,7 +131,9 @@ impl Coordinator {
     /// Ends the coordinator. All pending requests are answered with NOT_COORDINATOR.
     pub fn unload(self, actions: &mut Vec<Action>) {
         let replies = self.appends.into_values().filter_map(|append| append.reply);
-        actions.extend(replies.map(|(slot, _)| Action::Reply { slot, response: Err(ErrorCode::NotCoordinator) }));
+        actions.extend(
+            replies.map(|(slot, _)| Action::Reply { slot, response: Err(ErrorCode::NotCoordinator) }),
+        );
     }
 
     fn requests(
@@ -193,7 +201,9 @@ impl Coordinator {
             records.into_iter().for_each(|record| self.table.apply(record));
         }
         match reply {
-            Some((slot, outcomes)) => actions.push(Action::Reply { slot, response: result.map(|()| outcomes) }),
+            Some((slot, outcomes)) => {
+                actions.push(Action::Reply { slot, response: result.map(|()| outcomes) })
+            }
             None => self.sweep.resume(now, result.is_ok()),
         }
     }

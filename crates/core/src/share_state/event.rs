@@ -41,13 +41,21 @@ pub type Response = Result<Vec<Outcome>, ErrorCode>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The changes form one append. Those that it has no room for are `Unavailable`, and the caller repeats them.
-    Requests { slot: Slot, requests: Vec<(ShareKey, Request)> },
+    Requests {
+        slot: Slot,
+        requests: Vec<(ShareKey, Request)>,
+    },
     /// The records of an append are committed; or they were rejected, and are not in the log. If neither is certain, the caller
     /// unloads the coordinator instead.
-    Appended { token: AppendToken, result: Result<(), ErrorCode> },
+    Appended {
+        token: AppendToken,
+        result: Result<(), ErrorCode>,
+    },
     TopicsDeleted,
     /// The answer to [`Action::CheckTopics`].
-    TopicsChecked { deleted: Vec<TopicId> },
+    TopicsChecked {
+        deleted: Vec<TopicId>,
+    },
     /// The time of `Coordinator::next_deadline` has come.
     DeadlineReached,
 }
@@ -55,9 +63,17 @@ pub enum Event {
 /// An order to the caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    Reply { slot: Slot, response: Response },
+    Reply {
+        slot: Slot,
+        response: Response,
+    },
     /// Append these records as one batch, and report the outcome with [`Event::Appended`].
-    Append { token: AppendToken, records: Vec<Record> },
+    Append {
+        token: AppendToken,
+        records: Vec<Record>,
+    },
     /// Find out which of these topics the cluster's newest metadata lacks. The node's own image may only be behind.
-    CheckTopics { topics: Vec<TopicId> },
+    CheckTopics {
+        topics: Vec<TopicId>,
+    },
 }

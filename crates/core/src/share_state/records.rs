@@ -98,7 +98,8 @@ fn encode_value(stored: &Stored) -> Bytes {
         writer.i16(batch.delivery_count);
         writer.tags(&[]);
     }
-    let fence = [&fence.log.0.as_bytes()[..], &fence.epoch.0.to_be_bytes()[..], &fence.offset.0.to_be_bytes()[..]];
+    let fence =
+        [&fence.log.0.as_bytes()[..], &fence.epoch.0.to_be_bytes()[..], &fence.offset.0.to_be_bytes()[..]];
     writer.tags(&[(FENCE_TAG, fence.concat())]);
     writer.finish()
 }

@@ -17,7 +17,11 @@ pub(super) enum Decision {
     Store(Option<Stored>),
 }
 
-pub(super) fn decide(stored: Option<&Stored>, request: Request, wall: Millis) -> Result<Decision, StateError> {
+pub(super) fn decide(
+    stored: Option<&Stored>,
+    request: Request,
+    wall: Millis,
+) -> Result<Decision, StateError> {
     match (request, stored) {
         (Request::Read | Request::Summarize | Request::Write { .. }, None) => Err(StateError::Missing),
         (Request::Read, Some(stored)) => Ok(Decision::Answer(Some(stored.snapshot.clone()))),
@@ -28,11 +32,10 @@ pub(super) fn decide(stored: Option<&Stored>, request: Request, wall: Millis) ->
         (Request::Write { replaces, leader_epoch, progress }, Some(stored)) => {
             write(stored, replaces, Snapshot { version: replaces.next(), leader_epoch, progress }, wall)
         }
-        (Request::Initialize { fence, .. } | Request::Ensure { fence } | Request::Delete { fence }, Some(stored))
-            if fence.is_before(stored.fence) =>
-        {
-            Err(StateError::Stale)
-        }
+        (
+            Request::Initialize { fence, .. } | Request::Ensure { fence } | Request::Delete { fence },
+            Some(stored),
+        ) if fence.is_before(stored.fence) => Err(StateError::Stale),
         (Request::Initialize { fence, .. }, Some(stored)) if fence == stored.fence => {
             Ok(Decision::Answer(None))
         }

@@ -154,7 +154,8 @@ fn a_reset_fences_leaders_and_a_check_fences_late_resets() {
 #[test]
 fn the_state_of_a_topic_goes_only_once_its_deletion_is_confirmed() {
     let mut rig = Rig::new();
-    let mut open = Vec::from_iter((0..1500).map(|partition| (key(partition), Request::Ensure { fence: fence(1) })));
+    let mut open =
+        Vec::from_iter((0..1500).map(|partition| (key(partition), Request::Ensure { fence: fence(1) })));
     while !open.is_empty() {
         let slot = rig.submit(open.clone());
         assert!(rig.appends[0].1.len() < 1000, "one append takes only a part");

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use kafka_protocol::messages::{
-    alter_share_group_offsets_request::{AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic},
+    alter_share_group_offsets_request::{
+        AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
+    },
     delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestTopic,
     describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup,
     *,
@@ -23,9 +25,12 @@ pub async fn all(run: &mut Run) {
         run.ask(version, "empty", AlterShareGroupOffsetsRequest::default()).await;
         let topics = [TOPIC, MISSING].map(|name| {
             let partition = AlterShareGroupOffsetsRequestPartition::default().with_start_offset(2);
-            AlterShareGroupOffsetsRequestTopic::default().with_topic_name(topic_name(name)).with_partitions(vec![partition])
+            AlterShareGroupOffsetsRequestTopic::default()
+                .with_topic_name(topic_name(name))
+                .with_partitions(vec![partition])
         });
-        let request = AlterShareGroupOffsetsRequest::default().with_group_id(group_id()).with_topics(topics.into());
+        let request =
+            AlterShareGroupOffsetsRequest::default().with_group_id(group_id()).with_topics(topics.into());
         let topics = run.ask(version, "some", request).await.unwrap().responses;
         assert_eq!(Vec::from_iter(topics.iter().map(|topic| topic.partitions[0].error_code)), [0, unknown]);
     }
@@ -33,8 +38,10 @@ pub async fn all(run: &mut Run) {
     assert_eq!(start_offsets(run).await, [2, -1]);
     for version in versions_of(ApiKey::DeleteShareGroupOffsets) {
         run.ask(version, "empty", DeleteShareGroupOffsetsRequest::default()).await;
-        let topics = [TOPIC, MISSING].map(|name| DeleteShareGroupOffsetsRequestTopic::default().with_topic_name(topic_name(name)));
-        let request = DeleteShareGroupOffsetsRequest::default().with_group_id(group_id()).with_topics(topics.into());
+        let topics = [TOPIC, MISSING]
+            .map(|name| DeleteShareGroupOffsetsRequestTopic::default().with_topic_name(topic_name(name)));
+        let request =
+            DeleteShareGroupOffsetsRequest::default().with_group_id(group_id()).with_topics(topics.into());
         let topics = run.ask(version, "some", request).await.unwrap().responses;
         assert_eq!(Vec::from_iter(topics.iter().map(|topic| topic.error_code)), [0, unknown]);
     }
@@ -53,7 +60,12 @@ async fn join_and_leave(run: &mut Run) {
             let answer = run.ask(version, "join", request.clone()).await.unwrap();
             assert_eq!(answer.error_code, 0, "{answer:?}");
             request.member_epoch = answer.member_epoch;
-            if answer.assignment.iter().flat_map(|it| &it.topic_partitions).any(|topic| topic.partitions == [0, 1]) {
+            if answer
+                .assignment
+                .iter()
+                .flat_map(|it| &it.topic_partitions)
+                .any(|topic| topic.partitions == [0, 1])
+            {
                 break;
             }
             clock::sleep(Duration::from_millis(20)).await;
@@ -70,7 +82,10 @@ async fn describe(run: &mut Run) {
         let ids = vec![group_id(), GroupId(str_bytes(MISSING)), group_id()];
         let request = ShareGroupDescribeRequest::default().with_group_ids(ids);
         let groups = run.ask(version, "some", request).await.unwrap().groups;
-        assert_eq!(Vec::from_iter(groups.iter().map(|group| group.error_code)), [0, ErrorCode::GroupIdNotFound.code()]);
+        assert_eq!(
+            Vec::from_iter(groups.iter().map(|group| group.error_code)),
+            [0, ErrorCode::GroupIdNotFound.code()]
+        );
         assert_eq!(groups[0].members[0].assignment.topic_partitions[0].topic_name, topic_name(TOPIC));
     }
 }
@@ -79,7 +94,8 @@ async fn start_offsets(run: &mut Run) -> Vec<i64> {
     let mut offsets = vec![];
     for version in versions_of(ApiKey::DescribeShareGroupOffsets) {
         run.ask(version, "empty", DescribeShareGroupOffsetsRequest::default()).await;
-        let group = DescribeShareGroupOffsetsRequestGroup::default().with_group_id(group_id()).with_topics(None);
+        let group =
+            DescribeShareGroupOffsetsRequestGroup::default().with_group_id(group_id()).with_topics(None);
         let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![group]);
         let group = run.ask(version, "all", request).await.unwrap().groups.remove(0);
         assert_eq!(group.error_code, 0);

@@ -87,7 +87,10 @@ impl ConsumerGroup {
     fn supports(&self, request: &JoinRequest) -> bool {
         let head = self.state.head();
         &*request.protocol_type == CONSUMER_PROTOCOL
-            && request.protocols.iter().any(|protocol| head.protocols.count(&protocol.name) == head.classic_members)
+            && request
+                .protocols
+                .iter()
+                .any(|protocol| head.protocols.count(&protocol.name) == head.classic_members)
     }
 
     /// Returns the static member that the request replaces.
@@ -113,7 +116,12 @@ impl ConsumerGroup {
         Ok(holder.map(|(holder, _)| holder.clone()).filter(|holder| holder != id))
     }
 
-    pub(in crate::group) fn classic_sync(&mut self, slot: Slot, request: &SyncRequest, ctx: &mut StepContext) {
+    pub(in crate::group) fn classic_sync(
+        &mut self,
+        slot: Slot,
+        request: &SyncRequest,
+        ctx: &mut StepContext,
+    ) {
         let id = &request.member_id;
         let member = match self.validate_sync(request) {
             Ok(member) => member,
@@ -121,7 +129,9 @@ impl ConsumerGroup {
         };
         self.keep_session(id, member, ctx);
         // A member that must give up partitions needs its assignment for that.
-        if member.current.epoch < self.state.head().target.epoch && member.current.state != MemberState::Unrevoked {
+        if member.current.epoch < self.state.head().target.epoch
+            && member.current.state != MemberState::Unrevoked
+        {
             return ctx.reject_sync(slot, ErrorCode::RebalanceInProgress);
         }
         ctx.timers.cancel(&self.rebalance_timer(id));
@@ -136,7 +146,8 @@ impl ConsumerGroup {
     }
 
     fn validate_sync(&self, request: &SyncRequest) -> Result<&Member, ErrorCode> {
-        let member = self.classic_member(&request.member_id, request.instance_id.as_deref(), request.generation)?;
+        let member =
+            self.classic_member(&request.member_id, request.instance_id.as_deref(), request.generation)?;
         let protocol = member.protocols().first().map(|protocol| &protocol.name);
         if request.protocol_type.as_deref().is_some_and(|kind| kind != CONSUMER_PROTOCOL)
             || request.protocol_name.as_ref().is_some_and(|name| Some(name) != protocol)
@@ -168,7 +179,12 @@ impl ConsumerGroup {
         Ok(())
     }
 
-    fn classic_member(&self, id: &str, instance_id: Option<&str>, generation: i32) -> Result<&Member, ErrorCode> {
+    fn classic_member(
+        &self,
+        id: &str,
+        instance_id: Option<&str>,
+        generation: i32,
+    ) -> Result<&Member, ErrorCode> {
         match self.member(id, instance_id)? {
             member if !member.is_classic() => Err(ErrorCode::UnknownMemberId),
             member if member.current.epoch != generation => Err(ErrorCode::IllegalGeneration),
@@ -177,13 +193,19 @@ impl ConsumerGroup {
     }
 
     /// LeaveGroup. An administrator removes members of both protocols with it.
-    pub(in crate::group) fn classic_leave(&mut self, slot: Slot, leaving: Vec<LeavingMember>, ctx: &mut StepContext) {
+    pub(in crate::group) fn classic_leave(
+        &mut self,
+        slot: Slot,
+        leaving: Vec<LeavingMember>,
+        ctx: &mut StepContext,
+    ) {
         if self.is_dead || !self.state.accepts() {
             return ctx.reply(slot, Response::Leave(Err(ErrorCode::CoordinatorNotAvailable)));
         }
         let mut left = Vec::with_capacity(leaving.len());
         for LeavingMember { member_id, instance_id } in leaving {
-            let holder = instance_id.as_deref().and_then(|instance_id| self.state.head().instance(instance_id));
+            let holder =
+                instance_id.as_deref().and_then(|instance_id| self.state.head().instance(instance_id));
             let id = holder.filter(|_| member_id.is_empty()).map_or(&member_id, |(holder, _)| holder).clone();
             let error = self.member(&id, instance_id.as_deref()).err();
             if error.is_none() {

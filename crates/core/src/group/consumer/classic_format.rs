@@ -28,7 +28,8 @@ pub(super) struct Subscription {
 pub(super) fn subscription(protocols: &[Protocol], topics: &dyn Topics) -> Result<Subscription, RecordError> {
     let mut reader = Reader::new(&protocols.first().ok_or(RecordError::Null)?.metadata);
     let version = reader.i16()?;
-    let topic_names = (0..reader.array_len(false)?).map(|_| reader.string(false)).collect::<Result<_, _>>()?;
+    let topic_names =
+        (0..reader.array_len(false)?).map(|_| reader.string(false)).collect::<Result<_, _>>()?;
     let mut subscription = Subscription { topic_names, ..Subscription::default() };
     if version >= 1 {
         user_data(&mut reader)?;
@@ -53,7 +54,11 @@ pub(super) fn assignment(bytes: &[u8], topics: &dyn Topics) -> Option<Assignment
 }
 
 /// Encodes an assignment in the version of the member's subscription.
-pub(super) fn encode_assignment(assignment: &Assignment, protocols: &[Protocol], topics: &dyn Topics) -> Bytes {
+pub(super) fn encode_assignment(
+    assignment: &Assignment,
+    protocols: &[Protocol],
+    topics: &dyn Topics,
+) -> Bytes {
     let version = protocols.first().and_then(|protocol| protocol.metadata.first_chunk::<2>());
     let mut writer = Writer::new(version.map_or(0, |bytes| i16::from_be_bytes(*bytes)).clamp(0, VERSION_MAX));
     let named: Vec<_> = assignment.iter().filter_map(|(id, all)| Some((topics.name_of(*id)?, all))).collect();

@@ -32,8 +32,11 @@ impl ConsumerGroup {
         let current = &member.current;
         let mut partitions = (request.topics.iter())
             .flat_map(|topic| topic.partitions.iter().map(|commit| (topic.topic_id, commit.partition)));
-        let is_owner_since = |partition| current.assignment_epoch(&partition).is_some_and(|since| since <= epoch);
-        if epoch == current.epoch || (!member.is_classic() && epoch < current.epoch && partitions.all(is_owner_since)) {
+        let is_owner_since =
+            |partition| current.assignment_epoch(&partition).is_some_and(|since| since <= epoch);
+        if epoch == current.epoch
+            || (!member.is_classic() && epoch < current.epoch && partitions.all(is_owner_since))
+        {
             Ok(())
         } else if in_transaction || member.is_classic() {
             Err(ErrorCode::IllegalGeneration)

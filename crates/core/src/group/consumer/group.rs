@@ -122,7 +122,9 @@ impl ConsumerGroup {
         if self.planner.is_paused() || self.is_too_large_to_downgrade {
             return false;
         }
-        let Some((group, record)) = migration::downgraded(&self.id, self.state.head(), ctx) else { return false };
+        let Some((group, record)) = migration::downgraded(&self.id, self.state.head(), ctx) else {
+            return false;
+        };
         self.close(Some((Group::Classic(Box::new(group)), record)), ctx);
         true
     }
@@ -167,7 +169,8 @@ impl ConsumerGroup {
             }
             ConsumerTimer::Patterns => self.planner.patterns.invalidate(),
             ConsumerTimer::Rebalance(id) => {
-                let is_late = |member: &Member| member.is_classic() || member.current.state == MemberState::Unrevoked;
+                let is_late =
+                    |member: &Member| member.is_classic() || member.current.state == MemberState::Unrevoked;
                 if self.state.head().members.get(&id).is_some_and(is_late) {
                     self.remove_member(&id, RemovalCause::RebalanceTimeout, ctx);
                 }
@@ -230,7 +233,11 @@ impl ConsumerGroup {
         if let Some((replaced, old)) = replaced.zip(old) {
             let current =
                 CurrentAssignment { epoch: JOIN_EPOCH, previous_epoch: JOIN_EPOCH, ..(*old.current).clone() };
-            let new = Member { metadata: Arc::new(metadata), target: old.target.clone(), current: Arc::new(current) };
+            let new = Member {
+                metadata: Arc::new(metadata),
+                target: old.target.clone(),
+                current: Arc::new(current),
+            };
             records.extend(Member::tombstones(replaced).into_iter().chain(new.records(id)));
         } else if old.is_none_or(|old| *old.metadata != metadata) {
             records.push(ConsumerRecord::Member(id.clone(), Some(Arc::new(metadata))));
@@ -268,7 +275,13 @@ impl ConsumerGroup {
     }
 
     /// Answers a member, after its target is computed if it `may_wait`.
-    pub(super) fn answer_or_hold(&mut self, id: &Arc<str>, asked: Asked, may_wait: bool, ctx: &mut StepContext) {
+    pub(super) fn answer_or_hold(
+        &mut self,
+        id: &Arc<str>,
+        asked: Asked,
+        may_wait: bool,
+        ctx: &mut StepContext,
+    ) {
         // What the earlier request claims is outdated, and its response is not read.
         self.held.reject(id, ErrorCode::CoordinatorNotAvailable, ctx.actions);
         let head = self.state.head();
@@ -303,7 +316,8 @@ impl ConsumerGroup {
             true => reconcile::provisional(head, &member, asked.claimed.as_ref()),
             false => reconcile::next(head, &member, asked.claimed.as_ref()),
         };
-        let is_reassigned = next.as_ref().is_some_and(|next| !next.assigned.keys().eq(member.current.assigned.keys()));
+        let is_reassigned =
+            next.as_ref().is_some_and(|next| !next.assigned.keys().eq(member.current.assigned.keys()));
         if let Some(next) = next {
             member.current = Arc::new(next);
             self.stage(id, [ConsumerRecord::Current(id.clone(), Some(member.current.clone()))]);

@@ -28,11 +28,15 @@ pub(super) fn validate_lengths(request: &ConsumerHeartbeat) -> Result<(), Refusa
         ("RackId", request.rack_id.as_ref()),
         ("SubscribedTopicRegex", request.pattern.as_ref()),
     ];
-    if let Some((field, _)) = fields.iter().find(|(_, text)| text.is_some_and(|text| text.len() > NAME_LEN_MAX)) {
+    if let Some((field, _)) =
+        fields.iter().find(|(_, text)| text.is_some_and(|text| text.len() > NAME_LEN_MAX))
+    {
         return invalid(format!("{field} can't be longer than {NAME_LEN_MAX} bytes."));
     }
     if request.topic_names.iter().flatten().map(|name| name.len() + 2).sum::<usize>() > METADATA_BYTES_MAX {
-        return invalid(format!("SubscribedTopicNames can't be longer than {METADATA_BYTES_MAX} bytes in all."));
+        return invalid(format!(
+            "SubscribedTopicNames can't be longer than {METADATA_BYTES_MAX} bytes in all."
+        ));
     }
     Ok(())
 }
@@ -57,13 +61,19 @@ impl ConsumerGroup {
     }
 
     /// Checks a heartbeat against the members. Returns the static member that it replaces.
-    pub(super) fn admit(&self, request: &ConsumerHeartbeat, ctx: &StepContext) -> Result<Option<Arc<str>>, Refusal> {
+    pub(super) fn admit(
+        &self,
+        request: &ConsumerHeartbeat,
+        ctx: &StepContext,
+    ) -> Result<Option<Arc<str>>, Refusal> {
         if self.is_dead {
             return Err(ErrorCode::CoordinatorNotAvailable.into());
         }
         let (head, id) = (self.state.head(), &request.member_id);
         if request.member_epoch != JOIN_EPOCH {
-            let member = self.member(id, request.instance_id.as_deref()).map_err(|code| self.unknown(code, request))?;
+            let member = self
+                .member(id, request.instance_id.as_deref())
+                .map_err(|code| self.unknown(code, request))?;
             return validate_epoch(&member.current, request).map(|()| None);
         }
         let (is_member, members_max) = (head.members.contains_key(id), ctx.config.consumer.members_max);
@@ -80,7 +90,8 @@ impl ConsumerGroup {
                 Err(Refusal::new(ErrorCode::UnreleasedInstanceId, text))
             }
             _ if !is_member && head.members.len() >= members_max => {
-                let text = format!("The consumer group has reached its maximum capacity of {members_max} members.");
+                let text =
+                    format!("The consumer group has reached its maximum capacity of {members_max} members.");
                 Err(Refusal::new(ErrorCode::GroupMaxSizeReached, text))
             }
             _ => Ok(None),
@@ -91,13 +102,23 @@ impl ConsumerGroup {
         let (group, id) = (&self.id, &request.member_id);
         let text = match &request.instance_id {
             None => format!("Member {id} is not a member of group {group}."),
-            Some(instance) if code == ErrorCode::UnknownMemberId => format!("Instance id {instance} is unknown."),
-            Some(instance) => format!("Static member {id} with instance id {instance} was fenced by another member."),
+            Some(instance) if code == ErrorCode::UnknownMemberId => {
+                format!("Instance id {instance} is unknown.")
+            }
+            Some(instance) => {
+                format!("Static member {id} with instance id {instance} was fenced by another member.")
+            }
         };
         Refusal::new(code, text)
     }
 
-    fn stay(&mut self, slot: Slot, request: ConsumerHeartbeat, replaced: Option<Arc<str>>, ctx: &mut StepContext) {
+    fn stay(
+        &mut self,
+        slot: Slot,
+        request: ConsumerHeartbeat,
+        replaced: Option<Arc<str>>,
+        ctx: &mut StepContext,
+    ) {
         let (id, joins) = (request.member_id.clone(), request.member_epoch == JOIN_EPOCH);
         // A member that joins sends all fields.
         let known = self.state.head().members.get(&id).filter(|_| !joins);
@@ -115,7 +136,10 @@ impl ConsumerGroup {
                 ..0 => old.rebalance_timeout_ms,
                 ms => ms,
             },
-            assignor: request.assignor.map(|assignor| Arc::from(assignor.name())).or_else(|| old.assignor.clone()),
+            assignor: request
+                .assignor
+                .map(|assignor| Arc::from(assignor.name()))
+                .or_else(|| old.assignor.clone()),
             classic: None,
         };
         let needs_match = metadata.pattern.as_ref().is_some_and(|pattern| {

@@ -26,7 +26,12 @@ use crate::group::timers::Timer;
 const DEFERRED_MAX: usize = 10_000;
 
 /// Handles ConsumerGroupHeartbeat.
-pub(in crate::group) fn heartbeat(groups: &mut Groups, slot: Slot, request: ConsumerHeartbeat, ctx: &mut StepContext) {
+pub(in crate::group) fn heartbeat(
+    groups: &mut Groups,
+    slot: Slot,
+    request: ConsumerHeartbeat,
+    ctx: &mut StepContext,
+) {
     if let Err(refusal) = validate_lengths(&request).and_then(|()| ensure_group(groups, &request, ctx)) {
         return ctx.reply(slot, Response::ConsumerHeartbeat(Err(refusal)));
     }
@@ -34,15 +39,26 @@ pub(in crate::group) fn heartbeat(groups: &mut Groups, slot: Slot, request: Cons
 }
 
 /// Creates the group for a member that joins. A refusal changes nothing.
-fn ensure_group(groups: &mut Groups, request: &ConsumerHeartbeat, ctx: &mut StepContext) -> Result<(), Refusal> {
+fn ensure_group(
+    groups: &mut Groups,
+    request: &ConsumerHeartbeat,
+    ctx: &mut StepContext,
+) -> Result<(), Refusal> {
     let (id, joins) = (&request.group_id, request.member_epoch == JOIN_EPOCH);
     let classic = match groups.get(id) {
         Some(Group::Consumer(_)) => return Ok(()),
         Some(group) if group.is_dead() => return Err(ErrorCode::CoordinatorNotAvailable.into()),
         Some(Group::Classic(classic)) if joins => Some(&**classic),
         None if joins => None,
-        Some(_) => return Err(Refusal::new(ErrorCode::GroupIdNotFound, format!("Group {id} is not a consumer group."))),
-        None => return Err(Refusal::new(ErrorCode::GroupIdNotFound, format!("Consumer group {id} not found."))),
+        Some(_) => {
+            return Err(Refusal::new(
+                ErrorCode::GroupIdNotFound,
+                format!("Group {id} is not a consumer group."),
+            ))
+        }
+        None => {
+            return Err(Refusal::new(ErrorCode::GroupIdNotFound, format!("Consumer group {id} not found.")))
+        }
     };
     let mut records = Vec::from_iter(classic.map(|_| Record::Group { group: id.clone(), value: None }));
     records.extend(Record::of_consumer_group(id, migration::upgraded(classic, ctx)?));
@@ -65,7 +81,11 @@ fn ensure_group(groups: &mut Groups, request: &ConsumerHeartbeat, ctx: &mut Step
 pub(in crate::group) fn defer(groups: &mut Groups, event: Event, ctx: &mut StepContext) -> Option<Event> {
     let is_of_member = matches!(
         event,
-        Event::Join { .. } | Event::Sync { .. } | Event::Heartbeat { .. } | Event::Leave { .. } | Event::ConsumerHeartbeat { .. }
+        Event::Join { .. }
+            | Event::Sync { .. }
+            | Event::Heartbeat { .. }
+            | Event::Leave { .. }
+            | Event::ConsumerHeartbeat { .. }
     );
     let group = event.group().filter(|_| is_of_member).and_then(|id| groups.consumer_mut(id));
     let Some(ConsumerGroup { closing: Some(closing), state, .. }) = group else { return Some(event) };
@@ -97,7 +117,8 @@ pub(in crate::group) fn written(
             let state = closed.is_none().then(|| GroupSnapshot(group.state.committed().clone()));
             let note = Note::Committed { append: Some(token), state };
             ctx.actions.insert(first_reply, Action::Note { group: id.clone(), note });
-            if matches!(std::mem::replace(&mut group.origin, Origin::Stored), Origin::New(Some(old)) if !old.is_empty()) {
+            if matches!(std::mem::replace(&mut group.origin, Origin::Stored), Origin::New(Some(old)) if !old.is_empty())
+            {
                 ctx.note(id, Note::Migrated { to: GroupType::Consumer });
             }
             group.state.flush(ctx);

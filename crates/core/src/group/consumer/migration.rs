@@ -11,14 +11,17 @@ use super::state::{Member, State, FIRST_EPOCH};
 use crate::group::action::Refusal;
 use crate::group::context::StepContext;
 use crate::group::records::{
-    partitions_of, ClassicMetadata, ConsumerRecord, CurrentAssignment, GroupEpoch, GroupValue, MemberMetadata,
-    MemberState, MemberValue, Owned, Record, TargetEpoch,
+    partitions_of, ClassicMetadata, ConsumerRecord, CurrentAssignment, GroupEpoch, GroupValue,
+    MemberMetadata, MemberState, MemberValue, Owned, Record, TargetEpoch,
 };
 use crate::group::state::ClassicGroup;
 use crate::group::subscription::CONSUMER_PROTOCOL;
 
 /// The records of the consumer group that continues a classic group, or of a new one.
-pub(super) fn upgraded(classic: Option<&ClassicGroup>, ctx: &StepContext) -> Result<Vec<ConsumerRecord>, Refusal> {
+pub(super) fn upgraded(
+    classic: Option<&ClassicGroup>,
+    ctx: &StepContext,
+) -> Result<Vec<ConsumerRecord>, Refusal> {
     let classic = classic.filter(|classic| !classic.members.is_empty());
     let epoch = classic.map_or(FIRST_EPOCH, |classic| classic.generation.max(FIRST_EPOCH));
     // The leader has assigned from its own view of the topics, so the group needs a target of its own.
@@ -29,7 +32,8 @@ pub(super) fn upgraded(classic: Option<&ClassicGroup>, ctx: &StepContext) -> Res
     ];
     if let Some(classic) = classic {
         let refusal = |reason: &str| {
-            let text = format!("Cannot upgrade classic group {} to consumer group because {reason}.", classic.id);
+            let text =
+                format!("Cannot upgrade classic group {} to consumer group because {reason}.", classic.id);
             Refusal::new(ErrorCode::GroupIdNotFound, text)
         };
         if !ctx.config.consumer.migration.allows_upgrade() {
@@ -56,7 +60,8 @@ fn member_records(classic: &ClassicGroup, ctx: &StepContext) -> Result<Vec<Consu
             .map_err(|_| "the embedded consumer protocol is malformed")?;
         let assignment = classic_format::assignment(&member.assignment, ctx.topics)
             .ok_or("an unsupported custom assignor is in use")?;
-        let assigned: Owned = partitions(&assignment).filter(|it| owned.insert(*it)).map(|it| (it, epoch)).collect();
+        let assigned: Owned =
+            partitions(&assignment).filter(|it| owned.insert(*it)).map(|it| (it, epoch)).collect();
         members.push((member, subscription, assigned));
     }
     let mut records = Vec::new();
@@ -93,7 +98,8 @@ pub(super) fn downgraded(id: &Arc<str>, state: &State, ctx: &StepContext) -> Opt
         return None;
     }
     let first = state.members.values().next().filter(|_| ctx.config.consumer.migration.allows_downgrade())?;
-    let protocol = &first.protocols().iter().find(|protocol| state.protocols.count(&protocol.name) == count)?.name;
+    let protocol =
+        &first.protocols().iter().find(|protocol| state.protocols.count(&protocol.name) == count)?.name;
     let member_value = |(id, member): (&Arc<str>, &Member)| {
         let (metadata, assigned) = (&member.metadata, partitions_of(&member.current.assigned));
         Some(MemberValue {

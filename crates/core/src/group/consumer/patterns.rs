@@ -25,7 +25,13 @@ pub(super) struct Patterns {
 
 impl Patterns {
     /// Notes the heartbeat of a member with this pattern. Returns whether the pattern must be matched.
-    pub(super) fn seen(&mut self, pattern: &Arc<str>, describer: Describer, is_new: bool, now: Instant) -> bool {
+    pub(super) fn seen(
+        &mut self,
+        pattern: &Arc<str>,
+        describer: Describer,
+        is_new: bool,
+        now: Instant,
+    ) -> bool {
         let since = self.used.get(pattern).map(|(_, since)| *since);
         let fresh_since = since.filter(|since| !is_new && now < *since + REFRESH);
         self.used.insert(pattern.clone(), (describer, fresh_since.unwrap_or(now)));

@@ -138,7 +138,13 @@ impl Planner {
     }
 
     /// The target's epoch is its last record, so that a loader can tell an incomplete target.
-    fn complete_target(&mut self, state: &mut Staged<State>, epoch: i32, metadata_hash: i64, ctx: &StepContext) {
+    fn complete_target(
+        &mut self,
+        state: &mut Staged<State>,
+        epoch: i32,
+        metadata_hash: i64,
+        ctx: &StepContext,
+    ) {
         let group = GroupEpoch { metadata_hash, ..state.head().group };
         let hash = (group != state.head().group).then_some(ConsumerRecord::Epoch(Some(group)));
         let target = ConsumerRecord::TargetEpoch(Some(TargetEpoch { epoch, assigned_at: ctx.wall }));
@@ -146,9 +152,16 @@ impl Planner {
         self.is_target_incomplete = false;
     }
 
-    fn resolve(&self, pattern: Arc<str>, topics: BTreeSet<Arc<str>>, state: &mut Staged<State>, ctx: &StepContext) {
+    fn resolve(
+        &self,
+        pattern: Arc<str>,
+        topics: BTreeSet<Arc<str>>,
+        state: &mut Staged<State>,
+        ctx: &StepContext,
+    ) {
         let head = state.head();
-        let is_unchanged = head.resolved.get(&pattern).map_or(topics.is_empty(), |known| known.topics == topics);
+        let is_unchanged =
+            head.resolved.get(&pattern).map_or(topics.is_empty(), |known| known.topics == topics);
         if head.patterns.contains(&pattern) && !is_unchanged {
             let resolved = Arc::new(ResolvedPattern { topics, resolved_at: ctx.wall });
             let records = [ConsumerRecord::Pattern(pattern, Some(resolved)), head.next_epoch()];

@@ -9,7 +9,11 @@ use crate::assignor::Assignment;
 use crate::group::records::{CurrentAssignment, MemberState, Owned};
 
 /// The member's next assignment; `None` if nothing changes. `claimed` is what the member says it owns, if it says so.
-pub(super) fn next(state: &State, member: &Member, claimed: Option<&Assignment>) -> Option<CurrentAssignment> {
+pub(super) fn next(
+    state: &State,
+    member: &Member,
+    claimed: Option<&Assignment>,
+) -> Option<CurrentAssignment> {
     let current = &*member.current;
     if state.has_its_target(member) || may_own(current, &current.revoking, claimed) {
         return None;
@@ -44,7 +48,8 @@ pub(super) fn provisional(
     if current.epoch <= JOIN_EPOCH {
         return Some(in_target_epoch(state, current, waiting, current.assigned.clone()));
     }
-    let has_revoked = current.state == MemberState::Unrevoked && !may_own(current, &current.revoking, claimed);
+    let has_revoked =
+        current.state == MemberState::Unrevoked && !may_own(current, &current.revoking, claimed);
     has_revoked.then(|| CurrentAssignment { state: waiting, revoking: Owned::new(), ..current.clone() })
 }
 

@@ -107,7 +107,8 @@ impl State {
             state.set(record);
         }
         // Only a log that has lost records has an epoch above the one that it derives from.
-        let highest = state.members.values().map(|member| member.current.epoch).max().unwrap_or(0).max(FIRST_EPOCH);
+        let highest =
+            state.members.values().map(|member| member.current.epoch).max().unwrap_or(0).max(FIRST_EPOCH);
         if highest > state.target.epoch || state.target.epoch > state.group.epoch {
             state.target.epoch = state.target.epoch.max(highest);
             state.group.epoch = state.group.epoch.max(state.target.epoch.saturating_add(1));
@@ -117,7 +118,8 @@ impl State {
 
     /// One record for each key.
     pub(super) fn records(&self) -> Vec<ConsumerRecord> {
-        let epochs = [ConsumerRecord::Epoch(Some(self.group)), ConsumerRecord::TargetEpoch(Some(self.target))];
+        let epochs =
+            [ConsumerRecord::Epoch(Some(self.group)), ConsumerRecord::TargetEpoch(Some(self.target))];
         let pattern = |(pattern, resolved): (&Arc<str>, &Arc<ResolvedPattern>)| {
             ConsumerRecord::Pattern(pattern.clone(), Some(resolved.clone()))
         };

@@ -17,10 +17,12 @@ pub(super) fn compute(state: &State, assignors: &[Assignor], topics: &dyn Topics
     let mut subscriptions = Vec::new();
     let mut subscription_of = Vec::with_capacity(state.members.len());
     for metadata in state.members.values().map(|member| &member.metadata) {
-        subscription_of.push(*numbers.entry((&metadata.topic_names, &metadata.pattern)).or_insert_with(|| {
-            subscriptions.push(topic_ids(state, metadata, topics));
-            subscriptions.len() - 1
-        }));
+        subscription_of.push(*numbers.entry((&metadata.topic_names, &metadata.pattern)).or_insert_with(
+            || {
+                subscriptions.push(topic_ids(state, metadata, topics));
+                subscriptions.len() - 1
+            },
+        ));
     }
     let members: Vec<_> = (state.members.iter().zip(subscription_of))
         .map(|((id, member), number)| assignor::Member {

@@ -60,7 +60,8 @@ pub(super) fn read_owned(reader: &mut Reader, default_epoch: i32) -> Result<Owne
             Ok(())
         })?;
         for (at, partition) in partitions.into_iter().enumerate() {
-            owned.insert((topic, PartitionIndex(partition)), epochs.get(at).copied().unwrap_or(default_epoch));
+            owned
+                .insert((topic, PartitionIndex(partition)), epochs.get(at).copied().unwrap_or(default_epoch));
         }
     }
     Ok(owned)

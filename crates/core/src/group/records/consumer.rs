@@ -81,7 +81,9 @@ impl ConsumerRecord {
     pub(super) fn bytes(&self) -> usize {
         let value = match self {
             Self::Member(_, Some(metadata)) => metadata.bytes(),
-            Self::Target(_, Some(target)) => target.values().map(|partitions| 20 + 4 * partitions.len()).sum(),
+            Self::Target(_, Some(target)) => {
+                target.values().map(|partitions| 20 + 4 * partitions.len()).sum()
+            }
             Self::Current(_, Some(current)) => current.bytes(),
             Self::Pattern(_, Some(resolved)) => resolved.topics.iter().map(|name| name.len() + 2).sum(),
             _ => 0,
@@ -125,7 +127,9 @@ impl ConsumerRecord {
                 let read = read_value(value, read_epoch)?;
                 Self::TargetEpoch(read.map(|(epoch, at)| TargetEpoch { epoch, assigned_at: Millis(at) }))
             }
-            MEMBER => Self::Member(key.string(false)?, read_value(value, MemberMetadata::read)?.map(Arc::new)),
+            MEMBER => {
+                Self::Member(key.string(false)?, read_value(value, MemberMetadata::read)?.map(Arc::new))
+            }
             TARGET => Self::Target(key.string(false)?, read_value(value, read_assignment)?.map(Arc::new)),
             CURRENT => {
                 Self::Current(key.string(false)?, read_value(value, CurrentAssignment::read)?.map(Arc::new))

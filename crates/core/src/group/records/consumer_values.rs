@@ -66,7 +66,8 @@ pub struct ResolvedPattern {
 impl MemberMetadata {
     /// About the encoded size.
     pub(in crate::group) fn bytes(&self) -> usize {
-        let optional = [&self.instance_id, &self.rack_id, &self.pattern, &self.assignor].into_iter().flatten();
+        let optional =
+            [&self.instance_id, &self.rack_id, &self.pattern, &self.assignor].into_iter().flatten();
         let names = optional.chain([&self.client_id, &self.client_host]).chain(self.topic_names.iter());
         let protocols = self.classic.iter().flat_map(|classic| &classic.protocols);
         names.map(|name| name.len() + 2).sum::<usize>()

@@ -49,12 +49,14 @@ pub(super) fn assign(members: &[Subscriber], assignable: &Assignment) -> Vec<Ass
     }
     let mut assigned = vec![Assignment::new(); members.len()];
     for (pool, partitions) in pools.iter().filter(|(_, partitions)| !partitions.is_empty()) {
-        let topics: Vec<TopicId> = partitions.chunk_by(|a, b| a.0 == b.0).map(|of_topic| of_topic[0].0).collect();
+        let topics: Vec<TopicId> =
+            partitions.chunk_by(|a, b| a.0 == b.0).map(|of_topic| of_topic[0].0).collect();
         let mut former = vec![];
         for (at, member) in pool.iter().enumerate() {
             for topic_id in &topics {
                 let own = members[*member].1.get(topic_id).into_iter().flatten();
-                let found = own.filter_map(|partition| partitions.binary_search(&(*topic_id, *partition)).ok());
+                let found =
+                    own.filter_map(|partition| partitions.binary_search(&(*topic_id, *partition)).ok());
                 former.extend(found.map(|partition| (at, partition)));
             }
         }
@@ -98,5 +100,8 @@ fn spread(items: usize, bins: usize, former: &[(usize, usize)]) -> Vec<usize> {
         free.extend(&open);
     }
     let mut free = free.into_iter().chain((0..bins).filter(|bin| sizes[*bin] <= size).take(larger));
-    bin_of.into_iter().map(|bin| bin.or_else(|| free.next()).expect("the bins have room for all items")).collect()
+    bin_of
+        .into_iter()
+        .map(|bin| bin.or_else(|| free.next()).expect("the bins have room for all items"))
+        .collect()
 }

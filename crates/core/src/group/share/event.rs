@@ -56,42 +56,69 @@ pub struct ShareHeartbeat {
 }
 
 impl ShareHeartbeat {
-/// Checks the fields, with Kafka's messages.
-pub fn validate(&self) -> Result<(), Refusal> {
-    let ShareHeartbeat { group_id, member_id, member_epoch, rack_id, client_id, client_host, topic_names } = self;
-    let mut names = [group_id, member_id, client_id, client_host].into_iter().chain(rack_id);
-    let subscription_bytes: usize = topic_names.iter().flatten().map(|name| name.len() + 2).sum();
-    let message = if member_id.trim().is_empty() {
-        "MemberId can't be empty.".to_owned()
-    } else if group_id.trim().is_empty() {
-        "GroupId can't be empty.".to_owned()
-    } else if rack_id.as_ref().is_some_and(|rack| rack.trim().is_empty()) {
-        "RackId can't be empty.".to_owned()
-    } else if *member_epoch < LEAVE {
-        "MemberEpoch is invalid.".to_owned()
-    } else if *member_epoch == JOIN && subscription_bytes == 0 {
-        "SubscribedTopicNames must be set in first request.".to_owned()
-    } else if names.any(|name| name.len() > NAME_LEN_MAX) {
-        format!("An id may have at most {NAME_LEN_MAX} bytes.")
-    } else if subscription_bytes > SUBSCRIPTION_BYTES_MAX {
-        format!("SubscribedTopicNames may have at most {SUBSCRIPTION_BYTES_MAX} bytes.")
-    } else {
-        return Ok(());
-    };
-    Err(Refusal::new(ErrorCode::InvalidRequest, message))
-}
+    /// Checks the fields, with Kafka's messages.
+    pub fn validate(&self) -> Result<(), Refusal> {
+        let ShareHeartbeat {
+            group_id,
+            member_id,
+            member_epoch,
+            rack_id,
+            client_id,
+            client_host,
+            topic_names,
+        } = self;
+        let mut names = [group_id, member_id, client_id, client_host].into_iter().chain(rack_id);
+        let subscription_bytes: usize = topic_names.iter().flatten().map(|name| name.len() + 2).sum();
+        let message = if member_id.trim().is_empty() {
+            "MemberId can't be empty.".to_owned()
+        } else if group_id.trim().is_empty() {
+            "GroupId can't be empty.".to_owned()
+        } else if rack_id.as_ref().is_some_and(|rack| rack.trim().is_empty()) {
+            "RackId can't be empty.".to_owned()
+        } else if *member_epoch < LEAVE {
+            "MemberEpoch is invalid.".to_owned()
+        } else if *member_epoch == JOIN && subscription_bytes == 0 {
+            "SubscribedTopicNames must be set in first request.".to_owned()
+        } else if names.any(|name| name.len() > NAME_LEN_MAX) {
+            format!("An id may have at most {NAME_LEN_MAX} bytes.")
+        } else if subscription_bytes > SUBSCRIPTION_BYTES_MAX {
+            format!("SubscribedTopicNames may have at most {SUBSCRIPTION_BYTES_MAX} bytes.")
+        } else {
+            return Ok(());
+        };
+        Err(Refusal::new(ErrorCode::InvalidRequest, message))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum ShareEvent {
-    Heartbeat { slot: Slot, request: Box<ShareHeartbeat> },
+    Heartbeat {
+        slot: Slot,
+        request: Box<ShareHeartbeat>,
+    },
     /// Sets start offsets. Without one, the partition's leader chooses as for a new group. Creates a missing group.
-    AlterOffsets { slot: Slot, group: Arc<str>, offsets: BTreeMap<PartitionKey, Option<Offset>> },
-    DeleteOffsets { slot: Slot, group: Arc<str>, topics: BTreeSet<TopicId> },
+    AlterOffsets {
+        slot: Slot,
+        group: Arc<str>,
+        offsets: BTreeMap<PartitionKey, Option<Offset>>,
+    },
+    DeleteOffsets {
+        slot: Slot,
+        group: Arc<str>,
+        topics: BTreeSet<TopicId>,
+    },
     /// The assignor's result.
-    Assigned { group: Arc<str>, job: JobId, target: Arc<Target> },
+    Assigned {
+        group: Arc<str>,
+        job: JobId,
+        target: Arc<Target>,
+    },
     /// The outcome of [`ShareAction::ChangeStates`]. A change that has failed may still take effect.
-    StatesChanged { group: Arc<str>, job: JobId, failures: Failures },
+    StatesChanged {
+        group: Arc<str>,
+        job: JobId,
+        failures: Failures,
+    },
 }
 
 impl ShareEvent {

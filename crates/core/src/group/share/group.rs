@@ -105,7 +105,12 @@ impl ShareGroup {
         self.advance(ctx);
     }
 
-    pub(in crate::group) fn written(&mut self, token: AppendToken, result: Result<(), ErrorCode>, ctx: &mut StepContext) {
+    pub(in crate::group) fn written(
+        &mut self,
+        token: AppendToken,
+        result: Result<(), ErrorCode>,
+        ctx: &mut StepContext,
+    ) {
         if !self.staged.written(token, result, ctx) {
             return self.advance(ctx);
         }
@@ -159,7 +164,12 @@ impl ShareGroup {
     }
 
     /// Returns the request that deletes the group, if the caller can now write its tombstones.
-    pub(super) fn states_changed(&mut self, job: JobId, failures: Failures, ctx: &mut StepContext) -> Option<Slot> {
+    pub(super) fn states_changed(
+        &mut self,
+        job: JobId,
+        failures: Failures,
+        ctx: &mut StepContext,
+    ) -> Option<Slot> {
         let deletion = self.storage.finish(job, failures, &mut self.staged, ctx);
         if deletion.is_none() {
             self.advance(ctx);
@@ -234,26 +244,42 @@ impl ShareGroup {
     fn remove(&mut self, id: &Arc<str>, ctx: &mut StepContext) {
         ctx.cancel_session(&self.id, id);
         let assignment = ShareRecord::Assignment { id: id.clone(), value: None };
-        self.raise_epoch(Some(id), vec![assignment, ShareRecord::Member { id: id.clone(), value: None }], ctx);
+        self.raise_epoch(
+            Some(id),
+            vec![assignment, ShareRecord::Member { id: id.clone(), value: None }],
+            ctx,
+        );
     }
 
     /// Handles the heartbeat of a member that joins or remains.
-    fn stay(&mut self, request: ShareHeartbeat, member: Option<Member>, ctx: &mut StepContext) -> HeartbeatAnswer {
-        let (id, sent_epoch, is_full) = (request.member_id.clone(), request.member_epoch, request.topic_names.is_some());
+    fn stay(
+        &mut self,
+        request: ShareHeartbeat,
+        member: Option<Member>,
+        ctx: &mut StepContext,
+    ) -> HeartbeatAnswer {
+        let (id, sent_epoch, is_full) =
+            (request.member_id.clone(), request.member_epoch, request.topic_names.is_some());
         let settings = ctx.settings(&self.id);
         let before = member.clone().unwrap_or_default();
         let metadata = updated(&before.metadata, request);
         let current = match (&member, self.target.members.get(&id)) {
             // Below the epoch that its join begins, so that the first target raises it.
-            (None, _) => MemberAssignment { epoch: self.staged.head().epoch.max(1), ..MemberAssignment::default() },
-            (Some(_), Some(partitions)) if self.target.epoch > before.current.epoch => {
-                MemberAssignment { epoch: self.target.epoch, previous_epoch: sent_epoch, partitions: partitions.clone() }
+            (None, _) => {
+                MemberAssignment { epoch: self.staged.head().epoch.max(1), ..MemberAssignment::default() }
             }
+            (Some(_), Some(partitions)) if self.target.epoch > before.current.epoch => MemberAssignment {
+                epoch: self.target.epoch,
+                previous_epoch: sent_epoch,
+                partitions: partitions.clone(),
+            },
             (Some(_), _) => before.current.clone(),
         };
         let has_new_topics = member.is_none()
             || metadata.as_ref().is_some_and(|metadata| metadata.topic_names != before.metadata.topic_names);
-        let mut records = Vec::from_iter(metadata.map(|it| ShareRecord::Member { id: id.clone(), value: Some(Arc::new(it)) }));
+        let mut records = Vec::from_iter(
+            metadata.map(|it| ShareRecord::Member { id: id.clone(), value: Some(Arc::new(it)) }),
+        );
         if current.epoch != before.current.epoch {
             records.push(ShareRecord::Assignment { id: id.clone(), value: Some(current.clone()) });
         }
@@ -293,7 +319,8 @@ impl ShareGroup {
         if state.members.is_empty() {
             (self.target, self.assigning) = (Arc::default(), None);
         } else if self.target.epoch < state.epoch && self.assigning.is_none() {
-            let (group, job, state, former) = (self.id.clone(), ctx.next_job(), state.clone(), self.target.clone());
+            let (group, job, state, former) =
+                (self.id.clone(), ctx.next_job(), state.clone(), self.target.clone());
             self.assigning = Some(job);
             ctx.run(move |topics: &dyn Topics| {
                 let target = Arc::new(Target::of(&state, &former, topics));

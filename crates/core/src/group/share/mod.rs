@@ -18,10 +18,10 @@ mod stored;
 mod tests;
 
 pub use assignor::{Target, ASSIGNOR_NAME};
+pub(super) use event::ShareTimer;
 pub use event::{
     Failures, PartitionKey, ShareAction, ShareConfig, ShareEvent, ShareHeartbeat, ShareResponse, StateChange,
 };
-pub(super) use event::ShareTimer;
 pub(super) use group::ShareGroup;
 pub use read::{DescribedShareGroup, DescribedShareMember};
 pub use records::{MemberAssignment, MemberMetadata, ShareRecord};

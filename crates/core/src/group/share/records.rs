@@ -43,8 +43,14 @@ pub struct MemberAssignment {
 /// A record of one share group. A value of `None` is a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ShareRecord {
-    Member { id: Arc<str>, value: Option<Arc<MemberMetadata>> },
-    Assignment { id: Arc<str>, value: Option<MemberAssignment> },
+    Member {
+        id: Arc<str>,
+        value: Option<Arc<MemberMetadata>>,
+    },
+    Assignment {
+        id: Arc<str>,
+        value: Option<MemberAssignment>,
+    },
     /// The group epoch, and the metadata hash of the subscribed topics.
     Epoch(Option<(i32, i64)>),
     Stored(Option<Arc<StoredPartitions>>),
@@ -53,7 +59,10 @@ pub enum ShareRecord {
 impl ShareRecord {
     pub fn is_tombstone(&self) -> bool {
         use ShareRecord::{Assignment, Epoch, Member, Stored};
-        matches!(self, Member { value: None, .. } | Assignment { value: None, .. } | Epoch(None) | Stored(None))
+        matches!(
+            self,
+            Member { value: None, .. } | Assignment { value: None, .. } | Epoch(None) | Stored(None)
+        )
     }
 
     /// About the encoded size, without the group's id.
@@ -79,7 +88,9 @@ impl ShareRecord {
     pub fn encode(&self, group: &str) -> (Bytes, Option<Bytes>) {
         let (kind, member, value) = match self {
             ShareRecord::Member { id, value } => (MEMBER, Some(id), encoded(value.as_deref(), write_member)),
-            ShareRecord::Assignment { id, value } => (ASSIGNMENT, Some(id), encoded(value.as_ref(), write_current)),
+            ShareRecord::Assignment { id, value } => {
+                (ASSIGNMENT, Some(id), encoded(value.as_ref(), write_current))
+            }
             ShareRecord::Epoch(value) => (EPOCH, None, encoded(value.as_ref(), write_epoch)),
             ShareRecord::Stored(value) => (STORED, None, encoded(value.as_deref(), write_stored)),
         };
@@ -96,11 +107,21 @@ impl ShareRecord {
         let mut key = Reader::new(key);
         let (kind, group) = (key.i16()?, key.string(false)?);
         let record = match kind {
-            MEMBER => ShareRecord::Member { id: key.string(false)?, value: decoded(value, read_member)?.map(Arc::new) },
-            ASSIGNMENT => ShareRecord::Assignment { id: key.string(false)?, value: decoded(value, read_current)? },
+            MEMBER => ShareRecord::Member {
+                id: key.string(false)?,
+                value: decoded(value, read_member)?.map(Arc::new),
+            },
+            ASSIGNMENT => {
+                ShareRecord::Assignment { id: key.string(false)?, value: decoded(value, read_current)? }
+            }
             EPOCH => ShareRecord::Epoch(decoded(value, |reader| Ok((reader.i32()?, reader.i64()?)))?),
             STORED => ShareRecord::Stored(decoded(value, read_stored)?.map(Arc::new)),
-            version => return Err(RecordError::UnknownVersion { format: "the key of a share group's record", version }),
+            version => {
+                return Err(RecordError::UnknownVersion {
+                    format: "the key of a share group's record",
+                    version,
+                })
+            }
         };
         Ok((group, record))
     }
@@ -143,7 +164,8 @@ fn write_member(writer: &mut Writer, member: &MemberMetadata) {
 }
 
 fn read_member(reader: &mut Reader) -> Result<MemberMetadata, RecordError> {
-    let (rack_id, client_id, client_host) = (reader.nullable_string(true)?, reader.string(true)?, reader.string(true)?);
+    let (rack_id, client_id, client_host) =
+        (reader.nullable_string(true)?, reader.string(true)?, reader.string(true)?);
     let names: Result<BTreeSet<_>, _> = (0..reader.array_len(true)?).map(|_| reader.string(true)).collect();
     Ok(MemberMetadata { rack_id, client_id, client_host, topic_names: Arc::new(names?) })
 }

@@ -38,7 +38,12 @@ pub(in crate::group) fn step(groups: &mut Groups, event: ShareEvent, ctx: &mut S
 }
 
 /// Deletes the state of the group's partitions, and then the group.
-pub(in crate::group) fn delete_group(groups: &mut Groups, slot: Slot, group_id: Arc<str>, ctx: &mut StepContext) {
+pub(in crate::group) fn delete_group(
+    groups: &mut Groups,
+    slot: Slot,
+    group_id: Arc<str>,
+    ctx: &mut StepContext,
+) {
     command(groups, &group_id, Client { slot, deletes_group: true }, Command::DeleteGroup, ctx);
 }
 

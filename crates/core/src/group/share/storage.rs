@@ -137,8 +137,11 @@ impl Storage {
                 self.begin(None, plan, staged);
             }
         }
-        let is_committed = |running: &&mut Operation| Arc::ptr_eq(&running.intent, &staged.committed().stored);
-        if let Some(running) = self.running.as_mut().filter(|running| running.call.is_none()).filter(is_committed) {
+        let is_committed =
+            |running: &&mut Operation| Arc::ptr_eq(&running.intent, &staged.committed().stored);
+        if let Some(running) =
+            self.running.as_mut().filter(|running| running.call.is_none()).filter(is_committed)
+        {
             let (group, job, changes) = (self.group.clone(), ctx.next_job(), running.changes.clone());
             running.call = Some(job);
             ctx.actions.push(Action::Share(ShareAction::ChangeStates { group, job, changes }));
@@ -197,7 +200,9 @@ impl Storage {
             ctx.set(timer, RETRY.min(ctx.config.share.retry_pause_max));
         }
         match client {
-            Some(client) if client.deletes_group => client.refuse(ErrorCode::CoordinatorNotAvailable, ctx.actions),
+            Some(client) if client.deletes_group => {
+                client.refuse(ErrorCode::CoordinatorNotAvailable, ctx.actions)
+            }
             Some(Client { slot, .. }) => {
                 failures.extend(failed);
                 staged.reply_after_all(slot, Response::Share(ShareResponse::Offsets(Ok(failures))), ctx);
@@ -215,7 +220,8 @@ impl Storage {
         ctx: &StepContext,
     ) {
         let state = staged.head();
-        let (mut stored, mut has_more, mut deleted) = (StoredPartitions::clone(&state.stored), false, BTreeSet::new());
+        let (mut stored, mut has_more, mut deleted) =
+            (StoredPartitions::clone(&state.stored), false, BTreeSet::new());
         for (key, change) in changes {
             if *change == StateChange::Delete {
                 deleted.insert(key.0);
@@ -236,7 +242,11 @@ impl Storage {
         }
     }
 
-    fn check_again(&mut self, changes: &[(PartitionKey, StateChange)], is_open: impl Fn(&PartitionKey) -> bool) {
+    fn check_again(
+        &mut self,
+        changes: &[(PartitionKey, StateChange)],
+        is_open: impl Fn(&PartitionKey) -> bool,
+    ) {
         let ensured = changes.iter().filter(|(key, change)| *change == StateChange::Ensure && is_open(key));
         self.unchecked.extend(ensured.map(|(key, _)| *key));
     }
@@ -287,7 +297,8 @@ fn plan_resets(
 /// The share coordinators remove the state of deleted topics themselves.
 fn without_deleted_topics(stored: &StoredPartitions, topics: &dyn Topics) -> StoredPartitions {
     let mut rest = stored.clone();
-    for (topic_id, _) in stored.names.iter().filter(|(topic_id, name)| topics.id_of(name) != Some(**topic_id)) {
+    for (topic_id, _) in stored.names.iter().filter(|(topic_id, name)| topics.id_of(name) != Some(**topic_id))
+    {
         rest.forget(*topic_id);
     }
     rest
@@ -300,7 +311,10 @@ fn deletions(
     topics: &dyn Topics,
 ) -> Vec<(PartitionKey, StateChange)> {
     let existing = topic_ids.filter_map(|topic_id| topics.partitions_of(stored.names.get(&topic_id)?));
-    existing.flat_map(|(topic_id, count)| partitions(topic_id, count)).map(|key| (key, StateChange::Delete)).collect()
+    existing
+        .flat_map(|(topic_id, count)| partitions(topic_id, count))
+        .map(|key| (key, StateChange::Delete))
+        .collect()
 }
 
 fn partitions(topic_id: TopicId, count: u32) -> impl Iterator<Item = PartitionKey> {
@@ -308,5 +322,7 @@ fn partitions(topic_id: TopicId, count: u32) -> impl Iterator<Item = PartitionKe
 }
 
 fn keys(partitions: &Assignment) -> impl Iterator<Item = PartitionKey> + '_ {
-    partitions.iter().flat_map(|(topic_id, of_topic)| of_topic.iter().map(move |partition| (*topic_id, *partition)))
+    partitions
+        .iter()
+        .flat_map(|(topic_id, of_topic)| of_topic.iter().map(move |partition| (*topic_id, *partition)))
 }

@@ -31,7 +31,11 @@ pub struct StoredPartitions {
 impl StoredPartitions {
     /// The partitions of a topic whose state is in use, or about to be.
     pub fn partitions(&self, topic_id: TopicId) -> impl Iterator<Item = PartitionIndex> + '_ {
-        [&self.initialized, &self.initializing].into_iter().filter_map(move |it| it.get(&topic_id)).flatten().copied()
+        [&self.initialized, &self.initializing]
+            .into_iter()
+            .filter_map(move |it| it.get(&topic_id))
+            .flatten()
+            .copied()
     }
 
     pub fn contains(&self, topic_id: TopicId, partition: PartitionIndex) -> bool {
@@ -41,7 +45,8 @@ impl StoredPartitions {
 
     /// An upper bound of the encoded size.
     pub(super) fn bytes(&self) -> usize {
-        let partitions: usize = self.initializing.values().chain(self.initialized.values()).map(BTreeSet::len).sum();
+        let partitions: usize =
+            self.initializing.values().chain(self.initialized.values()).map(BTreeSet::len).sum();
         partitions * PARTITION_BYTES + self.names.values().map(|name| topic_bytes(name)).sum::<usize>()
     }
 

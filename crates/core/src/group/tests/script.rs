@@ -351,7 +351,8 @@ fn list(world: &World, args: &Args) -> String {
 }
 
 fn text(bytes: &Bytes) -> String {
-    consumer::show_classic_assignment(bytes).unwrap_or_else(|| String::from_utf8_lossy(bytes).escape_default().to_string())
+    consumer::show_classic_assignment(bytes)
+        .unwrap_or_else(|| String::from_utf8_lossy(bytes).escape_default().to_string())
 }
 
 fn maybe(error: Option<ErrorCode>) -> String {

@@ -156,7 +156,11 @@ impl World {
             Some(shape) => self.topics.1.insert(name.into(), shape),
             None => self.topics.1.remove(name),
         };
-        Event::TopicsChanged(TopicChanges { names: vec![name.into()], has_deletions: false, affects_patterns: true })
+        Event::TopicsChanged(TopicChanges {
+            names: vec![name.into()],
+            has_deletions: false,
+            affects_patterns: true,
+        })
     }
 
     /// Advances the time, and reports every deadline at its time.

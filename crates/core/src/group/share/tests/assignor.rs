@@ -27,7 +27,10 @@ fn pairs(assignment: &Assignment) -> Vec<(TopicId, PartitionIndex)> {
 fn run(subscriptions: &[u8], former: &[Assignment], assignable: &Assignment) -> Vec<Assignment> {
     let none = Assignment::new();
     let members = subscriptions.iter().enumerate().map(|(member, bits)| {
-        ((0..4).filter(|bit| (bits >> bit) & 1 == 1).map(topic).collect(), former.get(member).unwrap_or(&none))
+        (
+            (0..4).filter(|bit| (bits >> bit) & 1 == 1).map(topic).collect(),
+            former.get(member).unwrap_or(&none),
+        )
     });
     assign(&members.collect::<Vec<Subscriber>>(), assignable)
 }

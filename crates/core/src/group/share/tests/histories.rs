@@ -66,8 +66,13 @@ impl World {
     fn send(&mut self, member: usize, leaves: bool) {
         let client = &mut self.clients[member];
         if client.pending.is_none() {
-            let topics = (client.epoch == 0 || !client.is_known).then_some(SUBSCRIPTIONS[client.subscription]);
-            client.pending = Some(self.rig.submit(heartbeat(MEMBERS[member], if leaves { -1 } else { client.epoch }, topics)));
+            let topics =
+                (client.epoch == 0 || !client.is_known).then_some(SUBSCRIPTIONS[client.subscription]);
+            client.pending = Some(self.rig.submit(heartbeat(
+                MEMBERS[member],
+                if leaves { -1 } else { client.epoch },
+                topics,
+            )));
         }
     }
 
@@ -85,9 +90,10 @@ impl World {
                     (client.epoch, client.is_known) = (answer.member_epoch, true);
                     client.assignment = answer.assignment.unwrap_or_else(|| client.assignment.clone());
                 }
-                Ok(_) | Err(ErrorCode::FencedMemberEpoch | ErrorCode::UnknownMemberId | ErrorCode::GroupIdNotFound) => {
-                    (client.epoch, client.assignment) = (0, Arc::default())
-                }
+                Ok(_)
+                | Err(
+                    ErrorCode::FencedMemberEpoch | ErrorCode::UnknownMemberId | ErrorCode::GroupIdNotFound,
+                ) => (client.epoch, client.assignment) = (0, Arc::default()),
                 Err(_) => {}
             }
         }
@@ -113,14 +119,20 @@ impl World {
         assert_eq!((described.members.len(), described.assignment_epoch), (3, described.epoch));
         for (client, member) in self.clients.iter().zip(described.members) {
             assert_eq!((client.epoch, &client.assignment), (described.epoch, &member.current.partitions));
-            let topics = SUBSCRIPTIONS[client.subscription].iter().filter_map(|name| self.rig.topics.partitions_of(name));
+            let topics = SUBSCRIPTIONS[client.subscription]
+                .iter()
+                .filter_map(|name| self.rig.topics.partitions_of(name));
             let topics = BTreeMap::from_iter(topics);
             assert_eq!(topics.is_empty(), client.assignment.is_empty());
             for (topic_id, partitions) in client.assignment.iter() {
                 assert!(topics.contains_key(topic_id));
                 assigned.entry(*topic_id).or_default().extend(partitions);
             }
-            wanted.extend(topics.into_iter().map(|(id, count)| (id, BTreeSet::from_iter((0..count as i32).map(PartitionIndex)))));
+            wanted.extend(
+                topics
+                    .into_iter()
+                    .map(|(id, count)| (id, BTreeSet::from_iter((0..count as i32).map(PartitionIndex)))),
+            );
         }
         assert_eq!(assigned, wanted);
     }

@@ -9,8 +9,8 @@ use uuid::Uuid;
 
 use crate::group::share::*;
 use crate::group::{
-    Action, AppendToken, Coordinator, Event, GroupConfig, HeartbeatAnswer, Job, JobId, Loader, Record, Refusal, Response,
-    Slot, TopicChanges, Topics,
+    Action, AppendToken, Coordinator, Event, GroupConfig, HeartbeatAnswer, Job, JobId, Loader, Record,
+    Refusal, Response, Slot, TopicChanges, Topics,
 };
 use crate::share_state::{self, Fence, Outcome, Request, ShareKey};
 use crate::Millis;
@@ -113,7 +113,12 @@ impl Rig {
         self.replies.remove(&slot).expect("a reply")
     }
 
-    pub fn beat(&mut self, member: &str, epoch: i32, topics: Option<&[&str]>) -> Result<HeartbeatAnswer, Refusal> {
+    pub fn beat(
+        &mut self,
+        member: &str,
+        epoch: i32,
+        topics: Option<&[&str]>,
+    ) -> Result<HeartbeatAnswer, Refusal> {
         match self.ask(heartbeat(member, epoch, topics)) {
             Response::Share(ShareResponse::Heartbeat(answer)) => answer,
             other => panic!("{other:?}"),
@@ -158,7 +163,9 @@ impl Rig {
             let mut actions = vec![];
             self.states.step(event, (self.now, Millis(0)), &|_| true, &mut actions);
             event = match actions.remove(0) {
-                share_state::Action::Append { token, .. } => share_state::Event::Appended { token, result: Ok(()) },
+                share_state::Action::Append { token, .. } => {
+                    share_state::Event::Appended { token, result: Ok(()) }
+                }
                 share_state::Action::Reply { response, .. } => return response.unwrap().remove(0),
                 other => panic!("{other:?}"),
             };
@@ -249,7 +256,9 @@ pub fn alter(topic_id: TopicId, partition: i32, offset: i64) -> impl FnOnce(Slot
 }
 
 pub fn delete_offsets(topic_id: TopicId) -> impl FnOnce(Slot) -> Event {
-    move |slot| Event::Share(ShareEvent::DeleteOffsets { slot, group: GROUP.into(), topics: [topic_id].into() })
+    move |slot| {
+        Event::Share(ShareEvent::DeleteOffsets { slot, group: GROUP.into(), topics: [topic_id].into() })
+    }
 }
 
 pub fn delete_group(slot: Slot) -> Event {

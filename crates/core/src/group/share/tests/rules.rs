@@ -48,7 +48,9 @@ fn rejected_requests_change_nothing() {
     let topic_id = rig.set_topic("jobs", 1);
     assert_eq!(error(rig.ask(heartbeat("a", 3, None))), Some(ErrorCode::GroupIdNotFound));
     assert_eq!(error(rig.ask(delete_offsets(topic_id))), Some(ErrorCode::GroupIdNotFound));
-    for (member, epoch, topics) in [("", 0, JOBS), ("a", 0, None), ("a", -2, JOBS), (&*"a".repeat(40_000), 0, JOBS)] {
+    for (member, epoch, topics) in
+        [("", 0, JOBS), ("a", 0, None), ("a", -2, JOBS), (&*"a".repeat(40_000), 0, JOBS)]
+    {
         assert_eq!(error(rig.ask(heartbeat(member, epoch, topics))), Some(ErrorCode::InvalidRequest));
     }
     assert!(rig.log.is_empty() && rig.core.describe_share_group(GROUP).is_err());
@@ -58,7 +60,8 @@ fn rejected_requests_change_nothing() {
     let log = rig.log.clone();
     assert_eq!(error(rig.ask(heartbeat("d", 0, JOBS))), Some(ErrorCode::GroupMaxSizeReached));
     assert_eq!(error(rig.ask(heartbeat("d", 1, None))), Some(ErrorCode::UnknownMemberId));
-    for response in [rig.ask(alter(topic_id, 0, 5)), rig.ask(delete_offsets(topic_id)), rig.ask(delete_group)] {
+    for response in [rig.ask(alter(topic_id, 0, 5)), rig.ask(delete_offsets(topic_id)), rig.ask(delete_group)]
+    {
         assert_eq!(error(response), Some(ErrorCode::NonEmptyGroup));
     }
     assert_eq!((rig.start_offset(topic_id, 0), &rig.log), (Some(-1), &log));

@@ -47,11 +47,21 @@ impl Client {
             Event::Join { slot, request: self.join(slot) }
         } else if let Some(assignments) = self.syncs_with.take() {
             let (protocol_type, protocol_name) = (None, None);
-            let request =
-                SyncRequest { group_id, member_id, instance_id, generation, protocol_type, protocol_name, assignments };
+            let request = SyncRequest {
+                group_id,
+                member_id,
+                instance_id,
+                generation,
+                protocol_type,
+                protocol_name,
+                assignments,
+            };
             Event::Sync { slot, request }
         } else {
-            Event::Heartbeat { slot, request: HeartbeatRequest { group_id, member_id, instance_id, generation } }
+            Event::Heartbeat {
+                slot,
+                request: HeartbeatRequest { group_id, member_id, instance_id, generation },
+            }
         }
     }
 
@@ -95,7 +105,10 @@ impl Client {
     pub(super) fn leave(&self, slot: Slot) -> Event {
         if self.is_classic {
             let member = LeavingMember { member_id: self.id.clone(), instance_id: self.instance_id.clone() };
-            return Event::Leave { slot, request: LeaveRequest { group_id: GROUP.into(), members: vec![member] } };
+            return Event::Leave {
+                slot,
+                request: LeaveRequest { group_id: GROUP.into(), members: vec![member] },
+            };
         }
         let member_epoch = if self.instance_id.is_some() { -2 } else { -1 };
         let request = Box::new(ConsumerHeartbeat { member_epoch, ..self.heartbeat(false, false) });
@@ -109,7 +122,12 @@ impl Client {
                 self.epoch = answer.member_epoch;
                 assert!(self.epoch > 0, "a member gets an epoch");
                 if let Some(assignment) = &answer.assignment {
-                    self.assign(assignment.iter().flat_map(|(id, all)| all.iter().map(move |at| (*id, *at))).collect());
+                    self.assign(
+                        assignment
+                            .iter()
+                            .flat_map(|(id, all)| all.iter().map(move |at| (*id, *at)))
+                            .collect(),
+                    );
                     self.has_news = true;
                 }
             }
@@ -122,10 +140,14 @@ impl Client {
                 (self.id, self.epoch) = (join.member_id.clone(), join.generation);
                 self.syncs_with = Some(lead(&join.members, partitions));
             }
-            Response::Sync(SyncResponse { error: Some(error), .. }) | Response::Heartbeat(Err(error)) => self.fail(*error),
+            Response::Sync(SyncResponse { error: Some(error), .. }) | Response::Heartbeat(Err(error)) => {
+                self.fail(*error)
+            }
             Response::Sync(sync) => {
                 let assigned = assigned_partitions(&sync.assignment).unwrap_or_default();
-                self.assign(assigned.into_iter().map(|index| (CLASSIC_TOPIC_ID, PartitionIndex(index))).collect());
+                self.assign(
+                    assigned.into_iter().map(|index| (CLASSIC_TOPIC_ID, PartitionIndex(index))).collect(),
+                );
             }
             _ => {}
         }
@@ -174,5 +196,9 @@ fn lead(members: &[JoinedMember], partitions: u32) -> Vec<(Arc<str>, bytes::Byte
     if let Some(first) = kept.first_mut() {
         first.extend(free);
     }
-    members.iter().zip(kept).map(|(member, kept)| (member.member_id.clone(), classic_assignment(&kept))).collect()
+    members
+        .iter()
+        .zip(kept)
+        .map(|(member, kept)| (member.member_id.clone(), classic_assignment(&kept)))
+        .collect()
 }

@@ -41,7 +41,9 @@ fn commit_next(world: &mut World) {
     assert_eq!(world.pending.len(), 1, "one append is in flight");
     let (token, records) = world.pending.first_key_value().expect("checked above");
     let encoded = records.iter().map(Record::encode);
-    assert!(encoded.map(|(key, value)| key.len() + value.map_or(0, |it| it.len())).sum::<usize>() <= 64 << 10);
+    assert!(
+        encoded.map(|(key, value)| key.len() + value.map_or(0, |it| it.len())).sum::<usize>() <= 64 << 10
+    );
     let token = *token;
     world.end_append(token, Ok(()));
 }
@@ -49,7 +51,8 @@ fn commit_next(world: &mut World) {
 /// The number of partitions in the committed target, and whether that is of the group epoch.
 fn target(world: &World) -> (usize, bool) {
     let group = world.coordinator.consumer_group("g").expect("the group");
-    let sizes = group.members().into_iter().map(|member| member.target.values().map(BTreeSet::len).sum::<usize>());
+    let sizes =
+        group.members().into_iter().map(|member| member.target.values().map(BTreeSet::len).sum::<usize>());
     (sizes.sum(), group.assignment_epoch() == group.epoch())
 }
 

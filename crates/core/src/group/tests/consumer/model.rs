@@ -20,8 +20,16 @@ const CLIENTS: usize = 4;
 #[derive(Clone, Debug)]
 enum Op {
     /// Replaces a client without a word, as after a crash.
-    Start { client: usize, is_classic: bool, is_static: bool, has_pattern: bool },
-    Send { client: usize, is_response_lost: bool },
+    Start {
+        client: usize,
+        is_classic: bool,
+        is_static: bool,
+        has_pattern: bool,
+    },
+    Send {
+        client: usize,
+        is_response_lost: bool,
+    },
     Revoke(usize),
     TogglePattern(usize),
     Leave(usize),
@@ -74,9 +82,17 @@ struct Run {
 
 impl Run {
     fn new() -> Run {
-        let mut world = World::new(GroupConfig { initial_rebalance_delay: Duration::ZERO, ..GroupConfig::default() });
+        let mut world =
+            World::new(GroupConfig { initial_rebalance_delay: Duration::ZERO, ..GroupConfig::default() });
         world.set_topic(CLASSIC_TOPIC, Some((1, 4)));
-        Run { world, clients: BTreeMap::new(), asked: BTreeMap::new(), lost: BTreeSet::new(), counter: 1, partitions: 4 }
+        Run {
+            world,
+            clients: BTreeMap::new(),
+            asked: BTreeMap::new(),
+            lost: BTreeSet::new(),
+            counter: 1,
+            partitions: 4,
+        }
     }
 
     fn slot(&mut self, client: Option<usize>) -> Slot {
@@ -92,7 +108,8 @@ impl Run {
                 self.counter += 1;
                 let id = Arc::from(if is_classic { String::new() } else { format!("m{}", self.counter) });
                 let instance_id = is_static.then(|| Arc::from(format!("i{client}")));
-                self.clients.insert(client, Client { id, instance_id, is_classic, has_pattern, ..Client::default() });
+                self.clients
+                    .insert(client, Client { id, instance_id, is_classic, has_pattern, ..Client::default() });
             }
             Op::Send { client, is_response_lost } => self.send(client, is_response_lost),
             Op::Revoke(client) => self.clients.get_mut(&client).into_iter().for_each(Client::revoke),
@@ -122,7 +139,8 @@ impl Run {
             }
             Op::ToggleTopic => {
                 self.counter += 1;
-                let shape = self.world.topics.partitions_of("b").is_none().then_some((u128::from(self.counter), 3));
+                let shape =
+                    self.world.topics.partitions_of("b").is_none().then_some((u128::from(self.counter), 3));
                 let event = self.world.set_topic("b", shape);
                 self.step(event);
             }
@@ -170,7 +188,9 @@ impl Run {
             match action {
                 Action::Reply { slot, response } => {
                     let asker = self.asked.remove(&slot).expect("one reply for each request");
-                    let Some(client) = asker.and_then(|client| self.clients.get_mut(&client)) else { continue };
+                    let Some(client) = asker.and_then(|client| self.clients.get_mut(&client)) else {
+                        continue;
+                    };
                     match self.lost.remove(&slot) {
                         true => client.sends_all = true,
                         false => client.receive(&response, self.partitions),
@@ -187,15 +207,21 @@ impl Run {
 
     /// A client that the group has removed is not bound by it.
     fn check_exclusive(&mut self) {
-        let classic = self.world.coordinator.describe_group(GROUP).into_iter().flat_map(|group| group.members);
-        let consumers = self.world.coordinator.consumer_group(GROUP).into_iter().flat_map(|group| group.members());
-        let members: BTreeSet<_> = classic.map(|it| it.member_id).chain(consumers.map(|it| it.member_id)).collect();
+        let classic =
+            self.world.coordinator.describe_group(GROUP).into_iter().flat_map(|group| group.members);
+        let consumers =
+            self.world.coordinator.consumer_group(GROUP).into_iter().flat_map(|group| group.members());
+        let members: BTreeSet<_> =
+            classic.map(|it| it.member_id).chain(consumers.map(|it| it.member_id)).collect();
         let mut owned = Partitions::new();
         for client in self.clients.values_mut().filter(|client| !client.owned.is_empty()) {
             if !members.contains(&client.id) {
                 client.lose_all();
             }
-            assert!(client.owned.iter().all(|partition| owned.insert(*partition)), "a second owner: {client:?}");
+            assert!(
+                client.owned.iter().all(|partition| owned.insert(*partition)),
+                "a second owner: {client:?}"
+            );
         }
     }
 
@@ -222,11 +248,15 @@ impl Run {
         assert!(self.asked.is_empty(), "unanswered: {:?}", self.asked);
         assert_eq!(self.world.coordinator.uncommitted(), 0);
         let mut topics = Vec::from_iter(self.clients.values().next().map(|_| CLASSIC_TOPIC));
-        topics.extend(self.clients.values().any(|client| client.has_pattern && !client.is_classic).then_some("b"));
+        topics.extend(
+            self.clients.values().any(|client| client.has_pattern && !client.is_classic).then_some("b"),
+        );
         let shapes = topics.into_iter().filter_map(|name| self.world.topics.partitions_of(name));
-        let expected: Partitions =
-            shapes.flat_map(|(id, count)| (0..count as i32).map(move |index| (id, PartitionIndex(index)))).collect();
-        let owned: Partitions = self.clients.values().flat_map(|client| client.owned.iter().copied()).collect();
+        let expected: Partitions = shapes
+            .flat_map(|(id, count)| (0..count as i32).map(move |index| (id, PartitionIndex(index))))
+            .collect();
+        let owned: Partitions =
+            self.clients.values().flat_map(|client| client.owned.iter().copied()).collect();
         assert_eq!(owned, expected, "{:#?}", self.clients);
         if !self.clients.is_empty() {
             let is_classic = self.clients.values().all(|client| client.is_classic);

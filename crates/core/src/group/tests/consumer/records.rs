@@ -58,7 +58,11 @@ fn members_are_kafkas_bytes() {
     let classic = MemberMetadata { classic, ..consumer.clone() };
     for (metadata, tags) in [(consumer, "01000100"), (classic, "010011010000afc8020672616e67650301020000")] {
         let value = format!("00000269000263032f68030261026204742e2a000493e00672616e6765{tags}");
-        assert_golden(ConsumerRecord::Member("m".into(), Some(Arc::new(metadata))), "000500016700016d", &value);
+        assert_golden(
+            ConsumerRecord::Member("m".into(), Some(Arc::new(metadata))),
+            "000500016700016d",
+            &value,
+        );
     }
 }
 
@@ -74,7 +78,8 @@ fn assignments_are_kafkas_bytes() {
         assigned: Owned::from([((TOPIC, PartitionIndex(0)), 3), ((TOPIC, PartitionIndex(2)), 6)]),
         revoking: Owned::from([((TOPIC, PartitionIndex(1)), 4)]),
     };
-    let value = "00000000000600000005010200000000000000000000000000000001030000000000000002010009030000000300000006\
+    let value =
+        "00000000000600000005010200000000000000000000000000000001030000000000000002010009030000000300000006\
                  02000000000000000000000000000000010200000001010005020000000400";
     assert_golden(ConsumerRecord::Current("m".into(), Some(Arc::new(current))), "000800016700016d", value);
 }

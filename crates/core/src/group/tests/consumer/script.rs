@@ -23,14 +23,17 @@ use crate::group::*;
 use crate::metadata::MigrationPolicy;
 
 pub(in crate::group::tests) fn config(args: &Args) -> ConsumerConfig {
-    let migration = if args.has("upgrade=no") { MigrationPolicy::Downgrade } else { MigrationPolicy::Bidirectional };
+    let migration =
+        if args.has("upgrade=no") { MigrationPolicy::Downgrade } else { MigrationPolicy::Bidirectional };
     ConsumerConfig { members_max: args.or("consumers", 100), migration, ..ConsumerConfig::default() }
 }
 
 /// `None` if it is another command.
 pub(in crate::group::tests) fn command(world: &mut World, args: &Args) -> Option<Vec<Action>> {
     Some(match args.word(0) {
-        "beat" => world.step(Event::ConsumerHeartbeat { slot: args.slot(), request: Box::new(heartbeat(args)) }),
+        "beat" => {
+            world.step(Event::ConsumerHeartbeat { slot: args.slot(), request: Box::new(heartbeat(args)) })
+        }
         "run" => [world.run_job(), world.advance(Duration::ZERO)].concat(),
         "drain" => {
             let is_shown = |action: &Action| !args.has("quiet") || matches!(action, Action::Reply { .. });
@@ -100,23 +103,30 @@ pub(in crate::group::tests) fn show_classic_assignment(bytes: &[u8]) -> Option<S
 /// Describes a group, or checks a member's OffsetFetch.
 pub(in crate::group::tests) fn describe(world: &World, args: &Args) -> String {
     if let Some(member) = args.get("member") {
-        return format!("fetch: {:?}\n", world.coordinator.validate_fetch(args.word(1), member, args.or("epoch", -1)));
+        return format!(
+            "fetch: {:?}\n",
+            world.coordinator.validate_fetch(args.word(1), member, args.or("epoch", -1))
+        );
     }
     let group = match world.coordinator.describe_consumer_group(args.word(1)) {
         Ok(group) => group,
         Err(refusal) => return format!("{}\n", refusal.message.unwrap_or_default()),
     };
     let (state, assignor) = (group.state, group.assignor.name());
-    let mut lines = vec![format!("{state} in {}, target of {} by {assignor}\n", group.epoch, group.assignment_epoch)];
+    let mut lines =
+        vec![format!("{state} in {}, target of {} by {assignor}\n", group.epoch, group.assignment_epoch)];
     for member in group.members {
-        let (id, assigned, target) = (shorten(&member.member_id), show(&member.assigned), show(&member.target));
+        let (id, assigned, target) =
+            (shorten(&member.member_id), show(&member.assigned), show(&member.target));
         lines.push(format!("  {id} in {} has {assigned} of {target}\n", member.epoch));
     }
     lines.concat()
 }
 
 fn show(assignment: &Assignment) -> String {
-    let all = assignment.iter().flat_map(|(topic, all)| all.iter().map(move |at| format!("{}/{at}", topic.0.as_u128())));
+    let all = assignment
+        .iter()
+        .flat_map(|(topic, all)| all.iter().map(move |at| format!("{}/{at}", topic.0.as_u128())));
     format!("[{}]", all.collect::<Vec<_>>().join(" "))
 }
 
@@ -124,8 +134,13 @@ pub(in crate::group::tests) fn show_answer(result: &Result<HeartbeatAnswer, Refu
     match result {
         Err(refusal) => format!("beat: {}", refusal.code),
         Ok(answer) => {
-            let assignment = answer.assignment.as_deref().map_or(String::new(), |it| format!(" {}", show(it)));
-            format!("beat: epoch {}{assignment}, next in {} ms", answer.member_epoch, answer.interval.as_millis())
+            let assignment =
+                answer.assignment.as_deref().map_or(String::new(), |it| format!(" {}", show(it)));
+            format!(
+                "beat: epoch {}{assignment}, next in {} ms",
+                answer.member_epoch,
+                answer.interval.as_millis()
+            )
         }
     }
 }
@@ -141,7 +156,8 @@ pub(in crate::group::tests) fn show_record(record: &ConsumerRecord) -> String {
         ConsumerRecord::Target(id, value) => (format!("target {}", shorten(id)), value.as_deref().map(show)),
         ConsumerRecord::Current(id, value) => {
             let show_current = |it: &CurrentAssignment| {
-                let (assigned, revoking) = (show(&partitions_of(&it.assigned)), show(&partitions_of(&it.revoking)));
+                let (assigned, revoking) =
+                    (show(&partitions_of(&it.assigned)), show(&partitions_of(&it.revoking)));
                 format!("{:?} in {} {assigned} revoking {revoking}", it.state, it.epoch)
             };
             (format!("current {}", shorten(id)), value.as_deref().map(show_current))
