@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use kafka_protocol::messages::{
     AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, AlterShareGroupOffsetsRequest, CreateTopicsRequest,
-    DeleteShareGroupOffsetsRequest, EndTxnRequest, FetchRequest, InitProducerIdRequest, JoinGroupRequest,
-    ProduceRequest, ShareAcknowledgeRequest, ShareFetchRequest, SyncGroupRequest, TxnOffsetCommitRequest,
+    DeleteGroupsRequest, DeleteShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequest, EndTxnRequest,
+    FetchRequest, InitProducerIdRequest, JoinGroupRequest, ProduceRequest, ShareAcknowledgeRequest,
+    ShareFetchRequest, ShareGroupHeartbeatRequest, SyncGroupRequest, TxnOffsetCommitRequest,
 };
+
+use super::share::GROUP_PREFIX;
 
 /// The epoch of a Fetch that closes its session, or has none (KIP-227).
 const FINAL_EPOCH: i32 = -1;
@@ -29,7 +32,7 @@ pub fn of(request: &dyn Any) -> Option<Duration> {
     if let Some(fetch) = request.downcast_ref::<ShareFetchRequest>() {
         return Some(SHARE_STATE_WITHIN + Duration::from_millis(fetch.max_wait_ms.max(0) as u64));
     }
-    if writes_share_state(request) {
+    if needs_share_state(request) {
         return Some(SHARE_STATE_WITHIN);
     }
     if let Some(create) = request.downcast_ref::<CreateTopicsRequest>() {
@@ -55,8 +58,14 @@ fn is_transactional(request: &dyn Any) -> bool {
         || request.is::<EndTxnRequest>()
 }
 
-fn writes_share_state(request: &dyn Any) -> bool {
-    request.is::<ShareAcknowledgeRequest>()
+/// The first heartbeat of all creates the topic of the state.
+fn needs_share_state(request: &dyn Any) -> bool {
+    let is_shared =
+        |delete: &DeleteGroupsRequest| delete.groups_names.iter().any(|it| it.starts_with(GROUP_PREFIX));
+    request.downcast_ref().is_some_and(is_shared)
+        || request.is::<ShareGroupHeartbeatRequest>()
+        || request.is::<DescribeShareGroupOffsetsRequest>()
+        || request.is::<ShareAcknowledgeRequest>()
         || request.is::<AlterShareGroupOffsetsRequest>()
         || request.is::<DeleteShareGroupOffsetsRequest>()
 }

@@ -36,6 +36,6 @@ pub use produce::{produce_request, ProduceAnswer};
 pub use records::{
     decode_batches, decode_messages, encode_batch, encode_keyed, encode_messages, BatchSpec, Decoded,
 };
-pub use share::{ack_batches, decode_shared, SharedBatches};
+pub use share::{ack_batches, decode_shared, SharedBatches, GROUP_PREFIX};
 pub use transactional::{filter_committed, Aborted, Filtered, TxnBatch};
 pub use wire::topic_name;

@@ -9,6 +9,9 @@ use super::batch::{self, ATTRIBUTES_AT, CONTROL};
 use super::transactional::{identify, TRANSACTIONAL};
 use crate::check::{AckType, TxnRecord};
 
+/// The names of all share groups begin with this.
+pub const GROUP_PREFIX: &str = "share";
+
 /// The whole batches of a response, of which a consumer may have acquired only a part.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct SharedBatches {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::plan::{Plan, Role, TopicPlan, TrimPlan};
 use super::txn_plan;
 use crate::check::TopicPartition;
+use crate::client::GROUP_PREFIX;
 
 /// The topic that the groups of each world consume.
 pub const TOPIC: &str = "s0";
@@ -86,7 +87,7 @@ impl Plan {
             _ => rng.chance(0.15),
         };
         ShareGroupPlan {
-            name: format!("share{number}"),
+            name: format!("{GROUP_PREFIX}{number}"),
             topics: small.filter(is_chosen).map(|topic| topic.name.clone()).collect(),
             read_committed: rng.chance(0.5),
             from_latest: rng.chance(0.2),

@@ -2,8 +2,6 @@
 //!
 //! Only a reset brings records back. A deposed leader has no excuse: it delivers under a lease, which its successor waits for.
 
-use std::time::Duration;
-
 use super::event::{AckType, ShareCall};
 use super::ledger::{self, Ledger, Lock};
 use crate::check::group_owners::OFFSETS_TOPIC;
@@ -35,29 +33,38 @@ fn returned(
     let (offset, answer) = (first.delivery.offset, ledger.answered(first, 0)?);
     let later = ledger.locks[&offset].iter().find(|again| {
         again.call.span.sent > answer.span.done
-            && !may_be_reset(ledger, answer, again)
+            && !may_be_reset(log, ctx, ledger, answer, again)
             && !may_be_lost(log, ctx, tp, first, again)
     })?;
     let at = answer.span.done.as_secs_f64();
     Some(format!("offset {offset}: {kind:?} of {first} was confirmed at {at:.3} s, and {later} followed"))
 }
 
-fn may_be_reset(ledger: &Ledger<'_>, answer: ShareCall, again: &Lock) -> bool {
-    ledger.resets.values().any(|reset| {
-        reset.to <= again.delivery.offset
-            && reset.sent <= again.call.span.done
-            && reset.acked.is_none_or(|acked| acked >= answer.span.sent)
-    })
+fn may_be_reset(
+    log: &Log<'_>,
+    ctx: &CheckContext,
+    ledger: &Ledger<'_>,
+    answer: ShareCall,
+    again: &Lock,
+) -> bool {
+    let until = again.call.span.done;
+    ledger.resets.values().filter(|reset| reset.to <= again.delivery.offset && reset.sent <= until).any(
+        |reset| {
+            // A group that loses the end of a deletion makes it again.
+            let is_repeated = !log.facts(OFFSETS_TOPIC).sync && ctx.lost_between(reset.sent, until);
+            is_repeated || reset.acked.is_none_or(|acked| acked >= answer.span.sent)
+        },
+    )
 }
 
-/// Under `flush.mode=async`, a power loss may give the offset to another record, or make the group forget that it has a state.
+/// Under `flush.mode=async`, a power loss may give the offset to another record.
 fn may_be_lost(log: &Log<'_>, ctx: &CheckContext, tp: &TopicPartition, first: &Lock, again: &Lock) -> bool {
-    let has_lost =
-        |topic: &str, since| !log.facts(topic).sync && ctx.lost_between(since, again.call.span.done);
     // The replicas of a cluster lose different records, and the next leader drops the state of all that it lacks.
     let is_same_record =
         ctx.single_broker && first.delivery.epoch.is_some() && first.delivery.epoch == again.delivery.epoch;
-    has_lost(OFFSETS_TOPIC, Duration::ZERO) || !is_same_record && has_lost(&tp.topic, first.call.span.sent)
+    !is_same_record
+        && !log.facts(&tp.topic).sync
+        && ctx.lost_between(first.call.span.sent, again.call.span.done)
 }
 
 #[cfg(test)]

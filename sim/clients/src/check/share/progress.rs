@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::event::{AckType, ShareEvent};
-use super::ledger::{self, Ledger, Lock, NOT_LOCKED};
+use super::ledger::{self, Ledger, Lock, Reset, NOT_LOCKED};
 use crate::check::group_owners::OFFSETS_TOPIC;
 use crate::check::keys::Keys;
 use crate::check::log::{Log, FINAL_READER};
@@ -57,14 +57,13 @@ fn beginning(
             _ => None,
         };
         let first = ledger.events.iter().find_map(loaded).or(ledger.locks.keys().next().copied());
-        // A group that forgets its state chooses a new end.
-        return first
-            .filter(|_| !may_have_lost(log, ctx, OFFSETS_TOPIC))
-            .map(|first| (first, Duration::ZERO));
+        return first.map(|first| (first, Duration::ZERO));
     }
-    let last = ledger.resets.values().rfind(|reset| reset.acked.is_some());
-    let unanswered = ledger.resets.values().filter(|reset| reset.acked.is_none());
-    let first = unanswered.chain(last).map(|reset| reset.to).max();
+    // A group that has lost the list of its partitions does not delete their state.
+    let is_certain = |reset: &&Reset| reset.acked.is_some() && !may_have_lost(log, ctx, OFFSETS_TOPIC);
+    let last = ledger.resets.values().rfind(is_certain);
+    let uncertain = ledger.resets.values().filter(|reset| !is_certain(reset));
+    let first = uncertain.chain(last).map(|reset| reset.to).max();
     Some((first.unwrap_or(0), last.map_or(Duration::ZERO, |reset| reset.sent)))
 }
 
