@@ -12,7 +12,6 @@ use norn_core::{
     assignor::{Assignment, Assignor, Pattern},
     controller::Failure,
     group::{ConsumerHeartbeat, Describer, Event, HeartbeatAnswer, Refusal, Response},
-    metadata::FeatureLevel,
 };
 use norn_env::rand;
 use norn_protocol::{ErrorCode, PartitionIndex, TopicId};
@@ -20,7 +19,7 @@ use uuid::Uuid;
 
 use super::{
     access::failure,
-    group::{ask_coordinator, client_host, client_id, COORDINATOR_TIMEOUT},
+    group::{ask_coordinator, client_host, client_id, require_level, COORDINATOR_TIMEOUT},
     strings::{nullable_shared_str, shared_str, str_bytes},
     Call, Responder, Yielder,
 };
@@ -69,11 +68,6 @@ pub(super) async fn handle(
     .await
 }
 
-fn refusal(code: ErrorCode, message: impl Into<String>) -> Refusal {
-    Refusal { code, message: Some(message.into()) }
-}
-
-/// Clients give up after UNSUPPORTED_VERSION, so the level is that of the current image.
 async fn require_protocol(
     call: &Call,
     controller: &Controller,
@@ -82,15 +76,9 @@ async fn require_protocol(
     if !protocols.consumer_enabled {
         let message =
             "The broker's group.coordinator.rebalance.protocols lacks consumer: use group.protocol=classic.";
-        return Err(refusal(ErrorCode::UnsupportedVersion, message));
+        return Err(Refusal::new(ErrorCode::UnsupportedVersion, message));
     }
-    if controller.image().has_level(FeatureLevel::GROUPS) {
-        return Ok(());
-    }
-    let image = controller.current_image(call.received + COORDINATOR_TIMEOUT).await;
-    let image = image.map_err(|_| ErrorCode::CoordinatorNotAvailable)?;
-    let level = image.require_level(FeatureLevel::GROUPS, "group.protocol=consumer");
-    level.map_err(|too_low| refusal(ErrorCode::UnsupportedVersion, too_low.to_string()))
+    require_level(call, controller, "group.protocol=consumer").await
 }
 
 /// Authorizes and validates the request, and converts it for the coordinator.
@@ -103,16 +91,16 @@ async fn admit(
     for name in request.subscribed_topic_names.iter().flatten() {
         yielder.tick().await;
         let allowed = call.access.check(Operation::Describe, Resource::topic(name)).await;
-        allowed.map_err(failure).map_err(|Failure { code, message }| refusal(code, message))?;
+        allowed.map_err(failure).map_err(|Failure { code, message }| Refusal::new(code, message))?;
         names.insert(shared_str(name));
     }
     if let Some(problem) = invalid_field(request, call.version) {
-        return Err(refusal(ErrorCode::InvalidRequest, problem));
+        return Err(Refusal::new(ErrorCode::InvalidRequest, problem));
     }
     let assignor = request.server_assignor.as_ref().map(|name| assignor(name, protocols)).transpose()?;
     if let Some(pattern) = &request.subscribed_topic_regex {
         Pattern::compile(pattern)
-            .map_err(|error| refusal(ErrorCode::InvalidRegularExpression, error.to_string()))?;
+            .map_err(|error| Refusal::new(ErrorCode::InvalidRegularExpression, error.to_string()))?;
     }
     let mut owned = Assignment::new();
     for topic in request.topic_partitions.iter().flatten() {
@@ -185,7 +173,7 @@ fn assignor(name: &str, protocols: &GroupProtocols) -> Result<Assignor, Refusal>
         let names: Vec<&str> = supported.iter().map(|assignor| assignor.name()).collect();
         let message =
             format!("ServerAssignor {name} is not supported. Supported assignors: {}.", names.join(", "));
-        refusal(ErrorCode::UnsupportedAssignor, message)
+        Refusal::new(ErrorCode::UnsupportedAssignor, message)
     })
 }
 

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use norn_core::{
     acl::{Operation, Resource},
-    group::{Coordinator, Event, OffsetsResponse, Response, Slot},
-    metadata::Image,
+    group::{Coordinator, Event, OffsetsResponse, Refusal, Response, Slot},
+    metadata::{FeatureLevel, Image},
 };
 use norn_env::{
     clock::{Duration, Instant},
@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 
 use super::{access::Denied, error_code, strings::shared_str, Access, Call, Yielder, REQUEST_TIMEOUT};
 use crate::{
+    controller::Controller,
     coordinator::{await_response, Coordinators},
     server::{self, Reply},
 };
@@ -52,6 +53,21 @@ pub(super) async fn ask_coordinator(
         }
         Err(error) => Reply::Ready(encode(Err(error))),
     }
+}
+
+/// Requires the level of consumer groups and share groups. Clients give up after its error, so the image must be current for one.
+pub(super) async fn require_level(
+    call: &Call,
+    controller: &Controller,
+    what: &'static str,
+) -> Result<(), Refusal> {
+    if controller.image().has_level(FeatureLevel::GROUPS) {
+        return Ok(());
+    }
+    let image = controller.current_image(call.received + COORDINATOR_TIMEOUT).await;
+    let level =
+        image.map_err(|_| ErrorCode::CoordinatorNotAvailable)?.require_level(FeatureLevel::GROUPS, what);
+    level.map_err(|too_low| Refusal::new(ErrorCode::UnsupportedVersion, too_low.to_string()))
 }
 
 /// Partitions that a coordinator processes at once: about a millisecond of work.

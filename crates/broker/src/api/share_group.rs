@@ -1,12 +1,9 @@
 //! What the handlers of share groups have in common.
 
 use kafka_protocol::protocol::StrBytes;
-use norn_core::{
-    group::{
-        share::{Failures, ShareEvent, ShareResponse},
-        Event, Refusal, Response, Slot,
-    },
-    metadata::FeatureLevel,
+use norn_core::group::{
+    share::{Failures, ShareEvent, ShareResponse},
+    Event, Refusal, Response, Slot,
 };
 use norn_env::clock::Duration;
 use norn_protocol::ErrorCode;
@@ -27,13 +24,7 @@ pub(super) const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Clients give up after UNSUPPORTED_VERSION, so a lagging image must not cause it.
 pub(super) async fn require_level(call: &Call, controller: &Controller) -> Result<(), Refusal> {
-    if controller.image().has_level(FeatureLevel::GROUPS) {
-        return Ok(());
-    }
-    let image = controller.current_image(call.received + COORDINATOR_TIMEOUT).await;
-    let image = image.map_err(|_| ErrorCode::CoordinatorNotAvailable)?;
-    let level = image.require_level(FeatureLevel::GROUPS, "A share group");
-    level.map_err(|too_low| Refusal::new(ErrorCode::UnsupportedVersion, too_low.to_string()))
+    super::group::require_level(call, controller, "A share group").await
 }
 
 /// A denial with Kafka's message.

@@ -62,6 +62,7 @@ impl GroupContext {
     }
 
     fn note(&self, seat: &Seat, group: Arc<str>, note: Note) {
+        self.metrics.groups.count(&note);
         match note {
             Note::Committed { append, state } => {
                 let append = append.map(|token| token.0);
@@ -85,6 +86,10 @@ impl GroupContext {
                     RemovalCause::Left | RemovalCause::Replaced => {}
                 }
                 Coordinator::observe(seat, GroupObservation::Removed { group, member, cause });
+            }
+            Note::ShareAssigned => debug!(?group, "computed a target assignment"),
+            Note::ShareMemberExpired { member } => {
+                info!(?group, ?member, "removing a member whose session has expired");
             }
             Note::Migrated { to } => {
                 match to {

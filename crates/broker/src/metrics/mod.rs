@@ -4,6 +4,7 @@
 mod cleaner;
 mod conversions;
 mod gauges;
+mod groups;
 mod jwks;
 mod replication;
 mod request_times;
@@ -31,6 +32,7 @@ use cleaner::CleanerMetrics;
 pub(crate) use cleaner::{CleanerId, LastPass, LogStatus};
 use conversions::ConversionMetrics;
 pub(crate) use gauges::encode_gauges;
+use groups::GroupMetrics;
 pub(crate) use jwks::JwksMetrics;
 pub(crate) use replication::RecordSource;
 use replication::ReplicationMetrics;
@@ -71,6 +73,7 @@ pub(crate) struct Metrics {
     pub conversions: ConversionMetrics,
     pub share: ShareMetrics,
     pub transactions: TransactionMetrics,
+    pub groups: GroupMetrics,
     pub txn_coordinators: TxnCoordinatorMetrics,
     pub share_coordinators: ShareCoordinatorMetrics,
     requests: Family<RequestLabel, Counter>,
@@ -118,6 +121,7 @@ impl Metrics {
             conversions: ConversionMetrics::default(),
             share: ShareMetrics::default(),
             transactions: TransactionMetrics::default(),
+            groups: GroupMetrics::default(),
             txn_coordinators: TxnCoordinatorMetrics::default(),
             share_coordinators: ShareCoordinatorMetrics::default(),
             requests,
@@ -176,6 +180,7 @@ impl Metrics {
         self.conversions.register(r);
         self.share.register(r);
         self.transactions.register(r);
+        self.groups.register(r);
         self.txn_coordinators.register(r);
         self.share_coordinators.register(r);
         let controller = "kafka_controller_kafkacontroller_activecontrollercount";

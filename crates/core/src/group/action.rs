@@ -51,6 +51,10 @@ pub enum Note {
     Removed { member: Arc<str>, cause: RemovalCause },
     /// The group has changed its type while it had members.
     Migrated { to: GroupType },
+    /// A share group has a new target assignment.
+    ShareAssigned,
+    /// The session of a share group's member has expired.
+    ShareMemberExpired { member: Arc<str> },
 }
 
 /// The error of a request whose response has a message too.

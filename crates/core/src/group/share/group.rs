@@ -19,7 +19,7 @@ use crate::group::records::Record;
 use crate::group::staged::{Staged, RETRY};
 use crate::group::timers::Timer;
 use crate::group::topics::Topics;
-use crate::group::{Action, AppendToken, Event, HeartbeatAnswer, JobId, Refusal, Response, Slot};
+use crate::group::{Action, AppendToken, Event, HeartbeatAnswer, JobId, Note, Refusal, Response, Slot};
 
 #[derive(Debug)]
 pub(in crate::group) struct ShareGroup {
@@ -151,6 +151,7 @@ impl ShareGroup {
 
     pub(in crate::group) fn session_deadline(&mut self, member: &Arc<str>, ctx: &mut StepContext) {
         if self.staged.head().members.contains_key(member) {
+            ctx.note(&self.id, Note::ShareMemberExpired { member: member.clone() });
             self.remove(member, ctx);
             self.advance(ctx);
         }
@@ -159,6 +160,7 @@ impl ShareGroup {
     pub(super) fn assigned(&mut self, job: JobId, target: Arc<Target>, ctx: &mut StepContext) {
         if self.assigning.take_if(|running| *running == job).is_some() {
             self.target = target;
+            ctx.note(&self.id, Note::ShareAssigned);
             self.advance(ctx);
         }
     }
