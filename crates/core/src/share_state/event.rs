@@ -40,7 +40,7 @@ pub type Response = Result<Vec<Outcome>, ErrorCode>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The changes form one append. Those that it has no room for are `Unavailable`, and the caller repeats them.
+    /// The changes form one append. Those that it has no space for are `Unavailable`, and the caller repeats them.
     Requests {
         slot: Slot,
         requests: Vec<(ShareKey, Request)>,

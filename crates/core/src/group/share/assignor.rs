@@ -102,6 +102,6 @@ fn spread(items: usize, bins: usize, former: &[(usize, usize)]) -> Vec<usize> {
     let mut free = free.into_iter().chain((0..bins).filter(|bin| sizes[*bin] <= size).take(larger));
     bin_of
         .into_iter()
-        .map(|bin| bin.or_else(|| free.next()).expect("the bins have room for all items"))
+        .map(|bin| bin.or_else(|| free.next()).expect("the bins have space for all items"))
         .collect()
 }

@@ -97,7 +97,7 @@ impl Storage {
         self.is_due = true;
     }
 
-    /// Checks that the partitions still have their state, which a damaged `__share_group_state` may have lost. It also fences the
+    /// Checks that the partitions still have their state, which a corrupt `__share_group_state` may have lost. It also fences the
     /// calls that are still under way, before members use the state.
     pub fn check_all(&mut self, stored: &StoredPartitions) {
         self.unchecked = keys(&stored.initialized).collect();
@@ -161,11 +161,11 @@ impl Storage {
     /// Creates the state of new subscribed partitions, and repeats what has failed.
     fn plan_upkeep(&mut self, state: &ShareState, ctx: &mut StepContext) -> Plan {
         let mut intent = without_deleted_topics(&state.stored, ctx.topics);
-        let (mut room, mut fits) = (STORED_BYTES_MAX.saturating_sub(intent.bytes()), true);
+        let (mut space, mut fits) = (STORED_BYTES_MAX.saturating_sub(intent.bytes()), true);
         for name in state.subscribed.names() {
             let Some((topic_id, count)) = ctx.topics.partitions_of(name) else { continue };
             if !intent.deleting.contains(&topic_id) {
-                fits &= partitions(topic_id, count).all(|key| intent.add(name, key, &mut room));
+                fits &= partitions(topic_id, count).all(|key| intent.add(name, key, &mut space));
             }
         }
         if !fits {
@@ -275,7 +275,7 @@ fn plan_resets(
     offsets: BTreeMap<PartitionKey, Option<Offset>>,
     topics: &dyn Topics,
 ) -> Result<Plan, Refusal> {
-    let mut room = STORED_BYTES_MAX.saturating_sub(plan.intent.bytes());
+    let mut space = STORED_BYTES_MAX.saturating_sub(plan.intent.bytes());
     for (key, start_offset) in offsets {
         let Some(name) = topics.name_of(key.0) else {
             plan.failures.insert(key, ErrorCode::UnknownTopicOrPartition);
@@ -285,7 +285,7 @@ fn plan_resets(
             let message = format!("The earlier offsets of the topic {name} are still being deleted.");
             return Err(Refusal::new(ErrorCode::CoordinatorLoadInProgress, message));
         }
-        if !plan.intent.add(&name, key, &mut room) {
+        if !plan.intent.add(&name, key, &mut space) {
             let message = "The share group has too many partitions: delete the offsets of some topics first.";
             return Err(Refusal::new(ErrorCode::PolicyViolation, message.to_owned()));
         }

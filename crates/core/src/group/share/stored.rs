@@ -50,19 +50,19 @@ impl StoredPartitions {
         partitions * PARTITION_BYTES + self.names.values().map(|name| topic_bytes(name)).sum::<usize>()
     }
 
-    /// Lists a partition as initializing, unless it is listed. Returns false if that would take more than `room` bytes.
+    /// Lists a partition as initializing, unless it is listed. Returns false if that would take more than `space` bytes.
     pub(super) fn add(
         &mut self,
         name: &Arc<str>,
         (topic_id, partition): (TopicId, PartitionIndex),
-        room: &mut usize,
+        space: &mut usize,
     ) -> bool {
         if self.contains(topic_id, partition) {
             return true;
         }
         let bytes = PARTITION_BYTES + if self.names.contains_key(&topic_id) { 0 } else { topic_bytes(name) };
-        let Some(left) = room.checked_sub(bytes) else { return false };
-        *room = left;
+        let Some(left) = space.checked_sub(bytes) else { return false };
+        *space = left;
         self.names.entry(topic_id).or_insert_with(|| name.clone());
         self.initializing.entry(topic_id).or_default().insert(partition);
         true

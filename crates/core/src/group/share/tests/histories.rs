@@ -107,7 +107,7 @@ impl World {
         self.rig.pass(Duration::from_secs(1));
         for member in 0..MEMBERS.len() {
             self.send(member, leaves);
-            self.rig.settle();
+            self.rig.complete();
             self.receive(false);
         }
     }

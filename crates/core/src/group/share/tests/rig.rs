@@ -109,7 +109,7 @@ impl Rig {
 
     pub fn ask(&mut self, event: impl FnOnce(Slot) -> Event) -> Response {
         let slot = self.submit(event);
-        self.settle();
+        self.complete();
         self.replies.remove(&slot).expect("a reply")
     }
 
@@ -208,7 +208,7 @@ impl Rig {
     }
 
     /// Lets all that is under way succeed.
-    pub fn settle(&mut self) {
+    pub fn complete(&mut self) {
         self.pass(Duration::ZERO);
         while !(self.appends.is_empty() && self.jobs.is_empty() && self.calls.is_empty()) {
             self.end_append(Ok(()));

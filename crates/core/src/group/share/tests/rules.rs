@@ -37,7 +37,7 @@ fn a_member_returns_soon_for_its_partitions_and_gets_a_lost_response_again() {
     assert_eq!(rig.beat("a", joined.member_epoch, None), Ok(assigned.clone()));
     assert_eq!(count(&rig.beat("a", assigned.member_epoch, None).unwrap()), None);
     rig.set_topic("jobs", 3);
-    rig.settle();
+    rig.complete();
     assert_eq!(count(&rig.beat("a", assigned.member_epoch, None).unwrap()), Some(3));
     assert_eq!(error(rig.ask(heartbeat("a", joined.member_epoch, None))), Some(ErrorCode::FencedMemberEpoch));
 }
@@ -74,7 +74,7 @@ fn a_silent_member_is_removed_also_by_the_next_coordinator() {
     rig.fail_over(true);
     for (seconds, state) in [(0, "Stable"), (44, "Stable"), (2, "Empty")] {
         rig.pass(Duration::from_secs(seconds));
-        rig.settle();
+        rig.complete();
         assert_eq!(rig.core.describe_share_group(GROUP).unwrap().state, state);
     }
 }
@@ -97,7 +97,7 @@ fn the_next_coordinator_completes_a_deletion() {
     assert_eq!(rig.ask(alter(topic_id, 0, 17)), done());
     rig.submit(delete_offsets(topic_id));
     rig.fail_over(true);
-    rig.settle();
+    rig.complete();
     assert_eq!(rig.start_offset(topic_id, 0), None);
     assert_eq!(error(rig.ask(delete_offsets(topic_id))), Some(ErrorCode::UnknownTopicOrPartition));
 }
@@ -110,7 +110,7 @@ fn the_next_coordinator_creates_a_state_that_was_lost() {
     let fence = Fence { log: topic_id, ..Fence::default() };
     rig.ask_states((topic_id, PartitionIndex(0)), Request::Delete { fence }).unwrap();
     rig.fail_over(true);
-    rig.settle();
+    rig.complete();
     assert_eq!(rig.start_offset(topic_id, 0), Some(-1));
 }
 
@@ -122,10 +122,10 @@ fn a_partition_whose_share_coordinator_is_down_holds_up_no_other() {
     rig.end_append(Ok(()));
     rig.end_append(Ok(()));
     rig.end_call(2);
-    rig.settle();
+    rig.complete();
     let partial = rig.beat("a", 1, None).unwrap();
     assert_eq!(count(&partial), Some(2));
     rig.pass(Duration::from_secs(1));
-    rig.settle();
+    rig.complete();
     assert_eq!(count(&rig.beat("a", partial.member_epoch, None).unwrap()), Some(3));
 }
