@@ -5,6 +5,7 @@ use norn_core::{
     acl::{self, Operation, Principal, Resource},
     controller::Failure,
     nodes::{Answer, Command, DefaultFactor},
+    share_state::SHARE_STATE_TOPIC,
     txn::TRANSACTION_STATE_TOPIC,
 };
 use norn_env::clock::{self, Duration};
@@ -88,7 +89,7 @@ fn execute_for_nodes(correlation: i32, command: Command, client: &Client, ctx: &
     }))
 }
 
-fn default_factors(config: &Config) -> [DefaultFactor; 3] {
+fn default_factors(config: &Config) -> [DefaultFactor; 4] {
     let factor = |setting, replicas: i16, topic| DefaultFactor {
         setting,
         replicas: replicas.unsigned_abs().into(),
@@ -105,6 +106,11 @@ fn default_factors(config: &Config) -> [DefaultFactor; 3] {
             "transaction.state.log.replication.factor",
             config.transactions.topic_replication_factor,
             Some(TRANSACTION_STATE_TOPIC),
+        ),
+        factor(
+            "share.coordinator.state.topic.replication.factor",
+            config.group_protocols.share_state.replication_factor,
+            Some(SHARE_STATE_TOPIC),
         ),
     ]
 }

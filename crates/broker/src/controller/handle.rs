@@ -122,24 +122,22 @@ impl Controller {
         if !registered {
             return Err(RequestError::Stopped);
         }
-        let unanswered = Unanswered::new(OUTCOMES_MAX as u64);
         let in_flight_max = norn_env::limit!("requests to the controller", OUTCOMES_MAX / 2, 16..32);
         let in_flight =
             Budget::of_pending_work("this broker's requests to the controller", in_flight_max as u64);
-        let share_calls = ShareCalls::new(node, sender.remote.as_ref());
         let inner = Inner {
+            share_calls: ShareCalls::new(node, sender.remote.as_ref()),
             quorum,
             sender,
             image,
             node,
             incarnation,
             broker_epoch,
-            unanswered,
+            unanswered: Unanswered::new(OUTCOMES_MAX as u64),
             in_flight,
             health: Arc::default(),
             transactions: LocalService::default(),
             verifications: Budget::of_pending_work("verifications at other nodes", VERIFICATIONS_MAX),
-            share_calls,
             shared_read: SharedRead::default(),
             isr_batches: IsrBatches::default(),
         };
