@@ -2,6 +2,7 @@
 
 import os
 import pathlib
+import re
 
 import pytest
 from broker import Broker, admin_of, get, norn, wait_until_healthy
@@ -10,7 +11,7 @@ from confluent_kafka.admin import ConfigResource
 from peer_links import create, in_sync, linked_cluster, produce, start_all, wait_until
 
 LANES = 3
-LARGE, SMALL = 300_000, 1_000
+LARGE, SMALL = 100_000, 1_000
 
 
 @pytest.fixture(scope="module")
@@ -37,8 +38,9 @@ def sent(broker, source):
 
 
 def lanes(broker):
-    """The connections on which the broker sends records."""
-    return get(f"127.0.0.1:{broker.http}", "/debug/waits")[1].count(", lane ")
+    """The connections on which the broker sends records. Each has one task that reads its answers."""
+    report = get(f"127.0.0.1:{broker.http}", "/debug/waits")[1]
+    return sum(1 + int(alike or 0) for alike in re.findall(r", lane \d+ waits for bytes from .*?(?:, and (\d+) like it)?$", report, re.M))
 
 
 def can_ask_page_cache(path):
@@ -58,10 +60,10 @@ def assert_equal_logs(brokers, topic, partitions):
 def test_lanes_open_when_the_feature_level_allows_them(brokers):
     leader = brokers[0]
     create(leader, "lanes", [1, 2, 3], 12)
-    produce(leader, "lanes", [SMALL, LARGE], 12)
+    produce(leader, "lanes", [SMALL], 12)
     wait_until(lambda: lanes(leader) == 2, leader)
     wait_until(lambda: norn("cluster", "upgrade", "-b", leader.bootstrap).returncode == 0, leader)
-    produce(leader, "lanes", [SMALL, LARGE] * 3, 12)
+    produce(leader, "lanes", [SMALL, LARGE], 12)
     wait_until(lambda: all(lanes(broker) == 2 * LANES for broker in brokers), leader)
     produce(leader, "lanes", [SMALL, LARGE], 12)
     assert_equal_logs(brokers, "lanes", 12)
@@ -90,9 +92,9 @@ def test_a_batch_that_becomes_corrupt_on_its_way_does_not_spread(brokers):
     leader, fast, slow = brokers
     create(leader, "corrupt", [1, 2, 3], **{"max.message.bytes": str(100 << 20)})
     produce(leader, "corrupt", [SMALL])
-    # More than the sockets hold, so its end is still in the leader's file when that changes.
-    size = 60 << 20
-    slow.relay.rate = 1_000_000
+    # It takes over a minute at this rate, and until then its end is in the leader's file.
+    size = 7 << 20
+    slow.relay.rate, read = 100_000, sent(leader, "read")
     producer = Producer({"bootstrap.servers": leader.bootstrap, "acks": 1, "message.max.bytes": 100 << 20, "log_level": 0})
     producer.produce("corrupt", b"x" * size, partition=0)
     assert producer.flush(100) == 0
@@ -100,10 +102,12 @@ def test_a_batch_that_becomes_corrupt_on_its_way_does_not_spread(brokers):
     with open(segment(leader, "corrupt"), "r+b") as file:
         file.seek(size)
         file.write(b"y")
+    # Otherwise the follower gets a valid copy from before the change, and nobody reads the file.
+    is_from_file = sent(leader, "read") - read < size
     slow.relay.rate = None
     wait_until(lambda: segment(slow, "corrupt").stat().st_size == segment(fast, "corrupt").stat().st_size, leader)
     assert segment(slow, "corrupt").read_bytes() == segment(fast, "corrupt").read_bytes()
-    if can_ask_page_cache(segment(leader, "corrupt")):
+    if is_from_file:
         wait_until(lambda: "replaced corrupt records" in leader.log(), leader)
         assert_equal_logs(brokers, "corrupt", 1)
     wait_until(lambda: in_sync(leader, "corrupt") == {1, 2, 3}, leader)

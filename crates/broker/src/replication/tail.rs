@@ -13,6 +13,7 @@ use norn_env::{budget::Budget, disk::File};
 use norn_log::WrittenBatch;
 use norn_protocol::types::Offset;
 
+use super::LONG_BYTES;
 use crate::{budgets::charged, peers::Piece};
 
 /// The memory for the tails of all partitions, on a small machine. Beyond it, followers get records from the log.
@@ -45,7 +46,7 @@ impl TailMemory {
         batch.header.total_len() >= self.send_file_min
     }
 
-    /// A chunk of one large batch, or of small ones. `None` if the memory is exhausted.
+    /// A chunk of one large batch, or of small ones. `None` if the memory is exhausted, or if the copy would take long.
     fn chunk(&self, batches: &[WrittenBatch]) -> Option<Chunk> {
         let (first, last) = (batches.first()?, batches.last()?);
         let [header, records] = &first.bytes;
@@ -56,7 +57,7 @@ impl TailMemory {
         });
         let len = batches.iter().map(|batch| batch.header.total_len()).sum();
         let kept = if rest.is_some() { header.len() } else { len };
-        let permit = self.budget.try_count(kept + size_of::<Chunk>())?;
+        let permit = self.budget.try_count(kept + size_of::<Chunk>()).filter(|_| kept <= LONG_BYTES)?;
         let mut bytes = BytesMut::with_capacity(kept);
         match rest {
             Some(_) => bytes.extend_from_slice(header),
