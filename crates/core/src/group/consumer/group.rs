@@ -9,7 +9,6 @@ use norn_protocol::ErrorCode;
 use super::held::{Api, Asked, HeldRequests};
 use super::migration;
 use super::planner::Planner;
-use super::read::GroupSnapshot;
 use super::reconcile;
 use super::request::{Computed, HeartbeatAnswer, RemovalCause, JOIN_EPOCH};
 use super::state::{Member, State};
@@ -88,7 +87,7 @@ impl ConsumerGroup {
     pub(in crate::group) fn resume(&mut self, ctx: &mut StepContext) {
         if matches!(self.origin, Origin::Loaded) {
             self.origin = Origin::Stored;
-            let state = Some(GroupSnapshot(self.state.committed().clone()));
+            let state = Some(self.snapshot());
             ctx.note(&self.id, Note::Committed { append: None, state });
         }
         for (id, member) in self.state.head().members.iter() {

@@ -10,7 +10,6 @@ use norn_protocol::ErrorCode;
 use super::group::{ConsumerGroup, Origin};
 use super::heartbeat::validate_lengths;
 use super::migration;
-use super::read::GroupSnapshot;
 use super::request::{ConsumerHeartbeat, JOIN_EPOCH};
 use super::state::State;
 use crate::group::action::{Action, Note, Refusal, Response};
@@ -114,7 +113,7 @@ pub(in crate::group) fn written(
         (_, Ok(())) => {
             let is_idle = group.state.is_idle();
             let closed = group.closing.take_if(|_| is_idle);
-            let state = closed.is_none().then(|| GroupSnapshot(group.state.committed().clone()));
+            let state = closed.is_none().then(|| group.snapshot());
             let note = Note::Committed { append: Some(token), state };
             ctx.actions.insert(first_reply, Action::Note { group: id.clone(), note });
             if matches!(std::mem::replace(&mut group.origin, Origin::Stored), Origin::New(Some(old)) if !old.is_empty())

@@ -45,7 +45,7 @@ pub struct DescribedConsumer {
 
 /// All that is stored of a consumer group, with its index of owners. A clone is cheap.
 #[derive(Clone, Debug, PartialEq)]
-pub struct GroupSnapshot(pub(super) State);
+pub struct GroupSnapshot(Box<State>);
 
 /// A member of a [`GroupSnapshot`]. It owns its assigned partitions, and those that it is revoking.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,7 +99,7 @@ impl Coordinator {
 
     pub fn consumer_group(&self, group_id: &str) -> Option<GroupSnapshot> {
         match self.groups.get(group_id)?.visible()? {
-            Group::Consumer(group) => Some(GroupSnapshot(group.state.committed().clone())),
+            Group::Consumer(group) => Some(group.snapshot()),
             _ => None,
         }
     }
@@ -111,6 +111,10 @@ impl Coordinator {
 }
 
 impl ConsumerGroup {
+    pub(super) fn snapshot(&self) -> GroupSnapshot {
+        GroupSnapshot(Box::new(self.state.committed().clone()))
+    }
+
     pub(in crate::group) fn is_stored(&self) -> bool {
         !matches!(self.origin, Origin::New(_))
     }
