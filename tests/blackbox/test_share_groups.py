@@ -159,8 +159,8 @@ def test_the_state_survives_compaction_and_a_kill_and_goes_with_its_topic(tmp_pa
         node.kill()
         node.start()
         assert group.offsets() == [39, 5] and group.beat("a") == 0 and stored_states(node) == 2
-        assert "cannot be deleted" in group.commands.failed("topic", "delete", STATE_TOPIC, "--yes")
-        Commands(node.bootstrap).done("topic", "delete", group.name, "--yes")
+        assert "cannot be deleted" in group.commands.failed("topic", "delete", STATE_TOPIC)
+        Commands(node.bootstrap).done("topic", "delete", group.name)
         wait_for(lambda: group.beat("a") == 0 and not group.assigned["a"])
         wait_for(lambda: stored_states(node) == 0)
         assert group.offsets() == []

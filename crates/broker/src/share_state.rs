@@ -1,7 +1,10 @@
 //! Reads and changes the stored state of share-partitions, wherever their share coordinators run. The leaders of partitions, the
 //! group coordinators and the handlers of the offset APIs use it.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use futures::future::join_all;
 use norn_core::{
@@ -11,9 +14,9 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
-    task,
+    select, task,
 };
-use norn_protocol::types::{LeaderEpoch, NodeId};
+use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex};
 
 use crate::{controller::Controller, rpc::ShareRequests};
 
@@ -96,32 +99,54 @@ impl ShareStates {
             let Ok(current) = self.controller.current_image(deadline).await else { return };
             image = current;
         }
-        let has_topic = image.topic_by_name(SHARE_STATE_TOPIC).is_some();
-        let mut by_node: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
-        for (index, ((key, request), outcome)) in requests.iter().zip(outcomes.iter_mut()).enumerate() {
-            match request {
+        let count = image.topic_by_name(SHARE_STATE_TOPIC).map(|topic| topic.partition_count());
+        let mut by_node: BTreeMap<NodeId, (Vec<usize>, BTreeSet<PartitionIndex>)> = BTreeMap::new();
+        for (position, ((key, request), outcome)) in requests.iter().zip(outcomes.iter_mut()).enumerate() {
+            match (count, request) {
                 _ if !is_open(outcome) => {}
-                Request::Delete { .. } if !has_topic => *outcome = Ok(None),
-                Request::Read | Request::Summarize | Request::Write { .. } if !has_topic => {
-                    *outcome = Err(StateError::Missing)
-                }
-                _ => {
-                    if let Some(node) = coordinator_of(&image, key) {
-                        by_node.entry(node).or_default().push(index);
-                    }
+                (None, Request::Initialize { .. } | Request::Ensure { .. }) => {}
+                (None, Request::Delete { .. }) => *outcome = Ok(None),
+                (None, _) => *outcome = Err(StateError::Missing),
+                (Some(count), _) => {
+                    let index = partition_for(&key.coordinator_key(), count);
+                    let Some(node) = leader_of(&image, index) else { continue };
+                    let (positions, coordinators) = by_node.entry(node).or_default();
+                    positions.push(position);
+                    coordinators.insert(index);
                 }
             }
         }
         let mut calls = Vec::with_capacity(by_node.len());
-        for (node, indexes) in &by_node {
-            let asked = indexes.iter().map(|index| requests[*index].clone()).collect();
-            calls.push(self.controller.share_calls().ask(*node, asked, deadline));
+        for (node, (positions, coordinators)) in &by_node {
+            let asked = positions.iter().map(|position| requests[*position].clone()).collect();
+            calls.push(self.call(*node, coordinators, asked, deadline));
         }
         let answers = join_all(calls).await;
-        for (indexes, answer) in by_node.values().zip(answers) {
-            for (index, outcome) in indexes.iter().zip(answer.unwrap_or_default()) {
-                outcomes[*index] = outcome;
+        for ((positions, _), answer) in by_node.values().zip(answers) {
+            for (position, outcome) in positions.iter().zip(answer.unwrap_or_default()) {
+                outcomes[*position] = outcome;
             }
+        }
+    }
+
+    /// Ends without an answer when one of the coordinators moves, since a silent broker would take until the deadline.
+    async fn call(
+        &self,
+        node: NodeId,
+        coordinators: &BTreeSet<PartitionIndex>,
+        requests: ShareRequests,
+        deadline: Instant,
+    ) -> Option<Vec<Outcome>> {
+        let mut images = self.controller.images();
+        let moved = async {
+            let has_moved =
+                |image: &Arc<Image>| coordinators.iter().any(|index| leader_of(image, *index) != Some(node));
+            // An error means that the broker stops.
+            let _ = images.wait_for(has_moved).await;
+        };
+        select! {
+            answer = self.controller.share_calls().ask(node, requests, deadline) => answer,
+            _ = moved => None,
         }
     }
 }
@@ -130,7 +155,6 @@ fn is_open(outcome: &Outcome) -> bool {
     matches!(outcome, Err(StateError::Unavailable))
 }
 
-fn coordinator_of(image: &Image, key: &ShareKey) -> Option<NodeId> {
-    let topic = image.topic_by_name(SHARE_STATE_TOPIC)?;
-    topic.partition(partition_for(&key.coordinator_key(), topic.partition_count()))?.leader
+fn leader_of(image: &Image, coordinator: PartitionIndex) -> Option<NodeId> {
+    image.topic_by_name(SHARE_STATE_TOPIC)?.partition(coordinator)?.leader
 }

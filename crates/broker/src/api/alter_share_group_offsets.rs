@@ -25,7 +25,7 @@ use norn_protocol::{
 };
 
 use super::{
-    share_group::{change_offsets, denial, error_fields, require_level, CREATE_TIMEOUT},
+    share_group::{change_offsets, denial, error_fields, prepare_state_topic, require_level},
     strings::shared_str,
     Call, Responder, TopicCreator, Yielder,
 };
@@ -56,8 +56,8 @@ pub(super) async fn handle(
         return Reply::Ready(encode(responder, results, Ok(Failures::new())));
     }
     if !offsets.is_empty() {
-        if let Err(error) = creator.prepare_share_topic(call.received + CREATE_TIMEOUT).await {
-            return Reply::Ready(encode(responder, results, Err(error.into())));
+        if let Err(refusal) = prepare_state_topic(&call, creator).await {
+            return Reply::Ready(encode(responder, results, Err(refusal)));
         }
     }
     let group = shared_str(&group_id);

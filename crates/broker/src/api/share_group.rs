@@ -11,7 +11,7 @@ use norn_protocol::ErrorCode;
 use super::{
     access,
     group::{ask_coordinator, COORDINATOR_TIMEOUT},
-    Call,
+    Call, TopicCreator,
 };
 use crate::{
     controller::Controller,
@@ -20,11 +20,18 @@ use crate::{
 };
 
 /// How long the creation of `__share_group_state` may take. Then the client gets COORDINATOR_NOT_AVAILABLE, and retries.
-pub(super) const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Clients give up after UNSUPPORTED_VERSION, so a lagging image must not cause it.
 pub(super) async fn require_level(call: &Call, controller: &Controller) -> Result<(), Refusal> {
     super::group::require_level(call, controller, "A share group").await
+}
+
+/// Creates `__share_group_state`, unless it exists.
+pub(super) async fn prepare_state_topic(call: &Call, creator: &TopicCreator) -> Result<(), Refusal> {
+    let message = "The topic __share_group_state cannot be created yet: the broker's log says why.";
+    let prepared = creator.prepare_share_topic(call.received + CREATE_TIMEOUT).await;
+    prepared.map_err(|code| Refusal::new(code, message))
 }
 
 /// A denial with Kafka's message.

@@ -19,7 +19,7 @@ use norn_protocol::ErrorCode;
 
 use super::{
     group::{ask_coordinator, client_host, client_id, COORDINATOR_TIMEOUT},
-    share_group::{denial, error_fields, require_level, CREATE_TIMEOUT},
+    share_group::{denial, error_fields, prepare_state_topic, require_level},
     strings::{nullable_shared_str, shared_str, str_bytes},
     Call, Responder, TopicCreator, Yielder,
 };
@@ -41,7 +41,7 @@ pub(super) async fn handle(
         require_level(&call, controller).await?;
         let heartbeat = admit(&call, &request).await?;
         coordinators.of(&request.group_id)?;
-        creator.prepare_share_topic(call.received + CREATE_TIMEOUT).await?;
+        prepare_state_topic(&call, creator).await?;
         Ok::<_, Refusal>(Box::new(heartbeat))
     };
     let heartbeat = match admitted.await {

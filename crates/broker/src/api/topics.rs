@@ -33,6 +33,9 @@ use crate::{
 const SEGMENT_BYTES_MIN: i32 = 1 << 20;
 const INTERNAL_SEGMENT_BYTES_MIN: i32 = 256;
 
+/// Holds the largest snapshot of a share-partition, also where `message.max.bytes` is lower.
+const SHARE_STATE_BYTES_MAX: i32 = 1 << 20;
+
 /// How long after this broker's start a new topic waits for other brokers that are fenced. Nodes that start together are unfenced one
 /// after the other, and the first would be the preferred leader of all partitions of a topic that a waiting client creates.
 const STARTED_TOGETHER_WITHIN: Duration = Duration::from_secs(2);
@@ -169,6 +172,7 @@ impl TopicCreator {
             self.share_state;
         let mut configs = internal_configs(segment_bytes, &SHARE_STATE_SETTINGS);
         configs.push(("min.insync.replicas".to_owned(), Some(min_isr.to_string())));
+        configs.push(("max.message.bytes".to_owned(), Some(SHARE_STATE_BYTES_MAX.to_string())));
         let topic = automatically_placed(SHARE_STATE_TOPIC, num_partitions, replication_factor, configs);
         self.create_internal(topic, "share groups", deadline).await
     }

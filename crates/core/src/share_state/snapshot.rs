@@ -6,7 +6,7 @@ use std::sync::Arc;
 use norn_protocol::types::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 /// The most batches of one snapshot. Each record in flight may have its own, with archived ranges in between. The encoded
-/// snapshot is then still within the default `max.message.bytes`.
+/// snapshot is then still within the 1 MiB that its topic allows.
 pub const BATCHES_MAX: usize = 40_000;
 
 /// Names a share-partition.
