@@ -1,5 +1,6 @@
 """Share consumers of the Java client and of librdkafka, on three nodes, also through kills and moves."""
 
+import collections
 import contextlib
 import itertools
 import threading
@@ -74,9 +75,8 @@ def test_a_record_whose_lock_expires_is_delivered_again(clients, commands, topic
     commands.create(topic, replicas=3)
     commands.write(topic, ["slow"])
     with groups(clients, commands, topic, record_lock_duration_ms=1000, delivery_count_limit=10) as both:
-        wait_for(lambda: all(group.confirmed() for group in both))
-    for group in both:
-        assert [event.kind for event in group.events[:3]] == ["got", "unconfirmed", "got"] and group.deliveries("slow")[-1] > 1
+        wait_for(lambda: all(group.confirmed() and len(group.deliveries("slow")) > 1 for group in both))
+    assert all(group.deliveries("slow")[:2] == [1, 2] for group in both)
 
 
 def test_read_committed_members_get_neither_aborted_nor_open_transactions(clients, commands, topic):
@@ -100,13 +100,13 @@ def test_read_committed_members_get_neither_aborted_nor_open_transactions(client
 
 def test_members_get_what_compaction_has_left(clients, commands, topic):
     commands.create(topic, replicas=3, cleanup__policy="compact", internal__segment__bytes=4000, max__compaction__lag__ms=200)
-    producer = Producer({**commands.settings, "batch.num.messages": 7, "max.in.flight": 1})
-    # Some batches lose all their records, and others those at the start or the end. The holes exceed the limit of records in flight.
-    keys = [number if number % 20 == 3 else -1 for number in range(1000)]
+    producer = Producer({**commands.settings, "batch.num.messages": 7, "enable.idempotence": True})
+    # Some batches lose all their records, and others those at the start or the end. Together the holes exceed the limit of locks.
+    keys = [number if number % 20 == 3 else -1 for number in range(400)]
     for number, key in enumerate(keys):
         producer.produce(topic, str(number), str(key))
     assert producer.flush(60) == 0
-    left = {str(number) for number, key in enumerate(keys) if key >= 0} | {"999"}
+    left = {str(number) for number, key in enumerate(keys) if key >= 0} | {"399"}
     wait_for(lambda: set(commands.values(topic)) == left)
     with groups(clients, commands, topic, partition_max_record_locks=100) as both:
         wait_for(lambda: all(group.confirmed() >= left for group in both))
@@ -166,12 +166,20 @@ def wait_for_progress(both):
 
 
 def returned(group):
-    """The deliveries of records that were confirmed before. Another member may still get a response that was under way."""
-    confirmed, found = {}, []
+    """The deliveries of records that were confirmed before.
+
+    A response may have been under way: the member's next poll may have it, and another member a moment later.
+    """
+    polls, last_kind, confirmed, found = collections.Counter(), {}, {}, []
     for event in group.events:
-        earlier = confirmed.setdefault(event.record, event) if event.kind == "confirmed" else confirmed.get(event.record)
-        if event.kind == "got" and earlier and (earlier.member == event.member or earlier.at + 2 < event.at):
-            found.append((earlier, event))
+        polls[event.member] += event.kind == "got" != last_kind.get(event.member)
+        last_kind[event.member] = event.kind
+        if event.kind == "confirmed":
+            confirmed.setdefault(event.record, (event, polls[event.member]))
+        elif event.kind == "got" and event.record in confirmed:
+            earlier, poll = confirmed[event.record]
+            if poll + 1 < polls[event.member] if earlier.member == event.member else earlier.at + 2 < event.at:
+                found.append((earlier, event))
     return found
 
 

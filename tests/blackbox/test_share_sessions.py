@@ -113,6 +113,17 @@ def test_a_long_poll_ends_with_new_records_with_released_ones_and_with_space_in_
         assert acquired(waiting.end_fetch()) == [expected]
 
 
+def test_an_expired_lock_cannot_be_acknowledged_and_counts_towards_the_delivery_limit(node, queue):
+    queue.configure(record_lock_duration_ms=100, delivery_count_limit=2)
+    queue.append(1)
+    slow, other, exhausted = queue.member(), queue.member(), metric(node, "exhausted_records_total")
+    assert slow.acquire() == [(0, 0, 1)] and other.acquire() == [(0, 0, 2)]
+    assert slow.acknowledge((0, 0, ACCEPT)) == INVALID_RECORD_STATE
+    wait_for(lambda: metric(node, "exhausted_records_total") == exhausted + 1)
+    queue.append(1)
+    assert slow.acquire() == [(1, 1, 1)]
+
+
 def test_a_fetch_keeps_to_min_bytes_and_max_bytes(queue):
     member = queue.member()
     queue.append(1, 1, 1, value=bytes(1000))

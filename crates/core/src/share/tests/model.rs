@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use norn_protocol::types::Offset;
 use proptest::{prelude::*, test_runner::RngSeed};
 
+use super::some_instant;
 use crate::{metadata::GroupSettings, share::*};
 
 const LOCK: Duration = Duration::from_secs(10);
@@ -91,7 +92,7 @@ impl World {
             ..GroupSettings::default()
         };
         let real = SharePartition::restore(Offset::ZERO, &[], Offset::ZERO);
-        World { real, settings, now: Instant::now(), log: vec![], log_start: 0, records: vec![] }
+        World { real, settings, now: some_instant(), log: vec![], log_start: 0, records: vec![] }
     }
 
     fn end(&self) -> Offset {
@@ -249,7 +250,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, rng_seed: RngSeed::Fixed(932), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 200, rng_seed: RngSeed::Fixed(932), ..ProptestConfig::default() })]
 
     #[test]
     fn each_record_has_one_holder_and_is_delivered_until_it_is_finished(

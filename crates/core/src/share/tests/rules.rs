@@ -1,9 +1,8 @@
 //! Single rules, at sizes and with inputs that the random histories do not have.
 
-use std::time::Instant;
-
 use norn_protocol::types::Offset;
 
+use super::some_instant;
 use crate::{metadata::GroupSettings, share::*};
 
 const MEMBER: Holder = Holder(1);
@@ -15,7 +14,7 @@ fn offsets(first: i64, end: i64) -> Offsets {
 fn acquire(partition: &mut SharePartition, first: i64, end: i64) -> Vec<(Offsets, i16)> {
     let settings = GroupSettings { share_record_locks_max: 100, ..GroupSettings::default() };
     let spans = [Span { offsets: offsets(first, end), has_records: true }];
-    partition.acquire(MEMBER, &spans, &settings, Instant::now()).ranges
+    partition.acquire(MEMBER, &spans, &settings, some_instant()).ranges
 }
 
 fn acks(first: i64, last: i64, types: &[i8]) -> Acks {
@@ -71,7 +70,7 @@ fn the_most_scattered_state_of_a_huge_batch_can_be_stored() {
     while partition.in_flight() < IN_FLIGHT_MAX {
         let settings = GroupSettings { share_record_locks_max: usize::MAX, ..GroupSettings::default() };
         let spans = [Span { offsets: offsets(0, 1_000_000), has_records: true }];
-        let acquired = partition.acquire(MEMBER, &spans, &settings, Instant::now()).ranges;
+        let acquired = partition.acquire(MEMBER, &spans, &settings, some_instant()).ranges;
         let end = acquired.last().unwrap().0.end.0;
         // The odd offsets are accepted, and the others stay locked.
         let odd = (next..end).filter(|at| at % 2 == 1).map(|at| (at, at, &[1_i8][..]));

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use super::some_instant;
 use crate::share::{WriteNumber, Writes};
 
 fn ms(ms: u64) -> Duration {
@@ -19,7 +20,7 @@ fn serving(is_successor: bool, now: Instant) -> Writes {
 
 #[test]
 fn a_change_waits_for_a_write_that_begins_after_it() {
-    let now = Instant::now();
+    let now = some_instant();
     let mut writes = serving(false, now);
     assert!(writes.is_idle(now) && !writes.begin(now));
     let first = writes.require();
@@ -35,7 +36,7 @@ fn a_change_waits_for_a_write_that_begins_after_it() {
 
 #[test]
 fn a_deposed_leader_delivers_nothing_once_its_successor_confirms() {
-    let now = Instant::now();
+    let now = some_instant();
     let (mut deposed, mut successor) = (serving(false, now), serving(true, now));
     let acknowledged = successor.require();
     assert!(successor.begin(now));
@@ -49,7 +50,7 @@ fn a_deposed_leader_delivers_nothing_once_its_successor_confirms() {
 
 #[test]
 fn a_write_that_outlasts_the_lease_still_serves_those_who_asked_before_it() {
-    let now = Instant::now();
+    let now = some_instant();
     let (mut writes, asked) = (serving(false, now), now + ms(5000));
     assert!(!writes.permits_delivery(WriteNumber::default(), asked) && writes.begin(asked));
     writes.succeeded(asked + ms(2000));
