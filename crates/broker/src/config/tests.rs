@@ -429,8 +429,8 @@ fn the_described_settings_are_those_of_kafka_with_norns_values() {
     let stated_both = "listeners=PLAINTEXT://0.0.0.0:1\nadvertised.listeners=PLAINTEXT://a.example:2";
     assert_eq!(found(stated_both, "advertised.listeners"), is("PLAINTEXT://a.example:2", stated));
     let all = describe(&Config::default(), &Overrides::default(), 3);
-    // Kafka 4.3.0 describes 340 settings of a broker. Norn describes 31 more, 25 of which exist only in Norn.
-    assert_eq!(all.len(), 340 + 31, "{:?}", all.iter().map(|one| one.name).collect::<Vec<_>>());
+    // Kafka 4.3.0 describes 340 settings of a broker. Norn describes 32 more, 26 of which exist only in Norn.
+    assert_eq!(all.len(), 340 + 32, "{:?}", all.iter().map(|one| one.name).collect::<Vec<_>>());
     assert!(all.windows(2).all(|pair| pair[0].name < pair[1].name));
 }
 
