@@ -242,7 +242,7 @@ log.retention.check.interval.ms=300000
     assert_eq!(config.storage.log_dirs, [std::path::PathBuf::from("/tmp/kraft-combined-logs")]);
     let warnings = warnings(text);
     assert!(config.quorum.unwrap().voters.into_keys().eq([1]), "other nodes may join it");
-    assert_eq!(warnings.len(), 3, "{warnings:?}");
+    assert_eq!(warnings, [""; 0]);
 }
 
 #[test]

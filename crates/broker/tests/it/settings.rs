@@ -195,7 +195,7 @@ fn an_unsupported_setting_can_only_be_set_to_its_default() {
             // Of a topic it would be INVALID_CONFIG (KAFKA-13609).
             assert_eq!(code, INVALID_REQUEST);
             let reason =
-                "num.io.threads cannot be changed: Norn sizes its thread pool by the number of cores";
+                "num.io.threads cannot be changed: Norn sizes its threads when it starts; change the node's own settings, and restart it";
             assert_eq!(message.as_deref(), Some(reason));
             let fixed = set(&mut client, BROKER, broker, "node.id", "1").await;
             let reason = "Cannot update these configs dynamically: [node.id]";
