@@ -356,7 +356,16 @@ impl WriteHalf {
         #[cfg(madsim)]
         return self.write_all(&mut VecDeque::from([range.bytes.clone()])).await;
         #[cfg(not(madsim))]
-        self.send_file(&range.at.0, range.at.1, range.len() as u64).await
+        {
+            let ((file, pos), len) = (&range.at, range.len());
+            if self.is_tls() {
+                return self.send_file(file, *pos, len as u64).await;
+            }
+            // Earlier writes may have waited long. One sample costs far less than those of a range whose age is unknown.
+            let is_cached = file.cached_range(*pos, len).is_some();
+            let WriteHalf { half, peer, .. } = self;
+            wait(|| format!("{peer} to take bytes"), half.send_range(file, *pos, len as u64, is_cached)).await
+        }
     }
 
     /// Whether bytes are encrypted. Then a write holds up to [`TLS_BUFFER_BYTES`] of them in memory, also of a file.

@@ -215,10 +215,22 @@ impl WriteHalf {
     }
 
     pub(super) async fn send_file(&mut self, file: &disk::File, pos: u64, len: u64) -> io::Result<()> {
+        self.send_range(file, pos, len, false).await
+    }
+
+    /// `is_cached`: the caller has just found the range in the page cache.
+    pub(super) async fn send_range(
+        &mut self,
+        file: &disk::File,
+        pos: u64,
+        len: u64,
+        is_cached: bool,
+    ) -> io::Result<()> {
         let socket: &TcpStream = self.0.as_ref();
         let (mut at, end) = (pos, pos + len);
         // The open file, and the position up to which the page cache has its bytes, or had them a moment ago.
-        let mut at_hand = None;
+        let open = if is_cached { file.if_open()? } else { None };
+        let mut at_hand = open.map(|open| (open, end.min(at + SEND_FILE_MAX)));
         while at < end {
             let (open, until) = match at_hand.take().filter(|(_, until)| at < *until) {
                 Some(known) => known,
