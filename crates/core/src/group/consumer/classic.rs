@@ -167,7 +167,8 @@ impl ConsumerGroup {
         self.keep_session(id, member, ctx);
         let must_join = match member.current.state {
             MemberState::Unrevoked => true,
-            _ if self.planner.is_target_incomplete() => false,
+            // An upgrade that is rejected must not have begun a rebalance.
+            _ if self.planner.is_target_incomplete() || !self.is_stored() => false,
             _ if member.current.epoch < head.target.epoch => true,
             MemberState::Unreleased => can_acquire(head, member),
             MemberState::Stable => false,

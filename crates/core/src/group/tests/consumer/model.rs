@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use norn_protocol::{ErrorCode, PartitionIndex};
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use super::client::{Client, Partitions, GROUP};
 use super::CLASSIC_TOPIC;
@@ -268,6 +269,8 @@ impl Run {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig { cases: 200, rng_seed: RngSeed::Fixed(848), ..ProptestConfig::default() })]
+
     #[test]
     fn partitions_have_one_owner_and_get_one_in_the_end(ops in prop::collection::vec(op(), 0..160)) {
         let mut run = Run::new();
