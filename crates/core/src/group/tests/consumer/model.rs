@@ -185,9 +185,13 @@ impl Run {
 
     /// Delivers the actions of a change of the world, and checks the owners after each.
     fn with(&mut self, change: impl FnOnce(&mut World) -> Vec<Action>) {
+        let mut generation = 0;
         for action in change(&mut self.world) {
             match action {
                 Action::Reply { slot, response } => {
+                    if let Response::Join(join) = &response {
+                        generation = if join.members.is_empty() { generation } else { join.generation };
+                    }
                     let asker = self.asked.remove(&slot).expect("one reply for each request");
                     let Some(client) = asker.and_then(|client| self.clients.get_mut(&client)) else {
                         continue;
@@ -203,6 +207,11 @@ impl Run {
                 _ => {}
             }
         }
+        // A classic group keeps a static member that has missed the rebalance timeout, but not its partitions.
+        let is_late = |client: &&mut Client| {
+            client.is_classic && client.instance_id.is_some() && client.epoch < generation
+        };
+        self.clients.values_mut().filter(is_late).for_each(Client::lose_all);
         self.check_exclusive();
     }
 
