@@ -72,6 +72,7 @@ def measure(binary: Path, data: Path, open_files: int, partitions: int) -> dict[
         began = time.perf_counter()
         yield
         figures[f"{name}_s"] = time.perf_counter() - began
+        print(f"{partitions} partitions, {name}: {time.perf_counter() - began:.2f} s", file=sys.stderr)
 
     def stop(node: Node, name: str) -> None:
         figures["peak_mb"] = max(figures["peak_mb"], node.memory_kb("VmHWM") / 1000)
