@@ -12,6 +12,7 @@ mod heartbeat;
 mod held;
 mod lifecycle;
 mod migration;
+mod owners;
 mod patterns;
 mod planner;
 mod read;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use norn_protocol::{PartitionIndex, TopicId};
 
+use super::owners::Owners;
 use crate::assignor::Assignment;
 use crate::group::event::Protocol;
 use crate::group::records::{
@@ -37,8 +38,7 @@ pub(super) struct State {
     pub(super) target: TargetEpoch,
     pub(super) members: OrdMap<Arc<str>, Member>,
     pub(super) resolved: OrdMap<Arc<str>, Arc<ResolvedPattern>>,
-    /// The number of members that own a partition: 1, unless the log has lost records.
-    owners: OrdMap<PartitionId, u32>,
+    owners: Owners,
     /// Member ids by instance id.
     instances: OrdMap<Arc<str>, Arc<str>>,
     /// The topics that members name, and those of resolved patterns.
@@ -83,12 +83,6 @@ impl CurrentAssignment {
     pub(super) fn assignment_epoch(&self, partition: &PartitionId) -> Option<i32> {
         self.assigned.get(partition).or_else(|| self.revoking.get(partition)).copied()
     }
-
-    /// The partitions that this assignment owns and `other` does not.
-    fn owned_beyond<'a>(&'a self, other: &'a CurrentAssignment) -> impl Iterator<Item = &'a PartitionId> {
-        let revoking = self.revoking.keys().filter(|partition| !self.assigned.contains_key(partition));
-        self.assigned.keys().chain(revoking).filter(|partition| other.assignment_epoch(partition).is_none())
-    }
 }
 
 impl Replay for State {
@@ -128,7 +122,7 @@ impl State {
     }
 
     pub(super) fn is_owned(&self, partition: &PartitionId) -> bool {
-        self.owners.contains_key(partition)
+        self.owners.contains(partition)
     }
 
     /// The static member with this instance id.
@@ -206,16 +200,10 @@ impl State {
 
     fn set_current(&mut self, id: &Arc<str>, new: Arc<CurrentAssignment>) {
         let old = std::mem::replace(&mut self.member(id).current, new.clone());
-        for released in old.owned_beyond(&new) {
-            if let Some(owners @ 2..) = self.owners.remove(released) {
-                self.owners.insert(*released, owners - 1);
-            }
-        }
-        for acquired in new.owned_beyond(&old) {
-            if let Some(owners) = self.owners.insert(*acquired, 1) {
-                self.owners.insert(*acquired, owners + 1);
-            }
-        }
+        self.owners.release(&old.assigned);
+        self.owners.release(&old.revoking);
+        self.owners.acquire(&new.assigned);
+        self.owners.acquire(&new.revoking);
     }
 }
 

@@ -27,11 +27,9 @@ pub(in crate::group) fn read_assignment(reader: &mut Reader) -> Result<Assignmen
 
 /// The partitions without their epochs.
 pub(in crate::group) fn partitions_of(owned: &Owned) -> Assignment {
-    let mut assignment = Assignment::new();
-    for (topic, partition) in owned.keys() {
-        assignment.entry(*topic).or_default().insert(*partition);
-    }
-    assignment
+    let all: Vec<_> = owned.keys().collect();
+    let topics = all.chunk_by(|one, next| one.0 == next.0);
+    topics.map(|partitions| (partitions[0].0, partitions.iter().map(|key| key.1).collect())).collect()
 }
 
 pub(super) fn write_owned(writer: &mut Writer, owned: &Owned) {
