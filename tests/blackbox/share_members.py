@@ -18,7 +18,7 @@ from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
 
 # Broker settings with which members get their partitions soon, and tests may use short locks.
 PROMPT = {
-    "group.share.heartbeat.interval.ms": 200,
+    "group.share.heartbeat.interval.ms": 500,
     "group.share.min.heartbeat.interval.ms": 200,
     "group.share.min.record.lock.duration.ms": 100,
     "share.coordinator.state.topic.num.partitions": 1,
@@ -133,7 +133,7 @@ class Librdkafka(Client):
 
     def start(self, group, name, bootstrap, group_id, topic):
         settings = {"bootstrap.servers": bootstrap, "group.id": group_id, "share.acknowledgement.mode": "explicit", "log_level": 0,
-                    "max.poll.records": 20, "fetch.wait.max.ms": 100, "reconnect.backoff.max.ms": 200}
+                    "max.poll.records": 20, "reconnect.backoff.max.ms": 200}
         threading.Thread(target=self.run, args=(group, name, settings, topic), daemon=True).start()
 
     def stop(self, name):

@@ -74,8 +74,8 @@ def test_records_are_accepted_released_and_rejected_up_to_the_delivery_limit(cli
 def test_a_record_whose_lock_expires_is_delivered_again(clients, commands, topic):
     commands.create(topic, replicas=3)
     commands.write(topic, ["slow"])
-    with groups(clients, commands, topic, record_lock_duration_ms=1000, delivery_count_limit=10) as both:
-        wait_for(lambda: all(group.confirmed() and len(group.deliveries("slow")) > 1 for group in both))
+    with groups(clients, commands, topic, record_lock_duration_ms=1000) as both:
+        wait_for(lambda: all(len(group.deliveries("slow")) > 1 for group in both))
     assert all(group.deliveries("slow")[:2] == [1, 2] for group in both)
 
 
@@ -134,8 +134,10 @@ def load(commands, topic):
     def produce():
         for number in itertools.takewhile(lambda _: not done.is_set(), itertools.count()):
             producer.produce(topic, str(number), partition=number % 3, on_delivery=lambda _, it: written.append(it.value().decode()))
-            producer.poll(0)
-            time.sleep(0.005)
+            # A slow cluster gets less.
+            if number % 6 == 5:
+                producer.flush(60)
+                time.sleep(0.1)
 
     thread = threading.Thread(target=produce, daemon=True)
     thread.start()

@@ -33,7 +33,7 @@ public final class ShareMembers {
     static void member(String name, String bootstrap, String group, String topic) {
         Map<String, Object> config = Map.of(
             "bootstrap.servers", bootstrap, "group.id", group, "share.acknowledgement.mode", "explicit", "max.poll.records", 20,
-            "fetch.max.wait.ms", 100, "reconnect.backoff.max.ms", 200, "retry.backoff.max.ms", 200);
+            "reconnect.backoff.max.ms", 200, "retry.backoff.max.ms", 200);
         try (var consumer = new KafkaShareConsumer<>(config, new StringDeserializer(), new StringDeserializer())) {
             consumer.subscribe(List.of(topic));
             while (running.contains(name)) process(name, consumer);
