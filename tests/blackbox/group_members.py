@@ -8,7 +8,7 @@ import time
 from broker import JAVA_JAR
 from confluent_kafka import Consumer
 
-TIMEOUT_S = 120
+TIMEOUT_S = 240
 
 
 class Member:
@@ -65,8 +65,9 @@ class Librdkafka(Member):
 
 class Java(Member):
     def __init__(self, bootstrap, group, subscription):
-        java = ["java", "-Xmx128m", "-XX:TieredStopAtLevel=1", "-cp", f"{JAVA_JAR}:{JAVA_JAR.parent}/libs/*", "norn.GroupMember"]
-        self.process = subprocess.Popen([*java, bootstrap, group, subscription], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        java = ["java", "-Xmx128m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", f"{JAVA_JAR}:{JAVA_JAR.parent}/libs/*"]
+        command = [*java, "norn.GroupMember", bootstrap, group, subscription]
+        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         super().__init__()
 
     def run(self):

@@ -142,6 +142,13 @@ def test_a_pattern_follows_new_grown_and_deleted_topics(node, cli, client):
         group.wait_until(lambda: member.partitions == {(f"{prefix}-2", index) for index in range(3)})
 
 
+def test_an_assigned_topic_is_found_by_its_id_and_an_empty_name_as_java_asks(cli, raw):
+    cli.create("by-id")
+    topic_id = raw.ask("Metadata", 12, topics=[{"name": "by-id"}])["topics"][0]["topic_id"]
+    (found,) = raw.ask("Metadata", 12, topics=[{"name": "", "topic_id": topic_id}])["topics"]
+    assert (found["error_code"], found["name"]) == (0, "by-id")
+
+
 def test_a_static_member_returns_to_its_partitions_and_disturbs_nobody(node, cli, raw):
     cli.create("static", 4)
     with Group(node.bootstrap, "static") as group:

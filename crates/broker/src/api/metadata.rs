@@ -171,8 +171,11 @@ fn requests_all(request: &MetadataRequest, version: i16) -> bool {
 fn requested_topics(request: &MetadataRequest) -> Vec<TopicKey> {
     let mut seen = BTreeSet::new();
     let keys = request.topics.iter().flatten().map(|topic| match &topic.name {
-        Some(name) => TopicKey::Name(name.0.as_str().to_owned()),
-        None => TopicKey::Id(TopicId(topic.topic_id)),
+        // Java's consumers send an empty name with an id.
+        Some(name) if !name.is_empty() || topic.topic_id.is_nil() => {
+            TopicKey::Name(name.0.as_str().to_owned())
+        }
+        _ => TopicKey::Id(TopicId(topic.topic_id)),
     });
     keys.filter(|key| seen.insert(key.clone())).collect()
 }

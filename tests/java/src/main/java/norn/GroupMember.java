@@ -16,7 +16,8 @@ import org.apache.kafka.common.serialization.StringDeserializer;
 public final class GroupMember implements ConsumerRebalanceListener {
     public static void main(String[] args) {
         Map<String, Object> config = Map.of("bootstrap.servers", args[0], "group.id", args[1], "group.protocol", "consumer",
-            "auto.offset.reset", "earliest", "auto.commit.interval.ms", 200, "fetch.max.wait.ms", 100);
+            "auto.offset.reset", "earliest", "auto.commit.interval.ms", 200, "fetch.max.wait.ms", 100, "enable.metrics.push", false,
+            "metric.reporters", "");
         var ended = CompletableFuture.runAsync(GroupMember::readInput);
         try (var consumer = new KafkaConsumer<>(config, new StringDeserializer(), new StringDeserializer())) {
             if (args[2].startsWith("^")) consumer.subscribe(new SubscriptionPattern(args[2]), new GroupMember());
