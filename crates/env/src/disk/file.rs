@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::cache::{removed, CachedFile};
+use super::cache::{for_reader, removed, CachedFile};
 use super::descriptor::Descriptor;
 
 /// An open file. Clones share the descriptor. It remains usable after its path was renamed or removed; but see
@@ -136,10 +136,7 @@ impl File {
             return operation(open).await;
         }
         let Kind::Cached(file) = self.0.clone() else { return Err(removed(self.path())) };
-        // A task frees its permit even if the reader is not polled, as behind a client that takes no responses.
-        let read =
-            crate::task::spawn("disk: read of a closed file", async move { file.reopened(operation).await });
-        read.await.unwrap_or_else(|stopped| Err(io::Error::other(stopped)))
+        for_reader(async move { file.reopened(operation).await }).await
     }
 
     async fn begin_change(&self) -> io::Result<(Descriptor, Option<impl Sized + Send + '_>)> {

@@ -181,8 +181,9 @@ impl Disk {
     /// others are in use, after a sync if it has changed. Only clones of this handle may rename or remove it. After that it stays
     /// usable unless very many such files are held; then its operations fail with `NotFound`.
     pub async fn open_cached(&self, path: &str, how: Open) -> io::Result<File> {
-        let opened = Box::pin(CachedFile::open(self.cache.clone(), self.opener(), relative(path)?, how));
-        Ok(File(Kind::Cached(Arc::new(opened.await?))))
+        let open = Box::pin(CachedFile::open(self.cache.clone(), self.opener(), relative(path)?.into(), how));
+        let opened = if how == Open::Read { cache::for_reader(open).await } else { open.await };
+        Ok(File(Kind::Cached(Arc::new(opened?))))
     }
 
     pub fn cache_stats(&self) -> CacheStats {

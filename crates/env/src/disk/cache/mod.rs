@@ -218,8 +218,12 @@ pub(super) struct CachedFile {
 }
 
 impl CachedFile {
-    pub async fn open(cache: Arc<Cache>, opener: Opener, path: &str, how: Open) -> io::Result<CachedFile> {
-        let path: Arc<str> = path.into();
+    pub async fn open(
+        cache: Arc<Cache>,
+        opener: Opener,
+        path: Arc<str>,
+        how: Open,
+    ) -> io::Result<CachedFile> {
         let id = cache.table().add(path.clone());
         let again = if how == Open::Read { Open::Read } else { Open::Write };
         let file = CachedFile { cache, opener, id, path, how: again };
@@ -311,6 +315,14 @@ impl Drop for CachedFile {
     fn drop(&mut self) {
         let _closed = self.cache.advance(|table| table.remove(self.id));
     }
+}
+
+/// Runs an open in a task, which frees its permit even if the reader is not polled, as behind a client that takes no responses.
+pub(super) async fn for_reader<T: Send + 'static>(
+    open: impl Future<Output = io::Result<T>> + Send + 'static,
+) -> io::Result<T> {
+    let opened = task::spawn("disk: read of a closed file", open).await;
+    opened.unwrap_or_else(|stopped| Err(io::Error::other(stopped)))
 }
 
 /// The error of a handle that has neither a descriptor nor a name.

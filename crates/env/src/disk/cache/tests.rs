@@ -1,7 +1,8 @@
 use std::path::Path;
 
-use futures::future::join_all;
+use futures::{future::join_all, FutureExt};
 
+use crate::clock::{self, Duration};
 use crate::disk::{CacheSize, Disk, File, Open};
 use crate::testing::run;
 
@@ -64,6 +65,18 @@ fn a_closed_file_keeps_its_content_when_its_name_goes_to_another() {
         }
         drop(files);
         assert_eq!(disk.cache_stats().open, 0);
+    });
+}
+
+#[test]
+fn readers_that_are_not_polled_keep_no_other_file_from_opening() {
+    run(|| async {
+        let root = tempfile::tempdir().unwrap();
+        let (disk, _files) = closed(root.path(), &["index"]).await;
+        let mut stalled = Vec::from_iter((0..100).map(|_| Box::pin(disk.open_cached("index", Open::Read))));
+        stalled.iter_mut().for_each(|open| _ = open.now_or_never());
+        let deadline = clock::now() + Duration::from_secs(60);
+        assert!(clock::timeout_at(deadline, write(&disk, "new", "records")).await.is_ok());
     });
 }
 
