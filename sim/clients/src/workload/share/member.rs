@@ -19,13 +19,18 @@ const BREAK_MS: u64 = 3_500;
 /// The time that the other members get to leave before a reset.
 const LEFT_WITHIN: Duration = Duration::from_millis(1_500);
 /// The share of the acquisitions after which the log start moves among their records, where the topic allows that.
-const TRIMMED: f64 = 0.06;
+const TRIMMED: f64 = 0.15;
+/// The share of the processes that fetch from all partitions once they have any, as a member with an outdated assignment may. The
+/// assignor lets members compete only if there are more of them than partitions.
+const GREEDY: f64 = 0.6;
 
 /// Works until the end of the faults. The final reader consumes the rest.
 pub async fn run(actor: &mut Actor, plan: SharePlan) {
-    if actor.plan.shared_partitions(&plan.group).is_empty() {
+    let all = actor.plan.shared_partitions(&plan.group);
+    if all.is_empty() {
         return;
     }
+    let is_greedy = actor.cluster.rng().chance(GREEDY);
     let mut consumer = Consumer::new(actor, plan).await;
     // The last offset that this process has acquired in each partition.
     let mut positions = BTreeMap::new();
@@ -37,8 +42,9 @@ pub async fn run(actor: &mut Actor, plan: SharePlan) {
         if consumer.group.stay(actor).await.is_err() {
             actor.cluster.pause().await;
         }
-        let assigned = consumer.group.assigned.clone();
-        for (tp, offsets) in consumer.poll(actor, &assigned).await {
+        let assigned = &consumer.group.assigned;
+        let wanted = if is_greedy && !assigned.is_empty() { all.clone() } else { assigned.clone() };
+        for (tp, offsets) in consumer.poll(actor, &wanted).await {
             trim(actor, &tp, &offsets).await;
             positions.insert(tp, *offsets.end());
         }
