@@ -74,8 +74,12 @@ def measure(binary: Path, data: Path, open_files: int, partitions: int) -> dict[
         figures[f"{name}_s"] = time.perf_counter() - began
         print(f"{partitions} partitions, {name}: {time.perf_counter() - began:.2f} s", file=sys.stderr)
 
-    def stop(node: Node, name: str) -> None:
+    def note_peak(node: Node) -> None:
         figures["peak_mb"] = max(figures["peak_mb"], node.memory_kb("VmHWM") / 1000)
+        print(f"{partitions} partitions, most memory of this process: {node.memory_kb('VmHWM') / 1000:.0f} MB", file=sys.stderr)
+
+    def stop(node: Node, name: str) -> None:
+        note_peak(node)
         with timed(name):
             node.stop()
 
@@ -101,7 +105,7 @@ def measure(binary: Path, data: Path, open_files: int, partitions: int) -> dict[
         time.sleep(IDLE_SECONDS)
         figures["idle_percent_of_a_core"] = (node.cpu_s() - busy) / IDLE_SECONDS * 100
         each_topic(topics, lambda topic: produce(node.client, topic))
-        figures["peak_mb"] = max(figures["peak_mb"], node.memory_kb("VmHWM") / 1000)
+        note_peak(node)
     with ExitStack() as stack:
         with timed("start_after_kill"):
             node = stack.enter_context(Node(binary, data, open_files))
