@@ -130,15 +130,18 @@ impl PartitionLog {
                     }
                     Next::Batch { header, .. } => visit(Visit::Batch(&header)),
                     Next::Corrupt => {
-                        visit(Visit::Corrupt { at: scanner.expected_offset() });
-                        if !scanner.resync(segment.next_offset()).await.map_err(io())? {
+                        let at = scanner.expected_offset();
+                        let goes_on = scanner.resync(segment.next_offset()).await.map_err(io())?;
+                        let end = if goes_on { scanner.expected_offset() } else { segment.next_offset() };
+                        report_corrupt(at, end, from, visit);
+                        if !goes_on {
                             break;
                         }
                     }
                     Next::End => {
                         // The file is shorter than expected.
                         if scanner.expected_offset() < segment.next_offset() {
-                            visit(Visit::Corrupt { at: scanner.expected_offset() });
+                            report_corrupt(scanner.expected_offset(), segment.next_offset(), from, visit);
                         }
                         break;
                     }
@@ -165,5 +168,13 @@ impl PartitionLog {
         }
         self.snapshots.retain(|at| !gone(*at));
         Ok(())
+    }
+}
+
+/// Reports the corrupt offsets `at..end`, unless the snapshot at `from` covers them. The scan begins at an index entry before it, and a
+/// report would end the transactions that are open in the snapshot.
+fn report_corrupt(at: Offset, end: Offset, from: Offset, visit: Visitor<'_>) {
+    if end > from || at >= from {
+        visit(Visit::Corrupt { at });
     }
 }

@@ -273,6 +273,29 @@ fn the_visitor_learns_of_corrupt_batches() {
 }
 
 #[test]
+fn the_visitor_learns_nothing_of_corrupt_batches_that_its_snapshot_covers() {
+    run(|root| async move {
+        let (config, end) = (LogConfig::default(), closed_log(&root, &LogConfig::default()).await);
+        let (mut log, _) = open(&root, &config, None).await;
+        log.store_producer_snapshot(Bytes::new()).await.unwrap();
+        append_synced(&mut log, 2, 60, 5).await;
+        log.close().await.unwrap();
+        let mut bytes = read_raw(&root, &segment_name(0)).await;
+        let flipped = places(&bytes)[BATCHES as usize - 2].1.start + 70;
+        bytes[flipped] ^= 1;
+        write_raw(&root, &segment_name(0), bytes).await;
+        let mut seen = Vec::new();
+        let mut visit = |visit: Visit<'_>| match visit {
+            Visit::Batch(header) => seen.push(Some(header.base_offset.0)),
+            Visit::Corrupt { .. } => seen.push(None),
+            Visit::Snapshot { .. } | Visit::Marker(..) => {}
+        };
+        PartitionLog::open(options(&root, &config, Some(end + 2)), &mut visit).await.unwrap();
+        assert_eq!(seen, [Some(end)]);
+    });
+}
+
+#[test]
 fn the_visitor_learns_of_lost_batches_at_the_end() {
     for kept in [0, 5] {
         run(move |root| async move {
