@@ -8,6 +8,8 @@ use regex_lite::{Regex, RegexBuilder};
 const LEN_MAX: usize = 16 << 10;
 /// The most memory of a compiled pattern, which also bounds the time for a match. A list of 200 names of 30 characters fits.
 const COMPILED_BYTES_MAX: usize = 256 << 10;
+/// A match takes memory for each capturing group in each state of the compiled pattern.
+const GROUPS_MAX: usize = 200;
 
 /// A compiled pattern for the names of topics.
 #[derive(Clone, Debug)]
@@ -21,6 +23,8 @@ pub struct Pattern {
 pub enum PatternError {
     #[error("SubscribedTopicRegex has {len} bytes, and the most is {LEN_MAX}.")]
     TooLong { len: usize },
+    #[error("SubscribedTopicRegex has {groups} capturing groups, and the most is {GROUPS_MAX}: write them as `(?:...)`.")]
+    TooManyGroups { groups: usize },
     #[error("SubscribedTopicRegex `{text}` is not a valid regular expression: {reason}.")]
     Invalid { text: String, reason: String },
 }
@@ -36,7 +40,10 @@ impl Pattern {
         };
         let source = without_quotes(text);
         // Between the anchors, an unbalanced text such as `a)|(b` would compile.
-        build(&source)?;
+        let groups = build(&source)?.captures_len().saturating_sub(1);
+        if groups > GROUPS_MAX {
+            return Err(PatternError::TooManyGroups { groups });
+        }
         Ok(Pattern { text: text.into(), whole_name: Arc::new(build(&format!(r"\A(?:{source})\z"))?) })
     }
 

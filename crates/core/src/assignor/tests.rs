@@ -211,3 +211,10 @@ fn an_invalid_or_huge_pattern_is_rejected() {
         assert!(Pattern::compile(text).is_err(), "{text}");
     }
 }
+
+#[test]
+fn only_capturing_groups_are_limited() {
+    assert!(Pattern::compile(&"(a)".repeat(200)).is_ok() && Pattern::compile(&"(?:a)".repeat(201)).is_ok());
+    let error = Pattern::compile(&"(a)".repeat(201)).unwrap_err();
+    assert!(error.to_string().contains("201 capturing groups"), "{error}");
+}
