@@ -21,7 +21,7 @@ use super::{
         acquire::LongPoll,
         answers::{Answer, Answers, Unconfirmed},
         request::{invalid, ShareRequest},
-        session::{PartitionId, Session, PARTITIONS_MAX},
+        session::{PartitionId, Session},
         sessions::{FINAL_EPOCH, INITIAL_EPOCH},
     },
     Call, Replicas, Responder, Yielder,
@@ -103,7 +103,10 @@ impl Fetch {
         let mut session = self.session(!acks.is_empty()).await?;
         acknowledge_all(request, &session, acks, &mut answers).await;
         if self.epoch != FINAL_EPOCH {
-            self.update(&mut session, &mut answers).await?;
+            if let Err(failure) = self.update(&mut session, &mut answers).await {
+                drop(session);
+                return Err(self.rejected(failure).await);
+            }
             if let Some(want) = self.within_quota().await {
                 LongPoll::new(request, &mut answers, want, self.deadline).run(&mut session).await;
             }
@@ -134,16 +137,19 @@ impl Fetch {
             INITIAL_EPOCH if has_acks => {
                 Err(invalid("A request that opens a share session cannot acknowledge records."))
             }
-            INITIAL_EPOCH => {
-                let opened = client.share_sessions.open(id, &shares.session_slots);
-                if opened.is_err() {
-                    self.request.replicas.metrics.share.rejected_sessions.inc();
-                    clock::sleep_until(self.deadline.min(self.want.received + REJECTION_PAUSE)).await;
-                }
-                opened
-            }
+            INITIAL_EPOCH => match client.share_sessions.open(id, &shares.session_slots) {
+                Ok(session) => Ok(session),
+                Err(failure) => Err(self.rejected(failure).await),
+            },
             epoch => client.share_sessions.take(id, epoch),
         }
+    }
+
+    /// Counts and delays the rejection of a session that exceeds a limit.
+    async fn rejected(&self, failure: Failure) -> Failure {
+        self.request.replicas.metrics.share.rejected_sessions.inc();
+        clock::sleep_until(self.deadline.min(self.want.received + REJECTION_PAUSE)).await;
+        failure
     }
 
     /// A client adds and forgets a partition in one request if it only has acknowledgements for it. An error ends the session.
@@ -151,9 +157,7 @@ impl Fetch {
         let mut yielder = Yielder::default();
         for id in &self.added {
             yielder.tick().await;
-            if !session.add(*id) {
-                return Err(invalid(format!("A share session has at most {PARTITIONS_MAX} partitions.")));
-            }
+            session.add(*id, &self.request.shares.session_partitions)?;
             // The first response names each partition, and later ones only those with news.
             if self.epoch == INITIAL_EPOCH {
                 answers.of(*id);

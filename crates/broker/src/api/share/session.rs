@@ -7,8 +7,11 @@ use std::{
     sync::Arc,
 };
 
-use norn_core::metadata::GroupSettings;
-use norn_env::{budget::Permit, clock::Instant};
+use norn_core::{controller::Failure, metadata::GroupSettings};
+use norn_env::{
+    budget::{Budget, Permit},
+    clock::Instant,
+};
 use norn_protocol::{types::TopicId, ErrorCode};
 
 use crate::{
@@ -17,7 +20,7 @@ use crate::{
 };
 
 /// The partitions of one session.
-pub(in crate::api) const PARTITIONS_MAX: usize = 100_000;
+const PARTITIONS_MAX: usize = 100_000;
 
 /// A topic's id and a partition's index.
 pub(in crate::api) type PartitionId = (TopicId, i32);
@@ -29,6 +32,7 @@ pub(super) struct Slot {
     pub locked_until: Option<Instant>,
     /// The error in the last response.
     pub reported: Option<ErrorCode>,
+    _permit: Permit,
 }
 
 pub(in crate::api) struct Session {
@@ -61,24 +65,31 @@ impl Session {
         }
     }
 
-    /// Returns false if the session is full.
-    pub fn add(&mut self, id: PartitionId) -> bool {
+    /// `partitions` counts those of all sessions.
+    pub fn add(&mut self, id: PartitionId, partitions: &Budget) -> Result<(), Failure> {
         if let Some(slot) = self.by_id.get(&id) {
             if self.forgotten.remove(slot) {
                 self.pending.insert(*slot);
             }
-            return true;
+            return Ok(());
         }
         if self.slots.len() >= PARTITIONS_MAX {
-            return false;
+            let message = format!("A share session has at most {PARTITIONS_MAX} partitions.");
+            return Err(Failure { code: ErrorCode::InvalidRequest, message });
         }
+        let Some(permit) = partitions.try_acquire(1) else {
+            let limit = partitions.limit();
+            let message = format!("The share sessions of this broker have {limit} partitions: add brokers.");
+            return Err(Failure { code: ErrorCode::ShareSessionLimitReached, message });
+        };
         while self.slots.contains_key(&self.next_slot) {
             self.next_slot = self.next_slot.wrapping_add(1);
         }
-        self.slots.insert(self.next_slot, Slot { id, link: None, locked_until: None, reported: None });
+        let slot = Slot { id, link: None, locked_until: None, reported: None, _permit: permit };
+        self.slots.insert(self.next_slot, slot);
         self.by_id.insert(id, self.next_slot);
         self.pending.insert(self.next_slot);
-        true
+        Ok(())
     }
 
     pub fn forget(&mut self, id: PartitionId) {
@@ -131,5 +142,24 @@ impl Session {
 
     pub(super) fn link(&self, id: PartitionId) -> Option<&Link> {
         self.slots.get(self.by_id.get(&id)?)?.link.as_ref().filter(|link| !link.is_closed())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sessions_share_one_limit_on_their_partitions() {
+        let (sessions, partitions) = (Budget::new("sessions", 2), Budget::new("partitions", 2));
+        let open = || Session::new(sessions.try_acquire(1).unwrap());
+        let add = |session: &mut Session, index: i32| {
+            session.add((TopicId::NONE, index), &partitions).err().map(|failure| failure.code)
+        };
+        let (mut first, mut second) = (open(), open());
+        assert_eq!([add(&mut first, 0), add(&mut first, 0), add(&mut second, 0)], [None; 3]);
+        assert_eq!(add(&mut second, 1), Some(ErrorCode::ShareSessionLimitReached));
+        drop(first);
+        assert_eq!(add(&mut second, 1), None);
     }
 }
