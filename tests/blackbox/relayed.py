@@ -40,6 +40,8 @@ class RelayedCluster(Cluster):
     def __exit__(self, *_: object) -> None:
         for node in self.nodes:
             node.kill()
+        # The threads of silent connections would poll for ever.
+        self.is_silent = lambda nodes, purpose: False
         for relay in self.relays:
             relay.shutdown(socket.SHUT_RDWR)
             relay.close()
