@@ -158,7 +158,7 @@ impl Collector {
         bytes_left: u64,
     ) -> (FetchedPartition<File>, u64, bool) {
         match access::check(&active.access, replicas, subscription).await {
-            Ok(true) => lock(&active.session).subscriptions.set_granted(slot),
+            Ok(true) => lock(&active.session).subscriptions.set_granted(slot, active.access.rules()),
             Ok(false) => {}
             Err(error) => {
                 return (FetchedPartition::failed(PartitionIndex(subscription.key.index), error), 0, false)

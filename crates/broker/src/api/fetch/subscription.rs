@@ -142,8 +142,11 @@ impl Subscriptions {
         }
     }
 
-    pub fn set_granted(&mut self, slot: u32) {
-        if let Some(subscription) = self.slots.get_mut(&slot) {
+    /// Remembers a grant, unless the rules have changed during its check: it would outlast their return, as from audit mode.
+    pub fn set_granted(&mut self, slot: u32, rules: Option<Rules>) {
+        if self.rules != rules {
+            self.follow(rules);
+        } else if let Some(subscription) = self.slots.get_mut(&slot) {
             subscription.is_granted = true;
         }
     }
