@@ -1,12 +1,14 @@
 //! `offsets-unique`: an offset identifies the same record for every reader at any time, and its bytes are those that
 //! were written. If unsynced bytes were lost and their offsets reused, the leader epoch distinguishes the records.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
 use super::context::CheckContext;
 use super::event::{Content, Event, Reader, TopicPartition};
+use super::keys::Keys;
 use super::log::Log;
 
 /// Who observed a record at an offset, and when.
@@ -45,6 +47,7 @@ fn see(
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut found = vec![];
     let mut known: BTreeMap<&TopicPartition, Known> = BTreeMap::new();
+    let keys = LazyCell::new(|| Keys::of(log, ctx));
     for event in log.events {
         match event {
             Event::Read { reader, tp, records, span, .. } => {
@@ -77,7 +80,10 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 found.push(format!("{tp}: {who} got bytes at offset {offset} that nobody wrote: {detail}"));
             }
             Event::Corrupt { tp, offset, span, .. }
-                if !ctx.flipped(tp, *offset, span.done) && !beside_a_flip(log, ctx, tp, span.done) =>
+                if !ctx.flipped(tp, *offset, span.done)
+                    && !beside_a_flip(log, ctx, tp, span.done)
+                    && !(log.is_compacted(&tp.topic)
+                        && is_gap_before_a_flip(&keys, ctx, tp, *offset, span.done)) =>
             {
                 let at = span.done.as_secs_f64();
                 found.push(format!(
@@ -95,6 +101,20 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
 fn beside_a_flip(log: &Log<'_>, ctx: &CheckContext, tp: &TopicPartition, by: Duration) -> bool {
     let mut flips = ctx.flips.iter().filter(|flip| flip.covers(tp) && flip.at <= by);
     flips.any(|flip| !log.facts(&tp.topic).sync && ctx.lost_between(flip.at, by))
+}
+
+/// Whether the cleaner may have removed all records from this offset up to a flipped batch. A read for an old consumer goes on until it
+/// has a record, and so meets that batch.
+fn is_gap_before_a_flip(
+    keys: &Keys<'_>,
+    ctx: &CheckContext,
+    tp: &TopicPartition,
+    offset: i64,
+    by: Duration,
+) -> bool {
+    let flips = ctx.flips.iter().filter(|flip| flip.covers(tp) && flip.at <= by);
+    let next = flips.map(|flip| *flip.offsets.start()).filter(|first| *first > offset).min();
+    next.is_some_and(|first| !(offset..first).any(|between| keys.is_kept(tp, between)))
 }
 
 #[cfg(test)]
@@ -129,6 +149,26 @@ mod tests {
         assert_eq!(verdict(events(true), &power), 1);
         // Within one epoch, an offset is never reused.
         assert_eq!(verdict(vec![topic(false, Trim::Never), read(2, 5, &[0]), read(3, 5, &[1])], &power), 1);
+    }
+
+    #[test]
+    fn a_flip_explains_an_error_at_the_removed_records_before_it() {
+        let values = || (0..).filter(|it| content(*it).key() == 0 && !content(*it).is_tombstone());
+        let (name, value) = ("cleanup.policy".to_owned(), Some("compact".to_owned()));
+        let compact = Event::SettingSent { change: 1, topic: tp().topic, name, value, at: secs(0) };
+        // So many values of one key from offset 4 on.
+        let events = |count| {
+            let written =
+                values().zip(4..).take(count).flat_map(|(it, at)| [produced(it, 1), acked(it, 1, at)]);
+            [topic(true, Trim::Never), compact.clone()]
+                .into_iter()
+                .chain(written)
+                .chain([corrupt(4)])
+                .collect()
+        };
+        assert_eq!(verdict(events(2), &flipped(5..=5)), 0);
+        assert_eq!(verdict(events(1), &flipped(5..=5)), 1);
+        assert_eq!(verdict(events(2), &flipped(6..=6)), 1);
     }
 
     #[test]
