@@ -211,11 +211,13 @@ mod tests {
     fn some_worlds_lose_power_during_the_sync_of_retried_batches() {
         let interrupted = |seed: &u64| {
             let faults = Tape::draw(*seed).faults;
-            faults.windows(3).any(|three| {
-                let [slow, reset, dark] = three else { return false };
-                matches!(slow.fault, Fault::DiskSlow { for_ms, .. } if slow.at_ms + for_ms == dark.at_ms)
-                    && matches!(reset.fault, Fault::LinkReset { client: None, .. })
-                    && matches!(dark.fault, Fault::PowerLoss { .. })
+            // Faults of other kinds may come between the three.
+            faults.iter().any(|slow| {
+                let Fault::DiskSlow { for_ms, .. } = slow.fault else { return false };
+                let end = slow.at_ms + for_ms;
+                let mut during = faults.iter().filter(|it| (slow.at_ms..=end).contains(&it.at_ms));
+                during.any(|it| matches!(it.fault, Fault::LinkReset { client: None, .. }))
+                    && during.any(|it| it.at_ms == end && matches!(it.fault, Fault::PowerLoss { .. }))
             })
         };
         assert!((10..80).contains(&(0..200).filter(interrupted).count()));
