@@ -48,6 +48,9 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut found = vec![];
     let mut known: BTreeMap<&TopicPartition, Known> = BTreeMap::new();
     let keys = LazyCell::new(|| Keys::of(log, ctx));
+    let is_gap = |tp: &TopicPartition, offset, by| {
+        log.is_compacted(&tp.topic) && is_gap_before_a_flip(&keys, ctx, tp, offset, by)
+    };
     for event in log.events {
         match event {
             Event::Read { reader, tp, records, span, .. } => {
@@ -82,8 +85,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             Event::Corrupt { tp, offset, span, .. }
                 if !ctx.flipped(tp, *offset, span.done)
                     && !beside_a_flip(log, ctx, tp, span.done)
-                    && !(log.is_compacted(&tp.topic)
-                        && is_gap_before_a_flip(&keys, ctx, tp, *offset, span.done)) =>
+                    && !is_gap(tp, *offset, span.done) =>
             {
                 let at = span.done.as_secs_f64();
                 found.push(format!(
