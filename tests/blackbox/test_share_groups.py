@@ -64,12 +64,12 @@ class Group:
 
     def settles_at(self, members, partitions):
         """Until each member has a partition, and all together have one of these lists."""
-        def is_settled():
+        def is_stable():
             assert not any(self.beat(member) for member in members)
             own = [self.assigned[member] for member in members]
             return all(own) and sorted(index for indexes in own for index in indexes) in partitions
 
-        wait_for(is_settled)
+        wait_for(is_stable)
 
     def offsets(self, partitions=None):
         described = self.ask("DescribeShareGroupOffsets", body=wire.describe_offsets(self.name, partitions))

@@ -1,8 +1,8 @@
 //! The sessions of brokers with this controller, which decide which brokers are alive (Kafka's `BrokerHeartbeatManager`).
 //!
 //! A session belongs to one registration, and only this controller knows it: the next one gives every broker a full time-out.
-//! Any frame of a broker renews its session, so load never ends one (KAFKA-15019). Silence is counted in ticks, and a late tick
-//! counts once, so a controller that was paused itself does not fence live brokers.
+//! Any request or Raft message of a broker renews its session, so load never ends one (KAFKA-15019). Silence is counted in ticks,
+//! and a late tick counts once, so a controller that was paused itself does not fence live brokers.
 //!
 //! There are two time-outs. A process that sends nothing at all is frozen or out of reach, and gets the short one. One that still
 //! pings, but does not follow the metadata, may only be busy, and gets the long one.

@@ -53,7 +53,7 @@ pub(super) enum Timer {
 /// A deadline of a consumer group.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ConsumerTimer {
-    /// This member must have given up partitions; or, with the classic protocol, have joined or synced.
+    /// This member must have revoked partitions; or, with the classic protocol, have joined or synced.
     Rebalance(Arc<str>),
     /// Requests that wait for a target assignment are answered.
     Release,

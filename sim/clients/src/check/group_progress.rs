@@ -44,7 +44,7 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
     for event in log.events {
         let Event::GroupGoal { group, ends, session, at } = event else { continue };
         let bound = *at + *session + SLACK;
-        found.extend(unsettled(log, group, *at, bound));
+        found.extend(unstable(log, group, *at, bound));
         for (tp, end) in ends {
             let seen = observations.get(&(&**group, tp)).map(Vec::as_slice).unwrap_or_default();
             if seen.iter().any(|(when, offset)| offset >= end && *when <= bound) {
@@ -71,8 +71,8 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
     found
 }
 
-/// What the group lacked in its last description between the two times, unless another found it settled.
-fn unsettled(log: &Log<'_>, group: &str, from: Duration, to: Duration) -> Option<String> {
+/// What the group lacked in its last description between the two times, unless another found it stable.
+fn unstable(log: &Log<'_>, group: &str, from: Duration, to: Duration) -> Option<String> {
     let mut last = None;
     for event in log.events {
         match event {
@@ -84,7 +84,7 @@ fn unsettled(log: &Log<'_>, group: &str, from: Duration, to: Duration) -> Option
             _ => {}
         }
     }
-    last.map(|(lack, at)| format!("group {group} has not settled by {at:.3} s: {lack}"))
+    last.map(|(lack, at)| format!("group {group} is not stable by {at:.3} s: {lack}"))
 }
 
 #[cfg(test)]
@@ -121,11 +121,11 @@ mod tests {
                 at: secs(at),
             })
         };
-        let settled_at = |at| {
+        let stable_at = |at| {
             found(&[goal(), committed(9, 101), described(Some("t-1 has no owner"), 102), described(None, at)])
         };
-        assert!(settled_at(150).is_empty());
-        assert_eq!(settled_at(151), ["group g has not settled by 102.000 s: t-1 has no owner"]);
+        assert!(stable_at(150).is_empty());
+        assert_eq!(stable_at(151), ["group g is not stable by 102.000 s: t-1 has no owner"]);
     }
 
     #[test]

@@ -97,7 +97,7 @@ pub enum Computed {
 pub enum RemovalCause {
     Left,
     SessionTimeout,
-    /// The member has not given up partitions in time; or, with the classic protocol, not joined or synced.
+    /// The member has not revoked partitions in time; or, with the classic protocol, not joined or synced.
     RebalanceTimeout,
     /// Another member has joined with its instance id.
     Replaced,

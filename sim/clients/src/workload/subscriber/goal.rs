@@ -42,11 +42,11 @@ impl Goal {
             let committed = fetch_committed(actor, connection, &self.group, &self.partitions).await?;
             self.has_commits = committed.is_some_and(|all| all.values().all(|offset| *offset >= self.offset));
         }
-        Ok(self.is_settled(actor, connection).await? && self.has_commits)
+        Ok(self.is_stable(actor, connection).await? && self.has_commits)
     }
 
     /// Whether the group is a classic one, or stable with the right partitions.
-    async fn is_settled(&self, actor: &mut Actor, connection: &Connection) -> Result<bool, CallError> {
+    async fn is_stable(&self, actor: &mut Actor, connection: &Connection) -> Result<bool, CallError> {
         let request = ConsumerGroupDescribeRequest::default()
             .with_group_ids(vec![GroupId(self.group.to_string().into())]);
         let (response, span) = match actor.cluster.call(connection, 0, |_| request).await {
@@ -62,9 +62,9 @@ impl Goal {
             Some(GroupIdNotFound | UnsupportedVersion) => None,
             Some(error) => Some(format!("its description has the error {error:?}")),
         };
-        let is_settled = lack.is_none();
+        let is_stable = lack.is_none();
         actor.record(Event::Group(GroupEvent::Described { group: self.group.clone(), lack, at: span.done }));
-        Ok(is_settled)
+        Ok(is_stable)
     }
 }
 
@@ -106,7 +106,7 @@ mod tests {
     use crate::client::topic_name;
 
     #[test]
-    fn a_settled_group_has_one_subscribed_owner_for_each_partition() {
+    fn a_stable_group_has_one_subscribed_owner_for_each_partition() {
         let member = |(pattern, partitions): &(&'static str, &[i32])| {
             let topic = TopicPartitions::default()
                 .with_topic_name(topic_name("sub-a"))
