@@ -5,17 +5,13 @@ use std::sync::Arc;
 use futures::FutureExt;
 use norn_core::{
     group::{
-        Action, AppendToken, Coordinator, Event, GroupConfig, GroupType, Job, Loader, Note, Record,
-        RemovalCause, Response, TopicChanges, TransactionWrite,
+        Action, AppendToken, Coordinator, Event, GroupType, Loader, Note, Record, RemovalCause, Response,
+        TopicChanges, TransactionWrite,
     },
     metadata::Image,
     Millis,
 };
-use norn_env::{
-    budget::Budget,
-    clock::{self, Instant},
-    task,
-};
+use norn_env::clock::{self, Instant};
 use norn_protocol::{
     batch::{self, Batch, BatchHeader, BatchOptions, EndMarker},
     types::{Offset, Sequence},
@@ -23,81 +19,52 @@ use norn_protocol::{
 };
 use tracing::{debug, info, warn};
 
-use super::machine::{batch_of, Effect, Machine, Milestone, Seat};
-use crate::{controller::Controller, metrics::Metrics, GroupObservation, Observation};
+use super::{
+    group_context::GroupContext,
+    machine::{batch_of, Effect, Machine, Milestone, Seat},
+};
+use crate::{GroupObservation, Observation};
 
 /// The internal topic that holds offsets and group metadata.
 pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
-/// Assignors and patterns that run at once on a broker: a large group does not stop the others, and many groups take few
-/// threads.
-const JOBS_MAX: u64 = 4;
-
-/// What all group coordinators of a broker share.
-pub(crate) struct GroupContext {
-    pub config: GroupConfig,
-    pub controller: Controller,
-    pub metrics: Arc<Metrics>,
-    jobs: Budget,
-}
-
-impl GroupContext {
-    pub fn new(config: GroupConfig, controller: Controller, metrics: Arc<Metrics>) -> GroupContext {
-        GroupContext { config, controller, metrics, jobs: Budget::new("jobs of groups", JOBS_MAX) }
-    }
-
-    /// Runs a job on a thread for blocking work. It is a task of its own: a coordinator that waits for space in its
-    /// partition's queue does not poll its calls, and must not keep a permit meanwhile.
-    async fn run(self: Arc<Self>, job: Job) -> Event {
-        let running = task::spawn("a job of a group", async move {
-            let _permit = self.jobs.acquire(1).await;
-            let image = self.controller.image();
-            task::blocking("assign partitions", move || job.run(&*image)).await
-        });
-        match running.await {
-            Ok(event) => event,
-            // The runtime is shutting down, and the coordinator with it.
-            Err(_) => std::future::pending().await,
+/// Shows a fact about a group in the log, in metrics, and to the simulator.
+fn report(context: &GroupContext, seat: &Seat, group: Arc<str>, note: Note) {
+    context.metrics.groups.count(&note);
+    match note {
+        Note::Committed { append, state } => {
+            let append = append.map(|token| token.0);
+            Coordinator::observe(seat, GroupObservation::Committed { append, group, state });
         }
-    }
-
-    fn note(&self, seat: &Seat, group: Arc<str>, note: Note) {
-        self.metrics.groups.count(&note);
-        match note {
-            Note::Committed { append, state } => {
-                let append = append.map(|token| token.0);
-                Coordinator::observe(seat, GroupObservation::Committed { append, group, state });
-            }
-            Note::RolledBack { cause } => {
-                warn!(?group, "changes of a consumer group were not written, its members try again: {cause}");
-            }
-            Note::Assigned { epoch } => {
-                norn_env::sometimes!("target assignment of a consumer group computed");
-                debug!(?group, epoch, "computed a target assignment");
-            }
-            Note::Removed { member, cause } => {
-                match cause {
-                    RemovalCause::SessionTimeout => {
-                        info!(?group, ?member, "removing a member whose session has expired")
-                    }
-                    RemovalCause::RebalanceTimeout => {
-                        info!(?group, ?member, "removing a member that has missed its rebalance timeout");
-                    }
-                    RemovalCause::Left | RemovalCause::Replaced => {}
+        Note::RolledBack { cause } => {
+            warn!(?group, "changes of a consumer group were not written, its members try again: {cause}");
+        }
+        Note::Assigned { epoch } => {
+            norn_env::sometimes!("target assignment of a consumer group computed");
+            debug!(?group, epoch, "computed a target assignment");
+        }
+        Note::Removed { member, cause } => {
+            match cause {
+                RemovalCause::SessionTimeout => {
+                    info!(?group, ?member, "removing a member whose session has expired")
                 }
-                Coordinator::observe(seat, GroupObservation::Removed { group, member, cause });
-            }
-            Note::ShareAssigned => debug!(?group, "computed a target assignment"),
-            Note::ShareMemberExpired { member } => {
-                info!(?group, ?member, "removing a member whose session has expired");
-            }
-            Note::Migrated { to } => {
-                match to {
-                    GroupType::Classic => norn_env::sometimes!("consumer group became a classic one"),
-                    _ => norn_env::sometimes!("classic group became a consumer group"),
+                RemovalCause::RebalanceTimeout => {
+                    info!(?group, ?member, "removing a member that has missed its rebalance timeout");
                 }
-                info!(?group, "the group is a {} group now", to.name());
+                RemovalCause::Left | RemovalCause::Replaced => {}
             }
+            Coordinator::observe(seat, GroupObservation::Removed { group, member, cause });
+        }
+        Note::ShareAssigned => debug!(?group, "computed a target assignment"),
+        Note::ShareMemberExpired { member } => {
+            info!(?group, ?member, "removing a member whose session has expired");
+        }
+        Note::Migrated { to } => {
+            match to {
+                GroupType::Classic => norn_env::sometimes!("consumer group became a classic one"),
+                _ => norn_env::sometimes!("classic group became a consumer group"),
+            }
+            info!(?group, "the group is a {} group now", to.name());
         }
     }
 }
@@ -192,7 +159,7 @@ impl Machine for Coordinator {
             }
             Action::Run(job) => Effect::Call(context.clone().run(job).boxed()),
             Action::Note { group, note } => {
-                context.note(seat, group, note);
+                report(context, seat, group, note);
                 Effect::Done
             }
             Action::Share(action) => super::share_groups::effect(action, context, seat),

@@ -3,6 +3,7 @@
 
 mod actor;
 mod deadline_order;
+mod group_context;
 mod group_markers;
 mod groups;
 mod handle;
@@ -15,7 +16,8 @@ mod share_states;
 mod transactions;
 mod txn_service;
 
-pub(crate) use groups::{GroupContext, OFFSETS_TOPIC};
+pub(crate) use group_context::GroupContext;
+pub(crate) use groups::OFFSETS_TOPIC;
 pub(crate) use handle::{await_response, CoordinatorHandle, Coordinators};
 pub(crate) use manager::CoordinatorManager;
 pub(crate) use share_service::ShareCoordinators;

@@ -15,7 +15,7 @@ use norn_protocol::ErrorCode;
 use tracing::warn;
 
 use super::{
-    groups::GroupContext,
+    group_context::GroupContext,
     machine::{Effect, Seat},
 };
 use crate::share_state::ShareStates;

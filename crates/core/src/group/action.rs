@@ -7,7 +7,7 @@ use norn_protocol::{ErrorCode, PartitionIndex};
 
 use super::consumer::{GroupSnapshot, HeartbeatAnswer, RemovalCause};
 use super::event::{AppendToken, Event, Slot};
-use super::groups::GroupType;
+use super::group_type::GroupType;
 use super::job::Job;
 use super::records::Record;
 use super::share::{ShareAction, ShareResponse};

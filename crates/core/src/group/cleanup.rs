@@ -13,9 +13,8 @@ use norn_protocol::{ErrorCode, TopicId};
 
 use super::action::{Note, Response};
 use super::append::FollowUp;
-use super::config::CleanupLimits;
+use super::cleanup_state::{Pass, Progress};
 use super::context::StepContext;
-use super::error::is_too_large;
 use super::event::{AppendToken, Slot};
 use super::groups::{Group, Groups};
 use super::offsets;
@@ -26,51 +25,6 @@ use super::topics::{is_same, Partition};
 
 /// Delay until a pass is repeated whose records could not be written.
 const RETRY: Duration = Duration::from_secs(10);
-
-/// The state of the cleanup.
-#[derive(Debug, Default)]
-pub(super) struct Cleanup {
-    limits: CleanupLimits,
-    pass: Option<Pass>,
-    /// A pass requested during the current one, and whether it removes expired offsets.
-    again: Option<bool>,
-    /// A pending append would replace or remove an offset of a deleted topic, but may be rejected: another pass has
-    /// to check.
-    needs_recheck: bool,
-    /// Number of appends of passes whose outcome is pending.
-    appends: usize,
-}
-
-#[derive(Debug)]
-struct Pass {
-    expires: bool,
-    progress: Progress,
-}
-
-/// The progress of a pass.
-#[derive(Debug)]
-enum Progress {
-    Start,
-    After(Arc<str>),
-    /// Within a group, after one of its partitions.
-    Within(Arc<str>, Partition),
-}
-
-impl Cleanup {
-    pub(super) fn new(limits: CleanupLimits) -> Cleanup {
-        Cleanup { limits, ..Cleanup::default() }
-    }
-
-    /// Halves the size of batches if the partition has rejected this one as too large. Returns false if that does not
-    /// help.
-    fn shrink_batches(&mut self, records: usize, error: ErrorCode) -> bool {
-        let shrinks = is_too_large(error) && records > 1 && self.limits.batch_bytes > 1;
-        if shrinks {
-            self.limits.batch_bytes = (self.limits.batch_bytes / 2).max(1);
-        }
-        shrinks
-    }
-}
 
 impl StepContext<'_> {
     /// Begins a pass, or schedules one after the current pass.

@@ -7,10 +7,10 @@ use norn_protocol::ErrorCode;
 
 use super::action::{Action, JoinResponse, Note, Response, SyncResponse};
 use super::append::{Appends, FollowUp};
-use super::cleanup::Cleanup;
+use super::cleanup_state::Cleanup;
 use super::config::GroupConfig;
-use super::event::{AppendToken, Event, Slot};
-use super::job::{Job, JobId};
+use super::event::{AppendToken, Event, JobId, Slot};
+use super::job::Job;
 use super::offsets::Offsets;
 use super::records::Record;
 use super::subscribed::Subscribers;

@@ -8,16 +8,15 @@ use norn_protocol::{ErrorCode, ProducerId};
 
 use super::action::{Action, LeftMember, Response};
 use super::append::{Appends, FollowUp, PendingAppend};
-use super::cleanup::Cleanup;
+use super::cleanup_state::Cleanup;
 use super::config::{GroupConfig, METADATA_BYTES_MAX, NAME_LEN_MAX};
 use super::consumer;
 use super::context::StepContext;
 use super::error;
 use super::event::{
-    AppendToken, Event, HeartbeatRequest, JoinRequest, LeaveRequest, LeavingMember, Slot, SyncRequest,
+    AppendToken, Event, HeartbeatRequest, JobId, JoinRequest, LeaveRequest, LeavingMember, Slot, SyncRequest,
 };
 use super::groups::{Group, Groups};
-use super::job::JobId;
 use super::offsets::Offsets;
 use super::records::Record;
 use super::shapes::TopicChanges;

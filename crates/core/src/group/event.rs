@@ -7,7 +7,6 @@ use norn_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId};
 use uuid::Uuid;
 
 use super::consumer::{Computed, ConsumerHeartbeat};
-use super::job::JobId;
 use super::shapes::TopicChanges;
 use super::share::ShareEvent;
 use super::transaction::Transaction;
@@ -20,6 +19,10 @@ pub struct Slot(pub u64);
 /// Identifies an [`Action::Append`](super::Action::Append) until its outcome is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AppendToken(pub u64);
+
+/// Distinguishes the result of a group's current job from that of an abandoned one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct JobId(pub(super) u64);
 
 /// An event for the coordinator.
 #[derive(Clone, Debug, PartialEq)]

@@ -5,34 +5,11 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::consumer::ConsumerGroup;
+use super::group_type::GroupType;
 use super::records::{OffsetValue, Record};
 use super::share::ShareGroup;
 use super::state::{ClassicGroup, State};
 use crate::Millis;
-
-/// The protocol of a group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum GroupType {
-    /// One of the members assigns the partitions.
-    Classic,
-    /// The coordinator assigns the partitions (KIP-848).
-    Consumer,
-    /// The members share the records of partitions (KIP-932).
-    Share,
-}
-
-impl GroupType {
-    pub const ALL: [GroupType; 3] = [GroupType::Classic, GroupType::Consumer, GroupType::Share];
-
-    /// The type's name in ListGroups.
-    pub fn name(self) -> &'static str {
-        match self {
-            GroupType::Classic => "classic",
-            GroupType::Consumer => "consumer",
-            GroupType::Share => "share",
-        }
-    }
-}
 
 /// A group of any type.
 #[derive(Debug)]

@@ -6,10 +6,6 @@ use std::sync::Arc;
 use super::event::Event;
 use super::topics::Topics;
 
-/// Distinguishes the result of a group's current job from that of an abandoned one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct JobId(pub(super) u64);
-
 type Work = dyn Fn(&dyn Topics) -> Event + Send + Sync;
 
 /// A pure function over a copy of a group's state.

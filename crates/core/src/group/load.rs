@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use norn_protocol::{ErrorCode, ProducerId, TopicId};
 
 use super::action::Action;
-use super::cleanup::Cleanup;
+use super::cleanup_state::Cleanup;
 use super::config::GroupConfig;
 use super::consumer::ConsumerGroup;
 use super::context::StepContext;

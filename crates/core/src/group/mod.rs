@@ -10,6 +10,7 @@
 mod action;
 mod append;
 mod cleanup;
+mod cleanup_state;
 mod commit;
 mod committed;
 mod config;
@@ -18,6 +19,7 @@ mod context;
 mod coordinator;
 mod error;
 mod event;
+mod group_type;
 mod groups;
 mod job;
 mod join;
@@ -58,11 +60,11 @@ pub use consumer::{
 };
 pub use coordinator::Coordinator;
 pub use event::{
-    AppendToken, CommitRequest, DeleteOffsetsRequest, Event, HeartbeatRequest, JoinRequest, LeaveRequest,
-    LeavingMember, PartitionCommit, Protocol, Slot, SyncRequest, TopicCommits,
+    AppendToken, CommitRequest, DeleteOffsetsRequest, Event, HeartbeatRequest, JobId, JoinRequest,
+    LeaveRequest, LeavingMember, PartitionCommit, Protocol, Slot, SyncRequest, TopicCommits,
 };
-pub use groups::GroupType;
-pub use job::{Job, JobId};
+pub use group_type::GroupType;
+pub use job::Job;
 pub use load::Loader;
 pub use partition::partition_for;
 pub use read::{

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use norn_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex};
 
 use super::coordinator::Coordinator;
-use super::groups::{Group, GroupType};
+use super::group_type::GroupType;
+use super::groups::Group;
 use super::records::OffsetValue;
 use super::state::{ClassicGroup, State};
 use super::subscription::CONSUMER_PROTOCOL;

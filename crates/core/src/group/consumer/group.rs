@@ -14,9 +14,8 @@ use super::request::{Computed, HeartbeatAnswer, RemovalCause, JOIN_EPOCH};
 use super::state::{Member, State};
 use crate::group::action::{Action, JoinResponse, Note, Response};
 use crate::group::context::StepContext;
-use crate::group::event::Event;
+use crate::group::event::{Event, JobId};
 use crate::group::groups::Group;
-use crate::group::job::JobId;
 use crate::group::member::millis;
 use crate::group::pacing::waiting_interval;
 use crate::group::records::{

@@ -1,0 +1,54 @@
+//! How far the removal of offsets and groups has got, between the steps of `cleanup`.
+
+use std::sync::Arc;
+
+use norn_protocol::ErrorCode;
+
+use super::config::CleanupLimits;
+use super::error::is_too_large;
+use super::topics::Partition;
+
+/// The state of the cleanup.
+#[derive(Debug, Default)]
+pub(super) struct Cleanup {
+    pub(super) limits: CleanupLimits,
+    pub(super) pass: Option<Pass>,
+    /// A pass requested during the current one, and whether it removes expired offsets.
+    pub(super) again: Option<bool>,
+    /// A pending append would replace or remove an offset of a deleted topic, but may be rejected: another pass has
+    /// to check.
+    pub(super) needs_recheck: bool,
+    /// Number of appends of passes whose outcome is pending.
+    pub(super) appends: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct Pass {
+    pub(super) expires: bool,
+    pub(super) progress: Progress,
+}
+
+/// The progress of a pass.
+#[derive(Debug)]
+pub(super) enum Progress {
+    Start,
+    After(Arc<str>),
+    /// Within a group, after one of its partitions.
+    Within(Arc<str>, Partition),
+}
+
+impl Cleanup {
+    pub(super) fn new(limits: CleanupLimits) -> Cleanup {
+        Cleanup { limits, ..Cleanup::default() }
+    }
+
+    /// Halves the size of batches if the partition has rejected this one as too large. Returns false if that does not
+    /// help.
+    pub(super) fn shrink_batches(&mut self, records: usize, error: ErrorCode) -> bool {
+        let shrinks = is_too_large(error) && records > 1 && self.limits.batch_bytes > 1;
+        if shrinks {
+            self.limits.batch_bytes = (self.limits.batch_bytes / 2).max(1);
+        }
+        shrinks
+    }
+}
