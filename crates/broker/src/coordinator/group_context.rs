@@ -2,35 +2,60 @@
 
 use std::sync::Arc;
 
-use norn_core::group::{Event, GroupConfig, Job};
-use norn_env::{budget::Budget, task};
+use norn_core::group::{Event, GroupConfig, Job, JobKind};
+use norn_env::{
+    budget::Budget,
+    clock::{self, Duration},
+    task,
+};
 
 use crate::{controller::Controller, metrics::Metrics};
 
-/// Assignors and patterns that run at once on a broker: a large group does not stop the others, and many groups take few
-/// threads.
-const JOBS_MAX: u64 = 4;
+/// Assignors that run at once on a broker: a large group does not stop the others, and many groups take few threads.
+const ASSIGNORS_MAX: u64 = 4;
+/// Slices of patterns that run at once, for first slices and for later ones each. So slow patterns leave the other cores alone.
+const SLICES_MAX: u64 = 1;
+/// A slice ends with the first name after this time. Permits are fair, and a group has one job at a time, so groups take turns.
+const SLICE: Duration = Duration::from_millis(20);
 
 /// What all group coordinators of a broker share.
 pub(crate) struct GroupContext {
     pub config: GroupConfig,
     pub controller: Controller,
     pub metrics: Arc<Metrics>,
-    jobs: Budget,
+    assignors: Budget,
+    first_slices: Budget,
+    later_slices: Budget,
 }
 
 impl GroupContext {
     pub fn new(config: GroupConfig, controller: Controller, metrics: Arc<Metrics>) -> GroupContext {
-        GroupContext { config, controller, metrics, jobs: Budget::new("jobs of groups", JOBS_MAX) }
+        GroupContext {
+            config,
+            controller,
+            metrics,
+            assignors: Budget::new("assignors of groups", ASSIGNORS_MAX),
+            first_slices: Budget::new("first slices of patterns", SLICES_MAX),
+            later_slices: Budget::new("later slices of patterns", SLICES_MAX),
+        }
     }
 
     /// Runs a job on a thread for blocking work. It is a task of its own: a coordinator that waits for space in its
     /// partition's queue does not poll its calls, and must not keep a permit meanwhile.
     pub(super) async fn run(self: Arc<Self>, job: Job) -> Event {
         let running = task::spawn("a job of a group", async move {
-            let _permit = self.jobs.acquire(1).await;
+            let (permits, name) = match job.kind() {
+                JobKind::Assignor => (&self.assignors, "assign partitions"),
+                JobKind::FirstSlice => (&self.first_slices, "match patterns"),
+                JobKind::LaterSlice => (&self.later_slices, "match patterns"),
+            };
+            let _permit = permits.acquire(1).await;
             let image = self.controller.image();
-            task::blocking("assign partitions", move || job.run(&*image)).await
+            task::blocking(name, move || {
+                let end = clock::now() + SLICE;
+                job.run_until(&*image, &|| clock::now() >= end)
+            })
+            .await
         });
         match running.await {
             Ok(event) => event,

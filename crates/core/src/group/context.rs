@@ -10,7 +10,7 @@ use super::append::{Appends, FollowUp};
 use super::cleanup_state::Cleanup;
 use super::config::GroupConfig;
 use super::event::{AppendToken, Event, JobId, Slot};
-use super::job::Job;
+use super::job::{Job, JobKind};
 use super::offsets::Offsets;
 use super::records::Record;
 use super::subscribed::Subscribers;
@@ -78,9 +78,9 @@ impl StepContext<'_> {
         *self.last_job
     }
 
-    /// Orders work outside of the coordinator's steps.
+    /// Orders an assignor's run outside of the coordinator's steps.
     pub(super) fn run(&mut self, work: impl Fn(&dyn Topics) -> Event + Send + Sync + 'static) {
-        self.actions.push(Action::Run(Job(Arc::new(work))));
+        self.actions.push(Action::Run(Job::new(JobKind::Assignor, move |topics, _| work(topics))));
     }
 
     pub(super) fn note(&mut self, group: &Arc<str>, note: Note) {

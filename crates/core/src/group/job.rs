@@ -6,16 +6,48 @@ use std::sync::Arc;
 use super::event::Event;
 use super::topics::Topics;
 
-type Work = dyn Fn(&dyn Topics) -> Event + Send + Sync;
+/// What a job does. Each kind has its own threads, so that a slow pattern delays neither assignors nor quick patterns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobKind {
+    Assignor,
+    /// Begins to match a pattern. Most patterns need no other slice.
+    FirstSlice,
+    /// Continues with patterns that an earlier slice has not finished.
+    LaterSlice,
+}
+
+/// Tells whether the time of a slice is over.
+pub(super) type IsOver<'a> = &'a dyn Fn() -> bool;
+
+type Work = dyn Fn(&dyn Topics, IsOver) -> Event + Send + Sync;
 
 /// A pure function over a copy of a group's state.
 #[derive(Clone)]
-pub struct Job(pub(super) Arc<Work>);
+pub struct Job {
+    kind: JobKind,
+    work: Arc<Work>,
+}
 
 impl Job {
+    pub(super) fn new(
+        kind: JobKind,
+        work: impl Fn(&dyn Topics, IsOver) -> Event + Send + Sync + 'static,
+    ) -> Job {
+        Job { kind, work: Arc::new(work) }
+    }
+
+    pub fn kind(&self) -> JobKind {
+        self.kind
+    }
+
     /// Computes the event for the coordinator. `topics` must be no older than those of the step that ordered the job.
     pub fn run(&self, topics: &dyn Topics) -> Event {
-        (self.0)(topics)
+        self.run_until(topics, &|| false)
+    }
+
+    /// As [`Job::run`]. The matching of patterns ends early once `is_over`, and the group orders another job for the rest.
+    pub fn run_until(&self, topics: &dyn Topics, is_over: &dyn Fn() -> bool) -> Event {
+        (self.work)(topics, is_over)
     }
 }
 
@@ -27,6 +59,6 @@ impl fmt::Debug for Job {
 
 impl PartialEq for Job {
     fn eq(&self, other: &Job) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
+        Arc::ptr_eq(&self.work, &other.work)
     }
 }

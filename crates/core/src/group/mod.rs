@@ -64,7 +64,7 @@ pub use event::{
     LeaveRequest, LeavingMember, PartitionCommit, Protocol, Slot, SyncRequest, TopicCommits,
 };
 pub use group_type::GroupType;
-pub use job::Job;
+pub use job::{Job, JobKind};
 pub use load::Loader;
 pub use partition::partition_for;
 pub use read::{

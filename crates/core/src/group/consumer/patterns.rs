@@ -2,13 +2,17 @@
 //!
 //! As in Kafka, a pattern stands for the same topics for all its members: those that the member with the latest heartbeat may
 //! describe. Permissions are not stored, so after a load a pattern keeps its topics until a member's heartbeat.
+//!
+//! A large pattern may take minutes for many long names. So each job matches one slice of the names, and the group keeps the
+//! progress between its jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::request::{Computed, Describer};
+use super::request::{Computed, Describer, Slice};
 use crate::assignor::Pattern;
+use crate::group::job::{IsOver, JobKind};
 use crate::group::subscribed::Counted;
 use crate::group::topics::Topics;
 
@@ -20,7 +24,28 @@ const REFRESH: Duration = Duration::from_secs(10 * 60);
 pub(super) struct Patterns {
     /// The describer of each pattern, and when it was last found stale.
     used: BTreeMap<Arc<str>, (Describer, Instant)>,
+    /// A pattern that becomes stale during a pass finishes it first, so that constant changes of topics cannot starve it.
     stale: BTreeSet<Arc<str>>,
+    unfinished: BTreeMap<Arc<str>, Pass>,
+}
+
+/// The progress of matching one pattern against all topics.
+#[derive(Debug, Default)]
+struct Pass {
+    names: Arc<[Arc<str>]>,
+    /// The index of the next name.
+    next: usize,
+    /// The slices that have advanced it.
+    slices: u32,
+    topics: BTreeSet<Arc<str>>,
+}
+
+/// A pattern in the input of [`match_slice`].
+pub(super) struct Due {
+    pattern: Arc<str>,
+    describer: Describer,
+    /// The names of its pass, and the index of the next one. `None` begins a pass.
+    rest: Option<(Arc<[Arc<str>]>, usize)>,
 }
 
 impl Patterns {
@@ -50,33 +75,79 @@ impl Patterns {
     pub(super) fn retain(&mut self, in_use: &Counted) {
         self.used.retain(|pattern, _| in_use.contains(pattern));
         self.stale.retain(|pattern| in_use.contains(pattern));
+        self.unfinished.retain(|pattern, _| in_use.contains(pattern));
     }
 
     pub(super) fn is_any_used(&self) -> bool {
         !self.used.is_empty()
     }
 
-    pub(super) fn is_any_stale(&self) -> bool {
-        !self.stale.is_empty()
+    pub(super) fn is_any_due(&self) -> bool {
+        !self.stale.is_empty() || !self.unfinished.is_empty()
     }
 
-    /// The input of [`resolve`].
-    pub(super) fn take_stale(&mut self) -> Vec<(Arc<str>, Describer)> {
-        let with_describer = |pattern: Arc<str>| {
+    pub(super) fn is_unfinished(&self, pattern: &str) -> bool {
+        self.unfinished.contains_key(pattern)
+    }
+
+    /// The input of the next slice. The patterns that have had the fewest slices are first.
+    pub(super) fn take_due(&mut self) -> (JobKind, Vec<Due>) {
+        let (again, new): (BTreeSet<_>, BTreeSet<_>) =
+            std::mem::take(&mut self.stale).into_iter().partition(|pattern| self.is_unfinished(pattern));
+        self.stale = again;
+        let kind = if new.is_empty() { JobKind::LaterSlice } else { JobKind::FirstSlice };
+        let mut passes = Vec::from_iter(&self.unfinished);
+        passes.sort_by_key(|(_, pass)| pass.slices);
+        let continued = passes
+            .into_iter()
+            .map(|(pattern, pass)| (pattern.clone(), Some((pass.names.clone(), pass.next))));
+        let all = new.into_iter().map(|pattern| (pattern, None)).chain(continued);
+        let due = all.filter_map(|(pattern, rest)| {
             let describer = self.used.get(&pattern)?.0.clone();
-            Some((pattern, describer))
-        };
-        std::mem::take(&mut self.stale).into_iter().filter_map(with_describer).collect()
+            Some(Due { pattern, describer, rest })
+        });
+        (kind, due.collect())
+    }
+
+    /// Adds a slice to its pass. Returns the pattern with all its topics if it was the last one.
+    pub(super) fn add(&mut self, slice: Slice) -> Option<(Arc<str>, BTreeSet<Arc<str>>)> {
+        let Slice { pattern, names, examined, mut topics } = slice;
+        let mut pass = self.unfinished.remove(&pattern).unwrap_or_default();
+        // The pattern has lost its members during the slice, and with them its progress. A new member makes it stale.
+        if pass.next != examined.start {
+            return None;
+        }
+        pass.topics.append(&mut topics);
+        if examined.end == names.len() {
+            return Some((pattern, pass.topics));
+        }
+        let slices = pass.slices.saturating_add(u32::from(!examined.is_empty()));
+        self.unfinished.insert(pattern, Pass { names, next: examined.end, slices, topics: pass.topics });
+        None
     }
 }
 
-/// Matches patterns against all topics. It runs outside a step. A stored pattern that does not compile matches nothing.
-pub(super) fn resolve(patterns: &[(Arc<str>, Describer)], topics: &dyn Topics) -> Computed {
-    let names = topics.names();
-    let resolved = patterns.iter().map(|(text, describer)| {
-        let pattern = Pattern::compile(text).ok();
-        let matching = names.iter().filter(|name| pattern.as_ref().is_some_and(|it| it.matches(name)));
-        (text.clone(), matching.filter(|name| describer.permits(name)).cloned().collect())
-    });
-    Computed::Patterns(resolved.collect())
+/// Matches patterns until the slice `is_over`, but against one name at least. It runs outside a step. A stored pattern that does
+/// not compile matches nothing.
+///
+/// Each slice compiles its patterns again, since one that has matched may keep megabytes.
+pub(super) fn match_slice(due: &[Due], topics: &dyn Topics, is_over: IsOver) -> Computed {
+    let mut existing: Option<Arc<[Arc<str>]>> = None;
+    let (mut slices, mut has_begun) = (Vec::with_capacity(due.len()), false);
+    for Due { pattern, describer, rest } in due {
+        let (names, first) = match rest {
+            Some(rest) => rest.clone(),
+            None => (existing.get_or_insert_with(|| topics.names().into()).clone(), 0),
+        };
+        let (mut compiled, mut next, mut matching) = (None, first, BTreeSet::new());
+        while let Some(name) = names.get(next).filter(|_| !has_begun || !is_over()) {
+            let regex = compiled.get_or_insert_with(|| Pattern::compile(pattern).ok());
+            if regex.as_ref().is_some_and(|regex| regex.matches(name)) && describer.permits(name) {
+                matching.insert(name.clone());
+            }
+            (next, has_begun) = (next + 1, true);
+        }
+        slices.push(Slice { pattern: pattern.clone(), names, examined: first..next, topics: matching });
+    }
+    Computed::Patterns(slices)
 }

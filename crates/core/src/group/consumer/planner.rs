@@ -9,9 +9,10 @@ use super::patterns::{self, Patterns};
 use super::request::Computed;
 use super::state::State;
 use super::target;
-use crate::group::action::Note;
+use crate::group::action::{Action, Note};
 use crate::group::context::StepContext;
 use crate::group::event::{Event, JobId};
+use crate::group::job::Job;
 use crate::group::records::{ConsumerRecord, GroupEpoch, Record, ResolvedPattern, TargetEpoch};
 use crate::group::staged::Staged;
 use crate::group::topics::Topics;
@@ -93,8 +94,8 @@ impl Planner {
     }
 
     fn start_job(&mut self, head: &State, ctx: &mut StepContext) {
-        let assigns = head.needs_target() && (self.last_matched_patterns || !self.patterns.is_any_stale());
-        if !assigns && !self.patterns.is_any_stale() {
+        let assigns = head.needs_target() && (self.last_matched_patterns || !self.patterns.is_any_due());
+        if !assigns && !self.patterns.is_any_due() {
             self.last_matched_patterns = false;
             return;
         }
@@ -105,8 +106,10 @@ impl Planner {
             let (state, assignors) = (head.clone(), ctx.config.consumer.assignors.clone());
             ctx.run(move |topics| done(target::compute(&state, &assignors, topics)));
         } else {
-            let stale = self.patterns.take_stale();
-            ctx.run(move |topics| done(patterns::resolve(&stale, topics)));
+            let (kind, due) = self.patterns.take_due();
+            let slice =
+                Job::new(kind, move |topics, is_over| done(patterns::match_slice(&due, topics, is_over)));
+            ctx.actions.push(Action::Run(slice));
         }
     }
 
@@ -128,9 +131,11 @@ impl Planner {
                 self.complete_target(state, epoch, metadata_hash, ctx);
                 ctx.note(&self.group, Note::Assigned { epoch });
             }
-            Computed::Patterns(resolved) => {
-                for (pattern, topics) in resolved {
-                    self.resolve(pattern, topics, state, ctx);
+            Computed::Patterns(slices) => {
+                for slice in slices {
+                    if let Some((pattern, topics)) = self.patterns.add(slice) {
+                        self.resolve(pattern, topics, state, ctx);
+                    }
                 }
             }
         }

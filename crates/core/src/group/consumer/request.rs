@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -88,8 +89,19 @@ impl PartialEq for Describer {
 pub enum Computed {
     /// The target assignment of a group epoch: the members whose target changes.
     Target { epoch: i32, metadata_hash: i64, changed: Vec<(Arc<str>, Arc<Assignment>)> },
-    /// Patterns with their topics.
-    Patterns(Vec<(Arc<str>, BTreeSet<Arc<str>>)>),
+    /// How far each pattern has got.
+    Patterns(Vec<Slice>),
+}
+
+/// The result of matching a pattern against some of the topics.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Slice {
+    pub(super) pattern: Arc<str>,
+    /// All topics, when the first slice began.
+    pub(super) names: Arc<[Arc<str>]>,
+    /// Those of `names` that this slice has examined, and those of them that match.
+    pub(super) examined: Range<usize>,
+    pub(super) topics: BTreeSet<Arc<str>>,
 }
 
 /// Why a member is removed.

@@ -31,6 +31,8 @@ pub(super) struct World {
     pub(super) topics: TopicIds,
     /// Jobs that have not run yet.
     pub(super) jobs: Vec<Job>,
+    /// Each job of patterns ends after one name.
+    pub(super) has_short_slices: bool,
 }
 
 /// The ids of topics by name; `None` for a topic that does not exist. Any other topic exists, with an id that matches
@@ -84,6 +86,7 @@ impl World {
             writes: BTreeMap::new(),
             topics: TopicIds::default(),
             jobs: Vec::new(),
+            has_short_slices: false,
         }
     }
 
@@ -130,7 +133,7 @@ impl World {
         if self.jobs.is_empty() {
             return Vec::new();
         }
-        let event = self.jobs.remove(0).run(&self.topics);
+        let event = self.jobs.remove(0).run_until(&self.topics, &|| self.has_short_slices);
         self.step(event)
     }
 

@@ -1,8 +1,9 @@
-//! Tests consumer groups: the commands of their scripts, random runs, large groups, and records.
+//! Tests consumer groups: the commands of their scripts, random runs, large groups, slow patterns, and records.
 
 mod client;
 mod large;
 mod model;
+mod patterns;
 mod records;
 pub(super) mod script;
 

@@ -281,8 +281,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, rng_seed: RngSeed::Fixed(848), ..ProptestConfig::default() })]
 
     #[test]
-    fn partitions_have_one_owner_and_get_one_in_the_end(ops in prop::collection::vec(op(), 0..160)) {
+    fn partitions_have_one_owner_and_get_one_in_the_end(
+        ops in prop::collection::vec(op(), 0..160),
+        has_short_slices in any::<bool>(),
+    ) {
         let mut run = Run::new();
+        run.world.has_short_slices = has_short_slices;
         for op in ops {
             run.apply(op);
         }
