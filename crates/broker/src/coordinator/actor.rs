@@ -232,6 +232,7 @@ impl<M: Machine> Actor<M> {
 
     fn decide(&mut self, event: M::Event) {
         if let Some(state) = &mut self.state {
+            state.set_batch_limit(self.setup.partition.view().record_rules.batch_bytes_max);
             state.handle(event, &self.seat, &self.setup.controller.image(), &mut self.actions);
         }
     }

@@ -55,6 +55,14 @@ fn report(context: &GroupContext, seat: &Seat, group: Arc<str>, note: Note) {
             }
             Coordinator::observe(seat, GroupObservation::Removed { group, member, cause });
         }
+        Note::PatternOverflows { left_out } => {
+            warn!(
+                ?group,
+                left_out,
+                "some topics of a consumer group's pattern are not assigned, since its record cannot list them: narrow the \
+                 pattern, or raise max.message.bytes of __consumer_offsets"
+            );
+        }
         Note::ShareAssigned => debug!(?group, "computed a target assignment"),
         Note::ShareMemberExpired { member } => {
             info!(?group, ?member, "removing a member whose session has expired");
@@ -101,6 +109,10 @@ impl Machine for Coordinator {
 
     fn finish_loading(loader: Loader) -> Self {
         loader.finish_loading(clock::now(), Millis(clock::wall_ms()))
+    }
+
+    fn set_batch_limit(&mut self, bytes_max: usize) {
+        self.limit_batches(bytes_max);
     }
 
     fn handle(&mut self, event: Event, seat: &Seat, image: &Image, actions: &mut Vec<Action>) {

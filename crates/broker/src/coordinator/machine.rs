@@ -40,6 +40,8 @@ pub(crate) trait Machine: Sized + Send + 'static {
     }
     fn finish_loading(loader: Self::Loader) -> Self;
 
+    /// Tells the size of the largest batch that the partition accepts, before each event.
+    fn set_batch_limit(&mut self, _bytes_max: usize) {}
     fn handle(&mut self, event: Self::Event, seat: &Seat, image: &Image, actions: &mut Vec<Self::Action>);
     /// The time of the next [`Machine::deadline_reached`].
     fn deadline(&self) -> Option<Instant>;

@@ -90,6 +90,8 @@ fn group_config(config: &Config) -> GroupConfig {
         offsets_retention: offsets.retention,
         retention_check_interval: offsets.retention_check_interval,
         append_timeout: offsets.commit_timeout,
+        // Each coordinator takes it from its partition.
+        batch_bytes_max: usize::MAX,
         cleanup: CleanupLimits::default(),
         defaults: protocols.defaults,
         consumer: ConsumerConfig {

@@ -20,7 +20,7 @@ impl GroupMetrics {
             }
             | Note::ShareMemberExpired { .. } => &self.timed_out,
             Note::Migrated { .. } => &self.migrations,
-            Note::RolledBack { .. } => &self.failed_writes,
+            Note::RolledBack { .. } | Note::PatternOverflows { .. } => &self.failed_writes,
             Note::Committed { .. } | Note::Removed { .. } => return,
         };
         counter.inc();

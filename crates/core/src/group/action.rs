@@ -49,6 +49,8 @@ pub enum Note {
     Assigned { epoch: i32 },
     /// The removal of a member is staged.
     Removed { member: Arc<str>, cause: RemovalCause },
+    /// A pattern matches more topics than its record can list. This many are left out.
+    PatternOverflows { left_out: usize },
     /// The group has changed its type while it had members.
     Migrated { to: GroupType },
     /// A share group has a new target assignment.

@@ -26,6 +26,8 @@ pub struct GroupConfig {
     pub retention_check_interval: Duration,
     /// `offsets.commit.timeout.ms`: how long a reply waits for its records to be committed.
     pub append_timeout: Duration,
+    /// `max.message.bytes` of `__consumer_offsets`; see [`Coordinator::limit_batches`](super::Coordinator::limit_batches).
+    pub batch_bytes_max: usize,
     pub cleanup: CleanupLimits,
     /// The settings that each group may override.
     pub defaults: GroupDefaults,
@@ -97,6 +99,7 @@ impl Default for GroupConfig {
             offsets_retention: Duration::from_secs(7 * 24 * 60 * 60),
             retention_check_interval: Duration::from_secs(10 * 60),
             append_timeout: Duration::from_secs(5),
+            batch_bytes_max: 1_048_588,
             cleanup: CleanupLimits::default(),
             defaults: GroupDefaults::default(),
             consumer: ConsumerConfig::default(),

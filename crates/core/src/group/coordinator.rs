@@ -58,6 +58,11 @@ impl Coordinator {
         handle(groups, event, ctx);
     }
 
+    /// Sets the size of the largest batch that the partition accepts, which may change between steps.
+    pub fn limit_batches(&mut self, bytes_max: usize) {
+        self.config.batch_bytes_max = bytes_max;
+    }
+
     /// The time of the next [`Event::DeadlineReached`].
     pub fn next_deadline(&self) -> Option<Instant> {
         self.timers.next()

@@ -35,6 +35,7 @@ mod rebalance;
 mod records;
 mod shapes;
 pub mod share;
+mod size;
 mod staged;
 mod state;
 mod subscribed;

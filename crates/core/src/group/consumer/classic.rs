@@ -61,7 +61,9 @@ impl ConsumerGroup {
                 protocols: request.protocols,
             }),
         };
-        self.update_member(&id, metadata, replaced.as_ref(), ctx);
+        if let Err(refusal) = self.update_member(&id, metadata, replaced.as_ref(), ctx) {
+            return ctx.reject_join(slot, request.member_id, refusal.code);
+        }
         ctx.timers.cancel(&self.rebalance_timer(&id));
         let asked = Asked { slot, api: Api::ClassicJoin, claimed: Some(subscription.owned) };
         self.answer_or_hold(&id, asked, true, ctx);

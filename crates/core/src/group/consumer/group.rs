@@ -12,7 +12,7 @@ use super::planner::Planner;
 use super::reconcile;
 use super::request::{Computed, HeartbeatAnswer, RemovalCause, JOIN_EPOCH};
 use super::state::{Member, State};
-use crate::group::action::{Action, JoinResponse, Note, Response};
+use crate::group::action::{Action, JoinResponse, Note, Refusal, Response};
 use crate::group::context::StepContext;
 use crate::group::event::{Event, JobId};
 use crate::group::groups::Group;
@@ -21,6 +21,7 @@ use crate::group::pacing::waiting_interval;
 use crate::group::records::{
     partitions_of, ConsumerRecord, CurrentAssignment, MemberMetadata, MemberState, Record,
 };
+use crate::group::size::check_fits;
 use crate::group::staged::Staged;
 use crate::group::subscription::CONSUMER_PROTOCOL;
 use crate::group::timers::{ConsumerTimer, Timer};
@@ -210,14 +211,30 @@ impl ConsumerGroup {
     }
 
     /// Adds or changes a member. A static one takes over the partitions of the `replaced` member. Returns whether the group
-    /// needs another target because of it.
+    /// needs another target because of it. A refusal changes nothing.
     pub(super) fn update_member(
         &mut self,
         id: &Arc<str>,
         metadata: MemberMetadata,
         replaced: Option<&Arc<str>>,
         ctx: &mut StepContext,
-    ) -> bool {
+    ) -> Result<bool, Refusal> {
+        let (records, needs_target) = self.member_change(id, metadata, replaced, ctx)?;
+        self.state.stage(Some(id), records);
+        if let Some(replaced) = replaced {
+            self.forget(replaced, RemovalCause::Replaced, ctx);
+        }
+        Ok(needs_target)
+    }
+
+    /// The records and the result of [`ConsumerGroup::update_member`], unless a batch cannot hold them.
+    pub(super) fn member_change(
+        &self,
+        id: &Arc<str>,
+        metadata: MemberMetadata,
+        replaced: Option<&Arc<str>>,
+        ctx: &StepContext,
+    ) -> Result<(Vec<Record>, bool), Refusal> {
         let head = self.state.head();
         let old = head.members.get(replaced.unwrap_or(id));
         let is_alike = |old: &MemberMetadata| {
@@ -241,11 +258,14 @@ impl ConsumerGroup {
             records.push(ConsumerRecord::Member(id.clone(), Some(Arc::new(metadata))));
         }
         records.extend(needs_target.then(|| head.next_epoch()));
-        self.stage(id, records);
-        if let Some(replaced) = replaced {
-            self.forget(replaced, RemovalCause::Replaced, ctx);
+        let records = Record::of_consumer_group(&self.id, records);
+        if !records.is_empty() {
+            check_fits(&records, "the member", ctx.config)?;
+            // A member whose removal does not fit would stay for ever.
+            let removal = Member::tombstones(id).into_iter().chain([head.next_epoch()]);
+            check_fits(&Record::of_consumer_group(&self.id, removal), "the member", ctx.config)?;
         }
-        needs_target
+        Ok((records, needs_target))
     }
 
     pub(super) fn remove_member(&mut self, id: &Arc<str>, cause: RemovalCause, ctx: &mut StepContext) {

@@ -115,7 +115,7 @@ impl ConsumerGroup {
     fn stay(
         &mut self,
         slot: Slot,
-        request: ConsumerHeartbeat,
+        mut request: ConsumerHeartbeat,
         replaced: Option<Arc<str>>,
         ctx: &mut StepContext,
     ) {
@@ -125,27 +125,15 @@ impl ConsumerGroup {
         let has_missed_epoch = known.is_none_or(|member| member.current.epoch != request.member_epoch);
         let api = Api::Heartbeat { needs_assignment: has_missed_epoch || request.is_full() };
         let old = known.map(|member| member.metadata.clone()).unwrap_or_default();
-        let metadata = MemberMetadata {
-            instance_id: request.instance_id.or_else(|| old.instance_id.clone()),
-            rack_id: request.rack_id.or_else(|| old.rack_id.clone()),
-            client_id: request.client_id,
-            client_host: request.client_host,
-            topic_names: request.topic_names.map_or_else(|| old.topic_names.clone(), Arc::new),
-            pattern: request.pattern.or_else(|| old.pattern.clone()).filter(|pattern| !pattern.is_empty()),
-            rebalance_timeout_ms: match request.rebalance_timeout_ms {
-                ..0 => old.rebalance_timeout_ms,
-                ms => ms,
-            },
-            assignor: request
-                .assignor
-                .map(|assignor| Arc::from(assignor.name()))
-                .or_else(|| old.assignor.clone()),
-            classic: None,
+        let metadata = updated(&old, &mut request);
+        let pattern = metadata.pattern.clone();
+        let needs_target = match self.update_member(&id, metadata, replaced.as_ref(), ctx) {
+            Ok(needs_target) => needs_target,
+            Err(refusal) => return ctx.reply(slot, Response::ConsumerHeartbeat(Err(refusal))),
         };
-        let needs_match = metadata.pattern.as_ref().is_some_and(|pattern| {
-            self.planner.patterns.seen(pattern, request.describer, metadata.pattern != old.pattern, ctx.now)
-        });
-        let needs_target = self.update_member(&id, metadata, replaced.as_ref(), ctx);
+        let is_new = pattern != old.pattern;
+        let needs_match = pattern
+            .is_some_and(|pattern| self.planner.patterns.seen(&pattern, request.describer, is_new, ctx.now));
         let claimed = if joins { Some(Default::default()) } else { request.owned };
         self.answer_or_hold(&id, Asked { slot, api, claimed }, joins || needs_target, ctx);
         if joins || needs_target || needs_match {
@@ -176,6 +164,25 @@ impl ConsumerGroup {
         };
         self.state.reply_for(id, slot, Response::ConsumerHeartbeat(Ok(answer)), ctx);
         self.advance(ctx);
+    }
+}
+
+/// The member's metadata after a heartbeat. It takes the names of the topics out of the request.
+pub(super) fn updated(old: &MemberMetadata, request: &mut ConsumerHeartbeat) -> MemberMetadata {
+    let either = |new: &Option<Arc<str>>, old: &Option<Arc<str>>| new.as_ref().or(old.as_ref()).cloned();
+    MemberMetadata {
+        instance_id: either(&request.instance_id, &old.instance_id),
+        rack_id: either(&request.rack_id, &old.rack_id),
+        client_id: request.client_id.clone(),
+        client_host: request.client_host.clone(),
+        topic_names: request.topic_names.take().map_or_else(|| old.topic_names.clone(), Arc::new),
+        pattern: either(&request.pattern, &old.pattern).filter(|pattern| !pattern.is_empty()),
+        rebalance_timeout_ms: match request.rebalance_timeout_ms {
+            ..0 => old.rebalance_timeout_ms,
+            ms => ms,
+        },
+        assignor: either(&request.assignor.map(|assignor| Arc::from(assignor.name())), &old.assignor),
+        classic: None,
     }
 }
 

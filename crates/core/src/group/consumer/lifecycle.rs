@@ -8,7 +8,7 @@ use std::sync::Arc;
 use norn_protocol::ErrorCode;
 
 use super::group::{ConsumerGroup, Origin};
-use super::heartbeat::validate_lengths;
+use super::heartbeat::{updated, validate_lengths};
 use super::migration;
 use super::request::{ConsumerHeartbeat, JOIN_EPOCH};
 use super::state::State;
@@ -18,7 +18,8 @@ use crate::group::error;
 use crate::group::event::{AppendToken, Event, Slot};
 use crate::group::group_type::GroupType;
 use crate::group::groups::{Group, Groups};
-use crate::group::records::Record;
+use crate::group::records::{MemberMetadata, Record};
+use crate::group::size::check_fits;
 use crate::group::staged::RETRY;
 use crate::group::timers::Timer;
 
@@ -62,9 +63,12 @@ fn ensure_group(
     };
     let mut records = Vec::from_iter(classic.map(|_| Record::Group { group: id.clone(), value: None }));
     records.extend(Record::of_consumer_group(id, migration::upgraded(classic, ctx)?));
+    check_fits(&records, "the group", ctx.config)?;
     let mut group = ConsumerGroup::new(id.clone(), State::default(), Origin::New(None));
     group.state.stage(None, records);
-    group.admit(request, ctx)?;
+    let replaced = group.admit(request, ctx)?;
+    let metadata = updated(&MemberMetadata::default(), &mut request.clone());
+    group.member_change(&request.member_id, metadata, replaced.as_ref(), ctx)?;
     if let Some(classic) = groups.classic_mut(id) {
         classic.suspend(ctx);
     }

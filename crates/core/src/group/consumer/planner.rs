@@ -14,6 +14,7 @@ use crate::group::context::StepContext;
 use crate::group::event::{Event, JobId};
 use crate::group::job::Job;
 use crate::group::records::{ConsumerRecord, GroupEpoch, Record, ResolvedPattern, TargetEpoch};
+use crate::group::size::batch_bytes;
 use crate::group::staged::Staged;
 use crate::group::topics::Topics;
 
@@ -159,21 +160,49 @@ impl Planner {
     fn resolve(
         &self,
         pattern: Arc<str>,
-        topics: BTreeSet<Arc<str>>,
+        mut topics: BTreeSet<Arc<str>>,
         state: &mut Staged<State>,
-        ctx: &StepContext,
+        ctx: &mut StepContext,
     ) {
-        let head = state.head();
-        let is_unchanged =
-            head.resolved.get(&pattern).map_or(topics.is_empty(), |known| known.topics == topics);
-        if head.patterns.contains(&pattern) && !is_unchanged {
-            let resolved = Arc::new(ResolvedPattern { topics, resolved_at: ctx.wall });
-            let records = [ConsumerRecord::Pattern(pattern, Some(resolved)), head.next_epoch()];
-            self.stage(state, records);
+        let (head, none, resolved_at) = (state.head(), BTreeSet::new(), ctx.wall);
+        if !head.patterns.contains(&pattern) {
+            return;
+        }
+        let known = head.resolved.get(&pattern).map_or(&none, |known| &known.topics);
+        let change = |topics: BTreeSet<Arc<str>>| {
+            let resolved = Arc::new(ResolvedPattern { topics, resolved_at });
+            let records = [ConsumerRecord::Pattern(pattern.clone(), Some(resolved)), head.next_epoch()];
+            Record::of_consumer_group(&self.group, records)
+        };
+        let room = ctx.config.batch_bytes_max.saturating_sub(batch_bytes(&change(BTreeSet::new())));
+        let left_out = shorten(&mut topics, known, room);
+        if left_out > 0 {
+            ctx.note(&self.group, Note::PatternOverflows { left_out });
+        }
+        if topics != *known {
+            let records = change(topics);
+            state.stage(None, records);
         }
     }
 
     fn stage(&self, state: &mut Staged<State>, records: impl IntoIterator<Item = ConsumerRecord>) {
         state.stage(None, Record::of_consumer_group(&self.group, records));
     }
+}
+
+/// Keeps the topics whose names fit into `room` bytes of a record, the `known` ones first. Returns how many are left out.
+fn shorten(topics: &mut BTreeSet<Arc<str>>, known: &BTreeSet<Arc<str>>, mut room: usize) -> usize {
+    let bytes = |name: &Arc<str>| name.len() + 2;
+    if topics.iter().map(bytes).sum::<usize>() <= room {
+        return 0;
+    }
+    let mut kept = BTreeSet::new();
+    for name in topics.intersection(known).chain(topics.difference(known)) {
+        let Some(rest) = room.checked_sub(bytes(name)) else { break };
+        room = rest;
+        kept.insert(name.clone());
+    }
+    let left_out = topics.len() - kept.len();
+    *topics = kept;
+    left_out
 }

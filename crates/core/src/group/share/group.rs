@@ -16,6 +16,7 @@ use super::storage::{Client, Command, Storage};
 use crate::group::context::StepContext;
 use crate::group::pacing::waiting_interval;
 use crate::group::records::Record;
+use crate::group::size::check_fits;
 use crate::group::staged::{Staged, RETRY};
 use crate::group::timers::Timer;
 use crate::group::topics::Topics;
@@ -193,12 +194,30 @@ impl ShareGroup {
 
     pub(super) fn heartbeat(&mut self, slot: Slot, request: ShareHeartbeat, ctx: &mut StepContext) {
         let id = request.member_id.clone();
-        let answer = self.admit(&request, ctx).map(|member| match request.member_epoch {
+        let admitted = self.check_size(&request, ctx).and_then(|()| self.admit(&request, ctx));
+        let answer = admitted.map(|member| match request.member_epoch {
             LEAVE => self.leave(request, ctx),
             _ => self.stay(request, member, ctx),
         });
         self.staged.reply_for(&id, slot, Response::Share(ShareResponse::Heartbeat(answer)), ctx);
         self.advance(ctx);
+    }
+
+    /// Refuses a heartbeat whose change would not fit into a batch, together with the member's next assignment.
+    fn check_size(&self, request: &ShareHeartbeat, ctx: &StepContext) -> Result<(), Refusal> {
+        let id = &request.member_id;
+        let before = self.staged.head().members.get(id).map(|member| member.metadata.clone());
+        let may_change = request.member_epoch == JOIN || (before.is_some() && request.member_epoch != LEAVE);
+        let changed = updated(&before.unwrap_or_default(), request.clone());
+        let Some(metadata) = changed.filter(|_| may_change) else { return Ok(()) };
+        let partitions = self.target.members.get(id).cloned().unwrap_or_default();
+        let current = MemberAssignment { partitions, ..MemberAssignment::default() };
+        let records = [
+            ShareRecord::Member { id: id.clone(), value: Some(Arc::new(metadata)) },
+            ShareRecord::Assignment { id: id.clone(), value: Some(current) },
+            ShareRecord::Epoch(Some((0, 0))),
+        ];
+        check_fits(&records_of(&self.id, records), "the member", ctx.config)
     }
 
     /// Checks a heartbeat against the group, and renews the session. Returns the member, unless it is new.

@@ -1,4 +1,4 @@
-//! Tests consumer groups: the commands of their scripts, random runs, large groups, slow patterns, and records.
+//! Tests consumer groups: the commands of their scripts, random runs, large groups, slow patterns, and records with their sizes.
 
 mod client;
 mod large;
@@ -6,6 +6,7 @@ mod model;
 mod patterns;
 mod records;
 pub(super) mod script;
+mod sizes;
 
 use bytes::Bytes;
 

@@ -1,0 +1,33 @@
+//! Whether a change fits into one batch. The partition rejects a larger one, which rolls back the changes of all members.
+
+use norn_protocol::batch::HEADER_LEN;
+use norn_protocol::ErrorCode;
+
+use super::action::Refusal;
+use super::config::GroupConfig;
+use super::error;
+use super::records::Record;
+
+/// The most that a batch adds to a key and a value: four varints, and a byte each for attributes, timestamp and headers.
+const RECORD_OVERHEAD: usize = 4 * 5 + 3;
+
+/// The size of a batch of these records, or a few bytes for each of them more.
+pub(super) fn batch_bytes(records: &[Record]) -> usize {
+    let encoded = records.iter().map(Record::encode);
+    let sizes =
+        encoded.map(|(key, value)| RECORD_OVERHEAD + key.len() + value.map_or(0, |value| value.len()));
+    HEADER_LEN + sizes.sum::<usize>()
+}
+
+/// Refuses the records of `whom` with the error that their append would get.
+pub(super) fn check_fits(records: &[Record], whom: &str, config: &GroupConfig) -> Result<(), Refusal> {
+    let (bytes, limit) = (batch_bytes(records), config.batch_bytes_max);
+    if bytes <= limit {
+        return Ok(());
+    }
+    let text = format!(
+        "The records of {whom} take {bytes} bytes, and max.message.bytes of __consumer_offsets is {limit}. Subscribe to \
+         fewer topics, use shorter ids, or raise that setting."
+    );
+    Err(Refusal::new(error::of_append(ErrorCode::MessageTooLarge), text))
+}
