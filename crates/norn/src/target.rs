@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
+use norn_env::clock::Duration;
 
-use crate::client::{Client, ClientError, ClientSettings, ClientSettingsError};
+use crate::client::{while_silent, Client, ClientError, ClientSettings, ClientSettingsError};
 
 const BOOTSTRAP: &str = "127.0.0.1:9092";
 
@@ -36,6 +37,12 @@ impl Bootstrap {
     pub async fn connect(&self) -> Result<Client, ClientError> {
         let (addresses, settings) = self.resolve().await?;
         Client::connect(&addresses, settings).await
+    }
+
+    /// The same for a command with a `timeout`, which is how long it waits for silent brokers.
+    pub async fn connect_within(&self, timeout: Duration) -> Result<Client, ClientError> {
+        let (addresses, settings) = self.resolve().await?;
+        while_silent(timeout, async || Client::connect(&addresses, settings.clone()).await).await
     }
 }
 

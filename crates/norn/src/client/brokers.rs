@@ -9,7 +9,8 @@ use kafka_protocol::protocol::Request;
 use norn_core::acl::Operation;
 use norn_protocol::StrBytes;
 
-use super::connection::Connection;
+use super::connection::{Connection, Listing};
+use super::detour::brokers_request;
 use super::error::ClientError;
 use super::grant::Grant;
 use super::settings::ClientSettings;
@@ -30,10 +31,10 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to the first reachable one of the comma-separated addresses.
+    /// Connects to the first of the comma-separated addresses that responds.
     pub async fn connect(bootstrap: &str, settings: Arc<ClientSettings>) -> Result<Client, ClientError> {
         let bootstrap = addresses(bootstrap);
-        let first = open_any(&bootstrap, &settings).await?;
+        let first = Connection::open_any(&bootstrap, &settings).await?;
         Ok(Client { settings, bootstrap, first, brokers: BTreeMap::new(), connections: BTreeMap::new() })
     }
 
@@ -44,17 +45,28 @@ impl Client {
     /// The connection for requests to any broker. After a failure it goes to another one, if there is one.
     pub async fn any(&mut self) -> Result<&mut Connection, ClientError> {
         if self.first.is_broken() {
-            let mut known = Vec::from_iter(self.brokers.values().cloned());
-            known.extend(
-                self.bootstrap
-                    .iter()
-                    .filter(|stated| !self.brokers.values().any(|it| it == *stated))
-                    .cloned(),
-            );
+            let mut known = self.known();
             known.sort_by_key(|address| address == self.first.address());
-            self.first = open_any(&known, &self.settings).await?;
+            self.first = Connection::open_any(&known, &self.settings).await?;
         }
         Ok(&mut self.first)
+    }
+
+    /// The addresses of the brokers, and then the other bootstrap addresses.
+    fn known(&self) -> Vec<String> {
+        let stated = self.bootstrap.iter().filter(|stated| !self.brokers.values().any(|it| it == *stated));
+        self.brokers.values().chain(stated).cloned().collect()
+    }
+
+    fn listing(&self, id: i32, known: Arc<[String]>) -> Result<Listing, ClientError> {
+        let address = self.brokers.get(&id).ok_or(ClientError::UnknownBroker(id))?.clone();
+        Ok(Listing { id, address, known, settings: self.settings.clone() })
+    }
+
+    /// Sends a request that does no harm twice to any broker, and also to another one if the first is slow.
+    async fn look_up<R: Request>(&mut self, request: &R) -> Result<R::Response, ClientError> {
+        let known = self.known();
+        self.any().await?.call_any(request, &known).await
     }
 
     /// Sends a request to any broker.
@@ -64,7 +76,7 @@ impl Client {
 
     /// Requests metadata, and remembers the brokers' addresses.
     pub async fn metadata(&mut self, request: &MetadataRequest) -> Result<MetadataResponse, ClientError> {
-        let response = self.call(request).await?;
+        let response = self.look_up(request).await?;
         for broker in &response.brokers {
             self.brokers.insert(broker.node_id.0, host_port(&broker.host, broker.port));
         }
@@ -73,7 +85,7 @@ impl Client {
 
     /// Requests the brokers, and returns their node ids.
     pub async fn brokers(&mut self) -> Result<Vec<i32>, ClientError> {
-        let response = self.metadata(&MetadataRequest::default().with_topics(Some(Vec::new()))).await?;
+        let response = self.metadata(&brokers_request()).await?;
         let mut ids = Vec::from_iter(response.brokers.iter().map(|broker| broker.node_id.0));
         ids.sort_unstable();
         Ok(ids)
@@ -81,8 +93,8 @@ impl Client {
 
     /// The connection to a known broker.
     pub async fn broker(&mut self, id: i32) -> Result<&mut Connection, ClientError> {
-        let connection =
-            reuse_or_open(id, self.connections.remove(&id), self.brokers.get(&id), &self.settings).await?;
+        let listing = self.listing(id, self.known().into())?;
+        let connection = Connection::reuse_or_open(self.connections.remove(&id), listing).await?;
         Ok(self.connections.entry(id).or_insert(connection))
     }
 
@@ -92,11 +104,11 @@ impl Client {
         requests: BTreeMap<i32, R>,
         worst: &mut Option<ClientError>,
     ) -> Vec<(i32, R::Response)> {
-        let (settings, brokers, connections) = (&self.settings, &self.brokers, &mut self.connections);
+        let known: Arc<[String]> = self.known().into();
         let calls = requests.into_iter().map(|(id, request)| {
-            let opened = reuse_or_open(id, connections.remove(&id), brokers.get(&id), settings);
+            let (former, listing) = (self.connections.remove(&id), self.listing(id, known.clone()));
             async move {
-                let mut connection = opened.await?;
+                let mut connection = Connection::reuse_or_open(former, listing?).await?;
                 let response = connection.call(&request).await?;
                 Ok::<_, ClientError>((id, connection, response))
             }
@@ -105,13 +117,12 @@ impl Client {
         for outcome in outcomes {
             match outcome {
                 Ok((id, connection, response)) => {
-                    connections.insert(id, connection);
+                    self.connections.insert(id, connection);
                     responses.push((id, response));
                 }
                 Err(error) => {
                     // Else the request for the new leader would wait for the same broker.
-                    if matches!(&error, ClientError::Silent { address, .. } if address == self.first.address())
-                    {
+                    if error.silent_broker() == Some(self.first.address()) {
                         self.first.abandon();
                     }
                     error.keep_in(worst);
@@ -163,7 +174,7 @@ impl Client {
             FindCoordinatorRequest::default().with_key(key)
         };
         let what = || format!("could not find the coordinator of {noun} {name}");
-        let response = self.call(&request.with_key_type(key_type)).await?;
+        let response = self.look_up(&request.with_key_type(key_type)).await?;
         let (BrokerId(id), host, port) = match response.coordinators.first() {
             Some(found) => {
                 grant.check(what, found.error_code, found.error_message.as_deref())?;
@@ -176,35 +187,6 @@ impl Client {
         };
         self.brokers.insert(id, host_port(&host, port));
         Ok(id)
-    }
-}
-
-/// The first of the addresses that can be opened. A refusal, such as that of a password, ends the search.
-async fn open_any(addresses: &[String], settings: &Arc<ClientSettings>) -> Result<Connection, ClientError> {
-    let mut failure = ClientError::Address { address: String::new() };
-    for address in addresses {
-        match Connection::open(address, settings).await {
-            Ok(connection) => return Ok(connection),
-            Err(error @ ClientError::Login { .. }) => return Err(error),
-            // What a broker has answered says more than that another one is down.
-            Err(ClientError::Connect { .. })
-                if matches!(failure, ClientError::Tls { .. } | ClientError::NotAdmitted { .. }) => {}
-            Err(error) => failure = error,
-        }
-    }
-    Err(failure)
-}
-
-async fn reuse_or_open(
-    id: i32,
-    open: Option<Connection>,
-    address: Option<&String>,
-    settings: &Arc<ClientSettings>,
-) -> Result<Connection, ClientError> {
-    let address = address.ok_or(ClientError::UnknownBroker(id))?;
-    match open.filter(|open| !open.is_broken() && open.address() == address) {
-        Some(open) => Ok(open),
-        None => Connection::open(address, settings).await,
     }
 }
 

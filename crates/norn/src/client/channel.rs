@@ -14,12 +14,11 @@ use norn_protocol::client::{decode_response, encode_request};
 use norn_protocol::frame::{FrameError, FrameReader};
 use norn_protocol::{private, versions, ApiKey, ErrorCode, StrBytes};
 
+use super::deadline::response_timeout;
 use super::error::ClientError;
 
 /// How long it may take to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a broker may take to respond. This is longer than the timeouts in the commands' requests.
-pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum size of a response.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// APIs whose later versions name topics by id, or belong to another protocol of transactions.
@@ -59,7 +58,7 @@ impl Channel {
         tls: Option<&ClientTls>,
         client_id: &str,
     ) -> Result<Channel, ClientError> {
-        let mut stream = connect(address, clock::now() + CONNECT_TIMEOUT).await?;
+        let mut stream = connect(address, clock::now() + CONNECT_TIMEOUT.min(response_timeout())).await?;
         if let Some(tls) = tls {
             stream = start_tls(stream, tls, address).await?;
         }
@@ -124,13 +123,13 @@ impl Channel {
         let request = ApiVersionsRequest::default()
             .with_client_software_name(StrBytes::from_static_str("norn"))
             .with_client_software_version(StrBytes::from_static_str(env!("CARGO_PKG_VERSION")));
-        let frame = self.exchange(NEWEST, &request, RESPONSE_TIMEOUT).await?;
+        let frame = self.exchange(NEWEST, &request, response_timeout()).await?;
         // A broker that does not support the version responds in version 0, with an error code in the first field (KIP-511).
         let code = frame.get(4..6).map(|code| i16::from_be_bytes([code[0], code[1]]));
         let version = if code == Some(ErrorCode::UnsupportedVersion.code()) { 0 } else { NEWEST };
         let mut response = self.decode::<ApiVersionsRequest>(version, frame)?;
         if version == 0 && response.api_keys.is_empty() {
-            let frame = self.exchange(0, &ApiVersionsRequest::default(), RESPONSE_TIMEOUT).await?;
+            let frame = self.exchange(0, &ApiVersionsRequest::default(), response_timeout()).await?;
             response = self.decode::<ApiVersionsRequest>(0, frame)?;
         }
         if response.api_keys.is_empty() {
@@ -158,8 +157,8 @@ impl Channel {
             Ok(frame) => frame,
             Err(_) => Err(ClientError::Silent {
                 address: self.address.clone(),
-                api: api_of::<R>(),
-                seconds: timeout.as_secs(),
+                to: format!("{:?}", api_of::<R>()),
+                waited: timeout,
             }),
         }
     }
@@ -226,13 +225,14 @@ fn api_of<R: Request>() -> ApiKey {
 
 async fn start_tls(stream: Stream, tls: &ClientTls, address: &str) -> Result<Stream, ClientError> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-    let started = clock::timeout_at(clock::now() + RESPONSE_TIMEOUT, stream.connect_tls(tls, host)).await;
+    let waited = response_timeout();
+    let started = clock::timeout_at(clock::now() + waited, stream.connect_tls(tls, host)).await;
     let address = address.to_owned();
     match started {
         Ok(Ok(stream)) => Ok(stream),
         Ok(Err(source)) if is_of_tls(&source) => Err(ClientError::Tls { address, source }),
         Ok(Err(_)) => Err(ClientError::NotAdmitted { address, advice: MAY_LACK_TLS }),
-        Err(elapsed) => Err(ClientError::Lost { address, source: elapsed.into() }),
+        Err(_) => Err(ClientError::Silent { address, to: "the TLS handshake".to_owned(), waited }),
     }
 }
 

@@ -1,137 +1,137 @@
-//! A connection to one broker that is logged in, and that respects the broker's throttling.
-//!
-//! Before its session expires, a new connection takes its place. The commands keep no state on a connection, and a new login works
-//! with each broker and mechanism.
+//! A connection to one broker. If the broker's id is known, a wait for it ends when the rest of the cluster has given it up.
 
+use std::future::Future;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use kafka_protocol::protocol::Request;
-use norn_env::clock::{self, Duration, Instant};
-use norn_protocol::{ErrorCode, StrBytes};
+use norn_env::clock::Duration;
+use norn_env::select;
 
-use super::channel::{Channel, RESPONSE_TIMEOUT};
+use super::detour::{self, Detour};
 use super::error::ClientError;
-use super::login::{Login, LoginError};
+use super::session::Session;
 use super::settings::ClientSettings;
-
-/// The longest session that is taken at its word. An instant cannot be as far away as a broker may say.
-const SESSION_MAX: Duration = Duration::from_secs(24 * 3600);
-const MAY_NEED_LOGIN: &str =
-    "its listener probably expects a login: pass --command-config with security.protocol=SASL_SSL or \
-                              SASL_PLAINTEXT, sasl.mechanism and sasl.jaas.config";
 
 /// An open connection.
 pub struct Connection {
-    channel: Channel,
-    settings: Arc<ClientSettings>,
-    /// When half of the session's lifetime has passed.
-    renew_at: Option<Instant>,
-    /// The broker handles no request before.
-    throttled_until: Option<Instant>,
+    session: Session,
+    listing: Option<Arc<Listing>>,
+}
+
+/// A broker as the cluster's metadata has listed it.
+pub(super) struct Listing {
+    pub id: i32,
+    pub address: String,
+    /// The addresses of all brokers.
+    pub known: Arc<[String]>,
+    pub settings: Arc<ClientSettings>,
 }
 
 impl Connection {
     /// Connects to `host:port`, and logs in if the settings say so.
     pub async fn open(address: &str, settings: &Arc<ClientSettings>) -> Result<Connection, ClientError> {
-        let mut channel = Channel::open(address, settings.tls(), &settings.client_id).await?;
-        let renew_at = match &settings.login {
-            Some(login) => log_in(&mut channel, login).await?,
+        Ok(Connection { session: Session::open(address, settings).await?, listing: None })
+    }
+
+    /// The same for the first of the addresses that responds.
+    pub(super) async fn open_any(
+        addresses: &[String],
+        settings: &Arc<ClientSettings>,
+    ) -> Result<Connection, ClientError> {
+        Ok(Connection { session: detour::open_any(addresses, settings).await?, listing: None })
+    }
+
+    /// The connection to a listed broker: the `former` one if it still serves.
+    pub(super) async fn reuse_or_open(
+        former: Option<Connection>,
+        listing: Listing,
+    ) -> Result<Connection, ClientError> {
+        let session = match former.filter(|former| !former.is_broken() && former.address() == listing.address)
+        {
+            Some(former) => former.session,
             None => {
-                channel.advice = channel.version_of::<SaslAuthenticateRequest>().ok().map(|_| MAY_NEED_LOGIN);
-                None
+                while_listed(Some(&listing), Box::pin(Session::open(&listing.address, &listing.settings)))
+                    .await?
             }
         };
-        Ok(Connection { channel, settings: settings.clone(), renew_at, throttled_until: None })
+        Ok(Connection { session, listing: Some(Arc::new(listing)) })
     }
 
     pub fn address(&self) -> &str {
-        &self.channel.address
+        self.session.address()
     }
 
     /// Whether a request has failed or was cancelled. Such a connection serves no other.
     pub fn is_broken(&self) -> bool {
-        self.channel.is_broken
+        self.session.is_broken()
     }
 
     /// Makes the connection count as broken.
     pub(super) fn abandon(&mut self) {
-        self.channel.is_broken = true;
+        self.session.abandon();
     }
 
     /// The version in which requests of type `R` are sent.
     pub fn version_of<R: Request>(&self) -> Result<i16, ClientError> {
-        self.channel.version_of::<R>()
+        self.session.version_of::<R>()
     }
 
     /// Delays the next request by the throttle time of the last response (KIP-219).
     pub fn throttle(&mut self, time_ms: i32) {
-        let time = u64::try_from(time_ms).ok().filter(|ms| *ms > 0).map(Duration::from_millis);
-        self.throttled_until = time.map(|time| clock::now() + time);
+        self.session.throttle(time_ms);
     }
 
     /// Sends a request in the newest version that both sides support, and waits for its response.
     pub async fn call<R: Request>(&mut self, request: &R) -> Result<R::Response, ClientError> {
-        self.call_within(request, RESPONSE_TIMEOUT).await
+        while_listed(self.listing.as_deref(), Box::pin(self.session.call(request))).await
     }
 
-    /// As [`Connection::call`], for a request that the broker may hold for this long.
+    /// As [`Connection::call`], for a request that the broker may hold for this long, if it responds to others meanwhile.
     pub async fn call_within<R: Request>(
         &mut self,
         request: &R,
         timeout: Duration,
     ) -> Result<R::Response, ClientError> {
-        self.prepare().await?;
-        self.channel.call(request, timeout).await
+        let probe = Detour::to(self.session.address(), self.session.settings());
+        let held = Box::pin(self.session.call_within(request, timeout));
+        select! {
+            response = while_listed(self.listing.as_deref(), held) => response,
+            error = Box::pin(probe.silence()) => Err(error),
+        }
+    }
+
+    /// As [`Connection::call`], for a request that any of the `known` brokers can answer, and that does no harm twice. If another
+    /// one responds first, the connection leads there from then on.
+    pub(super) async fn call_any<R: Request>(
+        &mut self,
+        request: &R,
+        known: &[String],
+    ) -> Result<R::Response, ClientError> {
+        let mut detour = Detour::around(self.session.address(), known, self.session.settings());
+        let (session, response) = select! {
+            response = Box::pin(self.session.call(request)) => return response,
+            responded = Box::pin(detour.response(request)) => responded,
+        };
+        *self = Connection { session, listing: None };
+        Ok(response)
     }
 
     /// Sends a request of Norn's private API, and returns the body of its response. The caller limits the time.
     pub async fn call_private(&mut self, body: &[u8]) -> Result<Bytes, ClientError> {
-        self.prepare().await?;
-        self.channel.call_private(body).await
-    }
-
-    async fn prepare(&mut self) -> Result<(), ClientError> {
-        if let Some(until) = self.throttled_until.filter(|until| *until > clock::now()) {
-            clock::sleep_until(until).await;
-        }
-        if self.renew_at.is_some_and(|at| at <= clock::now()) {
-            self.abandon();
-            *self = Connection::open(&self.channel.address, &self.settings).await?;
-        }
-        Ok(())
+        self.session.call_private(body).await
     }
 }
 
-/// Runs the SASL exchange. Returns when to renew the session, if it expires.
-async fn log_in(channel: &mut Channel, login: &Login) -> Result<Option<Instant>, ClientError> {
-    let address = channel.address.clone();
-    let failed = |error: LoginError| ClientError::Login { address: address.clone(), source: Box::new(error) };
-    channel.version_of::<SaslHandshakeRequest>().map_err(|_| failed(LoginError::NoSasl))?;
-    let mechanism = login.mechanism();
-    let request = SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str(mechanism));
-    let response = channel.call(&request, RESPONSE_TIMEOUT).await?;
-    match ErrorCode::try_from_code(response.error_code) {
-        None => {}
-        Some(ErrorCode::UnsupportedSaslMechanism) if !response.mechanisms.is_empty() => {
-            let offered = Vec::from_iter(response.mechanisms.iter().map(|name| name.as_str())).join(", ");
-            return Err(failed(LoginError::Mechanism { mechanism, offered }));
-        }
-        Some(_) => return Err(failed(LoginError::NoSasl)),
-    }
-    let (mut exchange, mut message) = login.begin().await.map_err(failed)?;
-    loop {
-        let sent_at = clock::now();
-        let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
-        let response = channel.call(&request, RESPONSE_TIMEOUT).await?;
-        if response.error_code != 0 {
-            return Err(failed(login.rejected(response.error_message.as_deref().unwrap_or_default())));
-        }
-        let Some(next) = exchange.answer(&response.auth_bytes).map_err(failed)? else {
-            let lifetime = u64::try_from(response.session_lifetime_ms).ok().filter(|ms| *ms > 0);
-            return Ok(lifetime.map(|ms| sent_at + Duration::from_millis(ms).min(SESSION_MAX) / 2));
-        };
-        message = next;
+/// Waits for a broker while the others list it.
+async fn while_listed<T>(
+    listing: Option<&Listing>,
+    wait: impl Future<Output = Result<T, ClientError>>,
+) -> Result<T, ClientError> {
+    let Some(Listing { id, address, known, settings }) = listing else { return wait.await };
+    let unlisted = Box::pin(Detour::around(address, known, settings).unlisted(*id));
+    select! {
+        outcome = wait => outcome,
+        () = unlisted => Err(ClientError::Unlisted { address: address.clone(), id: *id }),
     }
 }

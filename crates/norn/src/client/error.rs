@@ -2,6 +2,7 @@
 
 use std::io;
 
+use norn_env::clock::Duration;
 use norn_protocol::batch::RecordError;
 use norn_protocol::client::ResponseError;
 use norn_protocol::frame::FrameError;
@@ -35,8 +36,10 @@ pub enum ClientError {
     Tls { address: String, source: io::Error },
     #[error("could not log in at {address}: {source}")]
     Login { address: String, source: Box<LoginError> },
-    #[error("{address} did not respond to {api:?} within {seconds} s")]
-    Silent { address: String, api: ApiKey, seconds: u64 },
+    #[error("{address} did not respond to {to} within {:.0} s", waited.as_secs_f64())]
+    Silent { address: String, to: String, waited: Duration },
+    #[error("{address} does not respond, and the cluster no longer lists broker {id}")]
+    Unlisted { address: String, id: i32 },
     #[error("{address} did not send a Kafka response: {source}; is it the PLAINTEXT listener of a broker?")]
     Frame { address: String, source: FrameError },
     #[error("{address} sent a malformed {api:?} response: {source}")]
@@ -94,6 +97,16 @@ impl ClientError {
         }
     }
 
+    /// The broker that has left a request unanswered, if that is the error.
+    pub fn silent_broker(&self) -> Option<&str> {
+        match self {
+            ClientError::Silent { address, .. } | ClientError::Unlisted { address, .. } => {
+                Some(address.as_str())
+            }
+            _ => None,
+        }
+    }
+
     /// Whether a retry may succeed, also with another broker after a failover.
     pub fn is_transient(&self) -> bool {
         match self {
@@ -103,6 +116,7 @@ impl ClientError {
             | ClientError::Closed { .. }
             | ClientError::NotAdmitted { .. }
             | ClientError::Silent { .. }
+            | ClientError::Unlisted { .. }
             | ClientError::UnknownBroker(_) => true,
             ClientError::Login { source, .. } => source.is_transient(),
             ClientError::Rejected { code, .. } => {
@@ -119,13 +133,15 @@ impl ClientError {
         }
     }
 
-    /// Whether a retry may succeed, since a broker or coordinator is still starting.
+    /// Whether a retry may succeed, since a broker or coordinator is still starting, or has just been replaced.
     pub fn is_temporary(&self) -> bool {
         use ErrorCode::{
             CoordinatorLoadInProgress, CoordinatorNotAvailable, LeaderNotAvailable, NotCoordinator,
             OffsetNotAvailable,
         };
-        let ClientError::Rejected { code, .. } = self else { return false };
+        let ClientError::Rejected { code, .. } = self else {
+            return matches!(self, ClientError::Unlisted { .. });
+        };
         matches!(
             code,
             CoordinatorLoadInProgress

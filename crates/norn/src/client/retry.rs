@@ -1,14 +1,19 @@
 //! Repeats requests: briefly while a broker starts, and for longer through a failover.
 
+use std::future::Future;
+
 use norn_env::clock::{self, Duration, Instant};
 
+use super::deadline;
 use super::error::ClientError;
 use crate::output::note;
 
 /// How long a broker or a coordinator may take to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a short command waits for a leader. A silent node is replaced within this time.
-pub const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a command that has given up tries to abort, to commit, or to leave its group.
+pub const PARTING_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// A shorter trouble is not reported. A longer one is, at this interval.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
@@ -27,12 +32,11 @@ pub async fn until_ready<T>(
     }
 }
 
-/// Repeats `attempt` after transient errors, for at most `timeout`.
-pub async fn retrying<T>(
-    timeout: Duration,
+/// Repeats `attempt` after transient errors, for `FAILOVER_TIMEOUT`. An attempt that makes progress may take longer.
+pub async fn through_failover<T>(
     mut attempt: impl AsyncFnMut() -> Result<T, ClientError>,
 ) -> Result<T, ClientError> {
-    let mut retry = Retry::new(timeout);
+    let mut retry = Retry::new(FAILOVER_TIMEOUT);
     loop {
         match attempt().await {
             Ok(value) => return Ok(value),
@@ -41,20 +45,68 @@ pub async fn retrying<T>(
     }
 }
 
+/// Repeats the first `attempt` of a command while brokers are silent, for at most `timeout`. Other errors, such as a refused
+/// connection, end it at once.
+pub async fn while_silent<T>(
+    timeout: Duration,
+    mut attempt: impl AsyncFnMut() -> Result<T, ClientError>,
+) -> Result<T, ClientError> {
+    let mut retry = Retry::new(timeout);
+    loop {
+        let outcome = retry.attempt(attempt()).await;
+        match outcome {
+            Err(error) if error.silent_broker().is_some() => retry.pause_after(error).await?,
+            outcome => return outcome,
+        }
+    }
+}
+
+/// Repeats `attempt` after transient errors, for at most `timeout`.
+pub async fn retrying<T>(
+    timeout: Duration,
+    mut attempt: impl AsyncFnMut() -> Result<T, ClientError>,
+) -> Result<T, ClientError> {
+    let mut retry = Retry::new(timeout);
+    loop {
+        let outcome = retry.attempt(attempt()).await;
+        match outcome {
+            Ok(value) => return Ok(value),
+            Err(error) => retry.pause_after(error).await?,
+        }
+    }
+}
+
 /// Tracks how long attempts have been failing, and says on standard error what they wait for.
+#[derive(Clone, Copy)]
 pub struct Retry {
     timeout: Duration,
-    /// The time of the first failure since the last success, and that of the next report.
+    /// When the trouble since the last success began, and the time of the next report.
     trouble: Option<(Instant, Instant)>,
+    /// When the last attempt began, if its whole time counts.
+    began: Option<Instant>,
 }
 
 impl Retry {
     pub fn new(timeout: Duration) -> Retry {
-        Retry { timeout, trouble: None }
+        Retry { timeout, trouble: None, began: None }
+    }
+
+    /// Runs an attempt that waits for no response beyond the timeout. If it fails, the trouble has begun with it.
+    pub async fn attempt<T>(&mut self, attempt: impl Future<Output = T>) -> T {
+        let began = clock::now();
+        let outcome = self.limit(attempt).await;
+        self.began = Some(began);
+        outcome
+    }
+
+    /// The same for a request that a broker may hold. Of its time, only the broker's silence counts.
+    pub fn limit<F: Future>(&self, attempt: F) -> impl Future<Output = F::Output> + use<F> {
+        let since = self.trouble.map_or_else(clock::now, |(since, _)| since);
+        deadline::until(since + self.timeout, attempt)
     }
 
     pub fn succeeded(&mut self) {
-        self.trouble = None;
+        (self.trouble, self.began) = (None, None);
     }
 
     /// Returns the error if it is final, or if attempts have failed for too long.
@@ -63,8 +115,14 @@ impl Retry {
             return Err(error);
         }
         let now = clock::now();
-        let (since, report_at) = self.trouble.get_or_insert((now, now + QUIET_PERIOD));
-        if now - *since >= self.timeout {
+        let silent_since = match &error {
+            ClientError::Silent { waited, .. } => now.checked_sub(*waited),
+            _ => None,
+        };
+        let began = self.began.take().or(silent_since).unwrap_or(now);
+        let (since, report_at) = self.trouble.get_or_insert((began, began + QUIET_PERIOD));
+        // No time would be left for another attempt.
+        if now + RETRY_PAUSE >= *since + self.timeout {
             return Err(ClientError::GaveUp { seconds: self.timeout.as_secs(), last: Box::new(error) });
         }
         if now >= *report_at {

@@ -15,21 +15,21 @@ use crate::output::printable;
 
 /// Lists the groups of all brokers, with their states and types.
 pub async fn list(client: &mut Client, format: Format) -> Result<String, ClientError> {
-    let mut groups = BTreeMap::new();
-    for id in client.brokers().await? {
-        let response = until_ready(async || {
+    // The groups of a broker that fails meanwhile move to others, which may have been asked already.
+    let groups = until_ready(async || {
+        let mut groups = BTreeMap::new();
+        for id in client.brokers().await? {
             let response = client.broker(id).await?.call(&ListGroupsRequest::default()).await?;
             ClientError::check(
                 || format!("could not list the groups of broker {id}"),
                 response.error_code,
                 None,
             )?;
-            Ok(response)
-        });
-        for group in response.await?.groups {
-            groups.insert(group.group_id.0.to_string(), group);
+            groups.extend(response.groups.into_iter().map(|group| (group.group_id.0.to_string(), group)));
         }
-    }
+        Ok(groups)
+    })
+    .await?;
     let mut columns = Columns::new(&["GROUP", "STATE", "PROTOCOL", "TYPE"]);
     for (name, group) in groups {
         // Brokers that state no type have only one.

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::{read::Group, start_offsets};
 use crate::client::offsets::{self, Offsets};
-use crate::client::{retrying, Client, ClientError, Committer, Leaders, Partition, FAILOVER_TIMEOUT};
+use crate::client::{through_failover, Client, ClientError, Committer, Leaders, Partition};
 use crate::columns::{count, Columns, Format};
 use crate::failed::Failed;
 use crate::output::{printable, warn};
@@ -57,8 +57,7 @@ pub(super) async fn run(asked: &ResetArgs) -> Result<String, Failed> {
     }
     let position = asked.to.unwrap_or(Position::Start);
     let located =
-        retrying(FAILOVER_TIMEOUT, async || offsets::locate(&mut client, &partitions, position, false).await)
-            .await?;
+        through_failover(async || offsets::locate(&mut client, &partitions, position, false).await).await?;
     let (mut offsets, mut columns) =
         (Offsets::new(), Columns::new(&["TOPIC", "PARTITION", "COMMITTED", "NEW", "LAG"]));
     for (partition, at) in located {
@@ -84,7 +83,7 @@ pub(super) async fn run(asked: &ResetArgs) -> Result<String, Failed> {
     }
     if !asked.dry_run {
         let is_share = asked.share || group.described.kind == GroupType::Share;
-        retrying(FAILOVER_TIMEOUT, async || store(&mut client, name, is_share, &offsets).await).await?;
+        through_failover(async || store(&mut client, name, is_share, &offsets).await).await?;
     }
     let (verb, offsets) =
         (if asked.dry_run { "would reset" } else { "reset" }, count(offsets.len(), "offset"));

@@ -7,7 +7,7 @@ use norn_core::acl::Operation;
 use serde_json::json;
 
 use crate::client::offsets::{self, Offsets};
-use crate::client::{retrying, ByTopic, Client, ClientError, Grant, Leaders, FAILOVER_TIMEOUT};
+use crate::client::{through_failover, ByTopic, Client, ClientError, Grant, Leaders};
 use crate::columns::{count, Columns, Format};
 use crate::failed::Failed;
 use crate::position::Position;
@@ -38,10 +38,9 @@ pub(super) async fn run(asked: &TrimArgs) -> Result<String, Failed> {
     let (mut client, topic) = (asked.at.connect().await?, asked.topic.as_str());
     let partitions =
         Leaders::read(&mut client, [topic], Operation::Delete).await?.select(topic, &asked.partition)?;
-    let located = retrying(FAILOVER_TIMEOUT, async || {
-        offsets::locate(&mut client, &partitions, asked.before, false).await
-    })
-    .await?;
+    let located =
+        through_failover(async || offsets::locate(&mut client, &partitions, asked.before, false).await)
+            .await?;
     let (mut left, mut total, mut columns) =
         (Offsets::new(), 0, Columns::new(&["PARTITION", "START", "NEW-START", "END"]));
     for (partition, at) in located {
@@ -61,7 +60,7 @@ pub(super) async fn run(asked: &TrimArgs) -> Result<String, Failed> {
     }
     if !asked.dry_run {
         let partitions = left.len();
-        let deleted = retrying(FAILOVER_TIMEOUT, async || delete(&mut client, topic, &mut left).await).await;
+        let deleted = through_failover(async || delete(&mut client, topic, &mut left).await).await;
         let done = partitions - left.len();
         let output = if done == 0 || asked.format.json {
             String::new()

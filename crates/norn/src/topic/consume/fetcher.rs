@@ -10,7 +10,7 @@ use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::ErrorCode;
 
 use crate::client::offsets::Offsets;
-use crate::client::{ByTopic, Client, ClientError, Grant, Leaders, Partition, Retry};
+use crate::client::{ByTopic, Client, ClientError, Grant, Leaders, Partition, Retry, PARTING_TIMEOUT};
 
 /// How long a leader without new records holds a Fetch. The records of the other leaders wait as long.
 const WAIT_MS: i32 = 200;
@@ -59,15 +59,9 @@ impl Fetcher {
     /// Dropping the future loses nothing.
     pub async fn fetch(&mut self, offsets: &Offsets) -> Result<Vec<(Partition, PartitionData)>, ClientError> {
         let mut worst = None;
-        if clock::now() >= self.refresh_at {
-            match Leaders::read(&mut self.client, self.topics.iter().map(String::as_str), Operation::Read)
-                .await
-            {
-                Ok(leaders) => (self.leaders, self.refresh_at) = (leaders, clock::now() + METADATA_AGE_MAX),
-                Err(error) => error.keep_in(&mut worst),
-            }
-        }
-        let fetched = self.request(offsets, &mut worst).await;
+        let mut retry = self.retry;
+        let fetched = retry.attempt(self.refresh_and_request(offsets, &mut worst)).await;
+        self.retry = retry;
         self.is_behind = !fetched.is_empty();
         let Some(error) = worst else {
             self.retry.succeeded();
@@ -77,11 +71,31 @@ impl Fetcher {
             return Ok(fetched);
         };
         self.refresh_at = clock::now();
-        match self.is_behind {
-            true => self.retry.failed(error)?,
-            false => self.retry.pause_after(error).await?,
+        let goes_on = match self.is_behind {
+            true => self.retry.failed(error),
+            false => self.retry.pause_after(error).await,
+        };
+        if matches!(goes_on, Err(ClientError::GaveUp { .. })) {
+            // The last commit must not take as long again.
+            self.timeout = self.timeout.min(PARTING_TIMEOUT);
         }
-        Ok(fetched)
+        goes_on.map(|()| fetched)
+    }
+
+    async fn refresh_and_request(
+        &mut self,
+        offsets: &Offsets,
+        worst: &mut Option<ClientError>,
+    ) -> Vec<(Partition, PartitionData)> {
+        if clock::now() >= self.refresh_at {
+            match Leaders::read(&mut self.client, self.topics.iter().map(String::as_str), Operation::Read)
+                .await
+            {
+                Ok(leaders) => (self.leaders, self.refresh_at) = (leaders, clock::now() + METADATA_AGE_MAX),
+                Err(error) => error.keep_in(worst),
+            }
+        }
+        self.request(offsets, worst).await
     }
 
     async fn request(

@@ -9,6 +9,7 @@ use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::{
     GroupId, HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, SyncGroupRequest,
 };
+use kafka_protocol::protocol::Request;
 use norn_core::acl::Operation;
 use norn_env::clock::{self, Duration};
 use norn_env::task::ShutdownTrigger;
@@ -18,7 +19,7 @@ use crate::client::assignment::{
     assign_ranges, assigned_partitions, encode_assignment, encode_subscription, subscribed_topics,
 };
 use crate::client::{
-    str_bytes, Client, ClientError, Committer, Connection, Grant, Leaders, Partition, Retry,
+    str_bytes, Client, ClientError, Committer, Connection, Grant, Leaders, Partition, Retry, PARTING_TIMEOUT,
 };
 
 const PROTOCOL_TYPE: &str = "consumer";
@@ -51,7 +52,8 @@ impl Member {
     pub async fn join(&mut self) -> Result<(Committer, BTreeSet<Partition>), ClientError> {
         let mut retry = Retry::new(self.timeout);
         loop {
-            match self.join_once().await {
+            let joined = self.join_once(&retry).await;
+            match joined {
                 Ok(partitions) => {
                     let (group, member_id) = (self.group.clone(), self.id.to_string());
                     return Ok((Committer { group, member_id, generation: self.generation }, partitions));
@@ -69,7 +71,7 @@ impl Member {
         }
     }
 
-    async fn join_once(&mut self) -> Result<BTreeSet<Partition>, ClientError> {
+    async fn join_once(&mut self, retry: &Retry) -> Result<BTreeSet<Partition>, ClientError> {
         let protocol = JoinGroupRequestProtocol::default()
             .with_name(str_bytes(ASSIGNOR))
             .with_metadata(encode_subscription(&self.topics));
@@ -80,11 +82,13 @@ impl Member {
             .with_member_id(self.id.clone())
             .with_protocol_type(str_bytes(PROTOCOL_TYPE))
             .with_protocols(vec![protocol]);
-        let joined = self.coordinator().await?.call_within(&request, JOIN_TIMEOUT).await?;
+        let joined = retry.limit(self.ask_and_wait(&request)).await?;
         if !joined.member_id.is_empty() {
             self.id = joined.member_id.clone();
         }
         self.check(joined.error_code)?;
+        // The join may have been held beyond the deadline of earlier trouble.
+        let anew = Retry::new(self.timeout);
         self.generation = joined.generation_id;
         let request = SyncGroupRequest::default()
             .with_group_id(self.group_id())
@@ -92,13 +96,18 @@ impl Member {
             .with_member_id(self.id.clone())
             .with_protocol_type(Some(str_bytes(PROTOCOL_TYPE)))
             .with_protocol_name(Some(str_bytes(ASSIGNOR)))
-            .with_assignments(self.assign(&joined).await?);
-        let synced = self.coordinator().await?.call_within(&request, JOIN_TIMEOUT).await?;
+            .with_assignments(anew.limit(self.assign(&joined)).await?);
+        let synced = anew.limit(self.ask_and_wait(&request)).await?;
         self.check(synced.error_code)?;
         Ok(assigned_partitions(&synced.assignment)
             .into_iter()
             .filter(|(topic, _)| self.topics.contains(topic))
             .collect())
+    }
+
+    /// Sends a request that the coordinator holds until the other members have sent theirs.
+    async fn ask_and_wait<R: Request>(&mut self, request: &R) -> Result<R::Response, ClientError> {
+        self.coordinator().await?.call_within(request, JOIN_TIMEOUT).await
     }
 
     /// The assignments of all members. Only the leader is told of any.
@@ -144,7 +153,7 @@ impl Member {
     }
 
     /// Leaves the group, so that the others need not wait for the end of the session.
-    pub async fn leave(mut self) {
+    pub async fn leave(mut self, has_failed: bool) {
         if self.id.is_empty() {
             return;
         }
@@ -157,7 +166,8 @@ impl Member {
             };
             coordinator.call(&request).await
         };
-        let _may_fail = clock::timeout_at(clock::now() + LEAVE_TIMEOUT, leave).await;
+        let timeout = if has_failed { PARTING_TIMEOUT } else { LEAVE_TIMEOUT };
+        let _may_fail = clock::timeout_at(clock::now() + timeout, leave).await;
     }
 
     async fn coordinator(&mut self) -> Result<&mut Connection, ClientError> {

@@ -14,7 +14,7 @@ use norn_env::clock::Duration;
 use norn_env::task::{self, Shutdown};
 
 use crate::client::offsets::Offsets;
-use crate::client::{committed, retrying, Leaders};
+use crate::client::{committed, retrying, while_silent, Leaders};
 use crate::failed::Failed;
 use crate::interrupt;
 use crate::position::Position;
@@ -70,8 +70,13 @@ pub(crate) struct ConsumeArgs {
 }
 
 pub(super) async fn run(asked: &ConsumeArgs) -> Result<String, Failed> {
-    let (mut client, topics) = (asked.at.connect().await?, BTreeSet::from_iter(asked.topics.iter().cloned()));
-    let leaders = Leaders::read(&mut client, topics.iter().map(String::as_str), Operation::Read).await?;
+    let timeout = Duration::from_secs(asked.timeout.into());
+    let mut client = asked.at.connect_within(timeout).await?;
+    let topics = BTreeSet::from_iter(asked.topics.iter().cloned());
+    let leaders = while_silent(timeout, async || {
+        Leaders::read(&mut client, topics.iter().map(String::as_str), Operation::Read).await
+    })
+    .await?;
     let mut partitions = BTreeSet::new();
     for topic in &topics {
         partitions.extend(leaders.select(topic, &asked.partition)?);
@@ -82,14 +87,13 @@ pub(super) async fn run(asked: &ConsumeArgs) -> Result<String, Failed> {
         asked.key_separator.clone().map_or(Layout::Value, Layout::KeyAndValue)
     };
     let range = Range { from: asked.from, until: asked.until, exit_at_end: asked.exit_at_end };
-    let timeout = Duration::from_secs(asked.timeout.into());
     let fetcher = Fetcher::new(client, topics.clone(), leaders, asked.read_committed, timeout);
     let mut reader = Reader::new(fetcher, Printer::new(layout, asked.count), range);
     let (_watch, mut interrupted) = interrupt::catch()?;
     if let Some(group) = &asked.group {
-        let mut member = Member::new(asked.at.connect().await?, group, topics, timeout);
+        let mut member = Member::new(asked.at.connect_within(timeout).await?, group, topics, timeout);
         let read = read_in_group(&mut reader, &mut member, &mut interrupted).await;
-        member.leave().await;
+        member.leave(read.is_err()).await;
         return read.map(|()| String::new());
     }
     reader.assign(&partitions, Offsets::new(), None).await?;

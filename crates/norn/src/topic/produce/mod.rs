@@ -79,8 +79,8 @@ pub(super) async fn run(asked: &ProduceArgs) -> Result<String, Failed> {
         .transactional_id
         .as_deref()
         .map(|id| Transaction::new(id, i32::from(asked.transaction_timeout) * 1000));
-    let mut producer =
-        Producer::start(asked.at.connect().await?, topic, asked.compression, timeout, transaction).await?;
+    let client = asked.at.connect_within(timeout).await?;
+    let mut producer = Producer::start(client, topic, asked.compression, timeout, transaction).await?;
     let sent = match asked.transactional_id {
         None => send_input(asked, &mut producer).await,
         Some(_) => {

@@ -13,7 +13,9 @@ use norn_protocol::{ErrorCode, ProducerEpoch, ProducerId, Sequence};
 
 use super::queue::{Outcome, Queue};
 use super::transaction::Transaction;
-use crate::client::{retrying, ByTopic, Client, ClientError, Grant, Leaders, Partition, Retry};
+use crate::client::{
+    retrying, while_silent, ByTopic, Client, ClientError, Grant, Leaders, Partition, Retry, PARTING_TIMEOUT,
+};
 use crate::output::warn;
 
 const ACKS_ALL: i16 = -1;
@@ -76,16 +78,23 @@ impl Producer {
         let (mut retry, mut is_stale) = (Retry::new(self.timeout), false);
         while self.queues.values().any(|queue| !queue.is_empty()) {
             let before = self.acknowledged;
-            let sent = self.send(is_stale).await;
+            let sent = retry.attempt(self.send(is_stale)).await;
             if self.acknowledged > before {
                 retry.succeeded();
             }
             is_stale = sent.is_err();
             if let Err(error) = sent {
-                retry.pause_after(error).await?;
+                retry.pause_after(error).await.inspect_err(|error| self.stop_waiting(error))?;
             }
         }
         Ok(())
+    }
+
+    /// The abort after a timeout must not take as long again.
+    fn stop_waiting(&mut self, error: &ClientError) {
+        if matches!(error, ClientError::GaveUp { .. }) {
+            self.timeout = self.timeout.min(PARTING_TIMEOUT);
+        }
     }
 
     /// Commits or aborts the transaction. Returns whether there was one.
@@ -191,13 +200,15 @@ impl Producer {
 /// It first only looks for the topic, so that a denial names the right grant.
 async fn find_or_create(client: &mut Client, topic: &str, timeout: Duration) -> Result<Leaders, ClientError> {
     let is_unknown = |error: &ClientError| error.code() == Some(ErrorCode::UnknownTopicOrPartition);
-    match Leaders::read(client, [topic], Operation::Write).await {
+    let found = while_silent(timeout, async || Leaders::read(client, [topic], Operation::Write).await).await;
+    match found {
         Err(error) if is_unknown(&error) || error.is_temporary() => {}
         found => return found,
     }
     let (mut retry, deadline) = (Retry::new(timeout), clock::now() + CREATION_TIMEOUT);
     loop {
-        match Leaders::create(client, topic).await {
+        let created = retry.attempt(Leaders::create(client, topic)).await;
+        match created {
             Ok(leaders) => return Ok(leaders),
             Err(error) if is_unknown(&error) && clock::now() >= deadline => {
                 let message = Some(

@@ -1,0 +1,118 @@
+//! Turns to other brokers while one does not respond. A frozen node accepts connections, so only its silence reveals it.
+//!
+//! Slowness alone ends no wait: the first broker may still respond. Each endless loop here ends with the request that it races.
+
+use std::sync::Arc;
+
+use futures::stream::{FuturesUnordered, StreamExt};
+use kafka_protocol::messages::MetadataRequest;
+use kafka_protocol::protocol::Request;
+use norn_env::clock::{self, Duration};
+
+use super::deadline::{self, response_timeout};
+use super::error::ClientError;
+use super::session::Session;
+use super::settings::ClientSettings;
+
+/// After this time without a response, another broker is asked too.
+const DETOUR_DELAY: Duration = Duration::from_secs(1);
+
+/// The request for the brokers, without any topic.
+pub(super) fn brokers_request() -> MetadataRequest {
+    MetadataRequest::default().with_topics(Some(Vec::new()))
+}
+
+/// The first of the addresses that can be opened. A refusal, such as that of a password, ends the search.
+pub(super) async fn open_any(
+    addresses: &[String],
+    settings: &Arc<ClientSettings>,
+) -> Result<Session, ClientError> {
+    let mut failure = ClientError::Address { address: String::new() };
+    let (mut untried, mut opening) = (addresses.iter(), FuturesUnordered::new());
+    loop {
+        if let Some(address) = untried.next() {
+            opening.push(Session::open(address, settings));
+        }
+        let has_untried = !untried.as_slice().is_empty();
+        let opened = norn_env::select! {
+            opened = opening.next() => opened,
+            () = clock::sleep(DETOUR_DELAY), if has_untried => continue,
+        };
+        match opened {
+            None => return Err(failure),
+            Some(Ok(session)) => return Ok(session),
+            Some(Err(error @ ClientError::Login { .. })) => return Err(error),
+            // What a broker has answered says more than that another one is down.
+            Some(Err(ClientError::Connect { .. }))
+                if matches!(failure, ClientError::Tls { .. } | ClientError::NotAdmitted { .. }) => {}
+            Some(Err(error)) => failure = error,
+        }
+    }
+}
+
+/// A second connection, to any of some brokers. It is opened only once a request is late.
+pub(super) struct Detour {
+    addresses: Vec<String>,
+    settings: Arc<ClientSettings>,
+    session: Option<Session>,
+}
+
+impl Detour {
+    /// To any of the `known` brokers except the `late` one.
+    pub fn around(late: &str, known: &[String], settings: &Arc<ClientSettings>) -> Detour {
+        let addresses = known.iter().filter(|address| *address != late).cloned().collect();
+        Detour { addresses, settings: settings.clone(), session: None }
+    }
+
+    /// To the late broker itself.
+    pub fn to(late: &str, settings: &Arc<ClientSettings>) -> Detour {
+        Detour { addresses: vec![late.to_owned()], settings: settings.clone(), session: None }
+    }
+
+    /// Repeats a request that does no harm twice, until a broker responds. Returns that broker's session too.
+    pub async fn response<R: Request>(&mut self, request: &R) -> (Session, R::Response) {
+        loop {
+            clock::sleep(DETOUR_DELAY).await;
+            match self.ask(request).await {
+                Ok(responded) => return responded,
+                Err(error) if error.is_transient() => {}
+                Err(_) => return std::future::pending().await,
+            }
+        }
+    }
+
+    /// Returns once a broker lists the others without `id`: the controller has fenced that one, and moved its partitions.
+    pub async fn unlisted(mut self, id: i32) {
+        loop {
+            let (session, metadata) = self.response(&brokers_request()).await;
+            if !metadata.brokers.is_empty() && metadata.brokers.iter().all(|broker| broker.node_id.0 != id) {
+                return;
+            }
+            self.session = Some(session);
+        }
+    }
+
+    /// Returns once a request gets no response, in the time that a response may take now.
+    pub async fn silence(mut self) -> ClientError {
+        let (request, timeout) = (brokers_request(), response_timeout());
+        loop {
+            clock::sleep(DETOUR_DELAY).await;
+            let asked = deadline::until(clock::now() + timeout, self.ask(&request)).await;
+            match asked {
+                Ok((session, _)) => self.session = Some(session),
+                Err(error @ ClientError::Silent { .. }) => return error,
+                Err(error) if error.is_transient() => {}
+                Err(_) => return std::future::pending().await,
+            }
+        }
+    }
+
+    async fn ask<R: Request>(&mut self, request: &R) -> Result<(Session, R::Response), ClientError> {
+        let mut session = match self.session.take() {
+            Some(session) => session,
+            None => Box::pin(open_any(&self.addresses, &self.settings)).await?,
+        };
+        let response = session.call(request).await?;
+        Ok((session, response))
+    }
+}
