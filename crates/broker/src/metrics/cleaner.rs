@@ -136,7 +136,7 @@ fn gauges(statuses: &BTreeMap<CleanerId, CleanerStatus>) -> [(&'static str, &'st
         ),
         (
             "kafka_log_logcleanermanager_uncleanable_bytes",
-            "Bytes of such replicas that are not compacted",
+            "Uncompacted bytes of the replicas whose compaction fails",
             logs().map(|log| log.uncleanable_bytes).sum::<u64>() as f64,
         ),
         (

@@ -31,12 +31,12 @@ impl JwksMetrics {
         );
         registry.register(
             "norn_jwks_fetches",
-            "Attempts to fetch those keys from their provider",
+            "Attempts to fetch the keys for OAUTHBEARER from their provider",
             self.fetches.clone(),
         );
         registry.register(
             "norn_jwks_failing",
-            "1 while the last of those attempts has failed",
+            "1 while the last attempt to fetch the keys for OAUTHBEARER has failed",
             self.failing.clone(),
         );
     }

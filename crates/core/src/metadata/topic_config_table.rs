@@ -101,7 +101,8 @@ const DEFS: &[ConfigDef] = &[
         AtLeast(0),
         &[same("log.segment.delete.delay.ms")],
         "How long a deleted segment's file stays on the disk.",
-    ),
+    )
+    .without_effect("a deleted segment remains readable for current readers without a delay"),
     topic(
         "flush.messages",
         Long,
@@ -314,7 +315,8 @@ const DEFS: &[ConfigDef] = &[
         &[same("log.roll.jitter.ms"), hours("log.roll.jitter.hours")],
         "The most that is taken off segment.ms at random, so that segments do not all close at \
          once.",
-    ),
+    )
+    .without_effect("segments roll without jitter"),
     topic(
         "segment.ms",
         Long,

@@ -96,7 +96,7 @@ const NODE: [ConfigDef; 7] = [
         "The listener to which other nodes connect, for everything between nodes. Without one, a voter listens at its address in \
          controller.quorum.voters, and another node on a free port. With controller.quorum.bootstrap.servers the default is CONTROLLER.",
     ),
-    nullable("broker.rack", String, Allowed::Any, "Rack of this node, for clients."),
+    nullable("broker.rack", String, Allowed::Any, "Rack of this node. New replicas go to different racks first."),
 ];
 
 const SESSIONS: [ConfigDef; 3] = [
@@ -268,7 +268,7 @@ const TOPICS: [ConfigDef; 7] = [
         Int,
         "1",
         Allowed::Between(1, 32_767),
-        "Default number of replicas of a new topic.",
+        "Default number of replicas of a new topic. By default the number of the cluster's founders, up to 3.",
     ),
     with_default(
         "auto.create.topics.enable",
@@ -291,7 +291,7 @@ const TOPICS: [ConfigDef; 7] = [
         Int,
         "1",
         Allowed::AtLeast(1),
-        "Minimum number of in-sync replicas for producers with acks=all.",
+        "Minimum number of in-sync replicas for producers with acks=all. By default 2 in a cluster with at least 3 founders.",
     )),
     dynamic(with_default(
         "unclean.leader.election.enable",

@@ -61,7 +61,7 @@ impl LoginMetrics {
                 &self.failed_logins,
             ),
             ("successful_reauthentication", "Sessions of SASL that were renewed", &self.renewals),
-            ("failed_reauthentication", "Renewals of such sessions that have failed", &self.failed_renewals),
+            ("failed_reauthentication", "Failed renewals of sessions of SASL", &self.failed_renewals),
             (
                 "expired_connections_killed",
                 "Connections closed for a request after their session's end",
