@@ -11,8 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from broker import ROOT, Broker, norn, wait_until_healthy
-from cluster import Cluster
+from cluster import Cluster, wait_for
 from kafka.protocol.api_key import ApiKey
+from secured_broker import SecuredBroker, with_tokens
 
 PAGES = ROOT / "docs/reference"
 GENERATED = "`make reference` generates this page from the broker, and a test compares the two. Do not edit it."
@@ -99,17 +100,23 @@ class Metric:
     labels: set[str]
 
 
+def scrape(address: str) -> str:
+    with urllib.request.urlopen(f"http://{address}/metrics", timeout=SECONDS_MAX) as page:
+        return str(page.read().decode())
+
+
 def metrics(data: Path) -> dict[str, Metric]:
-    """The metrics of a cluster with a replicated topic, by the name that queries use."""
-    with Cluster(3, data) as cluster:
+    """The metrics of a cluster with a replicated topic and of a secured node, by the name that queries use."""
+    with Cluster(3, data / "cluster") as cluster:
         wait_until_healthy(cluster.bootstrap)
         created = norn("topic", "create", TOPIC, "--partitions", "3", "--replication-factor", "3", "-b", cluster.bootstrap)
         assert created.returncode == 0, created.stderr
         wait_until_healthy(cluster.bootstrap)
-        text = ""
-        for node in cluster.nodes:
-            with urllib.request.urlopen(f"http://{node.http}/metrics", timeout=SECONDS_MAX) as page:
-                text += page.read().decode()
+        text = "".join(scrape(node.http) for node in cluster.nodes)
+    with SecuredBroker(data / "secured", **with_tokens(data)) as secured:
+        address = f"127.0.0.1:{secured.http}"
+        wait_for(lambda: "norn_jwks_failing{" in scrape(address))
+        text += scrape(address)
     found: dict[str, Metric] = {}
     for family, meaning, kind, samples in re.findall(r"# HELP (\S+) (.*)\n# TYPE \S+ (\w+)\n(?:# UNIT .*\n)?((?:[^#].*\n)*)", text):
         metric = found.setdefault(f"{family}_total" if kind == "counter" else family, Metric(kind, meaning.removesuffix("."), set()))
@@ -199,7 +206,7 @@ def metrics_page(data: Path) -> str:
     curl http://127.0.0.1:9644/metrics
 
 Each node serves its metrics in Prometheus' text format on `http.port`. Names that begin with `kafka_` follow Kafka's JMX exporter. A
-histogram has the series `_bucket`, `_sum` and `_count`.
+histogram has the series `_bucket`, `_sum` and `_count`. The metrics of logins and of OAUTHBEARER exist only on a node that has those.
 
 {table(["metric", "type", "labels", "meaning"], rows)}"""
 
@@ -208,7 +215,7 @@ def pages(data: Path) -> dict[str, str]:
     """The text of each page, by its file's name."""
     with Broker(data / "single") as broker:
         single = {"settings.md": settings_page(broker), "apis.md": apis_page(broker)}
-    return single | {"metrics.md": metrics_page(data / "cluster")}
+    return single | {"metrics.md": metrics_page(data)}
 
 
 if __name__ == "__main__":

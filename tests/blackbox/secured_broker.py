@@ -8,6 +8,16 @@ from confluent_kafka.admin import AdminClient
 from secured import Security
 
 
+def with_tokens(directory):
+    """The settings for OAUTHBEARER, whose metrics exist only if it is enabled. Its keys are missing, which delays no start."""
+    return {
+        "sasl.enabled.mechanisms": "SCRAM-SHA-256,OAUTHBEARER",
+        "sasl.oauthbearer.jwks.endpoint.url": (directory / "jwks.json").as_uri(),
+        "sasl.oauthbearer.expected.issuer": "issuer",
+        "sasl.oauthbearer.expected.audience": "norn",
+    }
+
+
 class SecuredBroker(Broker):
     """A `Broker` with the settings of a `Security`, whose keys are in DIRECTORY/keys. `settings` override them."""
 

@@ -15,7 +15,7 @@ from cluster import Cluster, free_port, wait_for
 from confluent_kafka import Consumer, Producer, TopicPartition
 from load import commit
 from secured import SecuredCluster
-from secured_broker import SecuredBroker
+from secured_broker import SecuredBroker, with_tokens
 
 RULES = ROOT / "deploy/prometheus-rules.yml"
 DASHBOARD = ROOT / "deploy/grafana-dashboard.json"
@@ -32,16 +32,6 @@ def queries():
     targets = [target for panel in json.loads(DASHBOARD.read_text())["panels"] for target in panel.get("targets", [])]
     drawn = [target["expr"].replace("$job", "norn").replace("$__rate_interval", "5m") for target in targets]
     return drawn + [re.fullmatch(r"(.*) (?:[<>]|[=!]=) [\d.]+", rule["expr"])[1] for rule in alerts()]
-
-
-def with_tokens(directory):
-    """The settings for OAUTHBEARER, whose metrics exist only if it is enabled. Its keys are missing, which delays no start."""
-    return {
-        "sasl.enabled.mechanisms": "SCRAM-SHA-256,OAUTHBEARER",
-        "sasl.oauthbearer.jwks.endpoint.url": (directory / "jwks.json").as_uri(),
-        "sasl.oauthbearer.expected.issuer": "issuer",
-        "sasl.oauthbearer.expected.audience": "norn",
-    }
 
 
 def series(page, name):
