@@ -9,7 +9,7 @@ from cluster import wait_for
 
 
 class Session(Connection):
-    """Its acknowledgements and results are those of partition 0."""
+    """Its acknowledgements and results are those of partition 0, unless a fetch names another `index`."""
 
     def __init__(self, port, group, topic, user=None):
         super().__init__(port, user)

@@ -8,22 +8,22 @@ KEYS = {"ShareFetch": 78, "ShareAcknowledge": 79}
 GAP, ACCEPT, RELEASE, REJECT = range(4)
 
 
-def first_partition(topic_id, acks):
+def one_partition(topic_id, index, acks):
     """Each of the `acks` has a first offset, a last one, and its types."""
     def batch(first, last, *types):
         return struct.pack(">qq", first, last) + array([struct.pack(">b", kind) for kind in types]) + NO_TAGS
 
-    return array([topic_id.bytes + array([bytes(4) + array([batch(*each) for each in acks]) + NO_TAGS]) + NO_TAGS])
+    return array([topic_id.bytes + array([struct.pack(">i", index) + array([batch(*each) for each in acks]) + NO_TAGS]) + NO_TAGS])
 
 
-def fetch(group, member, epoch, topic_id, acks=(), *, wait_ms=0, min_bytes=1, max_bytes=1 << 20, max_records=500, forgets=False):
+def fetch(group, member, epoch, topic_id, acks=(), *, wait_ms=0, min_bytes=1, max_bytes=1 << 20, max_records=500, forgets=False, index=0):
     limits = struct.pack(">6i", epoch, wait_ms, min_bytes, max_bytes, max_records, max_records)
-    forgotten = [topic_id.bytes + array([bytes(4)]) + NO_TAGS] * forgets
-    return text(group) + text(member) + limits + first_partition(topic_id, acks) + array(forgotten) + NO_TAGS
+    forgotten = [topic_id.bytes + array([struct.pack(">i", index)]) + NO_TAGS] * forgets
+    return text(group) + text(member) + limits + one_partition(topic_id, index, acks) + array(forgotten) + NO_TAGS
 
 
 def acknowledge(group, member, epoch, topic_id, acks=()):
-    return text(group) + text(member) + struct.pack(">i", epoch) + first_partition(topic_id, acks) + NO_TAGS
+    return text(group) + text(member) + struct.pack(">i", epoch) + one_partition(topic_id, 0, acks) + NO_TAGS
 
 
 def answer(frame, is_fetch):

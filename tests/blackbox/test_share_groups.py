@@ -121,6 +121,24 @@ def test_members_split_partitions_and_share_them_when_there_are_too_few(group):
     assert group.alter({0: 1}) == group.delete_offsets() == group.delete() == {NON_EMPTY_GROUP}
 
 
+def test_a_group_that_begins_at_the_end_gets_all_records_of_added_partitions(node, group):
+    configure(group.commands, group.name, auto_offset_reset="latest")
+    group.commands.write(group.name, numbers(5))
+    group.settles_at("a", [[0, 1]])
+    group.commands.admin.create_partitions([NewPartitions(group.name, 4)])[group.name].result(60)
+    group.settles_at("a", [[0, 1, 2, 3]])
+    for index in (2, 3):
+        group.commands.write(group.name, numbers(5), partition=index)
+    trimmed = [{"name": group.name, "partitions": [{"partition_index": 3, "offset": 2}]}]
+    assert not codes(group.ask("DeleteRecords", 2, topics=trimmed, timeout_ms=60_000))
+    with Session(node.port, group.name, group.name) as session:
+        assert session.acquire(wait_ms=0) == []
+        wait_for(lambda: group.offsets()[0] == 5)
+    for index, first in [(2, 0), (3, 2)]:
+        with Session(node.port, group.name, group.name) as session:
+            assert session.acquire(index=index, wait_ms=30_000)[0][0] == first
+
+
 def test_a_reset_delivers_accepted_records_again_and_a_deletion_starts_anew(group):
     group.commands.write(group.name, numbers(10))
     assert group.alter({0: 4}) == set() and group.description()["state"] == "Empty"

@@ -64,7 +64,13 @@ mod tests {
         let current =
             MemberAssignment { epoch: 3, previous_epoch: 2, partitions: Arc::new(partitions.clone()) };
         let names = [(TopicId::NONE, Arc::from("t"))].into();
-        let stored = StoredPartitions { names, initialized: partitions, ..StoredPartitions::default() };
+        let original_counts = [(TopicId::NONE, count)].into();
+        let stored = StoredPartitions {
+            names,
+            initialized: partitions,
+            original_counts,
+            ..StoredPartitions::default()
+        };
         [
             ShareRecord::Member { id: "m".into(), value: Some(Arc::new(metadata)) },
             ShareRecord::Epoch(Some((count, -1))),

@@ -53,7 +53,7 @@ async fn change_states(
 ) -> Failures {
     let request = |&((topic_id, partition), change): &(PartitionKey, StateChange)| {
         let request = match change {
-            StateChange::Ensure => Request::Ensure { fence },
+            StateChange::Ensure(start_offset) => Request::Ensure { fence, start_offset },
             StateChange::Reset(start_offset) => Request::Initialize { fence, start_offset },
             StateChange::Delete => Request::Delete { fence },
         };

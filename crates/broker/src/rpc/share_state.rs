@@ -153,7 +153,7 @@ impl Kind {
                 Kind::Write(WireSnapshot::new(Snapshot { version: replaces, leader_epoch, progress }))
             }
             Request::Initialize { fence, start_offset } => Kind::Initialize(Fenced::new(fence, start_offset)),
-            Request::Ensure { fence } => Kind::Ensure(Fenced::new(fence, None)),
+            Request::Ensure { fence, start_offset } => Kind::Ensure(Fenced::new(fence, start_offset)),
             Request::Delete { fence } => Kind::Delete(Fenced::new(fence, None)),
         }
     }
@@ -169,7 +169,9 @@ impl Kind {
             Kind::Initialize(asked) => {
                 Request::Initialize { fence: asked.fence()?, start_offset: asked.start_offset.map(Offset) }
             }
-            Kind::Ensure(asked) => Request::Ensure { fence: asked.fence()? },
+            Kind::Ensure(asked) => {
+                Request::Ensure { fence: asked.fence()?, start_offset: asked.start_offset.map(Offset) }
+            }
             Kind::Delete(asked) => Request::Delete { fence: asked.fence()? },
         })
     }
@@ -268,7 +270,8 @@ mod tests {
             Request::Write { replaces: version, leader_epoch, progress: progress.clone() },
             Request::Initialize { fence, start_offset: None },
             Request::Initialize { fence, start_offset: Some(Offset::ZERO) },
-            Request::Ensure { fence },
+            Request::Ensure { fence, start_offset: None },
+            Request::Ensure { fence, start_offset: Some(Offset::ZERO) },
             Request::Delete { fence },
         ];
         let requests = Vec::from_iter(requests.map(|request| (key.clone(), request)));

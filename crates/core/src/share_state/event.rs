@@ -26,6 +26,7 @@ pub enum Request {
     /// The group coordinator creates the state if it is missing, and otherwise only fences its earlier calls.
     Ensure {
         fence: Fence,
+        start_offset: Option<Offset>,
     },
     Delete {
         fence: Fence,

@@ -33,18 +33,18 @@ pub(super) fn decide(
             write(stored, replaces, Snapshot { version: replaces.next(), leader_epoch, progress }, wall)
         }
         (
-            Request::Initialize { fence, .. } | Request::Ensure { fence } | Request::Delete { fence },
+            Request::Initialize { fence, .. } | Request::Ensure { fence, .. } | Request::Delete { fence },
             Some(stored),
         ) if fence.is_before(stored.fence) => Err(StateError::Stale),
         (Request::Initialize { fence, .. }, Some(stored)) if fence == stored.fence => {
             Ok(Decision::Answer(None))
         }
         (Request::Initialize { fence, start_offset }, _) => initialize(stored, fence, start_offset, wall),
-        (Request::Ensure { fence }, Some(stored)) if fence != stored.fence => {
+        (Request::Ensure { fence, .. }, Some(stored)) if fence != stored.fence => {
             Ok(Decision::Store(Some(Stored { fence, ..stored.clone() })))
         }
         (Request::Ensure { .. }, Some(_)) => Ok(Decision::Answer(None)),
-        (Request::Ensure { fence }, None) => initialize(None, fence, None, wall),
+        (Request::Ensure { fence, start_offset }, None) => initialize(None, fence, start_offset, wall),
         // Also without a state: a deposed coordinator may not know it, and only a commit shows that this one is not deposed.
         (Request::Delete { .. }, _) => Ok(Decision::Store(None)),
     }

@@ -32,6 +32,10 @@ fn write(replaces: Version, leader_epoch: i32, start: i64) -> Request {
     Request::Write { replaces, leader_epoch: LeaderEpoch(leader_epoch), progress: progress(start) }
 }
 
+fn ensure(offset: i64) -> Request {
+    Request::Ensure { fence: fence(offset), start_offset: None }
+}
+
 struct Rig {
     core: Coordinator,
     now: Instant,
@@ -122,7 +126,7 @@ impl Rig {
 fn a_write_needs_the_newest_version_and_no_earlier_leader() {
     let mut rig = Rig::new();
     assert_eq!(rig.ask(Request::Read), Err(StateError::Missing));
-    rig.ask(Request::Ensure { fence: fence(10) }).unwrap();
+    rig.ask(ensure(10)).unwrap();
     let first = rig.read().unwrap().version;
     assert_eq!(rig.ask(write(first, 3, 100)), Ok(None));
     assert_eq!(rig.ask(write(first, 3, 100)), Ok(None), "a repeat");
@@ -140,7 +144,7 @@ fn a_reset_fences_leaders_and_a_check_fences_late_resets() {
     rig.ask(reset(10)).unwrap();
     let first = rig.read().unwrap().version;
     rig.ask(write(first, 3, 100)).unwrap();
-    rig.ask(Request::Ensure { fence: fence(30) }).unwrap();
+    rig.ask(Request::Ensure { fence: fence(30), start_offset: Some(Offset::ZERO) }).unwrap();
     rig.fail_over(true);
     assert_eq!(rig.ask(reset(20)), Err(StateError::Stale));
     assert_eq!(rig.ask(Request::Delete { fence: fence(20) }), Err(StateError::Stale));
@@ -154,8 +158,7 @@ fn a_reset_fences_leaders_and_a_check_fences_late_resets() {
 #[test]
 fn the_state_of_a_topic_goes_only_once_its_deletion_is_confirmed() {
     let mut rig = Rig::new();
-    let mut open =
-        Vec::from_iter((0..1500).map(|partition| (key(partition), Request::Ensure { fence: fence(1) })));
+    let mut open = Vec::from_iter((0..1500).map(|partition| (key(partition), ensure(1))));
     while !open.is_empty() {
         let slot = rig.submit(open.clone());
         assert!(rig.appends[0].1.len() < 1000, "one append takes only a part");
@@ -204,7 +207,7 @@ proptest! {
                     rig.fail_over(true);
                     let request = match choice % 2 {
                         0 => sent[sent.len() - 1].1.clone(),
-                        _ => Request::Ensure { fence: fence(2 * number + 1) },
+                        _ => ensure(2 * number + 1),
                     };
                     prop_assert_eq!(rig.ask(request), Ok(None));
                 }

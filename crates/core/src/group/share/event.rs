@@ -175,8 +175,8 @@ impl ShareResponse {
 /// What a share coordinator does to the state of one share-partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StateChange {
-    /// Creates the state if it is missing.
-    Ensure,
+    /// Creates the state with this start offset, if it is missing.
+    Ensure(Option<Offset>),
     /// Replaces the state with one that has this start offset.
     Reset(Option<Offset>),
     Delete,

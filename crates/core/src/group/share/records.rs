@@ -19,6 +19,8 @@ const ASSIGNMENT: i16 = 14;
 const STORED: i16 = 15;
 
 const VALUE_VERSION: i16 = 0;
+/// A tagged field of Norn's own, which Kafka's readers skip.
+const ORIGINAL_COUNT_TAG: u32 = 10_000;
 /// Kafka's `MemberState.STABLE`: a member of a share group never waits for a revocation.
 const STABLE: i8 = 0;
 
@@ -193,7 +195,8 @@ fn write_stored(writer: &mut Writer, stored: &StoredPartitions) {
             write_topic(writer, topic_id);
             writer.compact_array_len(Some(partitions.len()));
             partitions.iter().for_each(|partition| writer.i32(partition.0));
-            writer.tags(&[]);
+            let count = stored.original_counts.get(topic_id);
+            writer.tags(count.map(|count| (ORIGINAL_COUNT_TAG, count.to_be_bytes().to_vec())).as_slice());
         }
     }
     writer.compact_array_len(Some(stored.deleting.len()));
@@ -212,7 +215,12 @@ fn read_stored(reader: &mut Reader) -> Result<StoredPartitions, RecordError> {
                 list.entry(topic_id).or_default().insert(PartitionIndex(reader.i32()?));
                 stored.names.entry(topic_id).or_insert_with(|| name.clone());
             }
-            reader.skip_tags(true)?;
+            reader.tags(true, |tag, field| {
+                if tag == ORIGINAL_COUNT_TAG && list.contains_key(&topic_id) {
+                    stored.original_counts.insert(topic_id, field.i32()?);
+                }
+                Ok(())
+            })?;
         }
     }
     for _ in 0..reader.array_len(true)? {

@@ -165,7 +165,7 @@ impl Storage {
         for name in state.subscribed.names() {
             let Some((topic_id, count)) = ctx.topics.partitions_of(name) else { continue };
             if !intent.deleting.contains(&topic_id) {
-                fits &= partitions(topic_id, count).all(|key| intent.add(name, key, &mut space));
+                fits &= partitions(topic_id, count).all(|key| intent.add(name, count, key, &mut space));
             }
         }
         if !fits {
@@ -174,7 +174,9 @@ impl Storage {
         let mut ensured = std::mem::take(&mut self.unchecked);
         ensured.retain(|(topic_id, partition)| intent.contains(*topic_id, *partition));
         ensured.extend(keys(&intent.initializing));
-        let mut changes: Vec<_> = ensured.into_iter().map(|key| (key, StateChange::Ensure)).collect();
+        // The partition's leader raises a start offset to the log start.
+        let ensure = |key| (key, StateChange::Ensure(intent.needs_all_records(key).then_some(Offset::ZERO)));
+        let mut changes: Vec<_> = ensured.into_iter().map(ensure).collect();
         changes.extend(deletions(intent.deleting.iter().copied(), &intent, ctx.topics));
         Plan { intent, changes, failures: Failures::new() }
     }
@@ -247,7 +249,8 @@ impl Storage {
         changes: &[(PartitionKey, StateChange)],
         is_open: impl Fn(&PartitionKey) -> bool,
     ) {
-        let ensured = changes.iter().filter(|(key, change)| *change == StateChange::Ensure && is_open(key));
+        let ensured =
+            changes.iter().filter(|(key, change)| matches!(change, StateChange::Ensure(_)) && is_open(key));
         self.unchecked.extend(ensured.map(|(key, _)| *key));
     }
 }
@@ -285,7 +288,8 @@ fn plan_resets(
             let message = format!("The earlier offsets of the topic {name} are still being deleted.");
             return Err(Refusal::new(ErrorCode::CoordinatorLoadInProgress, message));
         }
-        if !plan.intent.add(&name, key, &mut space) {
+        let count = topics.partitions_of(&name).map_or(0, |(_, count)| count);
+        if !plan.intent.add(&name, count, key, &mut space) {
             let message = "The share group has too many partitions: delete the offsets of some topics first.";
             return Err(Refusal::new(ErrorCode::PolicyViolation, message.to_owned()));
         }

@@ -13,7 +13,7 @@ const PARTITION_BYTES: usize = 4;
 
 /// The bytes of a topic without its partitions. It may be in two of the record's lists.
 fn topic_bytes(name: &str) -> usize {
-    2 * (name.len() + 24)
+    2 * (name.len() + 32)
 }
 
 /// Kafka's `ShareGroupStatePartitionMetadataValue`. A partition is listed before its state is created, and until that is deleted.
@@ -26,6 +26,8 @@ pub struct StoredPartitions {
     pub initialized: Assignment,
     /// Topics that may have a state left. They are in neither of the other lists.
     pub deleting: BTreeSet<TopicId>,
+    /// How many partitions each topic had when it was first listed. Kafka's record lacks this.
+    pub original_counts: BTreeMap<TopicId, i32>,
 }
 
 impl StoredPartitions {
@@ -43,6 +45,13 @@ impl StoredPartitions {
         lists.iter().any(|list| list.get(&topic_id).is_some_and(|partitions| partitions.contains(&partition)))
     }
 
+    /// Whether the group must get all records of a partition that has no state. Either the topic got the partition when the group
+    /// was already reading it, or the state is lost.
+    pub(super) fn needs_all_records(&self, (topic_id, partition): (TopicId, PartitionIndex)) -> bool {
+        self.original_counts.get(&topic_id).is_some_and(|count| partition.0 >= *count)
+            || self.initialized.get(&topic_id).is_some_and(|partitions| partitions.contains(&partition))
+    }
+
     /// An upper bound of the encoded size.
     pub(super) fn bytes(&self) -> usize {
         let partitions: usize =
@@ -50,10 +59,12 @@ impl StoredPartitions {
         partitions * PARTITION_BYTES + self.names.values().map(|name| topic_bytes(name)).sum::<usize>()
     }
 
-    /// Lists a partition as initializing, unless it is listed. Returns false if that would take more than `space` bytes.
+    /// Lists one of the `count` partitions of a topic as initializing, unless it is listed. Returns false if that would take more
+    /// than `space` bytes.
     pub(super) fn add(
         &mut self,
         name: &Arc<str>,
+        count: u32,
         (topic_id, partition): (TopicId, PartitionIndex),
         space: &mut usize,
     ) -> bool {
@@ -63,6 +74,11 @@ impl StoredPartitions {
         let bytes = PARTITION_BYTES + if self.names.contains_key(&topic_id) { 0 } else { topic_bytes(name) };
         let Some(left) = space.checked_sub(bytes) else { return false };
         *space = left;
+        if !self.original_counts.contains_key(&topic_id) {
+            // A record may list a topic without its count.
+            let listed = self.partitions(topic_id).map(|partition| partition.0.saturating_add(1)).max();
+            self.original_counts.insert(topic_id, listed.unwrap_or(count as i32));
+        }
         self.names.entry(topic_id).or_insert_with(|| name.clone());
         self.initializing.entry(topic_id).or_default().insert(partition);
         true
@@ -84,6 +100,7 @@ impl StoredPartitions {
         if is_listed {
             self.initializing.remove(&topic_id);
             self.initialized.remove(&topic_id);
+            self.original_counts.remove(&topic_id);
             self.deleting.insert(topic_id);
         }
         is_listed

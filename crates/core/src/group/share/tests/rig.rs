@@ -183,7 +183,7 @@ impl Rig {
         let (fence, mut failures) = (call.fence, Failures::new());
         for (at, (key, change)) in call.changes.iter().enumerate() {
             let request = match *change {
-                StateChange::Ensure => Request::Ensure { fence },
+                StateChange::Ensure(start_offset) => Request::Ensure { fence, start_offset },
                 StateChange::Reset(start_offset) => Request::Initialize { fence, start_offset },
                 StateChange::Delete => Request::Delete { fence },
             };

@@ -1,11 +1,12 @@
 //! Single rules of share groups.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use norn_protocol::types::{ErrorCode, PartitionIndex};
 
 use super::rig::{alter, delete_group, delete_offsets, done, heartbeat, Rig, GROUP};
-use crate::group::share::ShareResponse;
+use crate::group::share::{ShareRecord, ShareResponse, StoredPartitions};
 use crate::group::{HeartbeatAnswer, Response};
 use crate::share_state::{Fence, Request};
 
@@ -103,7 +104,7 @@ fn the_next_coordinator_completes_a_deletion() {
 }
 
 #[test]
-fn the_next_coordinator_creates_a_state_that_was_lost() {
+fn the_next_coordinator_creates_a_lost_state_at_the_start_of_the_log() {
     let mut rig = Rig::new();
     let topic_id = rig.set_topic("jobs", 1);
     rig.beat("a", 0, JOBS).unwrap();
@@ -111,7 +112,62 @@ fn the_next_coordinator_creates_a_state_that_was_lost() {
     rig.ask_states((topic_id, PartitionIndex(0)), Request::Delete { fence }).unwrap();
     rig.fail_over(true);
     rig.complete();
-    assert_eq!(rig.start_offset(topic_id, 0), Some(-1));
+    assert_eq!(rig.start_offset(topic_id, 0), Some(0));
+}
+
+#[test]
+fn only_added_partitions_begin_at_the_start_of_the_log_wherever_the_coordinator_fails() {
+    for steps in 0..8 {
+        let mut rig = Rig::new();
+        let topic_id = rig.set_topic("jobs", 3);
+        rig.submit(heartbeat("a", 0, JOBS));
+        rig.end_append(Ok(()));
+        rig.end_append(Ok(()));
+        rig.end_call(1);
+        rig.end_append(Ok(()));
+        rig.set_topic("jobs", 5);
+        for step in 0..steps {
+            match step % 4 {
+                3 => rig.end_call(3),
+                _ => rig.end_append(Ok(())),
+            }
+        }
+        rig.fail_over(steps % 2 == 0);
+        rig.complete();
+        let starts = [0, 1, 2, 3, 4].map(|partition| rig.start_offset(topic_id, partition));
+        assert_eq!(starts, [-1, -1, -1, 0, 0].map(Some), "after {steps} steps");
+    }
+}
+
+#[test]
+fn partitions_count_as_added_from_a_reset_until_a_deletion() {
+    let mut rig = Rig::new();
+    let topic_id = rig.set_topic("jobs", 2);
+    assert_eq!(rig.ask(alter(topic_id, 0, 17)), done());
+    rig.set_topic("jobs", 3);
+    for expected in [[17, -1, 0], [-1, -1, -1]] {
+        rig.fail_over(true);
+        rig.complete();
+        rig.beat("a", 0, JOBS).unwrap();
+        assert_eq!([0, 1, 2].map(|partition| rig.start_offset(topic_id, partition)), expected.map(Some));
+        rig.beat("a", -1, None).unwrap();
+        assert_eq!(rig.ask(delete_offsets(topic_id)), done());
+    }
+}
+
+#[test]
+fn without_a_stored_count_the_partitions_behind_the_listed_ones_count_as_added() {
+    let mut rig = Rig::new();
+    let topic_id = rig.set_topic("jobs", 1);
+    rig.beat("a", 0, JOBS).unwrap();
+    let mut stored = StoredPartitions::clone(&rig.core.share_partitions(GROUP));
+    stored.original_counts.clear();
+    let (key, value) = ShareRecord::Stored(Some(Arc::new(stored))).encode(GROUP);
+    rig.log.insert(key.to_vec(), value.map(|value| value.to_vec()));
+    rig.fail_over(true);
+    rig.set_topic("jobs", 2);
+    rig.complete();
+    assert_eq!([0, 1].map(|partition| rig.start_offset(topic_id, partition)), [Some(-1), Some(0)]);
 }
 
 #[test]
