@@ -87,6 +87,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot store the state of {{ $value }} share-partitions."
           manual: docs/operating/consumers.md
+      - alert: NornShareStateCorrupt
+        expr: norn_share_state_corrupt_partitions{job=~"norn.*"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has lost state of share groups, which may get accepted records again."
+          manual: docs/operating/consumers.md
       - alert: NornRemovalBlocked
         expr: norn_blocked_removals{job=~"norn.*"} > 0
         for: 10m

@@ -102,9 +102,13 @@ def group(node):
     return Group(node)
 
 
+def metric(node, series):
+    lines = get(f"127.0.0.1:{node.http}", "/metrics")[1].splitlines()
+    return next((int(line.split()[1]) for line in lines if line.startswith(f"{series} ")), None)
+
+
 def stored_states(node):
-    metrics = get(f"127.0.0.1:{node.http}", "/metrics")[1].splitlines()
-    return next(int(line.split()[1]) for line in metrics if line.startswith("norn_share_states "))
+    return metric(node, "norn_share_states")
 
 
 def test_members_split_partitions_and_share_them_when_there_are_too_few(group):
@@ -182,6 +186,52 @@ def test_the_state_survives_compaction_and_a_kill_and_goes_with_its_topic(tmp_pa
         wait_for(lambda: group.beat("a") == 0 and not group.assigned["a"])
         wait_for(lambda: stored_states(node) == 0)
         assert group.offsets() == []
+
+
+def corrupt_states(node, group, intact):
+    """Flips a bit in each batch of the stopped node that has a state of the group, except in the first `intact` ones."""
+    [segment] = (node.directory / "data" / f"{STATE_TOPIC}-0").glob("*.log")
+    content, at, ends = bytearray(segment.read_bytes()), 0, []
+    while length := int.from_bytes(content[at + 8:at + 12], "big"):
+        end = at + 12 + length
+        ends += [end] * (group.name.encode() in content[at:end])
+        at = end
+    assert ends[intact:]
+    for end in ends[intact:]:
+        content[end - 1] ^= 1
+    segment.write_bytes(content)
+
+
+def test_a_corrupt_state_skips_no_record_and_is_reported_until_its_topic_is_replaced(tmp_path):
+    with Broker(tmp_path, **PROMPT, **{"change.internal.topics.enable": "true"}) as node:
+        groups = without_state, without_choice, intact = Group(node), Group(node), Group(node)
+        for group in groups:
+            configure(group.commands, group.name, auto_offset_reset="latest")
+            group.commands.write(group.name, numbers(3))
+            with Session(node.port, group.name, group.name) as session:
+                assert session.join().acquire(wait_ms=0) == []
+                wait_for(lambda group=group: group.offsets()[0] == 3)
+                assert group.beat(session.member, -1) == 0
+            group.commands.write(group.name, numbers(3))
+        node.stop()
+        corrupt_states(node, without_state, 0)
+        corrupt_states(node, without_choice, 1)
+        node.start()
+        assert len(without_state.commands.read(without_state.name)) == 6
+        # As a member does whose group coordinator has not moved.
+        with Session(node.port, without_state.name, without_state.name) as session:
+            assert session.acquire(wait_ms=30_000)[0][0] == 0
+        assert [group.consume()[0] for group in groups] == [0, 0, 3]
+        assert f"skipped corrupt records of {STATE_TOPIC}" in node.log() and "group metadata" not in node.log()
+        assert f"1 partitions of {STATE_TOPIC} have lost records" in get(f"127.0.0.1:{node.http}", "/healthz")[1]
+        assert metric(node, "norn_share_state_corrupt_partitions") == 1
+
+        Commands(node.bootstrap).done("topic", "delete", STATE_TOPIC)
+        wait_for(lambda: metric(node, "norn_share_state_corrupt_partitions") == 0)
+        assert intact.alter({0: 4}) == set()
+        assert intact.consume()[0] == 4
+        without_choice.settles_at("a", [[0, 1]])
+        wait_for(lambda: without_choice.offsets() == [0, 0])
 
 
 def test_below_its_feature_level_a_share_group_is_refused_with_the_remedy(tmp_path):

@@ -17,7 +17,7 @@ use norn_protocol::{
     types::{Offset, Sequence},
     ErrorCode,
 };
-use tracing::{debug, info, warn};
+use tracing::{debug, error, info, warn};
 
 use super::{
     group_context::GroupContext,
@@ -103,7 +103,10 @@ impl Machine for Coordinator {
         applied.map_err(|cause| cause.to_string())
     }
 
-    fn skip_lost_records(loader: &mut Loader) {
+    fn skip_lost_records(loader: &mut Loader, cause: &dyn std::fmt::Display) {
+        error!(
+            "skipped a corrupt batch of group metadata, its groups and committed offsets are lost: {cause}"
+        );
         loader.skip_lost_records();
     }
 

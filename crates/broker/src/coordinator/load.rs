@@ -89,7 +89,7 @@ fn view_in_epoch(partition: &Partition, epoch: LeaderEpoch) -> Result<Arc<View>,
 }
 
 /// Reads and applies some records. Returns the next offset. Corrupt batches that no replica has are skipped if the core allows it:
-/// the groups and offsets in them are lost, all others remain available.
+/// the state in them is lost, and all other state remains available.
 async fn read_some<M: Machine>(
     partition: &Partition,
     view: &View,
@@ -159,8 +159,7 @@ async fn pass_corrupt<M: Machine>(
             if !M::may_skip(loader, &cause) {
                 return Ok(read_later(partition, offset, BLOCKED_PAUSE).await);
             }
-            error!("skipped a corrupt batch of group metadata, its groups and committed offsets are lost: {cause}");
-            M::skip_lost_records(loader);
+            M::skip_lost_records(loader, &cause);
             return Ok(next);
         }
     }

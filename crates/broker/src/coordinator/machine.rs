@@ -32,8 +32,8 @@ pub(crate) trait Machine: Sized + Send + 'static {
     fn loader(context: &Self::Context, seat: &Seat) -> Self::Loader;
     /// Applies the next record of the log. The error says why it cannot be decoded.
     fn apply(loader: &mut Self::Loader, header: &BatchHeader, record: &Record) -> Result<(), String>;
-    /// The load passes corrupt records that no replica has.
-    fn skip_lost_records(_loader: &mut Self::Loader) {}
+    /// The load passes corrupt records that no replica has. Logs what that costs.
+    fn skip_lost_records(_loader: &mut Self::Loader, _cause: &dyn std::fmt::Display) {}
     /// Whether the load continues without a record that cannot be decoded, or that no replica has. Otherwise it waits.
     fn may_skip(_loader: &mut Self::Loader, _cause: &dyn std::fmt::Display) -> bool {
         true

@@ -12,9 +12,10 @@ use norn_core::{
 use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::{
     batch::{self, BatchHeader, BatchOptions},
-    types::{Offset, TopicId},
+    types::{Offset, PartitionIndex, TopicId},
     ErrorCode,
 };
+use tracing::error;
 
 use super::machine::{batch_of, Effect, Machine, Milestone, Seat};
 use crate::{
@@ -36,6 +37,21 @@ pub(crate) struct ShareContext {
 pub(crate) struct ShareMachine {
     core: Coordinator,
     partitions: GaugeShare,
+    _corrupt: GaugeShare,
+}
+
+pub(crate) struct ShareLoader {
+    core: Loader,
+    index: PartitionIndex,
+    metrics: Arc<Metrics>,
+    has_lost_records: bool,
+}
+
+impl ShareLoader {
+    fn skip_lost_records(&mut self) {
+        self.core.skip_lost_records();
+        self.has_lost_records = true;
+    }
 }
 
 impl Machine for ShareMachine {
@@ -43,33 +59,42 @@ impl Machine for ShareMachine {
     const KIND: &'static str = "share-partition";
 
     type Context = ShareContext;
-    type Loader = (Loader, Arc<Metrics>);
+    type Loader = ShareLoader;
     type Event = Event;
     type Action = Action;
     type Response = Response;
 
-    fn loader(context: &ShareContext, _: &Seat) -> Self::Loader {
-        (Loader::default(), context.metrics.clone())
+    fn loader(context: &ShareContext, seat: &Seat) -> ShareLoader {
+        let metrics = context.metrics.clone();
+        ShareLoader { core: Loader::default(), index: seat.index, metrics, has_lost_records: false }
     }
 
-    fn apply(
-        (loader, _): &mut Self::Loader,
-        header: &BatchHeader,
-        record: &batch::Record,
-    ) -> Result<(), String> {
+    fn apply(loader: &mut ShareLoader, header: &BatchHeader, record: &batch::Record) -> Result<(), String> {
         let Some(key) = record.key.as_ref().filter(|_| !header.is_control()) else { return Ok(()) };
-        if let Some(decoded) =
-            Record::decode(key, record.value.as_deref()).map_err(|cause| cause.to_string())?
-        {
-            loader.apply(decoded);
+        let decoded =
+            Record::decode(key, record.value.as_deref()).inspect_err(|_| loader.skip_lost_records());
+        if let Some(decoded) = decoded.map_err(|cause| cause.to_string())? {
+            loader.core.apply(decoded);
         }
         Ok(())
     }
 
-    fn finish_loading((loader, metrics): Self::Loader) -> Self {
-        let core = loader.finish_loading(clock::now());
+    fn skip_lost_records(loader: &mut ShareLoader, cause: &dyn std::fmt::Display) {
+        error!(
+            partition = loader.index.0,
+            "skipped corrupt records of {SHARE_STATE_TOPIC} that no replica has: {cause}. Share groups continue from an older \
+             state or from the start of their logs, so accepted records may return. Check their offsets with `norn group \
+             describe`, and repeat recent resets"
+        );
+        loader.skip_lost_records();
+    }
+
+    fn finish_loading(loader: ShareLoader) -> Self {
+        let ShareLoader { core, metrics, has_lost_records, .. } = loader;
+        let core = core.finish_loading(clock::now());
         let partitions = GaugeShare::of(&metrics.share_coordinators.partitions, core.partition_count());
-        ShareMachine { core, partitions }
+        let _corrupt = GaugeShare::of(&metrics.share_coordinators.corrupt, has_lost_records.into());
+        ShareMachine { core, partitions, _corrupt }
     }
 
     fn handle(&mut self, event: Event, _: &Seat, image: &Image, actions: &mut Vec<Action>) {

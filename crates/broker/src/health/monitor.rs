@@ -99,6 +99,7 @@ impl Monitor {
             );
         }
         reasons.extend(self.metrics.txn_coordinators.troubles());
+        reasons.extend(self.metrics.share_coordinators.trouble());
         reasons.extend(self.metrics.cleaner.trouble());
         reasons.extend(self.metrics.jwks.troubles());
         reasons.extend(descriptors::shortage().map(|shortage| shortage.to_string()));

@@ -10,6 +10,7 @@ use tracing::warn;
 #[derive(Default)]
 pub(crate) struct ShareCoordinatorMetrics {
     pub partitions: Gauge,
+    pub corrupt: Gauge,
     pub writes: Counter,
     failed_writes: Counter,
 }
@@ -18,10 +19,20 @@ impl ShareCoordinatorMetrics {
     pub fn register(&self, registry: &mut Registry) {
         let help = "Share-partitions whose state this broker stores as their share coordinator";
         registry.register("norn_share_states", help, self.partitions.clone());
+        let help = "Partitions of __share_group_state that this broker has loaded without records that it cannot read";
+        registry.register("norn_share_state_corrupt_partitions", help, self.corrupt.clone());
         let help = "Snapshots and tombstones that this broker's share coordinators have appended";
         registry.register("norn_share_state_writes", help, self.writes.clone());
         let help = "Appends of share coordinators that __share_group_state has rejected";
         registry.register("norn_share_state_failed_writes", help, self.failed_writes.clone());
+    }
+
+    /// The line for the broker's health.
+    pub fn trouble(&self) -> Option<String> {
+        let count = Some(self.corrupt.get()).filter(|count| *count > 0)?;
+        Some(format!(
+            "{count} partitions of __share_group_state have lost records, so share groups may get accepted records again: see the log"
+        ))
     }
 
     /// Counts a request that a coordinator has answered with this error. Callers repeat it at once, so few are logged.

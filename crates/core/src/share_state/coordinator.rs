@@ -27,11 +27,25 @@ const SWEEP_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub struct Loader {
     table: Table,
+    /// The states without a start offset.
+    undecided: BTreeSet<ShareKey>,
+    has_lost_records: bool,
 }
 
 impl Loader {
     pub fn apply(&mut self, record: Record) {
+        match record.value.as_ref().is_some_and(|stored| stored.snapshot.progress.start_offset.is_none()) {
+            true => self.undecided.insert(record.key.clone()),
+            false => self.undecided.remove(&record.key),
+        };
         self.table.apply(record);
+    }
+
+    /// Passes records that cannot be read. They may have the start offset that a leader has chosen for any state so far, and a second
+    /// choice by `share.auto.offset.reset` could skip records.
+    pub fn skip_lost_records(&mut self) {
+        std::mem::take(&mut self.undecided).iter().for_each(|key| self.table.default_to_zero(key));
+        self.has_lost_records = true;
     }
 
     /// Creates the coordinator, once all records up to the log end offset are applied and committed.
@@ -39,6 +53,7 @@ impl Loader {
         let sweep = Sweep { at: Some(now), ..Sweep::default() };
         Coordinator {
             table: self.table,
+            has_lost_records: self.has_lost_records,
             appends: BTreeMap::new(),
             busy: BTreeSet::new(),
             next_token: 0,
@@ -51,6 +66,8 @@ impl Loader {
 #[derive(Debug)]
 pub struct Coordinator {
     table: Table,
+    /// Whether a state may be missing only because the load could not read it.
+    has_lost_records: bool,
     appends: BTreeMap<AppendToken, PendingAppend>,
     /// The keys of the records in `appends`.
     busy: BTreeSet<ShareKey>,
@@ -152,7 +169,7 @@ impl Coordinator {
             } else if !only_reads && (bytes > APPEND_BYTES_MAX || self.busy.contains(&key)) {
                 Err(StateError::Unavailable)
             } else {
-                rules::decide(self.table.get(&key), request, wall)
+                self.decide(&key, request, wall)
             };
             outcomes.push(decision.and_then(|decision| match decision {
                 Decision::Answer(snapshot) => Ok(snapshot),
@@ -172,6 +189,16 @@ impl Coordinator {
             actions.push(Action::Reply { slot, response: Ok(outcomes) });
         } else {
             self.append(PendingAppend { records, reply: Some((slot, outcomes)) }, actions);
+        }
+    }
+
+    fn decide(&self, key: &ShareKey, request: Request, wall: Millis) -> Result<Decision, StateError> {
+        let uses_state = matches!(request, Request::Read | Request::Summarize | Request::Write { .. });
+        match self.table.get(key) {
+            None if uses_state && self.has_lost_records => {
+                rules::decide(Some(&rules::substitute(wall)), request, wall)
+            }
+            stored => rules::decide(stored, request, wall),
         }
     }
 

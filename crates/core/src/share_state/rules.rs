@@ -50,6 +50,16 @@ pub(super) fn decide(
     }
 }
 
+/// What a leader finds instead of a missing state, once the coordinator has lost records. The group checks its states only at rare
+/// events, and its members would get nothing until then.
+pub(super) fn substitute(wall: Millis) -> Stored {
+    // `initialize` gives no negative state epoch.
+    let version = Version { state_epoch: -1, snapshot_epoch: 0 };
+    let progress = Progress { start_offset: Some(Offset::ZERO), batches: vec![] };
+    let snapshot = Snapshot { version, leader_epoch: LeaderEpoch::NONE, progress };
+    Stored { snapshot, fence: Fence::default(), written_at: wall }
+}
+
 fn write(stored: &Stored, replaces: Version, new: Snapshot, wall: Millis) -> Result<Decision, StateError> {
     let old = &stored.snapshot;
     if !new.progress.is_valid() {

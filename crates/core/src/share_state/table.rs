@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use norn_protocol::types::TopicId;
+use norn_protocol::types::{Offset, TopicId};
 
 use super::records::{Record, Stored};
 use super::snapshot::ShareKey;
@@ -27,6 +27,14 @@ impl Table {
         self.len += of_topic.len();
         if of_topic.is_empty() {
             self.by_topic.remove(&topic_id);
+        }
+    }
+
+    /// Gives the state the start offset 0, unless it has one.
+    pub fn default_to_zero(&mut self, key: &ShareKey) {
+        if let Some(stored) = self.by_topic.get_mut(&key.topic_id).and_then(|of_topic| of_topic.get_mut(key))
+        {
+            Arc::make_mut(stored).snapshot.progress.start_offset.get_or_insert(Offset::ZERO);
         }
     }
 

@@ -156,6 +156,48 @@ fn a_reset_fences_leaders_and_a_check_fences_late_resets() {
 }
 
 #[test]
+fn after_lost_records_no_leader_chooses_a_start_offset_again() {
+    let mut rig = Rig::new();
+    rig.ask(ensure(10)).unwrap();
+    let newest = |rig: &Rig| {
+        let (key, value) = rig.log.first_key_value().unwrap();
+        Record::decode(key, value.as_deref()).unwrap()
+    };
+    let (undecided, version) = (newest(&rig), rig.read().unwrap().version);
+    rig.ask(write(version, 3, 100)).unwrap();
+    let decided = newest(&rig);
+    for (before, after, start) in [
+        (&None, &None, Some(0)),
+        (&undecided, &None, Some(0)),
+        (&decided, &None, Some(100)),
+        (&None, &undecided, None),
+    ] {
+        let mut loader = Loader::default();
+        before.iter().for_each(|record| loader.apply(record.clone()));
+        loader.skip_lost_records();
+        after.iter().for_each(|record| loader.apply(record.clone()));
+        rig.core = loader.finish_loading(rig.now);
+        let found = rig.read().unwrap();
+        assert_eq!(found.progress.start_offset, start.map(Offset));
+        assert_eq!(rig.ask(write(found.version, 4, 200)), Ok(None));
+        assert_eq!(rig.ask(write(found.version, 4, 201)), Err(StateError::Stale));
+        rig.ask(ensure(20)).unwrap();
+        assert_eq!(rig.read().unwrap().progress, progress(200));
+    }
+}
+
+#[test]
+fn a_new_state_is_no_lost_one() {
+    let (mut rig, mut loader) = (Rig::new(), Loader::default());
+    loader.skip_lost_records();
+    rig.core = loader.finish_loading(rig.now);
+    let substitute = rig.read().unwrap();
+    rig.ask(ensure(10)).unwrap();
+    assert_eq!(rig.ask(write(substitute.version, 3, 100)), Err(StateError::Stale));
+    assert_eq!(rig.read().unwrap().progress.start_offset, None);
+}
+
+#[test]
 fn the_state_of_a_topic_goes_only_once_its_deletion_is_confirmed() {
     let mut rig = Rig::new();
     let mut open = Vec::from_iter((0..1500).map(|partition| (key(partition), ensure(1))));
