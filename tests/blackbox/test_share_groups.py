@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import time
 import uuid
 
 import group_wire
@@ -156,6 +157,18 @@ def test_a_reset_delivers_accepted_records_again_and_a_deletion_starts_anew(grou
     assert group.consume() == (0, 1)
     assert group.delete() == set() and codes(group.description()) == group.delete_offsets() == {GROUP_NOT_FOUND}
     assert group.consume() == (0, 1)
+
+
+def test_a_missing_state_is_read_again_only_for_a_fetch(node, group):
+    group.commands.write(group.name, numbers(5))
+    with Session(node.port, group.name, group.name) as session:
+        assert codes(session.fetch(wait_ms=60_000)) == {UNKNOWN_TOPIC}
+        assert group.alter({0: 2}) == set()
+        # A leader writes its epoch into each state that it has read. No event shows that it does not read.
+        time.sleep(1)
+        [topic] = group.ask("DescribeShareGroupOffsets", body=wire.describe_offsets(group.name))["topics"]
+        assert [each["leader_epoch"] for each in topic["partitions"]] == [-1]
+        assert session.acquire()[0][0] == 2
 
 
 def test_a_group_of_another_kind_is_refused_and_unchanged(node, group):

@@ -29,7 +29,7 @@ use super::{
     message::{Acquire, Delivery, Message, Offer},
     reader::Found,
     reads::Reads,
-    store::{Store, Stored},
+    store::{Store, Stored, RETRY_PAUSE},
 };
 use crate::{
     observation::ShareObservation,
@@ -40,8 +40,12 @@ use crate::{
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
 
 enum State {
-    /// With the error of the last attempt.
-    Loading(Option<ErrorCode>),
+    Loading,
+    /// The load has failed. The first request for records from `until` on begins the next, so idle sessions cost nothing.
+    Refused {
+        error: ErrorCode,
+        until: Instant,
+    },
     Loaded {
         records: Box<SharePartition>,
         version: Version,
@@ -73,7 +77,7 @@ impl Actor {
         let led = Arc::new(led);
         Actor {
             settings: led.context.defaults.of(&led.context.controller.image(), &led.key.group),
-            state: State::Loading(None),
+            state: State::Loading,
             store: Store::new(led.clone()),
             writes: Writes::default(),
             confirmations: Confirmations::default(),
@@ -152,7 +156,7 @@ impl Actor {
     }
 
     fn is_unused(&self, now: Instant) -> bool {
-        self.members.is_empty() && (matches!(self.state, State::Loading(_)) || self.writes.is_idle(now))
+        self.members.is_empty() && (!matches!(self.state, State::Loaded { .. }) || self.writes.is_idle(now))
     }
 
     fn next_timer(&self, now: Instant) -> Option<Instant> {
@@ -164,13 +168,17 @@ impl Actor {
         match message {
             Message::Join(join) => self.members.add(join, self.writes.require()),
             Message::Acquire(request) => {
+                if matches!(self.state, State::Refused { until, .. } if until <= clock::now()) {
+                    self.state = State::Loading;
+                    self.store.load();
+                }
                 self.settings = request.want.settings;
                 self.reads.add(request);
             }
             Message::Acknowledge { holder, acks, reply } => {
                 let applied = match &mut self.state {
                     State::Loaded { records, .. } => records.acknowledge(holder, &acks),
-                    State::Loading(_) => Err(acks.without_locks()),
+                    State::Loading | State::Refused { .. } => Err(acks.without_locks()),
                 };
                 match applied {
                     Ok(()) => {
@@ -207,8 +215,8 @@ impl Actor {
         let holder = request.holder;
         let Some((admission, asked)) = self.members.asked(holder, request.want.received, now) else { return };
         let offer = match &self.state {
-            State::Loading(Some(error)) => Err(*error),
-            State::Loading(None) => Ok(Offer::Postponed),
+            State::Refused { error, .. } => Err(*error),
+            State::Loading => Ok(Offer::Postponed),
             State::Loaded { records, .. } => {
                 match records.plan(
                     readable_end(view, &self.settings),
@@ -288,21 +296,19 @@ impl Actor {
                 self.writes.succeeded(clock::now());
                 self.members.wake_postponed();
             }
-            Stored::Refused(error) => self.reload(Some(error)),
-            Stored::Fenced => self.reload(None),
+            Stored::Refused(error) => {
+                self.unload(State::Refused { error, until: clock::now() + RETRY_PAUSE })
+            }
+            Stored::Fenced => {
+                self.unload(State::Loading);
+                self.store.load_again();
+            }
         }
     }
 
-    fn reload(&mut self, error: Option<ErrorCode>) {
-        self.unload(error);
-        self.store.load_again();
-    }
-
     /// Drops the state with its locks.
-    fn unload(&mut self, error: Option<ErrorCode>) {
-        if let State::Loaded { is_written_back: true, .. } =
-            std::mem::replace(&mut self.state, State::Loading(error))
-        {
+    fn unload(&mut self, next: State) {
+        if let State::Loaded { is_written_back: true, .. } = std::mem::replace(&mut self.state, next) {
             self.led.observe(ShareObservation::Unloaded);
         }
         self.supply = None;
@@ -330,7 +336,7 @@ impl Actor {
                 () = clock::sleep_until(timer) => {}
             }
         }
-        self.unload(None);
+        self.unload(State::Loading);
     }
 }
 

@@ -24,7 +24,7 @@ use crate::{partition::View, share_state::ShareStates};
 /// A call that takes longer is repeated, and health reports the share-partition until it succeeds.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Between a call that has failed and the next one.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// For the search of a start offset by time.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -53,6 +53,11 @@ impl Store {
         Store { call: Some(load(led.clone()).boxed()), led }
     }
 
+    pub fn load(&mut self) {
+        self.call = Some(load(self.led.clone()).boxed());
+    }
+
+    /// Reads after a pause.
     pub fn load_again(&mut self) {
         let led = self.led.clone();
         self.call = Some(clock::sleep(RETRY_PAUSE).then(move |()| load(led)).boxed());
