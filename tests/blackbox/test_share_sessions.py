@@ -199,7 +199,9 @@ def test_sessions_are_limited_and_their_tasks_end_with_them(node, queue):
     wait_for(lambda: metric(node, "sessions") == 0)
     queue.member()
     assert [queue.session().fetch()["error_code"] for _ in range(SESSIONS_MAX + 1)] == [0] * SESSIONS_MAX + [SESSION_LIMIT_REACHED]
-    assert metric(node, "sessions") == SESSIONS_MAX
+    retrying, rejected = queue.session(), metric(node, "rejected_sessions_total")
+    assert [retrying.fetch(epoch=0)["error_code"] for _ in range(2)] == [SESSION_LIMIT_REACHED] * 2
+    assert (metric(node, "sessions"), metric(node, "rejected_sessions_total")) == (SESSIONS_MAX, rejected + 2)
     queue.close()
     wait_for(lambda: metric(node, "sessions") == metric(node, "partitions") == 0)
 

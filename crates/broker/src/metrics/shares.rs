@@ -35,7 +35,7 @@ impl ShareMetrics {
             ),
             (
                 "rejected_sessions",
-                "Share sessions beyond group.share.max.share.sessions",
+                "Attempts to open a share session that group.share.max.share.sessions has rejected",
                 &self.rejected_sessions,
             ),
         ];
