@@ -171,6 +171,21 @@ def test_a_missing_state_is_read_again_only_for_a_fetch(node, group):
         assert session.acquire()[0][0] == 2
 
 
+def test_the_lag_counts_from_the_start_offsets_also_without_members(node, group):
+    def lag():
+        return metric(node, f'norn_consumer_lag_records{{group="{group.name}",topic="{group.name}"}}')
+
+    for index in (0, 1):
+        group.commands.write(group.name, numbers(10), partition=index)
+    assert group.alter({0: 4, 1: 9}) == set()
+    wait_for(lambda: lag() == 7 and metric(node, "norn_consumer_lag_incomplete") == 0)
+    group.consume()
+    left = 20 - sum(group.offsets())
+    wait_for(lambda: lag() == left < 7)
+    assert group.delete() == set()
+    wait_for(lambda: lag() is None)
+
+
 def test_a_group_of_another_kind_is_refused_and_unchanged(node, group):
     offsets = [{"name": group.name, "partitions": [{"partition_index": 0, "committed_offset": 7}]}]
     assert not codes(group.ask("OffsetCommit", 8, group_id=group.name, generation_id_or_member_epoch=-1, topics=offsets))

@@ -1,5 +1,5 @@
 //! Reads and changes the stored state of share-partitions, wherever their share coordinators run. The leaders of partitions, the
-//! group coordinators and the handlers of the offset APIs use it.
+//! group coordinators, the handlers of the offset APIs and the metric of lag use it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -57,9 +57,9 @@ impl ShareStates {
         self.ask_one(key, request, deadline).await.map(|_| replaces.next())
     }
 
-    /// One outcome for each request, in their order. All are for one group, and none is a `Read` or a `Write`.
+    /// One outcome for each request, in their order. None is a `Read` or a `Write`.
     pub async fn ask_all(&self, requests: ShareRequests, deadline: Instant) -> Vec<Outcome> {
-        let id_bytes = requests.first().map_or(0, |(key, _)| key.group.len());
+        let id_bytes = requests.iter().map(|(key, _)| key.group.len()).max().unwrap_or(0);
         let at_once = (ID_BYTES_MAX / id_bytes.max(1)).clamp(1, REQUESTS_MAX);
         let mut outcomes = Vec::with_capacity(requests.len());
         for requests in requests.chunks(at_once) {

@@ -1,5 +1,5 @@
 //! How far the groups that this broker coordinates are behind: the high watermarks of their partitions, less their committed
-//! offsets. The leaders are asked for the former.
+//! offsets, or the start offsets of a share group. The leaders are asked for the high watermarks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use norn_core::{
     group::{Committed, CommittedKey},
     metadata::{FeatureLevel, Image},
@@ -28,7 +28,10 @@ use prometheus_client::{
 };
 use tokio::sync::watch;
 
-use super::series::{largest, Family};
+use super::{
+    series::{largest, Family},
+    share_offsets,
+};
 use crate::{
     controller::Controller,
     coordinator::{await_response, CoordinatorHandle, Coordinators},
@@ -40,7 +43,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The offsets that a coordinator reads at once, in about a millisecond.
 const OFFSETS_AT_ONCE: usize = 2000;
-/// The most offsets of one measurement. This bounds its memory, and its messages to leaders.
+/// The most committed offsets of one measurement, and the most start offsets. This bounds its memory, and its messages to leaders.
 const OFFSETS_MAX: usize = 100_000;
 
 /// Groups whose ids are equal in so many characters share a series.
@@ -48,7 +51,7 @@ const GROUP_CHARS_MAX: usize = 200;
 
 const LAG: Family<2> = Family {
     name: "norn_consumer_lag_records",
-    help: "Offsets between the commits of a group that this broker coordinates and the high watermarks",
+    help: "Offsets from the commits of a group that this broker coordinates, or a share group's start offsets, to the high watermarks",
     kind: MetricType::Gauge,
     labels: ["group", "topic"],
 };
@@ -91,9 +94,15 @@ impl ConsumerLag {
         };
         let (image, deadline) = (self.controller.image(), clock::now() + STEP_TIMEOUT);
         let (mut offsets, mut is_partial) = (vec![], false);
-        for coordinator in self.groups.all() {
-            is_partial |= read_offsets(&coordinator, &image, &mut offsets, deadline).await != Ok(true);
-        }
+        let commits = async {
+            for coordinator in self.groups.all() {
+                is_partial |= read_offsets(&coordinator, &image, &mut offsets, deadline).await != Ok(true);
+            }
+        };
+        let starts = share_offsets::read(&self.groups, &self.controller, OFFSETS_MAX, deadline);
+        let ((), (starts, has_all_starts)) = join(commits, starts).await;
+        offsets.extend(starts);
+        is_partial |= !has_all_starts;
         let ends = self.high_watermarks(&image, &offsets).await;
         let lags = task::compute(offsets.len() > OFFSETS_AT_ONCE, || {
             is_partial |= offsets.iter().any(|it| !ends.contains_key(&(it.topic_id, it.key.partition)));

@@ -5,6 +5,7 @@ mod consumer_lag;
 mod groups;
 mod open_files;
 mod series;
+mod share_offsets;
 mod syncs;
 mod topics;
 

@@ -1,0 +1,85 @@
+//! The start offsets of the share groups that this broker coordinates. They take the place of committed offsets in the lag.
+
+use std::sync::Arc;
+
+use norn_core::{
+    group::{Committed, CommittedKey, Coordinator, GroupType, StateFilter},
+    share_state::{Request, ShareKey, StateError},
+};
+use norn_env::{clock::Instant, task};
+use norn_protocol::ErrorCode;
+
+use crate::{
+    controller::Controller,
+    coordinator::{await_response, CoordinatorHandle, Coordinators},
+    rpc::ShareRequests,
+    share_state::ShareStates,
+};
+
+/// The groups that a coordinator lists at once, in less than a millisecond.
+const GROUPS_AT_ONCE: usize = 1024;
+/// The partitions that take about a millisecond here.
+const PARTITIONS_AT_ONCE: usize = 2000;
+
+/// Returns at most `most` offsets, and whether those are all. Partitions whose leaders have yet to choose one do not count.
+pub(super) async fn read(
+    groups: &Coordinators,
+    controller: &Controller,
+    most: usize,
+    deadline: Instant,
+) -> (Vec<Committed>, bool) {
+    let (mut requests, mut is_complete) = (vec![], true);
+    for coordinator in groups.all() {
+        is_complete &= list(&coordinator, &mut requests, most, deadline).await == Ok(true);
+    }
+    if requests.is_empty() {
+        return (vec![], is_complete);
+    }
+    let outcomes = ShareStates::new(controller.clone()).ask_all(requests.clone(), deadline).await;
+    is_complete &= !outcomes.contains(&Err(StateError::Unavailable));
+    let image = controller.image();
+    let offsets = task::compute(requests.len() > PARTITIONS_AT_ONCE, || {
+        let found = requests.into_iter().zip(outcomes).filter_map(|((key, _), outcome)| {
+            let ShareKey { group, topic_id, partition } = key;
+            let offset = outcome.ok().flatten()?.progress.start_offset?;
+            let topic = image.topic(topic_id)?.name.clone();
+            Some(Committed { key: CommittedKey { group, topic, partition }, topic_id, offset })
+        });
+        found.collect()
+    });
+    (offsets, is_complete)
+}
+
+/// Appends a request for each share-partition of one coordinator's groups, up to `most` in all. Returns whether none is left out.
+async fn list(
+    coordinator: &CoordinatorHandle,
+    requests: &mut ShareRequests,
+    most: usize,
+    deadline: Instant,
+) -> Result<bool, ErrorCode> {
+    let mut after: Option<Arc<str>> = None;
+    loop {
+        let read = move |state: &Coordinator| {
+            let (listed, last) = state.list_groups(&StateFilter::default(), after.as_ref(), GROUPS_AT_ONCE);
+            let shares = listed.into_iter().filter(|group| group.kind == GroupType::Share);
+            (
+                Vec::from_iter(shares.map(|group| (state.share_partitions(&group.group_id), group.group_id))),
+                last,
+            )
+        };
+        let (groups, last) = await_response(coordinator.query(deadline, read).await?, deadline).await??;
+        for (stored, group) in groups {
+            for (&topic_id, partitions) in &stored.initialized {
+                if requests.len() + partitions.len() > most {
+                    return Ok(false);
+                }
+                let key = |partition| ShareKey { group: group.clone(), topic_id, partition };
+                requests.extend(partitions.iter().map(|partition| (key(*partition), Request::Summarize)));
+            }
+        }
+        if last.is_none() {
+            return Ok(true);
+        }
+        after = last;
+    }
+}
