@@ -22,7 +22,10 @@ pub(super) const RETRY: Duration = Duration::from_secs(1);
 
 /// The limits of a batch with several changes. Encoding or applying one takes about a millisecond.
 const BATCH_BYTES_MAX: usize = 64 << 10;
-const BATCH_CHANGES_MAX: usize = 256;
+const BATCH_CHANGES_MAX: usize = 128;
+/// A batch ends once this many replies wait for it. Each wakes a connection and causes the member's next request, and the requests
+/// of other groups queue behind those.
+const BATCH_REPLIES_MAX: usize = 32;
 
 /// With this many bytes in its queue, a group accepts no request.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
@@ -145,14 +148,15 @@ impl<S: Replay> Staged<S> {
         if self.in_flight.is_some() || self.queue.is_empty() {
             return;
         }
-        let (mut records, mut changes, mut bytes) = (Vec::new(), 0, 0);
+        let (mut records, mut changes, mut bytes, mut replies) = (Vec::new(), 0, 0, 0);
         for change in self.queue.iter().take(BATCH_CHANGES_MAX) {
-            if changes > 0 && bytes + change.bytes > self.batch_bytes_max {
+            if replies >= BATCH_REPLIES_MAX || (changes > 0 && bytes + change.bytes > self.batch_bytes_max) {
                 break;
             }
             records.extend(change.records.iter().cloned());
             changes += 1;
             bytes += change.bytes;
+            replies += change.replies.len();
         }
         let token = ctx.append(records, None, FollowUp::Staged { group: self.group.clone() });
         self.in_flight = Some(InFlight { token, changes, bytes, is_overdue: false });

@@ -14,7 +14,7 @@ use crate::group::event::Slot;
 const HOLD_MAX: Duration = Duration::from_millis(500);
 
 /// The requests that one step answers, since each reconciles a member.
-const RELEASED_AT_ONCE_MAX: usize = 64;
+const RELEASED_AT_ONCE_MAX: usize = 32;
 
 /// A request whose response depends on the member's next assignment.
 #[derive(Debug)]

@@ -174,8 +174,8 @@ impl Planner {
             let records = [ConsumerRecord::Pattern(pattern.clone(), Some(resolved)), head.next_epoch()];
             Record::of_consumer_group(&self.group, records)
         };
-        let room = ctx.config.batch_bytes_max.saturating_sub(batch_bytes(&change(BTreeSet::new())));
-        let left_out = shorten(&mut topics, known, room);
+        let free = ctx.config.batch_bytes_max.saturating_sub(batch_bytes(&change(BTreeSet::new())));
+        let left_out = shorten(&mut topics, known, free);
         if left_out > 0 {
             ctx.note(&self.group, Note::PatternOverflows { left_out });
         }
@@ -190,16 +190,16 @@ impl Planner {
     }
 }
 
-/// Keeps the topics whose names fit into `room` bytes of a record, the `known` ones first. Returns how many are left out.
-fn shorten(topics: &mut BTreeSet<Arc<str>>, known: &BTreeSet<Arc<str>>, mut room: usize) -> usize {
+/// Keeps the topics whose names fit into `free` bytes of a record, the `known` ones first. Returns how many are left out.
+fn shorten(topics: &mut BTreeSet<Arc<str>>, known: &BTreeSet<Arc<str>>, mut free: usize) -> usize {
     let bytes = |name: &Arc<str>| name.len() + 2;
-    if topics.iter().map(bytes).sum::<usize>() <= room {
+    if topics.iter().map(bytes).sum::<usize>() <= free {
         return 0;
     }
     let mut kept = BTreeSet::new();
     for name in topics.intersection(known).chain(topics.difference(known)) {
-        let Some(rest) = room.checked_sub(bytes(name)) else { break };
-        room = rest;
+        let Some(rest) = free.checked_sub(bytes(name)) else { break };
+        free = rest;
         kept.insert(name.clone());
     }
     let left_out = topics.len() - kept.len();

@@ -70,6 +70,25 @@ fn a_large_target_is_written_in_bounded_batches_with_its_epoch_last() {
 }
 
 #[test]
+fn members_that_join_at_once_are_answered_in_small_rounds() {
+    let mut world = World::new(GroupConfig::default());
+    world.set_topic("t", Some((1, PARTITIONS)));
+    for member in 0..MEMBERS {
+        world.step(heartbeat(member, 0));
+    }
+    while !world.jobs.is_empty() {
+        world.run_job();
+    }
+    world.advance(Duration::ZERO);
+    let mut rounds = Vec::new();
+    while let Some(token) = world.pending.keys().next().copied() {
+        let actions = world.end_append(token, Ok(()));
+        rounds.push(actions.iter().filter(|action| matches!(action, Action::Reply { .. })).count());
+    }
+    assert_eq!((rounds.iter().sum::<usize>(), rounds.iter().max()), (MEMBERS as usize, Some(&32)));
+}
+
+#[test]
 fn a_new_coordinator_completes_half_a_target_before_it_hands_out_partitions() {
     let mut world = assigned();
     commit_next(&mut world);
