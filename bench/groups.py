@@ -61,18 +61,24 @@ def wait_until(condition: Callable[[], object]) -> None:
 
 
 @contextlib.contextmanager
-def member(cluster: Contender, topic: str) -> Iterator[Consumer]:
+def member(cluster: Contender, topic: str) -> Iterator[set[int]]:
+    """Gives the member's partitions. `Consumer.assignment` would wait for the thread that polls."""
     def poll() -> None:
         while not leaving.is_set():
             consumer.poll(0.1)
 
     settings = {"bootstrap.servers": cluster.bootstrap, "group.id": topic, "group.protocol": "consumer", "log_level": 0}
     with contextlib.closing(Consumer(settings)) as consumer:
-        consumer.subscribe([topic])
+        owned: set[int] = set()
+        consumer.subscribe(
+            [topic],
+            on_assign=lambda _, partitions: owned.update(it.partition for it in partitions),
+            on_revoke=lambda _, partitions: owned.difference_update(it.partition for it in partitions),
+        )
         leaving, thread = threading.Event(), threading.Thread(target=poll)
         thread.start()
         try:
-            yield consumer
+            yield owned
         finally:
             leaving.set()
             thread.join()
@@ -87,7 +93,7 @@ def joins(cluster: Contender, options: argparse.Namespace) -> Iterator[float]:
         asyncio.run(warm_up(cluster.bootstrap))
 
         def is_stable() -> bool:
-            shares = [len(it.assignment()) for it in members]
+            shares = [len(it) for it in members]
             return sum(shares) == partitions and max(shares) - min(shares) <= 1
 
         for _ in range(options.joins):
@@ -96,7 +102,7 @@ def joins(cluster: Contender, options: argparse.Namespace) -> Iterator[float]:
             time.sleep(dice.uniform(0, 5))
             began = time.monotonic()
             with member(cluster, topic) as new:
-                wait_until(lambda: len(new.assignment()) == 3)
+                wait_until(lambda: len(new) == 3)
                 yield time.monotonic() - began
 
 
