@@ -149,6 +149,20 @@ def test_an_assigned_topic_is_found_by_its_id_and_an_empty_name_as_java_asks(cli
     assert (found["error_code"], found["name"]) == (0, "by-id")
 
 
+def test_a_java_member_follows_its_pattern_after_one_of_its_topics_is_deleted(node, cli):
+    # The member must learn of the deletion from a fetch, before its next heartbeat.
+    cli.done("group", "config", "renewed", "consumer.heartbeat.interval.ms=2000")
+    cli.create("renewed-1")
+    cli.write("renewed-1", ["old"])
+    with Group(node.bootstrap, "renewed") as group:
+        group.join(Java, "^renewed-.*")
+        group.wait_for_values(["old"])
+        cli.done("topic", "delete", "renewed-1")
+        cli.create("renewed-2")
+        cli.write("renewed-2", ["new"])
+        group.wait_for_values(["new"])
+
+
 def test_a_static_member_returns_to_its_partitions_and_disturbs_nobody(node, cli, raw):
     cli.create("static", 4)
     with Group(node.bootstrap, "static") as group:
