@@ -212,6 +212,11 @@ def test_a_running_group_migrates_in_both_directions(node, cli, strategy):
 
         old = group.join(Librdkafka, strategy, **classic)
         step("classic", [4], numbers(20))
+        # From the second generation on, librdkafka's sticky assignments have user data.
+        passing = group.join(Librdkafka, strategy, **classic)
+        group.wait_for_shares(2, 2)
+        passing.leave()
+        group.wait_for_shares(4)
         new = group.join(Librdkafka, strategy)
         step("consumer", [2, 2], numbers(20, 40))
         new.leave()

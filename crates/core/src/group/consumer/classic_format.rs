@@ -14,6 +14,8 @@ use crate::record_format::{Reader, RecordError, Writer};
 
 const VERSION_MAX: i16 = 3;
 const NULL_LEN: i32 = -1;
+/// This assignor reads no user data from assignments, but librdkafka copies those of the subscriptions there.
+const COOPERATIVE_STICKY: &str = "cooperative-sticky";
 
 /// What a consumer sends with JoinGroup.
 #[derive(Debug, Default, PartialEq)]
@@ -42,15 +44,17 @@ pub(super) fn subscription(protocols: &[Protocol], topics: &dyn Topics) -> Resul
     Ok(subscription)
 }
 
-/// Decodes the assignment from a group's leader. `None` if it is invalid or has user data, which the coordinator cannot compute.
-pub(super) fn assignment(bytes: &[u8], topics: &dyn Topics) -> Option<Assignment> {
+/// Decodes the assignment from a group's leader. `None` if it is invalid, or has user data that the group's `protocol` may need: the
+/// coordinator cannot compute them.
+pub(super) fn assignment(bytes: &[u8], protocol: Option<&str>, topics: &dyn Topics) -> Option<Assignment> {
     if bytes.is_empty() {
         return Some(Assignment::new());
     }
     let mut reader = Reader::new(bytes);
     let _version = reader.i16().ok()?;
     let assignment = partitions(&mut reader, topics).ok()?;
-    user_data(&mut reader).ok()?.is_empty().then_some(assignment)
+    let is_complete = user_data(&mut reader).ok()?.is_empty() || protocol == Some(COOPERATIVE_STICKY);
+    is_complete.then_some(assignment)
 }
 
 /// Encodes an assignment in the version of the member's subscription.

@@ -58,8 +58,9 @@ fn member_records(classic: &ClassicGroup, ctx: &StepContext) -> Result<Vec<Consu
     for member in classic.members.iter() {
         let subscription = classic_format::subscription(&member.protocols, ctx.topics)
             .map_err(|_| "the embedded consumer protocol is malformed")?;
-        let assignment = classic_format::assignment(&member.assignment, ctx.topics)
-            .ok_or("an unsupported custom assignor is in use")?;
+        let assignment =
+            classic_format::assignment(&member.assignment, classic.protocol.as_deref(), ctx.topics)
+                .ok_or("an unsupported custom assignor is in use")?;
         let assigned: Owned =
             partitions(&assignment).filter(|it| owned.insert(*it)).map(|it| (it, epoch)).collect();
         members.push((member, subscription, assigned));
