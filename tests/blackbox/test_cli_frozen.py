@@ -58,6 +58,23 @@ def test_the_timeout_holds_for_commands_that_start_or_run_at_a_frozen_node(node,
                 assert f"gave up after {seconds} s: {node.bootstrap} did not respond" in command.stderr.read()
 
 
+def test_a_consumer_goes_on_after_it_was_suspended_for_longer_than_its_timeout(node, tmp_path):
+    cli = Commands(node.bootstrap)
+    cli.create("t")
+    cli.write("t", ["before"])
+    with (tmp_path / "read").open("w") as output, cli.running("topic", "consume", "t", "-n", 3, "--timeout", 4, stdout=output) as consumer:
+        wait_for_lines(tmp_path / "read", 1)
+        # An idle consumer nearly always waits for a fetch.
+        time.sleep(0.3)
+        consumer.send_signal(signal.SIGSTOP)
+        cli.write("t", ["meanwhile"])
+        time.sleep(4.5)
+        consumer.send_signal(signal.SIGCONT)
+        cli.write("t", ["after"])
+        assert consumer.wait(60) == 0
+    assert wait_for_lines(tmp_path / "read", 3) == ["before", "meanwhile", "after"]
+
+
 def test_a_join_may_take_longer_than_the_timeout_until_the_coordinator_freezes(tmp_path):
     with Broker(tmp_path, **{"offsets.topic.num.partitions": 1, "group.initial.rebalance.delay.ms": 60_000}) as node:
         cli = Commands(node.bootstrap)

@@ -1,8 +1,10 @@
 //! One stream to one broker, with or without TLS. It sends one request at a time, in the newest version that both sides support.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 
 use bytes::Bytes;
 use kafka_protocol::messages::ApiVersionsRequest;
@@ -19,6 +21,8 @@ use super::error::ClientError;
 
 /// How long it may take to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How much longer a response is awaited after its timeout. A process that was suspended sees its timers before its sockets.
+const RESPONSE_GRACE: Duration = Duration::from_millis(250);
 /// The maximum size of a response.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// APIs whose later versions name topics by id, or belong to another protocol of transactions.
@@ -153,9 +157,10 @@ impl Channel {
     ) -> Result<Bytes, ClientError> {
         self.correlation = self.correlation.wrapping_add(1);
         let bytes = encode_request(self.correlation, version, Some(&self.client_id), request)?;
-        match clock::timeout_at(clock::now() + timeout, self.round_trip(bytes)).await {
-            Ok(frame) => frame,
-            Err(_) => Err(ClientError::Silent {
+        let responded = with_grace(timeout, self.round_trip(bytes)).await;
+        match responded {
+            Some(frame) => frame,
+            None => Err(ClientError::Silent {
                 address: self.address.clone(),
                 to: format!("{:?}", api_of::<R>()),
                 waited: timeout,
@@ -221,6 +226,18 @@ impl Channel {
 
 fn api_of<R: Request>() -> ApiKey {
     ApiKey::try_from(R::KEY).expect("every request type has a key")
+}
+
+/// Awaits a response for `timeout`, and then for `RESPONSE_GRACE`.
+async fn with_grace<F: Future>(timeout: Duration, response: F) -> Option<F::Output> {
+    let mut response = pin!(response);
+    for time in [timeout, RESPONSE_GRACE] {
+        let outcome = clock::timeout_at(clock::now() + time, response.as_mut()).await;
+        if let Ok(output) = outcome {
+            return Some(output);
+        }
+    }
+    None
 }
 
 async fn start_tls(stream: Stream, tls: &ClientTls, address: &str) -> Result<Stream, ClientError> {
