@@ -20,6 +20,7 @@ from voters import bootstrap, three_voters
 QUICK = {"group.consumer.heartbeat.interval.ms": 100, "group.consumer.min.heartbeat.interval.ms": 100, "offsets.topic.num.partitions": 2,
          "transaction.state.log.num.partitions": 1, "share.coordinator.state.topic.num.partitions": 1}
 UNSUPPORTED_VERSION, INVALID_REQUEST, GROUP_ID_NOT_FOUND, UNRELEASED_INSTANCE_ID, UNSUPPORTED_ASSIGNOR, BAD_PATTERN = 35, 42, 69, 111, 112, 128
+UNKNOWN_TOPIC_ID = 100
 COORDINATOR_IS_MISSING = (14, 15, 16)
 SHARE_GROUP_HEARTBEAT = 76
 
@@ -147,6 +148,9 @@ def test_an_assigned_topic_is_found_by_its_id_and_an_empty_name_as_java_asks(cli
     topic_id = raw.ask("Metadata", 12, topics=[{"name": "by-id"}])["topics"][0]["topic_id"]
     (found,) = raw.ask("Metadata", 12, topics=[{"name": "", "topic_id": topic_id}])["topics"]
     assert (found["error_code"], found["name"]) == (0, "by-id")
+    cli.done("topic", "delete", "by-id")
+    (missing,) = raw.ask("Metadata", 12, topics=[{"name": "", "topic_id": topic_id}])["topics"]
+    assert (missing["error_code"], missing["topic_id"]) == (UNKNOWN_TOPIC_ID, topic_id)
 
 
 def test_a_java_member_follows_its_pattern_after_one_of_its_topics_is_deleted(node, cli):

@@ -25,6 +25,7 @@ pub(super) async fn handle(
     }
     let mut response = supported(config.protocol_of(&call.client.listener).has_sasl());
     if call.version >= 3 {
+        call.client.note_software(&request.client_software_name);
         let level = controller.image().feature_level();
         add_features(&mut response, &features(config.feature_level_max, level), call.version);
         // Clients keep the features with the highest epoch, and the level only rises.

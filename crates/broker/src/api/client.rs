@@ -18,6 +18,8 @@ pub(crate) struct Client {
     pub listener: Arc<str>,
     principal: OnceLock<Principal>,
     anonymous: Principal,
+    /// Whether its first ApiVersions with a name of software has named Kafka's Java client.
+    is_java: OnceLock<bool>,
     /// Only the Fetch responses of this connection lock it. They are made one after another.
     pub fetch_sessions: Mutex<FetchSessions>,
     pub share_sessions: ShareSessions,
@@ -33,10 +35,19 @@ impl Client {
             listener,
             principal: OnceLock::new(),
             anonymous: Principal::anonymous(),
+            is_java: OnceLock::new(),
             fetch_sessions,
             share_sessions: ShareSessions::default(),
             throttle: Arc::default(),
         }
+    }
+
+    pub fn note_software(&self, name: &str) {
+        self.is_java.get_or_init(|| name == "apache-kafka-java");
+    }
+
+    pub fn is_java(&self) -> bool {
+        self.is_java.get() == Some(&true)
     }
 
     /// Anonymous until the client has authenticated.

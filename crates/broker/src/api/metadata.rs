@@ -90,7 +90,7 @@ pub(super) async fn handle(
             false => with_operations(topic_response(key, view, &failed, call.version)),
         });
     }
-    omit_nameless_for_java(&request, &mut topics);
+    omit_nameless_for_java(&call, &mut topics);
     let of_cluster = call.access.operations(request.include_cluster_authorized_operations, Resource::CLUSTER);
     call.ready(
         &MetadataResponse::default()
@@ -168,11 +168,9 @@ fn requests_all(request: &MetadataRequest, version: i16) -> bool {
     request.topics.as_ref().is_none_or(|topics| version == 0 && topics.is_empty())
 }
 
-/// An error without a name makes Java's consumer throw, and request no metadata again. Its admin client reports an omitted id as
-/// unknown. Both give an id with an empty name, where other clients send null.
-fn omit_nameless_for_java(request: &MetadataRequest, topics: &mut Vec<MetadataResponseTopic>) {
-    let mut by_id = request.topics.iter().flatten().filter(|topic| !topic.topic_id.is_nil());
-    if by_id.any(|topic| topic.name.as_ref().is_some_and(|name| name.is_empty())) {
+/// An error without a name makes Java's consumer throw, and request no metadata again. Its admin client reports an omitted id as unknown.
+fn omit_nameless_for_java(call: &Call, topics: &mut Vec<MetadataResponseTopic>) {
+    if call.client.is_java() {
         topics.retain(|topic| topic.name.is_some());
     }
 }
