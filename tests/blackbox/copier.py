@@ -1,9 +1,10 @@
 """Copies a topic exactly once with confluent-kafka: `copier.py BOOTSTRAP INPUT OUTPUT INSTANCE`.
 
 Each fifth transaction is aborted after its records and offsets are written, and repeated. The copier runs until it is killed
-or its parent ends, and exits with 1 after a fatal error.
+or its parent ends, and exits with 1 after a fatal error or when its client hangs.
 """
 
+import faulthandler
 import itertools
 import os
 import sys
@@ -13,6 +14,8 @@ from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 TIMEOUT_S = 60
 BATCH_S = 0.05
+# Longer than the timeout of a transaction.
+HUNG_S = 30
 
 
 def retrying(call, *args):
@@ -52,6 +55,14 @@ class Copier:
             elif record is not None and record.error().fatal():
                 raise KafkaException(record.error())
 
+    def send_offsets(self, offsets):
+        # librdkafka may wait for ever for a group coordinator that the metadata no longer lists (its issues 5511 and 5456).
+        faulthandler.dump_traceback_later(HUNG_S, exit=True)
+        try:
+            retrying(self.producer.send_offsets_to_transaction, offsets, self.generation)
+        finally:
+            faulthandler.cancel_dump_traceback_later()
+
     def copy(self, commits):
         """Copies the batch in one transaction, or returns to its start."""
         self.producer.begin_transaction()
@@ -59,7 +70,7 @@ class Copier:
             for record in self.batch:
                 self.producer.produce(self.target, record.value(), record.key())
             ends = {it.partition(): TopicPartition(it.topic(), it.partition(), it.offset() + 1) for it in self.batch}
-            retrying(self.producer.send_offsets_to_transaction, list(ends.values()), self.generation)
+            self.send_offsets(list(ends.values()))
             if commits:
                 return retrying(self.producer.commit_transaction)
             self.producer.flush(TIMEOUT_S)
