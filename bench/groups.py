@@ -31,6 +31,9 @@ COORDINATOR_IS_BUSY = (14, 15, 16)
 TOPIC_SIZE = 500
 WARM_UP_HEARTBEATS = 20_000
 PROBE_PAUSE_S = 0.002
+HEARTBEAT_INTERVAL_S = 5
+# What the large group does while the other one's heartbeats are measured. The probe counts nothing while it rests.
+ABSENT, JOINING, REASSIGNING, RESTING, DONE = range(5)
 # With one partition of offsets, both groups have the same coordinator.
 SETTINGS = {"offsets.topic.num.partitions": "1"}
 
@@ -43,7 +46,7 @@ def main() -> None:
     parser.add_argument("--partitions", type=int, default=10_000, help="of the large group")
     options = parser.parse_args()
     print("| | a new member has its partitions, s | the large group is stable, s | another group's heartbeat before: p99 / most, ms "
-          "| meanwhile | memory growth, MB |\n" + "| --- " * 6 + "|")
+          "| while all join | while all are assigned anew | memory growth, MB |\n" + "| --- " * 7 + "|")
     contenders.in_turn(options, 1, SETTINGS, lambda cluster: [cell(list(joins(cluster, options))), *large_group(cluster, options)])
 
 
@@ -99,7 +102,7 @@ def joins(cluster: Contender, options: argparse.Namespace) -> Iterator[float]:
         for _ in range(options.joins):
             wait_until(is_stable)
             # The others learn of the change by their heartbeats, so it comes at any moment of their interval.
-            time.sleep(dice.uniform(0, 5))
+            time.sleep(dice.uniform(0, HEARTBEAT_INTERVAL_S))
             began = time.monotonic()
             with member(cluster, topic) as new:
                 wait_until(lambda: len(new) == 3)
@@ -109,16 +112,17 @@ def joins(cluster: Contender, options: argparse.Namespace) -> Iterator[float]:
 class RawMember:
     """Speaks the protocol itself, since a client library takes several threads for each member. It takes partitions at once."""
 
-    def __init__(self, bootstrap: str, group: str, name: str, topics: list[str]) -> None:
+    def __init__(self, bootstrap: str, group: str, name: str, topics: list[str], assignor: str | None = None) -> None:
         self.address, self.group, self.name, self.topics = bootstrap.rsplit(":", 1), group, name, topics
-        self.epoch, self.count = 0, 0
+        self.assignor, self.epoch, self.count = assignor, 0, 0
         self.unconfirmed: object = None
         self.streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
     async def beat(self) -> float:
         """Returns the seconds until the next heartbeat."""
         reader, writer = self.streams = self.streams or await asyncio.open_connection(*self.address)
-        body = heartbeat(self.group, self.name, self.epoch, topics=None if self.epoch else self.topics, owned=self.unconfirmed)
+        topics = None if self.epoch else self.topics
+        body = heartbeat(self.group, self.name, self.epoch, topics=topics, assignor=self.assignor, owned=self.unconfirmed)
         writer.write(struct.pack(">ihhihb", 11 + len(body), KEYS[API], 1, 0, -1, 0) + body)
         answer = ANSWERS[API](await reader.readexactly(int.from_bytes(await reader.readexactly(4), "big")))
         if answer["error_code"] in COORDINATOR_IS_BUSY:
@@ -140,7 +144,7 @@ async def warm_up(bootstrap: str) -> None:
 
 
 def large_group(cluster: Contender, options: argparse.Namespace) -> list[str]:
-    """All members join at once. Another process measures the heartbeats, so that these members do not delay it."""
+    """Another process measures the heartbeats, so that the large group's members do not delay it."""
     sizes = [min(TOPIC_SIZE, options.partitions - first) for first in range(0, options.partitions, TOPIC_SIZE)]
     topics = [create(cluster, f"large-{number}", size) for number, size in enumerate(sizes)]
     wait_until(lambda: is_idle(cluster))
@@ -152,11 +156,9 @@ def large_group(cluster: Contender, options: argparse.Namespace) -> list[str]:
     phase, results = spawning.Value("i", -1), spawning.Queue()
     prober = spawning.Process(target=probe, args=(cluster.bootstrap, phase, results), daemon=True)
     prober.start()
-    wait_until(lambda: phase.value == 0)
+    wait_until(lambda: phase.value == ABSENT)
     time.sleep(3)
-    phase.value = 1
-    seconds = asyncio.run(assemble(cluster.bootstrap, topics, options))
-    phase.value = 2
+    seconds = asyncio.run(assemble(cluster.bootstrap, topics, options, phase))
     delays = [f"{statistics.quantiles(ms, n=100, method='inclusive')[98]:.1f} / {max(ms):.1f}" for ms in results.get(timeout=STALLED_S)]
     return [f"{seconds:.1f}", *delays, f"{memory_mb(status, 'VmHWM') - before_mb:.0f}"]
 
@@ -172,37 +174,51 @@ def memory_mb(status: Path, field: str) -> float:
     return next(int(line.split()[1]) for line in status.read_text().splitlines() if line.startswith(field)) / 1024
 
 
-async def assemble(bootstrap: str, topics: list[str], options: argparse.Namespace) -> float:
-    """Seconds until each member has its share."""
-    async def run(it: RawMember) -> None:
+async def assemble(bootstrap: str, topics: list[str], options: argparse.Namespace, phase: "Synchronized[int]") -> float:
+    """All members join at once, and later one more names another assignor. Returns the seconds until each had its first share."""
+    async def run(it: RawMember, offset_s: float) -> None:
         while True:
-            await asyncio.sleep(await it.beat())
+            pause = await it.beat()
+            # Each has its own moment in the interval, like members that have started at different times.
+            await asyncio.sleep((offset_s - time.monotonic()) % pause if pause >= HEARTBEAT_INTERVAL_S else pause)
 
-    members = [RawMember(bootstrap, "large", f"m{number}", topics) for number in range(options.members)]
-    began, tasks = time.monotonic(), [asyncio.create_task(run(it)) for it in members]
-    while sum(counts := [it.count for it in members]) != options.partitions or max(counts) - min(counts) > 1:
-        ended, _ = await asyncio.wait(tasks, timeout=0.1, return_when=asyncio.FIRST_COMPLETED)
-        if ended or time.monotonic() > began + STALLED_S:
-            raise SystemExit(f"the large group did not become stable: {[task.exception() for task in ended][:1]}")
-    return time.monotonic() - began
+    async def until_assigned(is_done: Callable[[list[int]], bool]) -> None:
+        deadline = time.monotonic() + STALLED_S
+        while sum(counts := [it.count for it in members]) != options.partitions or not is_done(counts):
+            ended, _ = await asyncio.wait(tasks, timeout=0.1, return_when=asyncio.FIRST_COMPLETED)
+            if ended or time.monotonic() > deadline:
+                raise SystemExit(f"the large group did not become stable: {[task.exception() for task in ended][:1]}")
+
+    members, dice = [RawMember(bootstrap, "large", f"m{number}", topics) for number in range(options.members)], random.Random(1)
+    phase.value, began = JOINING, time.monotonic()
+    tasks = [asyncio.create_task(run(it, dice.uniform(0, HEARTBEAT_INTERVAL_S))) for it in members]
+    await until_assigned(lambda counts: max(counts) - min(counts) <= 1)
+    phase.value, seconds = RESTING, time.monotonic() - began
+    await asyncio.sleep(HEARTBEAT_INTERVAL_S)
+    phase.value, epoch = REASSIGNING, max(it.epoch for it in members)
+    members.append(RawMember(bootstrap, "large", "last", topics, "range"))
+    tasks.append(asyncio.create_task(run(members[-1], 0)))
+    await until_assigned(lambda _: all(it.epoch > epoch for it in members))
+    phase.value = DONE
+    return seconds
 
 
 def probe(bootstrap: str, phase: "Synchronized[int]", results: "multiprocessing.Queue[list[list[float]]]") -> None:
-    """The milliseconds of another group's heartbeats, in phase 0 and in phase 1."""
+    """The milliseconds of another group's heartbeats, for each phase."""
     async def run() -> None:
         other = RawMember(bootstrap, "other", "m", ["joined"])
         while await other.beat() == 0 or not other.count:
             await asyncio.sleep(PROBE_PAUSE_S)
-        phase.value = 0
-        while (now := phase.value) < len(delays):
+        phase.value = ABSENT
+        while (now := phase.value) != DONE:
             began = time.monotonic()
             await other.beat()
             delays[now].append(1000 * (time.monotonic() - began))
             await asyncio.sleep(PROBE_PAUSE_S)
 
-    delays: list[list[float]] = [[], []]
+    delays: list[list[float]] = [[] for _ in range(DONE)]
     asyncio.run(run())
-    results.put(delays)
+    results.put(delays[:RESTING])
 
 
 if __name__ == "__main__":
