@@ -1,4 +1,4 @@
-//! A connection to one broker. If the broker's id is known, a wait for it ends when the rest of the cluster has given it up.
+//! A connection to one broker. If the broker's id is known, a wait for it ends when the other brokers no longer list it.
 
 use std::future::Future;
 use std::sync::Arc;

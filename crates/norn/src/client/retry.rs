@@ -12,7 +12,7 @@ use crate::output::note;
 const READY_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a short command waits for a leader. A silent node is replaced within this time.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a command that has given up tries to abort, to commit, or to leave its group.
+/// How long a command that has timed out tries to abort, to commit, or to leave its group.
 pub const PARTING_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// A shorter trouble is not reported. A longer one is, at this interval.
@@ -49,20 +49,21 @@ pub async fn through_failover<T>(
 /// connection, end it at once.
 pub async fn while_silent<T>(
     timeout: Duration,
-    mut attempt: impl AsyncFnMut() -> Result<T, ClientError>,
+    attempt: impl AsyncFnMut() -> Result<T, ClientError>,
 ) -> Result<T, ClientError> {
-    let mut retry = Retry::new(timeout);
-    loop {
-        let outcome = retry.attempt(attempt()).await;
-        match outcome {
-            Err(error) if error.silent_broker().is_some() => retry.pause_after(error).await?,
-            outcome => return outcome,
-        }
-    }
+    retrying_after(|error| error.silent_broker().is_some(), timeout, attempt).await
 }
 
 /// Repeats `attempt` after transient errors, for at most `timeout`.
 pub async fn retrying<T>(
+    timeout: Duration,
+    attempt: impl AsyncFnMut() -> Result<T, ClientError>,
+) -> Result<T, ClientError> {
+    retrying_after(ClientError::is_transient, timeout, attempt).await
+}
+
+async fn retrying_after<T>(
+    is_retried: fn(&ClientError) -> bool,
     timeout: Duration,
     mut attempt: impl AsyncFnMut() -> Result<T, ClientError>,
 ) -> Result<T, ClientError> {
@@ -70,8 +71,8 @@ pub async fn retrying<T>(
     loop {
         let outcome = retry.attempt(attempt()).await;
         match outcome {
-            Ok(value) => return Ok(value),
-            Err(error) => retry.pause_after(error).await?,
+            Err(error) if is_retried(&error) => retry.pause_after(error).await?,
+            outcome => return outcome,
         }
     }
 }
