@@ -14,7 +14,7 @@ use crate::faults::{Direction, Fault};
 /// The rows of [`ALL`] are drawn in groups of this size, so that a new row changes only the seeds that get it.
 const GROUP_LEN: usize = 7;
 /// For each group, the probability that a seed with faults gets the row that is drawn, if its world permits that.
-const FOCUSED: [f64; ALL.len().div_ceil(GROUP_LEN)] = [0.4, 0.15, 0.4];
+const FOCUSED: [f64; ALL.len().div_ceil(GROUP_LEN)] = [0.4, 0.15, 0.4, 0.15];
 /// The share of its other faults that such a seed keeps. With all of them, the brokers would seldom be ready for the sequence.
 const OTHERS_KEPT: f64 = 0.15;
 
@@ -232,6 +232,29 @@ pub const ALL: &[Focus] = &[
             ("write-stall", First, 3_000),
             ("graceful-stop", First, 500),
         ],
+    },
+    Focus {
+        name: "cancelled-start",
+        settings: &[],
+        has_contenders: false,
+        steps: &[("kill", All, 600), ("graceful-stop", First, 1_500), ("power-loss", First, 1_500)],
+    },
+    Focus {
+        name: "failed-sync",
+        settings: &[],
+        has_contenders: false,
+        steps: &[
+            ("disk-error", All, 1_000),
+            ("kill", All, 600),
+            ("disk-error", All, 2_000),
+            ("kill", All, 600),
+        ],
+    },
+    Focus {
+        name: "deposed-while-writing",
+        settings: &[LEADERS_RETURN, LONG_STALLS],
+        has_contenders: false,
+        steps: &[("peer-cut", Others, 5_000), ("log-stall", First, 8_000)],
     },
 ];
 
