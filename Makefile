@@ -156,8 +156,9 @@ sim-coverage: ## measure which lines the seeds COVERED=1..201 reach, and compare
 	  --target-dir target/coverage
 	python3 sim/coverage/report.py --seeds $(COVERED) $(RATCHET)
 
-mutants: build-sim ## put each known bug back, and find a seed that detects it
+mutants: build-sim ## put each known bug back, find a seed that detects it, and check the tapes that are kept for one
 	$(NSIM) mutants --jobs $(JOBS)
+	$(NSIM) corpus run --mutants --jobs $(JOBS)
 
 BOARD := target/mutants
 # The searches get what the builds and the controls have left of 55 minutes, or MINUTES.
