@@ -1,8 +1,9 @@
 //! The errors of TLS, in sentences for operators.
 
 use std::io;
+use std::sync::Arc;
 
-use rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
+use rustls::{AlertDescription, CertificateError, Error, OtherError, PeerIncompatible};
 
 /// Why keys or choices cannot be used.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -58,9 +59,19 @@ fn is_named(error: &CertificateError, name: &str) -> bool {
     matches!(error, CertificateError::Other(other) if format!("{other:?}").contains(name))
 }
 
-/// Whether the peer's own certificate is that of an authority, as `openssl req -x509` writes them.
-pub(super) fn is_authority_as_peer(error: &CertificateError) -> bool {
-    is_named(error, "CaUsedAsEndEntity")
+/// The error from which `rustls` chooses its alert to the peer.
+pub(super) fn of_webpki(error: webpki::Error) -> Error {
+    use webpki::Error as E;
+    Error::InvalidCertificate(match error {
+        E::BadDer | E::BadDerTime | E::TrailingData(_) => CertificateError::BadEncoding,
+        E::CertExpired { .. } | E::InvalidCertValidity => CertificateError::Expired,
+        E::CertNotValidYet { .. } => CertificateError::NotValidYet,
+        E::CertRevoked => CertificateError::Revoked,
+        E::UnknownIssuer => CertificateError::UnknownIssuer,
+        E::InvalidSignatureForPublicKey => CertificateError::BadSignature,
+        E::RequiredEkuNotFoundContext(_) => CertificateError::InvalidPurpose,
+        other => CertificateError::Other(OtherError(Arc::new(other))),
+    })
 }
 
 /// One line. `whose` names the owner of the certificate.
@@ -91,7 +102,8 @@ fn of_certificate(error: &CertificateError) -> String {
         E::NotValidYet | E::NotValidYetContext { .. } => "is not valid yet: correct the clock",
         E::Revoked => "is revoked",
         E::UnknownIssuer | E::BadSignature => {
-            "is not from a trusted authority: add its authority to the trust store, and intermediate certificates to the key store"
+            "is not from a trusted authority: add its authority, which needs basicConstraints=CA:TRUE, to the trust store, and \
+             intermediate certificates to the key store"
         }
         E::NotValidForNameContext { expected, presented } => {
             let names = if presented.is_empty() { "none".to_owned() } else { presented.join(", ") };
@@ -104,13 +116,20 @@ fn of_certificate(error: &CertificateError) -> String {
         E::InvalidPurpose | E::InvalidPurposeContext { .. } => {
             "has the wrong extended key usage: a server needs serverAuth, a client clientAuth, and a node of a cluster both"
         }
-        E::UnsupportedSignatureAlgorithmContext { .. } | E::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+        _ if is_named(error, "UnsupportedSignatureAlgorithm") => {
             "is signed with an unsupported algorithm, such as SHA-1 or DSA: reissue it with SHA-256, and RSA or ECDSA"
         }
         _ if is_named(error, "UnsupportedCertVersion") => {
             "is of X.509 version 1: reissue it as version 3, by giving it an extension such as subjectAltName (openssl x509 -extfile)"
         }
-        _ if is_authority_as_peer(error) => {
+        _ if is_named(error, "EndEntityUsedAsCa") => {
+            "is not from a trusted authority: its issuer lacks basicConstraints=CA:TRUE. Reissue that one, or add this very certificate \
+             to the trust store"
+        }
+        _ if is_named(error, "InvalidCrlSignature") => {
+            "may be revoked, since a list with its issuer's name has no valid signature: replace that list in ssl.crl.location"
+        }
+        _ if is_named(error, "CaUsedAsEndEntity") => {
             "is that of an authority: reissue it with basicConstraints=CA:FALSE, or add this very certificate to the trust store"
         }
         other => return format!("is invalid: {other}"),

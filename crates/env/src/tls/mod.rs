@@ -4,11 +4,15 @@
 
 mod error;
 mod options;
+mod revocation;
 mod suites;
+mod trust;
 mod verifier;
 
 #[cfg(test)]
 pub(crate) mod tests;
+#[cfg(test)]
+mod trust_tests;
 
 use std::fmt;
 use std::sync::Arc;

@@ -62,9 +62,9 @@ pub fn certificates_of_pem(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, T
 pub struct TlsOptions {
     /// A server needs one.
     pub identity: Option<Identity>,
-    /// The trusted authorities. A peer whose own certificate is among them is trusted too, as in Java.
+    /// The trusted authorities. A certificate of no authority is trusted only as a peer's own one, as in Java.
     pub roots: Vec<CertificateDer<'static>>,
-    /// An authority without a list has revoked nothing.
+    /// Each list of an authority counts. One without a list has revoked nothing.
     pub crls: Vec<CertificateRevocationListDer<'static>>,
     /// Those of [`PROTOCOLS`](super::PROTOCOLS) to use; empty for all.
     pub protocols: Vec<String>,

@@ -1,0 +1,130 @@
+//! Decides which certificates are revoked.
+//!
+//! Each list of a certificate's issuer counts, whatever their order. Authorities may share a name, as they do while one gets a new
+//! key, so a list belongs to the key that has signed it. `webpki` itself would take the first list with the issuer's name.
+
+use rustls::pki_types::{CertificateRevocationListDer, SubjectPublicKeyInfoDer};
+use webpki::{Cert, CertRevocationList, Error, OwnedCertRevocationList, RawPublicKeyEntity, VerifiedPath};
+use x509_cert::crl::CertificateList;
+use x509_cert::der::asn1::{AnyRef, BitStringRef};
+use x509_cert::der::oid::AssociatedOid;
+use x509_cert::der::{Decode, Encode};
+use x509_cert::ext::pkix::AuthorityKeyIdentifier;
+use x509_cert::ext::Extensions;
+
+use super::error::TlsError;
+use crate::crypto;
+
+pub(super) type PublicKey = SubjectPublicKeyInfoDer<'static>;
+
+/// The revocation lists of one end.
+#[derive(Debug)]
+pub(super) struct Revocations(Vec<List>);
+
+#[derive(Debug)]
+struct List {
+    der: CertificateRevocationListDer<'static>,
+    entries: CertRevocationList<'static>,
+    /// The key in the trust store that has signed the list. That of an intermediate authority may only come with a peer's chain.
+    signer: Option<PublicKey>,
+    key_id: Option<Vec<u8>>,
+}
+
+impl Revocations {
+    /// `trusted` has the subject and the key of each certificate in the trust store.
+    pub fn new(
+        lists: &[CertificateRevocationListDer<'static>],
+        trusted: &[(Vec<u8>, PublicKey)],
+    ) -> Result<Revocations, TlsError> {
+        let parse = |der: &CertificateRevocationListDer<'static>| {
+            let entries = OwnedCertRevocationList::from_der(der);
+            let entries = CertRevocationList::from(
+                entries.map_err(|error| TlsError::RevocationList(format!("{error:?}")))?,
+            );
+            let signer =
+                trusted.iter().find(|(subject, key)| subject == entries.issuer() && is_signed_by(der, key));
+            let fields: Option<CertificateList> = CertificateList::from_der(der).ok();
+            let key_id = fields.and_then(|fields| key_id(fields.tbs_cert_list.crl_extensions.as_ref()));
+            Ok(List { der: der.clone(), entries, signer: signer.map(|(_, key)| key.clone()), key_id })
+        };
+        lists.iter().map(parse).collect::<Result<_, _>>().map(Revocations)
+    }
+
+    /// Checks the peer's certificate, and the intermediate ones that lead from it to the trust store.
+    pub fn check_path(&self, path: &VerifiedPath<'_>) -> Result<(), Error> {
+        let mut certificate: &Cert<'_> = path.end_entity();
+        for issuer in path.intermediate_certificates() {
+            self.check(certificate, &issuer.subject_public_key_info())?;
+            certificate = issuer;
+        }
+        self.check(certificate, &webpki::spki_for_anchor(path.anchor()))
+    }
+
+    fn check(&self, certificate: &Cert<'_>, issuer: &PublicKey) -> Result<(), Error> {
+        for list in self.with_issuer_of(certificate) {
+            let is_own = list
+                .signer
+                .as_ref()
+                .map_or_else(|| is_signed_by(&list.der, issuer), |signer| signer == issuer);
+            if is_own && list.has(certificate) {
+                return Err(Error::CertRevoked);
+            }
+            // A corrupt list may have lost the very entry.
+            if !is_own && list.signer.is_none() && !list.names_other_key(certificate) {
+                return Err(Error::InvalidCrlSignatureForPublicKey);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a certificate of the trust store is revoked. Its issuer need not be known.
+    pub fn has(&self, certificate: &Cert<'_>) -> bool {
+        let is_own = |list: &List| match &list.signer {
+            Some(signer) => is_signed_by(&certificate.der(), signer),
+            None => !list.names_other_key(certificate),
+        };
+        self.with_issuer_of(certificate).any(|list| list.has(certificate) && is_own(list))
+    }
+
+    fn with_issuer_of<'a>(&'a self, certificate: &'a Cert<'_>) -> impl Iterator<Item = &'a List> {
+        let issuer = certificate.issuer();
+        self.0.iter().filter(move |list| list.entries.issuer() == issuer)
+    }
+}
+
+impl List {
+    fn has(&self, certificate: &Cert<'_>) -> bool {
+        !matches!(self.entries.find_serial(certificate.serial()), Ok(None))
+    }
+
+    /// Whether the list and the certificate both state their issuer's key, and differ in it.
+    fn names_other_key(&self, certificate: &Cert<'_>) -> bool {
+        let fields = x509_cert::Certificate::from_der(&certificate.der()).ok();
+        let own = fields.and_then(|fields| key_id(fields.tbs_certificate().extensions()));
+        own.is_some() && self.key_id.is_some() && own != self.key_id
+    }
+}
+
+fn key_id(extensions: Option<&Extensions>) -> Option<Vec<u8>> {
+    let found = extensions?.iter().find(|extension| extension.extn_id == AuthorityKeyIdentifier::OID)?;
+    Some(
+        AuthorityKeyIdentifier::from_der(found.extn_value.as_bytes())
+            .ok()?
+            .key_identifier?
+            .as_bytes()
+            .to_vec(),
+    )
+}
+
+/// Whether `key` has signed a certificate or a list. Both consist of their content, an algorithm and a signature.
+pub(super) fn is_signed_by(der: &[u8], key: &PublicKey) -> bool {
+    let verify = || {
+        let [content, algorithm, signature] = Vec::<AnyRef<'_>>::from_der(der).ok()?[..] else { return None };
+        let (content, signature) = (content.to_der().ok()?, signature.decode_as::<BitStringRef<'_>>().ok()?);
+        let key = RawPublicKeyEntity::try_from(key).ok()?;
+        let all = crypto::provider().signature_verification_algorithms.all;
+        let mut named = all.iter().filter(|known| known.signature_alg_id().as_ref() == algorithm.value());
+        named.find_map(|known| key.verify_signature(*known, &content, signature.raw_bytes()).ok())
+    };
+    verify().is_some()
+}

@@ -1,0 +1,167 @@
+//! Which certificates of a trust store vouch for others, and which revocation lists count. Each check is that of both ends.
+
+use rcgen::{
+    date_time_ymd, BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer,
+    DnType, IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams,
+};
+
+use super::{CertificateDer, CertificateRevocationListDer, Identity, PrivateKeyDer, TlsOptions};
+use crate::testing::run;
+
+const CA: IsCa = IsCa::Ca(BasicConstraints::Unconstrained);
+const UNTRUSTED: &str = "is not from a trusted authority";
+const REVOKED: &str = "is revoked";
+
+/// A key with its certificate, and the chain that it presents.
+struct Holder {
+    issuer: CertifiedIssuer<'static, KeyPair>,
+    chain: Vec<CertificateDer<'static>>,
+}
+
+fn params(name: &str, serial: u64, is_ca: IsCa) -> CertificateParams {
+    let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
+    params.distinguished_name.push(DnType::CommonName, name);
+    (params.serial_number, params.is_ca) = (Some(serial.into()), is_ca);
+    params.use_authority_key_identifier_extension = true;
+    params
+}
+
+impl Holder {
+    fn of(params: CertificateParams) -> Holder {
+        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        Holder { chain: vec![issuer.der().clone()], issuer }
+    }
+
+    fn root() -> Holder {
+        Holder::of(params("root", 1, CA))
+    }
+
+    fn issue(&self, name: &str, serial: u64, is_ca: IsCa) -> Holder {
+        let key = KeyPair::generate().unwrap();
+        let issuer = CertifiedIssuer::signed_by(params(name, serial, is_ca), key, &self.issuer).unwrap();
+        Holder { chain: [&[issuer.der().clone()], &self.chain[..]].concat(), issuer }
+    }
+
+    fn leaf(&self, serial: u64) -> Holder {
+        self.issue("leaf", serial, IsCa::ExplicitNoCa)
+    }
+
+    fn list(&self, serials: &[u64]) -> CertificateRevocationListDer<'static> {
+        let entry = |serial: &u64| RevokedCertParams {
+            serial_number: (*serial).into(),
+            revocation_time: date_time_ymd(2001, 1, 1),
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let list = CertificateRevocationListParams {
+            this_update: date_time_ymd(2001, 1, 1),
+            next_update: date_time_ymd(2002, 1, 1),
+            crl_number: 1u64.into(),
+            issuing_distribution_point: None,
+            revoked_certs: serials.iter().map(entry).collect(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        list.signed_by(&self.issuer).unwrap().der().clone()
+    }
+
+    /// Asserts the cause of the refusal, or that there is none, with the store and the lists in both orders.
+    #[track_caller]
+    fn assert(
+        &self,
+        store: &[&Holder],
+        lists: &[CertificateRevocationListDer<'static>],
+        refusal: Option<&str>,
+    ) {
+        let key = PrivateKeyDer::Pkcs8(self.issuer.key().serialize_der().into());
+        let mut options = TlsOptions {
+            identity: Some(Identity { chain: self.chain.clone(), key }),
+            roots: store.iter().map(|holder| holder.chain[0].clone()).collect(),
+            crls: lists.to_vec(),
+            ..TlsOptions::default()
+        };
+        for _ in 0..2 {
+            match (options.check_own_identity(Some("localhost")), refusal) {
+                (Ok(()), None) => {}
+                (Err(error), Some(cause)) if error.to_string().contains(cause) => {}
+                (outcome, _) => panic!("{outcome:?} instead of {refusal:?}"),
+            }
+            options.roots.reverse();
+            options.crls.reverse();
+        }
+    }
+}
+
+#[test]
+fn only_an_authority_in_the_trust_store_vouches_for_others() {
+    run(|| async {
+        let mut without_signing = params("app", 1, CA);
+        without_signing.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        for params in [params("app", 1, IsCa::ExplicitNoCa), params("app", 1, IsCa::NoCa), without_signing] {
+            let app = Holder::of(params);
+            app.assert(&[&app], &[], None);
+            let mut forged = app.leaf(2);
+            forged.chain.truncate(1);
+            forged.assert(&[&app], &[], Some(UNTRUSTED));
+        }
+    });
+}
+
+#[test]
+fn a_listed_certificate_is_trusted_beside_an_authority_with_its_issuers_name() {
+    run(|| async {
+        let listed = Holder::root().leaf(2);
+        listed.assert(&[&listed, &Holder::root()], &[], None);
+    });
+}
+
+#[test]
+fn each_list_of_an_authority_counts() {
+    run(|| async {
+        let root = Holder::root();
+        let lists = [root.list(&[2]), root.list(&[2, 3]), root.list(&[4])];
+        for (serial, refusal) in [(2, Some(REVOKED)), (3, Some(REVOKED)), (4, Some(REVOKED)), (5, None)] {
+            root.leaf(serial).assert(&[&root], &lists, refusal);
+        }
+    });
+}
+
+#[test]
+fn authorities_with_one_name_have_their_own_lists() {
+    run(|| async {
+        let (old, new) = (Holder::root(), Holder::root());
+        let lists = [old.list(&[2]), new.list(&[3])];
+        for store in [&[&old, &new][..], &[&new]] {
+            new.leaf(2).assert(store, &lists, None);
+            new.leaf(3).assert(store, &lists, Some(REVOKED));
+            new.leaf(2).assert(store, &lists[..1], None);
+        }
+        old.leaf(2).assert(&[&old, &new], &lists, Some(REVOKED));
+    });
+}
+
+#[test]
+fn a_revocation_counts_for_certificates_in_the_trust_store_and_all_below_them() {
+    run(|| async {
+        let root = Holder::root();
+        let upper = root.issue("upper", 2, CA);
+        let lower = upper.issue("lower", 3, CA);
+        let leaf = lower.leaf(4);
+        for store in [&[&root][..], &[&root, &upper, &lower], &[&root, &leaf]] {
+            leaf.assert(store, &[root.list(&[3, 4])], None);
+            for list in [root.list(&[2]), upper.list(&[3]), lower.list(&[4])] {
+                leaf.assert(store, &[list], Some(REVOKED));
+            }
+        }
+        leaf.assert(&[&leaf], &[lower.list(&[4])], Some(REVOKED));
+    });
+}
+
+#[test]
+fn a_corrupt_list_refuses_all_certificates_of_its_authority() {
+    run(|| async {
+        let root = Holder::root();
+        let mut list = root.list(&[2]).to_vec();
+        *list.last_mut().unwrap() ^= 1;
+        root.leaf(3).assert(&[&root], &[list.into()], Some("ssl.crl.location"));
+    });
+}
