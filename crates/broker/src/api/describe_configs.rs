@@ -136,7 +136,7 @@ fn inheriting(table: &ConfigTable, layers: &ConfigLayers<'_>, own: ConfigSource)
             kind: def.kind,
             source: synonyms.first().map_or(ConfigSource::Default, |set| set.source),
             read_only: false,
-            sensitive: false,
+            sensitive: synonyms.iter().any(|set| norn_core::metadata::mentions_secret(&set.value)),
             synonyms,
             doc: def.doc,
         }

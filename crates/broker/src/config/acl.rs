@@ -6,6 +6,7 @@ use norn_core::acl::{Mode, Principal, MODE_SETTING};
 
 use super::error::{ConfigError, Warning};
 use super::findings::{invalid, note, unsupported};
+use super::principals::{entries, user_of};
 use super::values::Values;
 
 const CLASS: &str = "authorizer.class.name";
@@ -32,7 +33,7 @@ impl AclSettings {
     pub(super) fn of(values: &Values) -> AclSettings {
         AclSettings {
             enabled: !class(values).is_empty(),
-            super_users: super_users(values).filter_map(Principal::parse).collect(),
+            super_users: super_users(values).filter_map(user_of).map(Principal::user).collect(),
             allow_if_no_acl: values.flag(ALLOW_IF_NO_ACL),
             mode: values.value(MODE_SETTING).map(Mode::of).unwrap_or_default(),
         }
@@ -43,9 +44,8 @@ fn class(values: &Values) -> &str {
     values.value(CLASS).unwrap_or_default()
 }
 
-/// Semicolons separate them, since the subject of a certificate contains commas.
 fn super_users(values: &Values) -> impl Iterator<Item = &str> {
-    values.value(SUPER_USERS).unwrap_or_default().split(';').map(str::trim).filter(|user| !user.is_empty())
+    entries(values.value(SUPER_USERS).unwrap_or_default())
 }
 
 pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>, errors: &mut Vec<ConfigError>) {
@@ -62,6 +62,17 @@ pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>, errors: &mut V
             SUPER_USERS,
             "principals with semicolons between them, as in User:alice;User:bob",
         ));
+    }
+    if super_users(values)
+        .any(|user| user_of(user).is_none_or(|name| name != name.trim() || name.contains(",User:")))
+    {
+        let text = "names are compared exactly, so an entry is void unless it is User:NAME, without blanks and with ; before the next";
+        warnings.push(note(values, SUPER_USERS, text));
+    }
+    let denies = values.is_stated(ALLOW_IF_NO_ACL) && !settings.allow_if_no_acl;
+    if !settings.enabled && (denies || !settings.super_users.is_empty()) {
+        let text = format!("each client may do everything, since {CLASS} is not set");
+        warnings.push(note(values, if denies { ALLOW_IF_NO_ACL } else { SUPER_USERS }, text));
     }
     if values.is_stated(MODE_SETTING) && !settings.enabled {
         errors.push(invalid(
@@ -91,6 +102,15 @@ mod tests {
         let read = read(&[(CLASS, STANDARD_AUTHORIZER), (SUPER_USERS, "User:CN=a,O=b; User:c;")]).unwrap();
         assert!(read.enabled && !read.allow_if_no_acl && read.mode == Mode::Enforce);
         assert_eq!(read.super_users, BTreeSet::from(["CN=a,O=b", "c"].map(Principal::user)));
+    }
+
+    #[test]
+    fn the_names_of_super_users_are_exact() {
+        let read = read(&[(SUPER_USERS, "User:;user:a;User:CN=b\\;User:c;User:d\u{a0}")]);
+        assert_eq!(
+            read.unwrap().super_users,
+            BTreeSet::from([r"CN=b\;User:c", "d\u{a0}"].map(Principal::user))
+        );
     }
 
     #[test]

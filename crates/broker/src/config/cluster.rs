@@ -7,6 +7,7 @@ use super::listener::{self, Listener, NamedEndpoint};
 use super::quorum::{self, Quorum};
 use super::values::{Stated, Values};
 
+const PROTOCOL_MAP: &str = "listener.security.protocol.map";
 const AT_LEAST_ONE: &str = "a list with at least one listener that is not for controllers";
 
 /// The listeners to open, with their advertised endpoints.
@@ -86,22 +87,14 @@ fn check_none_for_clients(
 
 /// An error if the protocol of a listener is unknown.
 fn check_protocol(values: &Values, listener: &NamedEndpoint) -> Option<ConfigError> {
-    let map_name = "listener.security.protocol.map";
-    let Some(map) = values.value(map_name).and_then(listener::parse_protocol_map) else {
-        let allowed =
-            "a list of NAME:PROTOCOL, with the protocols PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL";
-        return Some(invalid(values, map_name, allowed));
-    };
-    match map.iter().find(|(name, _)| *name == listener.name) {
-        Some(_) => None,
-        None => {
-            let allowed = format!(
-                "a list of names in {map_name}; add {}:PLAINTEXT to that setting, or name the listener PLAINTEXT",
-                listener.name
-            );
-            Some(invalid(values, "listeners", allowed))
-        }
-    }
+    let map = values.value(PROTOCOL_MAP).and_then(listener::parse_protocol_map)?;
+    map.iter().all(|(name, _)| *name != listener.name).then(|| {
+        let allowed = format!(
+            "a list of names in {PROTOCOL_MAP}; add {}:PLAINTEXT to that setting, or name the listener PLAINTEXT",
+            listener.name
+        );
+        invalid(values, "listeners", allowed)
+    })
 }
 
 fn not_reachable(values: &Values, listener: &NamedEndpoint) -> ConfigError {
@@ -150,27 +143,37 @@ pub(super) fn check(
         ));
     }
     errors.extend(check_ids(values));
-    errors.extend(check_scopes(values));
+    errors.extend(check_protocol_map(values));
+    note_unopened(values, warnings);
 }
 
-/// Settings for a misspelt listener would leave the real one less safe than requested. Nodes that share a file need not have all
-/// listeners of its protocol map.
-fn check_scopes(values: &Values) -> Vec<ConfigError> {
-    let listeners = values.value("listeners").and_then(listener::parse_list).unwrap_or_default();
-    let map = values.value("listener.security.protocol.map").and_then(listener::parse_protocol_map);
-    let mut known = values.list("controller.listener.names");
-    known.extend(listeners.into_iter().map(|listener| listener.name));
-    known.extend(map.unwrap_or_default().into_iter().map(|(name, _)| name));
-    let unknown = values.scoped().filter(|(scope, ..)| !known.iter().any(|name| scope.belongs_to(name)));
-    let error = |(_, name, stated): (_, &str, &Stated)| ConfigError::Unsupported {
-        at: stated.source.clone(),
-        name: name.to_owned(),
-        value: stated.value.clone(),
-        reason:
-            "no listener in listeners or listener.security.protocol.map has this name, or no SASL mechanism"
-                .to_owned(),
+/// Each name must have one protocol. Otherwise a listener would be plaintext by mistake, also that of a dedicated controller.
+fn check_protocol_map(values: &Values) -> Option<ConfigError> {
+    let Some(map) = values.value(PROTOCOL_MAP).and_then(listener::parse_protocol_map) else {
+        let allowed =
+            "a list of NAME:PROTOCOL, with the protocols PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL";
+        return Some(invalid(values, PROTOCOL_MAP, allowed));
     };
-    unknown.map(error).collect()
+    let (name, _) = map.iter().find(|(name, protocol)| values.protocol_of(name) != Some(*protocol))?;
+    Some(invalid(values, PROTOCOL_MAP, format!("a list with each name once, and {name} has two protocols")))
+}
+
+/// Settings for a listener that only the protocol map has may be meant for another node, or for a listener with another name.
+fn note_unopened(values: &Values, warnings: &mut Vec<Warning>) {
+    let listeners = values.value("listeners").and_then(listener::parse_list).unwrap_or_default();
+    let is_open =
+        |name: &str| name == quorum::listener_name(values) || listeners.iter().any(|it| it.name == name);
+    for (scope, name, Stated { value, source }) in
+        values.scoped().filter(|(scope, ..)| !is_open(&scope.listener))
+    {
+        let reason = format!("this node has no listener {}", scope.listener);
+        warnings.push(Warning::Ignored {
+            at: source.clone(),
+            name: name.to_owned(),
+            value: value.clone(),
+            reason,
+        });
+    }
 }
 
 fn check_ids(values: &Values) -> Option<ConfigError> {

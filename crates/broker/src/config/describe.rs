@@ -7,6 +7,7 @@ use norn_core::metadata::{
 };
 
 use super::listener::Listener;
+use super::secret::may_show;
 use super::table::settings;
 use super::typed::Config;
 use super::unsupported::{fixed_settings, FixedSetting};
@@ -111,7 +112,7 @@ fn describe_one(setting: &'static ConfigDef, values: &Values, overrides: &Overri
         kind: setting.kind,
         source: own.map_or(ConfigSource::Default, |place| place.source),
         read_only: setting.update == UpdateMode::ReadOnly,
-        sensitive: setting.is_sensitive(),
+        sensitive: setting.is_sensitive() || places.iter().any(|place| !may_show(setting.name, &place.value)),
         synonyms: places,
         doc: setting.doc,
     }

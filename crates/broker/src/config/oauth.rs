@@ -1,10 +1,12 @@
 //! The `sasl.oauthbearer.*` settings of a listener that accepts OAUTHBEARER.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use super::error::ConfigError;
-use super::findings::invalid;
+use super::findings::{invalid, unsupported};
 use super::jaas;
+use super::tls::LISTS;
 use super::values::Values;
 use crate::security::keys::TrustStore;
 use crate::security::oauth::{Endpoint, Expected, OauthSettings};
@@ -15,7 +17,11 @@ const ISSUER: &str = "sasl.oauthbearer.expected.issuer";
 const AUDIENCE: &str = "sasl.oauthbearer.expected.audience";
 
 /// Unlike in Kafka, issuer and audience are required: a provider may sign the tokens of other services and tenants with the same keys.
-pub(super) fn settings(values: &Values, listener: &str) -> Result<OauthSettings, Box<ConfigError>> {
+/// The path is that of the revocation lists for the provider's certificate.
+pub(super) fn settings(
+    values: &Values,
+    listener: &str,
+) -> Result<(OauthSettings, Option<PathBuf>), Box<ConfigError>> {
     let values = &values.of_mechanism(listener, "OAUTHBEARER");
     let missing = |name: &str, what: &str| {
         Box::new(invalid(values, name, format!("{what}, since listener {listener} has OAUTHBEARER")))
@@ -39,7 +45,8 @@ pub(super) fn settings(values: &Values, listener: &str) -> Result<OauthSettings,
             "a list of the names that tokens for this cluster have in their claim aud",
         ));
     }
-    Ok(OauthSettings {
+    let (trust_store, lists) = trust(values, &endpoint)?;
+    let settings = OauthSettings {
         listener: listener.to_owned(),
         expected: Expected {
             issuer: text(ISSUER, "the claim iss of the provider's tokens")?,
@@ -49,20 +56,42 @@ pub(super) fn settings(values: &Values, listener: &str) -> Result<OauthSettings,
             clock_skew_ms: number("sasl.oauthbearer.clock.skew.seconds") * 1000,
         },
         endpoint,
-        trust_store: trust_store(values)?,
+        trust_store,
         refresh_interval: millis("sasl.oauthbearer.jwks.endpoint.refresh.ms"),
         retry_backoff: millis("sasl.oauthbearer.jwks.endpoint.retry.backoff.ms"),
         retry_backoff_max: millis("sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms"),
-    })
+    };
+    Ok((settings, lists))
 }
 
-/// As in Kafka, the options `ssl.truststore.*` of the login module say whom HTTPS to the provider trusts.
-fn trust_store(values: &Values) -> Result<Option<TrustStore>, Box<ConfigError>> {
+/// As in Kafka, the options `ssl.truststore.*` of the login module say whom HTTPS to the provider trusts. The revocation
+/// lists are those of the listener, unless an option names others.
+fn trust(
+    values: &Values,
+    endpoint: &Endpoint,
+) -> Result<(Option<TrustStore>, Option<PathBuf>), Box<ConfigError>> {
     let modules =
         values.value(JAAS_CONFIG).and_then(|text| jaas::parse_modules(text).ok()).unwrap_or_default();
     let option =
         |name: &str| modules.iter().find_map(|module| Some(module.options.get(name)?.expose().to_owned()));
-    TrustStore::from_settings(option).map_err(|error| {
+    let store = TrustStore::from_settings(option).map_err(|error| {
         Box::new(invalid(values, JAAS_CONFIG, format!("a login module with valid options, but {error}")))
-    })
+    })?;
+    if let Some(name) =
+        ["ssl.cipher.suites", "ssl.enabled.protocols"].into_iter().find(|name| option(name).is_some())
+    {
+        let reason = format!(
+            "HTTPS to the provider may use all protocols and cipher suites of Norn: remove the option {name}"
+        );
+        return Err(Box::new(unsupported(values, JAAS_CONFIG, reason)));
+    }
+    if store.is_some() && matches!(endpoint, Endpoint::Http { has_tls: false, .. }) {
+        return Err(Box::new(invalid(
+            values,
+            URL,
+            "an https: URL, since the login module has a trust store",
+        )));
+    }
+    let lists = option(LISTS).or_else(|| values.value(LISTS).map(str::to_owned));
+    Ok((store, lists.filter(|path| !path.is_empty()).map(PathBuf::from)))
 }

@@ -10,6 +10,7 @@ use norn_env::tls::ClientAuth;
 use super::error::ConfigError;
 use super::findings::{invalid, unsupported};
 use super::listener::{Listener, SecurityProtocol};
+use super::principals::{entries, user_of};
 use super::quorum::Quorum;
 use super::tls::{TlsSettings, KEY_STORE, TRUST_STORE};
 use super::values::Values;
@@ -39,6 +40,14 @@ impl PeerRules {
         (self.admits_own_subject && subject == own_subject && !subject.is_empty())
             || self.users.contains(subject)
             || rules.name(subject).is_some_and(|name| self.users.contains(&name))
+    }
+
+    /// What makes nodes admit a certificate with this subject.
+    pub fn advice(subject: &str) -> &'static str {
+        match subject {
+            "" => "a node needs a subject, so reissue the certificate with one, such as CN=node (commonName in cert-manager)",
+            _ => "add User: and the subject to peer.principals",
+        }
     }
 }
 
@@ -140,12 +149,4 @@ pub(super) fn check(values: &Values, errors: &mut Vec<ConfigError>) {
 
 fn stated_principals(values: &Values) -> Option<&str> {
     values.value(PRINCIPALS).filter(|stated| !stated.is_empty())
-}
-
-fn entries(list: &str) -> impl Iterator<Item = &str> {
-    list.split(';').map(str::trim).filter(|entry| !entry.is_empty())
-}
-
-fn user_of(principal: &str) -> Option<&str> {
-    principal.strip_prefix("User:").filter(|name| !name.is_empty())
 }

@@ -210,7 +210,7 @@ fn on_any_port(values: &Values) -> Listener {
     }
 }
 
-fn listener_name(values: &Values) -> String {
+pub(super) fn listener_name(values: &Values) -> String {
     values.list(CONTROLLER_LISTENERS).first().map_or("CONTROLLER", String::as_str).to_ascii_uppercase()
 }
 

@@ -88,8 +88,8 @@ pub(crate) struct SaslListener {
     pub failure_delay: Duration,
     /// The users in `sasl.jaas.config`; `None` if those of the JAAS file apply.
     pub plain_users: Option<PlainUsers>,
-    /// `None` without OAUTHBEARER.
-    pub oauth: Option<OauthSettings>,
+    /// With the file of revocation lists for the provider's certificate. `None` without OAUTHBEARER.
+    pub oauth: Option<(OauthSettings, Option<PathBuf>)>,
 }
 
 /// The settings of SASL that all listeners share.
@@ -172,7 +172,7 @@ pub(super) fn check(
         if [FIRST_USER, FIRST_PASSWORD, JAAS_FILE].iter().any(|of_node| name.ends_with(of_node)) {
             let reason = "it belongs to the whole node: remove the listener's prefix".to_owned();
             errors.push(ConfigError::Unsupported { at, name: name.to_owned(), value, reason });
-        } else if listeners.iter().any(|listener| scope.belongs_to(&listener.name) && !has_sasl(listener)) {
+        } else if listeners.iter().any(|listener| scope.listener == listener.name && !has_sasl(listener)) {
             let reason = "the protocol of this listener has no SASL".to_owned();
             warnings.push(Warning::Ignored { at, name: name.to_owned(), value, reason });
         }
@@ -248,8 +248,12 @@ fn inline_users(values: &Values) -> Result<Option<PlainUsers>, Box<ConfigError>>
 pub(crate) fn users_in_file(content: &[u8], listener: &str) -> Result<Option<PlainUsers>, String> {
     let content = std::str::from_utf8(content).map_err(|_| "it is not UTF-8")?;
     let sections = jaas::parse_file(content).map_err(|error| error.to_string())?;
-    let own = sections.get(&format!("{}.KafkaServer", listener.to_ascii_lowercase()));
-    let Some(modules) = own.or_else(|| sections.get("KafkaServer")) else { return Ok(None) };
+    let own = format!("{}.KafkaServer", listener.to_ascii_lowercase());
+    // The listener would admit the users of the general section in place of its own.
+    if let Some(other) = sections.keys().find(|name| **name != own && name.eq_ignore_ascii_case(&own)) {
+        return Err(format!("the section {other} must be named {own}"));
+    }
+    let Some(modules) = sections.get(&own).or_else(|| sections.get("KafkaServer")) else { return Ok(None) };
     let users = users_of(modules)?;
     // Taken literally, the name of the property would be the password.
     match users.iter().find(|(_, password)| password.expose().contains("${")) {
@@ -346,6 +350,7 @@ mod tests {
         let file = format!("KafkaServer {{ {PLAIN} user_a=1; }}; in.KafkaServer {{ {PLAIN} user_b=2; }};");
         let users = |listener| names(users_in_file(file.as_bytes(), listener).unwrap()).unwrap();
         assert_eq!([users("OUT"), users("IN")], [["a"], ["b"]]);
+        assert!(users_in_file(b"IN.KafkaServer { };", "IN").unwrap_err().contains("in.KafkaServer"));
         assert_eq!(users_in_file(b"KafkaClient { x.Y required; };", "IN"), Ok(None));
         let property = format!("KafkaServer {{ {PLAIN} user_a=\"${{password}}\"; }};");
         assert!(users_in_file(property.as_bytes(), "IN").unwrap_err().contains("system property"));

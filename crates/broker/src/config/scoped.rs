@@ -9,26 +9,81 @@ use super::table::setting;
 const OTHERS: [&str; 3] =
     ["connection.failed.authentication.delay.ms", "connections.max.reauth.ms", "principal.builder.class"];
 
+/// The beginnings of the settings that may also be limited to a mechanism.
+const OF_MECHANISMS: [&str; 4] = [
+    "connections.max.reauth.ms",
+    "sasl.jaas.config",
+    "sasl.oauthbearer.",
+    "sasl.server.callback.handler.class",
+];
+
 /// Kafka's mechanisms. One that Norn lacks may still have settings in a file.
 const MECHANISMS: [&str; 5] = ["gssapi", "oauthbearer", "plain", "scram-sha-256", "scram-sha-512"];
 
-/// A listener, or one of its mechanisms. Case and the kind of separator do not count, since names of environment variables lose both.
+/// A listener, or one of its mechanisms.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Scope(String);
+pub(super) struct Scope {
+    /// Upper case.
+    pub listener: String,
+    /// Lower case.
+    mechanism: Option<String>,
+}
 
 impl Scope {
     pub fn of_listener(listener: &str) -> Scope {
-        Scope(listener.to_ascii_lowercase().replace(['_', '-'], "."))
+        Scope { listener: listener.to_ascii_uppercase(), mechanism: None }
     }
 
     pub fn of_mechanism(listener: &str, mechanism: &str) -> Scope {
-        Scope::of_listener(&format!("{listener}.{mechanism}"))
+        Scope { mechanism: Some(mechanism.to_ascii_lowercase()), ..Scope::of_listener(listener) }
     }
 
-    /// Whether this is the listener, or one of its mechanisms.
-    pub fn belongs_to(&self, listener: &str) -> bool {
-        *self == Scope::of_listener(listener)
-            || MECHANISMS.iter().any(|mechanism| *self == Scope::of_mechanism(listener, mechanism))
+    /// The only scope among `listeners` that `prefix` names for the setting `name`. The error is the reason why there is none.
+    ///
+    /// The name of a variable loses the kind of its separators, so it may fit the listener `A_PLAIN` as well as the mechanism PLAIN
+    /// of `A`. Elsewhere the exact spelling decides between the two.
+    pub fn named(prefix: &str, name: &str, listeners: &[String], is_variable: bool) -> Result<Scope, String> {
+        let with_dots = |text: &str| text.to_ascii_lowercase().replace(['_', '-'], ".");
+        let of_one = |listener: &String| {
+            let mut scopes = MECHANISMS.map(|mechanism| Scope::of_mechanism(listener, mechanism)).to_vec();
+            scopes.push(Scope::of_listener(listener));
+            scopes
+        };
+        let mut found = Vec::from_iter(listeners.iter().flat_map(of_one));
+        found.retain(|scope| with_dots(&scope.prefix()) == with_dots(prefix));
+        let Some(first) = found.first().cloned() else {
+            return Err("no listener in listeners or listener.security.protocol.map has this name, or no SASL mechanism".to_owned());
+        };
+        found.retain(|scope| {
+            scope.mechanism.is_none() || OF_MECHANISMS.iter().any(|start| name.starts_with(start))
+        });
+        let is_exact = |scope: &Scope| scope.prefix().eq_ignore_ascii_case(prefix);
+        if !is_variable && found.iter().any(is_exact) {
+            found.retain(is_exact);
+        }
+        match &found[..] {
+            [] => Err(format!(
+                "it applies to a whole listener, not to a mechanism: use listener.name.{}.{name}",
+                first.listener.to_ascii_lowercase()
+            )),
+            [only] => Ok(only.clone()),
+            [one, other, ..] => Err(format!(
+                "its name fits both listener {} and listener {}: rename one of them, or state listener.name.{}.{name} or \
+                 listener.name.{}.{name} in a file",
+                one.listener,
+                other.listener,
+                one.prefix(),
+                other.prefix()
+            )),
+        }
+    }
+
+    /// As Kafka spells it after `listener.name.`.
+    fn prefix(&self) -> String {
+        let listener = self.listener.to_ascii_lowercase();
+        self.mechanism
+            .as_ref()
+            .map_or_else(|| listener.clone(), |mechanism| format!("{listener}.{mechanism}"))
     }
 }
 
@@ -38,13 +93,13 @@ pub(super) fn endings(name: &str) -> impl Iterator<Item = &str> {
     rest.match_indices('.').map(move |(at, _)| &rest[at + 1..])
 }
 
-/// The scope and the setting in `name`. `None` unless it names a supported setting that may have a scope.
-pub(super) fn parse(name: &str) -> Option<(Scope, &'static ConfigDef)> {
+/// The text of the scope, and the setting in `name`. `None` unless it names a supported setting that may have a scope.
+pub(super) fn parse(name: &str) -> Option<(&str, &'static ConfigDef)> {
     let rest = name.strip_prefix("listener.name.")?;
     rest.match_indices('.').find_map(|(at, _)| {
         let inner = &rest[at + 1..];
         let may_have_scope =
             inner.starts_with("ssl.") || inner.starts_with("sasl.") || OTHERS.contains(&inner);
-        Some((Scope::of_listener(&rest[..at]), setting(inner).filter(|_| may_have_scope)?))
+        Some((&rest[..at], setting(inner).filter(|_| may_have_scope)?))
     })
 }

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use norn_core::metadata::ConfigType;
+use norn_core::metadata::{mentions_secret, ConfigType};
 
 use super::error::{ConfigError, Warning};
 use super::scoped;
 use super::source::{Layer, Source};
-use super::table::setting;
+use super::table::{setting, settings};
 use super::unsupported::names::UNSUPPORTED;
 
-const HIDDEN: &str = "(hidden)";
+pub(super) const HIDDEN: &str = "(hidden)";
 
 /// A password or a key. It has no `Display`, and its `Debug` hides it.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl fmt::Debug for Secret {
 }
 
 /// The type of a setting of Norn or Kafka, also after `listener.name.LISTENER.` and a mechanism.
-fn kind(name: &str) -> Option<ConfigType> {
+pub(super) fn kind(name: &str) -> Option<ConfigType> {
     let plain = |name: &str| {
         let mut unsupported = UNSUPPORTED.iter().flat_map(|group| group.names);
         let supported = setting(name).map(|setting| setting.kind);
@@ -48,13 +48,24 @@ pub fn is_secret(name: &str) -> bool {
     kind(name) == Some(ConfigType::Password)
 }
 
-/// Whether a value may appear in a message. That of an unknown name may not, since the name may be a misspelt secret's.
-fn may_show(name: &str, value: &str) -> bool {
-    let lower = value.to_ascii_lowercase();
-    // A backslash too many joins the next line to a value, and a URL may have credentials.
-    let has_secret = ["password=", "secret=", "private key"].iter().any(|mark| lower.contains(mark))
+/// Whether a value may appear in a message or a description. That of an unknown name may not, since the name may be a misspelt secret's.
+pub(super) fn may_show(name: &str, value: &str) -> bool {
+    // A key may be in place of its path, and a URL may have credentials.
+    let has_secret = mentions_secret(value)
+        || value.to_ascii_lowercase().contains("private key")
         || (name.ends_with(".url") && value.contains(['@', '?']));
     !has_secret && kind(name).is_some_and(|kind| kind != ConfigType::Password)
+}
+
+/// The part of an unknown name that may appear in a message. If the separator is wrong or missing, the name goes on with the value.
+pub fn shown_name(name: &str) -> String {
+    let secrets = settings().filter(|setting| setting.is_sensitive()).map(|setting| setting.name);
+    let ends = secrets.filter_map(|secret| Some(name.find(secret)? + secret.len()));
+    let end = ends.max().into_iter().chain(name.find([':', ' ', '"'])).min();
+    match end.filter(|end| *end < name.len()) {
+        Some(end) => format!("{}…", &name[..end]),
+        None => name.to_owned(),
+    }
 }
 
 fn hide(name: &str, value: &mut String) {
@@ -94,11 +105,12 @@ impl Redaction {
                 ConfigError::Invalid { name, value, .. }
                 | ConfigError::Unsupported { name, value, .. }
                 | ConfigError::Conflict { name, value, .. } => hide(name, value),
-                ConfigError::Unknown { at, nearest: None, .. } => {
-                    if let Some(secret) = self.after_secrets.get(at) {
+                ConfigError::Unknown { at, name, nearest } => match self.after_secrets.get(at) {
+                    Some(secret) if nearest.is_none() => {
                         *error = ConfigError::AfterSecret { at: at.clone(), secret: secret.clone() };
                     }
-                }
+                    _ => *name = shown_name(name),
+                },
                 _ => {}
             }
         }
@@ -160,6 +172,16 @@ mod tests {
         assert!(!text.contains(SECRET) && !text.contains("MIIE"), "{text}");
         assert!(text.contains("f:3: this line follows ssl.keystore.key") && text.contains("setting no.such"));
         assert!(!printed(&[("num.partitions", &format!("1 ssl.key.password={SECRET}"))]).contains(SECRET));
+    }
+
+    #[test]
+    fn a_secret_without_its_separator_is_not_printed_as_a_name() {
+        for name in
+            ["ssl.key.password", "ssl.key.password:", "ssl.key.pasword ", "listener.name.a.ssl.key.password"]
+        {
+            let text = printed(&[(&format!("{name}{SECRET}"), "")]);
+            assert!(!text.contains(SECRET) && text.contains("unknown setting"), "{text}");
+        }
     }
 
     #[test]

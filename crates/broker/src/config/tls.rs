@@ -14,6 +14,7 @@ use crate::security::keys::{KeyStore, PrincipalRules, SettingError, TrustStore};
 pub(super) const KEY_STORE: &str = "ssl.keystore.location";
 pub(super) const TRUST_STORE: &str = "ssl.truststore.location";
 const CLIENT_AUTH: &str = "ssl.client.auth";
+pub(super) const LISTS: &str = "ssl.crl.location";
 const PROTOCOLS: &str = "ssl.enabled.protocols";
 const CIPHER_SUITES: &str = "ssl.cipher.suites";
 const RULES: &str = "ssl.principal.mapping.rules";
@@ -67,7 +68,7 @@ impl TlsSettings {
         Ok(key_store.map(|key_store| TlsSettings {
             key_store,
             trust_store,
-            revocation_lists: get("ssl.crl.location").filter(|path| !path.is_empty()).map(PathBuf::from),
+            revocation_lists: get(LISTS).filter(|path| !path.is_empty()).map(PathBuf::from),
             client_auth,
             protocols,
             cipher_suites,
@@ -182,6 +183,8 @@ pub(super) fn check(
             notes.push(note(values, key, unused));
         }
     }
+    notes.extend(unused_lists(values, of_peers));
+    found.extend(without_tls(values, listeners, of_peers).into_iter().map(Box::new));
     // Listeners share most settings, and so most findings.
     for error in found {
         if !errors.contains(&*error) {
@@ -193,6 +196,43 @@ pub(super) fn check(
             warnings.push(note);
         }
     }
+}
+
+/// A note if there are revocation lists, but nobody presents a certificate to this node.
+fn unused_lists(values: &Values, of_peers: Option<&Listener>) -> Option<Warning> {
+    let of_peers = of_peers.and_then(|listener| values.protocol_of(&listener.name));
+    let is_used = of_peers.is_some_and(SecurityProtocol::has_tls)
+        || values.changes_any(&[CLIENT_AUTH, "http.ssl.client.auth", "sasl.oauthbearer.jwks.endpoint.url"]);
+    let is_set = values.value(LISTS).is_some_and(|path| !path.is_empty());
+    (is_set && !is_used)
+        .then(|| note(values, LISTS, format!("it refuses no client, since {CLIENT_AUTH} is none")))
+}
+
+/// The errors for settings that demand certificates or encryption where there is no TLS.
+fn without_tls(values: &Values, listeners: &[Listener], of_peers: Option<&Listener>) -> Vec<ConfigError> {
+    let is_required = |values: &Values| client_auth(values).is_ok_and(|auth| auth == ClientAuth::Required);
+    let mut errors = vec![];
+    if is_required(values) && !protocols_in_use(values, of_peers).iter().any(|protocol| protocol.has_tls()) {
+        let reason = "no listener has the protocol SSL or SASL_SSL, so no client needs a certificate; add such a listener, or remove \
+                      the setting";
+        errors.push(unsupported(values, CLIENT_AUTH, reason));
+    }
+    for Listener { name, .. } in listeners.iter().chain(of_peers) {
+        if values.protocol_of(name).is_some_and(SecurityProtocol::has_tls) {
+            continue;
+        }
+        let own = values.of_listener(name);
+        let has_key = |key: &&str| own.value(key).is_some_and(|value| !value.is_empty());
+        let asking = [KEY_STORE, "ssl.keystore.key"]
+            .into_iter()
+            .filter(has_key)
+            .chain(is_required(&own).then_some(CLIENT_AUTH));
+        let reason = format!("listener {name} has no TLS; give it SSL or SASL_SSL in listener.security.protocol.map, or remove the setting");
+        errors.extend(
+            asking.filter(|key| own.stated_name(key) != *key).map(|key| unsupported(&own, key, &reason)),
+        );
+    }
+    errors
 }
 
 /// The protocols of the stated listeners, and of that for other nodes, which need not be stated.

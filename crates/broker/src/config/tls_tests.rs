@@ -47,6 +47,52 @@ fn a_setting_for_one_listener_takes_precedence_there() {
 }
 
 #[test]
+fn a_setting_reaches_only_the_listener_that_it_names() {
+    let three = format!(
+        "listeners=A_B://a:1,A-B://a:2,A://a:3 listener.security.protocol.map=A_B:SSL,A-B:SSL,A:SSL {STORES}"
+    );
+    let settings = format!("{three} listener.name.a-b.ssl.client.auth=required");
+    let found = ["A_B", "A-B", "A"].map(|listener| of_listener(&settings, listener).client_auth);
+    assert_eq!(found, [ClientAuth::None, ClientAuth::Required, ClientAuth::None]);
+    let errors = parse(&format!("{three} listener.name.a.b.ssl.client.auth=required")).unwrap_err();
+    assert!(errors.contains("fits both listener A-B and listener A_B"), "{errors}");
+    let (_, warnings) =
+        parse(&format!("listeners=SSL://a:1 {STORES} listener.name.sasl_ssl.ssl.client.auth=required"))
+            .unwrap();
+    assert!(warnings.contains("this node has no listener SASL_SSL"), "{warnings}");
+}
+
+#[test]
+fn protection_that_depends_on_a_missing_setting_causes_a_warning() {
+    for (setting, message) in [
+        ("ssl.crl.location=/c", "ssl.client.auth is none"),
+        ("super.users=User:a", "each client may do everything"),
+        ("allow.everyone.if.no.acl.found=false", "each client may do everything"),
+    ] {
+        let (_, warnings) = parse(&format!("listeners=SSL://a:1 {STORES} {setting}")).unwrap();
+        assert!(warnings.contains(message), "{warnings}");
+    }
+}
+
+#[test]
+fn protection_that_no_listener_would_give_is_an_error() {
+    let controller = "process.roles=controller controller.quorum.voters=1@a:1";
+    for (settings, message) in [
+        ("ssl.client.auth=required", "no client needs a certificate"),
+        ("listener.name.plaintext.ssl.client.auth=required", "listener PLAINTEXT has no TLS"),
+        ("listener.name.plaintext.ssl.keystore.location=/k", "listener PLAINTEXT has no TLS"),
+        ("listener.name.plaintext.plain.ssl.client.auth=required", "applies to a whole listener"),
+        ("listener.name.plaintext.SSL.Client.Auth=required", "unknown setting"),
+        ("listener.name.plaintext.authorizer.class.name=a", "remove the prefix"),
+        ("listener.security.protocol.map=PLAINTEXT:PLAINTEXT,plaintext:SSL", "PLAINTEXT has two protocols"),
+        (&format!("{controller} listener.security.protocol.map=CONTROLLER:TLS"), "a list of NAME:PROTOCOL"),
+    ] {
+        let errors = parse(settings).unwrap_err();
+        assert!(errors.contains(message), "{errors}");
+    }
+}
+
+#[test]
 fn a_listener_with_sasl_asks_for_certificates_only_by_its_own_setting() {
     let sasl = format!("listeners=SASL_SSL://a:1 sasl.enabled.mechanisms=SCRAM-SHA-256 {STORES}");
     let for_all = format!("{sasl} ssl.client.auth=required");

@@ -221,9 +221,7 @@ impl Config {
         let is_secured = |listener: &Listener| {
             values.protocol_of(&listener.name).is_some_and(|it| it.has_tls() || it.has_sasl())
         };
-        if listeners.iter().any(is_secured) {
-            super::values::reject_unknown_for_listeners(&warnings, &mut errors);
-        }
+        super::values::reject_unknown_for_listeners(listeners.iter().any(is_secured), &warnings, &mut errors);
         redaction.apply(&mut errors, &mut warnings);
         if errors.is_empty() {
             Ok((Config::build(values, listeners, quorum), warnings))

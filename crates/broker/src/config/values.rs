@@ -6,8 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use norn_core::metadata::{list, ConfigDef, ConfigError as CoreError, ConfigMap, Synonym, TOPIC_CONFIGS};
 
 use super::error::{ConfigError, Warning};
-use super::listener::{parse_protocol_map, SecurityProtocol};
+use super::joined::{check_not_joined, is_for_security};
+use super::listener::{parse_list, parse_protocol_map, SecurityProtocol};
+use super::principals;
 use super::scoped::{self, Scope};
+use super::secret::{shown_name, HIDDEN};
 use super::source::{env_of_property, Layer, Source};
 use super::table::{setting, settings, threads};
 use super::unsupported::{self, is_built_in, removed, same_value, unsupported};
@@ -47,24 +50,47 @@ impl Values {
         let mut layers = layers;
         layers.sort_by_key(|layer| layer.source.rank());
         let mut values = Values::default();
-        let (mut warnings, mut errors) = (Vec::new(), Vec::new());
+        let (mut warnings, mut errors, mut for_listeners) = (Vec::new(), Vec::new(), Vec::new());
         for layer in layers {
             match validate(&layer) {
                 Validated::Setting(setting) => warnings.extend(values.insert(setting, layer)),
-                Validated::Scoped(scope, setting) => {
-                    warnings.extend(values.insert_scoped(scope, setting, layer))
-                }
+                Validated::Scoped(prefix, setting) => for_listeners.push((prefix, setting, layer)),
                 Validated::WithoutEffect => {}
                 Validated::Warning(warning) => warnings.push(warning),
                 Validated::Error(error) => errors.push(error),
             }
         }
+        let listeners = values.listener_names();
+        for (prefix, setting, layer) in for_listeners {
+            match Scope::named(&prefix, setting.name, &listeners, matches!(layer.source, Source::Env { .. }))
+            {
+                Ok(scope) => warnings.extend(values.insert_scoped(scope, setting, layer)),
+                // A setting for a misspelt listener would leave the real one less safe than requested.
+                Err(reason) => {
+                    let Layer { source: at, key: name, value } = layer;
+                    errors.push(ConfigError::Unsupported { at, name, value, reason });
+                }
+            }
+        }
         (values, warnings, errors)
+    }
+
+    /// The listeners that settings may name, in upper case. Nodes that share a file need not have all those of its protocol map.
+    pub(super) fn listener_names(&self) -> Vec<String> {
+        let listeners = self.value("listeners").and_then(parse_list).unwrap_or_default();
+        let map = self.value("listener.security.protocol.map").and_then(parse_protocol_map);
+        let mut names = BTreeSet::from([super::quorum::listener_name(self)]);
+        names.extend(self.list("controller.listener.names").iter().map(|name| name.to_ascii_uppercase()));
+        names.extend(listeners.into_iter().map(|listener| listener.name));
+        names.extend(map.unwrap_or_default().into_iter().map(|(name, _)| name));
+        Vec::from_iter(names)
     }
 
     /// Returns a warning if the same source already contains the setting.
     fn insert(&mut self, setting: &'static ConfigDef, layer: Layer) -> Option<Warning> {
-        let stated = Stated { value: layer.value.trim().to_owned(), source: layer.source };
+        let is_of_names = principals::SETTINGS.contains(&setting.name);
+        let value = if is_of_names { principals::trim(&layer.value) } else { layer.value.trim() };
+        let stated = Stated { value: value.to_owned(), source: layer.source };
         let used = stated.source.clone();
         let before = self.stated.insert(setting.name, stated)?;
         (before.source.rank() == used.rank()).then(|| Warning::Repeated {
@@ -101,7 +127,7 @@ impl Values {
         self.of_listener(listener).within(&Scope::of_mechanism(listener, mechanism))
     }
 
-    fn within(&self, wanted: &Scope) -> Values {
+    pub(super) fn within(&self, wanted: &Scope) -> Values {
         let mut values = self.clone();
         for ((_, name), (full_name, stated)) in self.scoped.iter().filter(|((scope, _), _)| scope == wanted) {
             values.stated.insert(*name, stated.clone());
@@ -237,8 +263,8 @@ pub(super) fn synonyms(setting: &'static ConfigDef) -> impl Iterator<Item = Syno
 
 enum Validated {
     Setting(&'static ConfigDef),
-    /// A setting for one listener or mechanism.
-    Scoped(Scope, &'static ConfigDef),
+    /// A setting for one listener or mechanism, with the text that names it.
+    Scoped(String, &'static ConfigDef),
     /// An unsupported setting with Kafka's default.
     WithoutEffect,
     Warning(Warning),
@@ -247,6 +273,10 @@ enum Validated {
 
 fn validate(layer: &Layer) -> Validated {
     let (at, name, value) = (layer.source.clone(), layer.key.clone(), layer.value.trim().to_owned());
+    if let Err(allowed) = check_not_joined(&name, &value) {
+        let name = shown_name(&name);
+        return Validated::Error(ConfigError::Invalid { at, name, value: HIDDEN.to_owned(), allowed });
+    }
     if let Some(setting) = setting(&name) {
         return match setting.check(&value) {
             Ok(()) => Validated::Setting(setting),
@@ -261,9 +291,9 @@ fn validate(layer: &Layer) -> Validated {
             Err(error) => Validated::Error(ConfigError::Invalid { at, name, value, allowed: allowed(error) }),
         };
     }
-    if let Some((scope, setting)) = scoped::parse(&name) {
+    if let Some((prefix, setting)) = scoped::parse(&name) {
         return match setting.check(&value) {
-            Ok(()) => Validated::Scoped(scope, setting),
+            Ok(()) => Validated::Scoped(prefix.to_owned(), setting),
             Err(error) => Validated::Error(ConfigError::Invalid { at, name, value, allowed: allowed(error) }),
         };
     }
@@ -283,6 +313,10 @@ fn validate(layer: &Layer) -> Validated {
     }
     if scoped::endings(&name).next().is_some() {
         let reason = "only settings of TLS and SASL can be limited to one listener".to_owned();
+        if scoped::endings(&name).any(|inner| is_for_security(inner) && setting(inner).is_some()) {
+            let reason = format!("{reason}: remove the prefix");
+            return Validated::Error(ConfigError::Unsupported { at, name, value, reason });
+        }
         return Validated::Warning(Warning::Ignored { at, name, value, reason });
     }
     if let Some(reason) = removed(&name) {
@@ -306,13 +340,19 @@ pub(super) fn allowed(error: CoreError) -> String {
     }
 }
 
-/// Turns the warnings about unknown names for one listener into errors. On a node with security, a misspelt one may leave a port open.
-pub(super) fn reject_unknown_for_listeners(warnings: &[Warning], errors: &mut Vec<ConfigError>) {
+/// Turns the warnings about unknown names for one listener into errors, if the node or the name has to do with security. A misspelt one
+/// may leave a port open.
+pub(super) fn reject_unknown_for_listeners(
+    is_secured: bool,
+    warnings: &[Warning],
+    errors: &mut Vec<ConfigError>,
+) {
     let is_known = |name: &str| setting(name).is_some() || unsupported(name).is_some();
     for warning in warnings {
         let Warning::Ignored { at, name, .. } = warning else { continue };
         let endings: Vec<&str> = scoped::endings(name).collect();
-        if !endings.is_empty() && !endings.iter().any(|ending| is_known(ending)) {
+        let matters = endings.iter().any(|ending| is_secured || is_for_security(ending));
+        if matters && !endings.iter().any(|ending| is_known(ending)) {
             let suggestions = endings.iter().filter_map(|ending| Some((nearest(ending)?, *ending)));
             let best = suggestions.min_by_key(|(known, ending)| strsim::damerau_levenshtein(known, ending));
             let nearest =

@@ -166,7 +166,8 @@ impl ConfigDef {
     }
 
     fn invalid_value(&self, value: &str) -> ConfigError {
-        let (name, value) = (self.name, if self.is_sensitive() { "[hidden]" } else { value }.to_owned());
+        let is_hidden = self.is_sensitive() || mentions_secret(value);
+        let (name, value) = (self.name, if is_hidden { "[hidden]" } else { value }.to_owned());
         let allowed = match (self.kind, self.allowed) {
             (ConfigType::Boolean, Allowed::Any) => "true or false".to_owned(),
             (ConfigType::Int, Allowed::Any) => "a whole number of 32 bits".to_owned(),
@@ -282,6 +283,14 @@ pub fn list(value: &str) -> Vec<&str> {
     value.split(',').map(str::trim).filter(|part| !part.is_empty()).collect()
 }
 
+/// Whether a value seems to contain a password or a login module, as one does that has swallowed the next line of its file.
+pub fn mentions_secret(value: &str) -> bool {
+    let mut text = value.to_ascii_lowercase();
+    text.retain(|c| !c.is_whitespace());
+    let marks = ["password=", ".password:", "secret=", "jaas.config=", "loginmodulerequired"];
+    marks.iter().any(|mark| text.contains(mark))
+}
+
 /// Settings as they were set: name to text.
 pub type ConfigMap = BTreeMap<String, String>;
 
@@ -363,6 +372,7 @@ mod tests {
         let def =
             ConfigDef::new("some.password", ConfigType::Password, None, "").allowed(Allowed::OneOf(&["a"]));
         assert!(!def.check("secret").unwrap_err().to_string().contains("secret"));
+        assert!(!BYTES.check("4ssl.key.password = secret").unwrap_err().to_string().contains("secret"));
     }
 
     #[test]

@@ -34,7 +34,8 @@ mod users;
 pub use apply::ApplyError;
 pub use broker::{Broker, Endpoint, FeatureRange};
 pub use config_def::{
-    list, Allowed, ConfigDef, ConfigError, ConfigMap, ConfigTable, ConfigType, Synonym, UpdateMode,
+    list, mentions_secret, Allowed, ConfigDef, ConfigError, ConfigMap, ConfigTable, ConfigType, Synonym,
+    UpdateMode,
 };
 pub use config_layers::{ConfigLayers, ConfigSource, SetAt};
 pub use delta::{ImageDelta, TopicDelta};

@@ -99,12 +99,14 @@ fn oauth(properties: &Properties, options: &Options) -> Result<Login, ClientSett
             || properties.get("https.ca.location").filter(|_| name == "ssl.truststore.location");
         options.get(name).map(|value| value.expose().to_owned()).or_else(of_librdkafka)
     })?;
+    let own_lists = options.get("ssl.crl.location").map(|path| path.expose().to_owned());
+    let lists = own_lists.or_else(|| properties.get("ssl.crl.location")).map(Into::into);
     let of_java =
         options.iter().filter_map(|(name, value)| Some((name.strip_prefix("extension_")?, value.expose())));
     let listed = properties.list("sasl.oauthbearer.extensions");
     let extensions = of_java.chain(listed.iter().filter_map(|extension| extension.split_once('=')));
     Ok(Login::OAuthBearer {
-        source: Box::new(TokenSource { endpoint, credentials, trust_store }),
+        source: Box::new(TokenSource { endpoint, credentials, trust_store, lists }),
         extensions: extensions.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
     })
 }

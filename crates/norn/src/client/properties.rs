@@ -7,6 +7,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use norn_broker::config::jaas::JaasError;
+use norn_broker::config::{check_not_joined, shown_name, Layer, Source};
 use norn_broker::security::keys::{SettingError, StoreError};
 use norn_env::files;
 use norn_env::tls::TlsError;
@@ -29,6 +30,7 @@ const FILES: [(&str, &str); 2] = [
     ("ssl.certificate.location", "ssl.keystore.certificate.chain"),
     ("ssl.key.location", "ssl.keystore.key"),
 ];
+const SECURITY: [&str; 3] = ["sasl.", "security.", "ssl."];
 /// The beginnings of settings that only tune a client, or choose among the libraries of its platform.
 const TUNING: [&str; 11] = [
     "sasl.kerberos.",
@@ -80,6 +82,7 @@ impl Properties {
         let layers = settings::from_file(&path.display().to_string(), &read_file("this file", path).await?)?;
         let mut values = BTreeMap::new();
         for layer in settings::resolve_placeholders(layers)? {
+            check_line(&layer)?;
             let java = |names: &[(&str, &str)]| {
                 names.iter().find(|(name, _)| *name == layer.key).map(|(_, java)| (*java).to_owned())
             };
@@ -118,10 +121,31 @@ impl Properties {
     pub fn unused(&self) -> Vec<&str> {
         let starts = |name: &str, starts: &[&str]| starts.iter().any(|start| name.starts_with(start));
         let stated = self.values.iter().filter(|(_, value)| !value.is_empty()).map(|(name, _)| name.as_str());
-        let of_security =
-            stated.filter(|name| starts(name, &["ssl.", "sasl.", "security."]) && !starts(name, &TUNING));
+        let of_security = stated.filter(|name| starts(name, &SECURITY) && !starts(name, &TUNING));
         of_security.filter(|name| !self.asked.borrow().contains(*name)).collect()
     }
+}
+
+/// Refuses the mistakes by which a line about security would be lost without a word.
+fn check_line(Layer { source, key, value }: &Layer) -> Result<(), ClientSettingsError> {
+    let refuse = |reason: String| {
+        let (path, line) = match source {
+            Source::File { path, line } => (path.clone(), *line),
+            other => (other.to_string(), 0),
+        };
+        Err(SettingsError::Syntax { path, line, reason }.into())
+    };
+    if let Err(allowed) = check_not_joined(key, value) {
+        return refuse(format!("{} must be {allowed}", shown_name(key)));
+    }
+    let plain = key.trim_start_matches('\u{feff}').to_ascii_lowercase().replace(['_', '-'], ".");
+    if plain != *key && SECURITY.iter().any(|start| plain.starts_with(start)) {
+        return refuse(
+            "write the name of this setting in lower case, with dots, and without a byte order mark"
+                .to_owned(),
+        );
+    }
+    Ok(())
 }
 
 pub(super) async fn read_file(what: &str, path: &Path) -> Result<Bytes, ClientSettingsError> {

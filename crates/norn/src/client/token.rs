@@ -1,5 +1,7 @@
 //! Gets the token for OAUTHBEARER: from a file, or from a provider by the client credentials grant (RFC 6749, KIP-768).
 
+use std::path::PathBuf;
+
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
 use norn_broker::config::Secret;
@@ -42,6 +44,8 @@ pub struct TokenSource {
     /// A file needs none.
     pub credentials: Option<ClientCredentials>,
     pub trust_store: Option<TrustStore>,
+    /// The file of revocation lists for the provider's certificate.
+    pub lists: Option<PathBuf>,
 }
 
 pub struct ClientCredentials {
@@ -57,7 +61,8 @@ impl TokenSource {
     pub async fn token(&self) -> Result<Secret, TokenError> {
         let endpoint = self.endpoint.to_string();
         let form = self.credentials.as_ref().map(ClientCredentials::form);
-        let answer = match self.endpoint.send(form.as_ref(), self.trust_store.as_ref(), PLATFORM).await {
+        let (store, lists) = (self.trust_store.as_ref(), self.lists.as_deref());
+        let answer = match self.endpoint.send_unless_revoked(form.as_ref(), store, lists, PLATFORM).await {
             Ok(answer) => answer,
             Err(source) => return Err(TokenError::Fetch { endpoint, source }),
         };

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 pub use logging::LogFormat;
 use node::NodeError;
-use norn_broker::config::{Config, Layer, Warning};
+use norn_broker::config::{review_variables, Config, Layer};
 use norn_env::descriptors::{self, Raised};
 use norn_env::task;
 
@@ -120,13 +120,14 @@ fn raise_descriptor_limit() {
 }
 
 /// The configuration with its warnings, or all errors.
-fn load(args: &ServeArgs) -> Result<(Config, Vec<Warning>), Vec<String>> {
+fn load(args: &ServeArgs) -> Result<(Config, Vec<String>), Vec<String>> {
     let layers = layers(args).map_err(|error| vec![error.to_string()])?;
     let (mut config, warnings) = Config::from_layers(layers)
         .map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>())?;
     config.set_host_name(&host::name());
     config.set_platform(crate::stores::PLATFORM);
-    Ok((config, warnings))
+    let unread = review_variables(&config, &settings::own_variables(std::env::vars_os()))?;
+    Ok((config, warnings.iter().map(ToString::to_string).chain(unread).collect()))
 }
 
 fn layers(args: &ServeArgs) -> Result<Vec<Layer>, SettingsError> {

@@ -12,7 +12,7 @@ mod toml_file;
 use std::ffi::OsString;
 use std::path::Path;
 
-use norn_broker::config::{property_of_env, Layer, Source};
+use norn_broker::config::{property_of_env, shown_name, Layer, Source};
 use providers::{ProviderError, Surroundings};
 
 /// One setting in a file.
@@ -131,6 +131,13 @@ pub fn from_environment(
     Ok(layers)
 }
 
+/// All variables as text, without those that Kubernetes sets for Services.
+pub(crate) fn own_variables(variables: impl Iterator<Item = (OsString, OsString)>) -> Vec<(String, String)> {
+    let texts = variables
+        .map(|(var, value)| (var.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()));
+    texts.filter(|(var, value)| !kubernetes::is_service_variable(var, value)).collect()
+}
+
 fn is_setting(var: &str) -> bool {
     !NOT_SETTINGS.contains(&var) && !var.starts_with(TEST_PREFIX)
 }
@@ -138,9 +145,7 @@ fn is_setting(var: &str) -> bool {
 /// The settings in `--set key=value` arguments.
 pub fn from_arguments(sets: &[String]) -> Result<Vec<Layer>, SettingsError> {
     let layer = |arg: &String| {
-        // What follows another separator may be a secret.
-        let name = || arg.split([':', ' ']).next().unwrap_or_default().to_owned();
-        let (key, value) = arg.split_once('=').ok_or_else(|| SettingsError::Set { arg: name() })?;
+        let (key, value) = arg.split_once('=').ok_or_else(|| SettingsError::Set { arg: shown_name(arg) })?;
         Ok(Layer::new(Source::Flag { arg: arg.clone() }, key.trim(), value))
     };
     sets.iter().map(layer).collect()

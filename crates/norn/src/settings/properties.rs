@@ -2,6 +2,7 @@
 //! and escapes. The text is UTF-8, while Java reads Latin-1. They are equal for ASCII.
 
 use norn_broker::config::is_secret;
+use norn_core::metadata::mentions_secret;
 
 use super::{Entry, SyntaxError};
 
@@ -58,7 +59,7 @@ fn entry(line: usize, logical: &str) -> Result<Entry, SyntaxError> {
     let value = rest.trim_start_matches(is_blank);
     let value = value.strip_prefix(['=', ':']).unwrap_or(value).trim_start_matches(is_blank);
     let key = unescape(key).map_err(|reason| SyntaxError { line, reason })?;
-    let value = unescape(value).map_err(|reason| match is_secret(&key) {
+    let value = unescape(value).map_err(|reason| match is_secret(&key) || mentions_secret(logical) {
         true => SyntaxError {
             line,
             reason: format!("{key} has a malformed \\u escape; write a backslash as \\\\"),

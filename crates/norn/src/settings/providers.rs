@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Component, Path};
 
-use norn_broker::config::{is_secret, setting, Layer, Source};
+use norn_broker::config::{check_not_joined, is_secret, setting, Layer, Source};
 use norn_core::metadata::list;
 use regex_lite::Regex;
 
@@ -54,6 +54,10 @@ enum Provider {
 
 /// `layers` with their placeholders replaced, and without the settings of the providers. Later layers take precedence.
 pub fn resolve(layers: Vec<Layer>, surroundings: &dyn Surroundings) -> Result<Vec<Layer>, ProviderError> {
+    for layer in layers.iter().filter(|layer| layer.key.starts_with(PROVIDERS)) {
+        check_not_joined(&layer.key, &layer.value)
+            .map_err(|allowed| error(layer, format!("must be {allowed}")))?;
+    }
     let (own, mut layers): (Vec<Layer>, Vec<Layer>) =
         layers.into_iter().partition(|layer| layer.key.starts_with(PREFIX));
     let mut providers = BTreeMap::new();

@@ -1,6 +1,7 @@
 //! Parses TOML. A setting may be a dotted key, a quoted key, or in a table: `log.retention.ms = 5`, `"log.retention.ms" =
 //! 5`, and `ms = 5` in `[log.retention]` are equal. An array is a list.
 
+use norn_broker::config::is_secret;
 use toml::de::{DeTable, DeValue};
 use toml::Spanned;
 
@@ -56,6 +57,7 @@ fn scalar(text: &str, key: &str, value: &Spanned<DeValue<'_>>) -> Result<String,
         DeValue::Float(number) => Ok(number.as_str().to_owned()),
         DeValue::Integer(number) => match i64::from_str_radix(number.as_str(), number.radix()) {
             Ok(number) => Ok(number.to_string()),
+            Err(_) if is_secret(key) => Err(error(format!("{key}: put the value in quotes"))),
             Err(_) => Err(error(format!("{key}: {number} does not fit in 64 bits"))),
         },
         other => Err(error(format!("{key}: a setting cannot be a TOML {}", other.type_str()))),

@@ -3,7 +3,7 @@
 
 use std::fmt;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use http::{header, Method, Request, StatusCode, Uri};
@@ -14,7 +14,7 @@ use norn_env::net::Stream;
 use norn_env::tls::{ClientTls, TlsOptions};
 use norn_env::{files, task};
 
-use crate::security::keys::{Platform, StoreError, TrustStore};
+use crate::security::keys::{revocation_lists, Cause, Platform, StoreError, TrustStore};
 
 /// For connecting, the request and the response together.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -76,20 +76,23 @@ impl Endpoint {
         (!host.is_empty()).then_some(Endpoint::Http { uri, host, port, has_tls })
     }
 
-    /// The document. HTTPS trusts `trust_store`, or else the system's certificates.
-    pub(super) async fn fetch(
-        &self,
-        trust_store: Option<&TrustStore>,
-        platform: Platform,
-    ) -> Result<Bytes, FetchError> {
-        self.send(None, trust_store, platform).await
-    }
-
-    /// The answer to a POST of `form`, or to a GET without one. A file is only read.
+    /// The answer to a POST of `form`, or to a GET without one. A file is only read. HTTPS trusts `trust_store`, or else the system's
+    /// certificates.
     pub async fn send(
         &self,
         form: Option<&Form>,
         trust_store: Option<&TrustStore>,
+        platform: Platform,
+    ) -> Result<Bytes, FetchError> {
+        self.send_unless_revoked(form, trust_store, None, platform).await
+    }
+
+    /// As [`Endpoint::send`], with the file of revocation lists for the provider's certificate.
+    pub async fn send_unless_revoked(
+        &self,
+        form: Option<&Form>,
+        trust_store: Option<&TrustStore>,
+        lists: Option<&Path>,
         platform: Platform,
     ) -> Result<Bytes, FetchError> {
         let (uri, host, port, has_tls) = match self {
@@ -97,7 +100,7 @@ impl Endpoint {
             Endpoint::Http { uri, host, port, has_tls } => (uri, host, *port, *has_tls),
         };
         let tls = match has_tls {
-            true => Some(client_tls(trust_store, platform).await?),
+            true => Some(client_tls(trust_store, lists, platform).await?),
             false => None,
         };
         let deadline = clock::now() + TIMEOUT;
@@ -135,7 +138,11 @@ fn percent_decoded(text: &str) -> Option<String> {
 }
 
 /// Reads the trusted certificates for each fetch, so that a change needs no restart.
-async fn client_tls(trust_store: Option<&TrustStore>, platform: Platform) -> Result<ClientTls, FetchError> {
+async fn client_tls(
+    trust_store: Option<&TrustStore>,
+    lists: Option<&Path>,
+    platform: Platform,
+) -> Result<ClientTls, FetchError> {
     let roots = match trust_store {
         Some(store) => store.load(platform).await?,
         None => task::blocking("read the system's certificates", move || platform.system_roots()).await,
@@ -143,7 +150,16 @@ async fn client_tls(trust_store: Option<&TrustStore>, platform: Platform) -> Res
     if roots.is_empty() {
         return Err(FetchError::NoRoots);
     }
-    Ok(ClientTls::new(&TlsOptions { roots, ..TlsOptions::default() }, true).map_err(io::Error::other)?)
+    let mut options = TlsOptions { roots, ..TlsOptions::default() };
+    if let Some(path) = lists {
+        let store = path.display().to_string();
+        let unreadable = |error: io::Error| StoreError {
+            store: store.clone(),
+            cause: Cause::Unreadable(error.to_string()),
+        };
+        options.crls = revocation_lists(&store, &files::read(path).await.map_err(unreadable)?)?;
+    }
+    Ok(ClientTls::new(&options, true).map_err(io::Error::other)?)
 }
 
 async fn request(stream: Stream, uri: &Uri, form: Option<&Form>) -> Result<Bytes, FetchError> {

@@ -76,8 +76,7 @@ impl Expected {
                 return Err(TokenError::Early(begins_ms));
             }
         }
-        let subject =
-            claims[&self.subject_claim].as_str().map(str::trim).filter(|subject| !subject.is_empty());
+        let subject = claims[&self.subject_claim].as_str().filter(|subject| !subject.trim().is_empty());
         Ok(Token {
             subject: subject.ok_or_else(|| TokenError::Claim(self.subject_claim.clone()))?.to_owned(),
             expires_ms: if now_ms < expires_ms { expires_ms } else { latest_ms },

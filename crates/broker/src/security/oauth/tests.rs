@@ -73,6 +73,9 @@ fn a_token_needs_issuer_audience_subject_and_a_time_of_validity() {
         token,
         Token { subject: "alice".into(), expires_ms: 1_000_500, scopes: vec!["a".into(), "b".into()] }
     );
+    for subject in ["alice ", "\talice", "alice\u{a0}", "Alice"] {
+        assert_eq!(validate(json!({"sub": subject})).unwrap().subject, subject);
+    }
     assert_eq!(validate(json!({"exp": 971})).unwrap().expires_ms, 1_001_000);
     for (claims, error) in [
         (json!({"exp": 970}), TokenError::Expired(970_000)),

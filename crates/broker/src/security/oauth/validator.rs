@@ -1,5 +1,6 @@
 //! Keeps the keys of a listener's provider current, and validates tokens with them.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use norn_env::clock::{self, Duration, Instant};
@@ -56,7 +57,15 @@ impl Validator {
             Validator { expected: Arc::new(settings.expected.clone()), published, demand: demand.clone() };
         (
             validator,
-            Refresher { settings, platform, publish, demand, metrics: JwksMetrics::default(), failure: None },
+            Refresher {
+                settings,
+                lists: None,
+                platform,
+                publish,
+                demand,
+                metrics: JwksMetrics::default(),
+                failure: None,
+            },
         )
     }
 
@@ -84,6 +93,8 @@ impl Validator {
 /// A failure keeps the last keys. Once it is dropped, validators go on with those.
 pub struct Refresher {
     settings: OauthSettings,
+    /// The file of revocation lists for the provider's certificate.
+    lists: Option<PathBuf>,
     platform: Platform,
     publish: watch::Sender<Published>,
     demand: Arc<Notify>,
@@ -95,6 +106,10 @@ pub struct Refresher {
 impl Refresher {
     pub(crate) fn reporting_to(self, metrics: &JwksMetrics) -> Refresher {
         Refresher { metrics: metrics.clone(), ..self }
+    }
+
+    pub(crate) fn with_revocation_lists(self, lists: Option<PathBuf>) -> Refresher {
+        Refresher { lists, ..self }
     }
 
     /// Never returns.
@@ -130,7 +145,8 @@ impl Refresher {
     async fn refresh(&mut self, began: Instant) {
         let OauthSettings { listener, endpoint, trust_store, .. } = &self.settings;
         let document =
-            endpoint.fetch(trust_store.as_ref(), self.platform).await.map_err(|error| error.to_string());
+            endpoint.send_unless_revoked(None, trust_store.as_ref(), self.lists.as_deref(), self.platform);
+        let document = document.await.map_err(|error| error.to_string());
         let fetched =
             document.and_then(|document| KeySet::parse(&document).map_err(|error| error.to_string()));
         let old = self.publish.borrow().keys.clone();

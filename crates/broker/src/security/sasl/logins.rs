@@ -94,8 +94,9 @@ impl Logins {
             }
             let sasl = sasl.map(|SaslListener { rules, failure_delay, plain_users, oauth }| {
                 timeout += failure_delay;
-                let tokens = oauth.map(|settings| {
+                let tokens = oauth.map(|(settings, lists)| {
                     let (validator, refresher) = Validator::new(settings, config.platform());
+                    let refresher = refresher.with_revocation_lists(lists);
                     tasks.push(task::spawn("keys of tokens", refresher.reporting_to(&metrics.jwks).run()));
                     validator
                 });

@@ -88,8 +88,9 @@ impl KeySet {
         }
         if !peers.admits(&certificate.subject, &certificate.subject, &settings.rules) {
             let cause = format!(
-                "its subject {:?} is not in peer.principals: add User: and the subject there",
-                certificate.subject
+                "its subject {:?} is not in peer.principals: {}",
+                certificate.subject,
+                PeerRules::advice(&certificate.subject)
             );
             return Err(KeysError::NotForPeers { file, cause });
         }

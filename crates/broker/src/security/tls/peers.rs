@@ -166,7 +166,8 @@ impl Secured {
             return Ok(());
         }
         Err(io::Error::other(format!(
-            "the peer's subject {subject:?} is not that of a node: if it is one, add User: and the subject to peer.principals"
+            "the peer's subject {subject:?} is not that of a node: if it is one, {}",
+            PeerRules::advice(&subject)
         )))
     }
 }

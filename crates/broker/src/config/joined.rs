@@ -1,0 +1,136 @@
+//! Finds values that have swallowed another setting, as a backslash too many at the end of a line makes them.
+//!
+//! The swallowed setting has no effect, although it may ask for protection. It may also have a secret, which would then be shown
+//! wherever the value is. So such a value is refused before anything else reads it.
+
+use norn_core::metadata::{mentions_secret, ConfigType};
+
+use super::secret::kind;
+use super::table::settings;
+use super::unsupported;
+
+/// The beginnings of the settings that protect a node, or say whom it admits.
+const SECURITY: [&str; 11] = [
+    "allow.everyone.",
+    "authorizer.",
+    "connections.max.reauth.",
+    "delegation.token.secret.",
+    "http.ssl.",
+    "listener.security.",
+    "peer.",
+    "sasl.",
+    "security.",
+    "ssl.",
+    "super.users",
+];
+
+/// Such settings that only clients have.
+const OF_CLIENTS: [&str; 7] = [
+    "sasl.mechanism",
+    "sasl.oauthbearer.client.secret",
+    "sasl.password",
+    "security.protocol",
+    "ssl.ca.location",
+    "ssl.ca.pem",
+    "ssl.key.pem",
+];
+
+/// The endings of settings of clients and of providers whose values appear in messages.
+const SHOWN: [&str; 8] =
+    [".class", ".id", ".list", ".location", ".paths", ".pattern", ".servers", ".username"];
+
+/// Whether a setting is about security, also if its case or its separators are wrong.
+pub(super) fn is_for_security(name: &str) -> bool {
+    let name = name.to_ascii_lowercase().replace(['_', '-'], ".");
+    SECURITY.iter().any(|start| name.starts_with(start))
+}
+
+/// If the value of a node's or a client's setting contains another setting: the end of a sentence that starts with "must be".
+pub fn check_not_joined(name: &str, value: &str) -> Result<(), String> {
+    // The options of a login module have the names of settings.
+    let is_jaas = name.ends_with("jaas.config");
+    let own = if is_jaas { after_first_module(value) } else { value };
+    let is_shown = match kind(name) {
+        Some(kind) => kind != ConfigType::Password && !name.ends_with(".url"),
+        None => SHOWN.iter().any(|ending| name.ends_with(ending)),
+    };
+    let what = match setting_in(own) {
+        Some(other) => format!("the setting {other}"),
+        None if is_shown && mentions_secret(value) => "a password or a login module".to_owned(),
+        None => return Ok(()),
+    };
+    Err(format!("a value of its own, but it contains {what}: remove the backslash at the end of its line, or separate the two"))
+}
+
+/// What follows the first semicolon outside of quotes, unless that is another login module.
+fn after_first_module(value: &str) -> &str {
+    if super::jaas::parse_modules(value).is_ok() {
+        return "";
+    }
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    let ends_module = |c: char| {
+        is_quoted ^= c == '"' && !is_escaped;
+        is_escaped = c == '\\' && !is_escaped;
+        c == ';' && !is_quoted
+    };
+    value.split_once(ends_module).map_or("", |(_, rest)| rest)
+}
+
+/// The first setting about security that `text` has, with a separator after it.
+fn setting_in(text: &str) -> Option<&'static str> {
+    if !text.contains(['=', ':', ' ', '\t']) {
+        return None;
+    }
+    let names = settings().map(|setting| setting.name).chain(unsupported::names()).chain(OF_CLIENTS);
+    let position = |name: &'static str| {
+        let is_key = |rest: &str| {
+            rest.trim_start().starts_with('=') || (name.contains('.') && rest.starts_with([':', ' ', '\t']))
+        };
+        let found = text.match_indices(name).find(|(at, _)| is_key(&text[at + name.len()..]));
+        found.map(|(at, _)| (at, name))
+    };
+    let is_wanted =
+        |name: &&str| *name == "listeners" || SECURITY.iter().any(|start| name.starts_with(start));
+    names.filter(is_wanted).filter_map(position).min().map(|(_, name)| name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_with_another_setting_or_a_secret_is_refused_without_quoting_it() {
+        for (name, value, what) in [
+            ("super.users", "User:a;sasl.jaas.config=a.B required user_a=\"hunter\";", "sasl.jaas.config"),
+            ("broker.rack", "assl.key.password : hunter", "ssl.key.password"),
+            ("broker.rack", "a\nlisteners = SSL://hunter:1", "listeners"),
+            ("broker.rack", "asasl.jas.config=a.PlainLoginModule required user_a=hunter;", "a login module"),
+            ("ssl.key.password", "hunterlistener.name.a.ssl.client.auth required", "ssl.client.auth"),
+            (
+                "sasl.jaas.config",
+                "a.B required p=\"hunter;\";authorizer.class.name=a.B",
+                "authorizer.class.name",
+            ),
+            ("client.id", "huntersecurity.protocol=SSL", "security.protocol"),
+        ] {
+            let allowed = check_not_joined(name, value).unwrap_err();
+            assert!(allowed.contains(what) && !allowed.contains("hunter"), "{allowed}");
+        }
+    }
+
+    #[test]
+    fn values_that_only_resemble_settings_are_accepted() {
+        for (name, value) in [
+            (
+                "sasl.jaas.config",
+                "a.B required ssl.truststore.location=\"/t\"; a.C required ssl.protocol=TLS;",
+            ),
+            ("ssl.keystore.location", "/run/ssl.keystore.location/my listeners"),
+            ("ssl.key.password", "password=a"),
+            ("super.users", "User:CN=secret,OU=password"),
+            ("sasl.oauthbearer.jwks.endpoint.url", "https://a/keys?secret=b"),
+        ] {
+            assert_eq!(check_not_joined(name, value), Ok(()), "{value}");
+        }
+    }
+}

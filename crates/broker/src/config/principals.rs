@@ -1,0 +1,25 @@
+//! Splits the lists of `super.users` and `peer.principals`.
+
+/// The settings whose values are compared with the names of clients.
+pub(super) const SETTINGS: [&str; 3] = ["peer.principals", "sasl.bootstrap.user", "super.users"];
+
+/// Removes the blanks of ASCII, as Java does. Another blank of Unicode belongs to the name, which is then that of another user.
+pub(super) fn trim(text: &str) -> &str {
+    text.trim_matches(|c: char| c <= ' ')
+}
+
+/// Semicolons separate the entries, since the subject of a certificate contains commas. A subject's own semicolon has a backslash.
+pub(super) fn entries(list: &str) -> impl Iterator<Item = &str> {
+    let mut is_escaped = false;
+    let separates = move |c: char| {
+        let separates = c == ';' && !is_escaped;
+        is_escaped = c == '\\' && !is_escaped;
+        separates
+    };
+    list.split(separates).map(trim).filter(|entry| !entry.is_empty())
+}
+
+/// The name in `User:NAME`. All certificates without a subject have the empty name, so it identifies nobody.
+pub(super) fn user_of(principal: &str) -> Option<&str> {
+    principal.strip_prefix("User:").filter(|name| !name.is_empty())
+}
