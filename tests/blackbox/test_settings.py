@@ -3,7 +3,7 @@
 import struct
 
 import pytest
-from broker import Broker
+from broker import Broker, norn
 from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
 from test_bad_input import head, replies, sized, talk, text
@@ -61,12 +61,29 @@ def test_a_flush_interval_is_rejected_with_async_flushing(broker_async):
         ("flush__messages", "log.flush.interval.messages", "1"),
         ("flush__ms", "log.flush.interval.ms", "1000"),
     ]:
-        refused(create, broker, "other", **{name: value})
-        refused(alter, broker, topic, **{name: value})
+        refused(create, broker, "other", flush__mode="async", **{name: value})
+        refused(alter, broker, topic, flush__mode="async", **{name: value})
         error, message = set_for_all_brokers(broker, broker_name, value)
         assert error == KafkaError.INVALID_REQUEST and "use flush.mode=sync" in message
         alter(broker, create(broker, f"with-{name}", flush__mode="sync"), **{name: value})
-        refused(alter, broker, (ConfigResource.Type.TOPIC, f"with-{name}"), flush__mode=None)
+        refused(alter, broker, (ConfigResource.Type.TOPIC, f"with-{name}"), flush__mode="async")
+
+
+def test_a_topic_with_a_flush_interval_is_created_under_an_async_broker_and_synced(broker_async):
+    create(broker_async, "mirrored", flush__ms="1234")
+    broker_async.wait_for_log("the topic is synced as with flush.mode=sync: flush.ms (1234)")
+
+
+def test_a_setting_without_an_effect_is_accepted_with_a_warning(broker_async):
+    def warnings(*words):
+        done = norn(*words, "-b", broker_async.bootstrap)
+        assert done.returncode == 0, done.stderr
+        return done.stderr
+
+    assert warnings("topic", "create", "as-produced", "--config", "compression.type=producer") == ""
+    for codec, words in [("zstd", ["topic", "create", "packed", "--config"]), ("lz4", ["topic", "config", "packed"]), ("gzip", ["cluster", "config"])]:
+        assert f"warning: compression.type={codec} has no effect" in warnings(*words, f"compression.type={codec}")
+        broker_async.wait_for_log(f"compression.type={codec} has no effect")
 
 
 def test_a_topic_with_sync_flushing_keeps_it_under_an_async_broker(tmp_path):

@@ -5,13 +5,18 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use norn_core::metadata::{unkept_sync_interval, ConfigLayers, ConfigMap, Image, Topic, TopicConfig};
+use norn_core::metadata::{
+    unkept_sync_interval, ConfigDef, ConfigLayers, ConfigMap, Image, Topic, TopicConfig, TOPIC_CONFIGS,
+};
 use norn_core::throttle::Rates;
 use norn_env::clock::Duration;
 use norn_protocol::types::{NodeId, TopicId};
 use tracing::{error, warn};
 
-use crate::{config::Config, server::ConnectionLimits};
+use crate::{
+    config::{setting, Config},
+    server::ConnectionLimits,
+};
 
 /// Resolves settings by their layers: topic, broker, cluster, and the settings of the start.
 #[derive(Clone, Debug)]
@@ -21,8 +26,15 @@ pub(crate) struct EffectiveConfig {
     /// The values of `static_config` by name.
     static_values: ConfigMap,
     none: ConfigMap,
-    /// The last logged problem of each topic's settings. They are resolved often, and each problem is logged once.
-    logged: Arc<Mutex<BTreeMap<TopicId, String>>>,
+    /// The last logged problem of each kind in each topic's settings. They are resolved often, and each problem is logged once.
+    logged: Arc<Mutex<BTreeMap<(TopicId, Problem), String>>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Problem {
+    Synced,
+    WithoutEffect,
+    Frozen,
 }
 
 impl EffectiveConfig {
@@ -87,12 +99,22 @@ impl EffectiveConfig {
     pub fn topic_config(&self, image: &Image, topic: &Topic) -> TopicConfig {
         let layers = self.topic_layers(image, &topic.configs);
         if let Err(cause) = unkept_sync_interval(&layers) {
-            if self.is_new_problem(topic.id, cause.to_string()) {
+            if self.is_new_problem(topic.id, Problem::Synced, cause.to_string()) {
                 warn!(topic = %topic.name, "the topic is synced as with flush.mode=sync: {cause}");
             }
         }
+        if let Some(warning) =
+            self.new_warning(topic.id, layers.topic.iter(), |name| TOPIC_CONFIGS.get(name).ok())
+        {
+            warn!(topic = %topic.name, "{warning}");
+        }
+        if let Some(warning) =
+            self.new_warning(TopicId::NONE, layers.cluster.iter().chain(layers.broker), setting)
+        {
+            warn!("{warning}");
+        }
         TopicConfig::resolve_stored(&layers).unwrap_or_else(|cause| {
-            if self.is_new_problem(topic.id, cause.to_string()) {
+            if self.is_new_problem(topic.id, Problem::Frozen, cause.to_string()) {
                 error!(
                     topic = %topic.name,
                     "this node cannot honour the topic's settings, so it accepts no records for the topic and deletes none; correct \
@@ -103,10 +125,22 @@ impl EffectiveConfig {
         })
     }
 
-    /// Whether this problem differs from the last logged one of the topic.
-    fn is_new_problem(&self, topic: TopicId, cause: String) -> bool {
+    /// Names those of these settings that have no effect, unless that is logged already. The brokers' own belong to no topic.
+    fn new_warning<'a>(
+        &self,
+        topic: TopicId,
+        set: impl Iterator<Item = (&'a String, &'a String)>,
+        definition: impl Fn(&str) -> Option<&'static ConfigDef>,
+    ) -> Option<String> {
+        let warnings = set.filter_map(|(name, value)| definition(name)?.warning_for(value));
+        let text = Vec::from_iter(warnings).join("; ");
+        (!text.is_empty() && self.is_new_problem(topic, Problem::WithoutEffect, text.clone())).then_some(text)
+    }
+
+    /// Whether this problem differs from the topic's last logged one of its kind.
+    fn is_new_problem(&self, topic: TopicId, kind: Problem, cause: String) -> bool {
         let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
-        logged.insert(topic, cause.clone()) != Some(cause)
+        logged.insert((topic, kind), cause.clone()) != Some(cause)
     }
 }
 

@@ -4,13 +4,14 @@ use clap::Args;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRequest};
-use norn_core::acl::Operation;
+use norn_broker::config;
+use norn_core::{acl::Operation, metadata::TOPIC_CONFIGS};
 use norn_protocol::StrBytes;
 use serde_json::json;
 
 use crate::client::{str_bytes, Client, ClientError, Connection, Grant};
 use crate::columns::{Columns, Format};
-use crate::output::printable;
+use crate::output::{printable, warn};
 
 /// `ConfigResource.Type`.
 const TOPIC_RESOURCE: i8 = 2;
@@ -90,6 +91,7 @@ impl ConfigArgs {
                 result.error_message.as_deref(),
             )?;
         }
+        resource.warn_without_effect(&self.set);
         let names =
             Vec::from_iter(self.set.iter().map(|(name, _)| name).chain(&self.unset).map(String::as_str));
         let verb = if self.dry_run { "would change" } else { "changed" };
@@ -113,6 +115,18 @@ impl ConfigArgs {
 }
 
 impl<'a> Resource<'a> {
+    /// Warns of those settings that the broker accepts, and that have no effect.
+    pub fn warn_without_effect(self, set: &[(String, String)]) {
+        let definition = |name: &str| match self {
+            Resource::Topic(_) => TOPIC_CONFIGS.get(name).ok(),
+            Resource::Broker(_) | Resource::Cluster => config::setting(name),
+            Resource::Group(_) => None,
+        };
+        for warning in set.iter().filter_map(|(name, value)| definition(name)?.warning_for(value)) {
+            warn(&warning);
+        }
+    }
+
     /// All settings of the resource.
     pub async fn settings(self, client: &mut Client) -> Result<Vec<Setting>, ClientError> {
         let (kind, name) = self.in_request();

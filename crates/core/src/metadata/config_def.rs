@@ -120,6 +120,12 @@ pub struct ConfigDef {
 }
 
 impl ConfigDef {
+    /// A warning for someone who sets this value, if it has no effect and is not the default.
+    pub fn warning_for(&self, value: &str) -> Option<String> {
+        let reason = self.without_effect.filter(|_| self.default != Some(value.trim()))?;
+        Some(format!("{}={value} has no effect: {reason}", self.name))
+    }
+
     /// A setting of which any value is allowed.
     pub const fn new(
         name: &'static str,

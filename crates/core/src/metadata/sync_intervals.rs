@@ -1,8 +1,9 @@
 //! Kafka's intervals between syncs (`flush.messages`, `flush.ms`) beside Norn's `flush.mode`.
 //!
 //! `sync` satisfies any interval, since it syncs each record before the acknowledgement. `async` never syncs, so it contradicts
-//! an interval, and a change that combines both is rejected. The combination can still arise, as brokers are started with
-//! settings that the controller does not see: then the topic is synced.
+//! an interval, and a change that combines both is rejected. But a topic's own interval wins over a mode that it only inherits, so
+//! that tools can copy Kafka's topics. The combination also arises as brokers are started with settings that the controller does
+//! not see. In both cases the topic is synced.
 
 use super::config_def::ConfigError;
 use super::config_layers::ConfigLayers;
@@ -36,8 +37,16 @@ pub fn unkept(layers: &ConfigLayers<'_>) -> Result<(), ConfigError> {
 
 /// Rejects a change that newly combines an interval with `flush.mode=async`.
 pub(crate) fn check_change(before: &ConfigLayers<'_>, after: &ConfigLayers<'_>) -> Result<(), ConfigError> {
-    match unkept(before) {
-        Ok(()) => unkept(after),
+    match contradiction(before) {
+        Ok(()) => contradiction(after),
         Err(_) => Ok(()),
+    }
+}
+
+fn contradiction(layers: &ConfigLayers<'_>) -> Result<(), ConfigError> {
+    let is_own = |name: &str| layers.topic.contains_key(name);
+    match unkept(layers) {
+        Err(ConfigError::NeverSynced { name, .. }) if is_own(name) && !is_own("flush.mode") => Ok(()),
+        checked => checked,
     }
 }

@@ -5,7 +5,6 @@ use super::config_def::ConfigType::{Boolean, Double, Int, List, Long, String};
 use super::config_def::{Allowed, ConfigDef, ConfigTable, ConfigType, Synonym, UpdateMode};
 
 const RECOMPRESS: &str = "batches stay as their producer compressed them";
-const FLUSH: &str = "flush.mode says when data is synced";
 const TIERED: &str = "there is no tiered storage";
 
 const fn topic(
@@ -109,9 +108,8 @@ const DEFS: &[ConfigDef] = &[
         "9223372036854775807",
         AtLeast(1),
         &[same("log.flush.interval.messages")],
-        "Kafka syncs after so many records.",
-    )
-    .without_effect(FLUSH),
+        "Kafka syncs after so many records. With any value but the default, Norn syncs each record, as with flush.mode=sync.",
+    ),
     topic(
         "flush.mode",
         String,
@@ -127,9 +125,8 @@ const DEFS: &[ConfigDef] = &[
         "9223372036854775807",
         AtLeast(0),
         &[same("log.flush.interval.ms"), same("log.flush.scheduler.interval.ms")],
-        "Kafka syncs after so many milliseconds.",
-    )
-    .without_effect(FLUSH),
+        "Kafka syncs after so many milliseconds. With any value but the default, Norn syncs each record, as with flush.mode=sync.",
+    ),
     topic(
         "follower.replication.throttled.replicas",
         List,

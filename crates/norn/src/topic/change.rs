@@ -14,7 +14,7 @@ use norn_protocol::ErrorCode;
 use super::describe::size;
 use crate::client::{str_bytes, Client, ClientError, Grant, Leaders};
 use crate::columns::count;
-use crate::configs::key_value;
+use crate::configs::{key_value, Resource};
 use crate::output::note;
 
 /// How long a change may take.
@@ -68,6 +68,7 @@ pub async fn create(client: &mut Client, new: &NewTopic) -> Result<String, Clien
             topic.error_code,
             topic.error_message.as_deref(),
         )?;
+        Resource::Topic(&name).warn_without_effect(&new.config);
         let size = match (topic.num_partitions, topic.replication_factor) {
             (partitions, replicas) if partitions > 0 => {
                 format!(" ({})", size(partitions as usize, replicas.max(0) as usize))

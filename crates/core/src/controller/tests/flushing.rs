@@ -51,15 +51,21 @@ fn rejected_for_no_sync(result: Result<(), Failure>) {
 fn an_interval_between_syncs_is_rejected_where_nothing_is_synced() {
     let mut it = Flushing::started_with("async");
     for (name, value) in [("flush.messages", "1"), ("flush.ms", "1000")] {
-        rejected_for_no_sync(it.new_topic(name, value));
-        rejected_for_no_sync(it.topic(&[(name, Some(value))]));
+        rejected_for_no_sync(it.topic(&[(name, Some(value)), ("flush.mode", Some("async"))]));
     }
     rejected_for_no_sync(it.cluster(&[("log.flush.interval.messages", Some("1"))]));
     rejected_for_no_sync(it.cluster(&[("log.flush.interval.ms", Some("1000"))]));
     assert_eq!(it.topic(&[("flush.messages", Some("9223372036854775807"))]), Ok(()), "Kafka's default");
-    assert_eq!(it.topic(&[("flush.messages", Some("1")), ("flush.mode", Some("sync"))]), Ok(()));
-    rejected_for_no_sync(it.topic(&[("flush.mode", None)]));
-    assert_eq!(it.topic(&[("flush.messages", None), ("flush.mode", None)]), Ok(()));
+}
+
+#[test]
+fn the_interval_of_a_topic_wins_over_a_mode_that_it_inherits() {
+    let mut it = Flushing::started_with("async");
+    for (name, value) in [("flush.messages", "1"), ("flush.ms", "1000")] {
+        assert_eq!(it.new_topic(name, value), Ok(()));
+        assert_eq!(it.topic(&[(name, Some(value))]), Ok(()));
+        rejected_for_no_sync(it.topic(&[("flush.mode", Some("async"))]));
+    }
 }
 
 #[test]
@@ -68,11 +74,10 @@ fn what_asks_for_syncs_is_not_made_async() {
     assert_eq!(it.new_topic("flush.messages", "1"), Ok(()));
     assert_eq!(it.topic(&[("flush.ms", Some("1"))]), Ok(()));
     rejected_for_no_sync(it.topic(&[("flush.mode", Some("async"))]));
-    let by_topic = it.cluster(&[("flush.mode", Some("async"))]).unwrap_err();
-    assert!(by_topic.message.starts_with("Topic plain: flush.ms (1)"), "{by_topic}");
-    rejected_for_no_sync(Err(by_topic));
     assert_eq!(it.topic(&[("flush.ms", None), ("flush.mode", Some("async"))]), Ok(()));
-    rejected_for_no_sync(it.cluster(&[("log.flush.interval.ms", Some("1"))]));
+    let by_topic = it.cluster(&[("log.flush.interval.ms", Some("1"))]).unwrap_err();
+    assert!(by_topic.message.starts_with("Topic plain: log.flush.interval.ms (1)"), "{by_topic}");
+    rejected_for_no_sync(Err(by_topic));
     assert_eq!(it.topic(&[("flush.mode", None)]), Ok(()));
     assert_eq!(it.cluster(&[("log.flush.interval.ms", Some("1"))]), Ok(()));
     rejected_for_no_sync(it.cluster(&[("flush.mode", Some("async"))]));
@@ -83,8 +88,6 @@ fn what_asks_for_syncs_is_not_made_async() {
 fn what_one_broker_is_set_to_counts_for_its_topics_syncs() {
     let mut it = Flushing::started_with("sync");
     assert_eq!(it.topic(&[("flush.ms", Some("1"))]), Ok(()));
-    rejected_for_no_sync(it.broker(&[("flush.mode", Some("async"))]));
-    assert_eq!(it.topic(&[("flush.ms", None)]), Ok(()));
     assert_eq!(it.broker(&[("flush.mode", Some("async"))]), Ok(()));
     rejected_for_no_sync(it.cluster(&[("log.flush.interval.ms", Some("1"))]));
 }
