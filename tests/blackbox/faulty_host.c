@@ -4,9 +4,11 @@
 // NORN_TEST_DEAD_FIRST They have 127.0.0.2 as their first address.
 // NORN_TEST_EARLY_END  preadv2 returns 0, as Linux 5.9 may before the end of a file.
 // NORN_TEST_CLOSES     The name of each thread that closes a removed segment is added to this file.
+// NORN_TEST_LISTINGS   The path of each directory that is listed is added to this file.
 // NORN_TEST_FULL_FOR   Writes to files whose paths end with this text find the disk full.
 
 #define _GNU_SOURCE
+#include <dirent.h>
 #include <dlfcn.h>
 #include <errno.h>
 #include <netdb.h>
@@ -31,6 +33,16 @@ int getaddrinfo(const char *name, const char *service, const struct addrinfo *hi
 
 ssize_t preadv2(int fd, const struct iovec *slices, int count, off_t at, int flags) {
     return getenv("NORN_TEST_EARLY_END") ? 0 : NEXT(preadv2)(fd, slices, count, at, flags);
+}
+
+DIR *opendir(const char *path) {
+    const char *listings = getenv("NORN_TEST_LISTINGS");
+    FILE *file = listings ? fopen(listings, "ae") : NULL;
+    if (file) {
+        fprintf(file, "%s\n", path);
+        fclose(file);
+    }
+    return NEXT(opendir)(path);
 }
 
 static int is_full_for(int fd) {

@@ -6,6 +6,7 @@ import subprocess
 from contextlib import ExitStack, closing, suppress
 
 import pytest
+import test_compaction as compaction
 from broker import Broker
 from confluent_kafka import Consumer, TopicPartition
 from peer_links import create, in_sync, linked_cluster, produce, start_all, wait_until
@@ -66,6 +67,17 @@ def test_removed_segments_are_closed_by_threads_of_the_disk(tmp_path, preload):
         produce(broker, "t", [600_000] * 4)
         wait_until(lambda: len(closes.read_text().splitlines()) >= 3, broker)
         assert all(thread.startswith("norn-disk-") for thread in closes.read_text().splitlines()), closes.read_text()
+
+
+def test_a_pass_of_compaction_lists_its_directory_once(tmp_path, preload):
+    listings, segments = tmp_path / "listings", 20
+    with Broker(tmp_path, env={**preload, "NORN_TEST_LISTINGS": str(listings)}) as broker:
+        create(broker, "many", [1], **{"internal.segment.bytes": "256"})
+        compaction.produce(broker.bootstrap, "many", [(f"k{n}", "x" * 150) for n in range(segments + 1)], **{"batch.num.messages": 1})
+        listings.write_text("")
+        compaction.alter(broker.bootstrap, "many", "cleanup.policy", "compact")
+        wait_until(lambda: len(list((tmp_path / "data" / "many-0").glob("*-*.log"))) == segments, broker)
+        assert listings.read_text().count("many-0") == 1
 
 
 def test_a_node_rejoins_though_clients_have_taken_all_descriptors_they_can(tmp_path):

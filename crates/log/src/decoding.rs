@@ -1,11 +1,14 @@
 //! The common bound on all decompression and decoding of records of a node: both on processor time and on memory.
 
+use std::ops::ControlFlow;
+
 use norn_env::{
     budget::{Budget, Permit},
     task,
 };
-use norn_protocol::batch::{Batch, CLIENT_BUFFER_MAX, HEADER_LEN};
+use norn_protocol::batch::{scan_records, Batch, CLIENT_BUFFER_MAX, HEADER_LEN};
 use norn_protocol::compression::{Compression, Decompressor};
+use norn_protocol::types::Offset;
 
 /// Decoders that run at once by default: Kafka's `num.io.threads`.
 const DECODERS: usize = 8;
@@ -71,6 +74,24 @@ impl Decoding {
             work(CLIENT_BUFFER_MAX)
         })
         .await
+    }
+
+    /// The offset of a batch's last record, which compaction may have left below its last offset. `None` if the records cannot be
+    /// decoded. The caller sets the deadline, as for [`run`](Self::run).
+    pub async fn last_record_offset(&self, batch: &Batch) -> Option<Offset> {
+        let (header, bytes) = (batch.header, batch.bytes.clone());
+        let search = move |limit| {
+            let mut last = None;
+            let scanned = scan_records(&header, &bytes, limit, |record| {
+                last = Some(header.base_offset.plus(i64::from(record.offset_delta)));
+                ControlFlow::Continue(())
+            });
+            match scanned {
+                Ok(()) => Some(last),
+                Err(error) => (!error.is_over_limit()).then_some(None),
+            }
+        };
+        self.run(batch, search).await.flatten()
     }
 
     async fn permit(&self, memory: usize) -> Permit {

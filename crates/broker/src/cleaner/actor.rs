@@ -5,7 +5,10 @@
 //! - It sends to the queues of partitions, whose tasks make all changes to their logs.
 //! - It ends when its handle is dropped. A pass that is interrupted has changed no key's last value.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use norn_core::metadata::FeatureLevel;
 use norn_env::{
@@ -51,12 +54,38 @@ struct Failed {
     retry_at: Instant,
 }
 
+/// The logs that need a pass.
+#[derive(Default)]
+struct Due {
+    /// Each with its urgency.
+    logs: BTreeMap<Id, (u64, Arc<Partition>)>,
+    by_urgency: BTreeSet<(u64, Id)>,
+}
+
+impl Due {
+    fn insert(&mut self, id: Id, urgency: u64, partition: Arc<Partition>) {
+        self.remove(id);
+        self.logs.insert(id, (urgency, partition));
+        self.by_urgency.insert((urgency, id));
+    }
+
+    fn remove(&mut self, id: Id) -> Option<Arc<Partition>> {
+        let (urgency, partition) = self.logs.remove(&id)?;
+        self.by_urgency.remove(&(urgency, id));
+        Some(partition)
+    }
+
+    fn take_most_urgent(&mut self) -> Option<Arc<Partition>> {
+        let (_, id) = *self.by_urgency.last()?;
+        self.remove(id)
+    }
+}
+
 pub(super) struct Cleaner {
     id: CleanerId,
     node: Arc<Node>,
     inbox: CleanerInbox,
-    /// The logs that need a pass, each with its urgency.
-    due: BTreeMap<Id, (u64, Arc<Partition>)>,
+    due: Due,
     failed: BTreeMap<Id, Failed>,
     /// Whether the operator was told that the feature level is too low.
     has_named_level: bool,
@@ -64,7 +93,7 @@ pub(super) struct Cleaner {
 
 impl Cleaner {
     pub fn new(id: CleanerId, node: Arc<Node>, inbox: CleanerInbox) -> Cleaner {
-        Cleaner { id, node, inbox, due: BTreeMap::new(), failed: BTreeMap::new(), has_named_level: false }
+        Cleaner { id, node, inbox, due: Due::default(), failed: BTreeMap::new(), has_named_level: false }
     }
 
     pub async fn run(mut self) {
@@ -89,7 +118,7 @@ impl Cleaner {
                 }
             }
             was_running = is_running;
-            if let Some(partition) = self.take_most_urgent() {
+            if let Some(partition) = self.due.take_most_urgent() {
                 Box::pin(self.clean(&partition, settings.backoff)).await;
                 continue;
             }
@@ -142,7 +171,7 @@ impl Cleaner {
     /// Updates the schedule and the metrics for a log. Returns the job if a pass is due.
     async fn check(&mut self, partition: &Arc<Partition>, occasion: Occasion) -> Option<Job> {
         let (id, log) = ((partition.topic_id(), partition.index()), log_id(partition));
-        self.due.remove(&id);
+        self.due.remove(id);
         // Records with old timestamps are overdue when they arrive. Each roll causes a check, which must not cause the next roll.
         let rolls_for_lag = occasion == Occasion::Interval && !self.failed.contains_key(&id);
         let Some(job) = Job::check(partition, rolls_for_lag).await else {
@@ -168,20 +197,15 @@ impl Cleaner {
         self.node.setup.metrics.cleaner.update(self.id, |all| _ = all.logs.insert(log, status));
         let plan =
             survey.plan.as_ref().filter(|_| failed.is_none_or(|failed| failed.retry_at <= clock::now()))?;
-        self.due.insert(id, (plan.urgency(), partition.clone()));
+        self.due.insert(id, plan.urgency(), partition.clone());
         Some(job)
-    }
-
-    fn take_most_urgent(&mut self) -> Option<Arc<Partition>> {
-        let id = *self.due.iter().max_by_key(|(_, (urgency, _))| *urgency)?.0;
-        self.due.remove(&id).map(|(_, partition)| partition)
     }
 
     /// Runs a pass over the log as it is now, if one is still due.
     async fn clean(&mut self, partition: &Arc<Partition>, backoff: Duration) {
         let (id, log, began) = ((partition.topic_id(), partition.index()), log_id(partition), clock::now());
         let Some(mut job) = self.check(partition, Occasion::Change).await else { return };
-        self.due.remove(&id);
+        self.due.remove(id);
         let Some(plan) = job.survey.plan.take() else { return };
         match job.run(plan, &self.node).await {
             Ok(report) => {

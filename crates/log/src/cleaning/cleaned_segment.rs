@@ -10,7 +10,7 @@ use super::step::{Change, CleaningStep, Swap};
 use super::temporary::TemporaryFile;
 use crate::config::LogConfig;
 use crate::partition::view::LogView;
-use crate::segment::{Segment, OFFSETS_MAX};
+use crate::segment::{age::Arrivals, Segment, OFFSETS_MAX};
 
 /// Of the names of temporary files.
 const PREFIX: &str = "cleaned-";
@@ -21,7 +21,7 @@ pub struct CleanedSegment {
     /// Keeps the size and the index.
     written: Segment,
     inputs: Vec<Arc<Segment>>,
-    /// The timestamp of its first batch with records.
+    /// The time of its first batch with records.
     first_ts: Option<i64>,
 }
 
@@ -47,7 +47,7 @@ impl CleanedSegment {
         };
         let fits = |first_ts: i64| {
             self.written.size() + input.size() <= config.segment_bytes
-                && input.max_timestamp().saturating_sub(first_ts) <= span_max
+                && (input.is_ageless() || input.newest_time().saturating_sub(first_ts) <= span_max)
         };
         let merges =
             input.next_offset().0 - self.written.base().0 <= OFFSETS_MAX && self.first_ts.is_none_or(fits);
@@ -67,7 +67,9 @@ impl CleanedSegment {
         for Batch { header, bytes: batch } in batches {
             assert_eq!(header.base_offset, next, "the offsets of a cleaned segment have no gaps");
             next = header.next_offset();
-            self.first_ts = self.first_ts.or((!header.is_empty()).then_some(header.max_timestamp));
+            if self.first_ts.is_none() && !header.is_empty() {
+                self.first_ts = self.inputs.last().map(|input| input.time_of_first(header.max_timestamp));
+            }
             bytes.extend_from_slice(batch);
         }
         let len = bytes.len() as u64;
@@ -87,7 +89,8 @@ impl CleanedSegment {
         assert_eq!(Some(written.next_offset()), end, "a cleaned segment ends where its inputs do");
         temporary.sync().await?;
         let temporary = temporary.file().path().to_owned();
-        let swap = Swap { temporary, inputs, opened: written.into_opened(), is_complete: true };
+        let untimed = Arrivals::of_all(&inputs).filter(|_| written.has_untimed_batches());
+        let swap = Swap { temporary, inputs, opened: written.into_opened(), untimed, is_complete: true };
         Ok(CleaningStep::new(basis, Change::Swap(swap)))
     }
 
@@ -96,7 +99,8 @@ impl CleanedSegment {
         self.temporary.remove().await;
     }
 
-    /// Removes the file of a finished segment that has not replaced this input. Its step is void from then on.
+    /// Removes the files of all cleaned segments beside this one that have not replaced their inputs. Their steps are void from then on.
+    /// This lists the directory, so a pass does it only at its start, and if it fails.
     pub async fn remove_abandoned(input: &Segment) {
         let _left_to_the_next_start = TemporaryFile::remove_all(input, PREFIX).await;
     }

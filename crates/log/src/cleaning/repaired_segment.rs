@@ -14,8 +14,10 @@ use super::step::{Change, CleaningStep, Swap};
 use super::temporary::TemporaryFile;
 use crate::partition::view::LogView;
 use crate::segment::recovery_scan::{recovery_scan, CorruptRange, KnownState, ScanResult};
-use crate::segment::{Opened, Segment};
+use crate::segment::{age::Arrivals, Opened, Segment};
 
+/// Of the names of temporary files.
+const PREFIX: &str = "repaired-";
 /// The bytes that are copied, or verified on the executor, at once.
 const CHUNK: usize = 1 << 20;
 
@@ -48,7 +50,8 @@ impl LogView {
     /// Begins to replace a corrupt range that [can be rewritten](LogView::can_rewrite).
     pub async fn repair_by_rewrite(&self, range: &CorruptRange) -> Result<RepairedSegment, RewriteError> {
         let input = self.closed_segment_of(range).ok_or(RewriteError::Cancelled)?.clone();
-        let temporary = TemporaryFile::create(&input, "repaired-", 0).await?;
+        TemporaryFile::remove_all(&input, PREFIX).await?;
+        let temporary = TemporaryFile::create(&input, PREFIX, 0).await?;
         let (missing, rest) = (range.first..range.next, range.end..input.size());
         let mut repaired = RepairedSegment { log: self.clone(), input, temporary, missing, rest };
         repaired.copy(0..range.position).await?;
@@ -127,9 +130,10 @@ impl RepairedSegment {
         let opened =
             Opened { size, next: end, max_ts, has_empty, verified_from: u64::MAX, entries: Some(entries) };
         let (temporary, is_complete) = (file.path().to_owned(), corrupt.is_empty());
+        let untimed = Arrivals::of_all(std::slice::from_ref(&input)).filter(|_| input.has_untimed_batches());
         Ok(CleaningStep::new(
             &log,
-            Change::Repair(Swap { temporary, inputs: vec![input], opened, is_complete }),
+            Change::Repair(Swap { temporary, inputs: vec![input], opened, untimed, is_complete }),
         ))
     }
 

@@ -8,7 +8,7 @@ use norn_protocol::types::Offset;
 use super::error::RewriteError;
 use crate::durability::SyncTicket;
 use crate::partition::view::LogView;
-use crate::segment::{Opened, Segment};
+use crate::segment::{age::Arrivals, Opened, Segment};
 
 /// One change, for [`PartitionLog::apply_cleaning`](crate::PartitionLog::apply_cleaning). It is void if the log was truncated or opened
 /// again after the view that it is based on.
@@ -32,6 +32,8 @@ pub(crate) struct Swap {
     /// Never empty.
     pub inputs: Vec<Arc<Segment>>,
     pub opened: Opened,
+    /// When its batches without a timestamp were first written, if it may have any.
+    pub untimed: Option<Arrivals>,
     /// No corrupt range is known in it.
     pub is_complete: bool,
 }

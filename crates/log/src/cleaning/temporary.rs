@@ -1,4 +1,4 @@
-//! The temporary file in which a segment is written anew. A start removes such files, and so does the next rewrite of the same kind.
+//! The temporary file in which a segment is written anew. A start removes such files, and so does the next pass or repair.
 
 use bytes::Bytes;
 use norn_env::disk::{Disk, File, Open, TEMPORARY_SUFFIX};
@@ -28,7 +28,6 @@ impl TemporaryFile {
         min_free: u64,
     ) -> Result<TemporaryFile, RewriteError> {
         let (disk, dir) = (beside.disk().clone(), beside.dir());
-        TemporaryFile::remove_all(beside, prefix).await?;
         let path = format!("{dir}/{prefix}{:020}{TEMPORARY_SUFFIX}", norn_env::rand::u64());
         let file = disk.open_file(&path, Open::CreateNew).await.map_err(RewriteError::io(&path))?;
         Ok(TemporaryFile { disk, file, len: 0, synced_len: 0, min_free })

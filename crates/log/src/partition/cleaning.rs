@@ -108,7 +108,7 @@ impl PartitionLog {
 
     /// Puts a rewritten segment in place of its inputs, unless one of them is gone.
     async fn swap(&mut self, swap: Swap) -> Result<Applied, LogError> {
-        let Swap { temporary, inputs, opened, is_complete } = swap;
+        let Swap { temporary, inputs, opened, untimed, is_complete } = swap;
         let (base, end) = (inputs[0].base(), opened.next);
         let first = self.segments.partition_point(|segment| segment.base() < base);
         let present =
@@ -130,6 +130,7 @@ impl PartitionLog {
             self.disk.open_cached(&path, Open::Write).await.map_err(|e| self.failed("open", &path, e))?;
         let interval = self.config.index_interval_bytes;
         let segment = Arc::new(Segment::opened(self.disk.clone(), file, base, interval, opened));
+        segment.inherit(untimed);
         // A seal would hide corrupt ranges from the next start.
         if is_complete {
             Writer::resume(segment.clone(), &self.disk, None, 0, 0).seal().await;

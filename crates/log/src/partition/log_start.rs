@@ -82,10 +82,10 @@ impl PartitionLog {
             }
         }
         self.disk.sync_dir(&self.dir).await.map_err(|e| self.failed("sync", &self.dir, e))?;
-        for segment in removed {
-            self.record_file_change(FileChange::Deleted { segment: segment.base() }).await?;
-        }
-        Ok(())
+        // One group commit records them all, since appends wait meanwhile.
+        let deleted =
+            removed.iter().map(|it| self.record_file_change(FileChange::Deleted { segment: it.base() }));
+        futures::future::join_all(Vec::from_iter(deleted)).await.into_iter().collect()
     }
 
     /// Removes a file, which may be missing.

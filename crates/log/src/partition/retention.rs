@@ -49,9 +49,10 @@ impl PartitionLog {
             }
             let before_start = next.is_some() && segment_end <= self.start;
             let too_old = deletes
-                && self.config.retention_ms.is_some_and(|keep_ms| {
-                    now_ms.saturating_sub(segment.retention_timestamp(now_ms)) > keep_ms
-                });
+                && self
+                    .config
+                    .retention_ms
+                    .is_some_and(|keep_ms| now_ms.saturating_sub(segment.newest_time()) > keep_ms);
             let too_much = deletes
                 && self
                     .config
@@ -59,7 +60,7 @@ impl PartitionLog {
                     .is_some_and(|keep| size.saturating_sub(segment_size) >= keep && size > keep);
             let is_expired = before_start || too_old || too_much;
             // A segment that compaction has emptied has no age. It goes with the next one that expires.
-            let is_ageless = deletes && segment.has_empty_batches() && segment.max_timestamp() < 0;
+            let is_ageless = deletes && segment.is_ageless();
             if !is_expired && !is_ageless {
                 break;
             }

@@ -124,8 +124,8 @@ impl LogView {
         self.segment_of(offset).is_some_and(|segment| segment.has_empty_batches())
     }
 
-    /// The largest timestamp of the first batch with records, from the batch that contains `offset` on. Corrupt bytes hide the rest of
-    /// their segment.
+    /// The largest timestamp of the first batch with records, from the batch that contains `offset` on. For a batch without one, it
+    /// is the time at which the segment got its first such batch. Corrupt bytes hide the rest of their segment.
     pub async fn first_timestamp_from(&self, offset: Offset) -> Result<Option<i64>, ReadError> {
         for segment in self.segments.iter().filter(|segment| segment.next_offset() > offset) {
             let found = segment.first_timestamp_from(offset).await?;

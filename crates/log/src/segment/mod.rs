@@ -3,6 +3,7 @@
 //! One short lock guards the size, the index and which bytes are verified, so that no reader sees a size without the
 //! index entries below it. The lock is never held across a disk operation.
 
+pub(crate) mod age;
 pub(crate) mod batch_scanner;
 pub(crate) mod index;
 mod name;
@@ -22,6 +23,7 @@ use norn_protocol::types::Offset;
 
 use crate::error::none_if_missing;
 use crate::numbered_name;
+use age::Arrivals;
 use index::{Entry, Seal};
 use recovery_scan::{recovery_scan, KnownState};
 
@@ -70,8 +72,10 @@ struct State {
     verified_from: u64,
     /// `None` while the index of a closed segment is not in memory. A reader loads it when needed.
     index: Option<Index>,
-    /// When retention first considered the segment: its age counts from then if its records have no timestamps.
-    seen_ms: Option<i64>,
+    /// When its batches without a timestamp were written, if this process knows of any.
+    untimed: Option<Arrivals>,
+    /// When this process opened the segment, which stands for the arrivals that it does not know.
+    opened: Arrivals,
     /// Whether a reader has used the index since the last [`Segment::unload_idle_index`].
     used: bool,
 }
@@ -125,7 +129,9 @@ impl Segment {
     pub(crate) fn opened(disk: Disk, file: File, base: Offset, interval: u32, opened: Opened) -> Segment {
         let Opened { size, next, max_ts, has_empty, verified_from, entries } = opened;
         let index = entries.map(|entries| Index { entries, verified: Vec::new() });
-        let state = State { size, next, max_ts, has_empty, verified_from, index, seen_ms: None, used: false };
+        let (untimed, opened) = (None, Arrivals::now());
+        let state =
+            State { size, next, max_ts, has_empty, verified_from, index, untimed, opened, used: false };
         Segment { base, file, disk, interval, state: Mutex::new(state) }
     }
 
@@ -191,16 +197,6 @@ impl Segment {
         self.state().max_ts
     }
 
-    /// The largest timestamp, from which retention counts the segment's age, in Unix ms. Without timestamps, the age
-    /// counts from the first call after the last append.
-    pub(crate) fn retention_timestamp(&self, now_ms: i64) -> i64 {
-        let mut state = self.state();
-        match state.max_ts {
-            ..0 => *state.seen_ms.get_or_insert(now_ms),
-            max_ts => max_ts,
-        }
-    }
-
     pub(crate) fn index_path(&self) -> String {
         let stem = self.file.path().strip_suffix(LOG_SUFFIX).unwrap_or(self.file.path());
         format!("{stem}{INDEX_SUFFIX}")
@@ -232,10 +228,7 @@ impl Segment {
             state.next = header.next_offset();
             state.max_ts = state.max_ts.max(header.records_max_timestamp());
             state.has_empty |= header.is_empty();
-        }
-        if state.max_ts < 0 {
-            // A segment that is still written to is not old.
-            state.seen_ms = None;
+            state.untimed = Arrivals::after(state.untimed, &header);
         }
         index.entries.len()
     }

@@ -385,7 +385,7 @@ impl Segment {
         loop {
             match scanner.next(Check::Header).await.map_err(ReadError::io(self.file.path()))? {
                 Next::Batch { header, .. } if header.is_empty() || header.last_offset() < offset => {}
-                Next::Batch { header, .. } => return Ok(Some(header.max_timestamp)),
+                Next::Batch { header, .. } => return Ok(Some(self.time_of_first(header.max_timestamp))),
                 Next::Corrupt | Next::End => return Ok(None),
             }
         }

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use norn_env::clock;
 use norn_env::disk::{Disk, Open};
 use norn_protocol::batch::{Batch, BatchHeader};
 use norn_protocol::types::Offset;
@@ -15,7 +16,7 @@ use super::{path, Segment, LOG_SUFFIX, OFFSETS_MAX, SEGMENT_BYTES_MAX};
 pub(crate) struct Writer {
     segment: Arc<Segment>,
     disk: Disk,
-    /// Timestamp of the segment's first batch: `segment.ms` counts from it.
+    /// Time of the segment's first batch: `segment.ms` counts from it.
     first_ts: Option<i64>,
     index_file: IndexFile,
 }
@@ -48,6 +49,7 @@ impl Writer {
         len: u64,
     ) -> Writer {
         let index_file = IndexFile::Kept { entries, len };
+        let first_ts = first_ts.map(|timestamp| segment.time_of_first(timestamp));
         Writer { segment, disk: disk.clone(), first_ts, index_file }
     }
 
@@ -64,6 +66,7 @@ impl Writer {
         let mut first_ts = self.first_ts;
         let fits = |(batch, offset): &&(Batch, Offset)| {
             let timestamp = time.unwrap_or(batch.header.max_timestamp);
+            let timestamp = if timestamp < 0 { clock::wall_ms() } else { timestamp };
             let started = size > 0;
             size += batch.header.total_len() as u64;
             let last = offset.0 - base.0 + i64::from(batch.header.last_offset_delta);
@@ -91,10 +94,11 @@ impl Writer {
             true => file.write_and_begin_sync(position, bytes).await?,
             false => file.write_at(position, bytes).await?,
         }
-        if self.first_ts.is_none() {
-            self.first_ts = headers.iter().find(|h| !h.is_empty()).map(|h| h.max_timestamp);
-        }
         let entries = self.segment.publish(headers.iter().copied());
+        if self.first_ts.is_none() {
+            let first = headers.iter().find(|header| !header.is_empty());
+            self.first_ts = first.map(|header| self.segment.time_of_first(header.max_timestamp));
+        }
         if entries >= self.index_entries_kept() + BLOCK_ENTRIES {
             self.keep_index(false).await;
         }

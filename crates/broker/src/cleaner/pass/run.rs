@@ -96,6 +96,7 @@ impl<H: Host> Pass<'_, H> {
         self.apply(CleaningStep::begin(&self.log, reach)).await?;
         norn_env::sometimes!("cleaner begins");
 
+        CleanedSegment::remove_abandoned(&self.log.segments[0]).await;
         let mut filter = Filter::new(mapper, horizon);
         while self.log.segments[0].base() < cleaned {
             filter = self.replace_next(cleaned, filter).await?;

@@ -27,7 +27,11 @@ pub(crate) async fn survey(target: &Target, now: Millis) -> Survey {
         base: segment.base(),
         next: segment.next_offset(),
         bytes: segment.size(),
-        max_timestamp: Millis(segment.max_timestamp()),
+        // Records without a timestamp look younger on a replica that has copied them later. Another one has found these old enough.
+        max_timestamp: Millis(match segment.next_offset() <= *wanted {
+            true => segment.max_timestamp(),
+            false => segment.newest_time(),
+        }),
     }));
     let Some((active, closed)) = segments.split_last() else { return Survey::default() };
     let checkpoint = &log.cleaning;

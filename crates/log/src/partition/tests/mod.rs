@@ -1,5 +1,6 @@
 //! A partition's log on real files, compared to the records that were appended.
 
+mod age;
 mod append;
 mod cleaning;
 mod concurrency;

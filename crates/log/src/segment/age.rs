@@ -1,0 +1,80 @@
+//! The age of a segment's records, by which retention, rolls and compaction go.
+//!
+//! A record without a timestamp is as old as the time since this replica wrote it. Only memory has that time, so after a start such
+//! records count as new: they may stay longer than a setting asks, but a segment of them never goes earlier.
+
+use std::sync::Arc;
+
+use norn_env::clock;
+use norn_protocol::batch::BatchHeader;
+
+use super::Segment;
+
+/// When the first and the last of a segment's batches without a timestamp were written, in Unix ms.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Arrivals {
+    first_ms: i64,
+    last_ms: i64,
+}
+
+impl Arrivals {
+    pub(super) fn now() -> Arrivals {
+        let now_ms = clock::wall_ms();
+        Arrivals { first_ms: now_ms, last_ms: now_ms }
+    }
+
+    fn joined(self, other: Arrivals) -> Arrivals {
+        Arrivals { first_ms: self.first_ms.min(other.first_ms), last_ms: self.last_ms.max(other.last_ms) }
+    }
+
+    /// The arrivals after a batch was written.
+    pub(super) fn after(before: Option<Arrivals>, header: &BatchHeader) -> Option<Arrivals> {
+        if header.is_empty() || header.max_timestamp >= 0 {
+            return before;
+        }
+        let now = Arrivals::now();
+        Some(before.map_or(now, |before| before.joined(now)))
+    }
+
+    /// Those of segments that are rewritten into one.
+    pub(crate) fn of_all(segments: &[Arc<Segment>]) -> Option<Arrivals> {
+        segments.iter().filter_map(|segment| segment.arrivals()).reduce(Arrivals::joined)
+    }
+}
+
+impl Segment {
+    /// The time of the newest record in Unix ms: its timestamp, or when it was written if it has none.
+    pub fn newest_time(&self) -> i64 {
+        self.max_timestamp().max(self.arrivals().map_or(-1, |arrivals| arrivals.last_ms))
+    }
+
+    /// The time of one of the segment's first batches in Unix ms, given its timestamp.
+    pub(crate) fn time_of_first(&self, timestamp: i64) -> i64 {
+        let state = self.state();
+        match timestamp {
+            ..0 => state.untimed.unwrap_or(state.opened).first_ms,
+            timestamp => timestamp,
+        }
+    }
+
+    /// Whether this process has written a batch without a timestamp to the segment.
+    pub(crate) fn has_untimed_batches(&self) -> bool {
+        self.state().untimed.is_some()
+    }
+
+    /// Whether compaction seems to have removed all records. After a start, a compacted segment without timestamps seems so too.
+    pub(crate) fn is_ageless(&self) -> bool {
+        let state = self.state();
+        state.has_empty && state.max_ts < 0 && state.untimed.is_none()
+    }
+
+    /// Takes over the arrivals of the segments that this one was made from.
+    pub(crate) fn inherit(&self, arrivals: Option<Arrivals>) {
+        self.state().untimed = arrivals;
+    }
+
+    fn arrivals(&self) -> Option<Arrivals> {
+        let state = self.state();
+        state.untimed.or((state.max_ts < 0).then_some(state.opened))
+    }
+}
