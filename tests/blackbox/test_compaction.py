@@ -42,8 +42,8 @@ def rounds(count, keys=10):
 
 
 def survivors(records):
-    """The last record of each key that is not deleted."""
-    return sorted(record for record in {record[1]: record for record in records}.values() if record[2] is not None)
+    """The last record of each key that is not deleted, and the last of the log even if it is a tombstone."""
+    return sorted(record for record in {record[1]: record for record in records}.values() if record[2] is not None or record == records[-1])
 
 
 def text(data):
@@ -99,19 +99,22 @@ def node(tmp_path_factory):
 def compacted(node):
     """The records that are left of each topic: with gaps between them, with a gap at the end, and none at all."""
     servers, written = node.bootstrap, {}
-    for topic in ("gaps", "tail", "nothing"):
-        create(servers, topic)
+    create(servers, "gaps")
+    for topic in ("tail", "nothing"):
+        create(servers, topic, **{"cleanup.policy": "delete"})
     written["gaps"] = [
         record
         for codec in CODECS
         for record in produce(servers, "gaps", [(codec, "kept"), *rounds(20), (f"last-{codec}", "kept")], **{"compression.type": codec})
     ]
-    deletions = [(key, None) for key, _ in rounds(1)]
+    # Only a record without a key is removed from the end of a log.
+    deletions = [(key, None) for key, _ in rounds(1)] + [(None, "keyless")]
     # The last batches of an idempotent producer stay without records, so this log ends with several empty ones.
     written["tail"] = produce(servers, "tail", [("first", "kept"), *rounds(20), *deletions], **{"enable.idempotence": True})
     written["nothing"] = produce(servers, "nothing", rounds(20) + deletions)
-    left = {topic: survivors(records) for topic, records in written.items()}
+    left = {topic: [it for it in survivors(records) if it[1]] for topic, records in written.items()}
     for topic, records in left.items():
+        alter(servers, topic, "cleanup.policy", "compact")
         wait_for(lambda topic=topic, records=records: read(servers, topic) == records)
     return left
 
@@ -137,7 +140,7 @@ def test_a_client_of_the_old_message_formats_reads_over_gaps(node, compacted):
 
 def test_offsets_stay_and_a_search_by_time_finds_a_record_that_is_left(node, compacted):
     consumer = confluent_kafka.Consumer({"bootstrap.servers": node.bootstrap, "group.id": "search", **QUICK})
-    assert consumer.get_watermark_offsets(TopicPartition("nothing", 0), 60) == (0, 210)
+    assert consumer.get_watermark_offsets(TopicPartition("nothing", 0), 60) == (0, 211)
     found = consumer.offsets_for_times([TopicPartition("gaps", 0, 1), TopicPartition("nothing", 0, 1)], 60)
     assert {it.topic: it.offset for it in found} == {"gaps": compacted["gaps"][0][0], "nothing": confluent_kafka.OFFSET_END}
     consumer.close()
@@ -246,7 +249,7 @@ def test_a_replica_gets_a_damaged_compacted_segment_back_from_the_others(nodes, 
     servers, damaged = bootstrap(nodes), nodes[2]
     create(servers, harm, (1, 2, 3))
     kept = [(f"kept{n}", "value" * 20) for n in range(100)]
-    written = produce(servers, harm, [("secret", "value"), *rounds(20), *kept, ("secret", None)])
+    written = produce(servers, harm, [("secret", "value"), *rounds(20), *kept, ("secret", None), ("last", "kept")])
     # The tombstone goes only after all replicas have compacted their logs.
     wait_for(lambda: read(servers, harm) == survivors(written))
     assert damaged.stop(60) == 0

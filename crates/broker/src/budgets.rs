@@ -35,6 +35,7 @@ struct Classes {
     /// The budgets for conversions, in the same order.
     conversions: Vec<Conversions>,
     responses: Budget,
+    copies: Budget,
     decoding: Decoding,
 }
 
@@ -66,6 +67,7 @@ impl Budgets {
             large: Budget::new("the memory for large requests", total / 8 * 3),
             data: dirs.into_iter().map(data).collect(),
             responses: Budget::new("the memory for responses", total / 2),
+            copies: Budget::new("the memory for copies of compacted records", total / 4),
             decoding: Decoding::new(threads.disk.io),
         }))
     }
@@ -103,6 +105,12 @@ impl Budgets {
         &self.0.responses
     }
 
+    /// Batches that were copied from compacted segments, until they are in the socket. They count as [responses](Self::responses) too,
+    /// and may take half of that memory.
+    pub fn copies(&self) -> &Budget {
+        &self.0.copies
+    }
+
     /// The decompression of records.
     pub fn decoding(&self) -> &Decoding {
         &self.0.decoding
@@ -121,9 +129,9 @@ impl Budgets {
     }
 
     fn all(&self) -> impl Iterator<Item = (&'static str, &str, &Budget)> {
-        let Classes { requests, large, data, conversions, responses, decoding } = &*self.0;
+        let Classes { requests, large, data, conversions, responses, copies, decoding } = &*self.0;
         let single = [("requests", requests), ("large_requests", large), ("responses", responses)];
-        let single = single.into_iter().chain([("decoding", decoding.memory())]);
+        let single = single.into_iter().chain([("copies", copies), ("decoding", decoding.memory())]);
         let data = data.iter().zip(conversions).flat_map(|((dir, data), Conversions { produce, fetch })| {
             let classes = [("data", data), ("produce_conversion", produce), ("fetch_conversion", fetch)];
             classes.map(|(class, budget)| (class, dir.as_str(), budget))

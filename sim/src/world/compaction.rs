@@ -180,7 +180,8 @@ fn unfinished(
     let mut closed =
         log.records().into_iter().filter(|(offset, _)| (everywhere.start..log.active_base).contains(offset));
     closed.find_map(|(offset, record)| {
-        if expires && record.value.is_none() && everywhere.contains(&offset) {
+        // The last record of a log stays, so that consumers reach its end.
+        if expires && record.value.is_none() && everywhere.contains(&offset) && offset + 1 < log.end {
             return Some(format!("the tombstone at offset {offset} stays"));
         }
         (!keys.insert(record.key))

@@ -10,7 +10,7 @@ use norn_env::{
 use norn_protocol::types::{PartitionIndex, TopicId};
 use tokio::sync::watch;
 
-use crate::{controller::Controller, metrics::Metrics, partition::PartitionTable};
+use crate::{budgets::Budgets, controller::Controller, metrics::Metrics, partition::PartitionTable};
 
 /// Everything that a pending Produce or Fetch response needs, so that the response clones one `Arc`.
 pub(crate) struct Replicas {
@@ -19,6 +19,7 @@ pub(crate) struct Replicas {
     /// Its image says where the other partitions are, and which broker leads them.
     pub controller: Controller,
     pub metrics: Arc<Metrics>,
+    pub budgets: Budgets,
     /// Signaled when the broker stops serving clients. Long polls end then.
     pub stopping: Shutdown,
 }

@@ -333,6 +333,7 @@ fn context(
         tables: partitions.table.clone(),
         controller: controller.clone(),
         metrics: partitions.metrics.clone(),
+        budgets: budgets.clone(),
         stopping: stopping.clone(),
     };
     let data_dirs = Arc::new(DataDirs::new(&config.storage.log_dirs, &dirs.dirs));

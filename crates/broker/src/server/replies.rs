@@ -132,6 +132,8 @@ const WRITE_BYTES_MAX: usize = 1 << 20;
 /// A range up to this length that is in the page cache is copied into the write buffer. That makes one system call and one
 /// packet instead of three.
 const COPIED_RANGE_MAX: u64 = 16 << 10;
+/// Such copies are written once the buffer has this many bytes. No budget counts them, and a slow peer keeps them in memory.
+const COPIED_BYTES_MAX: usize = 128 << 10;
 
 /// Sends the replies of one connection in order, until the queue is closed, the peer closes the connection, or it reads
 /// nothing for `idle_timeout`. `budget` limits the responses of all connections. `sent` gets the time of each write.
@@ -157,10 +159,14 @@ pub(super) async fn send_replies(
         };
         let mut outgoing = vec![];
         let QueuedReply { reply, timer, _in_flight, response: permits } = first;
+        let was_pending = matches!(reply, Reply::Pending(_));
         match norn_env::task::unless_named(|| "the response to a request".into(), resolve(reply)).await {
             Err(reason) => return SendEnd::Closed(reason),
             Ok(None) => timer.done(),
             Ok(Some(response)) => outgoing.push(Outgoing::new(response, timer, permits, budget)),
+        }
+        if was_pending {
+            let_others_complete().await;
         }
         next = add_ready_replies(&mut queue, &mut outgoing, budget);
         if norn_env::buggify!("replies are slow to leave") {
@@ -189,6 +195,12 @@ pub(super) async fn send_replies(
         sent.send_replace(clock::now());
         sent_memory.clear();
     }
+}
+
+/// Often many responses become ready together, such as after a group commit, and one write should send them all. The first must be
+/// charged before this, or other connections would find its memory free.
+async fn let_others_complete() {
+    tokio::task::yield_now().await;
 }
 
 /// The memory that TLS holds while the peer is slow to read these responses. File ranges need it too, since sendfile cannot encrypt.
@@ -259,7 +271,7 @@ async fn send_part(
         Part::File { file, pos, len } => match read_if_cached(&file, pos, len) {
             Some(bytes) => {
                 buffer.push(bytes);
-                if buffer.bytes >= WRITE_BYTES_MAX {
+                if buffer.bytes >= COPIED_BYTES_MAX {
                     flush(wr, buffer, idle_timeout).await?;
                 }
             }
@@ -289,13 +301,7 @@ enum Resolved {
 async fn resolve(reply: Reply) -> Result<Option<Response>, String> {
     match reply {
         Reply::Ready(response) => Ok(Some(response)),
-        Reply::Pending(pending) => {
-            let response = pending.await;
-            // Often many responses become ready together, such as after a group commit. The yield lets the others complete,
-            // so that one write sends them all.
-            tokio::task::yield_now().await;
-            Ok(Some(response))
-        }
+        Reply::Pending(pending) => Ok(Some(pending.await)),
         Reply::NoResponse(done) => done.await.map(|()| None),
         Reply::Close(reason) => Err(reason),
     }

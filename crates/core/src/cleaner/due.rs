@@ -28,7 +28,7 @@ pub struct SegmentFacts {
     /// The offset after its last batch.
     pub next: Offset,
     pub bytes: u64,
-    /// The largest timestamp of its records; -1 if it has none.
+    /// The time of its newest record, from which the minimum lag counts; -1 if no lag applies to it.
     pub max_timestamp: Millis,
 }
 
@@ -134,7 +134,9 @@ pub fn survey(log: &LogFacts<'_>, rules: &Rules, now: Millis) -> Survey {
     };
 
     let is_removable_below = |offset| log.first_removable.is_some_and(|first| first < offset);
-    let horizon = horizon(log.passed, now, rules.delete_retention_ms).min(log.cleaned);
+    // The last record stays until another follows it. Some consumers advance only by records, and would never reach the end.
+    let horizon =
+        horizon(log.passed, now, rules.delete_retention_ms).min(log.cleaned).min(log.stable.plus(-1));
     let is_forced = is_wanted || delay_ms > 0 || first_dirty < log.reach;
     let is_due = is_forced || survey.dirty_ratio > rules.min_dirty_ratio;
     survey.plan = if noted < everywhere && is_removable_below(everywhere) {
@@ -237,5 +239,18 @@ mod tests {
         let (first_dirty, dirty_end, horizon) = (Offset(30), Offset(30), Offset(30));
         assert_eq!(work(noted, 1099), None);
         assert_eq!(work(noted, 1100), Some(Work::Clean { first_dirty, dirty_end, horizon }));
+    }
+
+    #[test]
+    fn the_last_stable_record_stays_until_another_follows_it() {
+        let horizon = |first_removable, stable| {
+            let (first_removable, passed) = (Some(Offset(first_removable)), &[(Offset(40), 0)]);
+            let log = LogFacts { first_removable, passed, stable: Offset(stable), ..log(40) };
+            survey(&log, &RULES, NOW).plan.map(|plan| match plan.work {
+                Work::Clean { horizon, .. } => horizon.0,
+                Work::Note(_) => panic!("all is noted"),
+            })
+        };
+        assert_eq!([horizon(38, 40), horizon(39, 40), horizon(39, 41)], [Some(39), None, Some(40)]);
     }
 }

@@ -4,7 +4,8 @@
 //! range, and then to the resulting [`Filter`], oldest first. The rules are those of Kafka's `LogCleaner`, with three differences:
 //!
 //! - Offsets have no gaps: an empty batch takes the place of removed ones.
-//! - Tombstones and markers stay until all replicas have cleaned past them, and `delete.retention.ms` longer.
+//! - Tombstones and markers stay until all replicas have cleaned past them, and `delete.retention.ms` longer. The last record of a log
+//!   stays in any case: Kafka never cleans its active segment, and closes that only for a write.
 //! - Cleaned batches belong to no transaction. Aborted ones are removed, and committed ones lose their flag.
 
 mod due;

@@ -166,9 +166,13 @@ pub struct Decoded {
     pub bad: Option<(i64, String)>,
 }
 
-/// Decodes the complete batches, without records below `position`.
+/// Decodes the complete batches, without records below `position`, and without markers.
 pub fn decode_batches(bytes: &Bytes, position: i64) -> Decoded {
-    decode(bytes, position, true, batch::decode)
+    decode(bytes, position, true, |bytes| {
+        let is_control = bytes.get(batch::ATTRIBUTES_AT + 1).is_some_and(|it| it & batch::CONTROL != 0);
+        let (base, decoded) = batch::decode(bytes)?;
+        Some((base, decoded.map(|it| if is_control { Batch { records: vec![], ..it } } else { it })))
+    })
 }
 
 /// Decodes the complete messages. Like some old consumers, it trusts that none is below its position.

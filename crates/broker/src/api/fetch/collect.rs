@@ -23,8 +23,9 @@ use norn_protocol::{
 
 use super::{
     access,
+    gaps::READ_BYTES_MIN,
     racks::send_back,
-    read::{copied_bytes, read, record_bytes},
+    read::{copied_bytes, read, record_bytes, Space},
     sessions::lock,
     subscription::{PartitionKey, PartitionRequest, ReportedState, Subscription},
     ActiveSession, Limits, READS_TIMEOUT,
@@ -38,7 +39,7 @@ use crate::{
 pub(super) const READ_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
 /// A response is complete once it has so many bytes of records in memory, as those of compacted segments are.
-const COPIED_BYTES_MAX: u64 = 8 << 20;
+const COPIED_BYTES_MAX: u64 = 4 << 20;
 
 /// The partitions of a response, by slot.
 pub(super) type Partitions = BTreeMap<u32, (PartitionKey, FetchedPartition<File>)>;
@@ -187,8 +188,12 @@ impl Collector {
         let Subscription { key, request, partition, .. } = subscription;
         let dir = partition.as_ref().ok().map(|partition| partition.dir());
         if dir.is_none_or(|dir| !self.hanging.contains(&dir)) {
-            let one_batch = self.bytes == 0 || (limits.batch_of_each && bytes_left > 0);
-            let read = read_partition(replicas, partition, key, *request, bytes_left, one_batch);
+            let space = Space {
+                bytes: bytes_left,
+                at_least_one_batch: self.bytes == 0 || (limits.batch_of_each && bytes_left > 0),
+                may_exceed_memory: self.copied < READ_BYTES_MIN,
+            };
+            let read = read_partition(replicas, partition, key, *request, space);
             let until = (limits.deadline + READS_TIMEOUT).max(clock::now() + READ_TIMEOUT_MIN);
             if let Ok(read) = clock::timeout_at(until, read).await {
                 return read;
@@ -232,8 +237,7 @@ async fn read_partition(
     partition: &Result<Arc<Partition>, ErrorCode>,
     key: &PartitionKey,
     request: PartitionRequest,
-    bytes_left: u64,
-    at_least_one_batch: bool,
+    space: Space,
 ) -> (FetchedPartition<File>, u64) {
     match partition {
         Ok(partition) => {
@@ -244,7 +248,7 @@ async fn read_partition(
                 let error = ErrorCode::UnknownTopicOrPartition;
                 return (FetchedPartition::failed(PartitionIndex(key.index), error), 0);
             }
-            read(replicas, partition, &view, key, request, bytes_left, at_least_one_batch).await
+            read(replicas, partition, &view, key, request, space).await
         }
         Err(error) => {
             let (topic, index) = ((key.name.as_deref(), key.id), PartitionIndex(key.index));

@@ -1,71 +1,51 @@
-//! Reads from segments in which compaction has left empty batches.
+//! Reads from the compacted part of a log, where batches may be empty or have lost their last records.
 //!
-//! Consumers get gaps in their place: kafka-go panics on two empty batches in a row, and librdkafka takes a response of only these for
-//! a message that is too large. One is sent only if no record follows, so that the consumer's position reaches the end.
+//! Consumers get gaps in place of batches that have no record for them: kafka-go panics on two empty batches in a row, and repeats its
+//! request for a batch without a new record. librdkafka takes a response of only empty batches for a message that is too large.
+//! One is sent only if no record follows, so that the consumer's position reaches the end.
+//!
+//! Adjacent batches leave as a range of their file. Several such runs are copied together, within the memory for copies.
 
-use bytes::{Bytes, BytesMut};
-use norn_env::disk::File;
+use std::ops::Range;
+
+use bytes::Bytes;
+use norn_env::{budget::Budget, disk::File};
 use norn_log::{FilePosition, FileRange, LogView, ReadError};
 use norn_protocol::{
-    batch::{verify_crc, BatchIter},
+    batch::{empty_batch, verify_crc, Batch, BatchHeader, BatchIter, EndMarker, HEADER_LEN},
     fetch::Part,
-    types::Offset,
+    types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId},
 };
 
-/// The bytes of one read, which are copied.
-const READ_BYTES_MIN: u64 = 64 << 10;
+use super::read::Space;
+use crate::budgets::{charged, Budgets};
+
+/// The bytes of one read. While the memory for copies is exhausted, reads have the smaller length.
+pub(super) const READ_BYTES_MIN: u64 = 64 << 10;
 const READ_BYTES_MAX: u64 = 1 << 20;
 /// The reads for one response that find only empty batches. The last of those then moves the consumer on.
 const READS_MAX: usize = 1024;
 
-/// How much a consumer may get.
-#[derive(Clone, Copy)]
-pub(super) struct Extent {
-    /// The offset below which it may read, and the position of that.
-    pub end: Offset,
-    pub limit: FilePosition,
-    pub max_bytes: u64,
-    /// Whether the first batch may exceed `max_bytes` (KIP-74).
-    pub at_least_one_batch: bool,
-}
-
-impl Extent {
-    fn admits(&self, collected: usize, len: u64) -> bool {
-        collected as u64 + len <= self.max_bytes || collected == 0 && self.at_least_one_batch
-    }
-}
-
 /// Batches for a consumer, and the offset at which they were read.
-pub(super) type Batches = (Part<File>, Offset);
+pub(super) type Batches = (Vec<Part<File>>, Offset);
 
 /// The batches of a range as they are in their file.
 pub(super) fn in_file(range: FileRange) -> Batches {
-    (Part::File { file: range.file, pos: range.pos, len: range.len }, range.offset)
+    (vec![Part::File { file: range.file, pos: range.pos, len: range.len }], range.offset)
 }
 
-/// The next batches with records from `offset` on.
-pub(super) async fn read_over_gaps(
-    log: &LogView,
-    mut offset: Offset,
-    extent: Extent,
-) -> Result<Option<Batches>, ReadError> {
-    let mut last_empty = None;
-    for _ in 0..READS_MAX {
-        if offset >= extent.end {
-            break;
-        }
-        match read_once(log, offset, extent).await {
-            Ok(Read::Batches(batches)) => return Ok(batches),
-            Ok(Read::Gap { last, next }) => (last_empty, offset) = (Some(last), next),
-            // The consumer gets the error at the offset that is corrupt, and not at one before it.
-            Err(ReadError::Corrupt { .. }) if last_empty.is_some() => break,
-            Err(error) => return Err(error),
-        }
-    }
-    norn_env::sometimes!("consumer gets an empty batch at the end of a log");
-    Ok(last_empty
-        .filter(|batch| extent.admits(0, batch.len() as u64))
-        .map(|batch| (Part::Bytes(batch), offset)))
+/// Reads one partition for one response.
+pub(super) struct GapReader<'a> {
+    pub log: &'a LogView,
+    pub budgets: &'a Budgets,
+    /// The index of the log's data directory.
+    pub dir: usize,
+    /// The offset below which the consumer may read, and the position of that.
+    pub end: Offset,
+    pub limit: FilePosition,
+    pub space: Space,
+    /// Whether the consumer is known to hide markers from its application.
+    pub hides_markers: bool,
 }
 
 /// The outcome of one read.
@@ -78,40 +58,146 @@ enum Read {
     },
 }
 
-async fn read_once(log: &LogView, offset: Offset, extent: Extent) -> Result<Read, ReadError> {
-    let Extent { limit, max_bytes, at_least_one_batch, .. } = extent;
-    if !log.has_empty_batches(offset) {
-        return Ok(Read::Batches(
-            log.locate(offset, max_bytes, limit, at_least_one_batch).await?.map(in_file),
-        ));
-    }
-    let wanted = max_bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX);
-    let Some(range) = log.locate(offset, wanted, limit, true).await? else { return Ok(Read::Batches(None)) };
-    if range.len > wanted {
-        // It is one batch, and not an empty one.
-        return Ok(Read::Batches(extent.admits(0, range.len).then(|| in_file(range))));
-    }
-    let path = range.file.path();
-    let read = range.file.read_at(range.pos, range.len as usize).await;
-    let bytes = read.map_err(|source| ReadError::Io { path: path.to_owned(), source })?;
-    match without_empty(&bytes, offset, extent) {
-        Found::Records(batches) => {
-            Ok(Read::Batches((!batches.is_empty()).then_some((Part::Bytes(batches), offset))))
+impl GapReader<'_> {
+    /// The next batches with records from `offset` on.
+    pub async fn read(&self, mut offset: Offset) -> Result<Option<Batches>, ReadError> {
+        let mut last_empty = None;
+        if let Some(spent) = self.spent_batch(offset).await? {
+            last_empty = Some(empty_batch(offset, spent.next_offset(), spent.leader_epoch).bytes);
+            offset = spent.next_offset();
         }
-        Found::Empty { last, next } => Ok(Read::Gap { last, next }),
-        Found::Corrupt if log.is_truncated() => Err(ReadError::Truncated),
-        Found::Corrupt => {
-            let (file, position) = (path.to_owned(), range.pos);
-            Err(ReadError::Corrupt { file, position, first: offset, next: offset.plus(1) })
+        for _ in 0..READS_MAX {
+            if offset >= self.end {
+                break;
+            }
+            match self.read_once(offset).await {
+                Ok(Read::Batches(None)) => return Ok(None),
+                Ok(Read::Batches(Some(batches))) => return Ok(Some(self.with_end_marker(batches).await)),
+                Ok(Read::Gap { last, next }) => (last_empty, offset) = (Some(last), next),
+                // The consumer gets the error at the offset that is corrupt, and not at one before it.
+                Err(ReadError::Corrupt { .. }) if last_empty.is_some() => break,
+                Err(error) => return Err(error),
+            }
+        }
+        let is_at_end = offset == self.log.end && self.hides_markers;
+        let last = last_empty.map(|empty| if is_at_end { self.end_marker() } else { empty });
+        let last = last.filter(|batch| self.space.admits(0, batch.len() as u64));
+        Ok(last.map(|batch| (vec![Part::Bytes(batch)], offset)))
+    }
+
+    /// The header of the batch that contains `offset`, if that has only records before it.
+    async fn spent_batch(&self, offset: Offset) -> Result<Option<BatchHeader>, ReadError> {
+        let Some(range) = self.log.locate(offset, 0, self.limit, true).await? else { return Ok(None) };
+        let Ok(header) = BatchHeader::parse(&read_start(&range, HEADER_LEN as u64).await?) else {
+            return Ok(None);
+        };
+        // With more records than offsets before this one, a record is left.
+        let may_be_spent = !header.is_empty()
+            && header.base_offset.plus(i64::from(header.record_count)) <= offset
+            && offset < header.next_offset();
+        let budget = self.budgets.fetch_conversion(self.dir).filter(|_| may_be_spent);
+        let Some(budget) = budget else { return Ok(None) };
+        let _memory = budget.acquire(range.len as usize).await;
+        let batch = Batch { header, bytes: read_start(&range, range.len).await? };
+        // A consumer cannot check the CRC of a batch that it does not get.
+        if verify_crc(&batch.bytes).is_err() {
+            return Ok(None);
+        }
+        let last = self.budgets.decoding().last_record_offset(&batch).await;
+        Ok(last.is_some_and(|last| last < offset).then_some(header))
+    }
+
+    async fn read_once(&self, offset: Offset) -> Result<Read, ReadError> {
+        let (log, space) = (self.log, self.space);
+        if !log.has_empty_batches(offset) {
+            let range = log.locate(offset, space.bytes, self.limit, space.at_least_one_batch).await?;
+            return Ok(Read::Batches(range.map(in_file)));
+        }
+        let (copies, longest) = (self.budgets.copies(), space.bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX));
+        // Slow consumers may hold all of that memory, so nobody waits for it.
+        let memory = copies.try_acquire(longest as usize);
+        let wanted = if memory.is_some() { longest } else { READ_BYTES_MIN };
+        let Some(range) = log.locate(offset, wanted, self.limit, true).await? else {
+            return Ok(Read::Batches(None));
+        };
+        if range.len > wanted {
+            // It is one batch, and not an empty one.
+            return Ok(Read::Batches(space.admits(0, range.len).then(|| in_file(range))));
+        }
+        let bytes = read_start(&range, range.len).await?;
+        match without_empty(&bytes, offset, space) {
+            Found::Runs(runs) if runs.len() > 1 && (memory.is_some() || space.may_exceed_memory) => {
+                drop(memory);
+                Ok(Read::Batches(Some((vec![Part::Bytes(copy(&bytes, runs, copies))], offset))))
+            }
+            Found::Runs(runs) => Ok(Read::Batches(runs.first().map(|run| {
+                in_file(FileRange { pos: range.pos + run.start as u64, len: run.len() as u64, ..range })
+            }))),
+            Found::Empty { last, next } => Ok(Read::Gap { last, next }),
+            Found::Corrupt if log.is_truncated() => Err(ReadError::Truncated),
+            Found::Corrupt => {
+                let (file, position) = (range.file.path().to_owned(), range.pos);
+                Err(ReadError::Corrupt { file, position, first: offset, next: offset.plus(1) })
+            }
         }
     }
+
+    /// Adds the [marker](Self::end_marker) to batches that end the log, if the last of them has lost its last record.
+    async fn with_end_marker(&self, (mut parts, from): Batches) -> Batches {
+        let ends_log = self.hides_markers && parts.last().is_some_and(|last| self.ends_log(last, from));
+        if ends_log && matches!(self.spent_batch(self.log.end.plus(-1)).await, Ok(Some(_))) {
+            parts.push(Part::Bytes(self.end_marker()));
+        }
+        (parts, from)
+    }
+
+    /// Whether batches that were read at `from` reach the log end offset.
+    fn ends_log(&self, part: &Part<File>, from: Offset) -> bool {
+        let LogView { segments, end, .. } = self.log;
+        match part {
+            Part::Bytes(batches) => {
+                BatchIter::new(batches).map_while(Result::ok).any(|(header, _)| header.next_offset() == *end)
+            }
+            Part::File { pos, len, .. } => {
+                let home = segments.get(segments.partition_point(|segment| segment.next_offset() <= from));
+                home.is_some_and(|segment| segment.next_offset() == *end && segment.size() == pos + len)
+            }
+        }
+    }
+
+    /// A marker of no producer for the log's last offset, which has no record. librdkafka advances its position and its commits only by
+    /// records and markers. The cleaner leaves such an end only by removing a record without a key; earlier releases also by a tombstone.
+    fn end_marker(&self) -> Bytes {
+        let marker = EndMarker {
+            producer_id: ProducerId::NONE,
+            producer_epoch: ProducerEpoch::NONE,
+            is_commit: true,
+            coordinator_epoch: LeaderEpoch::NONE,
+        };
+        let offset = self.log.end.plus(-1);
+        let epoch = self.log.epoch_at(offset).unwrap_or(LeaderEpoch::NONE);
+        marker.batch(-1).patched(offset, epoch, None).concat().into()
+    }
+}
+
+/// The first `len` bytes of a range.
+async fn read_start(range: &FileRange, len: u64) -> Result<Bytes, ReadError> {
+    let read = range.file.read_at(range.pos, len as usize).await;
+    read.map_err(|source| ReadError::Io { path: range.file.path().to_owned(), source })
+}
+
+/// Joins runs of `bytes`. The result counts towards `budget` until it is in the socket.
+fn copy(bytes: &[u8], runs: Vec<Range<usize>>, budget: &Budget) -> Bytes {
+    let joined = Vec::from_iter(runs.into_iter().map(|run| &bytes[run])).concat();
+    let permit = budget.acquire_beyond(joined.len());
+    charged(joined.into(), permit)
 }
 
 /// What some stored batches have for a consumer.
 #[derive(Debug, PartialEq)]
 enum Found {
-    /// Empty if the first batch with records is too long.
-    Records(Bytes),
+    /// The positions of adjacent batches with records. There is none if the first such batch is too long.
+    Runs(Vec<Range<usize>>),
     /// Only empty batches: the last one, and the offset after it.
     Empty {
         last: Bytes,
@@ -121,8 +207,9 @@ enum Found {
 }
 
 /// The first of the batches contains `offset`.
-fn without_empty(batches: &Bytes, offset: Offset, extent: Extent) -> Found {
-    let (mut kept, mut last_empty, mut next) = (BytesMut::new(), None, offset);
+fn without_empty(batches: &[u8], offset: Offset, space: Space) -> Found {
+    let (mut runs, mut last_empty) = (Vec::<Range<usize>>::new(), None);
+    let (mut next, mut position, mut kept) = (offset, 0, 0);
     for (header, batch) in BatchIter::new(batches).map_while(Result::ok) {
         let is_in_place = header.base_offset == next
             || next == offset && (header.base_offset..header.next_offset()).contains(&next);
@@ -130,17 +217,22 @@ fn without_empty(batches: &Bytes, offset: Offset, extent: Extent) -> Found {
         if !is_in_place || header.is_empty() && verify_crc(batch).is_err() {
             break;
         }
+        let end = position + batch.len();
         if header.is_empty() {
             last_empty = Some(batch);
-        } else if extent.admits(kept.len(), batch.len() as u64) {
-            kept.extend_from_slice(batch);
+        } else if space.admits(kept, batch.len() as u64) {
+            kept += batch.len() as u64;
+            match runs.last_mut().filter(|run| run.end == position) {
+                Some(run) => run.end = end,
+                None => runs.push(position..end),
+            }
         } else {
-            return Found::Records(kept.freeze());
+            return Found::Runs(runs);
         }
-        next = header.next_offset();
+        (next, position) = (header.next_offset(), end);
     }
     match last_empty {
-        _ if !kept.is_empty() => Found::Records(kept.freeze()),
+        _ if !runs.is_empty() => Found::Runs(runs),
         Some(last) => Found::Empty { last: Bytes::copy_from_slice(last), next },
         None => Found::Corrupt,
     }
@@ -148,10 +240,7 @@ fn without_empty(batches: &Bytes, offset: Offset, extent: Extent) -> Found {
 
 #[cfg(test)]
 mod tests {
-    use norn_protocol::{
-        batch::{build_batch, empty_batch, Batch, BatchOptions, Record},
-        types::LeaderEpoch,
-    };
+    use norn_protocol::batch::{build_batch, BatchOptions, Record};
 
     use super::*;
 
@@ -164,19 +253,22 @@ mod tests {
         Batch::split_all(bytes).unwrap()[0].patched(Offset(offset), LeaderEpoch(1), None).concat()
     }
 
-    fn found(batches: &[Vec<u8>], offset: i64, max_bytes: u64, at_least_one_batch: bool) -> Found {
-        let limit = FilePosition { segment: Offset(100), byte: 0 };
-        let extent = Extent { end: Offset(100), limit, max_bytes, at_least_one_batch };
-        without_empty(&batches.concat().into(), Offset(offset), extent)
+    fn found(batches: &[Vec<u8>], offset: i64, bytes: u64, at_least_one_batch: bool) -> Found {
+        let space = Space { bytes, at_least_one_batch, may_exceed_memory: false };
+        without_empty(&batches.concat(), Offset(offset), space)
     }
 
     #[test]
     fn empty_batches_are_dropped_and_do_not_count_towards_the_limit() {
-        let stored = [empty(0, 5), empty(5, 7), record(7), empty(8, 20), record(20), empty(21, 30)];
-        let both = [record(7), record(20)].concat();
-        assert_eq!(found(&stored, 3, both.len() as u64, false), Found::Records(both.into()));
-        assert_eq!(found(&stored, 3, 1, true), Found::Records(record(7).into()));
-        assert_eq!(found(&stored, 3, 1, false), Found::Records(Bytes::new()));
+        let stored =
+            [empty(0, 5), empty(5, 7), record(7), empty(8, 20), record(20), record(21), empty(22, 30)];
+        let runs = |bytes, at_least_one_batch| match found(&stored, 3, bytes, at_least_one_batch) {
+            Found::Runs(runs) => Vec::from_iter(runs.into_iter().map(|run| stored.concat()[run].to_vec())),
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(runs(3 * record(7).len() as u64, false), [record(7), [record(20), record(21)].concat()]);
+        assert_eq!(runs(1, true), [record(7)]);
+        assert!(runs(1, false).is_empty());
         assert_eq!(
             found(&stored[..2], 3, 1, true),
             Found::Empty { last: empty(5, 7).into(), next: Offset(7) }

@@ -45,7 +45,9 @@ const RESPONSES_PER_BUDGET: u64 = 4;
 const SHORT_RESPONSE: usize = 64 << 10;
 /// A first message up to this length does not wait either, in bytes: twice the default of `max.message.bytes`.
 const MESSAGE_WITHOUT_WAIT: usize = 2 << 20;
-/// How long a longer one waits for memory. The response then lacks it, and the client asks again.
+/// But it does once responses take this multiple of their memory, or each slow client could hold such a message.
+const OVERDRAFT_MAX: u64 = 3;
+/// How long a message waits for memory. The response then lacks it, and the client asks again.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Makes the response to one request.
@@ -289,7 +291,8 @@ impl Stored<'_> {
 
 /// Memory for a message of `len` bytes. `None` if there is none in time.
 async fn permit_for_message(responses: &Budget, len: usize) -> Option<Permit> {
-    if len <= MESSAGE_WITHOUT_WAIT {
+    let is_overdrawn = responses.in_flight() >= responses.limit() * OVERDRAFT_MAX;
+    if len <= SHORT_RESPONSE || len <= MESSAGE_WITHOUT_WAIT && !is_overdrawn {
         return Some(responses.acquire_beyond(len));
     }
     clock::timeout_at(clock::now() + MEMORY_TIMEOUT, responses.acquire(len)).await.ok()

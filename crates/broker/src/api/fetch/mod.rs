@@ -59,6 +59,9 @@ const FINAL_EPOCH: i32 = -1;
 /// Clients before this version do not know KAFKA_STORAGE_ERROR, and would not retry.
 const STORAGE_ERROR_SINCE: i16 = 6;
 
+/// Some clients before this version, such as kafka-go's reader, take the markers of transactions for records.
+const HIDES_MARKERS_SINCE: i16 = 11;
+
 /// From this version on, requests name topics by id.
 const TOPIC_IDS_SINCE: i16 = 13;
 
@@ -235,6 +238,7 @@ fn requested_partitions(request: &FetchRequest, version: i16) -> Vec<(PartitionK
                 reads_followers,
                 reads_committed,
                 reads_batches: Format::of_fetch(version).is_none(),
+                hides_markers: version >= HIDES_MARKERS_SINCE,
             };
             (PartitionKey { name: name.clone(), id, index: p.partition }, request)
         };

@@ -11,7 +11,7 @@ use norn_protocol::{
 };
 
 use super::{
-    gaps::{in_file, read_over_gaps, Batches, Extent},
+    gaps::{in_file, Batches, GapReader},
     isolation,
     subscription::{PartitionKey, PartitionRequest},
 };
@@ -19,6 +19,23 @@ use crate::{
     api::{new_leader::new_leader, Replicas},
     partition::{Partition, View},
 };
+
+/// What a response has left for one partition.
+#[derive(Clone, Copy)]
+pub(super) struct Space {
+    pub bytes: u64,
+    /// Whether the first batch may exceed `bytes` (KIP-74).
+    pub at_least_one_batch: bool,
+    /// Whether one short read may be copied although the memory for copies is exhausted.
+    pub may_exceed_memory: bool,
+}
+
+impl Space {
+    /// Whether a batch of `len` bytes may follow those that are collected.
+    pub fn admits(&self, collected: u64, len: u64) -> bool {
+        collected + len <= self.bytes || collected == 0 && self.at_least_one_batch
+    }
+}
 
 /// A partition's response without records.
 pub(super) fn without_records(index: i32, view: &View) -> FetchedPartition<File> {
@@ -31,16 +48,14 @@ pub(super) fn without_records(index: i32, view: &View) -> FetchedPartition<File>
     }
 }
 
-/// Reads at most `bytes_left`. With `at_least_one_batch`, the first batch is returned even if it is larger (KIP-74). Also returns how
-/// many bytes the partition has for the client in total.
+/// Reads as much as the response has space for. Also returns how many bytes the partition has for the client in total.
 pub(super) async fn read(
     replicas: &Replicas,
     partition: &Partition,
     view: &View,
     key: &PartitionKey,
     request: PartitionRequest,
-    bytes_left: u64,
-    at_least_one_batch: bool,
+    space: Space,
 ) -> (FetchedPartition<File>, u64) {
     let index = PartitionIndex(key.index);
     let is_follower = request.reads_followers
@@ -60,16 +75,16 @@ pub(super) async fn read(
         Err(error) => return failed(error),
     };
     let bounds = Bounds { start: view.log_start, high_watermark: end, end: view.log_end };
-    let max = bytes_left.min(request.max_bytes);
+    let space = Space { bytes: space.bytes.min(request.max_bytes), ..space };
     match bounds.fetch_at(request.offset) {
         FetchAt::OutOfRange => return failed(out_of_range),
         FetchAt::Waits => return (empty, 0),
-        FetchAt::Readable if max == 0 && !at_least_one_batch => return (empty, 0),
+        FetchAt::Readable if space.bytes == 0 && !space.at_least_one_batch => return (empty, 0),
         FetchAt::Readable => {}
     }
-    let error = match records(partition, view, request, end, max, at_least_one_batch).await {
+    let error = match records(replicas, partition, view, request, end, space).await {
         Ok((found, limit)) => {
-            let (records, from) = found.map_or((vec![], request.offset), |(part, from)| (vec![part], from));
+            let (records, from) = found.unwrap_or((vec![], request.offset));
             let aborted = request.reads_committed.then(|| isolation::aborted(view, from, &records, end));
             let read = FetchedPartition { records, aborted, ..empty };
             let available = available_bytes(&read, limit, request);
@@ -93,20 +108,23 @@ pub(super) async fn read(
 
 /// The first batches of the request below `end`, and the position of that.
 async fn records(
+    replicas: &Replicas,
     partition: &Partition,
     view: &View,
     request: PartitionRequest,
     end: Offset,
-    max_bytes: u64,
-    at_least_one_batch: bool,
+    space: Space,
 ) -> Result<(Option<Batches>, FilePosition), ReadError> {
     let (offset, limit) = (request.offset, isolation::limit(view, end).await?);
-    let found = if request.reads_batches && view.log.has_empty_batches(offset) {
+    let (log, hides_markers) = (&view.log, request.hides_markers);
+    let sparse_end = view.compaction.cleaned.sparse_end.max(log.cleaning.reach);
+    let found = if request.reads_batches && (offset < sparse_end || log.has_empty_batches(offset)) {
+        let (budgets, dir) = (&replicas.budgets, partition.dir());
+        let reader = GapReader { log, budgets, dir, end, limit, space, hides_markers };
         // Boxed, so that the futures of all other reads stay small.
-        Box::pin(read_over_gaps(&view.log, offset, Extent { end, limit, max_bytes, at_least_one_batch }))
-            .await?
+        Box::pin(reader.read(offset)).await?
     } else {
-        view.log.locate(offset, max_bytes, limit, at_least_one_batch).await?.map(in_file)
+        log.locate(offset, space.bytes, limit, space.at_least_one_batch).await?.map(in_file)
     };
     if let Some((_, from)) = &found {
         partition.verify_if_refetched(&view.log, *from).await?;

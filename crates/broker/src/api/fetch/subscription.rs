@@ -42,6 +42,8 @@ pub(crate) struct PartitionRequest {
     pub reads_committed: bool,
     /// Whether the client gets batches, and not messages of an old format, whose conversion skips empty batches by itself.
     pub reads_batches: bool,
+    /// Whether the client is known to hide the markers of transactions from its application.
+    pub hides_markers: bool,
 }
 
 #[derive(Clone, Debug)]

@@ -147,7 +147,9 @@ fn interrupted_passes_keep_each_last_value_and_the_last_pass_keeps_nothing_else(
             replica.clean(now).await.unwrap();
         }
         let (records, mut found) = (replica.records().await, Table::new());
-        assert_eq!((records.len(), replica.log.cleaning().cleaned), (table.len(), replica.log.end()));
+        let (last, end) = (records.last().unwrap(), replica.log.end());
+        assert_eq!((last.offset.plus(1), replica.log.cleaning().cleaned), (end, end));
+        assert_eq!(records.len(), table.len() + usize::from(last.value.is_none()));
         update(&mut found, records);
         assert_eq!(found, table);
     });
