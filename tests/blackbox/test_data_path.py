@@ -121,3 +121,34 @@ def test_kafkas_settings_size_the_threads_and_an_invalid_one_is_ignored(tmp_path
         admin = admin_of(broker.bootstrap)
         [described] = [found.result(30) for found in admin.describe_configs([ConfigResource("broker", "1")]).values()]
         assert (described["num.network.threads"].value, int(described["num.io.threads"].value) >= 8) == ("5", True)
+
+
+def test_a_flipped_bit_that_no_checksum_covers_is_repaired_and_not_copied(brokers):
+    leader, _, away = brokers
+    # The last bytes of the leader epoch and of the base offset. With a lower base offset, the batch still contains the next record.
+    flips = {"epoch": (15, 64), "offset": (7, 2)}
+    for topic in flips:
+        create(leader, topic, [1, 2, 3], **{"index.interval.bytes": "1"})
+    producer = Producer({"bootstrap.servers": leader.bootstrap, "linger.ms": 1000, "log_level": 0})
+
+    def write_batches():
+        for topic in flips:
+            producer.list_topics(topic, 60)
+            for _ in range(10):
+                producer.produce(topic, b"x" * 100, partition=0)
+        assert producer.flush(60) == 0
+
+    write_batches()
+    positions = {topic: segment(leader, topic).stat().st_size for topic in flips}
+    away.stop()
+    for _ in range(3):
+        write_batches()
+    for topic, (byte, bit) in flips.items():
+        with open(segment(leader, topic), "r+b") as file:
+            at = positions[topic] + byte
+            os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, at)[0] ^ bit]), at)
+    away.start(60)
+    for topic in flips:
+        wait_until(lambda topic=topic: in_sync(leader, topic) == {1, 2, 3}, away)
+        assert_equal_logs(brokers, topic, 1)
+    assert "ERROR" not in away.log()

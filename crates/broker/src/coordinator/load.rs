@@ -1,6 +1,6 @@
 //! Loads a coordinator's state from its partition.
 
-use std::{io, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use norn_env::{
@@ -9,7 +9,7 @@ use norn_env::{
 };
 use norn_log::ReadError;
 use norn_protocol::{
-    batch::{self, verify_crc, BatchIter, Records, DECOMPRESSED_MAX},
+    batch::{BatchIter, Records, DECOMPRESSED_MAX},
     types::{LeaderEpoch, Offset},
     ErrorCode,
 };
@@ -97,32 +97,16 @@ async fn read_some<M: Machine>(
     end: Offset,
     loader: &mut M::Loader,
 ) -> Result<Offset, ErrorCode> {
-    let range = match view.log.locate(offset, READ_BYTES, view.high_watermark_at, true).await {
-        Ok(Some(range)) => range,
+    let bytes = match view.log.read_verified(offset, READ_BYTES, view.high_watermark_at).await {
+        Ok(Some(bytes)) => bytes,
         Ok(None) => return Ok(end),
         Err(ReadError::OutOfRange { start, .. }) if offset < start => return Ok(start),
         Err(ReadError::Corrupt { .. }) => return pass_corrupt::<M>(partition, view, offset, loader).await,
         Err(ReadError::Truncated) => return Err(ErrorCode::NotLeaderOrFollower),
         Err(cause) => return Err(storage_error::<M>(&cause)),
     };
-    let read = range.file.read_at(range.pos, range.len as usize).await;
-    if view.log.is_truncated() {
-        return Err(ErrorCode::NotLeaderOrFollower);
-    }
-    let bytes = read.map_err(|cause: io::Error| storage_error::<M>(&cause))?;
     let mut next = offset;
-    for batch in BatchIter::new(&bytes) {
-        let (header, batch) = match batch {
-            Ok(found) => found,
-            // The range may end within a batch. The next read starts with that batch.
-            Err(batch::BatchError::Truncated { .. }) if next > offset => break,
-            Err(_) => return pass_corrupt::<M>(partition, view, next, loader).await,
-        };
-        // The log trusts what this process has written or verified before.
-        let is_expected = (header.base_offset..header.next_offset()).contains(&next);
-        if !is_expected || verify_crc(batch).is_err() {
-            return pass_corrupt::<M>(partition, view, next, loader).await;
-        }
+    for (header, batch) in BatchIter::new(&bytes).map_while(Result::ok) {
         let records = Records::of(Bytes::copy_from_slice(batch), DECOMPRESSED_MAX);
         for record in records.map_err(|cause| storage_error::<M>(&cause))? {
             let record = record.map_err(|cause| storage_error::<M>(&cause))?;

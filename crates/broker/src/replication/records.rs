@@ -2,14 +2,13 @@
 
 use bytes::Bytes;
 use norn_core::replica::EpochEnd;
-use norn_env::task;
-use norn_log::{FileRange, ReadError};
+use norn_log::ReadError;
 use norn_protocol::{
-    batch::{empty_batch, verify_crc, BatchIter},
+    batch::{empty_batch, BatchIter},
     types::Offset,
 };
 
-use super::{continues, links::Records, tail::next_pieces, LONG_BYTES};
+use super::{links::Records, tail::next_pieces};
 use crate::peers::Piece;
 
 /// The records that are read at once, unless a single batch is longer.
@@ -36,57 +35,31 @@ pub(super) async fn read_up_to(
     prev: EpochEnd,
     bytes_max: u64,
 ) -> Result<Option<(Bytes, EpochEnd)>, ReadError> {
-    let read = read(records, prev, bytes_max.min(RECORDS_MAX)).await;
-    // A broker that has become a follower truncates its log, where messages of its leadership are still queued. The same places may
-    // contain records of the new leader by now.
-    match records.log.is_truncated() {
-        true => Ok(None),
-        false => read,
-    }
-}
-
-async fn read(records: &Records, prev: EpochEnd, max: u64) -> Result<Option<(Bytes, EpochEnd)>, ReadError> {
     let Records { log, limit, .. } = records;
-    let max = if norn_env::buggify!("records are replicated in small parts") { 1 } else { max };
-    let range = match log.locate(prev.end, max, *limit, true).await {
-        Ok(Some(range)) => range,
+    let is_small = norn_env::buggify!("records are replicated in small parts");
+    let bytes_max = if is_small { 1 } else { bytes_max.min(RECORDS_MAX) };
+    // A follower would close the connection for a corrupt batch, which other partitions use too.
+    let read = log.read_verified(prev.end, bytes_max, *limit).await;
+    match read {
+        // A broker that has become a follower truncates its log, where messages of its leadership are still queued.
+        _ if log.is_truncated() => Ok(None),
+        Ok(Some(batches)) => Ok(end_of(&batches).map(|last| (beginning_at(prev.end, batches), last))),
         // Retention has deleted them in the meantime.
-        Ok(None) | Err(ReadError::OutOfRange { .. }) => return Ok(None),
-        Err(cause) => return Err(cause),
-    };
-    let read = range.file.read_at(range.pos, range.len as usize).await;
-    let bytes = read.map_err(|source| ReadError::Io { path: range.file.path().to_owned(), source })?;
-    task::compute(bytes.len() > LONG_BYTES, || complete_batches(&range, &bytes, prev)).map(Some)
+        Ok(None) | Err(ReadError::OutOfRange { .. }) => Ok(None),
+        Err(cause) => Err(cause),
+    }
 }
 
 /// The first of these batches, and the position after it.
 pub(super) fn first_batch(batches: &Bytes) -> Option<(Bytes, EpochEnd)> {
-    let (header, batch) = BatchIter::new(batches).next()?.ok()?;
-    let last = EpochEnd { epoch: header.leader_epoch, end: header.next_offset() };
-    Some((batches.slice(..batch.len()), last))
+    let (_, batch) = BatchIter::new(batches).next()?.ok()?;
+    Some((batches.slice(..batch.len()), end_of(batch)?))
 }
 
-/// The valid batches that continue the log after `prev`, and the position after them.
-fn complete_batches(
-    range: &FileRange,
-    bytes: &Bytes,
-    prev: EpochEnd,
-) -> Result<(Bytes, EpochEnd), ReadError> {
-    let (mut last, mut len) = (prev, 0);
-    // The log trusts what it has written or verified before. A follower would close the connection for a corrupt batch, which
-    // other partitions use too.
-    for (header, batch) in BatchIter::new(bytes).map_while(Result::ok) {
-        if verify_crc(batch).is_err() || !continues(&header, prev.end, last.end) {
-            break;
-        }
-        last = EpochEnd { epoch: header.leader_epoch, end: header.next_offset() };
-        len += batch.len();
-    }
-    if len == 0 {
-        let (file, position) = (range.file.path().to_owned(), range.pos);
-        return Err(ReadError::Corrupt { file, position, first: prev.end, next: prev.end.plus(1) });
-    }
-    Ok((beginning_at(prev.end, bytes.slice(..len)), last))
+/// The position after the last of these batches.
+fn end_of(batches: &[u8]) -> Option<EpochEnd> {
+    let (header, _) = BatchIter::new(batches).map_while(Result::ok).last()?;
+    Some(EpochEnd { epoch: header.leader_epoch, end: header.next_offset() })
 }
 
 /// Shortens an empty first batch that begins before `offset`. Compaction has merged batches there, of which the other replica has some.

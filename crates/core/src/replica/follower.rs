@@ -169,6 +169,10 @@ impl Follower {
                     self.exchange = None;
                 }
             }
+            // The leader opens another exchange after a pause. A Mismatch would make it repeat the same records at once.
+            (Body::Append(append), _) if !append.has_valid_epochs(exchange.id.leader_epoch) => {
+                self.exchange = None
+            }
             (Body::Append(append), Stage::Ready | Stage::Replicating { appending: None, .. }) => {
                 let is_left_out = is_left_out(shared, &append);
                 if is_left_out {

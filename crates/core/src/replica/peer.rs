@@ -79,3 +79,13 @@ pub struct Append {
     /// The longest [`DiskReport::time`] of the other replicas in sync, with which the follower compares its own.
     pub others_disk_time: Option<Duration>,
 }
+
+impl Append {
+    /// Whether the epochs of its records rise, and end at most with the leader's. No CRC covers them, and a wrong one would make the
+    /// follower's log contradict every later leader.
+    pub fn has_valid_epochs(&self, leader_epoch: LeaderEpoch) -> bool {
+        let epochs = self.epochs.iter().map(|start| start.epoch);
+        self.epochs.is_empty()
+            || [self.prev.epoch].into_iter().chain(epochs).chain([leader_epoch]).is_sorted()
+    }
+}

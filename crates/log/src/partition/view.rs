@@ -4,6 +4,9 @@
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::Arc;
 
+use bytes::Bytes;
+use norn_env::task;
+use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::{LeaderEpoch, Offset};
 
 use crate::cleaning::checkpoint::CleanerCheckpoint;
@@ -11,7 +14,11 @@ use crate::decoding::Decoding;
 use crate::epoch_cache::EpochCache;
 use crate::error::ReadError;
 use crate::segment::reader::{FileRange, TimestampedOffset, Wanted};
+use crate::segment::validation::{valid_prefix, Check};
 use crate::segment::Segment;
+
+/// Batches that take longer to verify than other tasks should wait.
+const LONG_BYTES: usize = 8 << 20;
 
 /// The position of a batch boundary in a log's files. Later positions compare greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,6 +81,43 @@ impl LogView {
         }
         let end = if segment.base() == limit.segment { limit.byte } else { segment.size() };
         self.checked(segment.locate(Wanted { offset, max_bytes, end, min_one }, &self.epochs).await)
+    }
+
+    /// Reads the batches that [`LogView::locate`] finds, at least one, and verifies them anew: their CRCs, and also their offsets
+    /// and leader epochs, which no CRC covers. This is for readers that would spread a flipped bit, such as replication.
+    pub async fn read_verified(
+        &self,
+        offset: Offset,
+        max_bytes: u64,
+        limit: FilePosition,
+    ) -> Result<Option<Bytes>, ReadError> {
+        let Some(range) = self.locate(offset, max_bytes, limit, true).await? else { return Ok(None) };
+        let verified = self.verify(&range).await;
+        // After a truncation the same place may contain valid records of another leader.
+        if self.is_truncated() {
+            return Err(ReadError::Truncated);
+        }
+        verified.map(Some)
+    }
+
+    /// The valid batches at the beginning of the range. Fails if the first is corrupt.
+    async fn verify(&self, range: &FileRange) -> Result<Bytes, ReadError> {
+        let (path, offset) = (range.file.path(), range.offset);
+        let bytes = range.file.read_at(range.pos, range.len as usize).await.map_err(ReadError::io(path))?;
+        let claimed = BatchHeader::parse(&bytes).ok().filter(|first| first.last_offset() >= offset);
+        let base = match claimed.map(|first| first.base_offset) {
+            // Only the batches before it can confirm that the first one begins earlier.
+            Some(base) if base < offset && self.corrupt_range(offset).await?.is_none() => base,
+            _ => offset,
+        };
+        let check = || valid_prefix(&bytes, base, Check::CrcAndEpoch(&self.epochs));
+        match task::compute(bytes.len() > LONG_BYTES, check) {
+            (0, _) => {
+                let (file, position) = (path.to_owned(), range.pos);
+                Err(ReadError::Corrupt { file, position, first: offset, next: offset.plus(1) })
+            }
+            (len, _) => Ok(bytes.slice(..len)),
+        }
     }
 
     /// The first record with a timestamp of at least `timestamp` (Unix ms). Corrupt batches are skipped.

@@ -46,7 +46,9 @@ pub fn validate(bytes: &[u8], remaining: u64, expected: Offset, check: Check<'_>
         return Validity::Corrupt;
     }
     if let Check::CrcAndEpoch(epochs) = check {
-        if epochs.epoch_at(expected).is_some_and(|epoch| epoch != header.leader_epoch) {
+        // The log, and with it the cache, may start within the batch.
+        let epoch = epochs.epoch_at(expected).or_else(|| epochs.epoch_at(header.last_offset()));
+        if epoch.is_some_and(|epoch| epoch != header.leader_epoch) {
             return Validity::Corrupt;
         }
     }
@@ -162,6 +164,8 @@ mod tests {
             Validity::Valid(_)
         ));
         epochs.assign(LeaderEpoch(3), Offset(6));
+        assert_eq!(validate(&bytes, remaining, Offset(7), Check::CrcAndEpoch(&epochs)), Validity::Corrupt);
+        epochs.truncate_from_start(Offset(9));
         assert_eq!(validate(&bytes, remaining, Offset(7), Check::CrcAndEpoch(&epochs)), Validity::Corrupt);
     }
 

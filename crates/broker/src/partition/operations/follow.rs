@@ -2,14 +2,17 @@
 
 use std::io;
 
-use norn_core::{replica::Event, Millis};
+use norn_core::{
+    replica::{Body, Event},
+    Millis,
+};
 use norn_env::clock;
 use norn_log::{LogError, PartitionLog};
 use norn_protocol::{
     batch::{Batch, EndMarker},
     types::Offset,
 };
-use tracing::trace;
+use tracing::{trace, warn};
 
 use super::compact::save_if_due;
 use crate::partition::{events::serve_during, message::ReceivedAppend, state::PartitionState};
@@ -22,6 +25,9 @@ pub(in crate::partition) async fn append_received(
 ) {
     let ReceivedAppend { from, message, batches, permit: _permit } = received;
     trace!(log = %state.context.id, %from, ?message, "records of the leader");
+    if matches!(&message.body, Body::Append(append) if !append.has_valid_epochs(message.id.leader_epoch)) {
+        warn!(log = %state.context.id, "rejected records with a corrupt leader epoch: restart node {from}, which then repairs them");
+    }
     if !state.accepts_append(from, message) {
         return;
     }

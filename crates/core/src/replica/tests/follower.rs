@@ -1,7 +1,7 @@
 //! What a follower truncates, and when it refuses to.
 
 use super::*;
-use crate::replica::{EpochStart, OfflineReason};
+use crate::replica::{Append, EpochStart, LeaderCleaned, OfflineReason};
 
 /// A follower of node 2 in epoch 4, whose records from 6 on are of epoch 2, after the leader said that it has none of them.
 fn diverged(flush_mode: FlushMode, high_watermark: i64, last_unclean_epoch: i32) -> Vec<Action> {
@@ -228,4 +228,28 @@ fn records_that_cannot_be_repaired_are_copied_again_unless_the_replica_is_electa
     assert_eq!(failed(&[2], 4), [Action::Truncate { end: Offset(4), high_watermark: Offset(4), lost: 0 }]);
     assert_eq!(failed(&[2], 0), [Action::Restart { start: Offset(0), lost: 0 }]);
     assert_eq!(failed(&[1, 2], 4), []);
+}
+
+#[test]
+fn records_are_taken_only_with_epochs_that_rise_up_to_the_leaders() {
+    let is_taken = |epochs: &[i32]| {
+        let mut node = Node::new(sync(), 0);
+        node.step(partition(Some(2), 4, 9, &[2], &[1, 2]));
+        let id = OpenId { leader_epoch: LeaderEpoch(4), attempt: 1 };
+        let mut tell = |body| node.step(Event::Received { from: NodeId(2), message: Message { id, body } });
+        tell(Body::Open { partition_epoch: PartitionEpoch(9) });
+        let start = |(at, epoch): (i64, &i32)| EpochStart { epoch: LeaderEpoch(*epoch), start: Offset(at) };
+        let append = Append {
+            prev: EpochEnd { epoch: LeaderEpoch::NONE, end: Offset(0) },
+            end: Offset(10),
+            epochs: (0..).zip(epochs).map(start).collect(),
+            high_watermark: Offset(0),
+            log_start: Offset(0),
+            cleaned: LeaderCleaned::NONE,
+            others_disk_time: None,
+        };
+        tell(Body::Append(append)).contains(&Action::AppendReceived)
+    };
+    assert!(is_taken(&[0, 3, 4]));
+    assert!(!is_taken(&[0, 64]) && !is_taken(&[0, 2, 0]) && !is_taken(&[i32::MIN]));
 }

@@ -311,3 +311,28 @@ fn the_visitor_learns_of_lost_batches_at_the_end() {
         });
     }
 }
+
+#[test]
+fn a_verified_read_returns_no_batch_whose_header_has_changed_since_it_was_written() {
+    run(|root| async move {
+        let (mut log, _) = open(&root, &LogConfig::default(), None).await;
+        for _ in 0..3 {
+            append_synced(&mut log, 10, 500, 2).await;
+        }
+        let original = read_raw(&root, &segment_name(0)).await;
+        let (file, middle) = (open_raw(&root, &segment_name(0)).await, places(&original)[1].1.clone());
+        // These bytes have the base offset, the length and the leader epoch.
+        for (at, bit) in (middle.start..middle.start + 16).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
+            file.write_at(at as u64, vec![vec![original[at] ^ (1 << bit)].into()]).await.unwrap();
+            for offset in [10, 13] {
+                let read = log.view().read_verified(Offset(offset), 1 << 20, limit(&log)).await;
+                assert!(matches!(read, Err(ReadError::Corrupt { .. })), "{at}, {bit}, {offset}: {read:?}");
+            }
+            let before = log.view().read_verified(Offset(3), 1 << 20, limit(&log)).await;
+            assert_eq!(before.unwrap().unwrap(), original[..middle.start], "{at}, {bit}");
+            file.write_at(at as u64, vec![vec![original[at]].into()]).await.unwrap();
+        }
+        let within = log.view().read_verified(Offset(13), 1 << 20, limit(&log)).await;
+        assert_eq!(within.unwrap().unwrap(), original[middle.start..]);
+    });
+}
