@@ -193,3 +193,17 @@ def test_below_their_level_throttles_name_the_command_that_raises_it(tmp_path):
         configure(admin, "broker", 1, {LEADER_RATE: 2**63 - 1, FOLLOWER_RATE: None})
         with pytest.raises(KafkaException, match="norn cluster upgrade"):
             configure(admin, "broker", 1, {LEADER_RATE: 1000})
+
+
+def test_a_move_does_not_copy_records_that_are_deleted_meanwhile(cluster):
+    cluster.create("emptied", [[1]], megabytes=5)
+    # At this rate the records take over eight minutes.
+    configure(cluster.admin, "broker", 1, {"reassignment.rate": 10_000})
+    try:
+        cluster.begin("emptied", [[2]])
+        wait_for(lambda: any(log.stat().st_size for log in cluster.nodes[2].directory.glob("data/emptied-0/*.log")))
+        (deleted,) = cluster.admin.delete_records([TopicPartition("emptied", 0, -1)]).values()
+        deleted.result(60)
+        cluster.wait_for_moves()
+    finally:
+        configure(cluster.admin, "broker", 1, {"reassignment.rate": None})

@@ -80,6 +80,10 @@ enum State {
     /// The follower's log is a prefix of the leader's.
     Replicating {
         next: EpochEnd,
+        /// The follower is known to have the records below this offset.
+        confirmed: Offset,
+        /// The leader's cleaned offset when the exchange was opened.
+        cleaned_at_open: Offset,
         /// The ends of Appends that the follower has not acknowledged.
         unacknowledged: VecDeque<Offset>,
         /// The high watermark, log start and cleaned offsets that were sent last.
@@ -201,7 +205,7 @@ impl Progress {
         match message.body {
             Body::Ready { last } => {
                 let common = if begins_anew { Some(nothing_in_common(log)) } else { divergence(log, last) };
-                self.ready(last, common, lead, now, actions);
+                self.ready(last, common, lead, log, now, actions);
             }
             Body::Mismatch => self.open(lead, now, actions),
             Body::Ack { flushed, log_start, cleaned, disk } => {
@@ -230,6 +234,7 @@ impl Progress {
         last: EpochEnd,
         common: Option<EpochEnd>,
         lead: Lead,
+        log: &Log,
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
@@ -240,21 +245,27 @@ impl Progress {
         self.is_offline = false;
         match common {
             None => {
-                let unacknowledged = VecDeque::new();
-                self.state = State::Replicating { next: last, unacknowledged, bounds: None };
+                self.state = State::Replicating {
+                    next: last,
+                    confirmed: last.end,
+                    cleaned_at_open: log.cleaned.offset,
+                    unacknowledged: VecDeque::new(),
+                    bounds: None,
+                };
             }
             Some(common) => self.send(lead, Body::Diverged { common }, actions),
         }
     }
 
     fn acknowledged(&mut self, flushed: Offset, log_start: Offset, log: &Log, now: Instant) {
-        let State::Replicating { next, unacknowledged, .. } = &mut self.state else { return };
+        let State::Replicating { next, confirmed, unacknowledged, .. } = &mut self.state else { return };
         if flushed > next.end {
             // The follower has more than it was sent. The next Open asks for its position again.
             self.retry_at = Some(now);
             return;
         }
         while unacknowledged.pop_front_if(|end| *end <= flushed).is_some() {}
+        *confirmed = flushed.max(*confirmed);
         self.acked_by = self.broker_epoch;
         self.flushed = self.flushed.max(Some(flushed));
         self.log_start = self.log_start.max(log_start);
@@ -272,11 +283,10 @@ impl Progress {
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
-        if matches!(&self.state, State::Replicating { next, .. } if next.end < log.start) {
-            // The records that the follower needs next are deleted: it begins again at the log start.
+        if self.copies_removed_records(log) {
             self.open(lead, now, actions);
         }
-        let State::Replicating { next, unacknowledged, bounds } = &mut self.state else { return };
+        let State::Replicating { next, unacknowledged, bounds, .. } = &mut self.state else { return };
         let current = Some((log.high_watermark, log.start, log.cleaned.for_followers()));
         let has_records = next.end < log.end;
         if has_records && unacknowledged.len() >= APPENDS_MAX || !has_records && *bounds == current {
@@ -301,6 +311,13 @@ impl Progress {
             self.retry_at = Some(now + RETRY);
         }
         self.send(lead, Body::Append(append), actions);
+    }
+
+    /// Whether the records that the follower needs next have been deleted or compacted. Queued Appends still read the former log,
+    /// which may take hours under a throttle. A new exchange drops them, and continues with the log as it is now.
+    fn copies_removed_records(&self, log: &Log) -> bool {
+        let State::Replicating { confirmed, cleaned_at_open, .. } = self.state else { return false };
+        confirmed < log.start || confirmed.max(cleaned_at_open) < log.cleaned.offset
     }
 
     /// Ends an old verdict on the disk, and opens the exchange again after too long without progress.

@@ -400,8 +400,6 @@ fn an_exchange_is_opened_again_if_the_next_records_are_deleted() {
     let follower = NodeId(2);
     let (opened, sent) = (node.opened[&follower], node.sent[&follower]);
     assert!(sent < Offset(20), "only so many records are sent without an acknowledgement");
-    node.step(Event::LogStartMoved { start: sent });
-    assert_eq!(node.opened[&follower], opened);
     node.step(Event::LogStartMoved { start: Offset(20) });
     assert_eq!((node.opened[&follower].attempt, node.sent[&follower]), (opened.attempt + 1, sent));
 }

@@ -126,3 +126,38 @@ fn without_syncs_an_added_replica_still_acknowledges_only_what_it_has_synced() {
     acknowledged(Event::FlushStarted);
     assert_eq!(acknowledged(Event::Flushed { end: Offset(10) }), Some(10));
 }
+
+/// Node 1 leads 100 records, all of which are queued for node 2. That has 10 of them.
+fn copying() -> Node {
+    let mut node = Node::leading(sync(), &[1], &[1, 2]);
+    node.append(100);
+    node.flush(100);
+    node.acked(2, 5, 10);
+    assert_eq!(node.sent[&NodeId(2)], Offset(100));
+    node
+}
+
+/// Whether the event makes the leader open a new exchange with node 2.
+fn reopens(node: &mut Node, event: Event) -> bool {
+    let before = node.opened[&NodeId(2)];
+    node.step(event);
+    node.opened[&NodeId(2)] != before
+}
+
+#[test]
+fn a_copy_skips_queued_records_once_they_are_deleted() {
+    let deleted = |start| Event::LogStartMoved { start: Offset(start) };
+    let mut node = copying();
+    assert!(!reopens(&mut node, deleted(10)));
+    assert!(reopens(&mut node, deleted(11)));
+}
+
+#[test]
+fn a_copy_continues_with_the_compacted_log() {
+    let cleaned = |offset| Event::Cleaned { offset: Offset(offset), sparse_end: Offset(offset) };
+    let mut node = copying();
+    assert!(!reopens(&mut node, cleaned(10)));
+    assert!(reopens(&mut node, cleaned(80)));
+    node.acked(2, 5, 20);
+    assert!(!reopens(&mut node, Event::Tick), "one pass reopens the exchange once");
+}
