@@ -75,8 +75,9 @@ impl Admission<'_> {
     }
 
     fn check(&self, batch: &Batch, producers: &ProducerTable) -> Verdict {
-        // The Produce handler has validated the batches of clients, but not those of coordinators.
-        let is_too_large = batch.bytes.len() > self.config.max_message_bytes.max(0) as usize;
+        // A coordinator limits what it admits. It must be able to write all that follows from that, such as a transaction's end.
+        let is_too_large = !matches!(self.sender, Sender::Coordinator)
+            && batch.bytes.len() > self.config.max_message_bytes.max(0) as usize;
         match self.accepts_writes() {
             Err(error) => Verdict::Rejected(error),
             Ok(()) if is_too_large => Verdict::Rejected(ErrorCode::MessageTooLarge),
@@ -144,6 +145,17 @@ mod tests {
         assert!(matches!(verdict(Sender::Client, 0), Verdict::Duplicate { .. }));
         assert_eq!(verdict(Sender::Client, 1), Verdict::Rejected(ErrorCode::KafkaStorageError));
         assert_eq!(verdict(Sender::Coordinator, 1), Verdict::Rejected(ErrorCode::NotEnoughReplicas));
+    }
+
+    #[test]
+    fn the_limit_of_a_batch_does_not_stop_a_coordinator() {
+        let config = TopicConfig { max_message_bytes: 10, ..TopicConfig::default() };
+        let verdict = |sender| {
+            let admission = Admission { sender, ..admitting(&config) };
+            admission.verdict(&batch(0), &ProducerTable::new(), &mut Rejections::default())
+        };
+        assert_eq!(verdict(Sender::Client), Verdict::Rejected(ErrorCode::MessageTooLarge));
+        assert_eq!(verdict(Sender::Coordinator), Verdict::New);
     }
 
     #[test]

@@ -32,6 +32,8 @@ use crate::GroupObservation;
 
 /// How long the commit of an append may take. Then its outcome is unknown.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(30);
+/// The least time between two warnings about batches that are too large, since clients repeat their requests.
+const SIZE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Everything that one coordinator needs to start.
 pub(crate) struct Setup<M: Machine> {
@@ -83,6 +85,7 @@ struct Actor<M: Machine> {
     /// The topics as the state has last been told of them.
     shapes: TopicShapes,
     shown: PendingWork,
+    next_size_warning: clock::Instant,
 }
 
 /// Runs one coordinator to its end.
@@ -158,6 +161,7 @@ impl<M: Machine> Actor<M> {
             appends: FuturesUnordered::new(),
             calls: FuturesUnordered::new(),
             deadline_order: DeadlineOrder::default(),
+            next_size_warning: clock::now(),
         }
     }
 
@@ -241,6 +245,7 @@ impl<M: Machine> Actor<M> {
         let partition = self.seat.index.0;
         let mut actions = std::mem::take(&mut self.actions);
         for action in actions.drain(..) {
+            let admits_state = M::admits_state(&action);
             match M::effect(action, &self.setup.context, &self.seat) {
                 Effect::Reply { slot, response } => {
                     debug!(partition, slot = slot.0, "{} request answered", M::KIND);
@@ -249,6 +254,7 @@ impl<M: Machine> Actor<M> {
                 Effect::Append { token, records, batch } => {
                     M::probe(Milestone::Appended);
                     debug!(partition, append = token.0, records, "appending {} records", M::KIND);
+                    let batch = if admits_state { batch.and_then(|it| self.limited(it)) } else { batch };
                     self.append(token, batch, None).await;
                 }
                 Effect::AppendInTransaction { token, write, batch } => {
@@ -260,6 +266,24 @@ impl<M: Machine> Actor<M> {
             }
         }
         self.actions = actions;
+    }
+
+    /// Rejects a batch above the topic's limit. Its client gets only UNKNOWN_SERVER_ERROR, as from Kafka, so the log has the reason.
+    fn limited(&mut self, batch: Batch) -> Result<Batch, ErrorCode> {
+        let (bytes, limit) = (batch.bytes.len(), self.setup.partition.view().record_rules.batch_bytes_max);
+        if bytes <= limit {
+            return Ok(batch);
+        }
+        if self.next_size_warning <= clock::now() {
+            self.next_size_warning = clock::now() + SIZE_WARNING_INTERVAL;
+            warn!(
+                partition = self.seat.index.0,
+                "refused to store {bytes} bytes for a {}: raise max.message.bytes of {}, which is {limit}",
+                M::KIND,
+                M::TOPIC
+            );
+        }
+        Err(ErrorCode::MessageTooLarge)
     }
 
     fn reply(&mut self, slot: Slot, response: M::Response) {

@@ -118,6 +118,16 @@ impl Machine for Coordinator {
         self.limit_batches(bytes_max);
     }
 
+    /// The core itself limits the members of consumer and share groups, before it stages them.
+    fn admits_state(action: &Action) -> bool {
+        let is_sized_by_client = |record: &Record| match record {
+            Record::Offset { value, .. } => value.is_some(),
+            Record::Group { value, .. } => value.as_ref().is_some_and(|group| !group.members.is_empty()),
+            _ => false,
+        };
+        matches!(action, Action::Append { records, .. } if records.iter().any(is_sized_by_client))
+    }
+
     fn handle(&mut self, event: Event, seat: &Seat, image: &Image, actions: &mut Vec<Action>) {
         let partition = seat.index.0;
         debug!(partition, event = event.name(), group = event.group(), "group coordinator handles event");

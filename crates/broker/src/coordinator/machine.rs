@@ -42,6 +42,11 @@ pub(crate) trait Machine: Sized + Send + 'static {
 
     /// Tells the size of the largest batch that the partition accepts, before each event.
     fn set_batch_limit(&mut self, _bytes_max: usize) {}
+    /// Whether the action appends what a client asks to store. Only such a batch is limited by `max.message.bytes`, since its client
+    /// gets the error. Nobody could shorten the records that follow from admitted state, so these are written at any size.
+    fn admits_state(_action: &Self::Action) -> bool {
+        false
+    }
     fn handle(&mut self, event: Self::Event, seat: &Seat, image: &Image, actions: &mut Vec<Self::Action>);
     /// The time of the next [`Machine::deadline_reached`].
     fn deadline(&self) -> Option<Instant>;

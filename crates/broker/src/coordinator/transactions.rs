@@ -7,7 +7,7 @@ use norn_core::{
     group::AppendToken,
     metadata::Image,
     txn::{
-        Action, Coordinator, Event, Loader, Marker, Note, Record, Response, TopicPartition, TxnConfig,
+        Action, Coordinator, Event, Loader, Marker, Note, Record, Response, State, TopicPartition, TxnConfig,
         TRANSACTION_STATE_TOPIC,
     },
     Millis,
@@ -135,6 +135,12 @@ impl Machine for TxnMachine {
 
     fn topics_deleted() -> Option<Event> {
         None
+    }
+
+    fn admits_state(action: &Action) -> bool {
+        let Action::Append { records, .. } = action else { return false };
+        let mut states = records.iter().filter_map(|record| record.value.as_ref());
+        states.any(|txn| matches!(txn.state, State::Empty | State::Ongoing))
     }
 
     fn effect(action: Action, context: &Arc<TxnContext>, _: &Seat) -> Effect<Self> {

@@ -1,4 +1,4 @@
-//! Whether a change fits into one batch. The partition rejects a larger one, which rolls back the changes of all members.
+//! Whether a change that a member asks for fits into `max.message.bytes`. What follows from admitted changes is written at any size.
 
 use norn_protocol::batch::HEADER_LEN;
 use norn_protocol::ErrorCode;
@@ -19,7 +19,7 @@ pub(super) fn batch_bytes(records: &[Record]) -> usize {
     HEADER_LEN + sizes.sum::<usize>()
 }
 
-/// Refuses the records of `whom` with the error that their append would get.
+/// Refuses the records of `whom` with Kafka's error for a batch that is too large.
 pub(super) fn check_fits(records: &[Record], whom: &str, config: &GroupConfig) -> Result<(), Refusal> {
     let (bytes, limit) = (batch_bytes(records), config.batch_bytes_max);
     if bytes <= limit {

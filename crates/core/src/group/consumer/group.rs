@@ -261,9 +261,6 @@ impl ConsumerGroup {
         let records = Record::of_consumer_group(&self.id, records);
         if !records.is_empty() {
             check_fits(&records, "the member", ctx.config)?;
-            // A member whose removal does not fit would stay for ever.
-            let removal = Member::tombstones(id).into_iter().chain([head.next_epoch()]);
-            check_fits(&Record::of_consumer_group(&self.id, removal), "the member", ctx.config)?;
         }
         Ok((records, needs_target))
     }

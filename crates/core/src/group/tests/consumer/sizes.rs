@@ -70,8 +70,7 @@ fn a_member_that_is_too_large_creates_no_group_and_changes_none() {
         ConsumerHeartbeat { client_id: long(LIMIT), ..join("b") },
         ConsumerHeartbeat { rack_id: Some(long(LIMIT)), ..join("a") },
         ConsumerHeartbeat { pattern: Some(long(LIMIT)), ..join("a") },
-        // Only its removal is too large.
-        join(&long(LIMIT / 3)),
+        join(&long(LIMIT)),
     ];
     for request in large {
         let mut world = world();
