@@ -182,7 +182,11 @@ impl Cluster {
 }
 
 /// Shows the brokers with their partitions.
-pub async fn describe(client: &mut Client, format: Format) -> Result<String, ClientError> {
+pub async fn describe(client: &mut Client) -> Result<String, ClientError> {
+    describe_as(client, Format::TEXT).await
+}
+
+pub(crate) async fn describe_as(client: &mut Client, format: Format) -> Result<String, ClientError> {
     let cluster = Cluster::read(client).await?;
     let state = |is_fenced: bool| if is_fenced { "fenced" } else { "active" };
     let role = |node: i32| Some(cluster.role(node)).filter(|role| !role.is_empty());
@@ -230,7 +234,23 @@ pub async fn describe(client: &mut Client, format: Format) -> Result<String, Cli
 }
 
 /// Says what is wrong with the cluster. An error if there is anything, so that scripts can wait for a healthy cluster.
-pub async fn health(client: &mut Client, format: Format) -> Result<String, Failed> {
+pub async fn health(client: &mut Client) -> Result<String, ClientError> {
+    match health_report(client, Format::TEXT).await? {
+        (report, problems) if problems.is_empty() => Ok(report),
+        (_, problems) => Err(ClientError::Unhealthy { problems }),
+    }
+}
+
+/// As [`health`], for the command. It prints JSON also for a cluster with problems.
+pub(crate) async fn health_as(client: &mut Client, format: Format) -> Result<String, Failed> {
+    match health_report(client, format).await? {
+        (report, problems) if problems.is_empty() => Ok(report),
+        (output, problems) => Err(Failed { output, ..Failed::from(ClientError::Unhealthy { problems }) }),
+    }
+}
+
+/// What is printed to standard output, and the problems.
+async fn health_report(client: &mut Client, format: Format) -> Result<(String, Vec<String>), ClientError> {
     let cluster = Cluster::read(client).await?;
     let (brokers, partitions) = (cluster.brokers.brokers.len(), cluster.partitions.len());
     let troubles::Troubles { lines, silent } = troubles::of_all(&cluster.brokers, client.settings()).await;
@@ -242,13 +262,8 @@ pub async fn health(client: &mut Client, format: Format) -> Result<String, Faile
         let silent = silent.iter().map(|node| format!("node {node} could not be asked from here\n"));
         format!("healthy: {brokers}, {partitions}, all replicas in sync\n{}", String::from_iter(silent))
     };
-    match is_healthy {
-        true => Ok(format.either(json, text)),
-        false => Err(Failed {
-            output: format.either(json, String::new),
-            ..Failed::from(ClientError::Unhealthy { problems })
-        }),
-    }
+    let report = format.either(json, || if is_healthy { text() } else { String::new() });
+    Ok((report, problems))
 }
 
 #[cfg(test)]

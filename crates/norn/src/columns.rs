@@ -21,6 +21,8 @@ pub struct Format {
 }
 
 impl Format {
+    pub const TEXT: Format = Format { json: false };
+
     /// The table, or its rows as an array.
     pub fn table(self, columns: &Columns) -> String {
         self.either(|| columns.to_json(), || columns.to_string())

@@ -1,5 +1,5 @@
-//! The program `norn`: runs a broker, and has the commands for a cluster's daily work. It is also a library, so that its parsers
-//! can be fuzzed.
+//! The program `norn`: runs a broker, and has the commands for a cluster's daily work. As a library it offers its
+//! client, the basic commands for topics, groups and clusters, and its parsers.
 
 #[cfg(not(madsim))]
 mod acl;
@@ -7,7 +7,7 @@ mod acl;
 pub mod cli;
 pub mod client;
 #[cfg(not(madsim))]
-mod cluster;
+pub mod cluster;
 #[cfg(not(madsim))]
 mod columns;
 #[cfg(not(madsim))]
@@ -17,7 +17,7 @@ mod debug;
 #[cfg(not(madsim))]
 mod failed;
 #[cfg(not(madsim))]
-mod group;
+pub mod group;
 #[cfg(not(madsim))]
 mod interrupt;
 #[cfg(not(madsim))]
@@ -42,7 +42,7 @@ mod target;
 #[cfg(not(madsim))]
 mod terminal;
 #[cfg(not(madsim))]
-mod topic;
+pub mod topic;
 #[cfg(not(madsim))]
 mod transaction;
 #[cfg(not(madsim))]

@@ -24,25 +24,23 @@ const THROTTLED_ATTEMPTS_MAX: usize = 20;
 /// THROTTLING_QUOTA_EXCEEDED.
 const THROTTLED: i16 = 89;
 
+/// A topic to create.
 #[derive(Debug, Args)]
 pub struct NewTopic {
-    name: String,
+    pub name: String,
     /// Number of partitions [default: the broker's num.partitions]
     #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
-    partitions: Option<i32>,
+    pub partitions: Option<i32>,
     /// Replicas of each partition [default: the broker's default.replication.factor]
     #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(i16).range(1..))]
-    replication_factor: Option<i16>,
+    pub replication_factor: Option<i16>,
     /// Setting of the topic, instead of the broker's default; may be repeated
-    #[arg(long, short, value_name = "KEY=VALUE", value_parser = key_value)]
-    config: Vec<(String, String)>,
-    /// Succeed if the topic already exists
-    #[arg(long)]
-    if_not_exists: bool,
+    #[arg(long = "config", short, value_name = "KEY=VALUE", value_parser = key_value)]
+    pub configs: Vec<(String, String)>,
 }
 
-/// Creates a topic.
-pub async fn create(client: &mut Client, new: &NewTopic) -> Result<String, ClientError> {
+/// Creates a topic. With `if_not_exists`, an existing topic is not an error.
+pub async fn create(client: &mut Client, new: &NewTopic, if_not_exists: bool) -> Result<String, ClientError> {
     let config = |(name, value): &(String, String)| {
         CreatableTopicConfig::default().with_name(str_bytes(name)).with_value(Some(str_bytes(value)))
     };
@@ -50,7 +48,7 @@ pub async fn create(client: &mut Client, new: &NewTopic) -> Result<String, Clien
         .with_name(TopicName(str_bytes(&new.name)))
         .with_num_partitions(new.partitions.unwrap_or(-1))
         .with_replication_factor(new.replication_factor.unwrap_or(-1))
-        .with_configs(new.config.iter().map(config).collect());
+        .with_configs(new.configs.iter().map(config).collect());
     let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(ADMIN_TIMEOUT_MS);
     let response = unthrottled(client, &request, |response| {
         response.topics.iter().any(|topic| topic.error_code == THROTTLED).then_some(response.throttle_time_ms)
@@ -58,7 +56,7 @@ pub async fn create(client: &mut Client, new: &NewTopic) -> Result<String, Clien
     let mut out = String::new();
     for topic in response.await?.topics {
         let name = topic.name.0.to_string();
-        if new.if_not_exists && topic.error_code == ErrorCode::TopicAlreadyExists.code() {
+        if if_not_exists && topic.error_code == ErrorCode::TopicAlreadyExists.code() {
             out.push_str(&format!("topic {name} already exists\n"));
             continue;
         }
