@@ -13,9 +13,9 @@ SIM   := RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR=target/sim $(CARGO)
 BROKER := --locked --workspace --exclude norn-sim
 QUICK := target/debug/norn
 NSIM  := target/sim/release/norn-sim
-# The last release, whose highest feature level is 1.
+# The releases that upgrades are tested from: the one whose highest feature level is 1, and the last one.
 OLD_COMMIT := d347db8
-OLD   := target/old-$(OLD_COMMIT)
+LAST_COMMIT := 44a976b9
 JOBS  ?= $(shell nproc)
 SEEDS ?= 1..2001
 COVERED ?= 1..201
@@ -54,9 +54,11 @@ build-sim: ## build the simulator: target/sim/release/norn-sim
 build-drive: ## build the simulator's clients for real brokers: target/debug/norn-drive
 	$(STAMP) $(CARGO) build $(BROKER) --bin norn-drive --test watchdog
 
-build-old: ## build the last release from git's history, for the tests of upgrades
-	test -d $(OLD)/source || { mkdir -p $(OLD) && git archive --prefix=part/ $(OLD_COMMIT) | tar -x -C $(OLD) && mv $(OLD)/part $(OLD)/source; }
-	cd $(OLD)/source && NORN_COMMIT=$(OLD_COMMIT) CARGO_TARGET_DIR=.. $(CARGO) build --locked -p norn --bin norn
+build-old: ## build earlier releases from git's history, for the tests of upgrades
+	set -e; for commit in $(OLD_COMMIT) $(LAST_COMMIT); do old=target/old-$$commit; \
+	  test -d $$old/source || { mkdir -p $$old && git archive --prefix=part/ $$commit | tar -x -C $$old && mv $$old/part $$old/source; }; \
+	  (cd $$old/source && NORN_COMMIT=$$commit CARGO_TARGET_DIR=.. $(CARGO) build --locked -p norn --bin norn); \
+	done
 
 ##@ Test
 .PHONY: test test-all check fmt clippy lint-python unit unit-sim tools blackbox blackbox-full monitoring-test page-test sweep-short corpus deadlocks
@@ -100,8 +102,9 @@ tools: ## install the test tools: Kafka clients, Python linters, a browser
 blackbox: build build-sim build-drive tools ## test the optimised broker with real clients
 	$(PYTEST) -n 3 --dist worksteal --ignore tests/page tests
 
-blackbox-full: build-old ## run the black-box tests at full size, and upgrade from the last release
-	NORN_TEST_FULL=1 NORN_TEST_OLD_BINARY=$(CURDIR)/$(OLD)/debug/norn $(MAKE) blackbox
+blackbox-full: build-old ## run the black-box tests at full size, and upgrade from earlier releases
+	NORN_TEST_FULL=1 NORN_TEST_OLD_BINARY=$(CURDIR)/target/old-$(OLD_COMMIT)/debug/norn \
+	  NORN_TEST_LAST_BINARY=$(CURDIR)/target/old-$(LAST_COMMIT)/debug/norn $(MAKE) blackbox
 
 monitoring-test: build-quick tools ## let Debian's Prometheus scrape three nodes, and check the dashboard and the alerts
 	program=$$(tests/prometheus.sh target/prometheus) && \

@@ -4,13 +4,17 @@ An archive has the directories of its nodes and `expected.json`: their settings,
 batch of each idempotent producer.
 """
 
+import contextlib
+import fcntl
 import json
+import pathlib
 import socket
 import struct
 import tarfile
+import tempfile
 import time
 
-from broker import ROOT, Broker, admin_of
+from broker import ROOT, Broker, admin_of, wait_until_healthy
 from confluent_kafka import ConsumerGroupTopicPartitions, KafkaException, TopicCollection
 from confluent_kafka.admin import ConfigResource
 from kafka.record.default_records import DefaultRecordBatchBuilder
@@ -171,7 +175,7 @@ def node_of(directory, node):
     """A broker with the settings of a fixture's node, and its data directories below `directory`/data."""
     broker = Broker(directory, **node["settings"])
     broker.settings["log.dirs"] = ",".join(str(broker.directory / "data" / name) for name in node["dirs"])
-    broker.port = int(broker.settings["listeners"].rpartition(":")[2])
+    broker.port = int(broker.settings["listeners"].partition(",")[0].rpartition(":")[2])
     return broker
 
 
@@ -186,6 +190,23 @@ class Fixture:
         self.brokers = [node_of(directory / name, node) for name, node in self.expected["nodes"].items()]
         self.broker = self.brokers[0]
         self.data = self.broker.directory / "data"
+
+    @contextlib.contextmanager
+    def cluster(self):
+        """Runs all nodes as a healthy cluster."""
+        # The nodes have stored their ports, which another run of the tests would use too.
+        with open(pathlib.Path(tempfile.gettempdir()) / "norn-fixture-ports.lock", "w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            try:
+                for broker in self.brokers:
+                    broker.launch()
+                for broker in self.brokers:
+                    broker.wait_until_answered(60)
+                wait_until_healthy(self.broker.bootstrap)
+                yield self.brokers
+            finally:
+                for broker in filter(Broker.alive, self.brokers):
+                    broker.kill()
 
     def check(self):
         """The running brokers have all that was stored, and recognise a repeated batch of each producer."""

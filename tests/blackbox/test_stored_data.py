@@ -2,17 +2,22 @@
 
 import fcntl
 import json
+import os
 import pathlib
 import shutil
 import subprocess
-import tempfile
 
 import pytest
-from broker import FULL, Broker, norn, wait_until_healthy
+from broker import FULL, NORN, Broker, norn, wait_until_healthy
+from load import Load, Reader, create_topics
 from stored_data import FIXTURES, Client, Fixture
+from stored_features import Features
+from voters import bootstrap
 
 NAMES = sorted(path.name.removesuffix(".tar.xz") for path in FIXTURES.glob("*.tar.xz"))
-FIRST_RELEASE = "04bff83"
+FIRST_RELEASE, LAST_RELEASE = "04bff83", "44a976b9"
+# The feature level of each release's data, which no start raises.
+LEVELS = {FIRST_RELEASE: 1, "d347db8": 1, LAST_RELEASE: 5}
 
 
 def files(directory):
@@ -33,10 +38,10 @@ def flip(path, at):
 
 
 def test_there_are_directories_of_each_release():
-    assert {f"{release}-{ending}" for release in (FIRST_RELEASE, "d347db8") for ending in ("clean", "killed")} <= set(NAMES)
+    assert {f"{release}-{ending}" for release in LEVELS for ending in ("clean", "killed")} <= set(NAMES)
 
 
-@pytest.mark.parametrize("name", [name for name in NAMES if "cluster" not in name])
+@pytest.mark.parametrize("name", [name for name in NAMES if "cluster" not in name and "features" not in name])
 def test_a_node_serves_all_that_a_release_has_stored_and_goes_on(tmp_path, name):
     fixture = Fixture(name, tmp_path)
     with fixture.broker as broker:
@@ -53,25 +58,49 @@ def test_a_node_serves_all_that_a_release_has_stored_and_goes_on(tmp_path, name)
         assert broker.stop() == 0
         assert "migrat" not in broker.log().replace(str(tmp_path), "")
     image = [json.loads(line) for line in norn("metadata", "image", fixture.data / "a").stdout.splitlines()]
-    assert [record["data"] for record in image if "featureLevel" in record["data"]] == [{"featureLevel": 1}]
+    assert [record["data"] for record in image if "featureLevel" in record["data"]] == [{"featureLevel": LEVELS[name.partition("-")[0]]}]
 
 
 @pytest.mark.parametrize("name", [name for name in NAMES if "cluster" in name])
 def test_a_cluster_serves_all_that_a_release_has_stored(tmp_path, name):
-    # The nodes have stored their ports, which another run of the tests would use too.
-    with open(pathlib.Path(tempfile.gettempdir()) / "norn-fixture-ports.lock", "w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        fixture = Fixture(name, tmp_path)
-        try:
-            for broker in fixture.brokers:
-                broker.launch()
-            for broker in fixture.brokers:
-                broker.wait_until_answered(60)
-            wait_until_healthy(fixture.broker.bootstrap)
-            fixture.check()
-        finally:
-            for broker in filter(Broker.alive, fixture.brokers):
-                broker.kill()
+    fixture = Fixture(name, tmp_path)
+    with fixture.cluster():
+        fixture.check()
+
+
+@pytest.mark.parametrize("name", [name for name in NAMES if "features" in name])
+def test_a_cluster_keeps_transactions_compacted_topics_users_acls_and_share_groups(tmp_path, name):
+    with Fixture(name, tmp_path).cluster() as nodes:
+        features = Features(nodes)
+        features.check()
+        features.go_on()
+
+
+@pytest.mark.full
+def test_a_cluster_of_the_last_release_rolls_forward_and_back_under_load_and_keeps_all_its_features(tmp_path):
+    release, fixture = os.environ["NORN_TEST_LAST_BINARY"], Fixture(f"{LAST_RELEASE}-features-killed", tmp_path)
+    for node in fixture.brokers:
+        node.binary = release
+    with fixture.cluster() as nodes:
+        features, servers = Features(nodes), bootstrap(nodes)
+        create_topics(servers, "orders")
+        load = Load(servers, "orders", 30, pause=0.02, **{"enable.idempotence": True, "message.timeout.ms": 300_000})
+        for binary, end in [(NORN, Broker.stop), (release, Broker.kill), (NORN, Broker.kill)]:
+            for node in nodes:
+                assert not end(node), node.log()
+                node.binary = binary
+                node.start(60)
+                wait_until_healthy(servers)
+                load.await_ack(60)
+                features.check()
+        features.commands.done("cluster", "upgrade")
+        features.check()
+        features.go_on()
+        load.stop()
+        reader = Reader(servers, "orders")
+        reader.catch_up()
+        reader.assert_each_once_in_order()
+        assert load.failed == 0 and not reader.missing(load.acked)
 
 
 @pytest.mark.parametrize(
