@@ -3,7 +3,7 @@
 import socket
 import struct
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 
 import confluent_kafka
 import pytest
@@ -17,6 +17,7 @@ from stored_data import call, text
 from test_compaction import CLEANER, alter, create, metric, produce, read
 
 PRODUCE, FETCH, GZIP = 0, 1, 1
+RESPONSE_BYTES = 'norn_budget_used_bytes{class="responses",log_directory=""}'
 NEVER = str(2**63 - 1)
 
 
@@ -134,6 +135,23 @@ def test_both_lags_of_records_without_a_timestamp_count_from_their_arrival(node)
     assert {topic: len(read(node.bootstrap, topic)) for topic in lags} == {"young": 12, "mixed": 12, "not-overdue": 12, "overdue": 1}
 
 
+@contextmanager
+def slow_consumers(node, count, version, body):
+    """Each sends a Fetch, and reads one byte of the response."""
+    request = struct.pack(">hhih", FETCH, version, 1, -1) + body
+    with ExitStack() as stack:
+        consumers = [stack.enter_context(socket.socket()) for _ in range(count)]
+        for consumer in consumers:
+            consumer.settimeout(60)
+            # Loopback would otherwise take megabytes into its buffers.
+            consumer.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+            consumer.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1400)
+            consumer.connect(("127.0.0.1", node.port))
+            consumer.sendall(struct.pack(">i", len(request)) + request)
+        assert all(consumer.recv(1) for consumer in consumers)
+        yield
+
+
 def test_slow_consumers_of_compacted_logs_hold_little_memory_and_others_are_served(node):
     partitions, consumers, value = 4, 30, b"x" * 20_000
     admin = admin_of(node.bootstrap)
@@ -146,16 +164,16 @@ def test_slow_consumers_of_compacted_logs_hold_little_memory_and_others_are_serv
     removed = metric(node, "norn_cleaner_removed_records_total")
     alter(node.bootstrap, "slow", "cleanup.policy", "compact")
     wait_for(lambda: metric(node, "norn_cleaner_removed_records_total") >= removed + 40 * partitions)
-    request = struct.pack(">hhih", FETCH, 4, 1, -1) + fetch_body("slow", 0, partitions)
-    with ExitStack() as sockets:
-        for _ in range(consumers):
-            consumer = sockets.enter_context(socket.socket())
-            consumer.settimeout(60)
-            # Loopback would otherwise take megabytes into its buffers.
-            consumer.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-            consumer.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1400)
-            consumer.connect(("127.0.0.1", node.port))
-            consumer.sendall(struct.pack(">i", len(request)) + request)
-            assert consumer.recv(1)
-        assert metric(node, 'norn_budget_used_bytes{class="responses",log_directory=""}') < (4 << 20) + consumers * (128 << 10)
+    with slow_consumers(node, consumers, 4, fetch_body("slow", 0, partitions)):
+        assert metric(node, RESPONSE_BYTES) < (4 << 20) + consumers * (128 << 10)
         assert [record[0] for record in read(node.bootstrap, "slow")] == list(range(1, 80, 2))
+
+
+def test_slow_old_consumers_of_large_messages_hold_a_bounded_amount_of_memory(node):
+    create(node.bootstrap, "large", **{"cleanup.policy": "delete", "internal.segment.bytes": "10000000"})
+    append(node, "large", [(b"key", b"x" * 900_000)])
+    body = struct.pack(">iiiii", -1, 0, 1, 1 << 30, 1) + text("large") + struct.pack(">iiqi", 1, 0, 0, 1 << 20)
+    with slow_consumers(node, 60, 3, body):
+        # Three times the memory for responses, and the messages that were admitted last.
+        assert metric(node, RESPONSE_BYTES) < 32 << 20
+        assert fetched(node, "large", 0) == [0]

@@ -45,10 +45,12 @@ const RESPONSES_PER_BUDGET: u64 = 4;
 const SHORT_RESPONSE: usize = 64 << 10;
 /// A first message up to this length does not wait either, in bytes: twice the default of `max.message.bytes`.
 const MESSAGE_WITHOUT_WAIT: usize = 2 << 20;
-/// But it does once responses take this multiple of their memory, or each slow client could hold such a message.
-const OVERDRAFT_MAX: u64 = 3;
-/// How long a message waits for memory. The response then lacks it, and the client asks again.
+/// How long a longer one waits for memory. The response then lacks it, and the client asks again.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
+/// While responses take this multiple of their memory, no message exceeds a short response. Each slow client would hold one.
+const OVERDRAFT_MAX: u64 = 3;
+/// The delay of a response that lacks its message for that reason, since its client asks again at once.
+const OVERDRAFT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Makes the response to one request.
 pub(super) struct Converter {
@@ -206,8 +208,8 @@ impl Converter {
     /// Takes memory for `len` bytes of messages, or for a short response if so much is not free.
     fn reserve(&mut self, len: usize) {
         let responses = self.budgets.responses();
-        let permit =
-            responses.try_acquire(len).unwrap_or_else(|| responses.acquire_beyond(len.min(SHORT_RESPONSE)));
+        let free = if responses.is_exhausted() { None } else { responses.try_acquire(len) };
+        let permit = free.unwrap_or_else(|| responses.acquire_beyond(len.min(SHORT_RESPONSE)));
         self.space = permit.amount() as usize;
         self.permits.push(permit);
     }
@@ -229,6 +231,10 @@ impl Converter {
             }
             if self.count == 0 {
                 // The first message of a response may exceed all limits, or the client would never get it.
+                if len > MESSAGE_WITHOUT_WAIT {
+                    // It may need all of the memory, and must not wait for this response's own part.
+                    (self.permits, self.space) = (vec![], 0);
+                }
                 if let Some(permit) = permit_for_message(self.budgets.responses(), len).await {
                     self.permits.push(permit);
                     converted = self.convert(stored, len).await?;
@@ -291,11 +297,19 @@ impl Stored<'_> {
 
 /// Memory for a message of `len` bytes. `None` if there is none in time.
 async fn permit_for_message(responses: &Budget, len: usize) -> Option<Permit> {
-    let is_overdrawn = responses.in_flight() >= responses.limit() * OVERDRAFT_MAX;
-    if len <= SHORT_RESPONSE || len <= MESSAGE_WITHOUT_WAIT && !is_overdrawn {
+    // A free permit does not tell this: a connection charges its response beyond the limit if others wait for the memory.
+    let may_exceed = || len <= SHORT_RESPONSE || responses.in_flight() < responses.limit() * OVERDRAFT_MAX;
+    if !may_exceed() {
+        clock::sleep(OVERDRAFT_PAUSE).await;
+        return None;
+    }
+    if len <= MESSAGE_WITHOUT_WAIT {
         return Some(responses.acquire_beyond(len));
     }
-    clock::timeout_at(clock::now() + MEMORY_TIMEOUT, responses.acquire(len)).await.ok()
+    clock::timeout_at(clock::now() + MEMORY_TIMEOUT, responses.acquire(len))
+        .await
+        .ok()
+        .filter(|_| may_exceed())
 }
 
 /// Reports the batch with `offset`, whose bytes were not valid, for a repair. Returns the error for the client.
