@@ -66,7 +66,7 @@ pub async fn create(client: &mut Client, new: &NewTopic, if_not_exists: bool) ->
             topic.error_code,
             topic.error_message.as_deref(),
         )?;
-        Resource::Topic(&name).warn_without_effect(&new.config);
+        Resource::Topic(&name).warn_without_effect(&new.configs);
         let size = match (topic.num_partitions, topic.replication_factor) {
             (partitions, replicas) if partitions > 0 => {
                 format!(" ({})", size(partitions as usize, replicas.max(0) as usize))
