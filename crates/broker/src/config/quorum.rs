@@ -192,13 +192,15 @@ fn of_voter(values: &Values, endpoint: &Endpoint) -> Listener {
 }
 
 /// Kafka's brokers have no listener for controllers. Such a node takes a free port on the host of its listener for other brokers.
+/// If no listener has that name, it takes one with the protocol between brokers, which is PLAINTEXT by default.
 fn on_any_port(values: &Values) -> Listener {
     let parse = |name: &str| values.value(name).and_then(listener::parse_list).unwrap_or_default();
-    let for_brokers = values
-        .value("inter.broker.listener.name")
-        .or(values.stated("security.inter.broker.protocol").map(|it| it.value.as_str()))
-        .unwrap_or_default();
-    let chosen = parse("listeners").into_iter().min_by_key(|it| !it.name.eq_ignore_ascii_case(for_brokers));
+    let named = values.value("inter.broker.listener.name").filter(|name| !name.is_empty());
+    let for_brokers = named.or(values.value("security.inter.broker.protocol")).unwrap_or_default();
+    let wanted = values.protocol_of(for_brokers).or(SecurityProtocol::parse(for_brokers));
+    let chosen = parse("listeners").into_iter().min_by_key(|it| {
+        (!it.name.eq_ignore_ascii_case(for_brokers), values.protocol_of(&it.name) != wanted)
+    });
     let advertised =
         chosen.as_ref().and_then(|it| listener::advertised_endpoint(it, &parse("advertised.listeners")));
     let any_port =

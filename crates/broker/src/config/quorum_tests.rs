@@ -119,6 +119,20 @@ fn kafkas_files_give_a_controller_and_a_broker_that_share_no_port() {
 }
 
 #[test]
+fn a_broker_opens_its_port_for_nodes_beside_its_listener_for_brokers() {
+    let map = "listener.security.protocol.map=OUT:SASL_PLAINTEXT,IN:PLAINTEXT,OTHER:PLAINTEXT";
+    for settings in [
+        "listeners=SASL_PLAINTEXT://public:1,PLAINTEXT://private:2".to_owned(),
+        format!("listeners=OUT://public:1,IN://private:2 {map}"),
+        format!("listeners=OTHER://public:1,IN://private:2 inter.broker.listener.name=IN {map}"),
+    ] {
+        let all = format!("process.roles=broker sasl.enabled.mechanisms=SCRAM-SHA-512 {settings}");
+        let listener = with_servers("other:9093", &all).unwrap().quorum.unwrap().listener;
+        assert_eq!([listener.bind.host, listener.advertised.host], ["private"; 2], "{settings}");
+    }
+}
+
+#[test]
 fn a_newcomer_takes_the_defaults_of_its_cluster_below_its_own_values() {
     let mut config = with_servers("other:9093", "default.replication.factor=2").unwrap();
     config.set_founders(5);
