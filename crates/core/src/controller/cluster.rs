@@ -9,7 +9,7 @@ use super::bounds;
 use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Failure, Registration, Response};
-use super::nodes::NodeError;
+use super::nodes::{clear_settings, NodeError};
 use super::reassignment::complete_ready;
 use super::replication::{
     change, change_partitions, clear_eligible, elect_returned, flush_mode, lowers_min_insync_replicas,
@@ -66,8 +66,10 @@ pub(super) fn register(draft: &mut Draft<'_>, asked: Registration) -> Result<Res
     if asked.is_broker() && lowers_min_insync_replicas(image, asked.node, min_insync_replicas) {
         clear_eligible(draft, ConfigResource::ClusterDefault);
     }
-    if let Some(former) = former {
-        end_incarnation(draft, &former, &asked);
+    match former {
+        Some(former) => end_incarnation(draft, &former, &asked),
+        // An older build has left them at a removal.
+        None => clear_settings(draft, asked.node),
     }
     draft.write_splitting(&Record::RegisterBroker(Broker {
         node: asked.node,

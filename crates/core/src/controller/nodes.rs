@@ -13,7 +13,9 @@ use super::message::{Failure, Response};
 use super::placement::Placement;
 use super::reassignment::{record_of_move, PartitionMove};
 use super::replication::partition;
-use crate::metadata::{Balance, Departure, FeatureLevel, Image, NodeChanges, Partition, Record};
+use crate::metadata::{
+    Balance, ConfigResource, Departure, FeatureLevel, Image, NodeChanges, Partition, Record,
+};
 use crate::nodes::{PartitionId, PlannedMove};
 
 /// A step of a removal or a balance. Each may be repeated.
@@ -128,6 +130,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: NodeRequest) -> Result<Resp
         NodeRequest::Unregister { node } => {
             let is_fenced = image.broker(node).is_some_and(|broker| broker.fenced);
             if image.is_stopping(node) && is_fenced && image.replicas_on(node).all == 0 {
+                clear_settings(draft, node);
                 draft.write(&[Record::UnregisterBroker { node }])?;
             }
         }
@@ -158,6 +161,15 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: NodeRequest) -> Result<Resp
         draft.write_last(&Record::NodeChanges(changes));
     }
     Ok(response)
+}
+
+/// Removes the dynamic settings of a node, so that no later node with its id inherits them.
+pub(super) fn clear_settings(draft: &mut Draft<'_>, node: NodeId) {
+    let names: Vec<String> =
+        draft.image().broker_configs(node).into_iter().flat_map(|it| it.keys().cloned()).collect();
+    for name in names {
+        draft.write_splitting(&Record::Config { resource: ConfigResource::Broker(node), name, value: None });
+    }
 }
 
 fn remove(image: &Image, changes: &mut NodeChanges, node: NodeId) -> Result<(), NodeError> {

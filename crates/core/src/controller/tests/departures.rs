@@ -225,6 +225,21 @@ fn a_stopping_broker_keeps_its_registration_until_it_is_fenced_and_cannot_return
 }
 
 #[test]
+fn the_settings_of_a_broker_end_with_its_registration() {
+    let mut world = World::new(4, 1);
+    for node in [3, 4] {
+        let edits = vec![edit("each", ConfigOp::Set, Some("2"))];
+        world.cluster.item(alter(ConfigTarget::Broker(NodeId(node)), Wanted::Edited(edits))).unwrap();
+    }
+    world.cluster.ask(remove(4));
+    world.finish();
+    assert_eq!(
+        [3, 4].map(|node| world.cluster.image().broker_configs(NodeId(node)).is_some()),
+        [true, false]
+    );
+}
+
+#[test]
 fn a_move_to_a_broker_that_has_died_gets_another_target() {
     let mut world = World::new(5, 12);
     world.cluster.ask(remove(1));
