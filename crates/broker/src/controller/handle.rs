@@ -38,7 +38,7 @@ use crate::rpc::ReadRecordsResponse;
 use crate::{
     handover::Led,
     health::Board,
-    peers::{MetadataRepairs, PeerReport},
+    peers::{MetadataRepairs, PeerReport, Strangers},
     rpc::{LocalService, Question, TxnAnswer, TxnService},
 };
 
@@ -206,6 +206,16 @@ impl Controller {
     /// The repairs of this node's metadata files.
     pub fn metadata_repairs(&self) -> MetadataRepairs {
         self.inner.sender.remote.as_ref().map(|remote| remote.peers.repairs.clone()).unwrap_or_default()
+    }
+
+    /// The refusals of processes that only claim to be nodes of this cluster.
+    pub fn strangers(&self) -> Strangers {
+        self.inner.sender.remote.as_ref().map(|remote| remote.peers.strangers.clone()).unwrap_or_default()
+    }
+
+    /// The id of this process, which each start draws anew.
+    pub fn incarnation(&self) -> Uuid {
+        self.inner.incarnation
     }
 
     /// This broker's node id.

@@ -82,7 +82,7 @@ pub(crate) async fn recover(
     let context = peers.as_ref().map(|peers| peers.context.clone());
     let remote = context.clone().map(|peers| Remote {
         node: NodeId(config.node_id),
-        clients: Clients::new(image.clone(), transport.clone()),
+        clients: Clients::new((NodeId(config.node_id), incarnation), image.clone(), transport.clone()),
         peers,
         status: quorum.status(),
         image: image.clone(),

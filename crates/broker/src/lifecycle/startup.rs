@@ -234,7 +234,12 @@ fn start_replication(
 ) -> Handle<()> {
     let (table, metrics) = (partitions.table.clone(), partitions.metrics.clone());
     let cluster_id = controller.image().cluster_id().unwrap_or_default().to_owned();
-    let identity = Identity { node: controller.node(), broker_epoch: controller.broker_epoch(), cluster_id };
+    let identity = Identity {
+        node: controller.node(),
+        broker_epoch: controller.broker_epoch(),
+        incarnation: Some(controller.incarnation()),
+        cluster_id,
+    };
     let (images, reachability) = (controller.images(), peers.liveness.reachability.clone());
     let effective_config = partitions.effective_config.clone();
     let connections = Connections {
@@ -248,6 +253,7 @@ fn start_replication(
         metrics,
         reachability,
         transport: peers.transport.clone(),
+        named: peers.named.clone(),
     };
     peers.set_replication(Receiver::new(connections.clone()));
     task::spawn("replication", run_senders(connections))
@@ -322,6 +328,7 @@ fn context(
     let paths = dirs.dirs.iter().map(|dir| dir.disk().root().display().to_string());
     let budgets = Budgets::new(config.network.queued_max_request_bytes, config.threads(), paths);
     partitions.metrics.register_collector(controller.metadata_repairs());
+    partitions.metrics.register_collector(controller.strangers());
     partitions.metrics.register_collector(budgets.clone());
     partitions.metrics.register_collector(ClusterMetrics::new(&controller));
     let audit = Arc::new(Audit::default());

@@ -132,7 +132,7 @@ async fn serve(stream: Stream, slot: Option<LoginSlot>, context: &Arc<PeerContex
         // A start may wait for other nodes for hours. Leaders dial again meanwhile, and their connections must not add up.
         Purpose::Replication => {
             match clock::timeout_at(clock::now() + PURPOSE_TIMEOUT, context.replication()).await? {
-                Some(receiver) => receiver.serve(source, sink).await,
+                Some(receiver) => receiver.serve(source, sink, context).await,
                 None => Ok(()),
             }
         }

@@ -18,6 +18,8 @@ const HOST_LEN_MAX: usize = 255;
 #[derive(Debug, Default)]
 pub(super) struct Addresses {
     stated: BTreeMap<u64, Endpoint>,
+    /// `controller.quorum.bootstrap.servers`
+    servers: Vec<Endpoint>,
     /// The newest in this node's log or in a Hello.
     members: Members,
     /// By data directory, so that a second process with a member's node id does not take its place.
@@ -30,7 +32,55 @@ pub(super) struct Addresses {
 impl Addresses {
     pub fn new(settings: &config::Quorum) -> Addresses {
         let stated = settings.voters.iter().map(|(node, at)| (*node as u64, Endpoint::from(at))).collect();
-        Addresses { stated, ..Addresses::default() }
+        let servers = settings.bootstrap_servers.iter().map(Endpoint::from).collect();
+        Addresses { stated, servers, ..Addresses::default() }
+    }
+
+    /// The node's address in `controller.quorum.voters`.
+    pub fn stated(&self, node: u64) -> Option<&Endpoint> {
+        self.stated.get(&node)
+    }
+
+    /// Whether the settings name this address, and not only the metadata.
+    pub fn is_stated(&self, endpoint: &Endpoint) -> bool {
+        self.stated.values().chain(&self.servers).any(|stated| stated == endpoint)
+    }
+
+    /// The stated addresses that other members have never had, if the `own` member is not at its first address either. The settings are then
+    /// those of a cluster that was moved or copied.
+    pub fn stated_elsewhere(&self, own: &Member) -> BTreeMap<u64, Endpoint> {
+        let members = &self.members;
+        let is_displaced = stored(members, own).is_some_and(|stored| self.greeted.get(own) != Some(&stored));
+        if !is_displaced && !members.has_moved(own.node) {
+            return BTreeMap::new();
+        }
+        let elsewhere = |member: &Member| {
+            let stated = self
+                .stated(member.node)
+                .filter(|_| member.node != own.node && !members.has_moved(member.node))?;
+            (stored(members, member)? != *stated).then(|| (member.node, stated.clone()))
+        };
+        members.raft_ids().filter_map(|raft_id| elsewhere(members.get(raft_id)?)).collect()
+    }
+
+    /// Whether another node has the member at an address that this one does not know, by its settings (`expected`) or by its members.
+    pub fn is_disputed(
+        &self,
+        member: &Member,
+        expected: Option<&Endpoint>,
+        theirs: Option<&Members>,
+    ) -> bool {
+        let Some(ours) = stored(&self.members, member) else { return false };
+        // While the member moves, nodes may disagree.
+        if self.greeted.get(member).is_some_and(|greeted| *greeted != ours) {
+            return false;
+        }
+        let may_be_outdated = |theirs: &Members| {
+            theirs.last_raft_id() < self.members.last_raft_id() && self.members.has_moved(member.node)
+        };
+        let theirs =
+            theirs.filter(|theirs| !may_be_outdated(theirs)).and_then(|theirs| stored(theirs, member));
+        expected.into_iter().chain(&theirs).any(|at| *at != ours && Some(at) != self.stated(member.node))
     }
 
     pub fn members(&self) -> &Members {
@@ -91,10 +141,7 @@ impl Addresses {
     }
 
     pub fn of_member(&self, member: &Member) -> Option<Endpoint> {
-        let raft_id = self.members.raft_id(member.node, member.directory);
-        let stored = raft_id.and_then(|raft_id| self.members.address(raft_id));
-        let stored = stored.map(|Address { host, port }| Endpoint { host: host.clone(), port: *port });
-        self.choose(member.node, self.greeted.get(member), stored)
+        self.choose(member.node, self.greeted.get(member), stored(&self.members, member))
     }
 
     fn choose(&self, node: u64, greeted: Option<&Endpoint>, stored: Option<Endpoint>) -> Option<Endpoint> {
@@ -110,6 +157,12 @@ impl Addresses {
         let valid = self.greeted.iter().filter(|(_, at)| (1..=HOST_LEN_MAX).contains(&at.host.len()));
         valid.map(|(member, at)| (member.clone(), Address { host: at.host.clone(), port: at.port })).collect()
     }
+}
+
+/// The address that these members have for one of them.
+fn stored(members: &Members, member: &Member) -> Option<Endpoint> {
+    let Address { host, port } = members.address(members.raft_id(member.node, member.directory)?)?;
+    Some(Endpoint { host: host.clone(), port: *port })
 }
 
 #[cfg(test)]

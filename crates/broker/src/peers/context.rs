@@ -22,7 +22,10 @@ use super::{
     greeting::{Answer, Greeting},
     levels::Levels,
     liveness::Liveness,
+    named::NamedBrokers,
+    processes::{Company, Processes},
     repairs::MetadataRepairs,
+    strangers::Strangers,
 };
 use crate::{
     controller::RequestSender,
@@ -64,8 +67,10 @@ pub(crate) struct PeerContext {
     pub endpoint: Endpoint,
     pub transport: PeerTransport,
     /// Receivers wake only for a new address in a greeting.
-    addresses: watch::Sender<Addresses>,
-    image: watch::Receiver<Arc<Image>>,
+    pub(super) addresses: watch::Sender<Addresses>,
+    /// Whoever borrows both borrows `addresses` first.
+    pub(super) processes: watch::Sender<Processes>,
+    pub(super) image: watch::Receiver<Arc<Image>>,
     /// What this node says of itself now.
     hello: Mutex<Hello>,
     greetings: mpsc::Sender<Greeted>,
@@ -79,6 +84,8 @@ pub(crate) struct PeerContext {
     pub levels: Levels,
     pub liveness: Liveness,
     pub repairs: MetadataRepairs,
+    pub strangers: Strangers,
+    pub named: NamedBrokers,
     /// Set once the partitions are open. Weak, since the data directories must close with the broker.
     pub meter: OnceLock<Weak<Meter>>,
     pub transactions: LocalService,
@@ -116,6 +123,7 @@ impl PeerContext {
             endpoint,
             transport,
             addresses: watch::Sender::new(addresses),
+            processes: watch::Sender::default(),
             image,
             hello: Mutex::new(hello),
             greetings,
@@ -126,6 +134,8 @@ impl PeerContext {
             reports,
             liveness: Liveness::default(),
             repairs: MetadataRepairs::default(),
+            strangers: Strangers::default(),
+            named: NamedBrokers::default(),
             meter: OnceLock::new(),
             transactions: LocalService::default(),
             share_states: Local::default(),
@@ -261,9 +271,16 @@ impl PeerContext {
         let _ = self.reports.try_send(report);
     }
 
-    /// The greeting of this node.
-    pub(super) fn greeting(&self) -> Greeting {
-        Greeting { hello: self.hello(), endpoint: self.endpoint.clone() }
+    /// The greeting of this node for the one at this address.
+    pub(super) fn greeting(&self, to: &Endpoint) -> Greeting {
+        let (hello, reached) = (self.hello(), self.processes.borrow().all_reached());
+        let addresses = self.addresses.borrow();
+        // Settings that name the other node were written for its cluster, whatever routes they have to the rest.
+        let expected = match addresses.is_stated(to) {
+            true => BTreeMap::new(),
+            false => addresses.stated_elsewhere(&hello.member()),
+        };
+        Greeting { company: Company { reached, expected }, ..Greeting::new(hello, self.endpoint.clone()) }
     }
 
     /// Has another node's greeting answered.
@@ -281,7 +298,8 @@ impl PeerContext {
     /// Asks which process accepts connections at a node's endpoint. The answer of another node is an error: it says
     /// nothing about this one.
     pub async fn identify(&self, node: NodeId, endpoint: &Endpoint, deadline: Instant) -> io::Result<Uuid> {
-        let (answer, ..) = self.greeting().send(&self.transport, endpoint, Purpose::Raft, deadline).await?;
+        let (answer, ..) =
+            self.greeting(endpoint).send(&self.transport, endpoint, Purpose::Raft, deadline).await?;
         let from = answer.hello.from;
         let is_foreign =
             from.cluster_id.zip(self.node_and_cluster().1).is_some_and(|(theirs, ours)| theirs != ours);

@@ -5,10 +5,14 @@ use std::io;
 use bytes::Bytes;
 use norn_core::metadata::Endpoint;
 use norn_env::clock::Instant;
-use norn_quorum::founding::Hello;
+use norn_quorum::{founding::Hello, Member};
 use prost::Message;
+use uuid::Uuid;
 
-use super::connection::{open, FrameSink, FrameSource, Purpose};
+use super::{
+    connection::{open, FrameSink, FrameSource, Purpose},
+    processes::Company,
+};
 use crate::security::tls::PeerTransport;
 
 /// What the connecting node says.
@@ -17,6 +21,18 @@ pub(super) struct Greeting {
     pub hello: Hello,
     /// Where it accepts connections itself.
     pub endpoint: Endpoint,
+    pub company: Company,
+    /// The node only asks who answers, which changes nothing there.
+    pub is_question: bool,
+}
+
+/// Why the accepting node takes the connecting process for a stranger.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{reason}")]
+pub(super) struct Refusal {
+    pub reason: String,
+    /// Another process runs with the same data directory.
+    pub is_copy: bool,
 }
 
 /// What the accepting node answers.
@@ -36,6 +52,32 @@ struct GreetingFields {
     host: String,
     #[prost(uint32, tag = "3")]
     port: u32,
+    #[prost(message, repeated, tag = "4")]
+    reached: Vec<ReachedFields>,
+    #[prost(message, repeated, tag = "5")]
+    expected: Vec<ExpectedFields>,
+    #[prost(bool, tag = "6")]
+    is_question: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ReachedFields {
+    #[prost(uint64, tag = "1")]
+    node: u64,
+    #[prost(bytes = "vec", tag = "2")]
+    directory: Vec<u8>,
+    #[prost(bytes = "vec", tag = "3")]
+    incarnation: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ExpectedFields {
+    #[prost(uint64, tag = "1")]
+    node: u64,
+    #[prost(string, tag = "2")]
+    host: String,
+    #[prost(uint32, tag = "3")]
+    port: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -44,6 +86,11 @@ struct AnswerFields {
     hello: Bytes,
     #[prost(bool, tag = "2")]
     is_accepted: bool,
+    /// See [`Refusal`].
+    #[prost(string, optional, tag = "3")]
+    refusal: Option<String>,
+    #[prost(bool, tag = "4")]
+    is_copy: bool,
 }
 
 fn invalid(what: &'static str) -> io::Error {
@@ -51,20 +98,64 @@ fn invalid(what: &'static str) -> io::Error {
 }
 
 impl Greeting {
+    /// The greeting of a node that knows no other process.
+    pub fn new(hello: Hello, endpoint: Endpoint) -> Greeting {
+        Greeting { hello, endpoint, company: Company::default(), is_question: false }
+    }
+
+    pub fn question(hello: Hello, endpoint: Endpoint) -> Greeting {
+        Greeting { is_question: true, ..Greeting::new(hello, endpoint) }
+    }
+
     pub fn encode(&self) -> Bytes {
         let Endpoint { host, port } = self.endpoint.clone();
-        GreetingFields { hello: self.hello.encode(), host, port: port.into() }.encode_to_vec().into()
+        let reached = self.company.reached.iter().map(|(member, incarnation)| ReachedFields {
+            node: member.node,
+            directory: member.directory.as_bytes().to_vec(),
+            incarnation: incarnation.as_bytes().to_vec(),
+        });
+        let expected = self.company.expected.iter().map(|(node, at)| ExpectedFields {
+            node: *node,
+            host: at.host.clone(),
+            port: at.port.into(),
+        });
+        let fields = GreetingFields {
+            hello: self.hello.encode(),
+            host,
+            port: port.into(),
+            reached: reached.collect(),
+            expected: expected.collect(),
+            is_question: self.is_question,
+        };
+        fields.encode_to_vec().into()
     }
 
     pub fn decode(frame: &[u8]) -> io::Result<Greeting> {
         let decoded = GreetingFields::decode(frame).ok().and_then(|fields| {
             let endpoint = Endpoint { host: fields.host, port: fields.port.try_into().ok()? };
-            Some(Greeting { hello: Hello::decode(&fields.hello)?, endpoint })
+            let reached = fields.reached.into_iter().map(|it| {
+                let member = Member { node: it.node, directory: Uuid::from_slice(&it.directory).ok()? };
+                Some((member, Uuid::from_slice(&it.incarnation).ok()?))
+            });
+            let expected = fields.expected.into_iter();
+            let expected = expected
+                .map(|it| Some((it.node, Endpoint { host: it.host, port: it.port.try_into().ok()? })));
+            let company = Company {
+                reached: reached.collect::<Option<_>>()?,
+                expected: expected.collect::<Option<_>>()?,
+            };
+            Some(Greeting {
+                hello: Hello::decode(&fields.hello)?,
+                endpoint,
+                company,
+                is_question: fields.is_question,
+            })
         });
         decoded.ok_or_else(|| invalid("the first frame is no greeting of another node"))
     }
 
-    /// Connects to a node for this purpose, and waits for its answer.
+    /// Connects to a node for this purpose, and waits for its answer. A [`Refusal`] is an error, so that a copy learns nothing from
+    /// the nodes of its original.
     pub async fn send(
         &self,
         transport: &PeerTransport,
@@ -80,15 +171,34 @@ impl Greeting {
     }
 }
 
+impl Refusal {
+    /// The refusal that an error of [`Greeting::send`] stands for.
+    pub fn of(error: &io::Error) -> Option<&Refusal> {
+        error.get_ref()?.downcast_ref()
+    }
+
+    /// The answer of the node that says `hello`.
+    pub fn encode(self, hello: &Hello) -> Bytes {
+        let Refusal { reason, is_copy } = self;
+        AnswerFields { hello: hello.encode(), is_accepted: false, refusal: Some(reason), is_copy }
+            .encode_to_vec()
+            .into()
+    }
+}
+
 impl Answer {
     pub fn encode(&self) -> Bytes {
-        AnswerFields { hello: self.hello.encode(), is_accepted: self.is_accepted }.encode_to_vec().into()
+        let (hello, is_accepted) = (self.hello.encode(), self.is_accepted);
+        AnswerFields { hello, is_accepted, ..AnswerFields::default() }.encode_to_vec().into()
     }
 
     fn decode(frame: &[u8]) -> io::Result<Answer> {
-        let decoded = AnswerFields::decode(frame).ok().and_then(|fields| {
-            Some(Answer { hello: Hello::decode(&fields.hello)?, is_accepted: fields.is_accepted })
-        });
-        decoded.ok_or_else(|| invalid("the first frame is no answer to a greeting"))
+        let no_answer = || invalid("the first frame is no answer to a greeting");
+        let AnswerFields { hello, is_accepted, refusal, is_copy } =
+            AnswerFields::decode(frame).map_err(|_| no_answer())?;
+        match refusal {
+            Some(reason) => Err(io::Error::other(Refusal { reason, is_copy })),
+            None => Ok(Answer { hello: Hello::decode(&hello).ok_or_else(no_answer)?, is_accepted }),
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Joins the quorum: exchanges Hellos with the voters and the bootstrap servers, and executes the decisions of [`Founding`].
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, io, sync::Arc};
 
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
 use norn_core::metadata::Endpoint;
@@ -18,7 +18,7 @@ use tracing::{info, warn};
 use super::{
     connection::Purpose,
     context::{Greeted, PeerContext, GREETING_TIMEOUT},
-    greeting::{Answer, Greeting},
+    greeting::{Answer, Greeting, Refusal},
 };
 
 /// Pause between two questions to the same voter.
@@ -34,8 +34,8 @@ enum Target {
     Server(usize),
 }
 
-/// A question to an endpoint, with its answer; `None` if there was none in time.
-type Asked = BoxFuture<'static, (Target, Endpoint, Option<Hello>)>;
+/// A question to an endpoint, with its answer.
+type Asked = BoxFuture<'static, (Target, Endpoint, io::Result<Hello>)>;
 
 /// Owns the decision; see the module.
 pub(crate) struct Joining {
@@ -51,6 +51,10 @@ pub(crate) struct Joining {
     without_address: BTreeSet<u64>,
     /// A bootstrap server at which this node has answered itself.
     own_server: Option<Endpoint>,
+    /// The last reason for which a node has taken this process for a stranger.
+    refusal: Option<String>,
+    /// The nodes here know the original of this node. They are not asked again, or this copy would take its place when it restarts.
+    shunned: Vec<Endpoint>,
     /// When the next refusal may be logged. A refused node asks again after each [`ASK_PAUSE`].
     next_warning: Instant,
 }
@@ -63,6 +67,8 @@ pub(crate) enum Joined {
     LogMissing,
     /// It does not, for this reason.
     Refused(QuorumError),
+    /// A node that the settings name knows another process with this data directory, and says this.
+    Copy(String),
 }
 
 impl Joining {
@@ -83,6 +89,8 @@ impl Joining {
             unanswered,
             without_address,
             own_server,
+            refusal: None,
+            shunned: vec![],
             next_warning,
         }
     }
@@ -106,7 +114,10 @@ impl Joining {
             loop {
                 let event = select! {
                     Some((target, endpoint, hello)) = self.asked.next(), if !self.asked.is_empty() => {
-                        let Some(answer) = self.answered(target, endpoint, hello) else { continue };
+                        if let Some(joined) = hello.as_ref().err().and_then(|error| self.refused(&endpoint, error)) {
+                            return joined;
+                        }
+                        let Some(answer) = self.answered(target, endpoint, hello.ok()) else { continue };
                         answer
                     }
                     Some(greeted) = self.greetings.recv() => {
@@ -126,6 +137,18 @@ impl Joining {
         }
     }
 
+    /// Notes an error, if the node at `endpoint` takes this process for a stranger. Returns the end of the start, if that follows.
+    fn refused(&mut self, endpoint: &Endpoint, error: &io::Error) -> Option<Joined> {
+        let Refusal { reason, is_copy } = Refusal::of(error)?;
+        if *is_copy && self.context.addresses.borrow().is_stated(endpoint) {
+            return Some(Joined::Copy(reason.clone()));
+        }
+        self.shunned.extend(is_copy.then(|| endpoint.clone()));
+        self.refusal =
+            Some(format!("the node at {}:{} refuses this one: {reason}", endpoint.host, endpoint.port));
+        None
+    }
+
     /// Notes what the outcome of a question says about addresses. Returns the answer, unless there is none of another process.
     fn answered(&mut self, target: Target, endpoint: Endpoint, hello: Option<Hello>) -> Option<Event> {
         self.unanswered.remove(&target);
@@ -139,6 +162,10 @@ impl Joining {
             }
             Target::Server(_) => hello.as_ref().filter(|it| it.members().is_some())?.from.node,
         };
+        self.context.lost(|member| member.node == asked);
+        if let Some(hello) = hello.as_ref().filter(|it| it.from.node == asked && own.accept(it).is_ok()) {
+            self.context.admit(hello, Some(endpoint.clone()));
+        }
         self.context.with_addresses(|known| known.note_answer(asked, endpoint, &own, hello.as_ref()));
         let hello = hello?;
         self.context.levels.heard(&hello.from);
@@ -148,6 +175,7 @@ impl Joining {
     fn log_obstacles(&self) {
         let obstacles = self.founding.obstacles();
         let mut texts: Vec<String> = obstacles.iter().map(ToString::to_string).collect();
+        texts.extend(self.refusal.clone());
         if !self.without_address.is_empty() {
             texts.push(format!(
                 "the addresses of the voters {:?} are unknown: list all voters in controller.quorum.bootstrap.servers, or raise the \
@@ -176,6 +204,9 @@ impl Joining {
         for action in actions {
             match action {
                 Action::Ask { to, hello } => match self.context.endpoint_of(to) {
+                    Some(endpoint) if self.shunned.contains(&endpoint) => {
+                        self.context.with_addresses(|known| known.failed(to, &endpoint));
+                    }
                     Some(endpoint) => self.ask(Target::Voter(to), endpoint, hello),
                     None => _ = self.without_address.insert(to),
                 },
@@ -192,11 +223,11 @@ impl Joining {
         if !self.unanswered.insert(to) {
             return;
         }
-        let greeting = Greeting { hello, endpoint: self.context.endpoint.clone() };
+        let greeting = Greeting { hello, ..self.context.greeting(&endpoint) };
         let transport = self.context.transport.clone();
         let asked = async move {
             let sent = greeting.send(&transport, &endpoint, Purpose::Raft, clock::now() + GREETING_TIMEOUT);
-            let hello = sent.await.ok().map(|(answer, ..)| answer.hello);
+            let hello = sent.await.map(|(answer, ..)| answer.hello);
             (to, endpoint, hello)
         };
         self.asked.push(asked.boxed());
@@ -204,14 +235,14 @@ impl Joining {
 
     /// Answers the greeting of another node.
     async fn greeted(&mut self, greeted: Greeted) {
-        let Greeted { greeting: Greeting { hello, endpoint }, reply } = greeted;
-        let (member, raft_id, members) = (hello.member(), hello.raft_id, hello.members().cloned());
+        let Greeted { greeting: Greeting { hello, endpoint, .. }, reply } = greeted;
+        let (member, raft_id, members) = (hello.member(), hello.raft_id, hello.members());
         // The bootstrap servers may include this node.
         let is_own = hello.from.incarnation == self.context.hello().from.incarnation;
         let mut actions = vec![];
         self.context.levels.heard(&hello.from);
         self.founding.set_protocol(self.context.levels.protocol());
-        self.founding.step(Event::Hello(hello), &mut actions);
+        self.founding.step(Event::Hello(hello.clone()), &mut actions);
         let (mut answer, mut is_accepted) = (None, true);
         for action in actions {
             match action {
@@ -233,6 +264,7 @@ impl Joining {
         }
         if is_accepted {
             members.iter().for_each(|members| self.context.with_addresses(|known| known.learn(members)));
+            self.context.admit(&hello, None);
             self.context.set_endpoint(member.clone(), endpoint);
             if let Some(raft_id) = raft_id {
                 self.context.set_greeted(raft_id, member);

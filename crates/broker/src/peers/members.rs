@@ -34,6 +34,7 @@ pub(crate) async fn follow_members(
         for gone in senders.keys().copied().filter(|id| !peers.contains_key(id)).collect::<Vec<_>>() {
             queues.remove(gone);
             senders.remove(&gone);
+            context.lost(|member| !peers.values().any(|peer| peer == member));
             context.liveness.removed(gone);
         }
         for (id, member) in peers {

@@ -6,6 +6,7 @@
 //!
 //! - `joining` decides with the other voters how this node comes into the quorum, and then answers their greetings.
 //! - `addresses` decides where a node is dialed.
+//! - `vetting` tells a member's process from one with a copy of its data, and `processes` remembers the outcome.
 //! - Each member of the quorum has a `raft_sender` task with a queue of its own, so that a peer that is slow, silent or down
 //!   delays no other.
 
@@ -19,6 +20,8 @@ mod joining;
 mod levels;
 mod liveness;
 mod members;
+mod named;
+mod processes;
 mod raft_receiver;
 mod raft_sender;
 mod recovered;
@@ -26,11 +29,15 @@ mod renewal;
 mod repairs;
 mod snapshot;
 mod start;
+mod strangers;
+mod vetting;
 
 pub(crate) use backoff::Backoff;
 pub(crate) use connection::{open, FrameSink, FrameSource, Piece, Purpose};
 pub(crate) use context::{PeerContext, PeerReport, REPORTS_MAX};
+pub(crate) use named::NamedBrokers;
 pub(crate) use recovered::greet_once;
 pub(crate) use renewal::renew_log;
 pub(crate) use repairs::MetadataRepairs;
 pub(crate) use start::{join, JoinedPeers, PeerSetup, PeerTasks};
+pub(crate) use strangers::Strangers;

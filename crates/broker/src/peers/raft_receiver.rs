@@ -12,13 +12,15 @@ use norn_quorum::{Incoming, RaftMessage};
 use super::{
     connection::{FrameSink, FrameSource},
     context::{PeerContext, PeerReport, GREETING_TIMEOUT},
-    greeting::Greeting,
+    greeting::{Answer, Greeting},
 };
 
 /// A sender pings far more often. After this time it has lost the connection without this end being told.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// While a long frame arrives, the last confirmation is repeated this often, so that the sender sees the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a stranger waits for its refusal at least. Each attempt costs questions to other nodes.
+const REFUSAL_PAUSE: Duration = Duration::from_millis(500);
 
 /// Reads the greeting and answers it. `None` if this node refuses the other.
 pub(super) async fn greeted(
@@ -27,10 +29,20 @@ pub(super) async fn greeted(
     context: &PeerContext,
 ) -> io::Result<Option<Greeting>> {
     let greeting = Greeting::decode(&source.next_by(clock::now() + GREETING_TIMEOUT).await?)?;
-    let answer = context.answer(greeting.clone()).await?;
-    sink.push(answer.encode());
+    let began = clock::now();
+    let (answer, is_accepted) = if greeting.is_question {
+        (Answer { hello: context.hello(), is_accepted: false }.encode(), false)
+    } else if let Some(refusal) = context.vet(&greeting).await? {
+        context.strangers.refused(greeting.hello.from.node, &refusal);
+        clock::sleep_until(began + REFUSAL_PAUSE).await;
+        (refusal.encode(&context.hello()), false)
+    } else {
+        let answer = context.answer(greeting.clone()).await?;
+        (answer.encode(), answer.is_accepted)
+    };
+    sink.push(answer);
     sink.flush().await?;
-    Ok(answer.is_accepted.then_some(greeting))
+    Ok(is_accepted.then_some(greeting))
 }
 
 /// Passes messages to the quorum until the connection ends. Confirms each on arrival with the number of frames so far, which
@@ -41,7 +53,7 @@ pub(super) async fn run(
     context: &PeerContext,
 ) -> io::Result<()> {
     let Some(greeting) = greeted(&mut source, &mut sink, context).await? else { return Ok(()) };
-    let raft_id = greeting.hello.raft_id;
+    let (raft_id, member) = (greeting.hello.raft_id, greeting.hello.member());
     let from = greeting.hello.from;
     let mut received = 0u64;
     let mut confirmed_at = clock::now();
@@ -63,6 +75,7 @@ pub(super) async fn run(
             // The node learns of it from the answer to its next greeting.
             return Err(io::Error::other("the node's data directory is no member any more"));
         }
+        context.check_present(&member, from.incarnation)?;
         confirmed_at = clock::now();
         received += frames.len() as u64;
         sink.push(Bytes::copy_from_slice(&received.to_be_bytes()));

@@ -85,6 +85,7 @@ pub(super) async fn run(
                 error
             }
         };
+        context.lost(|other| *other == member);
         reach.failed(&error);
         shown.show(|| [("connections to open", 1)]);
         debug!(node, "no connection for Raft's messages: {error}");
@@ -108,7 +109,7 @@ async fn greet(
     endpoint: &Endpoint,
     context: &PeerContext,
 ) -> io::Result<(Uuid, FrameSource, FrameSink)> {
-    let (greeting, deadline) = (context.greeting(), clock::now() + GREETING_TIMEOUT);
+    let (greeting, deadline) = (context.greeting(endpoint), clock::now() + GREETING_TIMEOUT);
     let (answer, source, sink) = greeting.send(&context.transport, endpoint, Purpose::Raft, deadline).await?;
     // The other node's reason, which counts only if it is of the same cluster.
     let removal = match answer.hello.accept(&greeting.hello) {
@@ -121,10 +122,11 @@ async fn greet(
     if let Some(removal) = removal.filter(|_| !answer.is_accepted) {
         let _ = context.incoming.try_send(removal);
     }
-    let from = answer.hello.from;
+    let from = &answer.hello.from;
     if !answer.is_accepted || from.node != member.node || from.directory != member.directory {
         return Err(io::Error::other("another node or data directory answers, or it refuses this one"));
     }
+    context.admit(&answer.hello, Some(endpoint.clone()));
     Ok((from.incarnation, source, sink))
 }
 
@@ -192,6 +194,7 @@ async fn carry(
                 // While a long frame crosses a slow link, the process's own pings may be stuck behind their confirmations.
                 if next_report <= clock::now() {
                     next_report = clock::now() + SESSION_TICK;
+                    context.check_present(member, incarnation)?;
                     context.report(PeerReport::Runs { node: member.node, incarnation });
                 }
             }

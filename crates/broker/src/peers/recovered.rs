@@ -23,14 +23,14 @@ impl PeerContext {
     }
 }
 
-/// Greets each of `others` once, as a start of the node at `own` would. Returns the answers.
+/// Asks each of `others` once who it is, in the name of the node at `own`. Returns the answers.
 pub(crate) async fn greet_once(
     transport: &PeerTransport,
     hello: Hello,
     own: Endpoint,
     others: Vec<Endpoint>,
 ) -> Vec<Hello> {
-    let (greeting, deadline) = (Greeting { hello, endpoint: own }, clock::now() + GREETING_TIMEOUT);
+    let (greeting, deadline) = (Greeting::question(hello, own), clock::now() + GREETING_TIMEOUT);
     let questions =
         Vec::from_iter(others.iter().map(|other| greeting.send(transport, other, Purpose::Raft, deadline)));
     let answers = task::wait(|| "the answers of other nodes".into(), join_all(questions)).await;

@@ -90,8 +90,7 @@ async fn ask_voters(
     });
     let servers = settings.bootstrap_servers.iter().map(|server| (None, Endpoint::from(server)));
     let targets: Vec<(Option<u64>, Endpoint)> = voters.chain(servers).collect();
-    let greeting =
-        Greeting { hello: founding.hello(), endpoint: Endpoint::from(&settings.listener.advertised) };
+    let greeting = Greeting::new(founding.hello(), Endpoint::from(&settings.listener.advertised));
     let deadline = clock::now() + GREETING_TIMEOUT;
     let questions: Vec<_> =
         targets.iter().map(|(_, to)| greeting.send(transport, to, Purpose::Raft, deadline)).collect();

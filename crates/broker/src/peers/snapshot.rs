@@ -69,7 +69,7 @@ async fn try_send(
     let endpoint = context.endpoint_of_member(member).ok_or(io::ErrorKind::NotFound)?;
     let deadline = clock::now() + GREETING_TIMEOUT;
     let (answer, mut source, mut sink) =
-        context.greeting().send(&context.transport, &endpoint, Purpose::Snapshot, deadline).await?;
+        context.greeting(&endpoint).send(&context.transport, &endpoint, Purpose::Snapshot, deadline).await?;
     if !answer.is_accepted || answer.hello.from.directory != member.directory {
         return Err(io::Error::other("another data directory answers"));
     }

@@ -98,6 +98,7 @@ pub(crate) async fn join<S: StateMachine>(
             Ok(JoinedPeers { context, joining, acceptor, incoming, raft_id })
         }
         Joined::LogMissing => Err(log.missing().into()),
+        Joined::Copy(reason) => Err(BrokerError::Register(reason)),
         Joined::Refused(error) => Err(log.refused(error).await.into()),
     }
 }

@@ -5,18 +5,14 @@ use std::{collections::BTreeMap, io};
 use futures::future::try_join_all;
 use norn_core::{health::Link, metadata::FeatureLevel};
 use norn_env::{
-    clock::{self, Duration},
-    select,
+    clock, select,
     task::{self, Handle, Tasks},
 };
 use norn_protocol::types::{BrokerEpoch, NodeId};
 use tracing::debug;
 
-use super::{lane::Lane, sender, Connections};
+use super::{lane::Lane, sender, Connections, CONNECT_TIMEOUT};
 use crate::peers::{open, Backoff, FrameSink, FrameSource, Purpose};
-
-/// How long a broker may take to accept a connection and to identify itself.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A connection to the broker with this epoch.
 struct Opened {
@@ -110,8 +106,10 @@ async fn connect(node: NodeId, lane: Lane, context: &Connections) -> io::Result<
     sink.push(context.identity.encode(lane));
     sink.flush().await?;
     let (follower, _) = context.identity.decode(&source.next_by(deadline).await?)?;
-    match follower.node == node {
-        true => Ok(Opened { epoch: follower.broker_epoch, source, sink }),
-        false => Err(io::Error::other(format!("the address of node {node} leads to node {}", follower.node))),
+    if follower.node != node {
+        return Err(io::Error::other(format!("the address of node {node} leads to node {}", follower.node)));
     }
+    // The acknowledgements of another process say nothing about the node's disk.
+    context.check_registered(&follower, deadline).await?;
+    Ok(Opened { epoch: follower.broker_epoch, source, sink })
 }

@@ -35,6 +35,9 @@ struct IdentityFields {
     /// The number of lanes less one. So both fields are 0, and not encoded, for a broker's only connection.
     #[prost(uint32, tag = "6")]
     last_lane: u32,
+    /// Empty from an older build.
+    #[prost(bytes = "vec", tag = "7")]
+    incarnation: Vec<u8>,
 }
 
 /// One message. Which fields it has depends on its kind.
@@ -108,6 +111,7 @@ impl Identity {
             cluster_id: self.cluster_id.clone(),
             lane,
             last_lane,
+            incarnation: self.incarnation.map(|id| id.as_bytes().to_vec()).unwrap_or_default(),
         }
         .encode_to_vec()
         .into()
@@ -130,7 +134,11 @@ impl Identity {
             return Err(invalid(format!("node {} opens lane {index} of 0 to {last}", fields.node)));
         }
         let (node, broker_epoch) = (NodeId(fields.node), BrokerEpoch(fields.broker_epoch));
-        Ok((Identity { node, broker_epoch, cluster_id: fields.cluster_id }, Lane { index, count: last + 1 }))
+        let incarnation = Uuid::from_slice(&fields.incarnation).ok();
+        Ok((
+            Identity { node, broker_epoch, incarnation, cluster_id: fields.cluster_id },
+            Lane { index, count: last + 1 },
+        ))
     }
 }
 
@@ -304,7 +312,12 @@ mod tests {
 
     #[test]
     fn an_only_lane_is_not_encoded_and_an_impossible_one_is_rejected() {
-        let own = Identity { node: NodeId(2), broker_epoch: BrokerEpoch(3), cluster_id: "c".into() };
+        let own = Identity {
+            node: NodeId(2),
+            broker_epoch: BrokerEpoch(3),
+            incarnation: None,
+            cluster_id: "c".into(),
+        };
         assert_eq!(&own.encode(Lane::ONLY)[..], b"\x08\x01\x10\x02\x18\x03\x22\x01c");
         let read = |index, count| own.decode(&own.encode(Lane { index, count })).ok().map(|(_, lane)| lane);
         assert_eq!([read(0, 1), read(2, 3)], [Some(Lane::ONLY), Some(Lane { index: 2, count: 3 })]);

@@ -32,25 +32,31 @@ pub(crate) use pace::Pace;
 pub(crate) use receiver::Receiver;
 pub(crate) use tail::{Tail, TailMemory};
 
-use std::sync::Arc;
+use std::{io, sync::Arc};
 
 use norn_core::metadata::Image;
-use norn_env::clock::Duration;
+use norn_env::{
+    clock::{self, Duration, Instant},
+    task,
+};
 use norn_protocol::{
     batch::BatchHeader,
     types::{BrokerEpoch, NodeId, Offset},
 };
 use tokio::sync::watch;
+use uuid::Uuid;
 
 use crate::{
     config::Threads, effective_config::EffectiveConfig, health::Reachability, metrics::Metrics,
-    partition::PartitionTable, security::tls::PeerTransport,
+    partition::PartitionTable, peers::NamedBrokers, security::tls::PeerTransport,
 };
 
 /// A leader's idle connection sends an empty frame after this time, and a follower's a receipt.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// A connection ends if no byte has arrived for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// How long a broker may take to accept a connection and to identify itself.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Records that take longer to verify or copy than other tasks should wait.
 const LONG_BYTES: usize = 8 << 20;
 
@@ -66,6 +72,8 @@ fn continues(batch: &BatchHeader, first: Offset, end: Offset) -> bool {
 pub(crate) struct Identity {
     pub node: NodeId,
     pub broker_epoch: BrokerEpoch,
+    /// `None` from an older build.
+    pub incarnation: Option<Uuid>,
     pub cluster_id: String,
 }
 
@@ -83,11 +91,37 @@ pub(crate) struct Connections {
     pub metrics: Arc<Metrics>,
     pub reachability: Reachability,
     pub transport: PeerTransport,
+    pub named: NamedBrokers,
 }
 
 impl Identity {
-    /// Whether the broker that says this has a newer registration than another process with its node id.
-    fn is_current(&self, image: &Image) -> bool {
-        image.broker(self.node).is_none_or(|broker| broker.epoch <= self.broker_epoch)
+    /// Whether the image has the registration of the process that says this. A copy of the cluster gives the same epochs to other
+    /// processes.
+    fn is_registered(&self, image: &Image) -> bool {
+        image.broker(self.node).is_some_and(|broker| {
+            broker.epoch == self.broker_epoch && self.incarnation.is_none_or(|own| own == broker.incarnation)
+        })
+    }
+}
+
+impl Connections {
+    /// Fails unless `peer` is its node's registered process. Waits while the image may only lag: without that registration it has no
+    /// leadership of the process either, and no place for it in an ISR.
+    async fn check_registered(&self, peer: &Identity, deadline: Instant) -> io::Result<()> {
+        let (node, epoch, mut images) = (peer.node, peer.broker_epoch, self.images.clone());
+        let is_decided = |image: &Arc<Image>| image.broker(node).is_some_and(|it| it.epoch >= epoch);
+        let registered =
+            async { images.wait_for(is_decided).await.is_ok_and(|image| peer.is_registered(&image)) };
+        let registered = clock::timeout_at(deadline, registered);
+        let registered = task::wait(|| format!("the registration of node {node}"), registered).await;
+        if !matches!(registered, Ok(true)) || peer.incarnation.is_none() && self.named.contains(node, epoch) {
+            return Err(io::Error::other(format!(
+                "the process is not the one that is registered as node {node}"
+            )));
+        }
+        if peer.incarnation.is_some() {
+            self.named.insert(node, epoch);
+        }
+        Ok(())
     }
 }

@@ -22,12 +22,12 @@ use super::{
     messages::{encode, Received},
     records::read_batches,
     transit::receipt,
-    Connections, IDLE_INTERVAL, SILENCE_MAX,
+    Connections, CONNECT_TIMEOUT, IDLE_INTERVAL, SILENCE_MAX,
 };
 use crate::rpc::ReadRecordsResponse;
 use crate::{
     partition::{wait_until_topics_led, PartitionTable, ReceivedAppend},
-    peers::{FrameSink, FrameSource},
+    peers::{FrameSink, FrameSource, PeerContext},
 };
 
 /// Bytes of records that followers have not written yet, on a small machine. Beyond it, records are dropped, and their leader sends
@@ -59,12 +59,23 @@ impl Receiver {
         self.connections.partitions.borrow().clone()
     }
 
-    /// Serves one connection until it ends.
-    pub async fn serve(&self, mut source: FrameSource, mut sink: FrameSink) -> io::Result<()> {
+    /// Serves one connection until it ends, or the registration of its process does.
+    pub async fn serve(
+        &self,
+        mut source: FrameSource,
+        mut sink: FrameSink,
+        peers: &PeerContext,
+    ) -> io::Result<()> {
         let Connections { identity, links, images, partitions, .. } = &self.connections;
         let (leader, lane) = identity.decode(&source.next_by(clock::now() + SILENCE_MAX).await?)?;
-        if !leader.is_current(&images.borrow()) {
-            return Err(io::Error::other(format!("node {} has registered again since", leader.node)));
+        if let Err(error) = self.connections.check_registered(&leader, clock::now() + CONNECT_TIMEOUT).await {
+            // A process that has greeted this one is only ahead of the image, or about to end.
+            if leader.incarnation.is_some_and(|incarnation| !peers.knows(leader.node.0 as u64, incarnation)) {
+                peers
+                    .strangers
+                    .refused(leader.node, "it offers records, but is not registered in this cluster");
+            }
+            return Err(error);
         }
         sink.push(identity.encode(Lane::ONLY));
         sink.flush().await?;
@@ -80,7 +91,10 @@ impl Receiver {
         let messages = AtomicU32::new(0);
         let arrived = |_: Option<&Received>| _ = messages.fetch_add(1, Relaxed);
         let pass = |received, table: &PartitionTable| self.pass(node, received, table);
+        let mut images = images.clone();
+        let replaced = async { images.wait_for(|image| !leader.is_registered(image)).await.is_ok() };
         let ended = select! {
+            true = replaced => Err(io::Error::other(format!("the registration of node {node} has ended"))),
             ended = answer_all(node, queue, sink, &messages) => ended,
             ended = pass_all(source, partitions.clone(), arrived, pass) => ended,
         };

@@ -28,9 +28,10 @@ use norn_env::{
 };
 use norn_protocol::types::{NodeId, Offset};
 use tokio::sync::watch;
-use tonic::{body::Body, Request, Status};
+use tonic::{body::Body, metadata::AsciiMetadataValue, Request, Status};
 use tonic_prost::ProstCodec;
 use tracing::debug;
+use uuid::Uuid;
 
 use super::{
     drain::{DrainRequest, DrainResponse, DRAIN_LEADERS},
@@ -42,7 +43,7 @@ use super::{
     usage::{UsageRequest, UsageResponse, USAGE},
     watched::{self, PING_TIMEOUT},
     AwaitLeadersRequest, AwaitLeadersResponse, ForwardRequest, ForwardResponse, LogEndRequest,
-    LogEndResponse, ReadRecordsRequest, ReadRecordsResponse, AWAIT_LEADERS, FORWARD, LOG_END,
+    LogEndResponse, ReadRecordsRequest, ReadRecordsResponse, AWAIT_LEADERS, FORWARD, FROM, LOG_END,
     MESSAGE_BYTES_MAX, MISDIRECTED, READ_RECORDS, TO_CLUSTER, TO_NODE,
 };
 use crate::security::tls::PeerTransport;
@@ -66,14 +67,20 @@ type Opening = Arc<Shared<BoxFuture<'static, Result<Channel, Status>>>>;
 pub(crate) struct Clients {
     // Locked only to copy or replace a channel, never across an await.
     channels: Arc<Mutex<BTreeMap<NodeId, Opening>>>,
+    caller: AsciiMetadataValue,
     image: watch::Receiver<Arc<Image>>,
     transport: PeerTransport,
 }
 
 impl Clients {
-    /// `image` has the id of the cluster.
-    pub fn new(image: watch::Receiver<Arc<Image>>, transport: PeerTransport) -> Self {
-        Clients { channels: Arc::default(), image, transport }
+    /// The connections of this process. `image` has the id of the cluster.
+    pub fn new(
+        (node, incarnation): (NodeId, Uuid),
+        image: watch::Receiver<Arc<Image>>,
+        transport: PeerTransport,
+    ) -> Self {
+        let caller = format!("{}/{incarnation}", node.0).parse().expect("a number and a UUID are ASCII");
+        Clients { channels: Arc::default(), caller, image, transport }
     }
 
     fn channels(&self) -> MutexGuard<'_, BTreeMap<NodeId, Opening>> {
@@ -265,6 +272,7 @@ impl Clients {
         let mut request = Request::new(request);
         request.set_timeout(deadline.saturating_duration_since(clock::now()));
         request.metadata_mut().insert(TO_NODE, node.0.into());
+        request.metadata_mut().insert(FROM, self.caller.clone());
         if let Some(cluster) = self.image.borrow().cluster_id().and_then(|id| id.parse().ok()) {
             request.metadata_mut().insert(TO_CLUSTER, cluster);
         }

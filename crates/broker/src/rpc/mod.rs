@@ -15,7 +15,8 @@
 //! - `norn.Quorum/LogEnd` says where the metadata log of a node ends, for DescribeQuorum.
 //! - `norn.Quorum/ChangeMembers` hands a change of the voters to the leader of the quorum (`members`).
 //!
-//! Each call names the node and the cluster that it is meant for, since a name may resolve to the address of another node.
+//! Each call names the node and the cluster that it is meant for, since a name may resolve to the address of another node. It also names
+//! the process that calls, since a copy of a node has its ids.
 
 mod client;
 mod drain;
@@ -48,6 +49,8 @@ const LOG_END: &str = "/norn.Quorum/LogEnd";
 /// The headers with the addressee of a call. The cluster is missing until the caller knows its id.
 const TO_NODE: &str = "norn-node-id";
 const TO_CLUSTER: &str = "norn-cluster-id";
+/// The header with the caller's node id and incarnation, separated by a slash. Older builds send none.
+const FROM: &str = "norn-caller";
 /// The status of a call that has reached another node than its addressee, and was not carried out.
 const MISDIRECTED: tonic::Code = tonic::Code::FailedPrecondition;
 /// The longest message without records. A request for thousands of topics is far below it.

@@ -24,7 +24,7 @@ use super::{
     usage::{usage, UsageRequest, USAGE},
     watched::{watch, PING_TIMEOUT},
     AwaitLeadersRequest, AwaitLeadersResponse, ForwardRequest, ForwardResponse, LogEndRequest,
-    LogEndResponse, ReadRecordsRequest, ReadRecordsResponse, AWAIT_LEADERS, FORWARD, LOG_END,
+    LogEndResponse, ReadRecordsRequest, ReadRecordsResponse, AWAIT_LEADERS, FORWARD, FROM, LOG_END,
     MESSAGE_BYTES_MAX, MISDIRECTED, READ_RECORDS, TO_CLUSTER, TO_NODE,
 };
 use crate::{
@@ -70,6 +70,15 @@ async fn answer(request: http::Request<Body>, context: Arc<PeerContext>) -> http
     }
     let timeout = timeout_of(request.headers()).unwrap_or(CALL_TIMEOUT).min(CALL_TIMEOUT);
     let deadline = clock::now() + timeout;
+    let is_of_broker = [READ_RECORDS, TRANSACTIONS, SHARE_STATE].contains(&request.uri().path());
+    let caller = caller_of(request.headers());
+    let is_admitted = match caller {
+        Some((node, incarnation)) => context.admits_caller(node, incarnation, deadline).await,
+        None => !is_of_broker || context.admits_unnamed_broker(),
+    };
+    if !is_admitted {
+        return Status::permission_denied("the caller is not known as a node of this cluster").into_http();
+    }
     match request.uri().path() {
         FORWARD => unary(request, move |asked| forward(asked, context.clone(), deadline)).await,
         AWAIT_LEADERS => unary(request, move |asked| await_leaders(asked, context.clone(), deadline)).await,
@@ -189,6 +198,12 @@ where
 fn is_addressed_to(headers: &http::HeaderMap, node: u64, cluster: Option<&str>) -> bool {
     let agrees = |header, own: &str| headers.get(header).is_none_or(|named| named == own);
     agrees(TO_NODE, &node.to_string()) && cluster.is_none_or(|own| agrees(TO_CLUSTER, own))
+}
+
+/// The node id and the incarnation of the process that calls.
+fn caller_of(headers: &http::HeaderMap) -> Option<(u64, Uuid)> {
+    let (node, incarnation) = headers.get(FROM)?.to_str().ok()?.split_once('/')?;
+    Some((node.parse().ok()?, incarnation.parse().ok()?))
 }
 
 /// How long the caller waits (gRPC over HTTP/2: `grpc-timeout`).

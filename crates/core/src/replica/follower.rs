@@ -73,6 +73,9 @@ pub(super) fn answer_open(open: &PendingOpen, partition: Option<&Partition>, nod
         Some(Body::Stale { leader_epoch })
     } else if !partition.replicas.contains(&node) {
         Some(Body::NotReplica { partition_epoch })
+    } else if partition.leader != Some(open.leader) {
+        // The sender's metadata are not this cluster's. No later image agrees with it, since an epoch has one leader.
+        Some(Body::NotYet)
     } else {
         None
     }

@@ -92,6 +92,22 @@ fn the_leader_learns_once_that_the_disk_of_a_follower_does_not_respond() {
     assert_eq!(tick(due.unwrap()), (vec![], None));
 }
 
+#[test]
+fn only_the_leader_of_the_epoch_gets_an_exchange() {
+    let mut node = Node::new(sync(), 0);
+    node.step(partition(Some(2), 4, 9, &[1, 2, 3], &[1, 2, 3]));
+    let id = OpenId { leader_epoch: LeaderEpoch(4), attempt: 1 };
+    let mut is_ready_for = |from| {
+        let message = Message { id, body: Body::Open { partition_epoch: PartitionEpoch(9) } };
+        let mut actions = vec![];
+        node.replica.step(Event::Received { from: NodeId(from), message }, node.now, &mut actions);
+        actions
+            .iter()
+            .any(|it| matches!(it, Action::Send { message: Message { body: Body::Ready { .. }, .. }, .. }))
+    };
+    assert_eq!([is_ready_for(3), is_ready_for(2)], [false, true]);
+}
+
 /// A follower whose log starts at 9 and ends at 10, in epoch 4 of node 2.
 fn late_start() -> (Node, OpenId) {
     let log = OpenedLog {

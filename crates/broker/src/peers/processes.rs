@@ -1,0 +1,148 @@
+//! Which process stands for each member of the quorum. Pure.
+//!
+//! A copy of a data directory has all ids of its original. Only the incarnation, which each process draws anew, tells the two apart.
+
+use std::collections::BTreeMap;
+
+use norn_core::metadata::Endpoint;
+use norn_quorum::{founding::Identity, Member, Members};
+use uuid::Uuid;
+
+/// The processes that this one has admitted, or has reached itself.
+#[derive(Debug, Default)]
+pub(super) struct Processes(BTreeMap<Member, Process>);
+
+#[derive(Debug)]
+struct Process {
+    incarnation: Uuid,
+    /// Where it has answered, until a connection to it ends or fails.
+    reached_at: Option<Endpoint>,
+}
+
+/// What a greeting says of the other nodes. It shows whether its sender belongs to a copy of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Company {
+    /// The incarnations that the sender reaches.
+    pub reached: BTreeMap<Member, Uuid>,
+    /// Where the sender's settings expect nodes that it does not reach, and that its metadata know at other addresses.
+    pub expected: BTreeMap<u64, Endpoint>,
+}
+
+/// What a question at a member's address has shown, compared with the process that a greeting names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Found {
+    Same,
+    /// Another process with the member's data directory.
+    Other,
+    Nobody,
+    /// Another process is still connected, but has not answered in time.
+    Unknown,
+}
+
+impl Processes {
+    /// Lets this process stand for the member. Of a node's data directories that are no members, only the latest is kept.
+    pub fn admit(&mut self, member: &Member, incarnation: Uuid, members: &Members) {
+        if !self.is_admitted(member, incarnation) {
+            let is_member = |other: &Member| members.raft_id(other.node, other.directory).is_some();
+            self.0.retain(|other, _| other.node != member.node || is_member(other));
+            self.0.insert(member.clone(), Process { incarnation, reached_at: None });
+        }
+    }
+
+    /// Notes where the member's process has answered.
+    pub fn reached(&mut self, member: &Member, endpoint: Endpoint) {
+        self.0.entry(member.clone()).and_modify(|process| process.reached_at = Some(endpoint));
+    }
+
+    /// Notes that the chosen members are no longer reached.
+    pub fn lost(&mut self, is_chosen: impl Fn(&Member) -> bool) {
+        let chosen = self.0.iter_mut().filter(|(member, _)| is_chosen(member));
+        chosen.for_each(|(_, process)| process.reached_at = None);
+    }
+
+    pub fn is_admitted(&self, member: &Member, incarnation: Uuid) -> bool {
+        self.0.get(member).is_some_and(|process| process.incarnation == incarnation)
+    }
+
+    /// Whether another process than this one stands for the member.
+    pub fn is_replaced(&self, member: &Member, incarnation: Uuid) -> bool {
+        self.0.get(member).is_some_and(|process| process.incarnation != incarnation)
+    }
+
+    /// The member that an admitted process of the node stands for.
+    pub fn member_of(&self, node: u64, incarnation: Uuid) -> Option<&Member> {
+        let found = self.0.iter().find(|(member, it)| member.node == node && it.incarnation == incarnation);
+        found.map(|(member, _)| member)
+    }
+
+    pub fn reached_at(&self, member: &Member) -> Option<&Endpoint> {
+        self.0.get(member)?.reached_at.as_ref()
+    }
+
+    /// The incarnation of each member that is reached.
+    pub fn all_reached(&self) -> BTreeMap<Member, Uuid> {
+        let reached = self.0.iter().filter(|(_, process)| process.reached_at.is_some());
+        reached.map(|(member, process)| (member.clone(), process.incarnation)).collect()
+    }
+
+    /// Judges the answer at a member's address. `named` is `None` if the greeting says that no process of the member runs there.
+    pub fn judge(&self, member: &Member, named: Option<Uuid>, answer: Result<&Identity, Silence>) -> Found {
+        let is_other = |process: &Process| process.reached_at.is_some() && Some(process.incarnation) != named;
+        match answer {
+            Ok(from) if (from.node, from.directory) != (member.node, member.directory) => Found::Nobody,
+            Ok(from) if Some(from.incarnation) == named => Found::Same,
+            Ok(_) => Found::Other,
+            Err(Silence::Open) if self.0.get(member).is_some_and(is_other) => Found::Unknown,
+            Err(Silence::Open | Silence::Refused) => Found::Nobody,
+        }
+    }
+}
+
+/// Why a question got no answer.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Silence {
+    /// No process listens at the address.
+    Refused,
+    /// The process may be busy, frozen or gone with its machine.
+    Open,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FIRST: Uuid = Uuid::from_u128(1);
+    const SECOND: Uuid = Uuid::from_u128(2);
+
+    fn member(directory: u128) -> Member {
+        Member { node: 1, directory: Uuid::from_u128(directory) }
+    }
+
+    #[test]
+    fn a_silent_process_keeps_its_place_while_it_is_connected() {
+        let (mut processes, member) = (Processes::default(), member(7));
+        processes.admit(&member, FIRST, &Members::default());
+        processes.reached(&member, Endpoint { host: "h".to_owned(), port: 1 });
+        let answer = |directory, incarnation| Identity::of_this_build(1, directory, incarnation, None);
+        let answers =
+            [answer(member.directory, FIRST), answer(member.directory, SECOND), answer(FIRST, FIRST)];
+        let found = answers.map(|from| processes.judge(&member, Some(SECOND), Ok(&from)));
+        assert_eq!(found, [Found::Other, Found::Same, Found::Nobody]);
+        assert_eq!(processes.judge(&member, Some(SECOND), Err(Silence::Refused)), Found::Nobody);
+        assert_eq!(processes.judge(&member, Some(SECOND), Err(Silence::Open)), Found::Unknown);
+        processes.lost(|_| true);
+        assert_eq!(processes.judge(&member, Some(SECOND), Err(Silence::Open)), Found::Nobody);
+    }
+
+    #[test]
+    fn a_second_data_directory_with_a_node_id_displaces_no_member() {
+        let members = Members::founded_by(&[(1, member(7).directory)].into());
+        let mut processes = Processes::default();
+        for directory in [7, 8, 9] {
+            processes.admit(&member(directory), FIRST, &members);
+        }
+        assert_eq!([7, 8, 9].map(|it| processes.is_admitted(&member(it), FIRST)), [true, false, true]);
+        processes.admit(&member(7), SECOND, &members);
+        assert!(processes.is_replaced(&member(7), FIRST));
+    }
+}

@@ -1,0 +1,204 @@
+//! Decides whether a process that has a member's ids is that member, or was started from a copy of its data.
+//!
+//! A node that has restarted or moved looks like a copy, except that its former process has ended. So this node asks at the addresses
+//! that it knows itself, and whoever runs there keeps its place:
+//!
+//! 1. It asks for the member itself. The new process is admitted if it answers there, and refused if another one does.
+//! 2. If nobody answers, the member may only be down. It then asks for each other member about which the greeting disagrees with
+//!    this node. One that runs shows that the new process belongs to a copy of the cluster.
+
+use std::io;
+
+use futures::future::join_all;
+use norn_core::metadata::Endpoint;
+use norn_env::{
+    clock::{self, Duration, Instant},
+    select,
+    task::wait,
+};
+use norn_protocol::types::NodeId;
+use norn_quorum::{
+    founding::{Hello, HelloError},
+    Member,
+};
+use uuid::Uuid;
+
+use super::{
+    connection::Purpose,
+    context::{PeerContext, GREETING_TIMEOUT},
+    greeting::{Greeting, Refusal},
+    processes::{Company, Found, Silence},
+};
+
+/// How long each of the two rounds of questions may take. Both fit into the time for a greeting.
+const QUESTION_TIMEOUT: Duration = Duration::from_millis(750);
+
+impl PeerContext {
+    /// The reason to refuse the sender of a greeting, if it is a stranger.
+    ///
+    /// # Errors
+    /// If that cannot be decided yet. The sender tries again.
+    pub(super) async fn vet(&self, greeting: &Greeting) -> io::Result<Option<Refusal>> {
+        let (own, hello) = (self.hello(), &greeting.hello);
+        let (member, incarnation) = (hello.member(), hello.from.incarnation);
+        // A copy must not be told of the original's removal. All other errors reject the sender as another cluster's.
+        let is_ours =
+            matches!(own.accept(hello), Ok(()) | Err(HelloError::Ended { .. } | HelloError::RaftId { .. }));
+        let is_founding = own.members().is_none() && hello.members().is_none();
+        if !is_ours || is_founding || self.knows(member.node, incarnation) {
+            return Ok(None);
+        }
+        let endpoint = self.place_of(&member, Some(&greeting.endpoint));
+        let mut found = vec![self.ask_for(member, Some(incarnation), endpoint).await];
+        if found[0].0 == Found::Nobody {
+            let disputed = self.disputed(greeting, &own).into_iter().map(|(member, named)| {
+                let endpoint = self.place_of(&member, None);
+                self.ask_for(member, named, endpoint)
+            });
+            found = join_all(Vec::from_iter(disputed)).await;
+        }
+        if let Some((_, node, Some(at))) = found.iter().find(|(found, ..)| *found == Found::Other) {
+            return Ok(Some(refusal(greeting, *node, at)));
+        }
+        match found.iter().any(|(found, ..)| *found == Found::Unknown) {
+            true => Err(io::Error::other("another process is still connected as that node")),
+            false => Ok(None),
+        }
+    }
+
+    /// Where the member runs as far as this node knows. The settings decide for a process that `claims` their address, since
+    /// the stored one is that of the original if this node is a copy too.
+    fn place_of(&self, member: &Member, claims: Option<&Endpoint>) -> Option<Endpoint> {
+        let reached = self.processes.borrow().reached_at(member).cloned();
+        let stated = claims.filter(|claimed| self.addresses.borrow().stated(member.node) == Some(*claimed));
+        reached.or_else(|| stated.cloned()).or_else(|| self.endpoint_of_member(member))
+    }
+
+    /// The other members about which a greeting disagrees with this node, each with the process that the greeting names.
+    fn disputed(&self, greeting: &Greeting, own: &Hello) -> Vec<(Member, Option<Uuid>)> {
+        let (Company { reached, expected }, sender) = (&greeting.company, greeting.hello.from.node);
+        let mut known = self.processes.borrow().all_reached();
+        known.insert(own.member(), own.from.incarnation);
+        let addresses = self.addresses.borrow();
+        let members = addresses.members();
+        let others = members.raft_ids().filter_map(|id| members.get(id)).filter(|it| it.node != sender);
+        let dispute = |member: &Member| match reached.get(member) {
+            Some(named) => (known.get(member) != Some(named)).then(|| (member.clone(), Some(*named))),
+            None => addresses
+                .is_disputed(member, expected.get(&member.node), greeting.hello.members())
+                .then(|| (member.clone(), None)),
+        };
+        others.filter_map(dispute).collect()
+    }
+
+    /// Asks which process answers for a member. Returns the outcome with the node id and the address.
+    async fn ask_for(
+        &self,
+        member: Member,
+        named: Option<Uuid>,
+        endpoint: Option<Endpoint>,
+    ) -> (Found, u64, Option<Endpoint>) {
+        let hello = self.hello();
+        if member == hello.member() {
+            return (Found::Other, member.node, Some(self.endpoint.clone()));
+        }
+        let Some(to) = &endpoint else { return (Found::Nobody, member.node, None) };
+        let question = Greeting::question(hello, self.endpoint.clone());
+        let deadline = clock::now() + QUESTION_TIMEOUT;
+        let asked = clock::timeout_at(deadline, question.send(&self.transport, to, Purpose::Raft, deadline));
+        let answer = wait(|| format!("the process of node {} to identify itself", member.node), asked).await;
+        let answer = match &answer {
+            Ok(Ok((answer, ..))) => Ok(&answer.hello.from),
+            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Err(Silence::Refused),
+            _ => Err(Silence::Open),
+        };
+        let found = self.processes.borrow().judge(&member, named, answer);
+        (found, member.node, endpoint)
+    }
+
+    /// Lets the process that says this stand for its member. With `reached_at`, it has answered there.
+    pub(super) fn admit(&self, hello: &Hello, reached_at: Option<Endpoint>) {
+        let (member, addresses) = (hello.member(), self.addresses.borrow());
+        self.processes.send_modify(|processes| {
+            processes.admit(&member, hello.from.incarnation, addresses.members());
+            reached_at.into_iter().for_each(|endpoint| processes.reached(&member, endpoint));
+        });
+    }
+
+    /// Notes that the chosen members are no longer reached.
+    pub(super) fn lost(&self, is_chosen: impl Fn(&Member) -> bool) {
+        self.processes.send_if_modified(|processes| {
+            processes.lost(is_chosen);
+            false
+        });
+    }
+
+    /// Fails if another process has taken the place of this one, whose connections then have to end.
+    pub(super) fn check_present(&self, member: &Member, incarnation: Uuid) -> io::Result<()> {
+        match self.processes.borrow().is_replaced(member, incarnation) {
+            true => Err(io::Error::other("another process has taken the node's place")),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether the process is registered as that node, or has been admitted and may be about to register.
+    pub fn knows(&self, node: u64, incarnation: Uuid) -> bool {
+        if self.image.borrow().broker(NodeId(node as i32)).is_some_and(|it| it.incarnation == incarnation) {
+            return true;
+        }
+        let member = self.processes.borrow().member_of(node, incarnation).cloned();
+        member.is_some_and(|member| !self.addresses.borrow().members().has_ended(&member))
+    }
+
+    /// Whether a call that only brokers make may be served, although it names no process.
+    pub fn admits_unnamed_broker(&self) -> bool {
+        let (own, image) = (NodeId(self.hello().from.node as i32), self.image.borrow().clone());
+        let is_stranger = self.named.are_all(&image, own);
+        if is_stranger {
+            self.strangers.refused("(unnamed)", "it has sent a call with an older build than any broker has");
+        }
+        !is_stranger
+    }
+
+    /// Whether a call of this process may be served. A call may overtake both the greeting and the registration of its sender.
+    pub async fn admits_caller(&self, node: u64, incarnation: Uuid, deadline: Instant) -> bool {
+        if self.knows(node, incarnation) {
+            return true;
+        }
+        let (mut images, mut processes) = (self.image.clone(), self.processes.subscribe());
+        let known = async {
+            while !self.knows(node, incarnation) {
+                select! {
+                    Ok(()) = images.changed() => {}
+                    // The sender is part of `self`.
+                    _ = processes.changed() => {}
+                }
+            }
+        };
+        let patience = clock::now() + GREETING_TIMEOUT;
+        let known = clock::timeout_at(deadline.min(patience), known);
+        let is_known = wait(|| format!("the greeting of node {node}"), known).await.is_ok();
+        if !is_known && patience <= deadline {
+            self.strangers.refused(node, "it has sent a call, but is neither registered nor admitted here");
+        }
+        is_known
+    }
+}
+
+/// The refusal of a greeting, since `node` runs at this endpoint.
+fn refusal(greeting: &Greeting, node: u64, Endpoint { host, port }: &Endpoint) -> Refusal {
+    let (sender, from) = (greeting.hello.from.node, &greeting.endpoint);
+    let is_copy = node == sender;
+    let from = format!("{}:{}", from.host, from.port);
+    let reason = match is_copy {
+        true => format!(
+            "node {node} runs at {host}:{port}, and a second process, which advertises {from}, has a copy of its data directory: \
+             stop the copy, or give it a node.id of its own and empty log.dirs"
+        ),
+        false => format!(
+            "node {node} runs at {host}:{port}, but the process at {from} knows another node {node}, so it belongs to a copy of the \
+             cluster: stop it, or correct its controller.quorum.voters"
+        ),
+    };
+    Refusal { reason, is_copy }
+}
