@@ -80,7 +80,7 @@ def make_leader(cluster, node, partition):
 def records(node, partition):
     """The bytes of a replica's segments; none while one is being replaced."""
     with suppress(FileNotFoundError):
-        return b"".join(path.read_bytes() for path in sorted((node.data / "data" / f"{TOPIC}-{partition}").glob("*.log")))
+        return b"".join(path.read_bytes() for path in sorted(node.data.glob(f"*/{TOPIC}-{partition}/*.log")))
     return b""
 
 
@@ -215,7 +215,7 @@ def test_a_log_that_was_moved_and_cut_is_copied_again(tmp_path):
     node.log_dirs.append(node.data / "other")
     with cluster:
         create(cluster, [[1, 2, 3]] * PARTITIONS)
-        fill(cluster.bootstrap, 1)
+        acked = fill(cluster.bootstrap, 1)
         stop(node)
         (log,) = node.data.glob(f"*/{TOPIC}-0")
         moved = shutil.move(log, node.data / ("data" if log.parent.name == "other" else "other"))
@@ -223,6 +223,7 @@ def test_a_log_that_was_moved_and_cut_is_copied_again(tmp_path):
         start(node)
         make_leader(cluster, node, 0)
         assert node.metric("norn_log_losses_total") == 1
+        assert_nothing_lost(cluster, acked, cluster.nodes)
 
 
 def test_a_single_replica_whose_directory_is_removed_begins_anew(tmp_path):

@@ -372,7 +372,7 @@ impl Controller {
             let endpoint = remote.peers.endpoint_of(node.0 as u64)?;
             let _permit = match question {
                 Question::Verify(_) => Some(self.inner.verifications.acquire(1).await),
-                Question::WriteMarkers(_) | Question::FindOpen(_) => None,
+                Question::WriteMarkers(_) | Question::FindOpen(_) | Question::ActiveFrom(_) => None,
             };
             let answer = remote.clients.transactions(node, &endpoint, question, deadline).await;
             answer.inspect_err(|status| debug!(%node, "no answer about transactions: {status}")).ok()

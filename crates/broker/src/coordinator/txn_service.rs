@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use futures::{
     future::{join_all, BoxFuture},
-    FutureExt,
+    stream::FuturesUnordered,
+    FutureExt, StreamExt,
 };
-use norn_core::txn::{Answer, Event, Marker, Producer, Request, Response, TopicPartition};
+use norn_core::txn::{Answer, Event, Marker, Producer, Request, Response, Testimony, TopicPartition};
 use norn_env::clock::Instant;
 use norn_protocol::{
-    types::{LeaderEpoch, PartitionIndex, ProducerId, TopicId},
+    types::{LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId},
     ErrorCode,
 };
 use tokio::sync::{oneshot, watch};
@@ -23,7 +24,7 @@ use super::{
 };
 use crate::{
     controller::Controller,
-    partition::PartitionTable,
+    partition::{LeaderQuestion, Partition, PartitionTable},
     rpc::{FindOpen, Question, Target, TxnAnswer, TxnService, Verify, WriteMarkers},
     transactions::require_level,
 };
@@ -92,21 +93,49 @@ impl TxnCoordinators {
         submitted.owner().await.map(|_| coordinator_epoch)
     }
 
-    async fn find_open(&self, asked: FindOpen, deadline: Instant) -> Result<bool, ErrorCode> {
+    /// The testimony of the coordinator that has the producer. Only a denial needs all of them.
+    async fn find_open(&self, asked: FindOpen, deadline: Instant) -> Result<Testimony, ErrorCode> {
         let producer_id = ProducerId(asked.producer_id);
         let partition: TopicPartition = (asked.topic.into(), PartitionIndex(asked.partition));
-        let mut responses = vec![];
+        let mut calls = FuturesUnordered::new();
         for index in asked.coordinators {
-            let partition = partition.clone();
-            let event = move |slot| Event::FindOpen { slot, producer_id, partition };
-            let coordinator = self.coordinators.at(PartitionIndex(index))?;
-            responses.push(coordinator.submit(deadline, event).await?);
+            calls.push(self.testify(PartitionIndex(index), producer_id, partition.clone(), deadline));
         }
-        let mut is_open = false;
-        for response in responses {
-            is_open |= await_response(response, deadline).await?? != Answer::IsOpen(false);
+        let mut denial = Ok(Testimony::default());
+        while let Some(answer) = calls.next().await {
+            match answer {
+                Ok(Some(testimony)) => return Ok(testimony),
+                Ok(None) => {}
+                Err(error) => denial = Err(error),
+            }
         }
-        Ok(is_open)
+        denial
+    }
+
+    async fn testify(
+        &self,
+        index: PartitionIndex,
+        producer_id: ProducerId,
+        partition: TopicPartition,
+        deadline: Instant,
+    ) -> Result<Option<Testimony>, ErrorCode> {
+        let coordinator = self.coordinators.at(index)?;
+        // A search for a producer that nobody has makes the coordinator commit a record, which proves that it still leads.
+        let searched = partition.clone();
+        let proof = move |slot| Event::FindOpen { slot, producer_id: ProducerId::NONE, partition: searched };
+        await_response(coordinator.submit(deadline, proof).await?, deadline).await??;
+        let read = move |state: &TxnMachine| state.core.testimony(producer_id, &partition);
+        await_response(coordinator.query(deadline, read).await?, deadline).await?
+    }
+
+    async fn active_from(&self, target: Target, deadline: Instant) -> Result<Offset, ErrorCode> {
+        let (partition, epoch) = (self.resolve(&target)?, LeaderEpoch(target.leader_epoch));
+        partition.ask_leader(epoch, |reply| LeaderQuestion::ActiveFrom { reply }, deadline).await
+    }
+
+    fn resolve(&self, target: &Target) -> Result<Arc<Partition>, ErrorCode> {
+        let topic_id = TopicId(Uuid::from_slice(&target.topic_id).map_err(|_| ErrorCode::InvalidRequest)?);
+        self.partitions.borrow().resolve(None, topic_id, target.partition)
     }
 
     async fn write_markers(&self, asked: WriteMarkers, deadline: Instant) -> TxnAnswer {
@@ -119,8 +148,7 @@ impl TxnCoordinators {
     }
 
     async fn write_marker(&self, marker: Marker, target: Target, deadline: Instant) -> Result<(), ErrorCode> {
-        let topic_id = TopicId(Uuid::from_slice(&target.topic_id).map_err(|_| ErrorCode::InvalidRequest)?);
-        let partition = self.partitions.borrow().resolve(None, topic_id, target.partition)?;
+        let partition = self.resolve(&target)?;
         let leader_epoch = LeaderEpoch(target.leader_epoch);
         match &**partition.topic() {
             OFFSETS_TOPIC => {
@@ -143,10 +171,11 @@ impl TxnService for TxnCoordinators {
                     answer.coordinator_epoch = verified.unwrap_or(LeaderEpoch::NONE).0;
                     answer
                 }
-                Question::FindOpen(asked) => {
-                    let found = self.find_open(asked, deadline).await;
+                Question::FindOpen(asked) => TxnAnswer::of_search(self.find_open(asked, deadline).await),
+                Question::ActiveFrom(target) => {
+                    let found = self.active_from(target, deadline).await;
                     let mut answer = TxnAnswer::of([found.err()]);
-                    answer.is_open = found == Ok(true);
+                    answer.active_from = found.ok().map(|offset| offset.0);
                     answer
                 }
                 Question::WriteMarkers(asked) => self.write_markers(asked, deadline).await,

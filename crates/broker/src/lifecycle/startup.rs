@@ -172,6 +172,7 @@ struct Partitions {
     effective_config: Arc<EffectiveConfig>,
     metrics: Arc<Metrics>,
     metadata_dir_stalls: DirStalls,
+    suspected: Arc<tokio::sync::Notify>,
 }
 
 /// Starts the partition manager, which opens the logs of all partitions. None leads before the controller unfences the broker.
@@ -189,6 +190,7 @@ async fn start_partitions(
     let stalls = Vec::from_iter(dirs.dirs.iter().map(|_| DirStalls::default()));
     let metadata_dir_stalls = stalls[0].clone();
     let cleaners: Vec<[CleanerInbox; 2]> = dirs.dirs.iter().map(|_| Default::default()).collect();
+    let suspected = Arc::new(tokio::sync::Notify::new());
     let setup = ManagerSetup {
         node: controller.node(),
         dirs: dirs.dirs.clone(),
@@ -199,6 +201,7 @@ async fn start_partitions(
         stalls,
         links,
         cleaners: cleaners.clone(),
+        suspected: suspected.clone(),
         storage: config.storage.clone(),
         recovery_threads: config.threads().disk.recovery,
         lag_time_max: config.replication.lag_time_max,
@@ -222,7 +225,7 @@ async fn start_partitions(
         manager.run().await
     };
     let manager = Component::new("partition manager", stop, run);
-    Partitions { manager, table, effective_config, metrics, metadata_dir_stalls }
+    Partitions { manager, table, effective_config, metrics, metadata_dir_stalls, suspected }
 }
 
 /// Connects the replicas of partitions with each other.
@@ -286,6 +289,7 @@ fn start_oversight(
         groups: ctx.coordinators.clone(),
         metrics: partitions.metrics.clone(),
         max_timeout: config.transactions.max_timeout,
+        suspected: partitions.suspected.clone(),
     };
     let (tables, groups) = (partitions.table.clone(), ctx.coordinators.clone());
     Oversight {

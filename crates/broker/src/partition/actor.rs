@@ -30,6 +30,7 @@ use super::{
         compact::serve_cleaner,
         follow::append_received,
         orders::update_log,
+        producers::serve_leader_request,
         retention::{delete_records, enforce_retention},
     },
     state::{PartitionState, StateSetup},
@@ -210,7 +211,11 @@ impl Actor {
         let (log, state) = (&mut self.log, &mut self.state);
         match message {
             Message::Produce(produce) => append(log, state, vec![*produce]).await,
-            Message::Append(received) => append_received(log, state, *received).await,
+            Message::Append(received) => {
+                let producer_ttl = *self.retention.borrow();
+                append_received(log, state, *received, producer_ttl).await
+            }
+            Message::Leader(request) => serve_leader_request(state, *request),
             Message::Cleaner(request) => serve_cleaner(log, state, *request).await,
             Message::DeleteRecords { before, reply } => delete_records(log, state, before, reply).await,
             Message::DescribeProducers { after, reply } => {

@@ -5,7 +5,7 @@
 use norn_core::{
     admission::{Admission, Sender},
     metadata::{TimestampSource, TopicConfig},
-    producer::{Ending, MarkerVerdict, Markers, ProducerTable, Rejections, Verdict},
+    producer::{Ending, MarkerVerdict, Markers, ProducerTable, Rejections, Suspect, Suspects, Verdict},
     replica::{Replica, Service},
     Millis,
 };
@@ -52,6 +52,7 @@ pub(super) struct Appender {
     next_offset: Offset,
     rejections: Rejections,
     markers: Markers,
+    suspects: Suspects,
     /// The newest coordinator that announced itself.
     coordinator: Option<CoordinatorIncarnation>,
 }
@@ -62,6 +63,7 @@ impl Appender {
             next_offset: log_end,
             rejections: Rejections::default(),
             markers: Markers::default(),
+            suspects: Suspects::default(),
             coordinator: None,
         }
     }
@@ -71,8 +73,20 @@ impl Appender {
     }
 
     /// The replica leads in another epoch, or in none. Copies of the markers so far name an earlier one.
-    pub fn leader_changed(&mut self) {
+    pub fn leader_changed(&mut self, replica: &Replica) {
         self.markers = Markers::default();
+        self.suspects = match replica.leads_in() {
+            Some(_) => Suspects::new(replica.end_before_unclean_election()),
+            None => Suspects::default(),
+        };
+    }
+
+    pub fn suspects(&self) -> &Suspects {
+        &self.suspects
+    }
+
+    pub fn clear_suspect(&mut self, suspect: &Suspect) {
+        self.suspects.clear(suspect);
     }
 
     pub fn expire_markers(&mut self, now: Millis) {
@@ -144,6 +158,15 @@ impl Appender {
                 norn_env::sometimes!("duplicate batch answered from the window");
                 (first, last, log_append_time.map(|_| timestamp.0))
             }
+            Verdict::New if self.suspects.holds_batch(producers, &batch.header) => {
+                // Either sender repeats the batch after its error.
+                let error = match admission.sender {
+                    Sender::Client => ErrorCode::CoordinatorNotAvailable,
+                    _ => ErrorCode::ConcurrentTransactions,
+                };
+                reject(reply, error);
+                return None;
+            }
             Verdict::New => {
                 let assigned = self.add(batch, write);
                 producers.record(&assigned, write.now);
@@ -171,6 +194,10 @@ impl Appender {
             MarkerVerdict::Repeated(offset) => {
                 norn_env::sometimes!("repeated marker answered from memory");
                 (offset, true)
+            }
+            MarkerVerdict::New(_) if self.suspects.holds_marker(producers, &ending) => {
+                reject(reply, ErrorCode::ConcurrentTransactions);
+                return None;
             }
             MarkerVerdict::New(marker) => {
                 norn_env::sometimes!("marker appended");

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use norn_core::{metadata::TopicConfig, replica::Replica};
 use norn_log::LogId;
 use norn_protocol::types::NodeId;
+use tokio::sync::Notify;
 
 use super::{cleaner_inbox::CleanerInbox, settings::ReplicaLimits};
 use crate::{
@@ -24,6 +25,8 @@ pub(super) struct PartitionContext {
     /// Connections to other replicas.
     pub links: Links,
     pub cleaner: CleanerInbox,
+    /// Wakes the task that asks coordinators about transactions whose marker may be lost.
+    pub suspected: Arc<Notify>,
 }
 
 impl PartitionContext {

@@ -51,6 +51,7 @@ pub(super) async fn serve_next(state: &mut PartitionState) {
             state.publisher.invalidate_if(state.availability.is_stalled());
         }
         () = state.verifications.answered(), if state.verifications.is_asking() => {}
+        () = state.expiry.answered(), if state.expiry.is_asking() => {}
         () = state.compaction.left(), if state.compaction.is_leaving() => {}
         end = state.repairs.search_ended(), if state.repairs.is_searching() => state.search_ended(end),
         _ = clock::sleep_until(deadline.unwrap_or_else(clock::now)), if deadline.is_some() => tick(state),

@@ -22,7 +22,10 @@ use tracing::error;
 
 use super::{
     control_mailbox::{Announcement, ControlMailbox},
-    message::{CleanerRequest, CoordinatorIncarnation, Message, Origin, Produce, ReceivedAppend},
+    message::{
+        CleanerRequest, CoordinatorIncarnation, LeaderQuestion, LeaderRequest, Message, Origin, Produce,
+        ReceivedAppend,
+    },
     read_errors::{LogLine, ReadErrors},
     ready_set::ReadySet,
     refetch::Refetches,
@@ -220,6 +223,23 @@ impl Partition {
         match task::wait(name, clock::timeout_at(deadline, receiver)).await {
             Ok(Ok(reply)) => reply,
             Ok(Err(_)) => Err(ErrorCode::NotLeaderOrFollower),
+            Err(_) => Err(ErrorCode::RequestTimedOut),
+        }
+    }
+
+    /// Asks this replica as the leader of `epoch`. NOT_LEADER_OR_FOLLOWER if it cannot answer as such.
+    pub async fn ask_leader<T>(
+        &self,
+        epoch: LeaderEpoch,
+        question: impl FnOnce(oneshot::Sender<T>) -> LeaderQuestion,
+        deadline: Instant,
+    ) -> Result<T, ErrorCode> {
+        let (reply, receiver) = oneshot::channel();
+        let request = LeaderRequest { epoch, question: question(reply) };
+        self.send(Message::Leader(Box::new(request)), deadline).await?;
+        let name = || format!("the producers of {}-{}", self.topic, self.index);
+        match task::wait(name, clock::timeout_at(deadline, receiver)).await {
+            Ok(reply) => reply.map_err(|_| ErrorCode::NotLeaderOrFollower),
             Err(_) => Err(ErrorCode::RequestTimedOut),
         }
     }

@@ -41,6 +41,8 @@ pub(super) enum LogOrder {
     Repair(Box<Repair>),
     /// The same as a new generation of their segment.
     Rewrite(Box<Rewrite>),
+    /// Rebuilds the producers' states after repairs.
+    Replay,
     /// Closes the active segment, so that it can be rewritten.
     Roll,
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use norn_core::{
-    producer::{Ending, ProducerState, Verified},
+    producer::{Ending, ProducerState, Suspect, Verified},
     replica::{Acks, Message as ReplicaMessage},
     txn::Verification,
 };
@@ -27,6 +27,7 @@ pub(super) enum Message {
     /// Records of the leader for this follower.
     Append(Box<ReceivedAppend>),
     Cleaner(Box<CleanerRequest>),
+    Leader(Box<LeaderRequest>),
     /// Advances the log start offset. The reply is the new one.
     DeleteRecords {
         before: Offset,
@@ -37,6 +38,23 @@ pub(super) enum Message {
         after: Option<ProducerId>,
         reply: oneshot::Sender<Result<Vec<ProducerState>, ErrorCode>>,
     },
+}
+
+/// A question for the leader of one epoch. The reply channel closes if this replica cannot answer it.
+#[derive(Debug)]
+pub(super) struct LeaderRequest {
+    pub epoch: LeaderEpoch,
+    pub question: LeaderQuestion,
+}
+
+#[derive(Debug)]
+pub(crate) enum LeaderQuestion {
+    /// See [`Suspects::list`](norn_core::producer::Suspects::list).
+    Suspects { overdue_below: Offset, reply: oneshot::Sender<Vec<Suspect>> },
+    /// The suspect is still open at its coordinator.
+    Clear { suspect: Suspect, reply: oneshot::Sender<()> },
+    /// The committed offset below which all producers have expired.
+    ActiveFrom { reply: oneshot::Sender<Offset> },
 }
 
 /// Appends one validated batch.

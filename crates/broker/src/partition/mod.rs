@@ -30,6 +30,7 @@ mod manager;
 mod message;
 mod operations;
 mod pending_acks;
+mod producer_expiry;
 mod producer_replay;
 mod publisher;
 mod read_errors;
@@ -57,7 +58,8 @@ pub(crate) use control_mailbox::ControlMailbox;
 pub(crate) use handle::Partition;
 pub(crate) use manager::{identify_logs, CloseReport, ManagerSetup, PartitionManager};
 pub(crate) use message::{
-    Claim, CleanerRequest, CoordinatorIncarnation, Origin, PassStart, Produce, Produced, ReceivedAppend,
+    Claim, CleanerRequest, CoordinatorIncarnation, LeaderQuestion, Origin, PassStart, Produce, Produced,
+    ReceivedAppend,
 };
 pub(crate) use norn_core::replica::Acks;
 pub(crate) use readiness::{wait_until_all_open, wait_until_led, wait_until_topics_led};

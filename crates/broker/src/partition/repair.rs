@@ -9,7 +9,7 @@ use norn_core::{
     replica::Replica,
 };
 use norn_env::clock::{self, Duration};
-use norn_log::LogView;
+use norn_log::{CorruptRange, LogView};
 use norn_protocol::types::Offset;
 use tracing::{error, warn};
 
@@ -29,6 +29,10 @@ pub(super) struct Repairs {
     stage: Stage,
     /// Counts the log in the metrics while it is being restored.
     incomplete: Option<IncompleteLog>,
+    /// The first repaired offset that the producers' states lack. One replay follows all repairs, since each would read the same log.
+    unreplayed: Option<Offset>,
+    /// What the last repair has left of its range, until the next search.
+    rest: Option<CorruptRange>,
 }
 
 /// What is being done about the corrupt records.
@@ -37,7 +41,7 @@ enum Stage {
     #[default]
     Idle,
     Searching(BoxFuture<'static, SearchEnd>),
-    /// Records were found, and are not written yet.
+    /// Records were found, and are not written or replayed yet.
     Repairing,
     /// No replica had the records that are left. They are searched for again after this.
     Pausing(BoxFuture<'static, SearchEnd>),
@@ -69,12 +73,46 @@ impl Repairs {
 
     /// See [`CorruptRecords::blocks_producers`].
     pub fn blocks_producers(&self) -> bool {
-        self.records.blocks_producers()
+        self.records.blocks_producers() || self.unreplayed.is_some()
     }
 
     /// The first corrupt offset for whose repair producers wait. It may hide a marker, so `read_committed` waits too.
     pub fn awaited(&self) -> Option<Offset> {
         self.records.hidden_from().filter(|_| self.blocks_producers())
+    }
+
+    /// The first offset whose batch the producers' states may lack.
+    pub fn hidden_from(&self) -> Option<Offset> {
+        self.records.hidden_from()
+    }
+
+    /// Notes that the batches from `first` on need a replay. Returns false if that is known.
+    pub fn need_replay(&mut self, first: Offset) -> bool {
+        let is_news = self.unreplayed.is_none_or(|known| first < known);
+        if is_news {
+            self.unreplayed = Some(first);
+        }
+        is_news
+    }
+
+    /// Whether the replay is due, since nothing is left to search for. No search begins until [`Repairs::replayed`].
+    pub fn begin_replay(&mut self) -> bool {
+        let is_searched = matches!(self.stage, Stage::Idle) && !self.records.has_unsearched();
+        let is_due = is_searched && self.unreplayed.is_some();
+        if is_due {
+            self.stage = Stage::Repairing;
+        }
+        is_due
+    }
+
+    pub fn replayed(&mut self) {
+        (self.unreplayed, self.stage) = (None, Stage::Idle);
+    }
+
+    /// A replacement that ends at `next` is written. It may be for a part of the corrupt range.
+    pub fn replaced(&mut self, next: Offset, rest: Option<CorruptRange>) {
+        self.records.search_again(next);
+        self.rest = rest;
     }
 
     /// Whether the producers' states may lack the batch at this offset.
@@ -125,6 +163,7 @@ impl Repairs {
 
     /// Searches the other replicas for the next corrupt records, unless a search is in progress.
     pub fn search(&mut self, context: &PartitionContext, replica: &Replica, log: &LogView) -> Restored {
+        let rest = self.rest.take();
         if !matches!(self.stage, Stage::Idle) {
             return Restored::default();
         }
@@ -137,6 +176,8 @@ impl Repairs {
                     log: log.clone(),
                     high_watermark: replica.bounds().high_watermark,
                     is_sparse: replica.cleaned().is_any(),
+                    sparse_end: replica.cleaned().sparse_end,
+                    rest,
                 };
                 self.stage = Stage::Searching(searcher.run(search).boxed());
                 Restored::default()

@@ -47,6 +47,8 @@ pub(super) struct Repair {
     /// The offset that was searched for.
     pub offset: Offset,
     pub replacement: Replacement,
+    /// The part of the corrupt range that the replacement leaves.
+    pub rest: Option<CorruptRange>,
     pub source: NodeId,
     /// For the memory of the records.
     pub _permit: Permit,
@@ -77,6 +79,10 @@ pub(super) struct Searcher {
     pub high_watermark: Offset,
     /// Whether compaction has touched the log, so that other replicas may have other batches.
     pub is_sparse: bool,
+    /// The log has been cleaned, or has copied cleaned records, below this offset.
+    pub sparse_end: Offset,
+    /// What the last repair has left of its range. Another scan for its end would read all of it again for each replacement.
+    pub rest: Option<CorruptRange>,
 }
 
 /// What one replica has contributed.
@@ -96,7 +102,11 @@ enum Answer {
 impl Searcher {
     pub async fn run(self, search: Search) -> SearchEnd {
         let Search { offset, replicas, leader, deadline } = search;
-        let range = match self.log.corrupt_range(offset).await {
+        let found = match self.rest.clone().filter(|rest| rest.first == offset && offset >= self.log.start) {
+            Some(rest) => Ok(Some(rest)),
+            None => self.log.corrupt_range(offset).await,
+        };
+        let range = match found {
             Ok(Some(range)) => range,
             Ok(None) => return SearchEnd::Valid(offset),
             Err(error) => {
@@ -154,8 +164,12 @@ impl Searcher {
             return if read.is_cleaning { Answer::Cleaning } else { Answer::Nothing };
         }
         let is_long = read.batches.len() > VALIDATED_AT_ONCE;
-        if let Some(replacement) = task::compute(is_long, || log.replacement(range, &read.batches)) {
-            let repair = Repair { offset, replacement, source: node, _permit: permit };
+        // Only batches that no cleaner has touched, here or there, are those from which this replica has derived its state.
+        let is_original = range.first >= self.sparse_end.max(Offset(read.sparse_end));
+        let fitting = || is_original.then(|| log.replacement(range, &read.batches)).flatten();
+        if let Some(replacement) = task::compute(is_long && is_original, fitting) {
+            let rest = replacement.rest_of(range);
+            let repair = Repair { offset, replacement, rest, source: node, _permit: permit };
             return Answer::End(SearchEnd::Found(Box::new(repair)));
         }
         if !self.is_sparse && read.sparse_end == 0 {

@@ -29,6 +29,7 @@ use super::{
     log_state::{opened_log, LogOrder, LogState},
     message::Produce,
     pending_acks::PendingAcks,
+    producer_expiry::ProducerExpiry,
     producer_replay::forget_aborted,
     publisher::Publisher,
     repair::{Consequence, Repairs},
@@ -56,6 +57,7 @@ pub(super) struct PartitionState {
     pub context: PartitionContext,
     pub replica: Replica,
     pub producers: ProducerTable,
+    pub expiry: ProducerExpiry,
     pub appender: Appender,
     pub verifications: Verifications,
     pub acks: PendingAcks,
@@ -68,6 +70,8 @@ pub(super) struct PartitionState {
     pub publisher: Publisher,
     pub standing: Standing,
     pub control: Arc<ControlMailbox>,
+    /// What the latest view shows.
+    has_suspects: bool,
     /// Orders of the replica, kept as a field to reuse its memory.
     actions: Vec<Action>,
     pub shown: PendingWork,
@@ -85,6 +89,7 @@ impl PartitionState {
         PartitionState {
             replica: Replica::new(context.node, settings, opened_log(log)).with_cleaned(stored_cleaned(log)),
             producers,
+            expiry: ProducerExpiry::default(),
             appender: Appender::new(log.end()),
             verifications: Verifications::default(),
             acks: PendingAcks::default(),
@@ -97,6 +102,7 @@ impl PartitionState {
             publisher: Publisher::new(published, PartitionCount::new(context.metrics.clone())),
             standing: Standing::new(context.id.clone(), context.controller.health().clone()),
             control,
+            has_suspects: false,
             actions: vec![],
             shown: PendingWork::of(&context.id),
             context,
@@ -113,7 +119,7 @@ impl PartitionState {
         self.step(Event::Assigned(partition));
         if self.replica.leads_in() != previous {
             self.acks.reject_writing(ErrorCode::NotLeaderOrFollower, |_| true);
-            self.appender.leader_changed();
+            self.appender.leader_changed(&self.replica);
             self.reject_unverified(ErrorCode::NotLeaderOrFollower);
         }
     }
@@ -146,9 +152,9 @@ impl PartitionState {
             service: self.standing.service(),
             blocks_producers: self.repairs.blocks_producers(),
         };
-        if let Some(request) = self.appender.assign_offsets(&conditions, &mut self.producers, request, write)
-        {
-            self.acks.add_writing(request);
+        match self.appender.assign_offsets(&conditions, &mut self.producers, request, write) {
+            Some(request) => self.acks.add_writing(request),
+            None => self.publisher.invalidate_if(self.appender.suspects().is_any(&self.producers)),
         }
     }
 
@@ -283,6 +289,12 @@ impl PartitionState {
         self.step(Event::LogStartMoved { start: log.start() });
     }
 
+    /// The committed offset below which all producers have expired.
+    pub fn producers_active_from(&self) -> Offset {
+        let known = self.producers.active_from().min(self.replica.bounds().high_watermark);
+        self.repairs.hidden_from().map_or(known, |hidden| hidden.min(known))
+    }
+
     /// Adds the offsets of corrupt records that were skipped when the producers' states were read from the log.
     pub fn hide_producers(&mut self, corrupt: BTreeSet<Offset>) {
         let Some(first) = corrupt.first().copied() else { return };
@@ -309,6 +321,9 @@ impl PartitionState {
         // Searches go on after a move has removed the last other replica: producers may wait for their end.
         if !self.replication.has_had_others() || self.availability.is_offline() {
             return;
+        }
+        if self.repairs.begin_replay() {
+            self.log.order(LogOrder::Replay);
         }
         let awaited = self.repairs.awaited();
         let restored = self.repairs.search(&self.context, &self.replica, &self.log.snapshot().view);
@@ -371,8 +386,11 @@ impl PartitionState {
         if view.is_abandoned {
             self.acks.clear();
         }
-        let milestone = Compaction::milestone(context, &view);
+        let (milestone, has_suspects) = (Compaction::milestone(context, &view), view.has_suspects);
         self.publisher.publish(view, replica);
+        if !std::mem::replace(&mut self.has_suspects, has_suspects) && has_suspects {
+            context.suspected.notify_one();
+        }
         self.compaction.published(context, milestone);
     }
 
@@ -399,6 +417,7 @@ impl PartitionState {
             aborted: transactions.aborted().clone(),
             in_doubt: transactions.in_doubt().collect(),
             oldest_open: transactions.oldest_open(),
+            has_suspects: self.appender.suspects().is_any(&self.producers),
             high_watermark: bounds.high_watermark,
             high_watermark_at: log.position_of(bounds.high_watermark),
             log_end: bounds.end,

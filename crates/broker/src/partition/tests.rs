@@ -158,6 +158,7 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
         free_space: FreeSpace::new(0),
         links: Links::default(),
         cleaner: super::CleanerInbox::default(),
+        suspected: Arc::default(),
         limits: ReplicaLimits {
             stall: Duration::from_secs(10),
             lag: Duration::from_secs(30),

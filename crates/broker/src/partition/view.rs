@@ -57,6 +57,8 @@ pub(crate) struct View {
     pub in_doubt: Vec<Unread>,
     /// The first offset of the oldest transaction without a marker.
     pub oldest_open: Option<Offset>,
+    /// Whether this leader holds a producer back, since the marker of its open transaction may be lost.
+    pub has_suspects: bool,
     pub high_watermark: Offset,
     /// The position of the high watermark in the segment files.
     pub high_watermark_at: FilePosition,
@@ -110,6 +112,7 @@ impl View {
             aborted: Aborted::default(),
             in_doubt: vec![],
             oldest_open: None,
+            has_suspects: false,
             high_watermark: log.start(),
             high_watermark_at: log.position_of(log.start()),
             log_end: log.end(),

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use norn_core::txn::{Marker, Verification};
+use norn_core::txn::{Marker, Outcomes, Testimony, Verification};
+use norn_core::Millis;
 use norn_env::clock::Instant;
 use norn_protocol::{
     types::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId},
@@ -33,7 +34,7 @@ impl LocalService {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct TxnCall {
-    #[prost(oneof = "Question", tags = "1, 2, 3")]
+    #[prost(oneof = "Question", tags = "1, 2, 3, 4")]
     pub question: Option<Question>,
 }
 
@@ -45,6 +46,9 @@ pub(crate) enum Question {
     WriteMarkers(WriteMarkers),
     #[prost(message, tag = "3")]
     FindOpen(FindOpen),
+    /// Asks a partition's leader below which offset its producers have expired. Releases without this question refuse it.
+    #[prost(message, tag = "4")]
+    ActiveFrom(Target),
 }
 
 /// A [`Verification`], for the coordinator of its transactional id.
@@ -167,13 +171,48 @@ pub(crate) struct TxnAnswer {
     pub coordinator_epoch: i32,
     /// Of a search.
     #[prost(bool, tag = "3")]
-    pub is_open: bool,
+    is_open: bool,
+    /// The rest of a search's [`Testimony`]. Earlier releases neither send nor read it.
+    #[prost(int32, optional, tag = "4")]
+    producer_epoch: Option<i32>,
+    #[prost(bool, tag = "5")]
+    has_own_epoch: bool,
+    #[prost(sint64, optional, tag = "6")]
+    committed_at: Option<i64>,
+    #[prost(sint64, optional, tag = "7")]
+    aborted_at: Option<i64>,
+    #[prost(int64, optional, tag = "8")]
+    pub active_from: Option<i64>,
 }
 
 impl TxnAnswer {
     pub fn of(errors: impl IntoIterator<Item = Option<ErrorCode>>) -> TxnAnswer {
         let errors = errors.into_iter().map(|error| error.map_or(0, |error| error.code().into())).collect();
-        TxnAnswer { errors, coordinator_epoch: LeaderEpoch::NONE.0, is_open: false }
+        TxnAnswer { errors, coordinator_epoch: LeaderEpoch::NONE.0, ..TxnAnswer::default() }
+    }
+
+    /// The answer to a search.
+    pub fn of_search(found: Result<Testimony, ErrorCode>) -> TxnAnswer {
+        let Testimony { is_open, epoch, has_own_epoch, outcomes } = found.unwrap_or_default();
+        TxnAnswer {
+            is_open,
+            producer_epoch: epoch.map(|epoch| epoch.0.into()),
+            has_own_epoch,
+            committed_at: outcomes.map(|it| it.committed_at.0),
+            aborted_at: outcomes.map(|it| it.aborted_at.0),
+            ..TxnAnswer::of([found.err()])
+        }
+    }
+
+    pub fn testimony(&self) -> Result<Testimony, ErrorCode> {
+        self.outcome(0)?;
+        let times = self.committed_at.map(Millis).zip(self.aborted_at.map(Millis));
+        Ok(Testimony {
+            is_open: self.is_open,
+            epoch: self.producer_epoch.and_then(|epoch| epoch.try_into().ok()).map(ProducerEpoch),
+            has_own_epoch: self.has_own_epoch,
+            outcomes: times.map(|(committed_at, aborted_at)| Outcomes { committed_at, aborted_at }),
+        })
     }
 
     /// The outcome with this index. One that is missing is an error.

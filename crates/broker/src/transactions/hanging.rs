@@ -1,21 +1,22 @@
-//! Aborts transactions that no coordinator will end.
+//! Ends transactions that no coordinator will end.
 //!
 //! Verification prevents them, but an unclean election or `flush.mode=async` can still lose a marker. So a leader asks the
-//! coordinators about each transaction that stays open for longer than any may. Batches name no transactional id, so it asks all.
+//! coordinators about each transaction that stays open for longer than any may, and at once about those whose producers it holds
+//! back ([`norn_core::producer::Suspects`]). Batches name no transactional id, so it asks all.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use norn_core::producer::{Cause, Ending, ProducerState};
+use norn_core::producer::{Cause, Ending, Fate, Suspect, Suspicion};
 use norn_env::{
     clock::{self, Duration, Instant},
-    task,
+    select, task,
 };
 use norn_protocol::{
     batch::EndMarker,
-    types::{Offset, PartitionIndex, TopicId},
+    types::{LeaderEpoch, Offset, PartitionIndex, TopicId},
     ErrorCode,
 };
-use tokio::sync::watch;
+use tokio::sync::{watch, Notify};
 use tracing::{debug, error, warn};
 
 use super::search;
@@ -23,7 +24,7 @@ use crate::{
     controller::Controller,
     coordinator::{Coordinators, OFFSETS_TOPIC},
     metrics::Metrics,
-    partition::{Partition, PartitionTable},
+    partition::{LeaderQuestion, Partition, PartitionTable},
 };
 
 /// Bounds of the time between two scans of the partitions.
@@ -66,22 +67,29 @@ pub(crate) struct HangingTransactions {
     pub metrics: Arc<Metrics>,
     /// `transaction.max.timeout.ms`.
     pub max_timeout: Duration,
+    /// Notified when a leader begins to hold a producer back.
+    pub suspected: Arc<Notify>,
 }
 
 impl HangingTransactions {
     pub async fn run(self) {
         let interval = (self.max_timeout / 4).clamp(SCAN_INTERVAL_MIN, SCAN_INTERVAL_MAX);
-        let mut sightings = BTreeMap::new();
+        let (mut sightings, mut pause) = (BTreeMap::new(), interval);
         loop {
-            task::idle(|| "the next scan of open transactions".into(), clock::sleep(interval)).await;
+            select! {
+                () = self.suspected.notified() => {}
+                () = task::idle(|| "the next scan of open transactions".into(), clock::sleep(pause)) => {}
+            }
             let mut overdue = self.scan(&mut sightings);
+            let has_suspects = overdue.iter().any(|(partition, _)| partition.view().has_suspects);
+            pause = if has_suspects { SCAN_INTERVAL_MIN } else { interval };
             // A partition that takes long must not always be ahead of the same others.
             if overdue.len() > 1 {
                 let first = norn_env::rand::below(overdue.len() as u64) as usize;
                 overdue.rotate_left(first);
             }
             for (partition, below) in overdue {
-                if let Err(error) = self.abort_unknown(&partition, below).await {
+                if let Err(error) = self.resolve_all(&partition, below).await {
                     debug!(topic = %partition.topic(), partition = partition.index(), "cannot check old transactions: {error}");
                     if error == ErrorCode::CoordinatorNotAvailable {
                         break;
@@ -91,8 +99,8 @@ impl HangingTransactions {
         }
     }
 
-    /// Updates sightings and gauges. Returns the led partitions with overdue transactions, each with the offset below which those
-    /// begin. Followers keep sightings too, so that a change of the leader does not restart the wait.
+    /// Updates sightings and gauges. Returns the led partitions with suspects, each with the offset below which overdue
+    /// transactions begin. Followers keep sightings too, so that a change of the leader does not restart the wait.
     fn scan(&self, sightings: &mut BTreeMap<(TopicId, i32), Sighting>) -> Vec<(Arc<Partition>, Offset)> {
         let (table, now, earlier) =
             (self.partitions.borrow().clone(), clock::now(), std::mem::take(sightings));
@@ -109,6 +117,8 @@ impl HangingTransactions {
                 let age = now - sighting.at;
                 if age >= self.max_timeout {
                     overdue.push((partition.clone(), sighting.log_end));
+                } else if view.has_suspects {
+                    overdue.push((partition.clone(), Offset::ZERO));
                 }
                 let is_late = age >= self.max_timeout + LATE_AFTER;
                 late += i64::from(is_late);
@@ -129,39 +139,44 @@ impl HangingTransactions {
         overdue
     }
 
-    /// Aborts the open transactions that begin below `below`, and that no coordinator has.
-    async fn abort_unknown(&self, partition: &Partition, below: Offset) -> Result<(), ErrorCode> {
-        let (deadline, mut after) = (clock::now() + PARTITION_TIMEOUT, None);
-        loop {
-            let page = partition.producers(after, deadline).await?;
-            let Some(last) = page.last() else { return Ok(()) };
-            after = Some(last.id);
-            for producer in page {
-                self.abort_if_unknown(partition, producer, below, deadline).await?;
+    /// Asks the coordinators about the partition's suspects, and about the open transactions that begin below `overdue_below`.
+    async fn resolve_all(&self, partition: &Partition, overdue_below: Offset) -> Result<(), ErrorCode> {
+        let (deadline, epoch) = (clock::now() + PARTITION_TIMEOUT, partition.view().epoch);
+        let question = |reply| LeaderQuestion::Suspects { overdue_below, reply };
+        let mut resolved = Ok(());
+        for suspect in partition.ask_leader(epoch, question, deadline).await? {
+            // The coordinator of the next producer may be available.
+            resolved = resolved.and(self.resolve(partition, epoch, suspect, deadline).await);
+            if clock::now() >= deadline {
+                break;
             }
         }
+        resolved
     }
 
-    async fn abort_if_unknown(
+    async fn resolve(
         &self,
         partition: &Partition,
-        producer: ProducerState,
-        below: Offset,
+        epoch: LeaderEpoch,
+        suspect: Suspect,
         deadline: Instant,
     ) -> Result<(), ErrorCode> {
-        let Some(open) = producer.open.filter(|open| open.first < below) else { return Ok(()) };
+        let Suspect { producer_id, producer_epoch, open, .. } = suspect;
         let (topic, index) = (partition.topic(), partition.index());
-        let is_open =
-            search::is_open(&self.controller, producer.id, topic.clone(), PartitionIndex(index), deadline);
-        if is_open.await.map_err(|_| ErrorCode::CoordinatorNotAvailable)? {
-            return Ok(());
-        }
-        let marker = EndMarker {
-            producer_id: producer.id,
-            producer_epoch: producer.epoch,
-            is_commit: false,
-            coordinator_epoch: producer.coordinator_epoch,
+        let asked =
+            search::testimony(&self.controller, producer_id, topic.clone(), PartitionIndex(index), deadline);
+        let is_commit = match suspect.fate(&asked.await.map_err(|_| ErrorCode::CoordinatorNotAvailable)?) {
+            Fate::Open if suspect.suspicion == Suspicion::Overdue => return Ok(()),
+            Fate::Open => {
+                let question = |reply| LeaderQuestion::Clear { suspect, reply };
+                return partition.ask_leader(epoch, question, deadline).await;
+            }
+            Fate::Committed => true,
+            Fate::Aborted => false,
         };
+        // The partition gives the marker the coordinator's epoch of the producer's last one.
+        let marker =
+            EndMarker { producer_id, producer_epoch, is_commit, coordinator_epoch: LeaderEpoch::NONE };
         let ending = Ending { marker, cause: Cause::Hanging { last: open.last } };
         match end_locally(partition, &self.groups, ending, deadline).await {
             Ok(()) => {}
@@ -169,11 +184,20 @@ impl HangingTransactions {
             Err(ErrorCode::InvalidTxnState) => return Ok(()),
             Err(error) => return Err(error),
         }
+        let (producer_id, first) = (producer_id.0, open.first.0);
+        if is_commit {
+            warn!(
+                %topic, partition = index, producer_id, first,
+                "committed a hanging transaction, as its coordinator had decided. Its marker was lost, by an unclean election or with \
+                 flush.mode=async, and so may be its last records"
+            );
+            return Ok(());
+        }
         self.metrics.transactions.hanging_aborted.inc();
         error!(
-            %topic, partition = index, producer_id = producer.id.0, first = open.first.0,
-            "aborted a hanging transaction, which no coordinator knows. Its marker was lost, by an unclean election or with \
-             flush.mode=async; other partitions may have committed it"
+            %topic, partition = index, producer_id, first,
+            "aborted a hanging transaction, which no coordinator vouches for. Its marker may have been lost, by an unclean election or \
+             with flush.mode=async; other partitions may have committed it"
         );
         Ok(())
     }

@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use futures::future::join_all;
-use norn_core::txn::TRANSACTION_STATE_TOPIC;
+use futures::{stream::FuturesUnordered, StreamExt};
+use norn_core::txn::{Testimony, TRANSACTION_STATE_TOPIC};
 use norn_env::clock::Instant;
 use norn_protocol::{
-    types::{NodeId, PartitionIndex, ProducerId},
+    types::{LeaderEpoch, NodeId, PartitionIndex, ProducerId},
     ErrorCode,
 };
 
@@ -15,22 +15,28 @@ use crate::{
     rpc::{FindOpen, Question},
 };
 
-/// Whether a coordinator will still send a marker of this producer to the partition. The answer is no only if each coordinator has
-/// proved that it still led after this call began.
-pub(crate) async fn is_open(
+/// What the producer's coordinator knows of its transactions in the partition. That none has the producer is the answer only if
+/// each has proved that it still led after this call began.
+pub(super) async fn testimony(
     controller: &Controller,
     producer_id: ProducerId,
     topic: Arc<str>,
     partition: PartitionIndex,
     deadline: Instant,
-) -> Result<bool, ErrorCode> {
+) -> Result<Testimony, ErrorCode> {
     let image = controller.current_image(deadline).await.map_err(|_| ErrorCode::CoordinatorNotAvailable)?;
-    let Some(states) = image.topic_by_name(TRANSACTION_STATE_TOPIC) else { return Ok(false) };
+    let Some(states) = image.topic_by_name(TRANSACTION_STATE_TOPIC) else { return Ok(Testimony::default()) };
     let mut by_leader: BTreeMap<NodeId, Vec<i32>> = BTreeMap::new();
+    let mut denial = Ok(Testimony::default());
     for (index, state) in states.partitions() {
-        by_leader.entry(state.leader.ok_or(ErrorCode::CoordinatorNotAvailable)?).or_default().push(index.0);
+        match state.leader {
+            Some(leader) => by_leader.entry(leader).or_default().push(index.0),
+            None => denial = Err(ErrorCode::CoordinatorNotAvailable),
+        }
     }
-    let mut calls = vec![];
+    // A coordinator that has lost records may have forgotten an abort.
+    let is_complete = states.partitions().all(|(_, state)| state.last_unclean_epoch == LeaderEpoch::NONE);
+    let mut calls = FuturesUnordered::new();
     for (node, coordinators) in by_leader {
         let question = FindOpen {
             producer_id: producer_id.0,
@@ -40,11 +46,12 @@ pub(crate) async fn is_open(
         };
         calls.push(controller.ask_about_transactions(node, Question::FindOpen(question), deadline));
     }
-    let mut is_open = false;
-    for answer in join_all(calls).await {
-        let answer = answer?;
-        answer.outcome(0)?;
-        is_open |= answer.is_open;
+    while let Some(answer) = calls.next().await {
+        match answer.and_then(|answer| answer.testimony()) {
+            Ok(found) if found == Testimony::default() => {}
+            Ok(found) => return Ok(Testimony { outcomes: found.outcomes.filter(|_| is_complete), ..found }),
+            Err(error) => denial = Err(error),
+        }
     }
-    Ok(is_open)
+    denial
 }

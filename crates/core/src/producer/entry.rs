@@ -125,6 +125,13 @@ impl ProducerEntry {
         batch.max(self.last_marker.map(|marker| marker.offset)).unwrap_or(Offset::NONE)
     }
 
+    /// The largest timestamp of its latest batch or marker.
+    pub fn last_timestamp(&self) -> Millis {
+        let of_batch = self.batches.back().map(|newest| (newest.last_offset, newest.timestamp));
+        let latest = of_batch.max(self.last_marker.map(|marker| (marker.offset, marker.timestamp)));
+        latest.map_or(Millis(-1), |(_, timestamp)| timestamp)
+    }
+
     /// The sequence with which it continues in its epoch.
     pub fn next_sequence(&self) -> Sequence {
         self.batches.back().map_or(Sequence(0), |newest| newest.last_sequence.plus(1))

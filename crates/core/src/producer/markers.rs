@@ -30,7 +30,7 @@ pub enum Cause {
     Prepared { prepare_offset: Offset, leader_epoch: LeaderEpoch },
     /// An operator, with WriteTxnMarkers.
     Operator,
-    /// The leader, since no coordinator had the transaction when its latest batch was the one at `last`.
+    /// The leader, since its coordinator had ended the transaction when its latest batch was the one at `last`.
     Hanging { last: Offset },
 }
 

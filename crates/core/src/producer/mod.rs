@@ -7,9 +7,13 @@
 
 mod aborted;
 mod entry;
+mod expiry;
 mod markers;
 mod rejections;
 mod snapshot;
+#[cfg(test)]
+mod suspect_tests;
+mod suspects;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -24,6 +28,7 @@ pub(crate) use entry::{BatchSpan, ProducerEntry};
 pub use markers::{Cause, Ending, MarkerVerdict, Markers};
 pub use rejections::Rejections;
 pub use snapshot::SnapshotError;
+pub use suspects::{Fate, Suspect, Suspects, Suspicion};
 pub use table::{ProducerState, ProducerTable, Rollback, Verdict, BATCHES_KEPT};
 pub use transactions::{OpenTransaction, Transactions, Unread};
 pub use verification::{Unverified, Verified};

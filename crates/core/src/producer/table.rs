@@ -262,31 +262,15 @@ impl ProducerTable {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let states = self.producers.range((from, Bound::Unbounded)).map(|(id, entry)| {
             let (newest, marker) = (entry.batches.back(), entry.last_marker);
-            let of_batch = newest.map(|newest| (newest.last_offset, newest.timestamp));
-            let latest = of_batch.max(marker.map(|marker| (marker.offset, marker.timestamp)));
             ProducerState {
                 id: *id,
                 epoch: entry.epoch,
                 last_sequence: newest.map_or(Sequence::NONE, |newest| newest.last_sequence),
-                last_timestamp: latest.map_or(Millis(-1), |(_, timestamp)| timestamp),
+                last_timestamp: entry.last_timestamp(),
                 coordinator_epoch: marker.map_or(LeaderEpoch::NONE, |marker| marker.coordinator_epoch),
                 open: self.transactions.open_of(*id),
             }
         });
         states.take(most).collect()
-    }
-
-    /// Removes producers that have appended nothing for `ttl_ms`, unless they have an open transaction. Returns their number.
-    pub fn expire(&mut self, now: Millis, ttl_ms: i64) -> usize {
-        let before = self.producers.len();
-        self.producers.retain(|id, entry| {
-            let is_active = now.since(entry.appended_at) < ttl_ms;
-            let stays = is_active || self.transactions.open_of(*id).is_some();
-            if !stays {
-                self.expired_marker = self.expired_marker.max(entry.last_marker.map(|marker| marker.offset));
-            }
-            stays
-        });
-        before - self.producers.len()
     }
 }

@@ -14,30 +14,30 @@ const NOW: Millis = Millis(1_000);
 const LEADER: LeaderEpoch = LeaderEpoch(4);
 const TRANSACTIONAL: i16 = 0x10;
 
-fn marker(producer: i64, epoch: i16, is_commit: bool) -> EndMarker {
+pub(super) fn marker(producer: i64, epoch: i16, is_commit: bool) -> EndMarker {
     let (producer_id, producer_epoch) = (ProducerId(producer), ProducerEpoch(epoch));
     EndMarker { producer_id, producer_epoch, is_commit, coordinator_epoch: LeaderEpoch(2) }
 }
 
 /// A transactional batch with one record.
-fn batch(producer: i64, epoch: i16, sequence: i32) -> BatchHeader {
+pub(super) fn batch(producer: i64, epoch: i16, sequence: i32) -> BatchHeader {
     let header = marker(producer, epoch, true).batch(17).header;
     BatchHeader { attributes: TRANSACTIONAL, base_sequence: Sequence(sequence), ..header }
 }
 
-fn write(table: &mut ProducerTable, batch: BatchHeader) -> BatchHeader {
+pub(super) fn write(table: &mut ProducerTable, batch: BatchHeader) -> BatchHeader {
     let batch = BatchHeader { base_offset: table.end(), ..batch };
     table.record(&batch, NOW);
     batch
 }
 
-fn end(table: &mut ProducerTable, marker: EndMarker) -> BatchHeader {
+pub(super) fn end(table: &mut ProducerTable, marker: EndMarker) -> BatchHeader {
     let batch = BatchHeader { base_offset: table.end(), ..marker.batch(17).header };
     table.record_marker(&batch, &marker, NOW);
     batch
 }
 
-fn prepared(marker: EndMarker, prepare_offset: i64) -> Ending {
+pub(super) fn prepared(marker: EndMarker, prepare_offset: i64) -> Ending {
     Ending { marker, cause: Cause::Prepared { prepare_offset: Offset(prepare_offset), leader_epoch: LEADER } }
 }
 

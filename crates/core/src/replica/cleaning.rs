@@ -1,6 +1,6 @@
-//! What a replica tells the cleaner of its log.
+//! What a replica tells those who derive state from its log: the cleaner, and the table of producers.
 
-use norn_protocol::types::{NodeId, Offset};
+use norn_protocol::types::{LeaderEpoch, NodeId, Offset};
 
 use super::cleaned::Cleaned;
 use super::state::{Replica, Role};
@@ -24,6 +24,13 @@ impl Replica {
             Role::Leader(_) | Role::Offline(_) => None,
         };
         self.shared.log.cleaned.sparse_end.max(leaders.unwrap_or(Offset::ZERO))
+    }
+
+    /// The end of the records that precede the last unclean election. Records that followed them may be lost.
+    pub fn end_before_unclean_election(&self) -> Offset {
+        let (log, unclean) = (&self.shared.log, self.partition().map(|it| it.last_unclean_epoch));
+        let before = unclean.and_then(|epoch| log.epochs.end_of(LeaderEpoch(epoch.0 - 1), log.end));
+        before.map_or(Offset::ZERO, |before| before.end)
     }
 
     /// The followers that are not known to have cleaned as far as this log, and so keep its tombstones from expiring. Empty unless

@@ -15,6 +15,7 @@ use super::event::Event;
 use super::records::Record;
 use super::rules;
 use super::state::{TopicPartition, Transaction};
+use super::testimony::Testimony;
 use crate::group::Slot;
 use crate::Millis;
 
@@ -50,6 +51,7 @@ impl Loader {
             let entry = Entry::loaded(id.clone(), txn, offset, &self.config, now, wall);
             ids.deadlines.extend(entry.deadline().map(|at| (at, id.clone())));
             ids.open.extend(entry.open_producer().map(|producer_id| (producer_id, id.clone())));
+            ids.producers.extend(entry.producer().map(|producer_id| (producer_id, id.clone())));
             ids.entries.insert(id, entry);
         }
         Coordinator { config: self.config, epoch: self.epoch, ids, appends: Appends::default() }
@@ -122,6 +124,12 @@ impl Coordinator {
         self.ids.entries.get(id)?.state()
     }
 
+    /// What the committed state says of a producer's transactions in a partition; `None` if no id has that producer.
+    pub fn testimony(&self, producer_id: ProducerId, partition: &TopicPartition) -> Option<Testimony> {
+        let (found, id) = self.ids.producers.range((producer_id, Arc::<str>::from(""))..).next()?;
+        self.describe(id).filter(|_| *found == producer_id).map(|txn| Testimony::of(txn, partition))
+    }
+
     /// The ids behind `after` with their committed states, in ascending order.
     pub fn list(&self, after: Option<Arc<str>>) -> impl Iterator<Item = (&Arc<str>, &Transaction)> {
         let range: (Bound<Arc<str>>, Bound<Arc<str>>) =
@@ -141,23 +149,26 @@ impl Coordinator {
     }
 }
 
-/// The entries, and two indexes of them.
+/// The entries, and indexes of them.
 #[derive(Debug, Default)]
 struct Ids {
     entries: BTreeMap<Arc<str>, Entry>,
     deadlines: BTreeSet<(Instant, Arc<str>)>,
     /// The ids with an open transaction, by its producer id.
     open: BTreeSet<(ProducerId, Arc<str>)>,
+    /// All ids with a state, by their producer id.
+    producers: BTreeSet<(ProducerId, Arc<str>)>,
 }
 
 impl Ids {
     /// Changes the entry of an id, and keeps the indexes right.
     fn change(&mut self, id: Arc<str>, now: Instant, change: impl FnOnce(&mut Entry)) {
         let entry = self.entries.entry(id.clone()).or_insert_with(|| Entry::new(id.clone(), now));
-        let (deadline, open) = (entry.deadline(), entry.open_producer());
+        let (deadline, open, producer) = (entry.deadline(), entry.open_producer(), entry.producer());
         change(entry);
         reindex(&mut self.deadlines, &id, deadline, entry.deadline());
         reindex(&mut self.open, &id, open, entry.open_producer());
+        reindex(&mut self.producers, &id, producer, entry.producer());
         if entry.is_vacant() {
             self.entries.remove(&id);
         }

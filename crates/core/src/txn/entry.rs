@@ -120,6 +120,11 @@ impl Entry {
         self.state().filter(|txn| txn.state.is_open()).map(|txn| txn.producer.id)
     }
 
+    /// The producer id of the present or last transaction.
+    pub fn producer(&self) -> Option<ProducerId> {
+        self.state().map(|txn| txn.producer.id)
+    }
+
     /// Whether the coordinator can forget the id.
     pub fn is_vacant(&self) -> bool {
         self.state.is_none() && self.is_idle() && self.waiting.is_empty()

@@ -14,6 +14,7 @@ mod event;
 mod records;
 mod rules;
 mod state;
+mod testimony;
 
 #[cfg(test)]
 mod tests;
@@ -25,3 +26,4 @@ pub use coordinator::{Coordinator, Loader};
 pub use event::{Event, Request};
 pub use records::Record;
 pub use state::{Producer, State, TopicPartition, Transaction};
+pub use testimony::{Outcomes, Testimony};

@@ -7,6 +7,7 @@ use norn_protocol::types::{ErrorCode, ProducerEpoch, ProducerId};
 use super::config::TxnConfig;
 use super::event::Request;
 use super::state::{Producer, State, TopicPartition, Transaction, LAST_EPOCH};
+use super::testimony::Outcomes;
 use crate::Millis;
 
 /// What the rules need besides the state.
@@ -61,7 +62,8 @@ pub(super) fn decide(
         let Some(id) = facts.fresh_id else { return Ok(Verdict::NeedsId) };
         let producer = Producer { id, epoch: facts.first_epoch };
         // A client whose id has expired names the producer that it had.
-        *state = Some(Transaction::empty(producer, expected, timeout_ms, facts.wall));
+        let empty = Transaction::empty(producer, expected, timeout_ms, facts.wall);
+        *state = Some(Transaction { outcomes: Some(Outcomes::NONE), ..empty });
         return Ok(Verdict::Changed);
     };
     match *request {
@@ -134,7 +136,8 @@ fn init(
         Some(id) => Producer { id, epoch: ProducerEpoch(0) },
         None => return Ok(Verdict::NeedsId),
     };
-    *txn = Transaction::empty(producer, expected, timeout_ms, facts.wall);
+    let outcomes = Some(txn.known_outcomes());
+    *txn = Transaction { outcomes, ..Transaction::empty(producer, expected, timeout_ms, facts.wall) };
     Ok(Verdict::Changed)
 }
 
@@ -143,6 +146,7 @@ fn add(txn: &mut Transaction, partitions: &[TopicPartition], is_version_2: bool,
         return Verdict::AwaitsMarkers;
     }
     if txn.state != State::Ongoing {
+        txn.outcomes = Some(txn.known_outcomes());
         (txn.state, txn.started_at, txn.previous) = (State::Ongoing, wall, None);
     } else if partitions.iter().all(|partition| txn.partitions.contains(partition)) {
         return Verdict::Unchanged;
@@ -219,6 +223,7 @@ fn raise_for_markers(txn: &mut Transaction, previous: Option<Producer>, facts: F
 }
 
 fn prepare(txn: &mut Transaction, is_commit: bool, is_version_2: bool, wall: Millis) {
+    txn.outcomes = Some(txn.known_outcomes().with(is_commit, wall));
     txn.state = if is_commit { State::PrepareCommit } else { State::PrepareAbort };
     (txn.updated_at, txn.is_version_2) = (wall, is_version_2);
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use norn_protocol::types::{PartitionIndex, ProducerEpoch, ProducerId};
 
+use super::testimony::Outcomes;
 use crate::Millis;
 
 /// The last epoch that a producer gets. The one above it is for the markers that fence this one.
@@ -99,6 +100,8 @@ pub struct Transaction {
     pub started_at: Millis,
     /// Whether a request of the second protocol version (KIP-890) has made the last change.
     pub is_version_2: bool,
+    /// `None` in the records of a release that did not note them.
+    pub outcomes: Option<Outcomes>,
 }
 
 impl Transaction {
@@ -119,12 +122,18 @@ impl Transaction {
             updated_at: wall,
             started_at: Millis(-1),
             is_version_2: false,
+            outcomes: None,
         }
     }
 
     /// The producer that may begin the next transaction.
     pub fn owner(&self) -> Producer {
         self.next_id.map_or(self.producer, |id| Producer { id, epoch: ProducerEpoch(0) })
+    }
+
+    /// Without noted outcomes, any earlier transaction may have been aborted.
+    pub(super) fn known_outcomes(&self) -> Outcomes {
+        self.outcomes.unwrap_or(Outcomes { aborted_at: self.updated_at, ..Outcomes::NONE })
     }
 
     pub(super) fn timeout(&self) -> Duration {

@@ -53,6 +53,11 @@ impl PartitionLog {
         self.bytes_since_snapshot >= SNAPSHOT_BYTES.min(self.config.segment_bytes)
     }
 
+    /// Makes a new snapshot due, since the state has changed in a way that no batch shows.
+    pub fn make_snapshot_due(&mut self) {
+        self.bytes_since_snapshot = SNAPSHOT_BYTES;
+    }
+
     /// Whether so little was written since the last snapshot that another would not make a start faster.
     pub fn has_short_tail(&self) -> bool {
         self.bytes_since_snapshot < SHORT_TAIL_BYTES

@@ -41,6 +41,13 @@ impl Replacement {
         self.next
     }
 
+    /// What is left of the corrupt range for which it was made, once it is written.
+    pub fn rest_of(&self, range: &CorruptRange) -> Option<CorruptRange> {
+        let position = self.position + self.batches.len() as u64;
+        let rest = CorruptRange { position, end: range.end.max(position), first: self.next, ..range.clone() };
+        (!self.is_rebased && self.next < range.next).then_some(rest)
+    }
+
     /// The headers of its batches.
     pub fn headers(&self) -> Vec<BatchHeader> {
         BatchIter::new(&self.batches).map_while(Result::ok).map(|(header, _)| header).collect()

@@ -80,6 +80,8 @@ pub(crate) struct ManagerSetup {
     pub links: Links,
     /// For each of `dirs`, the inbox of the cleaner of ordinary topics, and that for internal ones.
     pub cleaners: Vec<[CleanerInbox; 2]>,
+    /// Notified when a leader begins to hold a producer back, since its marker may be lost.
+    pub suspected: Arc<tokio::sync::Notify>,
     pub storage: Storage,
     /// `num.recovery.threads.per.data.dir`.
     pub recovery_threads: usize,
@@ -160,6 +162,7 @@ impl PartitionManager {
         let (table, receiver) = TablePublisher::new();
         let deleters = setup.dirs.iter().cloned().map(LogDeleter::new).collect();
         let free_space = setup.dirs.iter().map(|_| FreeSpace::new(setup.storage.min_free_bytes)).collect();
+        let producer_ttl = setup.effective_config.producer_id_expiration(&setup.controller.image());
         let manager = PartitionManager {
             names: NameReservations::new(setup.dirs.len()),
             to_open: OpenQueue::new(setup.dirs.len(), setup.recovery_threads),
@@ -183,7 +186,7 @@ impl PartitionManager {
             free_space,
             space_watchers: vec![],
             background: FuturesUnordered::new(),
-            retention: watch::Sender::default(),
+            retention: watch::Sender::new(producer_ttl),
         };
         (manager, receiver)
     }

@@ -132,6 +132,7 @@ impl PartitionManager {
             },
             links: self.setup.links.in_dir(dir),
             cleaner: self.setup.cleaners[dir][usize::from(partition.is_internal())].clone(),
+            suspected: self.setup.suspected.clone(),
         };
         let dir_stalls = self.setup.stalls[dir].clone();
         let state = StateSetup {

@@ -6,10 +6,10 @@ use norn_core::{
     replica::{Body, Event},
     Millis,
 };
-use norn_env::clock;
+use norn_env::clock::{self, Duration};
 use norn_log::{LogError, PartitionLog};
 use norn_protocol::{
-    batch::{Batch, EndMarker},
+    batch::{Batch, BatchHeader, EndMarker},
     types::Offset,
 };
 use tracing::{trace, warn};
@@ -22,6 +22,7 @@ pub(in crate::partition) async fn append_received(
     log: &mut PartitionLog,
     state: &mut PartitionState,
     received: ReceivedAppend,
+    producer_ttl: Duration,
 ) {
     let ReceivedAppend { from, message, batches, permit: _permit } = received;
     trace!(log = %state.context.id, %from, ?message, "records of the leader");
@@ -57,6 +58,10 @@ pub(in crate::partition) async fn append_received(
                     None => state.producers.visit(&batch.header, now),
                 }
             }
+            if batches.iter().any(|(batch, _)| may_have_expired(state, &batch.header, now, producer_ttl)) {
+                // This replica may lead before its next check, and would then have nobody to ask.
+                state.expiry.ask(&state.context, &state.replica);
+            }
             state.appender.continue_at(log.end());
             state.log_changed(log);
             state.step(Event::Appended { end: log.end() });
@@ -64,6 +69,14 @@ pub(in crate::partition) async fn append_received(
         Some(Err(cause)) => state.log_failed(&cause),
         None => {}
     }
+}
+
+/// Whether the batch is an old one that this replica catches up on, and only the leader knows if its producer has expired.
+fn may_have_expired(state: &PartitionState, batch: &BatchHeader, now: Millis, ttl: Duration) -> bool {
+    batch.producer_id.is_some()
+        && i128::from(now.since(Millis(batch.max_timestamp))) >= ttl.as_millis() as i128
+        && batch.base_offset >= state.expiry.active_from()
+        && state.replica.followed().is_some_and(|leader| batch.base_offset < leader.high_watermark)
 }
 
 /// Writes batches of the leader at the end of a follower's log.

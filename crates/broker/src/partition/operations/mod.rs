@@ -7,6 +7,7 @@ pub(super) mod append;
 pub(super) mod compact;
 pub(super) mod follow;
 pub(super) mod orders;
+pub(super) mod producers;
 pub(super) mod repair;
 pub(super) mod retention;
 pub(super) mod truncate;

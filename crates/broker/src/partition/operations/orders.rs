@@ -5,7 +5,7 @@ use norn_log::{LogError, PartitionLog};
 
 use super::{
     compact::{report_cleaned, roll, save_if_due},
-    repair::{repair, rewrite},
+    repair::{finish_replay, repair, rewrite},
     truncate::{restart, truncate},
 };
 use crate::partition::{
@@ -77,6 +77,7 @@ async fn execute(
         LogOrder::Restart { start, lost } => restart(log, state, start, lost).await,
         LogOrder::Repair(found) => repair(log, state, *found).await,
         LogOrder::Rewrite(found) => rewrite(log, state, *found).await,
+        LogOrder::Replay => finish_replay(log, state).await,
         LogOrder::Roll => roll(log, state).await,
         LogOrder::DeleteRecords { start } => {
             let Some(deleted) = serve_during(state, log.delete_before(start)).await else { return Ok(()) };

@@ -19,7 +19,7 @@ pub(super) async fn repair(
     state: &mut PartitionState,
     repair: Repair,
 ) -> Result<(), LogError> {
-    let Repair { offset, replacement, source, _permit } = repair;
+    let Repair { offset, replacement, rest, source, _permit } = repair;
     let (next, headers) = (replacement.next_offset(), replacement.headers());
     let is_hidden = state.repairs.is_hidden(next.plus(-1));
     let needs_replay = state.producers.transactions().needs_replay(&headers, is_hidden);
@@ -30,12 +30,8 @@ pub(super) async fn repair(
     if repaired? {
         norn_env::sometimes!("corrupt records replaced by those of another replica");
         info!(log = %state.context.id, %next, %source, "replaced corrupt records by those of another replica");
-        // The replacement may be for a part of them.
-        state.repairs.search_again(next);
-        if needs_replay {
-            return finish_replay(log, state).await;
-        }
-        for header in headers.iter().filter(|header| state.repairs.is_hidden(header.base_offset)) {
+        state.repairs.replaced(next, rest);
+        for header in headers.iter().filter(|it| !needs_replay && state.repairs.is_hidden(it.base_offset)) {
             state.producers.restore(header, Millis(clock::wall_ms()));
         }
         state.log_changed(log);
@@ -50,25 +46,29 @@ pub(super) async fn repair(
 
 /// Must precede a repair of batches from `first` on that the state of the transactions lacks. Until the replay, consumers would take
 /// aborted ones among them for committed, and so would a start from a later snapshot.
-pub(super) async fn prepare_replay(
+async fn prepare_replay(
     log: &mut PartitionLog,
     state: &mut PartitionState,
     first: Offset,
 ) -> Result<(), LogError> {
     state.producers.expect_transactions(first);
     state.repairs.hide(&state.context, &state.replica, first);
+    if !state.repairs.need_replay(first) {
+        return Ok(());
+    }
     state.publisher.invalidate();
     state.publish();
     serve_during(state, log.discard_snapshots_after(first)).await.unwrap_or(Ok(()))
 }
 
-/// Rebuilds the producers' states after such a repair, and goes on with the searches.
+/// Rebuilds the producers' states after such repairs, and goes on with the searches.
 pub(super) async fn finish_replay(log: &PartitionLog, state: &mut PartitionState) -> Result<(), LogError> {
     let Some(replayed) = serve_during(state, replay(log)).await else { return Ok(()) };
     let (producers, hidden) = replayed?;
+    state.expiry.raise(state.producers_active_from());
     state.producers = producers;
     state.log_changed(log);
-    state.repairs.stop();
+    state.repairs.replayed();
     state.hide_producers(hidden);
     state.search_replicas();
     Ok(())
@@ -91,13 +91,10 @@ pub(super) async fn rewrite(
         prepare_replay(log, state, first).await?;
         if apply(log, state, step).await?.is_some_and(|applied| applied.is_done()) {
             info!(log = %state.context.id, %offset, %source, "replaced corrupt records by those of another replica");
-            // That search ends the repair, or finds what is left of the range.
-            state.repairs.search_again(offset);
-            return finish_replay(log, state).await;
         }
     }
     state.repairs.stop();
-    // The log has changed since the search, or the disk is full.
+    // That search ends the repair, or finds what is left of the range: the log may have changed, or the disk may be full.
     state.repairs.search_again(offset);
     state.search_replicas();
     Ok(())

@@ -69,8 +69,9 @@ pub(in crate::partition) async fn enforce_retention(
     }
     let ttl_ms = i64::try_from(producer_ttl.as_millis()).unwrap_or(i64::MAX);
     let now = clock::wall_ms();
-    if state.producers.expire(Millis(now), ttl_ms) > 0 {
-        norn_env::sometimes!("idle producers expired");
+    let expired = state.producers.expire_below(state.expiry.active_from(), Millis(now), ttl_ms);
+    if state.replica.followed().is_some() && state.producers.has_seemingly_idle(Millis(now), ttl_ms) {
+        state.expiry.ask(&state.context, &state.replica);
     }
     state.appender.expire_markers(Millis(now));
     let high_watermark = state.replica.bounds().high_watermark;
@@ -85,7 +86,15 @@ pub(in crate::partition) async fn enforce_retention(
             );
             state.log_start_changed(log);
         }
-        Some(Err(cause)) => state.log_failed(&cause),
-        Some(Ok(_)) | None => {}
+        Some(Err(cause)) => return state.log_failed(&cause),
+        Some(Ok(_)) => {}
+        None => return,
+    }
+    if expired > 0 {
+        norn_env::sometimes!("idle producers expired");
+        // A start after a crash would replay their batches, and count their time anew. A full disk must not fail for this.
+        if state.context.free_space.admits_clients() {
+            log.make_snapshot_due();
+        }
     }
 }

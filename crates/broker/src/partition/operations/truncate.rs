@@ -80,6 +80,8 @@ async fn truncated(
     }
     norn_env::sometimes!("follower truncated its log");
     let mut hidden = BTreeSet::new();
+    state.expiry.raise(state.producers_active_from());
+    state.expiry.truncated(end);
     if matches!(state.producers.truncate_to(end), Rollback::Rebuild) {
         norn_env::sometimes!("producers rebuilt after a truncation");
         (state.producers, hidden) = replay(log).await?;

@@ -8,7 +8,7 @@ use super::rig::{partition, Rig, EXPIRATION, TIMEOUT};
 use crate::group::Slot;
 use crate::txn::entry::{COMPLETION_LINGER, WAITING_MAX, WAIT_MAX};
 use crate::txn::state::LAST_EPOCH;
-use crate::txn::{Answer, Event, Producer, Request, State};
+use crate::txn::{Answer, Event, Outcomes, Producer, Request, State, Testimony};
 
 type Outcome = Result<Producer, ErrorCode>;
 
@@ -287,4 +287,25 @@ fn a_coordinator_denies_a_transaction_only_after_a_committed_write() {
     rig.reject();
     assert_eq!(rig.replies[&slots[1]], Some(Ok(Answer::IsOpen(false))));
     assert_eq!(rig.replies[&slots[2]], Some(Err(ErrorCode::CoordinatorNotAvailable)));
+}
+
+#[test]
+fn the_times_of_the_last_outcomes_outlast_a_new_epoch_and_a_new_coordinator() {
+    let (mut rig, first) = ongoing(0);
+    let testimony = |rig: &Rig, index| rig.coordinator.testimony(first.id, &partition(index)).unwrap();
+    assert_eq!((testimony(&rig, 0).epoch, testimony(&rig, 1).is_open), (Some(first.epoch), false));
+    assert_eq!(rig.coordinator.testimony(ProducerId(0), &partition(0)), None);
+    let aborted_at = rig.wall;
+    ask(&mut rig, end(first, false, 1)).unwrap();
+    rig.pass(Duration::from_secs(1));
+    let second = ask(&mut rig, init(None)).unwrap();
+    ask(&mut rig, add(second, 0)).unwrap();
+    rig.send(end(second, true, 2));
+    rig.write_all();
+    rig.fail_over(0, true);
+    let outcomes = Some(Outcomes { committed_at: rig.wall, aborted_at });
+    assert_eq!(
+        testimony(&rig, 0),
+        Testimony { is_open: true, epoch: Some(second.epoch), has_own_epoch: true, outcomes }
+    );
 }

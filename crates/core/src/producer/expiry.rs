@@ -1,0 +1,53 @@
+//! Forgets idle producers.
+//!
+//! A producer expires by the time at which its last batch was appended. A log does not store that time, and a batch's timestamp is
+//! the client's choice. So a replica that copies or replays old batches counts from now, unless a table that has seen them appended
+//! has forgotten their producers already.
+
+use norn_protocol::types::{Offset, ProducerId};
+
+use super::entry::ProducerEntry;
+use super::table::ProducerTable;
+use crate::Millis;
+
+impl ProducerTable {
+    /// Removes producers that have appended nothing for `ttl_ms`, unless they have an open transaction. Returns their number.
+    pub fn expire(&mut self, now: Millis, ttl_ms: i64) -> usize {
+        self.expire_below(Offset::ZERO, now, ttl_ms)
+    }
+
+    /// As [`ProducerTable::expire`], and removes those too that end below another table's [`ProducerTable::active_from`]. Their
+    /// timestamps must agree, since the other table also lacks the producers of records that it has never seen.
+    pub fn expire_below(&mut self, active_from: Offset, now: Millis, ttl_ms: i64) -> usize {
+        let before = self.producers.len();
+        self.producers.retain(|id, entry| {
+            let is_forgotten = entry.last_offset() < active_from && seems_idle(entry, now, ttl_ms);
+            let is_active = now.since(entry.appended_at) < ttl_ms && !is_forgotten;
+            let stays = is_active || self.transactions.open_of(*id).is_some();
+            if !stays {
+                self.expired_marker = self.expired_marker.max(entry.last_marker.map(|marker| marker.offset));
+            }
+            stays
+        });
+        before - self.producers.len()
+    }
+
+    /// The offset below which no producer of the table ends, except those with an open transaction.
+    pub fn active_from(&self) -> Offset {
+        self.outside_transactions().map(ProducerEntry::last_offset).fold(self.end, Offset::min)
+    }
+
+    /// Whether the table keeps a producer that has expired according to its timestamps.
+    pub fn has_seemingly_idle(&self, now: Millis, ttl_ms: i64) -> bool {
+        self.outside_transactions().any(|entry| seems_idle(entry, now, ttl_ms))
+    }
+
+    fn outside_transactions(&self) -> impl Iterator<Item = &ProducerEntry> {
+        let is_outside = |id: ProducerId| self.transactions.open_of(id).is_none();
+        self.producers.iter().filter(move |(id, _)| is_outside(**id)).map(|(_, entry)| entry)
+    }
+}
+
+fn seems_idle(entry: &ProducerEntry, now: Millis, ttl_ms: i64) -> bool {
+    now.since(entry.last_timestamp()) >= ttl_ms
+}

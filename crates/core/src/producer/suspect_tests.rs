@@ -1,0 +1,95 @@
+//! Transactions whose marker may be lost, and producers that another table has forgotten.
+
+use norn_protocol::types::{Offset, ProducerEpoch, ProducerId};
+
+use super::transaction_tests::{batch, end, marker, prepared, write};
+use super::{Fate, ProducerTable, Suspect, Suspects, Suspicion};
+use crate::txn::{Outcomes, Testimony};
+use crate::Millis;
+
+/// Producer 1 has a transaction open in epoch 3.
+fn with_open() -> ProducerTable {
+    let mut table = ProducerTable::new();
+    write(&mut table, batch(1, 3, 0));
+    table
+}
+
+#[test]
+fn an_inherited_transaction_holds_batches_and_commits_back_until_it_is_cleared() {
+    let table = with_open();
+    let mut suspects = Suspects::new(table.end());
+    let (commit, abort) = (prepared(marker(1, 3, true), 9), prepared(marker(1, 3, false), 9));
+    assert!(suspects.is_any(&table) && suspects.holds_batch(&table, &batch(1, 3, 1)));
+    assert!(suspects.holds_marker(&table, &commit) && !suspects.holds_marker(&table, &abort));
+    assert!(!suspects.holds_batch(&table, &batch(2, 0, 0)));
+    let suspect = suspects.list(&table, Offset::ZERO)[0];
+    assert_eq!(suspect.suspicion, Suspicion::Inherited);
+    suspects.clear(&suspect);
+    assert!(!suspects.is_any(&table) && !suspects.holds_batch(&table, &batch(1, 3, 1)));
+    assert!(!suspects.holds_marker(&table, &commit));
+    assert_eq!(suspects.list(&table, table.end())[0].suspicion, Suspicion::Overdue);
+}
+
+#[test]
+fn a_later_epoch_never_joins_an_open_transaction() {
+    let (mut table, mut suspects) = (with_open(), Suspects::default());
+    assert!(
+        !suspects.holds_marker(&table, &prepared(marker(1, 4, true), 9)),
+        "its own marker raises the epoch"
+    );
+    assert!(Suspects::default().holds_marker(&table, &prepared(marker(1, 5, true), 9)));
+    assert!(!suspects.is_any(&table) && suspects.holds_batch(&table, &batch(1, 4, 0)));
+    let suspect = suspects.list(&table, Offset::ZERO)[0];
+    suspects.clear(&suspect);
+    assert!(suspects.is_any(&table), "an answer from before that batch does not clear it");
+    end(&mut table, marker(1, 3, false));
+    assert!(!suspects.is_any(&table) && !suspects.holds_batch(&table, &batch(1, 4, 0)));
+}
+
+#[test]
+fn a_suspect_stays_open_or_commits_only_if_no_abort_can_have_been_its_own() {
+    use {Fate::*, Suspicion::*};
+    const MARKER: i64 = 1_000_000;
+    let listed = Suspects::default().list(&with_open(), Offset(1))[0];
+    // The epoch that is open at the coordinator, whether it is of version 2, and the times of the last commit and abort.
+    let cases = [
+        (Inherited, Some(3), false, (-1, -1), Open),
+        (Inherited, Some(3), false, (-1, MARKER - 1), Open),
+        (Inherited, Some(3), false, (-1, MARKER + 1), Aborted),
+        (Inherited, Some(3), true, (-1, MARKER + 1), Open),
+        (Inherited, Some(4), true, (MARKER + 1, -1), Committed),
+        (Inherited, Some(4), true, (MARKER + 2, MARKER + 1), Aborted),
+        (Inherited, None, false, (MARKER + 1, 5), Committed),
+        (Inherited, None, false, (MARKER + 1, MARKER - 1), Aborted),
+        (Inherited, None, false, (MARKER - 1, -1), Aborted),
+        (Superseded, Some(3), true, (-1, -1), Aborted),
+        (Overdue, Some(3), false, (-1, MARKER + 1), Open),
+        (Overdue, Some(4), false, (-1, MARKER + 1), Aborted),
+    ];
+    for (suspicion, epoch, has_own_epoch, (committed_at, aborted_at), fate) in cases {
+        let outcomes = Some(Outcomes { committed_at: Millis(committed_at), aborted_at: Millis(aborted_at) });
+        let testimony =
+            Testimony { is_open: epoch.is_some(), epoch: epoch.map(ProducerEpoch), has_own_epoch, outcomes };
+        let suspect = Suspect { suspicion, previous_marker_at: Millis(MARKER), ..listed };
+        assert_eq!(suspect.fate(&testimony), fate, "{suspicion:?} {testimony:?}");
+    }
+    let of_last_release = |is_open| Testimony { is_open, ..Testimony::default() };
+    let inherited = Suspect { suspicion: Inherited, ..listed };
+    assert_eq!([true, false].map(|is_open| inherited.fate(&of_last_release(is_open))), [Open, Aborted]);
+}
+
+#[test]
+fn a_copy_forgets_the_producers_that_its_source_has_forgotten_and_no_others() {
+    // All batches have the timestamp 17, and are recorded at 1,000.
+    let mut copy = with_open();
+    for producer in 2..5 {
+        end(&mut copy, marker(producer, 0, true));
+    }
+    let mut source = copy.clone();
+    source.producers.remove(&ProducerId(2));
+    assert_eq!(source.active_from(), Offset(2));
+    assert_eq!(copy.expire_below(source.active_from(), Millis(1_000), 990), 0, "its timestamp is recent");
+    assert!(copy.has_seemingly_idle(Millis(1_000), 500) && !copy.has_seemingly_idle(Millis(1_000), 990));
+    assert_eq!(copy.expire_below(source.active_from(), Millis(1_000), 500), 1);
+    assert!(copy.ids().eq(source.ids()));
+}

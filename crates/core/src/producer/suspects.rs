@@ -1,0 +1,157 @@
+//! Open transactions whose marker may be lost.
+//!
+//! Consumers tell transactions apart by their markers alone. Without its marker, a transaction would get the outcome of its
+//! producer's next one. So the leader holds that producer's batches and commits back, until its coordinator has been asked.
+
+use std::collections::BTreeMap;
+
+use norn_protocol::batch::BatchHeader;
+use norn_protocol::types::{Offset, ProducerEpoch, ProducerId};
+
+use super::markers::{Cause, Ending};
+use super::table::ProducerTable;
+use super::transactions::OpenTransaction;
+use crate::txn::{Outcomes, Testimony};
+use crate::Millis;
+
+/// How far the clocks of two brokers may differ without a leader committing an aborted transaction by itself.
+const CLOCK_SKEW_MAX_MS: i64 = 60_000;
+
+/// Why an open transaction may have ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Suspicion {
+    /// It has been open for longer than any may.
+    Overdue,
+    /// Its latest batch precedes an unclean election.
+    Inherited,
+    /// The producer has a later epoch, which it gets only after all markers are written.
+    Superseded,
+}
+
+/// An open transaction about which the coordinators are asked.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Suspect {
+    pub producer_id: ProducerId,
+    pub producer_epoch: ProducerEpoch,
+    pub open: OpenTransaction,
+    /// The timestamp of the producer's marker before it; -1 if none is known.
+    pub previous_marker_at: Millis,
+    pub suspicion: Suspicion,
+}
+
+/// What has become of a [`Suspect`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Fate {
+    /// The coordinator's next marker may end it.
+    Open,
+    Committed,
+    /// It was aborted, or nobody can exclude that.
+    Aborted,
+}
+
+impl Suspect {
+    /// Decides by the coordinator's answer. In the first protocol version, a producer's transactions share one epoch. The open one
+    /// may then continue only if the producer has aborted none since the previous marker.
+    pub fn fate(&self, testimony: &Testimony) -> Fate {
+        let has_no_abort = |outcomes: Outcomes, margin_ms| {
+            outcomes.aborted_at == Outcomes::NEVER
+                || self.previous_marker_at.since(outcomes.aborted_at) >= margin_ms
+        };
+        let may_continue = match (self.suspicion, testimony.epoch) {
+            (Suspicion::Superseded, _) => false,
+            (_, Some(epoch)) if epoch != self.producer_epoch => false,
+            (Suspicion::Overdue, _) | (Suspicion::Inherited, None) => true,
+            (Suspicion::Inherited, Some(_)) => {
+                testimony.has_own_epoch || testimony.outcomes.is_some_and(|it| has_no_abort(it, 0))
+            }
+        };
+        let has_committed =
+            |it: Outcomes| it.committed_at > self.previous_marker_at && has_no_abort(it, CLOCK_SKEW_MAX_MS);
+        if testimony.is_open && may_continue {
+            Fate::Open
+        } else if testimony.outcomes.is_some_and(has_committed) {
+            Fate::Committed
+        } else {
+            Fate::Aborted
+        }
+    }
+}
+
+/// The suspects of a leader, in one leader epoch.
+#[derive(Debug, Default)]
+pub struct Suspects {
+    /// The records below this offset precede the last unclean election.
+    inherited_below: Offset,
+    /// What the leader has learned of a producer's transaction, with the offset of its latest batch. `None`: it is still open.
+    findings: BTreeMap<ProducerId, (Offset, Option<Suspicion>)>,
+}
+
+impl Suspects {
+    pub fn new(inherited_below: Offset) -> Suspects {
+        Suspects { inherited_below, findings: BTreeMap::new() }
+    }
+
+    /// Whether any producer is held back.
+    pub fn is_any(&self, table: &ProducerTable) -> bool {
+        let transactions = table.transactions();
+        if transactions.oldest_open().is_some_and(|first| first < self.inherited_below) {
+            return transactions.open.iter().any(|(id, open)| self.suspicion(*id, *open).is_some());
+        }
+        let is_held = |id: &ProducerId| transactions.open_of(*id).and_then(|open| self.suspicion(*id, open));
+        self.findings.keys().any(|id| is_held(id).is_some())
+    }
+
+    /// The transactions whose producers are held back, and the others that begin below `overdue_below`.
+    pub fn list(&self, table: &ProducerTable, overdue_below: Offset) -> Vec<Suspect> {
+        let suspects = table.transactions().open.iter().filter_map(|(id, open)| {
+            let overdue = (open.first < overdue_below).then_some(Suspicion::Overdue);
+            let (suspicion, entry) = (self.suspicion(*id, *open).or(overdue)?, table.producers.get(id)?);
+            Some(Suspect {
+                producer_id: *id,
+                producer_epoch: entry.epoch,
+                open: *open,
+                previous_marker_at: entry.last_marker.map_or(Millis(-1), |marker| marker.timestamp),
+                suspicion,
+            })
+        });
+        suspects.collect()
+    }
+
+    /// The fate of this suspect is [`Fate::Open`].
+    pub fn clear(&mut self, suspect: &Suspect) {
+        self.findings.entry(suspect.producer_id).or_insert((suspect.open.last, None));
+    }
+
+    /// Whether a new batch, which has passed its verification, must be sent again later.
+    pub fn holds_batch(&mut self, table: &ProducerTable, batch: &BatchHeader) -> bool {
+        batch.is_transactional() && self.holds(table, batch.producer_id, batch.producer_epoch.0.into())
+    }
+
+    /// Whether a new marker must be sent again later. An abort shows no record, so it never waits.
+    pub fn holds_marker(&mut self, table: &ProducerTable, ending: &Ending) -> bool {
+        let Ending { marker, cause } = ending;
+        // A marker may raise the epoch of its own transaction by one.
+        let epoch = i32::from(marker.producer_epoch.0) - 1;
+        marker.is_commit
+            && matches!(cause, Cause::Prepared { .. })
+            && self.holds(table, marker.producer_id, epoch)
+    }
+
+    fn holds(&mut self, table: &ProducerTable, id: ProducerId, epoch: i32) -> bool {
+        let Some(open) = table.transactions().open_of(id) else {
+            self.findings.remove(&id);
+            return false;
+        };
+        if table.producers.get(&id).is_some_and(|entry| i32::from(entry.epoch.0) < epoch) {
+            self.findings.insert(id, (open.last, Some(Suspicion::Superseded)));
+        }
+        self.suspicion(id, open).is_some()
+    }
+
+    fn suspicion(&self, id: ProducerId, open: OpenTransaction) -> Option<Suspicion> {
+        match self.findings.get(&id) {
+            Some((last, found)) if *last == open.last => *found,
+            _ => (open.last < self.inherited_below).then_some(Suspicion::Inherited),
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! What a coordinator tells a partition that may have lost a marker.
+
+use norn_protocol::types::ProducerEpoch;
+
+use super::state::{State, TopicPartition, Transaction};
+use crate::Millis;
+
+/// When a transactional id last decided on each outcome, by its coordinator's clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Outcomes {
+    /// No commit is known after this time.
+    pub committed_at: Millis,
+    /// No abort has happened after this time.
+    pub aborted_at: Millis,
+}
+
+impl Outcomes {
+    pub const NEVER: Millis = Millis(-1);
+    /// Of a new id.
+    pub(super) const NONE: Outcomes = Outcomes { committed_at: Self::NEVER, aborted_at: Self::NEVER };
+
+    /// With a decision at `wall`.
+    pub(super) fn with(self, is_commit: bool, wall: Millis) -> Outcomes {
+        match is_commit {
+            true => Outcomes { committed_at: wall, ..self },
+            false => Outcomes { aborted_at: self.aborted_at.max(wall), ..self },
+        }
+    }
+}
+
+/// What the coordinators know of one producer id and one partition. The default says that none has the producer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Testimony {
+    /// The coordinator will still send a marker to the partition.
+    pub is_open: bool,
+    /// The epoch of the batches of that transaction. `None` if it is being aborted, and from a release that does not tell.
+    pub epoch: Option<ProducerEpoch>,
+    /// No other transaction has had that epoch (version 2 of the protocol).
+    pub has_own_epoch: bool,
+    pub outcomes: Option<Outcomes>,
+}
+
+impl Testimony {
+    pub(super) fn of(txn: &Transaction, partition: &TopicPartition) -> Testimony {
+        let is_open = txn.state.is_open() && txn.partitions.contains(partition);
+        let is_raised = txn.state.is_prepared() && txn.is_version_2;
+        let epoch = ProducerEpoch(txn.producer.epoch.0.saturating_sub(is_raised.into()));
+        Testimony {
+            is_open,
+            epoch: (is_open && txn.state != State::PrepareAbort).then_some(epoch),
+            has_own_epoch: txn.is_version_2,
+            outcomes: Some(txn.known_outcomes()),
+        }
+    }
+}

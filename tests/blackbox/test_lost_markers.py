@@ -1,0 +1,118 @@
+"""An unclean election takes markers from a partition. No transaction may get the outcome of its producer's next one."""
+
+import contextlib
+
+import pytest
+from confluent_kafka import TopicPartition
+from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
+from peer_links import in_sync, wait_until
+from test_reassignment import OFFSETS, Cluster
+from test_transactions import TIMEOUT_S, becomes, begin, consumer_of, producer_of, read, states
+from voters import three_voters
+
+LOSSY = {"min.insync.replicas": "1", "unclean.leader.election.enable": "true"}
+
+# The steps that both replicas get, those that only the lost leader gets, those after the election, and what read_committed shows.
+# A letter begins a transaction with that record, `+` adds the record "more", and `init` starts the producer again.
+STORIES = {
+    "next-epoch": ("a", "abort", "init b commit", ["b"]),
+    "same-epoch": ("a commit b", "abort", "c commit", ["a", "c"]),
+    "next-begun": ("a", "abort b", "commit", []),
+    "never-returns": ("a commit b", "abort", "", ["a"]),
+    "commit-lost": ("a", "commit", "init b abort c commit", ["a", "c"]),
+    "commit-lost-never-returns": ("a", "commit", "", ["a"]),
+    "still-open": ("a abort b", "", "+ commit", ["b", "more"]),
+}
+
+
+class Story:
+    def __init__(self, cluster, topic):
+        self.cluster, self.topic, self.producer = cluster, topic, producer_of(cluster, topic)
+
+    def tell(self, steps):
+        for step in steps.split():
+            if step == "init":
+                self.producer = producer_of(self.cluster, self.topic)
+            elif step in ("commit", "abort"):
+                getattr(self.producer, f"{step}_transaction")(TIMEOUT_S)
+                becomes(lambda: states(self.cluster)[self.topic], f"Complete{step.title()}")
+            elif step == "+":
+                self.producer.produce(self.topic, "more", partition=0)
+                assert self.producer.flush(TIMEOUT_S) == 0
+            else:
+                begin(self.producer, self.topic, step)
+
+
+@contextlib.contextmanager
+def losing_markers(cluster, topics):
+    """Node 2 misses what is written within, and is then elected for these topics."""
+    first, second, third = cluster.nodes.values()
+    second.stop()
+    yield
+    first.kill()
+    second.start(60)
+    for topic in topics:
+        wait_until(lambda topic=topic: in_sync(third, topic) == {2}, second)
+    first.start(60)
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    def prepare(_, node):
+        node.settings.update({"offsets.topic.num.partitions": "1", "transaction.state.log.num.partitions": "1"})
+        node.settings["change.internal.topics.enable"] = "true"
+
+    with three_voters(tmp_path_factory.mktemp("cluster"), prepare) as nodes:
+        running = Cluster(nodes)
+        # The only node that never stops.
+        running.bootstrap = nodes[2].bootstrap
+        yield running
+
+
+@pytest.fixture(scope="module")
+def stories(cluster):
+    for topic in STORIES:
+        cluster.create(topic, [[1, 2]], **LOSSY)
+    told = {topic: Story(cluster, topic) for topic in STORIES}
+    for topic, story in told.items():
+        story.tell(STORIES[topic][0])
+    with losing_markers(cluster, STORIES):
+        for topic, story in told.items():
+            story.tell(STORIES[topic][1])
+    return told
+
+
+@pytest.mark.parametrize("topic", STORIES)
+def test_each_transaction_keeps_its_own_outcome(cluster, stories, topic):
+    *_, after, expected = STORIES[topic]
+    stories[topic].tell(after)
+    # A consumer gets to another producer's record only when all transactions before it have ended.
+    last = producer_of(cluster, "last")
+    begin(last, topic, "last")
+    last.commit_transaction(TIMEOUT_S)
+    becomes(lambda: read(cluster, topic)[-1:], ["last"])
+    assert read(cluster, topic) == [*expected, "last"]
+
+
+def test_aborted_offsets_are_not_committed_by_the_next_transaction(cluster):
+    cluster.create("input", [[3], [3]])
+    producer, partitions = producer_of(cluster, "input"), [TopicPartition("input", index) for index in (0, 1)]
+
+    def send_offset(partition):
+        producer.begin_transaction()
+        producer.send_offsets_to_transaction([TopicPartition("input", partition, 7)], group, TIMEOUT_S)
+
+    with consumer_of(cluster, "group") as consumer:
+        group, (nothing, _) = consumer.consumer_group_metadata(), consumer.committed(partitions, TIMEOUT_S)
+    entries = [ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET) for name, value in LOSSY.items()]
+    (altered,) = cluster.admin.incremental_alter_configs([ConfigResource("topic", OFFSETS, incremental_configs=entries)]).values()
+    altered.result(TIMEOUT_S)
+    cluster.move(OFFSETS, [[1, 2]])
+    send_offset(0)
+    with losing_markers(cluster, [OFFSETS]):
+        producer.abort_transaction(TIMEOUT_S)
+        becomes(lambda: states(cluster)["input"], "CompleteAbort")
+    send_offset(1)
+    producer.commit_transaction(TIMEOUT_S)
+    with consumer_of(cluster, "group") as consumer:
+        assert [it.offset for it in consumer.committed(partitions, TIMEOUT_S)] == [nothing.offset, 7]
