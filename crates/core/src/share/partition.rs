@@ -9,6 +9,7 @@ use norn_protocol::types::Offset;
 
 use super::{
     acks::{AckError, AckType, Acks},
+    handout::{together_max, Claim, Handout, Restriction},
     runs::{count, Offsets, Runs},
 };
 use crate::{
@@ -80,6 +81,21 @@ pub struct Acquisition {
     pub ranges: Vec<(Offsets, i16)>,
     /// The indexes of the spans that contain them.
     pub spans: Vec<usize>,
+}
+
+impl Acquisition {
+    /// Appends offsets of the span with this index.
+    fn add(&mut self, span: usize, offsets: Offsets, deliveries: i16, batch_size: usize) {
+        let begins_span = self.spans.last() != Some(&span);
+        self.spans.extend(begins_span.then_some(span));
+        let goes_on = |(before, its): &&mut (Offsets, i16)| {
+            before.end == offsets.start && *its == deliveries && !(begins_span && count(before) >= batch_size)
+        };
+        match self.ranges.last_mut().filter(goes_on) {
+            Some((before, _)) => before.end = offsets.end,
+            None => self.ranges.push((offsets, deliveries)),
+        }
+    }
 }
 
 /// See the module.
@@ -182,7 +198,11 @@ impl SharePartition {
     /// The next offsets below `readable_end` for a member that wants `records_max` records. Released ones come first.
     pub fn plan(&self, readable_end: Offset, records_max: usize, settings: &GroupSettings) -> Option<Plan> {
         let (mut ranges, mut records) = (vec![], 0);
-        for (offsets, _) in self.available.within(self.start..readable_end) {
+        let mut available = self.available.within(self.start..readable_end).peekable();
+        let limit = settings.share_delivery_count_limit;
+        let most = available.peek().and_then(|(_, earlier)| together_max(*earlier, limit));
+        let records_max = most.map_or(records_max, |most| most.min(records_max));
+        for (offsets, _) in available {
             if records >= records_max {
                 break;
             }
@@ -196,8 +216,7 @@ impl SharePartition {
         (!ranges.is_empty()).then_some(Plan { ranges, records_max: records.min(records_max) })
     }
 
-    /// Locks all that the batches have for a member, and archives those without records. The spans ascend. They may have been read
-    /// for an earlier state.
+    /// As [`claim`](Self::claim), for a response that has only this partition.
     pub fn acquire(
         &mut self,
         holder: Holder,
@@ -205,33 +224,48 @@ impl SharePartition {
         settings: &GroupSettings,
         now: Instant,
     ) -> Acquisition {
+        self.claim(Claim { holder, is_first: true, batch_size: usize::MAX }, spans, settings, now).0
+    }
+
+    /// Locks what the batches have for a member, and archives those without records. The spans ascend. They may have been read for
+    /// an earlier state.
+    pub fn claim(
+        &mut self,
+        claim: Claim,
+        spans: &[Span],
+        settings: &GroupSettings,
+        now: Instant,
+    ) -> (Acquisition, Restriction) {
+        let mut handout = Handout::new(claim, settings.share_delivery_count_limit);
         let mut acquisition = Acquisition::default();
         let until = now + settings.share_record_lock_duration;
-        for (index, span) in spans.iter().enumerate() {
-            let fresh = self.take_fresh(span, settings);
-            let mut parts = self.available.take(span.offsets.clone());
-            parts.extend(fresh.map(|offsets| (offsets, 0)));
+        'spans: for (index, span) in spans.iter().enumerate() {
             if !span.has_records {
-                self.changes.extend(parts.into_iter().map(|(offsets, _)| Change::Skipped(offsets)));
+                let fresh = self.take_fresh(span, settings);
+                let released = self.available.take(span.offsets.clone()).into_iter().map(|(part, _)| part);
+                self.changes.extend(released.chain(fresh).map(Change::Skipped));
                 continue;
             }
-            if !parts.is_empty() {
-                acquisition.spans.push(index);
-            }
-            for (offsets, earlier) in parts {
+            let mut lock = |locked: &mut Runs<Lock>, offsets: Offsets, earlier: i16| {
                 let deliveries = earlier.saturating_add(1);
                 let is_last = deliveries >= settings.share_delivery_count_limit;
-                self.locked.insert(offsets.clone(), Lock { holder, deliveries, is_last, until });
-                match acquisition.ranges.last_mut() {
-                    Some((before, its)) if before.end == offsets.start && *its == deliveries => {
-                        before.end = offsets.end
-                    }
-                    _ => acquisition.ranges.push((offsets, deliveries)),
+                locked.insert(offsets.clone(), Lock { holder: claim.holder, deliveries, is_last, until });
+                acquisition.add(index, offsets, deliveries, claim.batch_size);
+            };
+            for (offsets, earlier) in Vec::from_iter(self.available.within(span.offsets.clone())) {
+                let holds_locks = || self.locked.iter().any(|(_, lock)| lock.holder == claim.holder);
+                let Some(offsets) = handout.admit(offsets, earlier, holds_locks) else { break 'spans };
+                self.available.take(offsets.clone());
+                lock(&mut self.locked, offsets, earlier);
+            }
+            if handout.admits_fresh() {
+                if let Some(offsets) = self.take_fresh(span, settings) {
+                    lock(&mut self.locked, offsets, 0);
                 }
             }
         }
         self.advance_start();
-        acquisition
+        (acquisition, handout.restriction)
     }
 
     /// Moves `end` over the offsets of the batch that were never delivered, as far as the limits allow.

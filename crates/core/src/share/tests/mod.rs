@@ -1,3 +1,4 @@
+mod handouts;
 mod model;
 mod rules;
 mod writes;

@@ -160,7 +160,13 @@ impl World {
         };
         assert_eq!(Some(plan.ranges[0].start.0 as usize), first, "the lowest available offset comes first");
         let spans = self.read(&plan);
-        let acquisition = self.real.acquire(holder, &spans, &self.settings, self.now);
+        let is_busy = (0..self.end().0).any(|at| self.holds(holder, at));
+        let claim = Claim { holder, is_first: true, batch_size: 4 };
+        let (acquisition, restriction) = self.real.claim(claim, &spans, &self.settings, self.now);
+        let acquired: usize = acquisition.ranges.iter().map(|(offsets, _)| count(offsets)).sum();
+        if acquisition.ranges.iter().any(|(_, count)| *count == self.settings.share_delivery_count_limit) {
+            assert!(acquired == 1 && !is_busy, "a last delivery shares the fate of no other record");
+        }
         assert!(acquisition.ranges.windows(2).all(|pair| pair[0].0.end <= pair[1].0.start));
         for (offsets, deliveries) in acquisition.ranges {
             for at in each(&offsets) {
@@ -180,7 +186,8 @@ impl World {
             }
         }
         assert!(
-            !matches!(self.records[first.unwrap()], Record::Available { .. }),
+            !matches!(self.records[first.unwrap()], Record::Available { .. })
+                || (restriction == Restriction::Withheld && is_busy),
             "each fetch makes progress"
         );
     }

@@ -1,0 +1,94 @@
+//! Which records one response may have together.
+//!
+//! A member that fails on one record usually fails all that it got with it, and each of those loses a delivery. So records travel
+//! with fewer others as they near the delivery limit, and only the record that causes the failures reaches it.
+
+use super::{
+    partition::Holder,
+    runs::{count, Offsets},
+};
+
+/// The records of a response shortly before they go one by one. Each such response repeats their whole batch, so only a few of the
+/// batch's records should get that far.
+const FEW: usize = 32;
+
+/// With how many records a record may be delivered, itself included, after `earlier` deliveries. `None` if with any number.
+///
+/// The last but one delivery is single too. A client that fetches ahead and then closes wastes only one delivery of one record, so it
+/// never leaves a row of records of which it could waste the last.
+pub(super) fn together_max(earlier: i16, limit: i16) -> Option<usize> {
+    match (earlier, limit.saturating_sub(earlier)) {
+        (..=0, _) => None,
+        (_, ..=1) | (2.., 2) => Some(1),
+        (1, 2) | (2.., 3) => Some(FEW),
+        _ => None,
+    }
+}
+
+/// A request for the records of one partition.
+#[derive(Clone, Copy, Debug)]
+pub struct Claim {
+    pub holder: Holder,
+    /// Whether the response has no records of other partitions.
+    pub is_first: bool,
+    /// A range that has so many offsets ends with its batch. Clients acknowledge by ranges.
+    pub batch_size: usize,
+}
+
+/// What records near the delivery limit demand of a response.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Restriction {
+    None,
+    /// They need a response without other records. They are acquired if the claim is the first.
+    Apart,
+    /// The next record has one delivery left, and the member holds others on which it may yet fail. Nothing is acquired.
+    Withheld,
+}
+
+/// The offsets that one claim has got so far.
+pub(super) struct Handout {
+    claim: Claim,
+    delivery_limit: i16,
+    taken: usize,
+    /// That of the first record. All others must have the same.
+    together_max: Option<usize>,
+    pub restriction: Restriction,
+}
+
+impl Handout {
+    pub fn new(claim: Claim, delivery_limit: i16) -> Self {
+        Handout { claim, delivery_limit, taken: 0, together_max: None, restriction: Restriction::None }
+    }
+
+    /// Whether records that were never delivered may follow.
+    pub fn admits_fresh(&self) -> bool {
+        self.together_max.is_none()
+    }
+
+    /// The beginning of these offsets that the member gets too. `holds_locks` says whether it has others of this partition.
+    pub fn admit(
+        &mut self,
+        offsets: Offsets,
+        earlier: i16,
+        holds_locks: impl FnOnce() -> bool,
+    ) -> Option<Offsets> {
+        let its_max = together_max(earlier, self.delivery_limit);
+        if self.taken == 0 && its_max.is_some() {
+            if earlier.saturating_add(1) >= self.delivery_limit && holds_locks() {
+                self.restriction = Restriction::Withheld;
+                return None;
+            }
+            self.restriction = Restriction::Apart;
+            if !self.claim.is_first {
+                return None;
+            }
+            self.together_max = its_max;
+        }
+        if its_max != self.together_max {
+            return None;
+        }
+        let len = count(&offsets).min(its_max.map_or(usize::MAX, |most| most - self.taken));
+        self.taken += len;
+        (len > 0).then(|| offsets.start..offsets.start.plus(len as i64))
+    }
+}
