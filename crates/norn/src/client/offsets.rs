@@ -14,7 +14,7 @@ use crate::position::Position;
 
 /// The timestamps in ListOffsets that request the end and the start.
 pub const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
+pub const EARLIEST: i64 = -2;
 const TIMEOUT_MS: i32 = 15_000;
 
 /// An offset for each partition.

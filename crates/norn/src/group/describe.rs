@@ -8,7 +8,7 @@ use norn_protocol::ErrorCode;
 use serde_json::{json, Value};
 
 use super::read::{Described, Group, Member};
-use crate::client::offsets::{self, Offsets, LATEST};
+use crate::client::offsets::{self, Offsets, EARLIEST, LATEST};
 use crate::client::{until_ready, Client, ClientError, Leaders, Partition};
 use crate::columns::{count, Columns, Format};
 use crate::output::printable;
@@ -73,7 +73,15 @@ async fn describe_one(
     // Partitions without a leader, and those of deleted topics, have no end.
     let leaders = Leaders::of_existing(client, partitions.iter().map(|(topic, _)| topic.as_str())).await?;
     let (ends, _) = offsets::list(client, &leaders, &partitions, LATEST, false).await;
-    let mut columns = table(described, committed, &ends);
+    let mut committed = committed.clone();
+    if *kind == GroupType::Share {
+        // Deleted records are done with, but a leader stores that only while the group has members.
+        let (log_starts, _) = offsets::list(client, &leaders, &partitions, EARLIEST, false).await;
+        for (partition, start) in &mut committed {
+            *start = log_starts.get(partition).map_or(*start, |log_start| i64::max(*log_start, *start));
+        }
+    }
+    let mut columns = table(described, &committed, &ends);
     let assignor = Some(assignor.as_str()).filter(|it| !it.is_empty());
     let member =
         |member: &Member| json!({ "member": member.id, "host": member.host, "client": member.client });
