@@ -105,9 +105,9 @@ def batch(value=b"v", producer_id=-1, epoch=-1):
 class Connection:
     """Responses are dictionaries, or None if the server has closed the connection."""
 
-    def __init__(self, port, user=None):
+    def __init__(self, port, user=None, source=None):
         self.user = user
-        self.socket = socket.create_connection(("127.0.0.1", port), 90)
+        self.socket = socket.create_connection(("127.0.0.1", port), 90, source and (source, 0))
         self.responses = self.socket.makefile("rb")
         if user:
             assert not codes(self.ask("SaslHandshake", 1, mechanism="PLAIN"))

@@ -16,8 +16,9 @@ def one_partition(topic_id, index, acks):
     return array([topic_id.bytes + array([struct.pack(">i", index) + array([batch(*each) for each in acks]) + NO_TAGS]) + NO_TAGS])
 
 
-def fetch(group, member, epoch, topic_id, acks=(), *, wait_ms=0, min_bytes=1, max_bytes=1 << 20, max_records=500, forgets=False, index=0):
-    limits = struct.pack(">6i", epoch, wait_ms, min_bytes, max_bytes, max_records, max_records)
+def fetch(group, member, epoch, topic_id, acks=(), *, wait_ms=0, min_bytes=1, max_bytes=1 << 20, max_records=500, forgets=False, index=0,
+          batch_size=None):
+    limits = struct.pack(">6i", epoch, wait_ms, min_bytes, max_bytes, max_records, batch_size or max_records)
     forgotten = [topic_id.bytes + array([struct.pack(">i", index)]) + NO_TAGS] * forgets
     return text(group) + text(member) + limits + one_partition(topic_id, index, acks) + array(forgotten) + NO_TAGS
 

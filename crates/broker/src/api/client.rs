@@ -1,14 +1,14 @@
 //! A connected client.
 
 use std::{
+    collections::VecDeque,
     net::SocketAddr,
     sync::{Arc, Mutex, OnceLock},
 };
 
 use norn_core::acl::Principal;
-use norn_env::budget::Budget;
+use norn_env::task::{self, Shutdown, ShutdownTrigger};
 
-use super::{fetch::sessions::FetchSessions, share::sessions::ShareSessions};
 use crate::security::quotas::Throttle;
 
 /// What the handlers know about a connection. It lives as long as the connection.
@@ -20,26 +20,34 @@ pub(crate) struct Client {
     anonymous: Principal,
     /// Whether its first ApiVersions with a name of software has named Kafka's Java client.
     is_java: OnceLock<bool>,
-    /// Only the Fetch responses of this connection lock it. They are made one after another.
-    pub fetch_sessions: Mutex<FetchSessions>,
-    pub share_sessions: ShareSessions,
+    /// The ids of the fetch sessions that it has opened last, oldest first.
+    pub fetch_sessions: Mutex<VecDeque<i32>>,
+    closing: ShutdownTrigger,
     pub throttle: Arc<Throttle>,
 }
 
 impl Client {
-    /// `session_slots` limits the fetch sessions of all connections together.
-    pub fn new(peer: SocketAddr, listener: Arc<str>, session_slots: Budget) -> Self {
-        let fetch_sessions = Mutex::new(FetchSessions::new(session_slots));
+    pub fn new(peer: SocketAddr, listener: Arc<str>) -> Self {
         Client {
             peer,
             listener,
             principal: OnceLock::new(),
             anonymous: Principal::anonymous(),
             is_java: OnceLock::new(),
-            fetch_sessions,
-            share_sessions: ShareSessions::default(),
+            fetch_sessions: Mutex::default(),
+            closing: task::shutdown().0,
             throttle: Arc::default(),
         }
+    }
+
+    /// The connection reads no more requests.
+    pub fn begin_closing(&self) {
+        self.closing.signal();
+    }
+
+    /// Signaled from then on, and when the connection has ended.
+    pub fn closing(&self) -> Shutdown {
+        self.closing.subscribe()
     }
 
     pub fn note_software(&self, name: &str) {

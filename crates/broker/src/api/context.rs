@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use norn_env::{budget::Budget, task::Shutdown};
+use norn_env::task::Shutdown;
 
-use super::{Replicas, TopicCreator};
+use super::{fetch::sessions::FetchSessions, share::session::ShareSessions, Replicas, TopicCreator};
 use crate::{
     budgets::Budgets,
     config::Config,
@@ -34,6 +34,8 @@ pub(crate) struct Context {
     pub coordinators: Arc<Coordinators>,
     pub transactions: Arc<TxnCoordinators>,
     pub shares: Arc<Shares>,
+    pub fetch_sessions: Arc<FetchSessions>,
+    pub share_sessions: Arc<ShareSessions>,
     pub data_dirs: Arc<DataDirs>,
     pub meter: Arc<Meter>,
     pub producer_ids: Arc<ProducerIds>,
@@ -45,8 +47,6 @@ pub(crate) struct Context {
     // Only acceptors and connections use the rest.
     pub logins: Logins,
     pub quotas: Arc<Quotas>,
-    /// The slots for the fetch sessions of all connections.
-    pub fetch_session_slots: Budget,
     pub tls: Arc<NodeTls>,
     pub metrics: Arc<Metrics>,
     /// The stalled partitions in the data directory of the metadata log.

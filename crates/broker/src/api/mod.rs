@@ -78,6 +78,7 @@ mod replicas;
 mod rules;
 mod sasl_authenticate;
 mod sasl_handshake;
+mod sessions;
 mod share;
 mod share_acknowledge;
 mod share_fetch;
@@ -115,6 +116,7 @@ pub(crate) use call::{Call, FrameMemory, Responder};
 pub(crate) use client::Client;
 pub(crate) use context::Context;
 pub(crate) use replicas::Replicas;
+pub(crate) use sessions::Sessions;
 pub(crate) use topics::TopicCreator;
 use yielder::Yielder;
 
@@ -164,7 +166,7 @@ macro_rules! handlers {
 
 handlers! {
     Produce => produce(replicas, budgets, config) needs items,
-    Fetch => fetch(replicas, config, budgets) needs items,
+    Fetch => fetch(replicas, fetch_sessions, config, budgets) needs items,
     ListOffsets => list_offsets(replicas, budgets) needs items,
     Metadata => metadata(controller, topic_creator, config, cluster_id) needs items,
     OffsetCommit => offset_commit(coordinators, controller) needs group(Read) and items,
@@ -220,8 +222,8 @@ handlers! {
     DescribeTopicPartitions => describe_topic_partitions(controller) needs items,
     ShareGroupHeartbeat => share_group_heartbeat(coordinators, controller, topic_creator) needs group(Read) and items,
     ShareGroupDescribe => share_group_describe(coordinators, controller) needs items,
-    ShareFetch => share_fetch(replicas, shares, config) needs group(Read) and items,
-    ShareAcknowledge => share_acknowledge(replicas, shares) needs group(Read) and items,
+    ShareFetch => share_fetch(replicas, shares, share_sessions, config) needs group(Read) and items,
+    ShareAcknowledge => share_acknowledge(replicas, shares, share_sessions) needs group(Read) and items,
     AddRaftVoter => add_raft_voter(controller, cluster_id) needs cluster(Alter),
     RemoveRaftVoter => remove_raft_voter(controller, cluster_id) needs cluster(Alter),
     DescribeShareGroupOffsets => describe_share_group_offsets(coordinators, controller) needs items,

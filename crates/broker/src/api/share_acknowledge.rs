@@ -20,7 +20,8 @@ use super::{
         acknowledge::{acknowledge_all, PartitionAcks},
         answers::{Answer, Answers, Unconfirmed},
         request::ShareRequest,
-        sessions::INITIAL_EPOCH,
+        session::ShareSessions,
+        sessions::{self, FINAL_EPOCH, INITIAL_EPOCH},
     },
     Call, Replicas, Yielder,
 };
@@ -31,11 +32,13 @@ pub(super) async fn handle(
     body: ShareAcknowledgeRequest,
     replicas: &Arc<Replicas>,
     shares: &Arc<Shares>,
+    sessions: &Arc<ShareSessions>,
 ) -> Reply {
-    let request = match ShareRequest::new(&call, (&body.group_id, &body.member_id), replicas, shares) {
-        Ok(request) => request,
-        Err(failure) => return call.ready(&failed(failure)),
-    };
+    let request =
+        match ShareRequest::new(&call, (&body.group_id, &body.member_id), replicas, shares, sessions) {
+            Ok(request) => request,
+            Err(failure) => return call.ready(&failed(failure)),
+        };
     let (mut acks, mut yielder) = (vec![], Yielder::default());
     for topic in &body.topics {
         for partition in &topic.partitions {
@@ -62,10 +65,11 @@ async fn acknowledge(
         let message = "Only a ShareFetch can open a share session.".to_owned();
         return Err(Failure { code: ErrorCode::InvalidShareSessionEpoch, message });
     }
-    let (sessions, mut answers) = (&request.client.share_sessions, Answers::default());
-    let session = sessions.take(&request.id, epoch)?;
+    let (session, mut answers) = (sessions::take(request, epoch).await?, Answers::default());
     acknowledge_all(request, &session, acks, &mut answers).await;
-    sessions.put_back(&request.id, epoch, session);
+    if epoch == FINAL_EPOCH {
+        session.close();
+    }
     let (topics, endpoints) = answers.finish(request);
     let topics = topics.into_iter().map(|(id, partitions)| {
         let partitions = partitions.into_iter().map(partition_data).collect();

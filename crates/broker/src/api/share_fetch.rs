@@ -16,13 +16,14 @@ use norn_protocol::{
 };
 
 use super::{
+    sessions::Lease,
     share::{
         acknowledge::{acknowledge_all, PartitionAcks},
         acquire::LongPoll,
         answers::{Answer, Answers, Unconfirmed},
         request::{invalid, ShareRequest},
-        session::{PartitionId, Session},
-        sessions::{FINAL_EPOCH, INITIAL_EPOCH},
+        session::{PartitionId, Session, ShareSessions},
+        sessions::{self, FINAL_EPOCH, INITIAL_EPOCH},
     },
     Call, Replicas, Responder, Yielder,
 };
@@ -51,13 +52,15 @@ pub(super) async fn handle(
     body: ShareFetchRequest,
     replicas: &Arc<Replicas>,
     shares: &Arc<Shares>,
+    sessions: &Arc<ShareSessions>,
     config: &Config,
 ) -> Reply {
     let responder = call.responder();
-    let request = match ShareRequest::new(&call, (&body.group_id, &body.member_id), replicas, shares) {
-        Ok(request) => request,
-        Err(failure) => return Reply::Ready(encode(responder, failed(failure))),
-    };
+    let request =
+        match ShareRequest::new(&call, (&body.group_id, &body.member_id), replicas, shares, sessions) {
+            Ok(request) => request,
+            Err(failure) => return Reply::Ready(encode(responder, failed(failure))),
+        };
     let (mut added, mut acks, mut yielder) = (vec![], vec![], Yielder::default());
     for topic in &body.topics {
         for partition in &topic.partitions {
@@ -73,6 +76,7 @@ pub(super) async fn handle(
     let bytes_max = (body.max_bytes.max(0) as u64).min(config.network.fetch_max_bytes as u64);
     let want = Want {
         records_max: body.max_records.max(0) as usize,
+        batch_size: if body.batch_size > 0 { body.batch_size as usize } else { usize::MAX },
         bytes_max,
         bytes_min: (body.min_bytes.max(0) as u64).min(bytes_max),
         at_least_one_batch: true,
@@ -102,16 +106,15 @@ impl Fetch {
         let (request, mut answers) = (&self.request, Answers::default());
         let mut session = self.session(!acks.is_empty()).await?;
         acknowledge_all(request, &session, acks, &mut answers).await;
-        if self.epoch != FINAL_EPOCH {
-            if let Err(failure) = self.update(&mut session, &mut answers).await {
-                drop(session);
-                return Err(self.rejected(failure).await);
-            }
-            if let Some(want) = self.within_quota().await {
-                LongPoll::new(request, &mut answers, want, self.deadline).run(&mut session).await;
-            }
+        if self.epoch == FINAL_EPOCH {
+            session.close();
+        } else if let Err(failure) = self.update(&mut session, &mut answers).await {
+            session.close();
+            return Err(self.rejected(failure).await);
+        } else {
+            let poll = LongPoll::new(request, &mut answers, &session, self.want, self.deadline);
+            poll.run(&mut session, self.quota.as_ref()).await;
         }
-        request.client.share_sessions.put_back(&request.id, self.epoch, session);
         let (topics, endpoints) = answers.finish(request);
         let partition = |(index, answer): (i32, Answer)| {
             if answer.error.is_some() {
@@ -131,17 +134,16 @@ impl Fetch {
         })
     }
 
-    async fn session(&self, has_acks: bool) -> Result<Session, Failure> {
-        let ShareRequest { id, client, shares, .. } = &self.request;
+    async fn session(&self, has_acks: bool) -> Result<Lease<Session>, Failure> {
         match self.epoch {
             INITIAL_EPOCH if has_acks => {
                 Err(invalid("A request that opens a share session cannot acknowledge records."))
             }
-            INITIAL_EPOCH => match client.share_sessions.open(id, &shares.session_slots) {
+            INITIAL_EPOCH => match sessions::open(&self.request) {
                 Ok(session) => Ok(session),
                 Err(failure) => Err(self.rejected(failure).await),
             },
-            epoch => client.share_sessions.take(id, epoch),
+            epoch => sessions::take(&self.request, epoch).await,
         }
     }
 
@@ -169,14 +171,6 @@ impl Fetch {
         }
         session.remove_forgotten(clock::now());
         Ok(())
-    }
-
-    /// `None` if the client gets no records now.
-    async fn within_quota(&self) -> Option<Want> {
-        let Some(account) = &self.quota else { return Some(self.want) };
-        let bytes = account.fetch_share().await?;
-        let Want { bytes_max, bytes_min, .. } = self.want;
-        Some(Want { bytes_max: bytes_max.min(bytes), bytes_min: bytes_min.min(bytes), ..self.want })
     }
 }
 

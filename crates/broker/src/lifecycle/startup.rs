@@ -26,7 +26,7 @@ use super::{
     membership::{self, Membership},
 };
 use crate::{
-    api::{Context, Replicas, TopicCreator, API_NAMES},
+    api::{Context, Replicas, Sessions, TopicCreator, API_NAMES},
     budgets::Budgets,
     cleaner::{self, CleanerSetup},
     component::Component,
@@ -348,6 +348,8 @@ fn context(
         stopping: stopping.clone(),
     };
     let data_dirs = Arc::new(DataDirs::new(&config.storage.log_dirs, &dirs.dirs));
+    let shares = Arc::new(Shares::new(&config, &controller, &budgets, &partitions.metrics));
+    let fetch_slots = Budget::of_pending_work("fetch sessions", config.network.fetch_session_slots as u64);
     Context {
         cluster_id: controller.image().cluster_id().unwrap_or_default().to_owned(),
         topic_creator: TopicCreator::new(controller.clone(), partitions.table.clone(), &config),
@@ -356,7 +358,8 @@ fn context(
         transactions: coordination.transactions,
         meter: Arc::new(Meter::new(&config, partitions.table.clone(), data_dirs.clone())),
         data_dirs,
-        shares: Arc::new(Shares::new(&config, &controller, &budgets, &partitions.metrics)),
+        share_sessions: Sessions::new(shares.session_slots.clone()),
+        shares,
         producer_ids: coordination.producer_ids,
         quotas: Quotas::new(&config, controller.images(), stopping.clone(), &partitions.metrics),
         authorizer,
@@ -367,10 +370,7 @@ fn context(
         budgets,
         logins,
         tls,
-        fetch_session_slots: Budget::of_pending_work(
-            "fetch sessions",
-            config.network.fetch_session_slots as u64,
-        ),
+        fetch_sessions: Sessions::new(fetch_slots),
         stopping,
         effective_config: partitions.effective_config.clone(),
         config,

@@ -93,7 +93,7 @@ async fn serve_requests(admitted: Admitted, ctx: &Context, shutdown: Shutdown) {
         Some(()) = deleted => ReadEnd::UserDeleted,
         end = reading => end,
     };
-    client.share_sessions.begin_closing();
+    client.begin_closing();
     if read_end.concerns_operator() {
         info!(%peer, "connection closed: {read_end}");
     } else {

@@ -99,7 +99,7 @@ async fn open(
         }
         (Err(error), _) => return Err(error.into()),
     };
-    let client = Arc::new(Client::new(peer, listener, ctx.fetch_session_slots.clone()));
+    let client = Arc::new(Client::new(peer, listener));
     let (mut rd, mut wr) = stream.split();
     let (mut frames, mut sasl) = (FrameReader::new(0), None);
     if let Some((logins, slot)) = secured {
@@ -193,7 +193,7 @@ impl Exchange<'_> {
 
 /// Answers ApiVersions. Its client is not that of the connection, which must never act as an anonymous one.
 async fn api_versions(frame: Bytes, peer: SocketAddr, listener: &Arc<str>, ctx: &Context) -> Reply {
-    let client = Arc::new(Client::new(peer, listener.clone(), ctx.fetch_session_slots.clone()));
+    let client = Arc::new(Client::new(peer, listener.clone()));
     Box::pin(api::dispatch(frame, FrameMemory::Buffer, &client, ctx)).await
 }
 

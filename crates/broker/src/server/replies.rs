@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, watch};
 use tracing::error;
 
 use super::admission::ResponsePermits;
-use crate::metrics::RequestTimer;
+use crate::{budgets::charged, metrics::RequestTimer};
 
 /// An encoded response with its size prefix, or the reason why it could not be encoded. The records of a Fetch remain file
 /// ranges until they are sent.
@@ -132,7 +132,7 @@ const WRITE_BYTES_MAX: usize = 1 << 20;
 /// A range up to this length that is in the page cache is copied into the write buffer. That makes one system call and one
 /// packet instead of three.
 const COPIED_RANGE_MAX: u64 = 16 << 10;
-/// Such copies are written once the buffer has this many bytes. No budget counts them, and a slow peer keeps them in memory.
+/// Such copies are written once the buffer has this many bytes. A slow peer keeps them in memory.
 const COPIED_BYTES_MAX: usize = 128 << 10;
 
 /// Sends the replies of one connection in order, until the queue is closed, the peer closes the connection, or it reads
@@ -183,7 +183,7 @@ pub(super) async fn send_replies(
                 }
             };
             for part in parts {
-                if let Err(end) = send_part(&mut wr, &mut buffer, part, idle_timeout).await {
+                if let Err(end) = send_part(&mut wr, &mut buffer, part, budget, idle_timeout).await {
                     return end;
                 }
             }
@@ -264,11 +264,12 @@ async fn send_part(
     wr: &mut WriteHalf,
     buffer: &mut WriteBuffer,
     part: Part<File>,
+    budget: &Budget,
     idle_timeout: Duration,
 ) -> Result<(), SendEnd> {
     match part {
         Part::Bytes(bytes) => buffer.push(bytes),
-        Part::File { file, pos, len } => match read_if_cached(&file, pos, len) {
+        Part::File { file, pos, len } => match read_if_cached(&file, pos, len, budget) {
             Some(bytes) => {
                 buffer.push(bytes);
                 if buffer.bytes >= COPIED_BYTES_MAX {
@@ -284,10 +285,13 @@ async fn send_part(
     Ok(())
 }
 
-/// A small range of a file, if it is in the page cache.
-fn read_if_cached(file: &File, pos: u64, len: u64) -> Option<Bytes> {
-    let len = usize::try_from(len).ok().filter(|_| len <= COPIED_RANGE_MAX)?;
-    file.read_cached(pos, len)?.ok().filter(|bytes| bytes.len() == len)
+/// A small range of a file, if it is in the page cache. The copy stays while the peer is slow to read. It is only an optimization, so it
+/// leaves half of the budget to responses that need memory.
+fn read_if_cached(file: &File, pos: u64, len: u64, budget: &Budget) -> Option<Bytes> {
+    let is_affordable = len <= COPIED_RANGE_MAX && budget.in_flight() + len <= budget.limit() / 2;
+    let len = usize::try_from(len).ok().filter(|_| is_affordable)?;
+    let bytes = file.read_cached(pos, len)?.ok().filter(|bytes| bytes.len() == len)?;
+    Some(charged(bytes, budget.try_acquire(len)?))
 }
 
 enum Resolved {
@@ -372,6 +376,8 @@ async fn send_range(
 
 #[cfg(test)]
 mod tests {
+    use norn_env::disk::{Disk, Open};
+
     use super::*;
     use crate::metrics::Metrics;
 
@@ -381,6 +387,22 @@ mod tests {
         let in_flight = Budget::new("requests", 1).acquire_beyond(1);
         let timer = Metrics::new(&[]).request_started(None);
         QueuedReply { reply: Reply::Pending(Box::pin(made)), timer, _in_flight: in_flight, response: None }
+    }
+
+    #[test]
+    fn copies_of_ranges_take_at_most_half_of_the_memory_until_they_are_sent() {
+        norn_env::testing::run(|| async {
+            let root = tempfile::tempdir().unwrap();
+            std::fs::write(root.path().join("f"), [0; 100]).unwrap();
+            let file = Disk::open(root.path()).unwrap().open_file("f", Open::Read).await.unwrap();
+            let memory = Budget::new("memory", 1000);
+            let copies = Vec::from_iter((0..20).filter_map(|_| read_if_cached(&file, 0, 100, &memory)));
+            // Not each file system can say what is cached.
+            let expected = if file.read_cached(0, 100).is_some() { 5 } else { 0 };
+            assert_eq!((copies.len(), memory.in_flight()), (expected, 100 * expected as u64));
+            drop(copies);
+            assert_eq!(memory.in_flight(), 0);
+        });
     }
 
     #[test]

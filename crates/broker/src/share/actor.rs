@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use norn_core::{
     metadata::GroupSettings,
-    share::{count, AckType, Acks, Change, Holder, Outcome, SharePartition, Writes},
+    share::{count, AckType, Acks, Change, Claim, Holder, Outcome, Restriction, SharePartition, Writes},
     share_state::Version,
 };
 use norn_env::{
@@ -126,6 +126,8 @@ impl Actor {
             if expired > 0 {
                 norn_env::sometimes!("a lock of a share group expires");
                 self.led.context.metrics.share.lock_timeouts.inc_by(expired as u64);
+                // A member may have waited for the end of its own locks.
+                self.members.wake_waiting();
             }
             let end = readable_end(&view, &self.settings);
             let supply = records.has_records(end, &self.settings).then_some((end, records.available()));
@@ -257,11 +259,21 @@ impl Actor {
             }
             return Offer::Short(found.bytes);
         }
-        let acquisition = records.acquire(*holder, &found.spans, &self.settings, clock::now());
+        let claim = Claim { holder: *holder, is_first: want.at_least_one_batch, batch_size: want.batch_size };
+        let (acquisition, restriction) = records.claim(claim, &found.spans, &self.settings, clock::now());
         if acquisition.ranges.is_empty() {
-            // Records may follow the batches that were skipped.
-            self.members.wake(*holder);
-            return Offer::Nothing;
+            return match restriction {
+                Restriction::Apart => Offer::Apart,
+                Restriction::Withheld => {
+                    self.members.set_waiting(*holder);
+                    Offer::Short(0)
+                }
+                Restriction::None => {
+                    // Records may follow the batches that were skipped.
+                    self.members.wake(*holder);
+                    Offer::Nothing
+                }
+            };
         }
         let metrics = &self.led.context.metrics;
         for (offsets, deliveries) in &acquisition.ranges {
@@ -273,7 +285,8 @@ impl Actor {
         let bytes = batches.iter().map(Part::len).sum();
         metrics.fetched(bytes);
         self.led.partition.traffic().fetched(bytes);
-        Offer::Records(Delivery { batches, acquired: acquisition.ranges })
+        let is_apart = restriction == Restriction::Apart;
+        Offer::Records(Delivery { batches, acquired: acquisition.ranges, is_apart })
     }
 
     fn on_stored(&mut self, stored: Stored) {

@@ -52,10 +52,12 @@ pub(super) struct Acquire {
 pub(crate) struct Want {
     /// Exceeded by the rest of the last batch.
     pub records_max: usize,
+    /// The client's wish for the length of acquired ranges.
+    pub batch_size: usize,
     pub bytes_max: u64,
     /// Fewer are not acquired, if they are all that the partition has.
     pub bytes_min: u64,
-    /// Whether the first batch may exceed `bytes_max` (KIP-74).
+    /// Whether the response has no records yet. Its first batch may exceed `bytes_max` (KIP-74).
     pub at_least_one_batch: bool,
     pub settings: GroupSettings,
     /// When the request has arrived.
@@ -68,8 +70,10 @@ pub(crate) enum Offer {
     Nothing,
     /// The state is being read or written, and there may be records after that.
     Postponed,
-    /// The partition has only so many bytes, or with 0, none that fit.
+    /// The partition has only so many bytes, or with 0, none that the member can get now.
     Short(u64),
+    /// The next records are near the delivery limit, and need a response of their own.
+    Apart,
 }
 
 /// Whole batches, and the offsets in them that are now locked, with their delivery counts.
@@ -77,4 +81,6 @@ pub(crate) enum Offer {
 pub(crate) struct Delivery {
     pub batches: Vec<Part<File>>,
     pub acquired: Vec<(Offsets, i16)>,
+    /// They are near the delivery limit, so the response gets no others.
+    pub is_apart: bool,
 }

@@ -60,6 +60,26 @@ fn the_responses_of_a_session_contain_only_changes() {
     });
 }
 
+#[test]
+fn a_session_goes_on_over_other_connections() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().to_owned();
+    norn_env::testing::run(move || async move {
+        let (node, mut first) = node_with_topic(&path, &[]).await;
+        let id = first.ask(12, &fetch("t", 0, 0).with_session_epoch(0)).await.session_id;
+        let session = |epoch| {
+            FetchRequest::default().with_session_id(id).with_session_epoch(epoch).with_max_bytes(1 << 20)
+        };
+        let mut second = node.connect().await;
+        assert_eq!(second.ask(12, &session(1)).await.error_code, 0);
+        drop((first, second));
+        let mut third = node.connect().await;
+        third.produce("t", 0, batch(&["a"])).await;
+        assert!(records(&third.ask(12, &session(2)).await) > 0);
+        node.stop().await;
+    });
+}
+
 /// Measures a Fetch with `min_bytes` of 700 kB. Each batch has 600 kB, so the response contains only one.
 async fn time_of_a_fetch_of_700_kb(client: &mut Client, topic: &str, offset: i64) -> Duration {
     let began = clock::now();

@@ -112,7 +112,7 @@ fn is_error_unexplained(ctx: &CheckContext, causes: &Causes, client: u32, error:
         Some(E::FencedLeaderEpoch) => true,
         // A group keeps the members that a fault has left behind for a session, and a new coordinator knows only one protocol of each.
         Some(E::GroupMaxSizeReached | E::InconsistentGroupProtocol) => true,
-        // A session ends with its connection, and `Event::Disconnected` has that.
+        // A session ends only after its connection, and `Event::Disconnected` has that.
         Some(E::FetchSessionIdNotFound) => return false,
         // What a fault has done to a file shows when the file is read.
         Some(E::KafkaStorageError | E::CorruptMessage) => true,

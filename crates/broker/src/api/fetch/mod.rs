@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::{Arc, Mutex};
 
+use futures::future::OptionFuture;
 use kafka_protocol::messages::{
     fetch_request::{FetchPartition, FetchTopic},
     FetchRequest,
@@ -39,11 +40,12 @@ use self::{
     legacy::Converter,
     racks::{reads_followers, Rack},
     read::record_bytes,
-    sessions::{lock, FetchSession},
+    sessions::{lock, FetchSession, FetchSessions, Shared},
     subscription::{PartitionKey, PartitionRequest, Subscriptions},
 };
 use super::{
-    new_leader::client_endpoint, Access, Call, Client, Replicas, Responder, Yielder, READ_COMMITTED,
+    new_leader::client_endpoint, sessions::Lease, Access, Call, Client, Replicas, Responder, Yielder,
+    READ_COMMITTED,
 };
 use crate::{
     budgets::Budgets,
@@ -72,6 +74,7 @@ pub(super) async fn handle(
     call: Call,
     request: FetchRequest,
     replicas: &Arc<Replicas>,
+    sessions: &Arc<FetchSessions>,
     config: &Config,
     budgets: &Budgets,
 ) -> Reply {
@@ -86,9 +89,9 @@ pub(super) async fn handle(
     let converter = Converter::of(call.version, budgets);
     let rack = Rack::of(&request, &call.client.listener, config);
     let (replicas, client, access) = (replicas.clone(), call.client.clone(), call.access.clone());
-    let quota = call.quota.clone();
-    // The session is read here and not on arrival: a connection makes its responses one after another, so two requests of
-    // one session never change it at the same time.
+    let (quota, sessions) = (call.quota.clone(), sessions.clone());
+    // The session is taken here and not on arrival: a connection makes its responses one after another, so its requests do not
+    // recall the session from each other.
     Reply::Pending(Box::pin(async move {
         let limits = match quota {
             None => limits,
@@ -97,7 +100,7 @@ pub(super) async fn handle(
                 None => return encode(responder, FetchResponse::default()),
             },
         };
-        match active_session(&replicas, responder.version, &client, &request).await {
+        match active_session(&replicas, &sessions, responder.version, &client, &request).await {
             Ok(active) => {
                 let active = ActiveSession { rack, access, ..active };
                 let collector = match converter {
@@ -140,7 +143,9 @@ impl Limits {
 
 /// The session that a request reads. A request without one gets a temporary session with its own partitions.
 struct ActiveSession {
-    session: Arc<Mutex<FetchSession>>,
+    session: Shared,
+    /// `None` for a temporary session.
+    lease: Option<Lease<Shared>>,
     /// The session id in the response; 0 without a session.
     id: i32,
     /// Whether the response contains only changes.
@@ -152,18 +157,20 @@ struct ActiveSession {
 
 async fn active_session(
     replicas: &Replicas,
+    table: &Arc<FetchSessions>,
     version: i16,
-    client: &Client,
+    client: &Arc<Client>,
     request: &FetchRequest,
 ) -> Result<ActiveSession, ErrorCode> {
     let by_id = version >= TOPIC_IDS_SINCE;
     // A request before version 7 has no epoch, and decodes with the final one.
     if !matches!(request.session_epoch, INITIAL_EPOCH | FINAL_EPOCH) {
-        return update_session(replicas, version, client, request).await;
+        let lease = table.take(client, request.session_id).await.ok_or(ErrorCode::FetchSessionIdNotFound)?;
+        return update_session(replicas, version, lease, request).await;
     }
     let mut yielder = Yielder::default();
     if request.session_id != 0 {
-        lock(&client.fetch_sessions).close(request.session_id);
+        table.close(client, request.session_id);
     }
     let mut subscriptions = Subscriptions::new(replicas.table());
     for (key, partition) in requested_partitions(request, version) {
@@ -173,24 +180,21 @@ async fn active_session(
     let opens_session = request.session_epoch == INITIAL_EPOCH
         && !request.topics.is_empty()
         && subscriptions.len() <= SESSION_PARTITIONS_MAX;
-    let session = if opens_session {
-        lock(&client.fetch_sessions).open(subscriptions, by_id)
-    } else {
-        Arc::new(Mutex::new(FetchSession::for_one_request(subscriptions)))
-    };
+    let session = Arc::new(Mutex::new(FetchSession::new(subscriptions, by_id)));
+    let lease = opens_session.then(|| sessions::open(table, client, &session)).flatten();
     let id = lock(&session).id;
-    Ok(ActiveSession { session, id, incremental: false, rack: None, access: Access::default() })
+    Ok(ActiveSession { session, lease, id, incremental: false, rack: None, access: Access::default() })
 }
 
 /// Applies an incremental request to its session.
 async fn update_session(
     replicas: &Replicas,
     version: i16,
-    client: &Client,
+    lease: Lease<Shared>,
     request: &FetchRequest,
 ) -> Result<ActiveSession, ErrorCode> {
     let (id, by_id) = (request.session_id, version >= TOPIC_IDS_SINCE);
-    let session = lock(&client.fetch_sessions).get(id).ok_or(ErrorCode::FetchSessionIdNotFound)?;
+    let session = Shared::clone(&lease);
     let changed_slots = {
         let mut locked = lock(&session);
         locked.advance_epoch(request.session_epoch)?;
@@ -219,10 +223,17 @@ async fn update_session(
     }
     if lock(&session).subscriptions.len() > SESSION_PARTITIONS_MAX {
         // The client then sends all its partitions again, and gets a response without a session.
-        lock(&client.fetch_sessions).close(id);
+        lease.close();
         return Err(ErrorCode::FetchSessionIdNotFound);
     }
-    Ok(ActiveSession { session, id, incremental: true, rack: None, access: Access::default() })
+    Ok(ActiveSession {
+        session,
+        lease: Some(lease),
+        id,
+        incremental: true,
+        rack: None,
+        access: Access::default(),
+    })
 }
 
 fn requested_partitions(request: &FetchRequest, version: i16) -> Vec<(PartitionKey, PartitionRequest)> {
@@ -251,7 +262,8 @@ fn requested_partitions(request: &FetchRequest, version: i16) -> Vec<(PartitionK
 async fn long_poll(replicas: &Replicas, active: &ActiveSession, limits: Limits) -> Collector {
     let ready = lock(&active.session).subscriptions.ready();
     // The cloned receiver also reports tables published since the partitions were looked up.
-    let mut wakeup = Wakeup { ready, table: replicas.tables.clone(), stopping: replicas.stopping.clone() };
+    let (table, stopping) = (replicas.tables.clone(), replicas.stopping.clone());
+    let mut wakeup = Wakeup { ready, table, stopping, recalled: active.lease.as_ref().map(Lease::recalled) };
     let mut collector = Collector::default();
     let mut yielder = Yielder::default();
     loop {
@@ -280,11 +292,12 @@ struct Wakeup {
     ready: Arc<ReadySet>,
     table: watch::Receiver<Arc<PartitionTable>>,
     stopping: Shutdown,
+    recalled: Option<Shutdown>,
 }
 
 impl Wakeup {
     /// Waits for a change of a subscribed partition or of the ACLs and, if `or_table`, for a new partition table. Returns false at
-    /// the deadline, and when the broker stops.
+    /// the deadline, when another request wants the session, and when the broker stops.
     async fn wait(
         &mut self,
         or_table: bool,
@@ -303,6 +316,7 @@ impl Wakeup {
         let changed = clock::timeout_at(deadline, changed);
         select! {
             _ = self.stopping.signaled() => false,
+            Some(()) = OptionFuture::from(self.recalled.as_mut().map(Shutdown::signaled)) => false,
             changed = task::idle(|| "records beyond the fetch offset".into(), changed) => changed.is_ok(),
         }
     }

@@ -1,63 +1,64 @@
 //! Fetch sessions (KIP-227): the broker remembers a client's partitions, so that requests and responses contain only
-//! changes. The sessions of a connection end with it.
+//! changes.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use norn_env::{
-    budget::{Budget, Permit},
-    rand,
-};
+use norn_env::{clock::Duration, rand};
 use norn_protocol::ErrorCode;
 
 use super::subscription::Subscriptions;
+use crate::api::{
+    sessions::{Kind, Lease, Sessions},
+    Client,
+};
 
-/// Sessions of one connection. A client uses one; others are abandoned.
+/// Sessions that one connection has opened. A client uses one; others are abandoned.
 const SESSIONS_MAX: usize = 8;
 
-/// The sessions of one connection, oldest first.
-#[derive(Debug)]
-pub(crate) struct FetchSessions {
-    open: VecDeque<(i32, Arc<Mutex<FetchSession>>)>,
-    slots: Budget,
+/// Only the request that has the session's lease locks it.
+pub(crate) type Shared = Arc<Mutex<FetchSession>>;
+
+pub(crate) type FetchSessions = Sessions<Shared>;
+
+impl Kind for Shared {
+    type Id = i32;
+
+    /// Longer than the pauses of a client between its attempts to connect.
+    const ORPHAN_TIMEOUT: Duration = Duration::from_secs(60);
+    const ORPHAN_PARTITIONS_MAX: u64 = 100_000;
+
+    fn partitions(&self) -> usize {
+        lock(self).subscriptions.len()
+    }
+
+    /// ACLs may name hosts, so a grant holds for one connection.
+    fn change_connection(&mut self) {
+        lock(self).subscriptions.check_all();
+    }
 }
 
-impl FetchSessions {
-    /// `slots` limits the sessions of all connections together.
-    pub fn new(slots: Budget) -> Self {
-        FetchSessions { open: VecDeque::new(), slots }
+/// Gives the session an id, and closes the oldest of this connection if it has too many. `None` if no slot is free
+/// (`max.incremental.fetch.session.cache.slots`). The session then serves one request, as in Kafka.
+pub(super) fn open(
+    table: &Arc<FetchSessions>,
+    client: &Arc<Client>,
+    session: &Shared,
+) -> Option<Lease<Shared>> {
+    let mut opened = lock(&client.fetch_sessions);
+    opened.retain(|id| table.contains(client, *id));
+    if opened.len() >= SESSIONS_MAX {
+        table.close(client, opened.pop_front()?);
     }
-
-    pub fn get(&self, id: i32) -> Option<Arc<Mutex<FetchSession>>> {
-        self.open.iter().find(|(open, _)| *open == id).map(|(_, session)| session.clone())
-    }
-
-    pub fn close(&mut self, id: i32) {
-        self.open.retain(|(open, _)| *open != id);
-    }
-
-    /// Opens a session, and closes the oldest of this connection if it has too many. If no slot is free
-    /// (`max.incremental.fetch.session.cache.slots`), the session serves one request, as in Kafka.
-    pub fn open(&mut self, subscriptions: Subscriptions, by_id: bool) -> Arc<Mutex<FetchSession>> {
-        while self.open.len() >= SESSIONS_MAX {
-            self.open.pop_front();
+    let id = loop {
+        let id = 1 + rand::below(i32::MAX as u64 - 1) as i32;
+        if !table.contains(client, id) {
+            break id;
         }
-        let Some(slot) = self.slots.try_acquire(1) else {
-            return Arc::new(Mutex::new(FetchSession::for_one_request(subscriptions)));
-        };
-        let id = loop {
-            let id = 1 + rand::below(i32::MAX as u64 - 1) as i32;
-            if self.get(id).is_none() {
-                break id;
-            }
-        };
-        let session = FetchSession { id, by_id, next_epoch: 1, subscriptions, _slot: Some(slot) };
-        let session = Arc::new(Mutex::new(session));
-        self.open.push_back((id, session.clone()));
-        session
-    }
+    };
+    let lease = table.open(client, id, session.clone()).ok()?;
+    opened.push_back(id);
+    lock(session).id = id;
+    Some(lease)
 }
 
 #[derive(Debug)]
@@ -68,13 +69,11 @@ pub(crate) struct FetchSession {
     pub by_id: bool,
     next_epoch: i32,
     pub subscriptions: Subscriptions,
-    /// Released when the session is dropped.
-    _slot: Option<Permit>,
 }
 
 impl FetchSession {
-    pub fn for_one_request(subscriptions: Subscriptions) -> Self {
-        FetchSession { id: 0, by_id: false, next_epoch: 1, subscriptions, _slot: None }
+    pub fn new(subscriptions: Subscriptions, by_id: bool) -> Self {
+        FetchSession { id: 0, by_id, next_epoch: 1, subscriptions }
     }
 
     /// Checks the epoch of an incremental request and increments it. It wraps to 1, as 0 opens a session.

@@ -139,9 +139,14 @@ impl Subscriptions {
     pub fn follow(&mut self, rules: Option<Rules>) {
         if self.rules != rules {
             self.rules = rules;
-            self.slots.values_mut().for_each(|subscription| subscription.is_granted = false);
-            self.pending.extend(self.slots.keys());
+            self.check_all();
         }
+    }
+
+    /// The next request authorizes and reads each partition.
+    pub fn check_all(&mut self) {
+        self.slots.values_mut().for_each(|subscription| subscription.is_granted = false);
+        self.pending.extend(self.slots.keys());
     }
 
     /// Remembers a grant, unless the rules have changed during its check: it would outlast their return, as from audit mode.

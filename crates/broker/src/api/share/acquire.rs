@@ -8,7 +8,8 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
-    select, task,
+    select,
+    task::{self, Shutdown},
 };
 use norn_protocol::{fetch::Part, ErrorCode};
 
@@ -18,7 +19,8 @@ use super::{
     session::{Session, Slot},
 };
 use crate::{
-    api::Yielder,
+    api::{sessions::Lease, Yielder},
+    security::quotas::Account,
     share::{LinkError, Offer, Waker, Want},
 };
 
@@ -41,6 +43,7 @@ enum Asked {
     Failed,
     Postponed,
     Short(u64),
+    Apart,
 }
 
 pub(in crate::api) struct LongPoll<'a> {
@@ -52,17 +55,41 @@ pub(in crate::api) struct LongPoll<'a> {
     asked: BTreeMap<u32, Asked>,
     /// The response has records, or an error that is news to the client.
     is_due: bool,
+    /// Once the connection reads no more requests, records would probably reach nobody, and lose a delivery.
+    closing: Shutdown,
+    /// Another request waits for the session.
+    recalled: Shutdown,
 }
 
 impl<'a> LongPoll<'a> {
-    pub fn new(request: &'a ShareRequest, answers: &'a mut Answers, want: Want, deadline: Instant) -> Self {
-        LongPoll { request, answers, want, deadline, asked: BTreeMap::new(), is_due: false }
+    pub fn new(
+        request: &'a ShareRequest,
+        answers: &'a mut Answers,
+        session: &Lease<Session>,
+        want: Want,
+        deadline: Instant,
+    ) -> Self {
+        let (closing, recalled) = (request.client.closing(), session.recalled());
+        LongPoll {
+            request,
+            answers,
+            want,
+            deadline,
+            asked: BTreeMap::new(),
+            is_due: false,
+            closing,
+            recalled,
+        }
     }
 
-    pub async fn run(mut self, session: &mut Session) {
+    pub async fn run(mut self, session: &mut Session, quota: Option<&Account>) {
+        if let Some(account) = quota {
+            if !self.wait_for_quota(session, account).await {
+                return;
+            }
+        }
         let (request, ready) = (self.request, session.ready());
-        let (sessions, mut stopping) = (&request.client.share_sessions, request.replicas.stopping.clone());
-        session.follow(self.want.settings);
+        session.begin_poll(self.want.settings);
         // The permission may have been revoked since the request has arrived.
         let is_permitted = || request.access.permits(Operation::Read, Resource::group(&request.id.group));
         while !session.fetches_nothing() && self.has_space() && is_permitted() {
@@ -82,8 +109,7 @@ impl<'a> LongPoll<'a> {
             let changed =
                 task::idle(|| "records for a share group".into(), clock::timeout_at(until, ready.changed()));
             select! {
-                () = stopping.signaled() => break,
-                () = sessions.until_closing() => break,
+                () = self.interrupted() => break,
                 changed = changed => if changed.is_err() || clock::now() >= until {
                     // The partitions with less than `min_bytes` get a last turn.
                     if self.short_slots().is_empty() {
@@ -92,12 +118,46 @@ impl<'a> LongPoll<'a> {
                 },
             }
         }
-        session.add_pending(self.asked.into_keys());
+        if !self.want.at_least_one_batch {
+            session.turn = None;
+        }
+        session.end_poll(self.want.settings, self.asked.into_keys());
+    }
+
+    /// Whether the member may get records. It waits for its quota before it gets any, since a pause afterwards would keep it from
+    /// acknowledging them. It waits only for the debt that it has met first, so that other clients of the quota cannot starve it.
+    async fn wait_for_quota(&mut self, session: &mut Session, account: &Account) -> bool {
+        let Some(balance) = account.fetch_balance() else { return true };
+        if !balance.delay().is_zero() {
+            let paid_at = clock::now() + balance.delay();
+            let turn = *session.turn.insert(session.turn.map_or(paid_at, |turn| turn.min(paid_at)));
+            if turn > clock::now() {
+                let waited = clock::timeout_at(turn.min(self.deadline), self.interrupted());
+                if task::idle(|| "its turn within a quota".into(), waited).await.is_ok()
+                    || turn > self.deadline
+                {
+                    return false;
+                }
+            }
+        }
+        self.want.bytes_max = self.want.bytes_max.min(balance.share());
+        self.want.bytes_min = self.want.bytes_min.min(balance.share());
+        true
+    }
+
+    async fn interrupted(&self) {
+        let mut stopping = self.request.replicas.stopping.clone();
+        let (mut closing, mut recalled) = (self.closing.clone(), self.recalled.clone());
+        select! {
+            () = stopping.signaled() => {}
+            () = closing.signaled() => {}
+            () = recalled.signaled() => {}
+        }
     }
 
     fn has_space(&self) -> bool {
-        let is_closing = self.request.client.share_sessions.is_closing();
-        self.want.records_max > 0 && (self.want.bytes_max > 0 || self.want.at_least_one_batch) && !is_closing
+        let is_over = self.closing.is_signaled() || self.recalled.is_signaled();
+        self.want.records_max > 0 && (self.want.bytes_max > 0 || self.want.at_least_one_batch) && !is_over
     }
 
     /// The slots with less than `min_bytes`, if they have enough together or the time is over.
@@ -121,7 +181,13 @@ impl<'a> LongPoll<'a> {
             let Some((waker, slot)) = session.next_pending() else { break };
             yielder.tick().await;
             let offer = self.ask(slot, &waker).await;
-            match self.take(slot, offer) {
+            let asked = self.take(slot, offer);
+            if asked == Some(Asked::Apart) {
+                // Otherwise a busy partition could come first in each response.
+                session.begin_with(waker.slot);
+                self.want.records_max = 0;
+            }
+            match asked {
                 Some(asked) => self.asked.insert(waker.slot, asked),
                 None => self.asked.remove(&waker.slot),
             };
@@ -162,10 +228,12 @@ impl<'a> LongPoll<'a> {
             Ok(Offer::Nothing) => None,
             Ok(Offer::Postponed) => Some(Asked::Postponed),
             Ok(Offer::Short(bytes)) => Some(Asked::Short(bytes)),
+            Ok(Offer::Apart) => Some(Asked::Apart),
             Ok(Offer::Records(delivery)) => {
                 let records: usize = delivery.acquired.iter().map(|(offsets, _)| count(offsets)).sum();
                 let bytes: u64 = delivery.batches.iter().map(Part::len).sum();
-                self.want.records_max = self.want.records_max.saturating_sub(records);
+                self.want.records_max =
+                    if delivery.is_apart { 0 } else { self.want.records_max.saturating_sub(records) };
                 self.want.bytes_max = self.want.bytes_max.saturating_sub(bytes);
                 (self.want.bytes_min, self.want.at_least_one_batch, self.is_due) = (0, false, true);
                 let until = clock::now() + self.want.settings.share_record_lock_duration;

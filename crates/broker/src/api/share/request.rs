@@ -10,7 +10,10 @@ use norn_core::{
 };
 use norn_protocol::{types::LeaderEpoch, ErrorCode};
 
-use super::{session::PartitionId, sessions::SessionId};
+use super::{
+    session::{PartitionId, ShareSessions},
+    sessions::SessionId,
+};
 use crate::{
     api::{partition_lookup::PartitionLookup, Access, Call, Client, Replicas},
     partition::Partition,
@@ -27,6 +30,7 @@ pub(in crate::api) struct ShareRequest {
     pub access: Access,
     pub replicas: Arc<Replicas>,
     pub shares: Arc<Shares>,
+    pub sessions: Arc<ShareSessions>,
 }
 
 impl ShareRequest {
@@ -35,6 +39,7 @@ impl ShareRequest {
         (group, member): (&Option<GroupId>, &Option<StrBytes>),
         replicas: &Arc<Replicas>,
         shares: &Arc<Shares>,
+        sessions: &Arc<ShareSessions>,
     ) -> Result<Self, Failure> {
         replicas.controller.image().require_level(FeatureLevel::GROUPS, "A share group")?;
         let group = group.as_ref().map_or("", |id| id.as_str());
@@ -51,6 +56,7 @@ impl ShareRequest {
             access: call.access.clone(),
             replicas: replicas.clone(),
             shares: shares.clone(),
+            sessions: sessions.clone(),
         })
     }
 

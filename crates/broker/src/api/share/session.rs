@@ -10,11 +10,13 @@ use std::{
 use norn_core::{controller::Failure, metadata::GroupSettings};
 use norn_env::{
     budget::{Budget, Permit},
-    clock::Instant,
+    clock::{Duration, Instant},
 };
 use norn_protocol::{types::TopicId, ErrorCode};
 
+use super::sessions::SessionId;
 use crate::{
+    api::sessions::{Kind, Sessions},
     partition::ReadySet,
     share::{Link, Waker},
 };
@@ -35,7 +37,12 @@ pub(super) struct Slot {
     _permit: Permit,
 }
 
-pub(in crate::api) struct Session {
+pub(crate) type ShareSessions = Sessions<Session>;
+
+pub(crate) struct Session {
+    pub(super) next_epoch: i32,
+    /// When the quota has paid the debt that the member has met since its last records.
+    pub(super) turn: Option<Instant>,
     slots: BTreeMap<u32, Slot>,
     by_id: BTreeMap<PartitionId, u32>,
     next_slot: u32,
@@ -46,13 +53,35 @@ pub(in crate::api) struct Session {
     /// The slot that is asked first, so that all get their turn.
     cursor: u32,
     ready: Arc<ReadySet>,
+    /// Those of the last long poll that has run to its end.
     settings: Option<GroupSettings>,
-    _permit: Permit,
+}
+
+impl Kind for Session {
+    type Id = SessionId;
+
+    /// A client that closes may drop the connection of its long poll first, and open another for its last acknowledgements. The records
+    /// of a member that has crashed wait as long.
+    const ORPHAN_TIMEOUT: Duration = Duration::from_secs(3);
+    const ORPHAN_PARTITIONS_MAX: u64 = 10 * PARTITIONS_MAX as u64;
+
+    fn partitions(&self) -> usize {
+        self.slots.len()
+    }
+
+    fn needed_until(&self) -> Option<Instant> {
+        self.slots.values().filter_map(|slot| slot.locked_until).max()
+    }
+
+    /// Only a long poll that is dropped loses anything, and [`begin_poll`](Self::begin_poll) sees to that.
+    fn change_connection(&mut self) {}
 }
 
 impl Session {
-    pub(super) fn new(_permit: Permit) -> Self {
+    pub(super) fn new() -> Self {
         Session {
+            next_epoch: 1,
+            turn: None,
             slots: BTreeMap::new(),
             by_id: BTreeMap::new(),
             next_slot: 0,
@@ -61,7 +90,6 @@ impl Session {
             cursor: 0,
             ready: Arc::default(),
             settings: None,
-            _permit,
         }
     }
 
@@ -116,11 +144,22 @@ impl Session {
         self.slots.len() == self.forgotten.len()
     }
 
-    /// With other settings, a partition may have records although nothing has happened to it.
-    pub(super) fn follow(&mut self, settings: GroupSettings) {
-        if self.settings.replace(settings) != Some(settings) {
+    /// With other settings, a partition may have records although nothing has happened to it. And a long poll that was dropped with its
+    /// connection has not said which partitions are still to be asked.
+    pub(super) fn begin_poll(&mut self, settings: GroupSettings) {
+        if self.settings.take() != Some(settings) {
             self.add_pending(Vec::from_iter(self.slots.keys().copied()));
         }
+    }
+
+    pub(super) fn end_poll(&mut self, settings: GroupSettings, to_ask: impl IntoIterator<Item = u32>) {
+        self.settings = Some(settings);
+        self.add_pending(to_ask);
+    }
+
+    /// The next request asks this slot first, if it is pending.
+    pub(super) fn begin_with(&mut self, slot: u32) {
+        self.cursor = slot;
     }
 
     pub(super) fn ready(&self) -> Arc<ReadySet> {
@@ -151,12 +190,11 @@ mod tests {
 
     #[test]
     fn sessions_share_one_limit_on_their_partitions() {
-        let (sessions, partitions) = (Budget::new("sessions", 2), Budget::new("partitions", 2));
-        let open = || Session::new(sessions.try_acquire(1).unwrap());
+        let partitions = Budget::new("partitions", 2);
         let add = |session: &mut Session, index: i32| {
             session.add((TopicId::NONE, index), &partitions).err().map(|failure| failure.code)
         };
-        let (mut first, mut second) = (open(), open());
+        let (mut first, mut second) = (Session::new(), Session::new());
         assert_eq!([add(&mut first, 0), add(&mut first, 0), add(&mut second, 0)], [None; 3]);
         assert_eq!(add(&mut second, 1), Some(ErrorCode::ShareSessionLimitReached));
         drop(first);

@@ -19,6 +19,11 @@ use super::{
 };
 use crate::controller::{Controller, RequestError};
 
+/// The longest pauses after a request of a share session, whose locks run on meanwhile. A ShareFetch waits for the rest of a debt of
+/// bytes before it acquires records.
+const SHARE_BYTES_PAUSE_MAX: Duration = Duration::from_millis(100);
+const SHARE_PAUSE_MAX: Duration = Duration::from_secs(1);
+
 /// Cheap to clone. The handler and its pending response share it.
 #[derive(Clone)]
 pub(crate) struct Account(Arc<Inner>);
@@ -71,6 +76,11 @@ impl Account {
     }
 
     fn pause(&self, kind: QuotaKind, delay: Duration) {
+        let delay = match (self.0.key, kind) {
+            (ApiKey::ShareFetch, QuotaKind::Fetch) => delay.min(SHARE_BYTES_PAUSE_MAX),
+            (ApiKey::ShareFetch | ApiKey::ShareAcknowledge, _) => delay.min(SHARE_PAUSE_MAX),
+            _ => delay,
+        };
         let until = self.0.quotas.pause(&self.0.throttle, kind, delay);
         let mut dues = self.dues();
         dues.paid_at = dues.paid_at.max(Some(until));
@@ -121,6 +131,11 @@ impl Account {
         let Some(balance) = self.charge(QuotaKind::Fetch, 0.0) else { return Some(u64::MAX) };
         let must_wait = self.0.throttle.is_first_fetch() && !balance.delay().is_zero();
         (!must_wait).then(|| balance.share())
+    }
+
+    /// `None` if the client has no quota on the bytes that it fetches.
+    pub fn fetch_balance(&self) -> Option<Balance> {
+        self.charge(QuotaKind::Fetch, 0.0)
     }
 
     /// Whether the client can be refused with THROTTLING_QUOTA_EXCEEDED. One that creates a topic through Metadata asks again.

@@ -12,6 +12,8 @@ use crate::workload::share_plan::SharePlan;
 
 /// The share of the fetches that a ShareAcknowledge precedes. The others carry the acknowledgements themselves.
 const ACKNOWLEDGED_APART: f64 = 0.3;
+/// The share of the sessions that go on over a new connection. The broker may have ended them by then.
+const CONTINUED: f64 = 0.5;
 
 pub struct Consumer {
     pub plan: SharePlan,
@@ -43,8 +45,11 @@ impl Consumer {
         self.informed.insert(broker);
         let leader = |tp: &TopicPartition| actor.cluster.leader_of(&tp.topic, tp.partition);
         let wanted = partitions.iter().filter(|tp| leader(tp) == leader(chosen)).cloned().collect();
-        let open = self.sessions.remove(&broker).filter(|it| Arc::ptr_eq(&it.connection, &connection));
-        let mut session = open.unwrap_or_else(|| Session::new(actor, connection));
+        let goes_on =
+            |it: &Session| Arc::ptr_eq(&it.connection, &connection) || actor.cluster.rng().chance(CONTINUED);
+        let open = self.sessions.remove(&broker).filter(goes_on);
+        let mut session = open.unwrap_or_else(|| Session::new(actor, connection.clone()));
+        session.connection = connection;
         let is_apart = actor.cluster.rng().chance(ACKNOWLEDGED_APART);
         let acquired = if is_apart && session.acknowledge(actor, &self.group).await.is_none() {
             None

@@ -1,4 +1,4 @@
-//! A share session: the ShareFetch and ShareAcknowledge requests of one member on one connection.
+//! A share session: the ShareFetch and ShareAcknowledge requests of one member to one broker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
