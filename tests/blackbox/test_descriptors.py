@@ -1,5 +1,6 @@
 """Tests of a broker without free file descriptors: open partitions remain available, and the log names the limit."""
 
+import contextlib
 import os
 import pathlib
 import resource
@@ -23,6 +24,14 @@ def limit(broker, descriptors):
     """Sets the limit like `ulimit -n` before the start."""
     _, hard = resource.prlimit(broker.process.pid, resource.RLIMIT_NOFILE)
     resource.prlimit(broker.process.pid, resource.RLIMIT_NOFILE, (min(descriptors, hard), hard))
+
+
+def idle_client(port):
+    """A connection that has sent ApiVersions, and so does not give way to others."""
+    connection = socket.create_connection(("127.0.0.1", port), 5)
+    with contextlib.suppress(ConnectionError):
+        connection.sendall(bytes.fromhex("0000000a" "0012" "0000" "00000001" "ffff"))
+    return connection
 
 
 def segments(broker, topic):
@@ -74,7 +83,7 @@ def test_idle_connections_leave_descriptors_for_new_segments(broker):
     writer = Writer(broker, "rolls")
     limit(broker, 160)
     ports = 140 * [broker.port] + 30 * [broker.http]
-    idle = [socket.create_connection(("127.0.0.1", port), 5) for port in ports]
+    idle = [idle_client(port) if port == broker.port else socket.create_connection(("127.0.0.1", port), 5) for port in ports]
     broker.wait_for_log("acceptor: could not accept connections")
     time.sleep(1)
     assert taken(broker) < 160

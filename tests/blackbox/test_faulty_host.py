@@ -10,7 +10,7 @@ import test_compaction as compaction
 from broker import Broker
 from confluent_kafka import Consumer, TopicPartition
 from peer_links import create, in_sync, linked_cluster, produce, start_all, wait_until
-from test_descriptors import SEGMENT, limit
+from test_descriptors import SEGMENT, idle_client, limit
 
 
 @pytest.fixture(scope="module")
@@ -89,7 +89,7 @@ def test_a_node_rejoins_though_clients_have_taken_all_descriptors_they_can(tmp_p
         for broker in crowded:
             limit(broker, 256)
             for _ in range(200):
-                idle.enter_context(socket.create_connection(("127.0.0.1", broker.port), 5))
+                idle.enter_context(idle_client(broker.port))
             broker.wait_for_log("could not accept connections")
         returning.start()
         wait_until(lambda: in_sync(returning, "t") == {1, 2, 3}, returning)

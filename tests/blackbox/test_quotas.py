@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import kafka
 import pytest
+from acl_server import Connection, batch, codes
 from broker import Broker, get, norn, wait_until_healthy
 from cluster import Cluster, wait_for
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
@@ -84,6 +85,62 @@ def test_a_throttled_producer_is_counted(node):
     # One record exceeds the saved second, however slow the client is.
     send(settings_of(node, "counted"), "counted", 1)
     wait_for(lambda: throttled(node, "producer_byte_rate") > before)
+
+
+def produce(connection, name, size, acks=-1):
+    """`name` is that of the client and of the topic."""
+    data = [{"name": name, "partition_data": [{"index": 0, "records": batch(bytes(size))}]}]
+    connection.send("Produce", 9, name, acks=acks, timeout_ms=30_000, topic_data=data)
+
+
+def throttle_ms(connection, name, size):
+    produce(connection, name, size)
+    response = connection.receive("Produce", 9)
+    assert not codes(response)
+    return response["throttle_time_ms"]
+
+
+@pytest.mark.parametrize("job_stays", [False, True])
+def test_a_small_producer_does_not_pay_for_the_large_request_of_another(node, job_stays):
+    name = f"debt-{job_stays}"
+    succeeds(norn("topic", "create", name, "-b", node.bootstrap))
+    limit(node.bootstrap, name, "producer_byte_rate=2000")
+    with Connection(node.port) as producer, contextlib.ExitStack() as jobs:
+        assert throttle_ms(jobs.enter_context(Connection(node.port)), name, 900_000) > 400_000
+        if not job_stays:
+            jobs.close()
+        assert throttle_ms(producer, name, 1) <= 1000
+        if not job_stays:
+            wait_for(lambda: throttle_ms(producer, name, 1) < 500)
+
+
+@pytest.mark.parametrize(("acks", "appended"), [(-1, 1), (0, 2)])
+def test_a_paused_produce_is_dropped_if_its_client_has_gone_and_will_send_it_again(tmp_path, acks, appended):
+    with Broker(tmp_path) as node:
+        succeeds(norn("topic", "create", "gone", "-b", node.bootstrap))
+        limit(node.bootstrap, "gone", f"producer_byte_rate={RECORD}")
+        with Connection(node.port) as producer:
+            assert throttle_ms(producer, "gone", 3 * RECORD) > 0
+            produce(producer, "gone", RECORD, acks)
+        wait_for(lambda: metric(node, 'norn_open_connections{listener="PLAINTEXT",transport="plaintext"}') == 0)
+        wait_for(lambda: metric(node, 'norn_topic_records_in_total{topic="gone"}') >= appended)
+        assert metric(node, 'norn_topic_records_in_total{topic="gone"}') == appended
+
+
+def test_a_close_is_seen_behind_requests_that_fill_the_sockets(tmp_path):
+    size = 50 * RECORD
+    with Broker(tmp_path) as node:
+        succeeds(norn("topic", "create", "gone", "-b", node.bootstrap))
+        limit(node.bootstrap, "gone", f"producer_byte_rate={size // 3}")
+        with Connection(node.port) as producer:
+            # The second request is paused, and still gets its whole response.
+            assert throttle_ms(producer, "gone", size) > 0 and throttle_ms(producer, "gone", size) > 0
+            producer.socket.settimeout(0.2)
+            with contextlib.suppress(TimeoutError):
+                for _ in range(100):
+                    produce(producer, "gone", size)
+        node.wait_for_log("those records are not appended")
+        assert metric(node, 'norn_topic_records_in_total{topic="gone"}') == 2
 
 
 def test_a_client_of_kafka_0_9_is_slowed_although_it_does_not_wait(node):

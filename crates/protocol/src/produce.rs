@@ -99,6 +99,25 @@ impl RequestHead {
 /// The first partition in a Produce request, from the first bytes of its frame. `None` if they are malformed or end
 /// before it.
 pub fn first_partition(prefix: &[u8]) -> Option<(TopicRef, PartitionIndex)> {
+    peek(prefix, |decoder| {
+        let (flexible, reader) = (decoder.flexible, &mut decoder.reader);
+        reader.i16().ok()?;
+        reader.i32().ok()?;
+        reader.long_len(flexible).ok().flatten().filter(|topics| *topics > 0)?;
+        let topic = decoder.topic_ref().ok()?;
+        let reader = &mut decoder.reader;
+        reader.long_len(flexible).ok().flatten().filter(|partitions| *partitions > 0)?;
+        Some((topic, PartitionIndex(reader.i32().ok()?)))
+    })
+}
+
+/// The `acks` of a Produce request, as [`first_partition`].
+pub fn acks(prefix: &[u8]) -> Option<i16> {
+    peek(prefix, |decoder| decoder.reader.i16().ok())
+}
+
+/// Lets `read` decode what follows the transactional id in the first bytes of a frame.
+fn peek<T>(prefix: &[u8], read: impl FnOnce(&mut Decoder<'_>) -> Option<T>) -> Option<T> {
     let head = RequestHead::parse(Bytes::copy_from_slice(prefix)).ok()?;
     if head.key != ApiKey::Produce as i16 || head.api().is_err() {
         return None;
@@ -107,14 +126,7 @@ pub fn first_partition(prefix: &[u8]) -> Option<(TopicRef, PartitionIndex)> {
     let reader = Reader::new(&head.body);
     let mut decoder = Decoder { reader, version: head.version, flexible, elements: 0 };
     decoder.transactional_id().ok()?;
-    let reader = &mut decoder.reader;
-    reader.i16().ok()?;
-    reader.i32().ok()?;
-    reader.long_len(flexible).ok().flatten().filter(|topics| *topics > 0)?;
-    let topic = decoder.topic_ref().ok()?;
-    let reader = &mut decoder.reader;
-    reader.long_len(flexible).ok().flatten().filter(|partitions| *partitions > 0)?;
-    Some((topic, PartitionIndex(reader.i32().ok()?)))
+    read(&mut decoder)
 }
 
 struct Decoder<'a> {

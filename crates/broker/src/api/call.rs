@@ -58,11 +58,21 @@ impl Call {
         self.received + Duration::from_millis(timeout_ms.max(0) as u64)
     }
 
+    /// As [`deadline`](Self::deadline), for a long poll. It ends in time for its client to renew the session, whose end would
+    /// close the connection.
+    pub fn deadline_of_poll(&self, max_wait_ms: i32) -> Instant {
+        let last = self.client.session_end().and_then(|end| end.checked_sub(POLL_MARGIN));
+        last.filter(|last| *last > self.received).into_iter().fold(self.deadline(max_wait_ms), Instant::min)
+    }
+
     /// As [`deadline`](Self::deadline), for a request whose `timeout_ms` limits the wait for other replicas only.
     pub fn deadline_of_replicas(&self, timeout_ms: i32) -> Instant {
         self.deadline(timeout_ms).max(self.received + OWN_PART)
     }
 }
+
+/// How long before the end of its session a long poll is answered.
+const POLL_MARGIN: Duration = Duration::from_millis(100);
 
 /// The least time that the broker has for its own part of a request. Kafka's `timeout_ms` limits only the wait for other replicas.
 const OWN_PART: Duration = Duration::from_secs(1);

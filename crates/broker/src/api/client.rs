@@ -3,11 +3,15 @@
 use std::{
     collections::VecDeque,
     net::SocketAddr,
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
 };
 
 use norn_core::acl::Principal;
-use norn_env::task::{self, Shutdown, ShutdownTrigger};
+use norn_env::{
+    budget::Budget,
+    clock::Instant,
+    task::{self, Shutdown, ShutdownTrigger},
+};
 
 use crate::security::quotas::Throttle;
 
@@ -24,6 +28,8 @@ pub(crate) struct Client {
     pub fetch_sessions: Mutex<VecDeque<i32>>,
     closing: ShutdownTrigger,
     pub throttle: Arc<Throttle>,
+    /// Of its session of SASL.
+    session_end: Mutex<Option<Instant>>,
 }
 
 impl Client {
@@ -37,6 +43,7 @@ impl Client {
             fetch_sessions: Mutex::default(),
             closing: task::shutdown().0,
             throttle: Arc::default(),
+            session_end: Mutex::default(),
         }
     }
 
@@ -52,6 +59,14 @@ impl Client {
 
     pub fn note_software(&self, name: &str) {
         self.is_java.get_or_init(|| name == "apache-kafka-java");
+    }
+
+    pub fn session_end(&self) -> Option<Instant> {
+        *self.session_end.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn set_session_end(&self, end: Option<Instant>) {
+        *self.session_end.lock().unwrap_or_else(PoisonError::into_inner) = end;
     }
 
     pub fn is_java(&self) -> bool {

@@ -55,6 +55,18 @@ pub(super) async fn ask_coordinator(
     }
 }
 
+/// Checks READ on the group again once a request has waited for other members, since the ACLs may have changed meanwhile.
+pub(super) fn recheck(
+    call: &Call,
+    group_id: &Arc<str>,
+) -> impl FnOnce() -> Result<(), ErrorCode> + Send + 'static {
+    let (access, group_id) = (call.access.lasting(), group_id.clone());
+    move || match access.permits(Operation::Read, Resource::group(&group_id)) {
+        true => Ok(()),
+        false => Err(ErrorCode::GroupAuthorizationFailed),
+    }
+}
+
 /// Requires the level of consumer groups and share groups. Clients give up after its error, so the image must be current for one.
 pub(super) async fn require_level(
     call: &Call,

@@ -46,6 +46,7 @@ pub(super) async fn handle(
     let timeout =
         Duration::from_millis(rebalance_ms) + config.groups.max_session_timeout + group::COORDINATOR_TIMEOUT;
     let group_id = join.group_id.clone();
+    let recheck = group::recheck(&call, &group_id);
     group::ask_coordinator(
         &call,
         coordinators,
@@ -53,7 +54,7 @@ pub(super) async fn handle(
         call.received + timeout,
         |slot| Event::Join { slot, request: join },
         move |response| {
-            let response = match response {
+            let response = match recheck().and(response) {
                 Ok(Response::Join(response)) => response,
                 Ok(_) => JoinResponse::rejected(member_id, ErrorCode::UnknownServerError),
                 Err(error) => JoinResponse::rejected(member_id, error),

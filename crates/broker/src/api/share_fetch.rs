@@ -89,7 +89,7 @@ pub(super) async fn handle(
         added,
         forgotten: forgotten.collect(),
         want,
-        deadline: call.deadline(body.max_wait_ms),
+        deadline: call.deadline_of_poll(body.max_wait_ms),
         quota: call.quota.clone(),
     };
     Reply::Pending(Box::pin(async move { encode(responder, fetch.run(acks).await.unwrap_or_else(failed)) }))

@@ -39,6 +39,7 @@ pub(super) async fn handle(
     let group_id = sync.group_id.clone();
     // The response waits for the group leader's assignment. The coordinator enforces the exact rebalance timeout.
     let timeout = config.groups.max_session_timeout + group::COORDINATOR_TIMEOUT;
+    let recheck = group::recheck(&call, &group_id);
     group::ask_coordinator(
         &call,
         coordinators,
@@ -46,7 +47,7 @@ pub(super) async fn handle(
         call.received + timeout,
         |slot| Event::Sync { slot, request: sync },
         move |response| {
-            let sync = match response {
+            let sync = match recheck().and(response) {
                 Ok(Response::Sync(response)) => response,
                 Ok(_) => SyncResponse::rejected(ErrorCode::UnknownServerError),
                 Err(error) => SyncResponse::rejected(error),

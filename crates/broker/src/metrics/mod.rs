@@ -340,6 +340,11 @@ pub(crate) struct RequestTimer {
 }
 
 impl RequestTimer {
+    /// For bytes that are no response of their own.
+    pub fn none() -> Self {
+        RequestTimer { started: clock::now(), seconds: None }
+    }
+
     pub fn done(self) {
         if let Some(seconds) = self.seconds {
             seconds.observe(clock::now() - self.started);

@@ -3,7 +3,6 @@
 use std::{fmt::Display, io, net::SocketAddr, sync::Arc};
 
 use bytes::BytesMut;
-use futures::future::OptionFuture;
 use norn_env::{
     clock::{self, Duration},
     descriptors::Share,
@@ -12,7 +11,6 @@ use norn_env::{
     task::{Shutdown, Tasks},
     tls::starts_handshake,
 };
-use prometheus_client::metrics::gauge::Gauge;
 use tracing::{debug, warn};
 
 use super::{
@@ -22,17 +20,12 @@ use super::{
 };
 use crate::{
     rpc,
-    security::{
-        pending::{LoginSlot, PendingLogins},
-        tls::OpenConnection,
-    },
+    security::{pending::LoginSlot, tls::OpenConnection},
 };
 
 /// Connections at once. Each node has a few to each other, and one for each lane of its replication.
 const CONNECTIONS_MAX: usize = 4096;
-/// Of those, the ones that TLS has not admitted yet. New ones displace the stalled among them, so that strangers cannot keep nodes out.
-const HANDSHAKES_MAX: usize = 256;
-/// How long a new connection may take to say what it is for, and how long it waits until this node can serve that.
+/// How long a new connection waits until this node can serve what it is for.
 const PURPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept, such as for lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -54,11 +47,7 @@ impl PeerAcceptor {
     /// Runs until shutdown, which ends all connections.
     pub async fn run(self, mut shutdown: Shutdown) {
         let mut connections: Tasks<()> = Tasks::new();
-        let handshakes = self
-            .context
-            .transport
-            .has_tls()
-            .then(|| PendingLogins::new(HANDSHAKES_MAX, PURPOSE_TIMEOUT, Gauge::default()));
+        let pending = &self.context.transport.pending;
         let mut next_warning = clock::now();
         let mut warn_of = |cause: &dyn Display| {
             if clock::now() >= next_warning {
@@ -77,7 +66,7 @@ impl PeerAcceptor {
                 Some(_) = connections.join_next(), if !connections.is_empty() => {}
                 accepted = self.listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
                     Ok((stream, peer)) => {
-                        let entered = OptionFuture::from(handshakes.as_ref().map(PendingLogins::enter));
+                        let entered = pending.enter(stream.scarcity());
                         let (slot, context) = (entered.await, self.context.clone());
                         connections.spawn(format!("connection of node {peer}"), async move {
                             if let Err(error) = serve(stream, slot, &context).await {
@@ -87,7 +76,7 @@ impl PeerAcceptor {
                     }
                     Err(error) => {
                         norn_env::sometimes!("accept of a node fails");
-                        handshakes.iter().for_each(PendingLogins::displace_stalled);
+                        pending.displace_stalled();
                         warn_of(&error);
                         clock::sleep(ACCEPT_PAUSE).await;
                     }
@@ -111,15 +100,12 @@ async fn admit(
     }
 }
 
-/// Only a port with TLS gives its connections a `slot`.
-async fn serve(stream: Stream, slot: Option<LoginSlot>, context: &Arc<PeerContext>) -> io::Result<()> {
+async fn serve(stream: Stream, slot: LoginSlot, context: &Arc<PeerContext>) -> io::Result<()> {
     let peer = stream.peer_addr();
     let (mut reader, mut writer) = stream.split();
     let admitted = admit((&mut reader, &mut writer), peer, context);
-    let (first, _open) = match slot {
-        Some(slot) => slot.guard(admitted).await.map_err(io::Error::other)??,
-        None => clock::timeout_at(clock::now() + PURPOSE_TIMEOUT, admitted).await??,
-    };
+    let (first, _open) = slot.guard(admitted).await.map_err(io::Error::other)??;
+    drop(slot);
     let purpose =
         Purpose::of(&first).ok_or_else(|| io::Error::other("it is of no node of a Norn cluster"))?;
     if purpose == Purpose::Rpc {

@@ -4,7 +4,7 @@ pub(crate) mod audit;
 pub(crate) mod authorizer;
 pub mod keys;
 pub mod oauth;
-pub(crate) mod pending;
+pub mod pending;
 pub(crate) mod quotas;
 pub mod sasl;
 pub mod tls;

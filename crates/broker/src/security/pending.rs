@@ -1,7 +1,9 @@
-//! Bounds the connections of one port that have not yet shown who they are: their number, their memory and their time.
+//! Bounds the connections of one port that have not yet shown who they are: their number, their memory and their time. Every port of a
+//! node uses this. Where there is no login, a connection is pending until its first request has arrived, and with HTTP for all its life.
 //!
 //! Anybody can open such a connection, so it uses none of the memory that admitted clients share. A full port closes the
 //! connection that has made no progress for longest. Those that never log in therefore cannot keep a valid client out.
+//! They also give way when any port is short of descriptors.
 
 use std::{
     cmp::Reverse,
@@ -13,11 +15,14 @@ use std::{
 use norn_env::{
     budget::{Budget, Permit},
     clock::{self, Duration, Instant},
+    descriptors::{self, Scarcity},
     pending::PendingWork,
     select, task,
 };
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::Notify;
+
+use crate::config::{sasl, Config};
 
 /// How long a connection may make no progress before a new one can displace it. Meanwhile new ones wait in the backlog.
 /// Without this, more valid clients than there are slots would displace each other for ever.
@@ -28,16 +33,16 @@ const LARGE_REQUEST_BYTES_MAX: usize = 16 << 20;
 
 /// Why a connection is closed before its login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Evicted {
-    #[error("it has not logged in within {0:?}")]
+pub enum Evicted {
+    #[error("it has not logged in or sent a request within {0:?}")]
     TimedOut(Duration),
-    #[error("it has not logged in, and newer connections need its place")]
+    #[error("it has not logged in or sent a request, and newer connections need its place")]
     Displaced,
 }
 
 /// The connections of one port that have not logged in. Clones share them.
 #[derive(Clone)]
-pub(crate) struct PendingLogins(Arc<Shared>);
+pub struct PendingLogins(Arc<Shared>);
 
 struct Shared {
     connections_max: usize,
@@ -55,7 +60,7 @@ struct Shared {
 struct Table {
     next_id: u64,
     entries: BTreeMap<u64, Entry>,
-    /// The connections that wait for their peers, by the time of their last progress.
+    /// The connections that wait for their peers, by the end of their grace.
     waiting: BTreeSet<(Instant, u64)>,
     /// The connections with a large request, by its length. Among equal ones the oldest is last.
     large: BTreeSet<(usize, Reverse<u64>)>,
@@ -63,7 +68,9 @@ struct Table {
 }
 
 struct Entry {
-    progress_at: Instant,
+    grace_ends: Instant,
+    /// Whether its steps still count as progress.
+    earns_grace: bool,
     large_bytes: usize,
     displaced: Arc<Notify>,
 }
@@ -72,7 +79,7 @@ impl Table {
     fn remove(&mut self, id: u64) -> Option<Entry> {
         self.set_large(id, 0);
         let entry = self.entries.remove(&id)?;
-        self.waiting.remove(&(entry.progress_at, id));
+        self.waiting.remove(&(entry.grace_ends, id));
         Some(entry)
     }
 
@@ -84,18 +91,25 @@ impl Table {
 
     /// Displaces the connection that has waited longest, if its grace has ended.
     fn displace_stalled(&mut self, now: Instant) -> bool {
-        let stalled = self.waiting.first().filter(|(progress_at, _)| now >= *progress_at + GRACE).copied();
+        let stalled = self.waiting.first().filter(|(grace_ends, _)| now >= *grace_ends).copied();
         stalled.inspect(|(_, id)| self.displace(*id)).is_some()
     }
 
     /// Notes that a connection waits for its peer from now on, or with `None` that the broker works for it.
     fn set_waiting(&mut self, id: u64, since: Option<Instant>) {
-        let Some(entry) = self.entries.get_mut(&id) else { return };
-        self.waiting.remove(&(entry.progress_at, id));
+        let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.earns_grace) else { return };
+        self.waiting.remove(&(entry.grace_ends, id));
         if let Some(since) = since {
-            entry.progress_at = since;
-            self.waiting.insert((since, id));
+            entry.grace_ends = since + GRACE;
+            self.waiting.insert((entry.grace_ends, id));
         }
+    }
+
+    fn set_last_grace(&mut self, id: u64, ends: Instant) {
+        let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.earns_grace) else { return };
+        self.waiting.remove(&(entry.grace_ends, id));
+        (entry.grace_ends, entry.earns_grace) = (ends, false);
+        self.waiting.insert((ends, id));
     }
 
     fn set_large(&mut self, id: u64, bytes: usize) {
@@ -110,8 +124,14 @@ impl Table {
 }
 
 impl PendingLogins {
+    /// With the bounds that a node has for each of its ports.
+    pub fn of(config: &Config) -> Self {
+        let node = sasl::node(config.values());
+        PendingLogins::new(node.pending_logins_max, node.login_timeout, Gauge::default())
+    }
+
     /// Each of the connections has `timeout` to log in. `gauge` gets their number.
-    pub fn new(connections_max: usize, timeout: Duration, gauge: Gauge) -> Self {
+    pub(crate) fn new(connections_max: usize, timeout: Duration, gauge: Gauge) -> Self {
         PendingLogins(Arc::new(Shared {
             connections_max,
             timeout,
@@ -124,19 +144,24 @@ impl PendingLogins {
     }
 
     /// Waits for a slot for a connection that was just accepted, at most for the timeout of the others. Only one task may call it.
-    pub async fn enter(&self) -> LoginSlot {
+    /// During a `scarcity` the port has few slots, and further connections wait in the backlog, where they take no descriptor.
+    pub async fn enter(&self, scarcity: Option<Scarcity>) -> LoginSlot {
+        let connections_max = self.0.connections_max.min(scarcity.map_or(usize::MAX, |it| it.spare()));
         loop {
             let now = clock::now();
             let entered = self.change(|table| {
-                if table.entries.len() >= self.0.connections_max && !table.displace_stalled(now) {
-                    return Err(table.waiting.first().map_or(now, |(progress_at, _)| *progress_at) + GRACE);
+                while table.entries.len() >= connections_max {
+                    if !table.displace_stalled(now) {
+                        return Err(table.waiting.first().map_or(now + GRACE, |(grace_ends, _)| *grace_ends));
+                    }
                 }
                 let (id, displaced) = (table.next_id, Arc::new(Notify::new()));
                 table.next_id += 1;
-                table
-                    .entries
-                    .insert(id, Entry { progress_at: now, large_bytes: 0, displaced: displaced.clone() });
-                table.waiting.insert((now, id));
+                let grace_ends = now + GRACE;
+                let entry =
+                    Entry { grace_ends, earns_grace: true, large_bytes: 0, displaced: displaced.clone() };
+                table.entries.insert(id, entry);
+                table.waiting.insert((grace_ends, id));
                 Ok((id, displaced))
             });
             match entered {
@@ -177,7 +202,7 @@ impl PendingLogins {
 }
 
 /// Counts one connection as pending until it is dropped.
-pub(crate) struct LoginSlot {
+pub struct LoginSlot {
     pending: PendingLogins,
     id: u64,
     deadline: Instant,
@@ -187,10 +212,39 @@ pub(crate) struct LoginSlot {
 impl LoginSlot {
     /// Runs the handshake and the login, until the deadline or until the connection is displaced.
     pub async fn guard<F: Future>(&self, login: F) -> Result<F::Output, Evicted> {
+        let output = self.unless_displaced(clock::timeout_at(self.deadline, login)).await?;
+        output.map_err(|_| Evicted::TimedOut(self.timeout()))
+    }
+
+    /// As [`guard`](Self::guard), for a step with a deadline of its own.
+    pub async fn unless_displaced<F: Future>(&self, step: F) -> Result<F::Output, Evicted> {
+        let give_way = async {
+            loop {
+                descriptors::next_scarcity().await;
+                self.pending.displace_stalled();
+            }
+        };
         select! {
             () = self.displaced.notified() => Err(Evicted::Displaced),
-            output = clock::timeout_at(self.deadline, login) => output.map_err(|_| Evicted::TimedOut(self.pending.0.timeout)),
+            output = step => Ok(output),
+            never = give_way => never,
         }
+    }
+
+    /// The time that a connection has for its login.
+    pub fn timeout(&self) -> Duration {
+        self.pending.0.timeout
+    }
+
+    /// Notes that the login has failed. From now on any new connection may take this slot.
+    pub fn fail(&self) {
+        self.pending.change(|table| table.set_last_grace(self.id, clock::now()));
+        self.pending.0.changed.notify_one();
+    }
+
+    /// Notes the last step that counts as progress, for a peer that could make any number of them.
+    pub fn last_progress(&self) {
+        self.pending.change(|table| table.set_last_grace(self.id, clock::now() + GRACE));
     }
 
     /// Notes that the peer has completed a step. The caller bounds the number of steps.
@@ -252,12 +306,12 @@ mod tests {
             let (gauge, began) = (Gauge::default(), clock::now());
             let logins = PendingLogins::new(3, LONG, gauge.clone());
             let (checked, talking, silent) =
-                (logins.enter().await, logins.enter().await, logins.enter().await);
+                (logins.enter(None).await, logins.enter(None).await, logins.enter(None).await);
             let mut check = Box::pin(checked.working(pending::<()>()));
             assert!(futures::poll!(&mut check).is_pending());
             clock::sleep(Duration::from_millis(2)).await;
             talking.progress();
-            let new = logins.enter().await;
+            let new = logins.enter(None).await;
             assert!(clock::now() >= began + GRACE);
             assert_eq!([&checked, &talking, &silent, &new].map(is_displaced), [false, false, true, false]);
             drop((silent, new));
@@ -269,7 +323,7 @@ mod tests {
     fn the_largest_request_gives_way_and_its_memory_is_reused_only_once_it_is_freed() {
         norn_env::testing::run(|| async {
             let logins = PendingLogins::new(3, LONG, Gauge::default());
-            let (large, small) = (logins.enter().await, logins.enter().await);
+            let (large, small) = (logins.enter(None).await, logins.enter(None).await);
             let memory = large.reserve(LARGE_REQUEST_BYTES_MAX).await;
             let mut reserved = Box::pin(small.reserve(10_000));
             assert!(futures::poll!(&mut reserved).is_pending());
@@ -280,10 +334,24 @@ mod tests {
     }
 
     #[test]
+    fn a_failed_login_gives_way_at_once_whatever_it_does_next() {
+        norn_env::testing::run(|| async {
+            let logins = PendingLogins::new(2, LONG, Gauge::default());
+            let (valid, failed) = (logins.enter(None).await, logins.enter(None).await);
+            let mut check = Box::pin(valid.working(pending::<()>()));
+            assert!(futures::poll!(&mut check).is_pending());
+            failed.fail();
+            failed.progress();
+            assert!(logins.enter(None).now_or_never().is_some());
+            assert_eq!([&valid, &failed].map(is_displaced), [false, true]);
+        });
+    }
+
+    #[test]
     fn a_login_has_a_deadline() {
         norn_env::testing::run(|| async {
             let timeout = Duration::from_millis(10);
-            let slot = PendingLogins::new(1, timeout, Gauge::default()).enter().await;
+            let slot = PendingLogins::new(1, timeout, Gauge::default()).enter(None).await;
             assert_eq!(slot.guard(pending::<()>()).await, Err(Evicted::TimedOut(timeout)));
         });
     }

@@ -4,6 +4,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use norn_env::{
     clock::{self, Instant},
+    descriptors::Scarcity,
     net::{Listener, Port},
     select,
     task::{self, Shutdown, Tasks},
@@ -96,8 +97,9 @@ impl Acceptor {
                     continue;
                 }
             };
+            let scarcity = stream.scarcity();
             let slot = select! {
-                slot = self.login_slot(&ctx, &mut crowding) => slot,
+                slot = self.login_slot(scarcity, &ctx, &mut crowding) => slot,
                 _ = shutdown.signaled() => break,
             };
             debug!(%peer, "connection accepted");
@@ -105,12 +107,7 @@ impl Acceptor {
                 (self.name.clone(), ctx.clone(), shutdown.clone(), open.clone());
             connections.spawn(format!("connection {peer}"), async move {
                 ctx.metrics.connections(open.count());
-                match ctx.quotas.admit_connection(peer.ip()).await {
-                    true => connection::serve(stream, listener, slot, &ctx, shutdown).await,
-                    false => {
-                        debug!(%peer, "connection closed: its address exceeds its connection_creation_rate")
-                    }
-                }
+                connection::serve(stream, listener, slot, &ctx, shutdown).await;
                 drop(permit);
                 ctx.metrics.connections(open.count());
             });
@@ -123,17 +120,26 @@ impl Acceptor {
         connections.abort_all();
     }
 
-    /// Waits until a new connection may begin its login; `None` if it needs none. `logged_at` is the time of the last warning.
-    async fn login_slot(&self, ctx: &Context, logged_at: &mut Option<Instant>) -> Option<LoginSlot> {
-        let pending = &ctx.logins.of(&self.name)?.pending;
-        if pending.is_full() && logged_at.is_none_or(|at| clock::now() >= at + LOG_INTERVAL) {
+    /// Waits until a new connection may begin its login. `logged_at` is the time of the last warning.
+    async fn login_slot(
+        &self,
+        scarcity: Option<Scarcity>,
+        ctx: &Context,
+        logged_at: &mut Option<Instant>,
+    ) -> LoginSlot {
+        let pending = &ctx.logins.of(&self.name).pending;
+        if (scarcity.is_some() || pending.is_full())
+            && logged_at.is_none_or(|at| clock::now() >= at + LOG_INTERVAL)
+        {
             *logged_at = Some(clock::now());
+            let cause = scarcity
+                .map_or("too many have not logged in or sent a request".to_owned(), |it| it.to_string());
             warn!(
                 listener = &*self.name,
-                "too many connections have not logged in: new ones wait, and displace those that make no progress"
+                "could not accept connections freely, so new ones wait, and displace those that make no progress: {cause}"
             );
         }
-        Some(pending.enter().await)
+        pending.enter(scarcity).await
     }
 
     /// Closes each new connection while the metadata log hangs. This broker cannot learn who has taken over its partitions, and would

@@ -1,10 +1,12 @@
 //! A connection before its first request: the TLS handshake, and the login with SASL.
 //!
 //! Until then the peer is anybody. It gets one response at a time, and its time and memory are those of its [`LoginSlot`].
+//! A client without a login or a certificate keeps that slot until its first request has arrived.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use norn_core::acl::Principal;
 use norn_env::{
     budget::Permit,
@@ -19,7 +21,7 @@ use crate::{
     api::{self, Client, Context, FrameMemory},
     security::{
         pending::{Evicted, LoginSlot},
-        sasl::{Authenticator, Disconnect, ListenerLogins, Verdict},
+        sasl::{Authenticator, Verdict},
         tls::{Accepted, OpenConnection},
     },
 };
@@ -34,6 +36,8 @@ pub(super) struct Incoming {
     pub frames: FrameReader,
     /// `None` on a listener without SASL.
     pub sasl: Option<Box<Authenticator>>,
+    /// Of an anonymous client.
+    pub slot: Option<LoginSlot>,
 }
 
 /// A connection whose requests may be served.
@@ -41,6 +45,8 @@ pub(super) struct Admitted {
     pub incoming: Incoming,
     pub wr: WriteHalf,
     pub client: Arc<Client>,
+    /// Ends with the reason when the client's certificate is no longer valid.
+    pub refusal: Option<BoxFuture<'static, String>>,
     pub _open: OpenConnection,
 }
 
@@ -59,74 +65,60 @@ enum LoginEnd {
     Io(#[from] io::Error),
 }
 
-/// Takes a new connection through what its listener requires. Only a listener without TLS and SASL gives it no `slot`.
+/// Takes a new connection through what its listener requires.
 pub(super) async fn admit(
     stream: Stream,
     listener: Arc<str>,
-    slot: Option<LoginSlot>,
+    slot: LoginSlot,
     ctx: &Context,
 ) -> Option<Admitted> {
     let (peer, logins) = (stream.peer_addr(), ctx.logins.of(&listener));
-    let admitted = match logins.zip(slot.as_ref()) {
-        None => open(stream, listener, None, ctx).await,
-        Some(secured @ (logins, slot)) => {
-            let opened = slot.guard(Box::pin(open(stream, listener, Some(secured), ctx))).await;
-            opened.unwrap_or_else(|evicted| {
-                logins.count_disconnect(match evicted {
-                    Evicted::TimedOut(_) => Disconnect::TimedOut,
-                    Evicted::Displaced => Disconnect::Displaced,
-                });
-                Err(evicted.into())
-            })
-        }
-    };
-    admitted.inspect_err(|end| debug!(%peer, "connection closed before its login: {end}")).ok()
+    let opened = slot.guard(Box::pin(open(stream, listener, &slot, ctx))).await.unwrap_or_else(|evicted| {
+        logins.count_eviction(evicted);
+        Err(evicted.into())
+    });
+    let mut admitted =
+        opened.inspect_err(|end| debug!(%peer, "connection closed before its login: {end}")).ok()?;
+    let is_anonymous = admitted.incoming.sasl.is_none() && admitted.refusal.is_none();
+    admitted.incoming.slot = is_anonymous.then_some(slot);
+    Some(admitted)
 }
 
 async fn open(
     stream: Stream,
     listener: Arc<str>,
-    secured: Option<(&Arc<ListenerLogins>, &LoginSlot)>,
+    slot: &LoginSlot,
     ctx: &Context,
 ) -> Result<Admitted, LoginEnd> {
-    let peer = stream.peer_addr();
-    let Accepted { stream, user, open } = match (ctx.tls.accept(&listener, stream).await, secured) {
-        (Ok(accepted), _) => accepted,
+    let (peer, logins) = (stream.peer_addr(), ctx.logins.of(&listener));
+    let Accepted { stream, user, refusal, open } = match ctx.tls.accept(&listener, stream).await {
+        Ok(accepted) => accepted,
         // A probe of the port ends without a byte, and is no failed login.
-        (Err(error), Some((logins, _))) if error.kind() != io::ErrorKind::UnexpectedEof => {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(error.into()),
+        Err(_) => {
             logins.count_login(false);
             return Err(LoginEnd::Failed);
         }
-        (Err(error), _) => return Err(error.into()),
     };
     let client = Arc::new(Client::new(peer, listener));
     let (mut rd, mut wr) = stream.split();
-    let (mut frames, mut sasl) = (FrameReader::new(0), None);
-    if let Some((logins, slot)) = secured {
-        slot.progress();
-        sasl = Authenticator::new(logins, peer, &ctx.audit).map(Box::new);
-        if let Some(sasl) = &mut sasl {
-            frames.set_max(sasl.request_bytes_max());
-            let exchange = Exchange {
-                rd: &mut rd,
-                frames: &mut frames,
-                sasl,
-                slot,
-                peer,
-                listener: &client.listener,
-                ctx,
-            };
-            client.set_principal(exchange.run(&mut wr).await?);
-        } else {
-            logins.count_login(true);
-            if let Some(principal) = user.as_deref().map(Principal::user) {
-                ctx.audit.login(peer, &client.listener, "SSL", &principal);
-                client.set_principal(principal);
-            }
+    let (mut frames, mut sasl) =
+        (FrameReader::new(0), Authenticator::new(logins, peer, &ctx.audit).map(Box::new));
+    slot.progress();
+    if let Some(sasl) = &mut sasl {
+        frames.set_max(sasl.request_bytes_max());
+        let exchange =
+            Exchange { rd: &mut rd, frames: &mut frames, sasl, slot, peer, listener: &client.listener, ctx };
+        client.set_principal(exchange.run(&mut wr).await?);
+    } else if wr.is_tls() {
+        logins.count_login(true);
+        if let Some(principal) = user.as_deref().map(Principal::user) {
+            ctx.audit.login(peer, &client.listener, "SSL", &principal);
+            client.set_principal(principal);
         }
     }
     frames.set_max(ctx.config.network.socket_request_max_bytes);
-    Ok(Admitted { incoming: Incoming { rd, frames, sasl }, wr, client, _open: open })
+    Ok(Admitted { incoming: Incoming { rd, frames, sasl, slot: None }, wr, client, refusal, _open: open })
 }
 
 /// The requests and responses of a first login.

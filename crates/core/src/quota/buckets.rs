@@ -2,8 +2,11 @@
 //!
 //! Kafka measures a rate in samples, and forgets what a client exceeded once a sample expires. A bucket forgets nothing, so the
 //! rate holds over any longer time.
+//!
+//! A Produce is appended before it is paid, so producers can pile up a long debt. Those that stay connected share the rate meanwhile,
+//! and those that leave take their part of the debt with them ([`Buckets::take_turn`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::limit::Limit;
@@ -74,18 +77,47 @@ struct Terms {
 }
 
 /// Counts its tokens in seconds of its rate, so that no rate overflows it.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Bucket {
     /// Negative in debt.
     seconds: f64,
     at: Duration,
+    /// The turns of the connections that share the rate now, by their end and their number.
+    turns: BTreeSet<(Duration, u64)>,
 }
 
 impl Bucket {
+    fn new(terms: &Terms, now: Duration) -> Bucket {
+        Bucket { seconds: terms.start, at: now, turns: BTreeSet::new() }
+    }
+
     fn refill(&mut self, terms: &Terms, now: Duration) {
         self.seconds = (self.seconds + now.saturating_sub(self.at).as_secs_f64()).min(terms.savings_max);
         self.at = self.at.max(now);
     }
+
+    fn take(&mut self, seconds: f64, terms: &Terms, now: Duration) {
+        self.refill(terms, now);
+        self.seconds = (self.seconds - seconds).max(-terms.debt_max);
+    }
+}
+
+/// A connection's part of a bucket's debt, from one request. It goes back to [`Buckets::end_turn`].
+#[derive(Debug)]
+pub struct Turn {
+    /// The time until the requests before it are paid.
+    pub wait: Duration,
+    /// The time until the connection may send its next request.
+    pub pause: Duration,
+    bucket: Limit,
+    number: u64,
+    ends: Duration,
+    seconds: f64,
+}
+
+/// In whole milliseconds. Less is carried over to the next request.
+fn delay_of(debt_seconds: f64) -> Duration {
+    Duration::from_millis((debt_seconds * 1000.0).max(0.0) as u64)
 }
 
 /// What a bucket holds at one moment.
@@ -97,9 +129,9 @@ pub struct Balance {
 }
 
 impl Balance {
-    /// The time until the debt is paid, in whole milliseconds. Less is carried over to the next request.
+    /// The time until the debt is paid, in whole milliseconds.
     pub fn delay(&self) -> Duration {
-        Duration::from_millis((-self.seconds * 1000.0).max(0.0) as u64)
+        delay_of(-self.seconds)
     }
 
     /// The tokens that one request should take: the savings, but between a tenth of a window and a whole one. Never 0.
@@ -116,6 +148,7 @@ pub struct Buckets {
     buckets: BTreeMap<Limit, Bucket>,
     len_max: usize,
     next_sweep: Duration,
+    turns: u64,
 }
 
 impl Buckets {
@@ -124,7 +157,7 @@ impl Buckets {
     }
 
     pub(super) fn bounded(windows: Windows, len_max: usize) -> Buckets {
-        Buckets { windows, buckets: BTreeMap::new(), len_max, next_sweep: Duration::ZERO }
+        Buckets { windows, buckets: BTreeMap::new(), len_max, next_sweep: Duration::ZERO, turns: 0 }
     }
 
     pub fn count(&self) -> usize {
@@ -140,15 +173,50 @@ impl Buckets {
     pub fn charge(&mut self, limit: &Limit, user: &str, tokens: f64, now: Duration) -> Balance {
         let (terms, per_second) = (self.windows.terms(limit.kind), limit.per_second().max(f64::MIN_POSITIVE));
         let take = |bucket: &mut Bucket| {
-            bucket.refill(&terms, now);
-            bucket.seconds = (bucket.seconds - tokens / per_second).max(-terms.debt_max);
+            bucket.take(tokens / per_second, &terms, now);
             Balance { seconds: bucket.seconds, window_seconds: terms.size, per_second }
         };
         if let Some(bucket) = self.buckets.get_mut(limit) {
             return take(bucket);
         }
         let key = self.key_for_new(limit, user, now);
-        take(self.buckets.entry(key).or_insert(Bucket { seconds: terms.start, at: now }))
+        take(self.buckets.entry(key).or_insert_with(|| Bucket::new(&terms, now)))
+    }
+
+    /// As [`charge`](Self::charge), for a connection that has no other turn. It waits for the debt, but no longer than its tokens take
+    /// at an equal share of the rate, or a window. So a small request does not pay for the large ones of others.
+    pub fn take_turn(&mut self, limit: &Limit, user: &str, tokens: f64, now: Duration) -> Turn {
+        let terms = self.windows.terms(limit.kind);
+        let seconds = tokens / limit.per_second().max(f64::MIN_POSITIVE);
+        let key = match self.buckets.contains_key(limit) {
+            true => limit.clone(),
+            false => self.key_for_new(limit, user, now),
+        };
+        let bucket = self.buckets.entry(key.clone()).or_insert_with(|| Bucket::new(&terms, now));
+        // A connection whose pause has just ended is about to send again.
+        let outdated = Duration::from_secs_f64(terms.size);
+        while bucket.turns.first().is_some_and(|(ends, _)| *ends + outdated <= now) {
+            bucket.turns.pop_first();
+        }
+        let longest = (seconds * (bucket.turns.len() + 1) as f64).max(terms.size);
+        bucket.refill(&terms, now);
+        let wait = delay_of((-bucket.seconds).min(longest));
+        bucket.take(seconds, &terms, now);
+        let pause = delay_of((-bucket.seconds).min(longest));
+        self.turns += 1;
+        bucket.turns.insert((now + pause, self.turns));
+        Turn { wait, pause, bucket: key, number: self.turns, ends: now + pause, seconds }
+    }
+
+    /// Ends a turn, since its connection has gone on or is closed. Others do not inherit what it has not paid, except for as much as
+    /// Kafka remembers too: the windows of a bucket.
+    pub fn end_turn(&mut self, turn: &Turn, now: Duration) {
+        let Some(bucket) = self.buckets.get_mut(&turn.bucket) else { return };
+        let terms = self.windows.terms(turn.bucket.kind);
+        bucket.turns.remove(&(turn.ends, turn.number));
+        bucket.refill(&terms, now);
+        let unpaid = turn.seconds.min(turn.ends.saturating_sub(now).as_secs_f64());
+        bucket.seconds = (bucket.seconds + unpaid).min(-terms.savings_max).max(bucket.seconds);
     }
 
     /// The bucket for a limit that has none of its own yet.

@@ -12,7 +12,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub use buckets::{Balance, Buckets, Window, Windows};
+pub use buckets::{Balance, Buckets, Turn, Window, Windows};
 pub use change::{QuotaChange, QuotaError};
 pub use entity::{Entity, Name};
 pub use limit::{Limit, Payer};

@@ -142,6 +142,26 @@ fn an_idle_client_saves_the_tokens_of_all_windows_and_no_more() {
 }
 
 #[test]
+fn producers_that_leave_bequeath_the_debt_of_the_windows_and_no_more() {
+    let (mut buckets, limit) = (Buckets::new(windows()), limit(QuotaKind::Produce, 1000.0, "c"));
+    for _ in 0..100 {
+        let job = buckets.take_turn(&limit, "u", 45_500.0, Duration::ZERO);
+        assert!(job.pause >= 45 * SECOND);
+        buckets.end_turn(&job, Duration::ZERO);
+    }
+    assert_eq!(buckets.balance(&limit, "u", Duration::ZERO).delay(), 11 * SECOND);
+    assert_eq!(buckets.take_turn(&limit, "u", 1000.0, 12 * SECOND).pause, Duration::ZERO);
+}
+
+#[test]
+fn a_request_behind_large_ones_waits_for_its_own_share() {
+    let (mut buckets, limit) = (Buckets::new(windows()), limit(QuotaKind::Produce, 1000.0, "c"));
+    let mut pause = |tokens| buckets.take_turn(&limit, "u", tokens, Duration::ZERO).pause.as_secs();
+    assert_eq!([45_500.0, 45_000.0, 45_000.0].map(&mut pause), [45, 90, 135]);
+    assert_eq!([2000.0, 2.0].map(&mut pause), [8, 1]);
+}
+
+#[test]
 fn many_client_ids_fill_a_bounded_table_and_then_share_by_user() {
     let mut buckets = Buckets::bounded(windows(), 10);
     let mut charge = |user: &str, client: usize, now| {
@@ -178,6 +198,26 @@ proptest! {
         }
         prop_assert!(sent >= 59.0, "{} s of tokens", sent);
         prop_assert!(requests.iter().all(|count| *count >= 5), "{:?}", requests);
+    }
+
+    /// Requests take up to a minute of the rate, far more than a bucket saves.
+    #[test]
+    fn producers_that_stay_get_the_rate_together_whatever_their_requests(
+        sizes in prop::collection::vec(prop_oneof![0.01..1.0_f64, 1.0..60.0_f64], 1..8),
+    ) {
+        let (mut buckets, limit) = (Buckets::new(windows()), limit(QuotaKind::Produce, 1000.0, "c"));
+        let (mut next, end) = (vec![Duration::ZERO; sizes.len()], 3000 * SECOND);
+        let (mut turns, mut sent) = (Vec::from_iter(sizes.iter().map(|_| None)), 0.0);
+        while let Some(at) = (0..next.len()).min_by_key(|at| next[*at]).filter(|at| next[*at] < end) {
+            let now = next[at];
+            turns[at].iter().for_each(|turn| buckets.end_turn(turn, now));
+            let turn = buckets.take_turn(&limit, "u", sizes[at] * 1000.0, now);
+            next[at] += turn.pause + Duration::from_millis(1);
+            turns[at] = Some(turn);
+            sent += sizes[at];
+        }
+        let longest_pause = sizes.iter().copied().fold(1.0, f64::max) * sizes.len() as f64;
+        prop_assert!((2990.0..3010.0 + 2.0 * longest_pause).contains(&sent), "{} s of tokens", sent);
     }
 
     #[test]

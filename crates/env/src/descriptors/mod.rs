@@ -43,6 +43,29 @@ pub struct Shortage {
     limit: u64,
 }
 
+/// Sockets have nearly used up the share of clients. Connections that have not begun to work should give way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{taken} of {limit} file descriptors are taken; raise the limit of open files (ulimit -n)")]
+pub struct Scarcity {
+    taken: u64,
+    limit: u64,
+}
+
+impl Scarcity {
+    /// How many such connections a port may keep. Those of four ports fit into what is left of the share.
+    pub fn spare(&self) -> usize {
+        (self.limit / 64).max(1) as usize
+    }
+}
+
+/// Waits until any port of this process accepts a connection during a [`Scarcity`].
+pub async fn next_scarcity() {
+    #[cfg(madsim)]
+    std::future::pending::<()>().await;
+    #[cfg(not(madsim))]
+    real::SCARCE.notified().await;
+}
+
 /// The descriptors for the caches of all disks: three eighths of the limit. `None` without a limit.
 pub(crate) fn for_cached_files() -> Option<u64> {
     known_limit().map(|limit| limit / 8 * 3)

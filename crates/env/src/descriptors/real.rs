@@ -4,12 +4,16 @@ use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use super::{Share, Shortage};
+use tokio::sync::Notify;
+
+use super::{Scarcity, Share, Shortage};
 
 /// The open files of all disks.
 static FILES: AtomicU64 = AtomicU64::new(0);
 /// Whether the log has told of the present shortage.
 static IS_SHORTAGE_LOGGED: AtomicBool = AtomicBool::new(false);
+/// Descriptors belong to the process, so a scarcity at one port concerns all of them.
+pub(super) static SCARCE: Notify = Notify::const_new();
 
 /// Counts one open file until it is dropped.
 pub(crate) struct CountedFile(());
@@ -89,7 +93,17 @@ pub(crate) fn explain(error: io::Error) -> io::Error {
 
 /// Rejects a new connection if its share of descriptors is used up.
 pub(crate) fn check_socket(socket: &impl AsRawFd, share: Share) -> io::Result<()> {
+    if scarcity(socket).is_some() {
+        SCARCE.notify_waiters();
+    }
     check(socket.as_raw_fd(), limit()?, FILES.load(Relaxed), share)
+}
+
+/// Whether a new socket has got one of the last descriptors for clients, or one beyond them.
+pub(crate) fn scarcity(socket: &impl AsRawFd) -> Option<Scarcity> {
+    let (taken, limit) = (u64::try_from(socket.as_raw_fd()).unwrap_or(0) + 1, limit().ok()?);
+    let plenty = Share::Connections.of(limit, FILES.load(Relaxed)) - limit / 16;
+    (taken > plenty).then_some(Scarcity { taken, limit })
 }
 
 impl Share {

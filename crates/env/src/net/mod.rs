@@ -4,7 +4,7 @@
 //! has space. Connecting has a deadline; callers of handshakes, reads and writes set their own.
 
 use std::collections::VecDeque;
-use std::future::poll_fn;
+use std::future::{poll_fn, Future};
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
@@ -16,7 +16,7 @@ use rustls::{ClientConnection, Connection, ServerConnection};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::clock::Instant;
-use crate::descriptors::Share;
+use crate::descriptors::{Scarcity, Share};
 use crate::disk;
 #[cfg(madsim)]
 use crate::sim::net::socket as back;
@@ -145,6 +145,14 @@ impl Stream {
         Ok(Stream(Transport::Tls { reader, writer, local }))
     }
 
+    /// Whether descriptors were scarce when this connection was accepted. Ask before a handshake.
+    pub fn scarcity(&self) -> Option<Scarcity> {
+        match &self.0 {
+            Transport::Plain(stream) => stream.scarcity(),
+            Transport::Tls { .. } => None,
+        }
+    }
+
     /// Whether a TLS handshake was made.
     pub fn is_tls(&self) -> bool {
         matches!(self.0, Transport::Tls { .. })
@@ -201,7 +209,7 @@ pub async fn accept_tls_after(
     writer: &mut WriteHalf,
     tls: &ServerTls,
 ) -> io::Result<()> {
-    let connection = ServerConnection::new(tls.0.clone()).map_err(HandshakeError::Protocol)?;
+    let connection = ServerConnection::new(tls.config.clone()).map_err(HandshakeError::Protocol)?;
     secure(Connection::Server(connection), first, reader, writer).await
 }
 
@@ -312,6 +320,18 @@ impl ReadHalf {
         let spare = buf.capacity() - buf.len();
         let mut out = buf.limit(spare);
         idle(what, poll_fn(|cx| tls.poll_read(half, &mut out, cx))).await
+    }
+
+    /// Whether the peer is known to have ended its direction, also if bytes before that end are still unread.
+    pub fn has_ended(&self) -> bool {
+        self.half.has_ended()
+    }
+
+    /// Lets reads fail once `refusal` has ended, with its text. It judges the peer's certificate, so it is ignored without TLS.
+    pub fn fail_after(&mut self, refusal: impl Future<Output = String> + Send + 'static) {
+        if let Some(tls) = &mut self.tls {
+            tls.fail_after(Box::pin(refusal));
+        }
     }
 
     /// The peer's verified certificate, and then those of its issuers. Empty if it has presented none.

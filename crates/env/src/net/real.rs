@@ -15,7 +15,7 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::Resolver;
-use crate::descriptors::{self, Share};
+use crate::descriptors::{self, Scarcity, Share};
 use crate::disk;
 
 /// Connections that the kernel queues until they are accepted.
@@ -146,6 +146,10 @@ impl Stream {
         descriptors::check_socket(&self.inner, share)
     }
 
+    pub(super) fn scarcity(&self) -> Option<Scarcity> {
+        descriptors::scarcity(&self.inner)
+    }
+
     pub(super) fn split(self) -> (ReadHalf, WriteHalf) {
         let (reader, writer) = self.inner.into_split();
         (ReadHalf(reader), WriteHalf(writer))
@@ -168,6 +172,13 @@ impl ReadHalf {
         buf: &'a mut BytesMut,
     ) -> impl Future<Output = io::Result<usize>> + Send + 'a {
         self.0.read_buf(buf)
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        let socket: &TcpStream = self.0.as_ref();
+        let mut asked = libc::pollfd { fd: socket.as_raw_fd(), events: libc::POLLRDHUP, revents: 0 };
+        // SAFETY: the descriptor is borrowed from its owner, and the one entry is a local. The call does not wait.
+        unsafe { libc::poll(&mut asked, 1, 0) > 0 }
     }
 }
 

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{ready, Context, Poll, Waker};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use futures::future::{BoxFuture, MaybeDone};
 use rustls::Connection;
 
 use super::back;
@@ -51,7 +52,8 @@ pub(super) async fn handshake(
 ) -> io::Result<(Decrypter, Encrypter)> {
     let is_server = matches!(*session.lock(), Connection::Server(_));
     let encrypter = Encrypter(session.clone());
-    let mut decrypter = Decrypter { session, received: first, failure: None, peer_certificates: vec![] };
+    let mut decrypter =
+        Decrypter { session, received: first, failure: None, refusal: None, peer_certificates: vec![] };
     let mut has_heard = false;
     while decrypter.is_handshaking() {
         poll_fn(|cx| encrypter.poll_flush(writer, cx)).await?;
@@ -89,10 +91,23 @@ pub(super) struct Decrypter {
     received: BytesMut,
     /// Reported once the records before it are read.
     failure: Option<HandshakeError>,
+    /// The mutex only makes the future `Sync`.
+    refusal: Option<Mutex<MaybeDone<BoxFuture<'static, String>>>>,
     pub(super) peer_certificates: Vec<CertificateDer<'static>>,
 }
 
 impl Decrypter {
+    pub(super) fn fail_after(&mut self, refusal: BoxFuture<'static, String>) {
+        self.refusal = Some(Mutex::new(MaybeDone::Future(refusal)));
+    }
+
+    fn check_refusal(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        let Some(refusal) = &mut self.refusal else { return Ok(()) };
+        let mut refusal = std::pin::Pin::new(refusal.get_mut().unwrap_or_else(PoisonError::into_inner));
+        let _has_output = refusal.as_mut().poll(cx);
+        refusal.output_mut().map_or(Ok(()), |reason| Err(io::Error::other(reason.clone())))
+    }
+
     fn is_handshaking(&self) -> bool {
         self.session.lock().is_handshaking()
     }
@@ -122,6 +137,7 @@ impl Decrypter {
         out: &mut impl BufMut,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
+        self.check_refusal(cx)?;
         loop {
             // Records may have come with the handshake or with an earlier read, and then the socket has nothing to report.
             if let Some(len) = self.decrypt(out)? {

@@ -23,7 +23,7 @@ use rustls::pki_types::ServerName;
 pub use rustls::pki_types::{pem::PemObject, CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::NoServerSessionStorage;
-use rustls::{ClientConfig, ServerConfig};
+use rustls::{CertificateError, ClientConfig, ServerConfig};
 
 use crate::crypto::WallClock;
 pub use error::{HandshakeError, TlsError};
@@ -66,7 +66,12 @@ pub(crate) fn server_name(host: &str) -> Result<ServerName<'static>, TlsError> {
 
 /// The accepting end. Cheap to clone.
 #[derive(Clone)]
-pub struct ServerTls(pub(crate) Arc<ServerConfig>);
+pub struct ServerTls {
+    pub(crate) config: Arc<ServerConfig>,
+    /// `None` if clients are not asked for certificates.
+    verifier: Option<Arc<ClientVerifier>>,
+    roots: Arc<[CertificateDer<'static>]>,
+}
 
 impl ServerTls {
     pub fn new(options: &TlsOptions, client_auth: ClientAuth) -> Result<ServerTls, TlsError> {
@@ -74,15 +79,40 @@ impl ServerTls {
         let (provider, versions) = suites::select(options);
         let builder = ServerConfig::builder_with_details(provider, Arc::new(WallClock));
         let builder = builder.with_protocol_versions(&versions).map_err(|_| TlsError::NoCipherSuite)?;
-        let builder = match client_auth {
-            ClientAuth::None => builder.with_no_client_auth(),
-            _ => builder.with_client_cert_verifier(Arc::new(ClientVerifier::new(options, client_auth)?)),
+        let verifier = match client_auth {
+            ClientAuth::None => None,
+            _ => Some(Arc::new(ClientVerifier::new(options, client_auth)?)),
+        };
+        let builder = match verifier.clone() {
+            None => builder.with_no_client_auth(),
+            Some(verifier) => builder.with_client_cert_verifier(verifier),
         };
         let mut config = builder.with_cert_resolver(key);
         config.ignore_client_order = true;
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
-        Ok(ServerTls(Arc::new(config)))
+        Ok(ServerTls { config: Arc::new(config), verifier, roots: options.roots.as_slice().into() })
+    }
+
+    /// Whether the trust store has this very certificate.
+    pub fn pins(&self, certificate: &CertificateDer<'_>) -> bool {
+        self.roots.iter().any(|root| root.as_ref() == certificate.as_ref())
+    }
+
+    /// Why a peer that an earlier handshake has admitted with this chain may not stay. An authority that is no longer trusted is no
+    /// reason, unless the certificate `was_pinned`: connections outlast the planned change of an authority.
+    pub fn objection(&self, chain: &[CertificateDer<'static>], was_pinned: bool) -> Option<String> {
+        let (own, issuers) = chain.split_first()?;
+        let error = self.verifier.as_ref()?.verify_client_cert(own, issuers, WallClock::now()).err()?;
+        let has_lapsed = matches!(
+            error,
+            rustls::Error::InvalidCertificate(
+                CertificateError::Expired
+                    | CertificateError::ExpiredContext { .. }
+                    | CertificateError::Revoked
+            )
+        );
+        (has_lapsed || was_pinned && !self.pins(own)).then(|| HandshakeError::Protocol(error).to_string())
     }
 }
 

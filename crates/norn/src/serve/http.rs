@@ -7,12 +7,13 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use axum::extract::{ConnectInfo, Request, State};
+use axum::extract::{Request, State};
 use axum::http::{header, StatusCode, Uri};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::Router;
+use axum::{Extension, Router};
+use norn_broker::security::pending::PendingLogins;
 use norn_broker::StartStep;
 use norn_core::health::Obstacle;
 use norn_env::descriptors::Share;
@@ -20,7 +21,7 @@ use norn_env::net::Listener;
 use norn_env::{task, wait_report};
 use tokio::sync::watch;
 
-use super::http_listener::{Access, HttpListener, Https};
+use super::http_listener::{self, Access, Https};
 
 /// Reads the state of a running broker.
 pub trait Monitor: Send + Sync + 'static {
@@ -88,9 +89,8 @@ impl HttpServer {
     }
 
     /// Serves requests until the process ends.
-    pub async fn run(self, stage: watch::Receiver<Stage>, https: Option<Https>) -> io::Result<()> {
-        let service = router(stage).into_make_service_with_connect_info::<Access>();
-        axum::serve(HttpListener::new(self.listener, https), service).await
+    pub async fn run(self, stage: watch::Receiver<Stage>, pending: PendingLogins, https: Option<Https>) {
+        http_listener::serve(self.listener, pending, https, router(stage)).await;
     }
 }
 
@@ -106,7 +106,7 @@ fn router(stage: watch::Receiver<Stage>) -> Router {
         .with_state(stage)
 }
 
-async fn restrict(ConnectInfo(access): ConnectInfo<Access>, request: Request, next: Next) -> Response {
+async fn restrict(Extension(access): Extension<Access>, request: Request, next: Next) -> Response {
     match access {
         Access::All => next.run(request).await,
         Access::HealthOnly => {
@@ -233,7 +233,8 @@ mod tests {
         let address = http.address();
         let (progress, step) = watch::channel(StartStep::OpenDirectories);
         let (change, stage) = watch::channel(Stage::Starting(step));
-        let task = tokio::spawn(http.run(stage, None));
+        let (config, _) = norn_broker::config::Config::from_layers(vec![]).unwrap();
+        let task = tokio::spawn(http.run(stage, PendingLogins::of(&config), None));
         assert_eq!(ask(address, "/healthz").await, (200, "ok\n".to_owned()));
         for (step, reason) in [
             (StartStep::OpenDirectories, "opening the data directories"),

@@ -1,33 +1,43 @@
-//! Accepts the connections of the HTTP port, and makes their TLS handshakes.
+//! Accepts the connections of the HTTP port, and owns their tasks.
+//!
+//! Anybody may ask for health, so a connection keeps its [`LoginSlot`] for all its life. Only its first request is protected from newer
+//! connections: a client that keeps its connection is prepared to open another.
 
-use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::io;
-use std::net::SocketAddr;
-use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use axum::extract::connect_info::Connected;
-use axum::serve::IncomingStream;
+use axum::body::HttpBody;
+use axum::extract::Request;
+use axum::response::Response;
+use axum::Router;
+use hyper::{body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::TokioIo;
+use norn_broker::security::pending::{LoginSlot, PendingLogins};
 use norn_broker::security::tls::ReloadingTls;
+use norn_env::budget::Permit;
 use norn_env::clock::{self, Instant};
 use norn_env::net::{Io, Listener, Stream};
-use norn_env::task::{self, Handle};
-use tokio::sync::mpsc;
-use tokio_io_timeout::TimeoutStream;
+use norn_env::select;
+use norn_env::task::{self, Tasks};
+use tokio::sync::Notify;
+use tower_service::Service;
 
-/// How long a client may be silent, also between two requests. Longer than the interval at which Prometheus asks by default.
-const SILENCE_MAX: Duration = Duration::from_secs(90);
+/// The time from one request to the next. Longer than the interval at which Prometheus asks by default.
+const KEEP_ALIVE: Duration = Duration::from_secs(90);
+
+/// The memory for the head of a request.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+
+/// A response counts with at most this size towards the memory of the port, so that a few of any size can be on their way.
+const COUNTED_BYTES_MAX: usize = 4 << 20;
 
 /// Pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The least time between two log messages about failed accepts, or about failed handshakes.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A further handshake ends the oldest one, so that silent clients cannot keep a health check out.
-const HANDSHAKES_MAX: usize = 128;
 
 /// The keys of the port, and what it asks of clients.
 #[derive(Clone)]
@@ -36,67 +46,77 @@ pub struct Https {
     pub needs_certificate: bool,
 }
 
-/// What the client of a connection may read.
+/// What the client of a connection may read. It is an extension of each request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     HealthOnly,
     All,
 }
 
-impl Connected<IncomingStream<'_, HttpListener>> for Access {
-    fn connect_info(stream: IncomingStream<'_, HttpListener>) -> Access {
-        *stream.remote_addr()
-    }
-}
-
-/// A peer, and the outcome of its handshake.
-type Handshake = (SocketAddr, io::Result<Stream>);
-
-pub struct HttpListener {
-    listener: Listener,
+/// What all connections share.
+struct Port {
+    router: Router,
     https: Option<Https>,
-    /// Oldest first.
-    handshakes: VecDeque<Handle<()>>,
-    ended: (mpsc::Sender<Handshake>, mpsc::Receiver<Handshake>),
-    accept_logged_at: Option<Instant>,
-    handshake_logged_at: Option<Instant>,
+    handshake_logged_at: Mutex<Option<Instant>>,
 }
 
-impl HttpListener {
-    pub fn new(listener: Listener, https: Option<Https>) -> HttpListener {
-        let (handshakes, ended) = (VecDeque::new(), mpsc::channel(1));
-        HttpListener { listener, https, handshakes, ended, accept_logged_at: None, handshake_logged_at: None }
-    }
-
-    /// Returns a connection that needs no handshake, or else begins its handshake.
-    fn accepted(&mut self, stream: Stream) -> Option<(Stream, Access)> {
-        let Some(https) = &self.https else { return Some((stream, Access::All)) };
-        self.handshakes.retain(|handshake| !handshake.is_finished());
-        if self.handshakes.len() >= HANDSHAKES_MAX {
-            self.handshakes.pop_front();
-        }
-        let (tls, ended, peer) = (https.keys.server(), self.ended.0.clone(), stream.peer_addr());
-        self.handshakes.push_back(task::spawn("http handshake", async move {
-            if let Ok(outcome) =
-                clock::timeout_at(clock::now() + HANDSHAKE_TIMEOUT, stream.accept_tls(&tls)).await
-            {
-                let _port_is_closed = ended.send((peer, outcome)).await;
+/// Serves requests until it is dropped.
+pub async fn serve(listener: Listener, pending: PendingLogins, https: Option<Https>, router: Router) {
+    let port = Arc::new(Port { router, https, handshake_logged_at: Mutex::default() });
+    let (mut connections, mut logged_at) = (Tasks::<()>::new(), None);
+    loop {
+        let accepted = select! {
+            Some(_) = connections.join_next(), if !connections.is_empty() => continue,
+            accepted = listener.accept() => accepted,
+        };
+        match accepted {
+            Ok((stream, peer)) => {
+                let slot = pending.enter(stream.scarcity()).await;
+                connections.spawn(format!("HTTP connection {peer}"), port.clone().serve(stream, slot));
             }
-        }));
-        None
+            Err(error) => {
+                pending.displace_stalled();
+                if is_due(&mut logged_at) {
+                    tracing::warn!(
+                        "could not accept HTTP connections for metrics and health checks: {error}"
+                    );
+                }
+                clock::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+impl Port {
+    async fn serve(self: Arc<Self>, stream: Stream, slot: LoginSlot) {
+        let Ok(Some((io, access))) = slot.guard(self.open(stream)).await else { return };
+        slot.progress();
+        let connection = Connection { slot, access, active: Notify::new(), memory: Mutex::default() };
+        let service = service_fn(|request| connection.answer(self.router.clone(), request));
+        let served =
+            http1::Builder::new().max_buf_size(HEAD_BYTES_MAX).serve_connection(TokioIo::new(io), service);
+        select! {
+            _ = task::idle(|| "an HTTP request".into(), served) => {}
+            () = connection.until_evicted() => {}
+        }
     }
 
-    fn handshake_ended(&mut self, (peer, outcome): Handshake) -> Option<(Stream, Access)> {
-        match outcome {
+    /// Makes the handshake, if the port has TLS.
+    async fn open(&self, stream: Stream) -> Option<(Io, Access)> {
+        let Some(https) = &self.https else { return Some((stream.into_io(), Access::All)) };
+        let peer = stream.peer_addr();
+        match stream.accept_tls(&https.keys.server()).await {
             Ok(stream) => {
-                let needs_certificate = self.https.as_ref().is_some_and(|https| https.needs_certificate);
-                let is_restricted = needs_certificate && stream.peer_certificates().is_empty();
-                return Some((stream, if is_restricted { Access::HealthOnly } else { Access::All }));
+                let is_restricted = https.needs_certificate && stream.peer_certificates().is_empty();
+                let (mut reader, writer) = stream.split();
+                reader.fail_after(https.keys.until_refused(reader.peer_certificates()));
+                let access = if is_restricted { Access::HealthOnly } else { Access::All };
+                return Some((Io::new(bytes::Bytes::new(), reader, writer), access));
             }
             // A probe of the port closes its connection without a byte.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
             Err(error) => {
-                if is_due(&mut self.handshake_logged_at) {
+                if is_due(&mut self.handshake_logged_at.lock().unwrap_or_else(PoisonError::into_inner)) {
                     tracing::warn!(
                         "the HTTP port speaks only HTTPS, and the handshake with {peer} has failed: {error}"
                     );
@@ -105,13 +125,45 @@ impl HttpListener {
         }
         None
     }
+}
 
-    async fn accept_failed(&mut self, error: io::Error) -> Option<(Stream, Access)> {
-        if is_due(&mut self.accept_logged_at) {
-            tracing::warn!("could not accept HTTP connections for metrics and health checks: {error}");
+struct Connection {
+    slot: LoginSlot,
+    access: Access,
+    /// Notified for each request.
+    active: Notify,
+    /// For the last response, which the peer may be slow to read.
+    memory: Mutex<Option<Permit>>,
+}
+
+impl Connection {
+    async fn answer(
+        &self,
+        mut router: Router,
+        mut request: Request<Incoming>,
+    ) -> Result<Response, Infallible> {
+        self.active.notify_one();
+        self.hold(None);
+        request.extensions_mut().insert(self.access);
+        let response = self.slot.working(router.call(request)).await?;
+        self.slot.last_progress();
+        let len = (response.body().size_hint().lower() as usize).min(COUNTED_BYTES_MAX);
+        self.hold(Some(self.slot.reserve(len).await));
+        Ok(response)
+    }
+
+    fn hold(&self, memory: Option<Permit>) {
+        *self.memory.lock().unwrap_or_else(PoisonError::into_inner) = memory;
+    }
+
+    /// Ends when a request is late, or another connection needs the slot. Single bytes do not count, in either direction.
+    async fn until_evicted(&self) {
+        if self.slot.guard(self.active.notified()).await.is_ok() {
+            let kept = async {
+                while clock::timeout_at(clock::now() + KEEP_ALIVE, self.active.notified()).await.is_ok() {}
+            };
+            let _either = self.slot.unless_displaced(kept).await;
         }
-        clock::sleep(ACCEPT_PAUSE).await;
-        None
     }
 }
 
@@ -122,36 +174,4 @@ fn is_due(logged_at: &mut Option<Instant>) -> bool {
         *logged_at = Some(clock::now());
     }
     is_due
-}
-
-impl axum::serve::Listener for HttpListener {
-    type Io = Pin<Box<TimeoutStream<Io>>>;
-    type Addr = Access;
-
-    async fn accept(&mut self) -> (Self::Io, Access) {
-        loop {
-            let ready = norn_env::select! {
-                Some(handshake) = self.ended.1.recv() => self.handshake_ended(handshake),
-                accepted = self.listener.accept() => match accepted {
-                    Ok((stream, _)) => self.accepted(stream),
-                    Err(error) => self.accept_failed(error).await,
-                },
-            };
-            if let Some((stream, access)) = ready {
-                return (limited(stream), access);
-            }
-        }
-    }
-
-    fn local_addr(&self) -> io::Result<Access> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-}
-
-/// Ends a connection on which nothing happens for a while: it has a file descriptor that the broker may need.
-fn limited(stream: Stream) -> Pin<Box<TimeoutStream<Io>>> {
-    let mut stream = TimeoutStream::new(stream.into_io());
-    stream.set_read_timeout(Some(SILENCE_MAX));
-    stream.set_write_timeout(Some(SILENCE_MAX));
-    Box::pin(stream)
 }

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use norn_broker::config::{Config, HttpTls};
+use norn_broker::security::pending::PendingLogins;
 use norn_broker::security::tls::{KeysError, ReloadingTls};
 use norn_broker::{Broker, BrokerError, StartStep};
 use norn_env::task::{self, Shutdown};
@@ -51,7 +52,8 @@ pub async fn run(mut config: Config) -> Result<(), NodeError> {
     let http_address = http.as_ref().map(HttpServer::address);
     let (progress, step) = watch::channel(StartStep::default());
     let (stages, stage) = watch::channel(Stage::Starting(step));
-    let _http = http.map(|http| task::spawn("http", serve_http(http, stage, https.clone())));
+    let pending = PendingLogins::of(&config);
+    let _http = http.map(|http| task::spawn("http", serve_http(http, stage, pending, https.clone())));
 
     let data: Vec<String> = config.storage.log_dirs.iter().map(|dir| dir.display().to_string()).collect();
     tracing::info!(
@@ -137,12 +139,15 @@ fn print_addresses(broker: &Broker, http: Option<SocketAddr>, scheme: &str) {
     });
 }
 
-async fn serve_http(http: HttpServer, stage: watch::Receiver<Stage>, https: Option<Https>) {
+async fn serve_http(
+    http: HttpServer,
+    stage: watch::Receiver<Stage>,
+    pending: PendingLogins,
+    https: Option<Https>,
+) {
     let _reloads =
         https.as_ref().map(|https| task::spawn("keys of the HTTP port", https.keys.clone().keep_current()));
-    if let Err(error) = task::idle(|| "an HTTP connection".into(), http.run(stage, https)).await {
-        tracing::error!("the HTTP server ended, metrics and health checks are not available: {error}");
-    }
+    http.run(stage, pending, https).await;
 }
 
 async fn publish_stop(stages: watch::Sender<Stage>, monitor: Arc<dyn Monitor>, mut shutdown: Shutdown) {

@@ -81,7 +81,7 @@ pub(super) async fn handle(
     let responder = call.responder();
     let max_bytes = (request.max_bytes.max(0) as u64).min(config.network.fetch_max_bytes as u64);
     let limits = Limits {
-        deadline: call.deadline(request.max_wait_ms),
+        deadline: call.deadline_of_poll(request.max_wait_ms),
         min_bytes: (request.min_bytes.max(0) as u64).min(max_bytes),
         max_bytes,
         batch_of_each: false,

@@ -69,7 +69,7 @@ pub(super) const SASL: [ConfigDef; 13] = [
         Int,
         "10000",
         Allowed::AtLeast(1),
-        "How long a connection may take for its TLS handshake and its login.",
+        "How long a connection may take for its TLS handshake and its login, or for its first request.",
     )
     .hidden(),
     with_default(
@@ -77,7 +77,7 @@ pub(super) const SASL: [ConfigDef; 13] = [
         Int,
         "512",
         Allowed::AtLeast(1),
-        "How many connections of one listener may be in their TLS handshake or login.",
+        "How many connections of one port may be in their TLS handshake or login, or before their first request.",
     )
     .hidden(),
 ];

@@ -59,8 +59,11 @@ impl Account {
         let dues = Mutex::new(Dues { busy: Duration::ZERO, paid_at: paced.paid_at });
         let (quotas, throttle, version) = (quotas.clone(), throttle.clone(), head.version);
         let account = Account(Arc::new(Inner { quotas, throttle, limits, key, version, dues }));
-        if key == ApiKey::Produce && paced.paid_at.is_none() {
-            account.charge_bytes(QuotaKind::Produce, paced.len as u64);
+        let Inner { quotas, throttle, limits, .. } = &*account.0;
+        let is_uncharged = key == ApiKey::Produce && paced.paid_at.is_none();
+        if let Some(limit) = limits.get(QuotaKind::Produce).filter(|_| is_uncharged) {
+            let (_, pause) = quotas.take_turn(throttle, limit, user, paced.len);
+            account.pause(QuotaKind::Produce, pause);
         }
         Some(account)
     }

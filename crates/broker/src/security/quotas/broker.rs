@@ -2,20 +2,20 @@
 
 use std::{
     net::IpAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use bytes::Bytes;
 use norn_core::{
     metadata::Image,
-    quota::{Balance, Buckets, Limit, QuotaKind, Windows},
+    quota::{Balance, Buckets, Limit, QuotaKind, Turn, Windows},
 };
 use norn_env::{
     clock::{self, Duration, Instant},
     select,
     task::{self, Shutdown},
 };
-use norn_protocol::{request::RequestHead, ApiKey};
+use norn_protocol::{produce, request::RequestHead, ApiKey};
 use tokio::sync::watch;
 
 use super::{
@@ -33,6 +33,16 @@ const CONNECTION_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The bytes of a frame in which its header is looked for. A Produce with a longer one is charged when it has arrived.
 const HEADER_WITHIN: usize = 1024;
+
+/// A connection's [`Turn`]. Dropping it ends the turn.
+pub(super) struct HeldTurn(Arc<Quotas>, Turn);
+
+impl Drop for HeldTurn {
+    fn drop(&mut self) {
+        let HeldTurn(quotas, turn) = self;
+        quotas.buckets().end_turn(turn, clock::now() - quotas.began);
+    }
+}
 
 /// All connections share it. The buckets are locked for one lookup at a time, and only for clients with a quota.
 pub(crate) struct Quotas {
@@ -66,7 +76,7 @@ impl Quotas {
     }
 
     /// Waits until a connection may take the permits for its next request, which has `len` bytes.
-    pub async fn pace(&self, throttle: &Throttle, user: &str, frame_start: &[u8], len: usize) {
+    pub async fn pace(self: &Arc<Self>, throttle: &Throttle, user: &str, frame_start: &[u8], len: usize) {
         if self.exist() {
             // Boxed, so that the future of a connection stays small.
             Box::pin(self.wait_for_turn(throttle, user, frame_start, len)).await;
@@ -79,17 +89,46 @@ impl Quotas {
 
     /// A Produce is charged here, and waits for the bytes that were charged before it. Otherwise each further connection, and each
     /// new one, would add a request to the quota.
-    async fn wait_for_turn(&self, throttle: &Throttle, user: &str, frame_start: &[u8], len: usize) {
+    async fn wait_for_turn(
+        self: &Arc<Self>,
+        throttle: &Throttle,
+        user: &str,
+        frame_start: &[u8],
+        len: usize,
+    ) {
         self.wait_out_pause(throttle).await;
         let mut paid_at = None;
         let limits = produce_head(frame_start).map(|head| self.limits(throttle, user, &head));
         if let Some(limit) = limits.as_ref().and_then(|limits| limits.get(QuotaKind::Produce)) {
-            let (now, turn) = (clock::now(), self.charge(limit, user, 0.0).delay());
-            paid_at =
-                Some(self.pause(throttle, QuotaKind::Produce, self.charge(limit, user, len as f64).delay()));
-            self.sleep_until(now + turn.min(TURN_WAIT_MAX)).await;
+            let (wait, pause) = self.take_turn(throttle, limit, user, len);
+            paid_at = Some(self.pause(throttle, QuotaKind::Produce, pause));
+            self.sleep_until(clock::now() + wait.min(TURN_WAIT_MAX)).await;
         }
         throttle.set_paced(Paced { len, paid_at });
+    }
+
+    /// Charges a Produce. Returns how long it should wait, and how long its connection pauses.
+    pub(super) fn take_turn(
+        self: &Arc<Self>,
+        throttle: &Throttle,
+        limit: &Limit,
+        user: &str,
+        len: usize,
+    ) -> (Duration, Duration) {
+        drop(throttle.replace_turn(None));
+        let turn = {
+            let mut buckets = self.buckets();
+            let turn = buckets.take_turn(limit, user, len as f64, clock::now() - self.began);
+            self.metrics.buckets.set(buckets.count() as i64);
+            turn
+        };
+        let times = (turn.wait, turn.pause);
+        throttle.replace_turn(Some(HeldTurn(self.clone(), turn)));
+        times
+    }
+
+    fn buckets(&self) -> MutexGuard<'_, Buckets> {
+        self.buckets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits for a new connection's turn. False if the connection must be closed instead.
@@ -115,7 +154,7 @@ impl Quotas {
 
     pub(super) fn charge(&self, limit: &Limit, user: &str, tokens: f64) -> Balance {
         let now = clock::now() - self.began;
-        let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut buckets = self.buckets();
         let balance = buckets.charge(limit, user, tokens, now);
         self.metrics.buckets.set(buckets.count() as i64);
         balance
@@ -162,6 +201,11 @@ impl Quotas {
             let _ = task::idle(|| "its turn within a quota".into(), stopped).await;
         }
     }
+}
+
+/// Whether a frame that begins with these bytes is a Produce whose client sends it again if it gets no response.
+pub(crate) fn is_acknowledged_produce(frame_start: &[u8]) -> bool {
+    produce::acks(&frame_start[..frame_start.len().min(HEADER_WITHIN)]).is_some_and(|acks| acks != 0)
 }
 
 /// The header of a Produce request, from the first bytes of its frame.

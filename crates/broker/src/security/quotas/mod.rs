@@ -13,5 +13,5 @@ mod metrics;
 mod throttle;
 
 pub(crate) use account::{mutate, Account};
-pub(crate) use broker::Quotas;
+pub(crate) use broker::{is_acknowledged_produce, Quotas};
 pub(crate) use throttle::Throttle;

@@ -8,6 +8,8 @@ use norn_core::{
 };
 use norn_env::clock::Instant;
 
+use super::broker::HeldTurn;
+
 /// The quotas that apply to a user with a client id.
 #[derive(PartialEq)]
 pub(super) struct Limits {
@@ -43,6 +45,8 @@ struct State {
     limits: Option<(Arc<Limits>, u64)>,
     paused_until: Option<Instant>,
     paced: Option<Paced>,
+    /// That of the last Produce.
+    turn: Option<HeldTurn>,
     has_fetched: bool,
 }
 
@@ -86,6 +90,10 @@ impl Throttle {
         if let Some((limits, _)) = known {
             self.limits(image, &limits.payer.user, &limits.payer.client_id);
         }
+    }
+
+    pub(super) fn replace_turn(&self, turn: Option<HeldTurn>) -> Option<HeldTurn> {
+        std::mem::replace(&mut self.lock().turn, turn)
     }
 
     pub(super) fn set_paced(&self, paced: Paced) {

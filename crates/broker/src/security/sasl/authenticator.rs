@@ -10,7 +10,7 @@ use norn_env::{
 };
 
 use super::{
-    exchange::Failure,
+    exchange::{Check, Checked, Failure},
     logins::{ListenerLogins, Sasl},
     metrics::Disconnect,
     state::{Login, Step},
@@ -36,6 +36,8 @@ pub(crate) struct Authenticator {
     audit: Arc<Audit>,
     peer: SocketAddr,
     began: Instant,
+    /// When the token of the latest login expires.
+    token_ends: Option<Instant>,
 }
 
 impl Authenticator {
@@ -49,6 +51,7 @@ impl Authenticator {
             audit,
             peer,
             began: clock::now(),
+            token_ends: None,
         })
     }
 
@@ -60,6 +63,16 @@ impl Authenticator {
     /// Who has logged in; `None` before that.
     pub fn principal(&self) -> Option<Principal> {
         self.login.session().map(|session| Principal::user(&session.user))
+    }
+
+    /// When the present session must have been renewed.
+    pub fn session_ends(&self) -> Option<Instant> {
+        self.began.checked_add(self.login.session()?.expires_at?)
+    }
+
+    /// When the token of that session expires.
+    pub fn token_ends(&self) -> Option<Instant> {
+        self.token_ends
     }
 
     /// Ends when the stored credential of the present session is deleted. Pending for ever if there is none.
@@ -81,11 +94,16 @@ impl Authenticator {
             match step {
                 Step::Serve => return Verdict::Serve,
                 Step::Check(check) => {
+                    // A token waits only for a key that is unknown, and anybody can name one.
+                    let slot = slot.filter(|_| !matches!(check, Check::Token(_)));
                     let checked = Box::pin(self.sasl.verifier.check(check));
                     let checked = match slot {
                         Some(slot) => slot.working(checked).await,
                         None => checked.await,
                     };
+                    if let Checked::Verified(Ok(identity)) = &checked {
+                        self.token_ends = identity.valid_for.and_then(|left| clock::now().checked_add(left));
+                    }
                     step = self.login.checked(checked, clock::now() - self.began);
                 }
                 Step::Answer(answer) => return Verdict::Answer(answer),
@@ -95,6 +113,7 @@ impl Authenticator {
                 }
                 Step::Reject { failure, answer, closes } => {
                     self.report_failure(&failure);
+                    slot.into_iter().for_each(LoginSlot::fail);
                     task::wait(
                         || "the delay of a failed login".into(),
                         clock::sleep(self.sasl.failure_delay),
@@ -107,7 +126,7 @@ impl Authenticator {
                 }
                 Step::Close(answer) => return Verdict::Fail(answer),
                 Step::Expire => {
-                    self.listener.metrics.expired.inc();
+                    self.listener.count_expiry();
                     return Verdict::Expire;
                 }
             }

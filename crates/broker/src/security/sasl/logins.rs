@@ -1,4 +1,4 @@
-//! What the connections of each secured listener share: its settings, its users, and the bounds before a login.
+//! What the connections of each listener share: its settings, its users, and the bounds before a login.
 
 use std::{collections::BTreeMap, future::Future, path::Path, sync::Arc, time::Duration};
 
@@ -24,21 +24,24 @@ use crate::{
     controller::Controller,
     error::BrokerError,
     metrics::Metrics,
-    security::{oauth::Validator, pending::PendingLogins},
+    security::{
+        oauth::Validator,
+        pending::{Evicted, PendingLogins},
+    },
 };
 
-/// The listeners with TLS or SASL. Dropping it ends its tasks.
+/// The listeners for clients. Dropping it ends its tasks.
 pub(crate) struct Logins {
     listeners: BTreeMap<String, Arc<ListenerLogins>>,
     tasks: Vec<Handle<()>>,
 }
 
-/// One listener with TLS or SASL.
+/// One listener.
 pub(crate) struct ListenerLogins {
     pub pending: PendingLogins,
     pub(super) name: String,
     pub(super) metrics: ListenerMetrics,
-    /// `None` with TLS alone.
+    /// `None` without SASL.
     pub(super) sasl: Option<Arc<Sasl>>,
     /// Its receivers are woken only by deletions.
     users: watch::Receiver<Users>,
@@ -89,9 +92,6 @@ impl Logins {
         }
         for name in config.listeners.iter().map(|listener| &listener.name) {
             let (sasl, mut timeout) = (settings.0.remove(name), node.login_timeout);
-            if sasl.is_none() && !config.protocol_of(name).has_tls() {
-                continue;
-            }
             let sasl = sasl.map(|SaslListener { rules, failure_delay, plain_users, oauth }| {
                 timeout += failure_delay;
                 let tokens = oauth.map(|(settings, lists)| {
@@ -119,9 +119,8 @@ impl Logins {
         self.tasks.extend(later);
     }
 
-    /// `None` for a listener without TLS and SASL.
-    pub fn of(&self, listener: &str) -> Option<&Arc<ListenerLogins>> {
-        self.listeners.get(listener)
+    pub fn of(&self, listener: &str) -> &Arc<ListenerLogins> {
+        self.listeners.get(listener).expect("connections come from the listeners of the configuration")
     }
 
     /// Closes the connections of all listeners that make no progress in their logins.
@@ -139,6 +138,17 @@ impl ListenerLogins {
 
     pub fn count_disconnect(&self, reason: Disconnect) {
         self.metrics.disconnects[reason as usize].inc();
+    }
+
+    pub fn count_eviction(&self, evicted: Evicted) {
+        self.count_disconnect(match evicted {
+            Evicted::TimedOut(_) => Disconnect::TimedOut,
+            Evicted::Displaced => Disconnect::Displaced,
+        });
+    }
+
+    pub fn count_expiry(&self) {
+        self.metrics.expired.inc();
     }
 
     /// Ends when this credential is deleted.

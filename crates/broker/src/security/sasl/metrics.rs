@@ -23,10 +23,11 @@ pub(crate) enum Disconnect {
     TimedOut,
     Displaced,
     UserDeleted,
+    CertificateInvalid,
 }
 
 /// The labels of [`Disconnect`], in its order.
-const REASONS: [&str; 3] = ["timeout", "displaced", "user_deleted"];
+const REASONS: [&str; 4] = ["timeout", "displaced", "user_deleted", "certificate_invalid"];
 
 /// The metrics of all listeners.
 #[derive(Default)]
@@ -47,7 +48,7 @@ pub(super) struct ListenerMetrics {
     pub renewals: Counter,
     pub failed_renewals: Counter,
     pub expired: Counter,
-    pub disconnects: [Counter; 3],
+    pub disconnects: [Counter; REASONS.len()],
     pub pending: Gauge,
 }
 
@@ -64,17 +65,17 @@ impl LoginMetrics {
             ("failed_reauthentication", "Failed renewals of sessions of SASL", &self.failed_renewals),
             (
                 "expired_connections_killed",
-                "Connections closed for a request after their session's end",
+                "Connections closed for a request that came or still waited after their session's end",
                 &self.expired,
             ),
         ] {
             registry.register(format!("kafka_server_socketservermetrics_{name}"), help, family.clone());
         }
-        let help = "Connections closed because their login was late, newer ones needed their place, or their user was deleted";
+        let help = "Connections closed because their login or first request was late, newer ones needed their place, or their user or certificate became invalid";
         registry.register("norn_login_disconnects", help, self.disconnects.clone());
         registry.register(
             "norn_pending_logins",
-            "Connections in their TLS handshake or login",
+            "Connections in their TLS handshake or login, or before their first request",
             self.pending.clone(),
         );
     }

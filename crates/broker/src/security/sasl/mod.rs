@@ -25,6 +25,6 @@ mod verifier;
 
 pub(crate) use authenticator::{Authenticator, Verdict};
 pub use exchange::{Check, Checked, Failure, Identity};
-pub(crate) use logins::{ListenerLogins, Logins};
+pub(crate) use logins::Logins;
 pub(crate) use metrics::Disconnect;
 pub use state::{Login, Session, Step};

@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
+use futures::{future::BoxFuture, FutureExt};
 use norn_env::net::Stream;
 use norn_env::task::Tasks;
 use norn_env::tls;
@@ -37,6 +38,8 @@ pub(crate) struct Accepted {
     pub stream: Stream,
     /// The name that the mapping rules give to the subject of the client's certificate. `None` without a certificate, or with SASL.
     pub user: Option<String>,
+    /// Ends with the reason when that certificate is no longer valid, also with SASL.
+    pub refusal: Option<BoxFuture<'static, String>>,
     pub open: OpenConnection,
 }
 
@@ -97,12 +100,14 @@ impl NodeTls {
     pub async fn accept(&self, listener: &str, stream: Stream) -> io::Result<Accepted> {
         let ClientListener { activity, keys, has_sasl } = self.listener(listener);
         let Some(keys) = keys else {
-            return Ok(Accepted { stream, user: None, open: activity.opened(false) });
+            return Ok(Accepted { stream, user: None, refusal: None, open: activity.opened(false) });
         };
         let (peer, server) = (stream.peer_addr(), keys.server());
         let accepted = stream.accept_tls(&server).await.and_then(|stream| {
             let user = if *has_sasl { None } else { user_of(&stream, keys.settings())? };
-            Ok(Accepted { stream, user, open: activity.opened(true) })
+            let chain = stream.peer_certificates();
+            let refusal = (!chain.is_empty()).then(|| keys.until_refused(chain).boxed());
+            Ok(Accepted { stream, user, refusal, open: activity.opened(true) })
         });
         // A probe of the port closes its connection without a byte.
         if let Some(error) =

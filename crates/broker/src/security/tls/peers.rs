@@ -20,6 +20,7 @@ use super::reloading::ReloadingTls;
 use crate::config::{self, Config, PeerRules};
 use crate::error::BrokerError;
 use crate::security::keys::Certificate;
+use crate::security::pending::PendingLogins;
 
 const ADMITTED: u8 = 0;
 const REFUSED: u8 = 1;
@@ -29,6 +30,8 @@ const REFUSED: u8 = 1;
 pub(crate) struct PeerTransport {
     pub(super) activity: Arc<Activity>,
     secured: Option<Arc<Secured>>,
+    /// The accepted connections that have not said yet what they are for.
+    pub pending: PendingLogins,
 }
 
 struct Secured {
@@ -52,7 +55,11 @@ impl PeerTransport {
             }
             secured => secured?,
         };
-        Ok(PeerTransport { activity: Arc::new(Activity::new(&name)), secured: secured.map(Arc::new) })
+        Ok(PeerTransport {
+            activity: Arc::new(Activity::new(&name)),
+            secured: secured.map(Arc::new),
+            pending: PendingLogins::of(config),
+        })
     }
 
     pub(super) fn keys(&self) -> Option<&ReloadingTls> {
@@ -78,7 +85,10 @@ impl PeerTransport {
         let stream = Stream::connect_to(host, port, deadline).await?;
         let Some(secured) = &self.secured else { return Ok(stream.split()) };
         let error = match clock::timeout_at(deadline, secured.connect(stream, host)).await? {
-            Ok(halves) => return Ok(halves),
+            Ok((mut reader, writer)) => {
+                self.follow_certificate(&mut reader, format!("{host}:{port}"));
+                return Ok((reader, writer));
+            }
             Err(error) => error,
         };
         let is_optional = secured.rules.is_optional;
@@ -114,7 +124,19 @@ impl PeerTransport {
             )),
         };
         admitted.inspect_err(|error| self.activity.failed(peer, error))?;
+        self.follow_certificate(reader, peer.to_string());
         Ok(self.activity.opened(is_tls))
+    }
+
+    /// Lets a connection fail when the other node's certificate expires or is revoked. Both ends read from every connection.
+    fn follow_certificate(&self, reader: &mut ReadHalf, peer: String) {
+        let Some(keys) = self.keys() else { return };
+        let (refused, activity) = (keys.until_refused(reader.peer_certificates()), self.activity.clone());
+        reader.fail_after(async move {
+            let reason = refused.await;
+            activity.failed(peer, &reason);
+            reason
+        });
     }
 }
 

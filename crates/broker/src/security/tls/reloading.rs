@@ -1,26 +1,34 @@
 //! Keeps the newest valid keys of one listener.
 //!
 //! The files are compared by content, since a swapped symbolic link changes no date. A valid set serves all later handshakes, dials too.
-//! An invalid one is reported, and the former one stays. Open connections are not affected.
+//! An invalid one is reported, and the former one stays. Open connections stay unless [`ReloadingTls::until_refused`] ends.
 
+use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use norn_env::tls::ServerTls;
-use norn_env::{clock, task};
+use norn_env::clock::{self, Duration};
+use norn_env::task;
+use norn_env::tls::{CertificateDer, ServerTls};
+use tokio::sync::watch;
 use tracing::{error, info, warn};
 
 use super::keyset::{Contents, KeySet, KeysError};
 use crate::config::{PeerRules, TlsSettings};
-use crate::security::keys::{date, Platform};
+use crate::security::keys::{date, Certificate, Platform};
 
 /// The log warns this long before a certificate expires, or in the last fifth of its life if that is shorter.
 const EXPIRY_WARNING_MS: i64 = 14 * 86_400_000;
+
+/// The longest time between two checks of an open connection's certificate, since the wall clock may jump.
+const RECHECK_INTERVAL_MS: i64 = 3_600_000;
 
 /// The keys of one listener. Clones share them, and [`ReloadingTls::keep_current`] is their only writer.
 #[derive(Clone)]
 pub struct ReloadingTls {
     source: Arc<Source>,
     state: Arc<Mutex<State>>,
+    /// Changes with each reload.
+    reloaded: watch::Sender<()>,
 }
 
 struct Source {
@@ -90,7 +98,7 @@ impl ReloadingTls {
         let keys = Arc::new(source.decode(Contents::read(&source.settings).await?).await?);
         source.log_loaded(&keys);
         let state = State { keys, failure: None, reloads: 0, logged: Expiry::Far };
-        Ok(ReloadingTls { source, state: Arc::new(Mutex::new(state)) })
+        Ok(ReloadingTls { source, state: Arc::new(Mutex::new(state)), reloaded: watch::Sender::new(()) })
     }
 
     // Locked only to copy or replace a value, never across an await.
@@ -113,6 +121,32 @@ impl ReloadingTls {
     /// What the next accepted connection presents and trusts.
     pub fn server(&self) -> ServerTls {
         self.current().server.clone()
+    }
+
+    /// Ends with the reason when the certificates of an open connection have expired or are revoked. Pending for ever without any.
+    pub fn until_refused(
+        &self,
+        chain: &[CertificateDer<'static>],
+    ) -> impl Future<Output = String> + Send + 'static {
+        let (keys, chain) = (self.clone(), chain.to_vec());
+        async move {
+            let Some(own) = chain.first() else { return std::future::pending().await };
+            let (mut reloaded, mut was_pinned) = (keys.reloaded.subscribe(), false);
+            // The last second of a certificate is still valid.
+            let expiry_ms =
+                |der: &CertificateDer<'static>| Some(Certificate::parse(der).ok()?.not_after_ms + 1000);
+            let expiries_ms: Vec<i64> = chain.iter().filter_map(expiry_ms).collect();
+            loop {
+                let (server, now_ms) = (keys.server(), clock::wall_ms());
+                if let Some(objection) = server.objection(&chain, was_pinned) {
+                    return objection;
+                }
+                was_pinned = server.pins(own);
+                let left_ms = expiries_ms.iter().map(|at| at - now_ms).filter(|left| *left > 0);
+                let pause = Duration::from_millis(left_ms.fold(RECHECK_INTERVAL_MS, i64::min) as u64);
+                let _either = clock::timeout_at(clock::now() + pause, reloaded.changed()).await;
+            }
+        }
     }
 
     /// Reloads the files whenever they change. Runs until it is dropped.
@@ -139,6 +173,7 @@ impl ReloadingTls {
                 self.source.log_loaded(&keys);
                 let reloads = state.reloads + 1;
                 *state = State { keys: Arc::new(keys), failure: None, reloads, logged: Expiry::Far };
+                self.reloaded.send_replace(());
             }
             Err(failure) if state.failure.as_ref() == Some(&failure) => {}
             Err(failure) => {

@@ -130,6 +130,10 @@ impl Stream {
         Ok(())
     }
 
+    pub(crate) fn scarcity(&self) -> Option<crate::descriptors::Scarcity> {
+        None
+    }
+
     pub(crate) fn split(self) -> (ReadHalf, WriteHalf) {
         let end = Arc::new(self.end);
         (ReadHalf(end.clone()), WriteHalf(end))
@@ -165,6 +169,11 @@ impl ReadHalf {
             world.net.with(|state| state.read(*conn, *side, len, buf, cx))
         })
         .await
+    }
+
+    /// A simulated end arrives only behind all bytes, as a real one does if they fill the socket's buffer.
+    pub(crate) fn has_ended(&self) -> bool {
+        false
     }
 
     pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {

@@ -1,0 +1,137 @@
+//! Ends the waiting requests of a connection together with its credential.
+//!
+//! A request is authenticated when it is read, but a long poll or a JoinGroup brings news from long after that, and a client may send
+//! hundreds at once. Other responses confirm or describe what was asked for in time, so they are still sent.
+
+use std::sync::Arc;
+
+use futures::{
+    future::{BoxFuture, OptionFuture},
+    FutureExt,
+};
+use kafka_protocol::messages::ApiKey;
+use norn_env::{
+    clock::{self, Instant},
+    select,
+    task::{self, ShutdownTrigger},
+};
+use tokio::sync::Notify;
+
+use super::replies::Reply;
+use crate::security::sasl::Authenticator;
+
+/// The state of one connection's credential.
+pub(super) struct Credential {
+    revoked: ShutdownTrigger,
+    /// Notified when the next response is one that must not be sent.
+    outlived: Arc<Notify>,
+    is_revocable: bool,
+}
+
+/// What a request waits for.
+#[derive(Clone, Copy)]
+pub(super) enum Awaits {
+    Records,
+    Members,
+}
+
+impl Awaits {
+    pub fn of(frame: &[u8]) -> Option<Awaits> {
+        match ApiKey::try_from(i16::from_be_bytes(*frame.first_chunk()?)).ok()? {
+            ApiKey::Fetch | ApiKey::ShareFetch => Some(Awaits::Records),
+            ApiKey::JoinGroup | ApiKey::SyncGroup => Some(Awaits::Members),
+            _ => None,
+        }
+    }
+
+    /// A client cannot renew its session during a rebalance, so that may outlast `connections.max.reauth.ms`, as in Kafka.
+    fn ends(self, sasl: &Authenticator) -> Option<Instant> {
+        match self {
+            Awaits::Records => sasl.session_ends(),
+            Awaits::Members => sasl.token_ends(),
+        }
+    }
+}
+
+impl Credential {
+    /// Only a connection with a login or a certificate `is_revocable`.
+    pub fn new(is_revocable: bool) -> Credential {
+        Credential { revoked: task::shutdown().0, outlived: Arc::default(), is_revocable }
+    }
+
+    pub fn revoke(&self) {
+        self.revoked.signal();
+    }
+
+    /// Ends when a reply that was [bound](Self::bind) is due and has outlived the credential. The connection has to be closed then.
+    pub async fn until_outlived(&self) {
+        self.outlived.notified().await;
+    }
+
+    /// Gives a reply up if the credential is revoked or expires before the response is made.
+    pub fn bind(&self, reply: Reply, awaits: Option<Awaits>, sasl: Option<&Authenticator>) -> Reply {
+        match (reply, awaits.filter(|_| self.is_revocable)) {
+            (Reply::Pending(pending), Some(awaits)) => {
+                Reply::Pending(self.while_valid(pending, sasl.and_then(|sasl| awaits.ends(sasl))))
+            }
+            (reply, _) => reply,
+        }
+    }
+
+    fn while_valid<T: Send + 'static>(
+        &self,
+        pending: BoxFuture<'static, T>,
+        ends: Option<Instant>,
+    ) -> BoxFuture<'static, T> {
+        let (mut revoked, outlived) = (self.revoked.subscribe(), self.outlived.clone());
+        async move {
+            let expired = ends.map(|at| clock::timeout_at(at, std::future::pending::<()>()));
+            let made = select! {
+                () = revoked.signaled() => None,
+                Some(_) = OptionFuture::from(expired) => None,
+                made = pending => Some(made),
+            };
+            // A timer may fire late.
+            if let Some(made) = made.filter(|_| ends.is_none_or(|at| clock::now() < at)) {
+                return made;
+            }
+            outlived.notify_one();
+            std::future::pending().await
+        }
+        .boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use norn_env::clock::Duration;
+
+    use super::*;
+
+    /// Whether the response is withheld, and the connection told to close.
+    async fn is_withheld(
+        credential: &Credential,
+        response: BoxFuture<'static, ()>,
+        ends: Option<Instant>,
+    ) -> bool {
+        select! {
+            () = credential.while_valid(response, ends) => false,
+            () = credential.until_outlived() => true,
+        }
+    }
+
+    #[test]
+    fn a_response_is_made_only_before_the_expiry_and_the_revocation() {
+        norn_env::testing::run(|| async {
+            let (credential, now) = (Credential::new(true), clock::now());
+            let (soon, late) = (now + Duration::from_millis(10), now + Duration::from_secs(600));
+            assert!(!is_withheld(&credential, ready(()).boxed(), Some(late)).await);
+            assert!(is_withheld(&credential, ready(()).boxed(), Some(now)).await);
+            assert!(is_withheld(&credential, pending().boxed(), Some(soon)).await);
+            credential.revoke();
+            assert!(is_withheld(&credential, ready(()).boxed(), None).await);
+        });
+    }
+}

@@ -1,0 +1,35 @@
+//! Finds out whether the client of a delayed Produce still waits for its response.
+//!
+//! The end of a connection arrives only behind all requests that its client has sent, and those may exceed the socket's buffer. But a
+//! closed socket answers any byte with a reset. So the first byte of the response, which is always 0, is sent ahead.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use norn_env::budget::Permit;
+
+use super::replies::{QueuedReply, Reply, Response};
+use crate::metrics::RequestTimer;
+
+/// How long the reset may take.
+pub(super) const ROUND_TRIP: Duration = Duration::from_millis(200);
+
+/// The first byte of the size of any response below 16 MiB.
+pub(super) fn first_byte(in_flight: Permit) -> QueuedReply {
+    let reply = Reply::Ready(Response::bytes(Bytes::from_static(&[0])));
+    QueuedReply { reply, timer: RequestTimer::none(), _in_flight: in_flight, response: None }
+}
+
+/// The reply without its [`first_byte`].
+pub(super) fn rest_of(reply: Reply) -> Reply {
+    let rest = |response: Response| match response.size() < 1 << 24 {
+        true => response.with_first_part(|bytes| bytes.slice(1..)),
+        false => Response::broken("the response to a delayed Produce exceeds 16 MiB".to_owned()),
+    };
+    match reply {
+        Reply::Ready(response) => Reply::Ready(rest(response)),
+        Reply::Pending(pending) => Reply::Pending(pending.map(rest).boxed()),
+        Reply::NoResponse(_) | Reply::Close(_) => reply,
+    }
+}

@@ -1,0 +1,215 @@
+//! Receives the requests of one connection: waits for their bytes, for their turn within a quota, and for the memory of large ones.
+
+use std::{future::Future, pin::pin, time::Duration};
+
+use bytes::Bytes;
+use norn_env::{
+    clock::{self, Instant},
+    net::ReadHalf,
+    rand, select,
+    task::{self, Shutdown},
+};
+use norn_protocol::frame::{FrameError, FrameReader};
+use tokio::sync::watch;
+
+use super::{
+    admission::{Admission, LargeRequest, REQUEST_TIMEOUT},
+    connection::{ReadEnd, NEVER},
+};
+use crate::{
+    api::{self, Client, Context},
+    security::{
+        pending::{Evicted, LoginSlot},
+        quotas::is_acknowledged_produce,
+    },
+};
+
+/// Peers that are too slow while others wait are disconnected at random times within this period, since the memory of the
+/// first may be enough.
+const SLOW_PEER_JITTER_MS: u64 = 2000;
+
+/// A large Produce names its first partition within this many bytes. Otherwise it is charged like other large requests.
+const FIRST_PARTITION_WITHIN: usize = 1024;
+
+/// How often a connection that waits for its quota looks whether its peer has gone.
+const ABANDONMENT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The receiving side of a connection.
+pub(super) struct Requests<'a> {
+    pub rd: ReadHalf,
+    pub frames: FrameReader,
+    /// Of an anonymous client, until its first request has arrived.
+    pub slot: Option<LoginSlot>,
+    /// The connection has been idle since then.
+    pub used_at: Instant,
+    /// When the last response left.
+    pub last_sent: watch::Receiver<Instant>,
+    /// Whether the last request is a Produce whose client may have given it up during a long pause.
+    pub is_overdue: bool,
+    pub shutdown: Shutdown,
+    pub admission: &'a Admission,
+    pub client: &'a Client,
+    pub ctx: &'a Context,
+}
+
+impl Requests<'_> {
+    /// The next request that may be handled. A large one comes with its permits.
+    pub async fn next(&mut self) -> Result<(Bytes, Option<LargeRequest>), ReadEnd> {
+        let (mut large_request, slot) = (None, self.slot.take());
+        self.is_overdue = false;
+        loop {
+            match self.frames.next() {
+                Err(error) => return Err(malformed(error, &self.frames, self.client, self.ctx)),
+                Ok(Some(frame)) => {
+                    drop(slot);
+                    match large_request {
+                        None => self.is_overdue = self.pace(&frame, frame.len()).await?,
+                        // The end of the connection may have waited behind these bytes.
+                        Some(_) => self.check_abandoned(&frame)?,
+                    }
+                    return Ok((frame, large_request));
+                }
+                Ok(None) => {}
+            }
+            if large_request.is_none() {
+                large_request = match &slot {
+                    None => self.admit_large().await?,
+                    Some(slot) => slot.unless_displaced(self.admit_large()).await??,
+                };
+            }
+            let receive = self.receive(large_request.as_ref());
+            match &slot {
+                None => receive.await?,
+                Some(slot) => guard(slot, large_request.is_some(), receive).await??,
+            }
+        }
+    }
+
+    /// Waits for more bytes, or until the idle deadline has moved.
+    async fn receive(&mut self, large_request: Option<&LargeRequest>) -> Result<(), ReadEnd> {
+        let since = self.used_at;
+        let read =
+            read_some(&mut self.rd, &mut self.frames, large_request, since, self.ctx, &mut self.shutdown)
+                .await;
+        // A client that waits out its throttle time is not idle.
+        let last_use =
+            || self.client.throttle.paused_until().into_iter().fold(*self.last_sent.borrow(), Instant::max);
+        self.used_at = match read {
+            Ok(()) => clock::now(),
+            // The client waits for a response, such as that of a long poll, so the connection is not idle.
+            Err(ReadEnd::Idle) if self.admission.has_pending_responses(large_request) => clock::now(),
+            Err(ReadEnd::Idle) if last_use() > since => last_use(),
+            Err(end) => return Err(end),
+        };
+        Ok(())
+    }
+
+    /// If a large request has begun to arrive, waits until there is memory for it. `None` if there is no such request, or if its
+    /// first bytes do not determine its memory budget yet.
+    async fn admit_large(&mut self) -> Result<Option<LargeRequest>, ReadEnd> {
+        let Some((len, frame_start)) = self.frames.large() else { return Ok(None) };
+        let budgets = &self.ctx.budgets;
+        let budget = match api::memory_budget(frame_start, &self.ctx.replicas.table(), budgets) {
+            Some(budget) => budget,
+            None if frame_start.len() < FIRST_PARTITION_WITHIN => return Ok(None),
+            None => budgets.large(),
+        };
+        self.is_overdue = self.pace(frame_start, len).await?;
+        let admitted = self.admission.admit_large(frame_start, len, budget);
+        let admitted = clock::timeout_at(clock::now() + REQUEST_TIMEOUT, admitted);
+        select! {
+            _ = self.shutdown.signaled() => Err(ReadEnd::Shutdown),
+            admitted = admitted => match admitted {
+                Ok(request) => Ok(Some(request)),
+                Err(_) => Err(ReadEnd::NoMemory { len, budget: budget.name().to_owned() }),
+            },
+        }
+    }
+
+    /// Waits for the turn of a request of `len` bytes within its quotas. Returns whether it [is overdue](Self::is_overdue) then.
+    async fn pace(&self, frame_start: &[u8], len: usize) -> Result<bool, ReadEnd> {
+        let client = self.client;
+        // Before the request is charged.
+        self.check_abandoned(frame_start)?;
+        let mut paced =
+            pin!(self.ctx.quotas.pace(&client.throttle, client.principal().name(), frame_start, len));
+        let mut is_overdue = false;
+        loop {
+            select! {
+                () = &mut paced => return self.check_abandoned(frame_start).map(|()| is_overdue),
+                // In a block, so that a request without a pause sets no timer.
+                () = async { clock::sleep(ABANDONMENT_INTERVAL).await } => self.check_abandoned(frame_start)?,
+            }
+            is_overdue = is_acknowledged_produce(frame_start);
+        }
+    }
+
+    /// librdkafka ignores throttle times, so its requests queue up in the socket until they time out. It then sends them again on a new
+    /// connection, and they would be appended twice.
+    pub fn check_abandoned(&self, frame_start: &[u8]) -> Result<(), ReadEnd> {
+        let was_paused = self.client.throttle.paused_until().is_some();
+        match was_paused && self.rd.has_ended() && is_acknowledged_produce(frame_start) {
+            true => Err(ReadEnd::Abandoned),
+            false => Ok(()),
+        }
+    }
+}
+
+/// Bounds a wait for the bytes of a first request. A large one may take longer than a login, as long as they keep coming.
+async fn guard<F: Future>(slot: &LoginSlot, is_large: bool, receive: F) -> Result<F::Output, Evicted> {
+    if !is_large {
+        return slot.guard(receive).await;
+    }
+    let received = slot.unless_displaced(clock::timeout_at(clock::now() + slot.timeout(), receive)).await?;
+    received.map_err(|_| Evicted::TimedOut(slot.timeout()))
+}
+
+/// Why a frame cannot be read. A client that begins with TLS on a listener without it is named as such.
+fn malformed(error: FrameError, frames: &FrameReader, client: &Client, ctx: &Context) -> ReadEnd {
+    match ctx.tls.explain_malformed(&client.listener, client.peer, frames.unread()) {
+        true => ReadEnd::Malformed(format!("the peer seems to speak TLS: {error}")),
+        false => ReadEnd::Malformed(error.to_string()),
+    }
+}
+
+/// Reads more bytes from the socket. They belong to `large_request`, if there is one. The connection has been idle
+/// since `used_at`.
+async fn read_some(
+    rd: &mut ReadHalf,
+    frames: &mut FrameReader,
+    large_request: Option<&LargeRequest>,
+    used_at: Instant,
+    ctx: &Context,
+    shutdown: &mut Shutdown,
+) -> Result<(), ReadEnd> {
+    let idle_deadline = used_at + ctx.config.network.connections_max_idle.unwrap_or(NEVER);
+    let large_request = large_request.map(|request| (request, request.deadline(frames.received())));
+    let too_slow = async {
+        let Some((LargeRequest { len, budget, .. }, deadline)) = large_request else {
+            return std::future::pending().await;
+        };
+        clock::sleep_until(deadline).await;
+        loop {
+            budget.contended().await;
+            clock::sleep(Duration::from_millis(rand::below(SLOW_PEER_JITTER_MS))).await;
+            if budget.is_contended() {
+                return *len;
+            }
+        }
+    };
+    let read = clock::timeout_at(idle_deadline, rd.read_buf(frames.buf()));
+    let read = select! {
+        _ = shutdown.signaled() => return Err(ReadEnd::Shutdown),
+        read = task::idle(|| "the peer's next request".into(), read) => read,
+        len = too_slow => return Err(ReadEnd::TooSlow { len }),
+    };
+    match read {
+        Ok(Ok(0)) if frames.is_mid_frame() => {
+            Err(ReadEnd::ClosedWithinRequest { received: frames.received() })
+        }
+        Ok(Ok(0)) => Err(ReadEnd::Closed),
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => Err(error.into()),
+        Err(_) => Err(ReadEnd::Idle),
+    }
+}

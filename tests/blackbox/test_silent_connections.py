@@ -1,0 +1,108 @@
+"""Every port has the same bounds on connections that send nothing, stop halfway, or fail to log in."""
+
+import contextlib
+import select
+import socket
+import struct
+import time
+
+import pytest
+from broker import Broker, get
+from certificates import write_private
+from cluster import free_port, wait_for
+from oauth_provider import AUDIENCE, ISSUER, Key, jwks
+from sasl_clients import AUTHENTICATE, HANDSHAKE, TIMEOUT, Bare, string, total
+from secured_broker import SecuredBroker
+from test_descriptors import limit
+
+FOR_EVER = {"internal__login__timeout__ms": 600_000}
+# The port, and what each connection sends to it.
+BEGINNINGS = {
+    "client-silent": ("PLAINTEXT", b""),
+    "client-half": ("PLAINTEXT", struct.pack(">ih", 100, 3)),
+    "client-half-large": ("PLAINTEXT", struct.pack(">ih", 100_000, 3)),
+    "node-silent": ("CONTROLLER", b""),
+    "node-half": ("CONTROLLER", b"RA"),
+    "http-silent": ("HTTP", b""),
+    "http-half": ("HTTP", b"GET /healthz HTTP/1.1\r\n"),
+}
+KEPT_ALIVE = ("HTTP", b"GET /metrics HTTP/1.1\r\nhost: norn\r\n\r\n")
+
+
+def node_of(directory, **settings):
+    node, peer_port = Broker(directory, **settings), free_port()
+    node.ports = {"PLAINTEXT": node.port, "CONTROLLER": peer_port, "HTTP": node.http}
+    node.settings |= {"listeners": f"PLAINTEXT://{node.bootstrap},CONTROLLER://127.0.0.1:{peer_port}",
+                      "controller.listener.names": "CONTROLLER", "controller.quorum.voters": f"1@127.0.0.1:{peer_port}"}
+    return node
+
+
+def begin(sockets, port, beginning):
+    connection = sockets.enter_context(socket.create_connection(("127.0.0.1", port), TIMEOUT))
+    with contextlib.suppress(ConnectionError):
+        connection.sendall(beginning)
+    return connection
+
+
+def read_to_end(connection):
+    with contextlib.suppress(ConnectionError):
+        while connection.recv(1 << 16):
+            pass
+
+
+@pytest.mark.parametrize(("port", "beginning"), [*BEGINNINGS.values(), KEPT_ALIVE], ids=[*BEGINNINGS, "http-kept-alive"])
+def test_a_crowd_on_one_port_leaves_descriptors_for_a_client_and_a_health_check(tmp_path, port, beginning):
+    with node_of(tmp_path, **FOR_EVER) as node, contextlib.ExitStack() as sockets:
+        limit(node, 256)
+        for _ in range(300):
+            begin(sockets, node.ports[port], beginning)
+        time.sleep(1)
+        assert node.answers(TIMEOUT)
+        assert get(f"127.0.0.1:{node.http}", "/healthz")[0] == 200
+
+
+def test_each_port_closes_a_connection_whose_first_request_is_late(tmp_path):
+    with node_of(tmp_path, internal__login__timeout__ms=1000) as node, contextlib.ExitStack() as sockets, Bare(node.port) as client:
+        assert client.is_served()
+        for connection in [begin(sockets, node.ports[port], beginning) for port, beginning in BEGINNINGS.values()]:
+            read_to_end(connection)
+        assert client.is_served()
+        wait_for(lambda: total(node, "norn_login_disconnects_total", "timeout") == 3)
+
+
+def test_each_port_closes_a_silent_connection_for_a_new_one(tmp_path):
+    with node_of(tmp_path, internal__login__connections__max=4, **FOR_EVER) as node, contextlib.ExitStack() as sockets:
+        crowds = [[begin(sockets, port, b"") for _ in range(5)] for port in node.ports.values()]
+        for crowd in crowds:
+            assert [closed.recv(1) for closed in select.select(crowd, [], [], TIMEOUT)[0]] == [b""]
+
+
+def login(mechanism, message):
+    requests = [Bare.request(HANDSHAKE, 1, string(mechanism)), Bare.request(AUTHENTICATE, 1, struct.pack(">i", len(message)) + message)]
+    return b"".join(struct.pack(">i", len(request)) + request for request in requests)
+
+
+@pytest.mark.parametrize("mistake", ["unknown key", "invalid token", "wrong password", "malformed"])
+def test_logins_that_fail_give_way_to_a_valid_one(tmp_path, mistake):
+    """No failure is answered within the test, and the provider never has the key."""
+    key, slots, crowd = Key(tmp_path, "ES256"), 4, 20
+    settings = {
+        "sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256,OAUTHBEARER",
+        "sasl.oauthbearer.jwks.endpoint.url": write_private(tmp_path / "jwks.json", jwks([key])).as_uri(),
+        "sasl.oauthbearer.expected.issuer": ISSUER,
+        "sasl.oauthbearer.expected.audience": AUDIENCE,
+        "connection.failed.authentication.delay.ms": 600_000,
+        "internal.login.connections.max": slots,
+    }
+    token = Key(tmp_path, "ES256", "unknown").token() if mistake == "unknown key" else key.token(iss="other")
+    beginning = {"wrong password": login("PLAIN", b"\0admin\0wrong"), "malformed": login("SCRAM-SHA-256", b"?")}.get(
+        mistake, login("OAUTHBEARER", f"n,,\1auth=Bearer {token}\1\1".encode()))
+    with SecuredBroker(tmp_path, "SASL_PLAINTEXT", **settings) as node, contextlib.ExitStack() as sockets:
+        for _ in range(crowd):
+            begin(sockets, node.port, beginning)
+        with Bare(node.port) as valid:
+            assert valid.log_in("admin", node.security.password) == 0
+        wait_for(lambda: total(node, "norn_login_disconnects_total", "displaced") > crowd - slots)
+        if mistake == "unknown key":
+            # Keys are fetched every 2 s, and most logins have given way before that.
+            assert total(node, "kafka_server_socketservermetrics_failed_authentication_total") < crowd - slots
