@@ -226,7 +226,7 @@ def colliding(count):
 
 # So many elements in one request that a quadratic algorithm would block the broker.
 LONG = {
-    "incremental-alter-configs": [(44, 0, struct.pack(">i", 100_000) + b"".join(b"\2" + text(f"{n:06}") + bytes(4) for n in range(100_000)) + b"\1")],
+    "incremental-alter-configs": [(44, 0, struct.pack(">i", 60_000) + b"".join(b"\2" + text(f"{n:06}") + bytes(4) for n in range(60_000)) + b"\1")],
     "create-partitions": [(37, 0, names(60_000, struct.pack(">ii", 5, -1)) + struct.pack(">ib", 1000, 1))],
     "offset-commit": [(8, 2, text("long") + struct.pack(">i", -1) + text("") + struct.pack(">qi", -1, 50_000) + (text("there") + struct.pack(">iiqh", 1, 0, 1, 0)) * 50_000)],
     "metadata": [(METADATA, 4, colliding(60_000) + b"\1")],

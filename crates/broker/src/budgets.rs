@@ -22,6 +22,9 @@ const REQUEST_BYTES: u64 = 64 << 20;
 /// commits.
 const DATA_BYTES_MIN: u64 = 16 << 20;
 
+/// The patterns of requests that are matched at once. Each keeps a core busy.
+const MATCHING_THREADS: u64 = 1;
+
 /// Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Budgets(Arc<Classes>);
@@ -37,6 +40,7 @@ struct Classes {
     responses: Budget,
     copies: Budget,
     decoding: Decoding,
+    matching: Budget,
 }
 
 /// The memory of one log directory for clients before Kafka 0.11, in addition to `queued.max.request.bytes`.
@@ -69,6 +73,7 @@ impl Budgets {
             responses: Budget::new("the memory for responses", total / 2),
             copies: Budget::new("the memory for copies of compacted records", total / 4),
             decoding: Decoding::new(threads.disk.io),
+            matching: Budget::new("the threads that match patterns", MATCHING_THREADS),
         }))
     }
 
@@ -111,6 +116,16 @@ impl Budgets {
         &self.0.copies
     }
 
+    /// The longest response other than records: `queued.max.request.bytes`, but never less than its default.
+    pub fn response_bytes_max(&self) -> usize {
+        (2 * self.0.responses.limit()).max(REQUEST_BYTES) as usize
+    }
+
+    /// The threads that match the patterns of ListTransactions.
+    pub fn matching(&self) -> &Budget {
+        &self.0.matching
+    }
+
     /// The decompression of records.
     pub fn decoding(&self) -> &Decoding {
         &self.0.decoding
@@ -129,7 +144,7 @@ impl Budgets {
     }
 
     fn all(&self) -> impl Iterator<Item = (&'static str, &str, &Budget)> {
-        let Classes { requests, large, data, conversions, responses, copies, decoding } = &*self.0;
+        let Classes { requests, large, data, conversions, responses, copies, decoding, .. } = &*self.0;
         let single = [("requests", requests), ("large_requests", large), ("responses", responses)];
         let single = single.into_iter().chain([("copies", copies), ("decoding", decoding.memory())]);
         let data = data.iter().zip(conversions).flat_map(|((dir, data), Conversions { produce, fetch })| {

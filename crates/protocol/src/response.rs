@@ -1,19 +1,22 @@
 //! Encodes responses: size, header and body in one buffer. The API's version determines the header's version.
 //! ApiVersions always uses the oldest one, since its client does not yet know the broker (KIP-511).
 
+mod entries;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::api_versions_response::ApiVersion;
 use kafka_protocol::messages::ApiVersionsResponse;
 use kafka_protocol::protocol::Encodable;
 use thiserror::Error;
 
+pub use self::entries::Entries;
 use crate::types::ErrorCode;
 use crate::{legacy, ApiKey};
 
 const SIZE_LEN: usize = 4;
 
 /// A message cannot be encoded in the requested version: a field is set that the version lacks, or a string is too
-/// long. This is a bug of the caller.
+/// long. This is a bug of the caller, unless the message exceeds the limit of [`encode_within`].
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[error("cannot encode {key:?} version {version}: {reason}")]
 pub struct EncodeError {
@@ -32,9 +35,25 @@ pub fn encode(
     version: i16,
     body: &impl Encodable,
 ) -> Result<Bytes, EncodeError> {
+    encode_within(correlation, key, version, body, usize::MAX)
+}
+
+/// As [`encode`], but fails without reserving any memory if the body has more than `bytes_max`.
+pub fn encode_within(
+    correlation: i32,
+    key: ApiKey,
+    version: i16,
+    body: &impl Encodable,
+    bytes_max: usize,
+) -> Result<Bytes, EncodeError> {
     let failed = |reason: String| EncodeError { key, version, reason };
     let codec_version = legacy::codec_version(key, version);
     let body_len = body.compute_size(codec_version).map_err(|error| failed(error.to_string()))?;
+    if body_len > bytes_max {
+        return Err(failed(format!(
+            "it has {body_len} bytes, and the most is {bytes_max}: request less at once"
+        )));
+    }
     let mut buf = start(correlation, key, version, body_len);
     let body_at = buf.len();
     body.encode(&mut buf, codec_version).map_err(|error| failed(error.to_string()))?;
@@ -104,6 +123,14 @@ mod tests {
         let bytes = unsupported_api_versions(9, vec![api]).unwrap();
         // Size, correlation id, error 35, one API: 18, from 0 to 4.
         assert_eq!(bytes[..], *b"\0\0\0\x10\0\0\0\x09\0\x23\0\0\0\x01\0\x12\0\0\0\x04");
+    }
+
+    #[test]
+    fn a_body_beyond_the_limit_is_an_error() {
+        let within =
+            |bytes_max| encode_within(1, ApiKey::Metadata, 0, &MetadataResponse::default(), bytes_max);
+        assert!(within(8).is_ok());
+        assert!(within(7).unwrap_err().reason.contains("the most is 7"));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use norn_core::{
 };
 use norn_protocol::types::{NodeId, PartitionIndex};
 
-use super::{item_results::ItemResults, strings::str_bytes, Call, Yielder};
+use super::{item_results::ItemResults, listing::Messages, strings::str_bytes, Call, Yielder};
 use crate::{controller::Controller, server::Reply};
 
 pub(super) async fn handle(
@@ -31,34 +31,38 @@ pub(super) async fn handle(
             return call.ready(&response.with_error_message(Some(str_bytes(&error.to_string()))));
         }
     };
-    // For each partition its result, or `None` if the controller decides.
-    let (mut known, mut moves, mut yielder) = (vec![], vec![], Yielder::default());
-    for topic in &request.topics {
+    // The places of the results that the controller decides on, and its moves.
+    let (mut places, mut moves, mut topics) = (vec![], vec![], Vec::with_capacity(request.topics.len()));
+    let (mut messages, mut yielder) = (Messages::default(), Yielder::default());
+    for topic in request.topics {
+        let mut partitions = Vec::with_capacity(topic.partitions.len());
         for requested in &topic.partitions {
             yielder.tick().await;
-            known.push(match to_forward(&image, topic.name.as_str(), requested, may_change_factor) {
+            let mut result = ReassignablePartitionResponse::default()
+                .with_partition_index(requested.partition_index)
+                .with_error_message(None);
+            match to_forward(&image, topic.name.as_str(), requested, may_change_factor) {
                 Ok(Some(asked)) => {
+                    places.push((topics.len(), partitions.len()));
                     moves.push(asked);
-                    None
                 }
-                answered => Some(answered.map(drop).map_err(Failure::from)),
-            });
+                Ok(None) => {}
+                Err(error) => fail(&mut result, &error.into(), &mut messages),
+            }
+            partitions.push(result);
         }
+        topics.push(ReassignableTopicResponse::default().with_name(topic.name).with_partitions(partitions));
     }
-    let mut decided = vec![];
-    for moves in moves.chunks(ITEMS_MAX) {
+    for (moves, places) in moves.chunks(ITEMS_MAX).zip(places.chunks(ITEMS_MAX)) {
         let reassign = Request::Reassign { moves: moves.to_vec(), may_change_factor };
         let mut results = ItemResults::from(controller.request(reassign, deadline).await);
-        decided.extend(moves.iter().map(|_| results.next()));
+        for &(topic, partition) in places {
+            if let Err(failure) = results.next() {
+                fail(&mut topics[topic].partitions[partition], &failure, &mut messages);
+            }
+        }
     }
-    let mut decided = decided.into_iter();
-    let mut results = known.into_iter().filter_map(|known| known.or_else(|| decided.next()));
-    let topics = request.topics.into_iter().map(|topic| {
-        let partitions = topic.partitions.iter().zip(&mut results);
-        let partitions = partitions.map(|(requested, altered)| result(requested.partition_index, altered));
-        ReassignableTopicResponse::default().with_partitions(partitions.collect()).with_name(topic.name)
-    });
-    call.ready(&response.with_error_message(None).with_responses(topics.collect()))
+    call.ready(&response.with_error_message(None).with_responses(topics))
 }
 
 /// The move that the controller has to decide on; `None` if nothing has to change.
@@ -82,12 +86,7 @@ fn to_forward(
     Ok(image.has_level(FeatureLevel::NODE_CHANGES).then_some(asked))
 }
 
-fn result(index: i32, altered: Result<(), Failure>) -> ReassignablePartitionResponse {
-    let response = ReassignablePartitionResponse::default().with_partition_index(index);
-    match altered {
-        Ok(()) => response.with_error_message(None),
-        Err(failure) => response
-            .with_error_code(failure.code.code())
-            .with_error_message(Some(str_bytes(&failure.message))),
-    }
+fn fail(result: &mut ReassignablePartitionResponse, failure: &Failure, messages: &mut Messages) {
+    result.error_code = failure.code.code();
+    result.error_message = messages.admit(&failure.message);
 }

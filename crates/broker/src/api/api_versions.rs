@@ -37,7 +37,8 @@ pub(super) async fn handle(
 /// The response to an ApiVersions request in an unsupported version.
 pub(super) fn unsupported_version(correlation: i32, has_sasl: bool) -> Reply {
     let body = supported(has_sasl).with_error_code(ErrorCode::UnsupportedVersion.code());
-    Reply::Ready(Responder { key: ApiKey::ApiVersions, version: 0, correlation }.respond(&body))
+    let responder = Responder { key: ApiKey::ApiVersions, version: 0, correlation, bytes_max: usize::MAX };
+    Reply::Ready(responder.respond(&body))
 }
 
 /// `has_sasl` says whether the client's listener has SASL.

@@ -30,6 +30,8 @@ pub(crate) struct Call {
     pub quota: Option<Account>,
     pub received: Instant,
     pub memory: FrameMemory,
+    /// The limit for the response, apart from records.
+    pub response_bytes_max: usize,
 }
 
 impl Call {
@@ -45,7 +47,8 @@ impl Call {
 
     /// Encodes the response later, when the request is already dropped.
     pub fn responder(&self) -> Responder {
-        Responder { key: self.key, version: self.version, correlation: self.head.correlation }
+        let (correlation, bytes_max) = (self.head.correlation, self.response_bytes_max);
+        Responder { key: self.key, version: self.version, correlation, bytes_max }
     }
 
     /// Writes a change of this client to the audit log, unless `failure` says that it has not taken effect.
@@ -83,11 +86,13 @@ pub(crate) struct Responder {
     pub key: ApiKey,
     pub version: i16,
     pub correlation: i32,
+    pub bytes_max: usize,
 }
 
 impl Responder {
+    /// A body beyond the limit closes the connection. A [`Listing`](super::listing::Listing) has errors for its last entries instead.
     pub fn respond<T: Encodable + HeaderVersion>(&self, body: &T) -> Response {
-        match response::encode(self.correlation, self.key, self.version, body) {
+        match response::encode_within(self.correlation, self.key, self.version, body, self.bytes_max) {
             Ok(bytes) => Response::bytes(bytes),
             Err(error) => Response::broken(error.to_string()),
         }

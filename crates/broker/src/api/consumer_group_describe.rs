@@ -4,20 +4,21 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use kafka_protocol::messages::{
     consumer_group_describe_response::{Assignment as Assigned, DescribedGroup, Member, TopicPartitions},
-    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, GroupId, TopicName,
+    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
 use norn_core::{
     acl::{Operation, Resource, OPERATIONS_NOT_ASKED},
     assignor::Assignment,
-    group::{DescribedConsumer, DescribedConsumerGroup, Refusal},
+    group::{Coordinator, DescribedConsumer, DescribedConsumerGroup, Refusal},
     metadata::Image,
 };
 use norn_protocol::ErrorCode;
 
 use super::{
-    group::{query_groups, COORDINATOR_TIMEOUT},
-    strings::{nullable_str_bytes, shared_str, str_bytes},
+    group::{query_group, COORDINATOR_TIMEOUT},
+    listing::{no_room_message, Listing, NO_ROOM},
+    strings::{borrowed_str_bytes, nullable_str_bytes, str_bytes},
     Access, Call, Yielder,
 };
 use crate::{controller::Controller, coordinator::Coordinators, server::Reply};
@@ -34,36 +35,30 @@ pub(super) async fn handle(
     let (responder, deadline) = (call.responder(), call.received + COORDINATOR_TIMEOUT);
     let (access, coordinators, controller) = (call.access.clone(), coordinators.clone(), controller.clone());
     Reply::Pending(Box::pin(async move {
-        let (mut groups, mut seen, mut yielder) = (vec![], BTreeSet::new(), Yielder::default());
-        let mut ids = vec![];
+        let mut groups = Listing::new(responder);
         for id in &request.group_ids {
-            yielder.tick().await;
-            // Duplicates are omitted, since a description is much longer than the id that requests it.
-            ids.extend(seen.insert(id).then(|| shared_str(id)));
-        }
-        let results = query_groups(&access, &coordinators, deadline, ids, |state, id| {
-            state.describe_consumer_group(id)
-        })
-        .await;
-        let image = controller.image();
-        for (id, result) in results {
-            yielder.tick().await;
-            let described = match result.unwrap_or_else(|error| Err(error.into())) {
-                Ok(group) => describe(&group, &image, &access, responder.version).await,
-                Err(refusal) => Err(refusal),
+            let failed = |code: ErrorCode, message| {
+                let response =
+                    DescribedGroup::default().with_group_id(id.clone()).with_error_code(code.code());
+                response.with_error_message(message).with_authorized_operations(OPERATIONS_NOT_ASKED)
             };
-            let response = match described {
-                Ok(response) => response.with_authorized_operations(
-                    access.operations(request.include_authorized_operations, Resource::group(&id)),
-                ),
-                Err(Refusal { code, message }) => DescribedGroup::default()
-                    .with_error_code(code.code())
-                    .with_error_message(message.map(StrBytes::from_string))
-                    .with_authorized_operations(OPERATIONS_NOT_ASKED),
+            let described = async {
+                let found =
+                    query_group(&access, &coordinators, deadline, id, Coordinator::describe_consumer_group);
+                let described = match found.await.unwrap_or_else(|error| Err(error.into())) {
+                    Ok(group) => describe(&group, &controller.image(), &access, responder.version).await,
+                    Err(refusal) => Err(refusal),
+                };
+                match described {
+                    Ok(response) => response.with_group_id(id.clone()).with_authorized_operations(
+                        access.operations(request.include_authorized_operations, Resource::group(id)),
+                    ),
+                    Err(Refusal { code, message }) => failed(code, message.map(StrBytes::from_string)),
+                }
             };
-            groups.push(response.with_group_id(GroupId(str_bytes(&id))));
+            groups.add(described, || failed(NO_ROOM, no_room_message())).await;
         }
-        responder.respond(&ConsumerGroupDescribeResponse::default().with_groups(groups))
+        groups.respond(ConsumerGroupDescribeResponse::default(), ConsumerGroupDescribeResponse::with_groups)
     }))
 }
 
@@ -112,7 +107,7 @@ fn describe_member(member: &DescribedConsumer, image: &Image) -> Member {
         .with_client_id(str_bytes(&member.client_id))
         .with_client_host(str_bytes(&member.client_host))
         .with_subscribed_topic_names(
-            member.topic_names.iter().map(|name| TopicName(str_bytes(name))).collect(),
+            member.topic_names.iter().map(|name| TopicName(borrowed_str_bytes(name))).collect(),
         )
         .with_subscribed_topic_regex(nullable_str_bytes(&member.pattern))
         .with_assignment(named(&member.assigned, image))

@@ -13,7 +13,7 @@ use norn_core::{
     controller::Failure,
     group::{ConsumerHeartbeat, Describer, Event, HeartbeatAnswer, Refusal, Response},
 };
-use norn_env::rand;
+use norn_env::{rand, task};
 use norn_protocol::{ErrorCode, PartitionIndex, TopicId};
 use uuid::Uuid;
 
@@ -99,7 +99,7 @@ async fn admit(
     }
     let assignor = request.server_assignor.as_ref().map(|name| assignor(name, protocols)).transpose()?;
     if let Some(pattern) = &request.subscribed_topic_regex {
-        Pattern::compile(pattern)
+        task::compute(true, || Pattern::compile(pattern))
             .map_err(|error| Refusal::new(ErrorCode::InvalidRegularExpression, error.to_string()))?;
     }
     let mut owned = Assignment::new();

@@ -10,7 +10,6 @@ use norn_core::{
     controller::{self, CreatedTopic, Failure},
     metadata::{ConfigMap, Image, TOPIC_CONFIGS},
 };
-use norn_env::task;
 use norn_protocol::{
     types::{NodeId, PartitionIndex, TopicId},
     ErrorCode,
@@ -19,14 +18,12 @@ use norn_protocol::{
 use super::{
     access::{Alternative, Need},
     item_results::{duplicates, ItemResults},
+    listing::{Listing, NO_ROOM},
     strings::str_bytes,
     topics::{new_topic_id, open_deadline, CreateOptions},
     Call, TopicCreator, Yielder,
 };
 use crate::{controller::Controller, effective_config::EffectiveConfig, server::Reply};
-
-/// So many responses, each with all settings of its topic, take well below a millisecond.
-const TOPICS_AT_ONCE: usize = 32;
 
 pub(super) async fn handle(
     call: Call,
@@ -72,21 +69,33 @@ pub(super) async fn handle(
         let created: Vec<TopicId> = results.iter().flatten().map(|topic| topic.id).collect();
         controller.await_leaders(&created, deadline).await;
     }
-    let image = controller.image();
-    let respond = |(topic, result): (&CreatableTopic, Result<CreatedTopic, Failure>)| {
-        let response = CreatableTopicResult::default().with_name(topic.name.clone());
+    respond(&call, &request.topics, results, effective_config, &controller.image()).await
+}
+
+async fn respond(
+    call: &Call,
+    topics: &[CreatableTopic],
+    results: Vec<Result<CreatedTopic, Failure>>,
+    effective_config: &EffectiveConfig,
+    image: &Image,
+) -> Reply {
+    let mut responses = Listing::new(call.responder());
+    for (topic, result) in topics.iter().zip(results) {
+        let response = || CreatableTopicResult::default().with_name(topic.name.clone());
         match result {
             Ok(created) if call.access.permits(Operation::DescribeConfigs, Resource::topic(&topic.name)) => {
-                created_response(effective_config, &image, response, created)
+                let id = created.id;
+                let with_configs = async { created_response(effective_config, image, response(), created) };
+                responses.add(with_configs, || without_configs(response(), id, NO_ROOM)).await;
             }
-            Ok(created) => without_configs(response, &created),
-            Err(failure) => failed(response, &failure),
+            Ok(created) => {
+                let denied = ErrorCode::TopicAuthorizationFailed;
+                responses.add_beyond(without_configs(response(), created.id, denied)).await;
+            }
+            Err(failure) => responses.add_beyond(failed(response(), &failure)).await,
         }
-    };
-    task::compute(request.topics.len() > TOPICS_AT_ONCE, || {
-        let responses = request.topics.iter().zip(results).map(respond);
-        call.ready(&CreateTopicsResponse::default().with_topics(responses.collect()))
-    })
+    }
+    Reply::Ready(responses.respond(CreateTopicsResponse::default(), CreateTopicsResponse::with_topics))
 }
 
 fn need(topic: &CreatableTopic) -> Need<'_> {
@@ -102,12 +111,9 @@ fn failed(response: CreatableTopicResult, failure: &Failure) -> CreatableTopicRe
         .with_configs(Some(vec![]))
 }
 
-/// The response for a client that may create the topic, but not see its settings.
-fn without_configs(response: CreatableTopicResult, topic: &CreatedTopic) -> CreatableTopicResult {
-    response
-        .with_error_message(None)
-        .with_topic_id(topic.id.0)
-        .with_topic_config_error_code(ErrorCode::TopicAuthorizationFailed.code())
+/// The response for a topic that was created, with the `reason` why its settings are not shown.
+fn without_configs(response: CreatableTopicResult, id: TopicId, reason: ErrorCode) -> CreatableTopicResult {
+    response.with_error_message(None).with_topic_id(id.0).with_topic_config_error_code(reason.code())
 }
 
 fn creatable(topic: &CreatableTopic) -> controller::CreatableTopic {

@@ -9,7 +9,7 @@ use kafka_protocol::messages::{
 };
 use norn_core::{
     acl::{Acl, Acls},
-    controller::{Failure, Request, ITEMS_MAX},
+    controller::{ControllerError, Failure, Request, ITEMS_MAX},
 };
 use norn_env::clock::{self, Instant};
 use norn_protocol::ErrorCode;
@@ -40,6 +40,9 @@ async fn delete(
 ) -> Result<Vec<DeleteAclsFilterResult>, Failure> {
     if !authorizer.is_on() {
         return Err(no_authorizer());
+    }
+    if filters.len() > ITEMS_MAX {
+        return Err(ControllerError::TooManyItems { items: filters.len() }.into());
     }
     let (controller, deadline) = (&authorizer.controller, call.received + REQUEST_TIMEOUT);
     let image = controller.current_image(deadline).await?;

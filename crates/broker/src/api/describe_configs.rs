@@ -18,8 +18,9 @@ use norn_protocol::ErrorCode;
 use super::{
     access::failure,
     alter_resources::{acl_resource, BROKER, GROUP, TOPIC},
+    listing::{no_room_message, Listing, NO_ROOM},
     strings::str_bytes,
-    Call, Yielder,
+    Call,
 };
 use crate::{
     config::{describe, Config, Described, Overrides},
@@ -40,37 +41,37 @@ pub(super) async fn handle(
     effective_config: &EffectiveConfig,
 ) -> Reply {
     controller.refresh().await;
-    let mut results = Vec::with_capacity(request.resources.len());
-    let (mut seen, mut yielder) = (BTreeSet::new(), Yielder::default());
+    let mut results = Listing::new(call.responder());
     for resource in &request.resources {
-        yielder.tick().await;
-        // Duplicates are omitted, since a response is much longer than the name that requests it.
-        let keys = resource.configuration_keys.iter().flatten().map(|key| key.as_str());
-        let keys: BTreeSet<&str> = keys.collect();
-        if !seen.insert((resource.resource_type, &resource.resource_name, keys.clone())) {
-            continue;
-        }
-        let result = DescribeConfigsResult::default()
-            .with_resource_type(resource.resource_type)
-            .with_resource_name(resource.resource_name.clone());
-        let guarded = acl_resource(resource.resource_type, &resource.resource_name);
-        let settings = match call.access.check(Operation::DescribeConfigs, guarded).await {
-            Ok(()) => settings_of(controller, config, effective_config, resource),
-            Err(error) => Err((error, failure(error).message)),
+        let result = || {
+            DescribeConfigsResult::default()
+                .with_resource_type(resource.resource_type)
+                .with_resource_name(resource.resource_name.clone())
         };
-        results.push(match settings {
-            Ok(settings) => {
-                let is_requested = |name: &str| keys.is_empty() || keys.contains(name);
-                let requested = settings.into_iter().filter(|setting| is_requested(setting.name));
-                let configs = requested.map(|setting| config_result(setting, &request, call.version));
-                result.with_configs(configs.collect())
+        let described = async {
+            let guarded = acl_resource(resource.resource_type, &resource.resource_name);
+            let settings = match call.access.check(Operation::DescribeConfigs, guarded).await {
+                Ok(()) => settings_of(controller, config, effective_config, resource),
+                Err(error) => Err((error, failure(error).message)),
+            };
+            match settings {
+                Ok(settings) => {
+                    let keys = resource.configuration_keys.iter().flatten().map(|key| key.as_str());
+                    let keys: BTreeSet<&str> = keys.collect();
+                    let is_requested = |name: &str| keys.is_empty() || keys.contains(name);
+                    let requested = settings.into_iter().filter(|setting| is_requested(setting.name));
+                    let configs = requested.map(|setting| config_result(setting, &request, call.version));
+                    result().with_configs(configs.collect())
+                }
+                Err((error, message)) => {
+                    result().with_error_code(error.code()).with_error_message(Some(str_bytes(&message)))
+                }
             }
-            Err((error, message)) => {
-                result.with_error_code(error.code()).with_error_message(Some(str_bytes(&message)))
-            }
-        });
+        };
+        let refusal = || result().with_error_code(NO_ROOM.code()).with_error_message(no_room_message());
+        results.add(described, refusal).await;
     }
-    call.ready(&DescribeConfigsResponse::default().with_results(results))
+    Reply::Ready(results.respond(DescribeConfigsResponse::default(), DescribeConfigsResponse::with_results))
 }
 
 fn settings_of(

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kafka_protocol::messages::{
     describe_groups_response::{DescribedGroup, DescribedGroupMember},
-    DescribeGroupsRequest, DescribeGroupsResponse, GroupId,
+    DescribeGroupsRequest, DescribeGroupsResponse,
 };
 use norn_core::{
     acl::{Resource, OPERATIONS_NOT_ASKED},
@@ -13,9 +13,10 @@ use norn_core::{
 use norn_protocol::ErrorCode;
 
 use super::{
-    group::{query_groups, COORDINATOR_TIMEOUT},
-    strings::{nullable_str_bytes, shared_str, str_bytes},
-    Call, Yielder,
+    group::{query_group, COORDINATOR_TIMEOUT},
+    listing::{no_room_message, Listing, NO_ROOM},
+    strings::{nullable_str_bytes, str_bytes},
+    Call,
 };
 use crate::{coordinator::Coordinators, server::Reply};
 
@@ -31,36 +32,48 @@ pub(super) async fn handle(
         (call.responder(), coordinators.clone(), call.received + COORDINATOR_TIMEOUT);
     let access = call.access.clone();
     Reply::Pending(Box::pin(async move {
-        let ids = request.groups.iter().map(|group| shared_str(&group.0)).collect();
-        // The error says whether a group of another type has the id.
-        let describe =
-            |state: &Coordinator, id: &str| state.describe_group(id).ok_or(state.group_type(id).is_some());
-        let results = query_groups(&access, &coordinators, deadline, ids, describe).await;
-        let (mut groups, mut yielder) = (Vec::with_capacity(results.len()), Yielder::default());
-        for (group, result) in results {
-            yielder.tick().await;
-            let response = DescribedGroup::default()
-                .with_group_id(GroupId(str_bytes(&group)))
-                .with_authorized_operations(OPERATIONS_NOT_ASKED);
-            let allowed = access.operations(request.include_authorized_operations, Resource::group(&group));
-            groups.push(match result {
-                Ok(Ok(group)) => fill(response.with_authorized_operations(allowed), group),
-                Ok(Err(has_other_type)) if responder.version >= NOT_FOUND_SINCE => {
-                    let reason = if has_other_type { "is not a classic group" } else { "not found" };
-                    let message = format!("Group {group} {reason}.");
-                    response
-                        .with_group_state(str_bytes("Dead"))
-                        .with_error_code(ErrorCode::GroupIdNotFound.code())
-                        .with_error_message(Some(str_bytes(&message)))
+        let mut groups = Listing::new(responder);
+        let has_messages = responder.version >= NOT_FOUND_SINCE;
+        for id in &request.groups {
+            let response = || {
+                DescribedGroup::default()
+                    .with_group_id(id.clone())
+                    .with_authorized_operations(OPERATIONS_NOT_ASKED)
+            };
+            let allowed = || access.operations(request.include_authorized_operations, Resource::group(id));
+            let described = async {
+                match query_group(&access, &coordinators, deadline, id, describe).await {
+                    Ok(Ok(group)) => fill(response().with_authorized_operations(allowed()), group),
+                    Ok(Err(has_other_type)) if has_messages => not_found(response(), has_other_type),
+                    Ok(Err(_)) => {
+                        response().with_group_state(str_bytes("Dead")).with_authorized_operations(allowed())
+                    }
+                    Err(error) => response().with_error_code(error.code()),
                 }
-                Ok(Err(_)) => {
-                    response.with_group_state(str_bytes("Dead")).with_authorized_operations(allowed)
-                }
-                Err(error) => response.with_error_code(error.code()),
-            });
+            };
+            let refusal = || {
+                response()
+                    .with_error_code(NO_ROOM.code())
+                    .with_error_message(no_room_message().filter(|_| has_messages))
+            };
+            groups.add(described, refusal).await;
         }
-        responder.respond(&DescribeGroupsResponse::default().with_groups(groups))
+        groups.respond(DescribeGroupsResponse::default(), DescribeGroupsResponse::with_groups)
     }))
+}
+
+/// The error says whether a group of another type has the id.
+fn describe(state: &Coordinator, id: &str) -> Result<Described, bool> {
+    state.describe_group(id).ok_or(state.group_type(id).is_some())
+}
+
+fn not_found(response: DescribedGroup, has_other_type: bool) -> DescribedGroup {
+    let reason = if has_other_type { "is not a classic group" } else { "not found" };
+    let message = format!("Group {} {reason}.", response.group_id.as_str());
+    response
+        .with_group_state(str_bytes("Dead"))
+        .with_error_code(ErrorCode::GroupIdNotFound.code())
+        .with_error_message(Some(str_bytes(&message)))
 }
 
 fn fill(response: DescribedGroup, group: Described) -> DescribedGroup {

@@ -1,7 +1,7 @@
 //! DescribeProducers (key 61, KIP-664): the active producers of partitions. A partition's task returns them in pages, and
 //! can append records between two pages.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use kafka_protocol::messages::{
     describe_producers_request::TopicRequest,
@@ -14,8 +14,8 @@ use norn_protocol::{layout::ELEMENTS_MAX, topic, types::TopicId, ErrorCode};
 
 use super::{
     access::{failure, Denied, Need},
+    listing::Messages,
     partition_lookup::PartitionLookup,
-    strings::str_bytes,
     Call, Replicas, Yielder, REQUEST_TIMEOUT,
 };
 use crate::{partition::Partition, server::Reply};
@@ -30,8 +30,13 @@ pub(super) async fn handle(call: Call, request: DescribeProducersRequest, replic
     Reply::Pending(Box::pin(async move {
         // The time begins when the connection's earlier responses are complete.
         let deadline = clock::now() + REQUEST_TIMEOUT;
-        let mut description =
-            Description { replicas, denied, deadline, producers_left: PRODUCERS_MAX, seen: BTreeSet::new() };
+        let mut description = Description {
+            replicas,
+            denied,
+            deadline,
+            producers_left: PRODUCERS_MAX,
+            messages: Messages::default(),
+        };
         let (mut topics, mut yielder) = (Vec::with_capacity(request.topics.len()), Yielder::default());
         for topic in request.topics {
             topics.push(description.topic(topic, &mut yielder).await);
@@ -47,8 +52,7 @@ struct Description {
     deadline: Instant,
     /// How many more producers the response may contain.
     producers_left: usize,
-    /// Partitions that the response contains already. Duplicates are omitted.
-    seen: BTreeSet<(TopicId, i32)>,
+    messages: Messages,
 }
 
 impl Description {
@@ -67,27 +71,27 @@ impl Description {
             Ok(()) => None,
         };
         let lookup = PartitionLookup::new(&self.replicas);
-        let mut partitions = vec![];
+        let mut partitions = Vec::with_capacity(request.partition_indexes.len());
         for index in request.partition_indexes {
             yielder.tick().await;
             let response = PartitionResponse::default().with_partition_index(index);
             let found = match &topic_error {
                 Some((error, message)) => {
-                    let message = Some(str_bytes(message));
+                    let message = self.messages.admit(message);
                     partitions.push(response.with_error_code(error.code()).with_error_message(message));
                     continue;
                 }
                 None => lookup.resolve(Some(name), TopicId::NONE, index),
             };
             let producers = match found {
-                Ok(partition) if !self.seen.insert((partition.topic_id(), index)) => continue,
                 Ok(partition) => self.producers(&partition).await,
                 Err(error) => Err((error, None)),
             };
             partitions.push(match producers {
                 Ok(producers) => response.with_active_producers(producers),
                 Err((error, message)) => {
-                    response.with_error_code(error.code()).with_error_message(message.map(str_bytes))
+                    let message = message.and_then(|message| self.messages.admit(message));
+                    response.with_error_code(error.code()).with_error_message(message)
                 }
             });
         }

@@ -1,10 +1,7 @@
 //! DescribeShareGroupOffsets (key 90, KIP-932): the stored start offsets of share groups. The group's coordinator knows which
 //! partitions have a state, and the share coordinators know the offsets.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use kafka_protocol::messages::{
     describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestTopic as AskedTopic,
@@ -19,7 +16,7 @@ use norn_core::{
     acl::{Operation, Resource},
     group::{
         share::{PartitionKey, StoredPartitions},
-        Refusal,
+        Coordinator, Refusal,
     },
     metadata::Image,
     share_state::{Outcome, Request, ShareKey, StateError},
@@ -28,7 +25,8 @@ use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 use super::{
-    group::{query_groups, COORDINATOR_TIMEOUT},
+    group::{query_group, COORDINATOR_TIMEOUT},
+    listing::{no_room_message, Listing, NO_ROOM},
     share_group::{denial, error_fields, require_level},
     strings::{shared_str, str_bytes},
     Access, Call, Yielder,
@@ -40,7 +38,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn handle(
     call: Call,
-    mut request: DescribeShareGroupOffsetsRequest,
+    request: DescribeShareGroupOffsetsRequest,
     coordinators: &Arc<Coordinators>,
     controller: &Controller,
 ) -> Reply {
@@ -48,33 +46,35 @@ pub(super) async fn handle(
     let (responder, deadline) = (call.responder(), call.received + COORDINATOR_TIMEOUT);
     let (access, coordinators, controller) = (call.access.clone(), coordinators.clone(), controller.clone());
     Reply::Pending(Box::pin(async move {
-        // A repeated question for all topics would multiply the response.
-        let mut seen = BTreeSet::new();
-        request.groups.retain(|group| group.topics.is_some() || seen.insert(shared_str(&group.group_id)));
-        let ids = request.groups.iter().map(|group| shared_str(&group.group_id)).collect();
-        let results =
-            query_groups(&access, &coordinators, deadline, ids, |state, group| state.share_partitions(group))
-                .await;
-        let (mut groups, mut yielder) = (Vec::with_capacity(results.len()), Yielder::default());
-        for (asked, (group, stored)) in request.groups.into_iter().zip(results) {
-            yielder.tick().await;
-            let response = GroupOffsets::default().with_group_id(asked.group_id);
-            let stored = level.clone().and_then(|()| stored.map_err(Refusal::from));
-            groups.push(match stored.map_err(error_fields) {
-                Ok(stored) => {
-                    let image = controller.image();
-                    let mut topics = match asked.topics {
-                        Some(topics) => named(topics, &access, &image, &mut yielder).await,
-                        None => all(&stored, &access, &image),
+        let (mut groups, states) = (Listing::new(responder), ShareStates::new(controller.clone()));
+        for asked in request.groups {
+            let (id, topics) = (asked.group_id, asked.topics);
+            let response = || GroupOffsets::default().with_group_id(id.clone());
+            let described = async {
+                let stored =
+                    query_group(&access, &coordinators, deadline, &id, Coordinator::share_partitions).await;
+                let stored =
+                    match level.clone().and_then(|()| stored.map_err(Refusal::from)).map_err(error_fields) {
+                        Ok(stored) => stored,
+                        Err((code, message)) => {
+                            return response().with_error_code(code).with_error_message(message)
+                        }
                     };
-                    let states = ShareStates::new(controller.clone());
-                    fill(&mut topics, &group, &stored, &states, deadline).await;
-                    response.with_topics(topics)
-                }
-                Err((code, message)) => response.with_error_code(code).with_error_message(message),
-            });
+                let image = controller.image();
+                let mut topics = match topics {
+                    Some(topics) => named(topics, &access, &image).await,
+                    None => all(&stored, &access, &image),
+                };
+                fill(&mut topics, &shared_str(&id), &stored, &states, deadline).await;
+                response().with_topics(topics)
+            };
+            let refusal = || response().with_error_code(NO_ROOM.code()).with_error_message(no_room_message());
+            groups.add(described, refusal).await;
         }
-        responder.respond(&DescribeShareGroupOffsetsResponse::default().with_groups(groups))
+        groups.respond(
+            DescribeShareGroupOffsetsResponse::default(),
+            DescribeShareGroupOffsetsResponse::with_groups,
+        )
     }))
 }
 
@@ -84,13 +84,8 @@ fn without_offset(index: i32) -> PartitionOffset {
 }
 
 /// The topics of a request, as yet without offsets. A denied one has no id. As in Kafka, a missing one has no error.
-async fn named(
-    asked: Vec<AskedTopic>,
-    access: &Access,
-    image: &Image,
-    yielder: &mut Yielder,
-) -> Vec<TopicOffsets> {
-    let mut topics = Vec::with_capacity(asked.len());
+async fn named(asked: Vec<AskedTopic>, access: &Access, image: &Image) -> Vec<TopicOffsets> {
+    let (mut topics, mut yielder) = (Vec::with_capacity(asked.len()), Yielder::default());
     for AskedTopic { topic_name, partitions: indexes, .. } in asked {
         yielder.tick().await;
         let allowed = access.check(Operation::Describe, Resource::topic(&topic_name)).await;
@@ -127,7 +122,7 @@ fn all(stored: &StoredPartitions, access: &Access, image: &Image) -> Vec<TopicOf
     topics
 }
 
-/// Sets the offsets of those partitions that have a state. Each is read once, however often the request names it.
+/// Sets the offsets of those partitions that have a state.
 async fn fill(
     topics: &mut [TopicOffsets],
     group: &Arc<str>,

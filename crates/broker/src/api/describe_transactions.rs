@@ -1,9 +1,6 @@
 //! DescribeTransactions (key 65, KIP-664): the state of transactional ids that this broker coordinates.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use kafka_protocol::messages::{
     describe_transactions_response::{TopicData, TransactionState},
@@ -18,8 +15,9 @@ use norn_protocol::ErrorCode;
 
 use super::{
     group::COORDINATOR_TIMEOUT,
+    listing::{Listing, NO_ROOM},
     strings::{shared_str, str_bytes},
-    Access, Call, Yielder,
+    Access, Call,
 };
 use crate::{
     coordinator::{await_response, TxnCoordinators, TxnMachine},
@@ -35,20 +33,23 @@ pub(super) async fn handle(
         (call.responder(), transactions.clone(), call.received + COORDINATOR_TIMEOUT);
     let access = call.access.clone();
     Reply::Pending(Box::pin(async move {
-        let (mut states, mut seen, mut yielder) = (vec![], BTreeSet::new(), Yielder::default());
-        for id in request.transactional_ids {
-            yielder.tick().await;
-            // Repetitions would multiply a long description.
-            let name = shared_str(&id);
-            if seen.insert(name.clone()) {
-                let state = match find(&access, &transactions, name, deadline).await {
-                    Ok(txn) => described(&access, &txn),
-                    Err(error) => TransactionState::default().with_error_code(error.code()),
-                };
-                states.push(state.with_transactional_id(id));
-            }
+        let mut states = Listing::new(responder);
+        for id in &request.transactional_ids {
+            let failed = |error: ErrorCode| {
+                TransactionState::default().with_transactional_id(id.clone()).with_error_code(error.code())
+            };
+            let state = async {
+                match find(&access, &transactions, shared_str(id), deadline).await {
+                    Ok(txn) => described(&access, &txn).with_transactional_id(id.clone()),
+                    Err(error) => failed(error),
+                }
+            };
+            states.add(state, || failed(NO_ROOM)).await;
         }
-        responder.respond(&DescribeTransactionsResponse::default().with_transaction_states(states))
+        states.respond(
+            DescribeTransactionsResponse::default(),
+            DescribeTransactionsResponse::with_transaction_states,
+        )
     }))
 }
 

@@ -14,7 +14,7 @@ use norn_protocol::{
     ErrorCode,
 };
 
-use super::{item_results::ItemResults, strings::str_bytes, Call, Yielder};
+use super::{item_results::ItemResults, listing::Messages, strings::str_bytes, Call, Yielder};
 use crate::{controller::Controller, handover, server::Reply};
 
 /// The partitions of one topic. The id is missing if there is no such topic.
@@ -41,8 +41,12 @@ pub(super) async fn handle(call: Call, request: ElectLeadersRequest, controller:
         None => needed_elections(&image, election).await,
     };
     let known = topics.iter().filter_map(|(_, id, partitions)| Some((*id.as_ref()?, partitions)));
-    let partitions: Vec<(TopicId, PartitionIndex)> =
-        known.flat_map(|(id, all)| all.iter().map(move |index| (id, PartitionIndex(*index)))).collect();
+    let partitions = known.flat_map(|(id, all)| all.iter().map(move |index| (id, PartitionIndex(*index))));
+    // The controller gets no more partitions than exist.
+    let exists = |(id, index): &(TopicId, PartitionIndex)| {
+        image.topic(*id).is_some_and(|topic| topic.partition(*index).is_some())
+    };
+    let partitions: Vec<(TopicId, PartitionIndex)> = partitions.filter(exists).collect();
     let mut elected = vec![];
     for partitions in partitions.chunks(ITEMS_MAX) {
         if election == Election::Preferred {
@@ -53,11 +57,18 @@ pub(super) async fn handle(call: Call, request: ElectLeadersRequest, controller:
         let mut results = ItemResults::from(controller.request(request, deadline).await);
         elected.extend(partitions.iter().map(|_| results.next()));
     }
-    let mut elected = elected.into_iter();
+    let (mut elected, mut messages) = (elected.into_iter(), Messages::default());
     let results = topics.into_iter().map(|(topic, id, partitions)| {
         let partitions = partitions.into_iter().map(|index| {
-            let elected = id.and_then(|_| elected.next());
-            result(index, elected.unwrap_or_else(|| Err(ControllerError::UnknownTopic.into())))
+            let partition = PartitionIndex(index);
+            let outcome = match id {
+                None => Err(ControllerError::UnknownTopic.into()),
+                Some(id) if !exists(&(id, partition)) => {
+                    Err(ControllerError::UnknownPartition { partition }.into())
+                }
+                Some(_) => elected.next().expect("each partition that exists has a result"),
+            };
+            result(index, outcome, &mut messages)
         });
         ReplicaElectionResult::default().with_topic(topic).with_partition_result(partitions.collect())
     });
@@ -66,8 +77,10 @@ pub(super) async fn handle(call: Call, request: ElectLeadersRequest, controller:
 
 /// As in Kafka, each requested partition has the error, and from version 1 on the response has it too.
 fn all_failed(request: ElectLeadersRequest, version: i16, failure: Failure) -> ElectLeadersResponse {
+    let mut messages = Messages::default();
     let results = request.topic_partitions.into_iter().flatten().map(|topic| {
-        let partitions = topic.partitions.into_iter().map(|index| result(index, Err(failure.clone())));
+        let partitions =
+            topic.partitions.into_iter().map(|index| result(index, Err(failure.clone()), &mut messages));
         ReplicaElectionResult::default().with_topic(topic.topic).with_partition_result(partitions.collect())
     });
     let code = if version == 0 { 0 } else { failure.code.code() };
@@ -92,12 +105,12 @@ async fn needed_elections(image: &Image, election: Election) -> Vec<Requested> {
     topics
 }
 
-fn result(index: i32, elected: Result<(), Failure>) -> PartitionResult {
+fn result(index: i32, elected: Result<(), Failure>, messages: &mut Messages) -> PartitionResult {
     let result = PartitionResult::default().with_partition_id(index);
     match elected {
         Ok(()) => result.with_error_message(None),
         Err(failure) => {
-            result.with_error_code(failure.code.code()).with_error_message(Some(str_bytes(&failure.message)))
+            result.with_error_code(failure.code.code()).with_error_message(messages.admit(&failure.message))
         }
     }
 }

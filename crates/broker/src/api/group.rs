@@ -209,32 +209,18 @@ impl PartitionResults {
     }
 }
 
-/// Queries the coordinator of each group that the client may describe, one after another.
-pub(super) async fn query_groups<T: Send + 'static>(
+/// Queries the coordinator of a group, if the client may describe the group.
+pub(super) async fn query_group<T: Send + 'static>(
     access: &Access,
     coordinators: &Coordinators,
     deadline: Instant,
-    groups: Vec<Arc<str>>,
-    query: impl Fn(&Coordinator, &str) -> T + Clone + Send + 'static,
-) -> Vec<(Arc<str>, Result<T, ErrorCode>)> {
-    let mut results = Vec::with_capacity(groups.len());
-    let mut yielder = Yielder::default();
-    for group in groups {
-        yielder.tick().await;
-        let allowed = access.check(Operation::Describe, Resource::group(&group)).await;
-        let result = match allowed.and_then(|()| coordinators.of(&group)) {
-            Ok(coordinator) => {
-                let (query, group) = (query.clone(), group.clone());
-                match coordinator.query(deadline, move |state| query(state, &group)).await {
-                    Ok(response) => await_response(response, deadline).await.flatten(),
-                    Err(error) => Err(error),
-                }
-            }
-            Err(error) => Err(error),
-        };
-        results.push((group, result));
-    }
-    results
+    group: &str,
+    query: fn(&Coordinator, &str) -> T,
+) -> Result<T, ErrorCode> {
+    access.check(Operation::Describe, Resource::group(group)).await?;
+    let (coordinator, group) = (coordinators.of(group)?, group.to_owned());
+    let response = coordinator.query(deadline, move |state| query(state, &group)).await?;
+    await_response(response, deadline).await?
 }
 
 /// A copy of a part of a request. The group keeps it for long, and would keep the whole frame with it.

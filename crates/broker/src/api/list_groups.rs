@@ -12,7 +12,11 @@ use norn_core::{
 use norn_env::clock::Instant;
 use norn_protocol::ErrorCode;
 
-use super::{group::COORDINATOR_TIMEOUT, strings::str_bytes, Call, Yielder};
+use super::{
+    group::COORDINATOR_TIMEOUT,
+    strings::{borrowed_str_bytes, str_bytes},
+    Call, Yielder,
+};
 use crate::{
     coordinator::{await_response, CoordinatorHandle, Coordinators},
     server::Reply,
@@ -63,8 +67,8 @@ pub(super) async fn handle(
                 continue;
             }
             let response = ListedGroup::default()
-                .with_group_id(GroupId(str_bytes(&group.group_id)))
-                .with_protocol_type(str_bytes(&group.protocol_type))
+                .with_group_id(GroupId(borrowed_str_bytes(&group.group_id)))
+                .with_protocol_type(borrowed_str_bytes(&group.protocol_type))
                 .with_group_state(str_bytes(group.state))
                 .with_group_type(str_bytes(group.kind.name()));
             listed.push(response);

@@ -1,7 +1,7 @@
 //! ListOffsets (key 2): the earliest and the latest offset, the first at or after a timestamp, and that of the largest
 //! timestamp (KIP-734).
 
-use std::{future::Future, sync::Arc};
+use std::{collections::BTreeSet, future::Future, sync::Arc};
 
 use kafka_protocol::messages::{
     list_offsets_request::ListOffsetsPartition,
@@ -104,13 +104,19 @@ impl From<TimestampedOffset> for Found {
 
 impl Lookup {
     async fn respond(&self, request: ListOffsetsRequest, version: i16) -> ListOffsetsResponse {
-        let mut yielder = Yielder::default();
+        let (mut searched, mut yielder) = (BTreeSet::new(), Yielder::default());
         let mut topics = Vec::with_capacity(request.topics.len());
         for topic in request.topics {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for requested in topic.partitions {
                 yielder.tick().await;
-                partitions.push(self.partition_response(topic.name.as_str(), &requested, version).await);
+                // A search reads records. Kafka refuses every partition that a request repeats.
+                let is_search = requested.timestamp >= 0 || requested.timestamp == MAX_TIMESTAMP;
+                let index = requested.partition_index;
+                partitions.push(match is_search && !searched.insert((topic.name.clone(), index)) {
+                    true => response(index, Err(ErrorCode::InvalidRequest), version),
+                    false => self.partition_response(topic.name.as_str(), &requested, version).await,
+                });
             }
             topics
                 .push(ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions));

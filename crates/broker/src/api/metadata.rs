@@ -21,6 +21,7 @@ use super::{
     access::{Alternative, Need},
     error_code,
     listener_view::ListenerView,
+    listing::Listing,
     strings::str_bytes,
     Call, TopicCreator, Yielder,
 };
@@ -74,32 +75,33 @@ pub(super) async fn handle(
             call.access.operations(request.include_topic_authorized_operations, Resource::topic(name));
         topic.with_topic_authorized_operations(operations)
     };
-    let (mut topics, mut yielder) = (vec![], Yielder::default());
+    // The limit of the metadata bounds this response. A client could not work with a part of it.
+    let (mut topics, mut yielder) = (Listing::new(call.responder()), Yielder::default());
     if all {
         for topic in image.topics_by_name() {
             yielder.tick().await;
             if call.access.permits(Operation::Describe, Resource::topic(&topic.name)) {
-                topics.push(with_operations(existing_topic(topic, view, call.version)));
+                topics.add_beyond(with_operations(existing_topic(topic, view, call.version))).await;
             }
         }
     }
     for key in requested {
         yielder.tick().await;
-        topics.push(match is_denied(&call, &image, &denied, &key).await {
+        let topic = match is_denied(&call, &image, &denied, &key).await {
             true => keyed_error(key, ErrorCode::TopicAuthorizationFailed, call.version),
             false => with_operations(topic_response(key, view, &failed, call.version)),
-        });
+        };
+        if !is_nameless_for_java(&call, &topic) {
+            topics.add_beyond(topic).await;
+        }
     }
-    omit_nameless_for_java(&call, &mut topics);
     let of_cluster = call.access.operations(request.include_cluster_authorized_operations, Resource::CLUSTER);
-    call.ready(
-        &MetadataResponse::default()
-            .with_brokers(brokers(controller, &image, &call.client.listener))
-            .with_cluster_id(Some(str_bytes(cluster_id)))
-            .with_controller_id(BrokerId(controller.node().0))
-            .with_topics(topics)
-            .with_cluster_authorized_operations(of_cluster),
-    )
+    let response = MetadataResponse::default()
+        .with_brokers(brokers(controller, &image, &call.client.listener))
+        .with_cluster_id(Some(str_bytes(cluster_id)))
+        .with_controller_id(BrokerId(controller.node().0))
+        .with_cluster_authorized_operations(of_cluster);
+    Reply::Ready(topics.respond(response, MetadataResponse::with_topics))
 }
 
 /// The requested names that are denied, and the topics to create. A missing topic is denied if it would be created, but not by this
@@ -169,10 +171,8 @@ fn requests_all(request: &MetadataRequest, version: i16) -> bool {
 }
 
 /// An error without a name makes Java's consumer throw, and request no metadata again. Its admin client reports an omitted id as unknown.
-fn omit_nameless_for_java(call: &Call, topics: &mut Vec<MetadataResponseTopic>) {
-    if call.client.is_java() {
-        topics.retain(|topic| topic.name.is_some());
-    }
+fn is_nameless_for_java(call: &Call, topic: &MetadataResponseTopic) -> bool {
+    topic.name.is_none() && call.client.is_java()
 }
 
 /// The topics in the request. As in Kafka, duplicates are omitted.

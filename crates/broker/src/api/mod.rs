@@ -4,6 +4,9 @@
 //! handlers, so ApiVersions advertises exactly the APIs that are served. A handler receives only the components that the table
 //! names for it. The table also says what each API needs of the ACLs, so that none can be added without a rule.
 //!
+//! No handler has to guard against a request that multiplies: [`large`] bounds its entries and names, and [`repeats`] merges what it
+//! names twice. A handler whose entries grow with the broker's state builds its response in a [`listing`].
+//!
 //! A handler runs on its connection's task until the request is in the queues of its owners: partitions, group
 //! coordinators, or the controller. The returned [`Reply`] only waits for their responses. A handler never holds a lock
 //! across an await and never accesses the disk.
@@ -57,6 +60,7 @@ mod incremental_alter_configs;
 mod init_producer_id;
 mod item_results;
 mod join_group;
+mod large;
 mod leave_group;
 mod list_config_resources;
 mod list_groups;
@@ -64,6 +68,7 @@ mod list_offsets;
 mod list_partition_reassignments;
 mod list_transactions;
 mod listener_view;
+mod listing;
 mod metadata;
 mod new_leader;
 mod offset_commit;
@@ -74,6 +79,7 @@ mod partition_lookup;
 mod private;
 mod produce;
 mod remove_raft_voter;
+mod repeats;
 mod replicas;
 mod rules;
 mod sasl_authenticate;
@@ -150,10 +156,11 @@ macro_rules! handlers {
         async fn handle(call: Call, ctx: &Context) -> Reply {
             match call.key {
                 $(ApiKey::$key => match decode!($key, call) {
-                    Ok(request) => {
+                    Ok(mut request) => {
                         $(if let Some(denial) = rules::$rule(&call, &request $(, Operation::$operation)?).await {
                             return denial;
                         })+
+                        repeats::Repeats::merge_repeats(&mut request);
                         $module::handle(call, request, $(&ctx.$component),*).await
                     }
                     Err(close) => close,
@@ -215,7 +222,7 @@ handlers! {
     DescribeProducers => describe_producers(replicas) needs items,
     UnregisterBroker => unregister_broker(controller) needs cluster(Alter),
     DescribeTransactions => describe_transactions(transactions) needs items,
-    ListTransactions => list_transactions(transactions) needs items,
+    ListTransactions => list_transactions(transactions, budgets) needs items,
     ConsumerGroupHeartbeat => consumer_group_heartbeat(coordinators, controller, config) needs group(Read) and items,
     ConsumerGroupDescribe => consumer_group_describe(coordinators, controller) needs items,
     ListConfigResources => list_config_resources(controller) needs cluster(DescribeConfigs),
@@ -255,14 +262,24 @@ pub(crate) async fn dispatch(
         Err(error) => return Reply::Close(error.to_string()),
     };
     let received = clock::now();
+    let is_large = match large::admit(key, &head) {
+        Ok(is_large) => is_large,
+        Err(reason) => return Reply::Close(reason),
+    };
     let access = Access::new(&ctx.authorizer, client.principal(), client.peer, &head);
     let client = client.clone();
     let quota = Account::open(&ctx.quotas, &client.throttle, client.principal().name(), key, &head);
-    let call = Call { key, version: head.version, head, client, access, quota, received, memory };
-    match call.quota.clone() {
-        None => handle(call, ctx).await,
-        // Boxed, so that the future of a connection does not hold the state of all handlers twice.
-        Some(account) => charged::handle(account, call.responder(), Box::pin(handle(call, ctx))).await,
+    let (version, response_bytes_max) = (head.version, ctx.budgets.response_bytes_max());
+    let call = Call { key, version, head, client, access, quota, received, memory, response_bytes_max };
+    if call.quota.is_none() && !is_large {
+        return handle(call, ctx).await;
+    }
+    let (quota, responder) = (call.quota.clone(), call.responder());
+    // Boxed, so that the future of a connection does not hold the state of all handlers twice.
+    let handler = large::handle(key, is_large, Box::pin(handle(call, ctx)));
+    match quota {
+        None => handler.await,
+        Some(account) => charged::handle(account, responder, handler).await,
     }
 }
 

@@ -168,7 +168,8 @@ mod tests {
             let topics = vec![OffsetCommitRequestTopic::default().with_partitions(partitions); 1000];
             let (request, image) = (OffsetCommitRequest::default().with_topics(topics), Image::default());
             assert!(chunks(&request, &image, &Denied::default()).now_or_never().is_none());
-            let responder = Responder { key: ApiKey::OffsetCommit, version: 8, correlation: 1 };
+            let responder =
+                Responder { key: ApiKey::OffsetCommit, version: 8, correlation: 1, bytes_max: usize::MAX };
             let encoded = encode(responder, &request, &image, group::PartitionResults::default());
             assert!(encoded.now_or_never().is_none());
         });

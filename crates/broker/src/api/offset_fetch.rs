@@ -28,7 +28,8 @@ use tokio::sync::oneshot;
 use super::{
     error_code,
     group::{CHUNK_PARTITIONS_MAX, COORDINATOR_TIMEOUT},
-    strings::{shared_str, str_bytes},
+    listing::{Listing, NO_ROOM},
+    strings::{borrowed_str_bytes, shared_str, str_bytes},
     Access, Call, Responder, Yielder,
 };
 use crate::{
@@ -78,19 +79,21 @@ pub(super) async fn handle(
         // The queries start only when it is time to respond. Otherwise the offsets of many groups would stay in memory until the
         // peer has read the earlier responses.
         let deadline = clock::now() + COORDINATOR_TIMEOUT;
-        let mut groups = Vec::with_capacity(queries.len());
+        let mut groups = Listing::new(responder);
         for (group_id, member, remaining) in queries {
-            yielder.tick().await;
             let query =
                 GroupQuery::new(&coordinators, &controller, shared_str(&group_id.0), deadline, remaining);
             let query = GroupQuery { member: Some(member), ..query };
-            let response = OffsetFetchResponseGroup::default().with_group_id(group_id);
-            groups.push(match query.run(&access, require_stable).await {
-                Ok(topics) => response.with_topics(group_topics(topics).await),
-                Err(error) => response.with_error_code(error.code()),
-            });
+            let response = || OffsetFetchResponseGroup::default().with_group_id(group_id.clone());
+            let described = async {
+                match query.run(&access, require_stable).await {
+                    Ok(topics) => response().with_topics(group_topics(topics).await),
+                    Err(error) => response().with_error_code(error.code()),
+                }
+            };
+            groups.add(described, || response().with_error_code(NO_ROOM.code())).await;
         }
-        responder.respond(&OffsetFetchResponse::default().with_groups(groups))
+        groups.respond(OffsetFetchResponse::default(), OffsetFetchResponse::with_groups)
     }))
 }
 
@@ -279,7 +282,7 @@ async fn respond(responder: Responder, fetched: Vec<FetchedTopic>, error: i16) -
                 .with_partition_index(p.partition.0)
                 .with_committed_offset(p.offset.0)
                 .with_committed_leader_epoch(p.leader_epoch.0)
-                .with_metadata(Some(str_bytes(&p.metadata)))
+                .with_metadata(Some(borrowed_str_bytes(&p.metadata)))
                 .with_error_code(p.error.map_or(partition_error, |error| error.code()));
             partitions.push(response);
         }
@@ -300,7 +303,7 @@ async fn group_topics(fetched: Vec<FetchedTopic>) -> Vec<OffsetFetchResponseTopi
                 .with_partition_index(p.partition.0)
                 .with_committed_offset(p.offset.0)
                 .with_committed_leader_epoch(p.leader_epoch.0)
-                .with_metadata(Some(str_bytes(&p.metadata)))
+                .with_metadata(Some(borrowed_str_bytes(&p.metadata)))
                 .with_error_code(error_code(p.error));
             partitions.push(response);
         }
@@ -332,7 +335,8 @@ mod tests {
                 error: None,
             };
             let fetched = vec![FetchedTopic { topic: Arc::from("t"), partitions: vec![offset; 1000] }];
-            let responder = Responder { key: ApiKey::OffsetFetch, version: 7, correlation: 1 };
+            let responder =
+                Responder { key: ApiKey::OffsetFetch, version: 7, correlation: 1, bytes_max: usize::MAX };
             assert!(respond(responder, fetched.clone(), 0).now_or_never().is_none());
             assert!(group_topics(fetched).now_or_never().is_none());
         });

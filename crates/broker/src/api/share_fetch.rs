@@ -37,6 +37,10 @@ use crate::{
 /// How long the rejection of a new session waits at most. Share consumers ask again at once.
 const REJECTION_PAUSE: Duration = Duration::from_millis(500);
 
+/// The partitions of one request that do not exist, as after the deletion of a topic. Each takes six bytes of the request, and more than
+/// a kilobyte in its session and response.
+const UNKNOWN_PARTITIONS_MAX: usize = 20_000;
+
 struct Fetch {
     request: ShareRequest,
     epoch: i32,
@@ -70,6 +74,9 @@ pub(super) async fn handle(
             acks.extend(acks_of(id, partition));
         }
     }
+    if let Err(failure) = check_unknown(&added, replicas) {
+        return Reply::Ready(encode(responder, failed(failure)));
+    }
     let forgotten = body.forgotten_topics_data.iter();
     let forgotten =
         forgotten.flat_map(|topic| topic.partitions.iter().map(|index| (TopicId(topic.topic_id), *index)));
@@ -93,6 +100,22 @@ pub(super) async fn handle(
         quota: call.quota.clone(),
     };
     Reply::Pending(Box::pin(async move { encode(responder, fetch.run(acks).await.unwrap_or_else(failed)) }))
+}
+
+fn check_unknown(partitions: &[PartitionId], replicas: &Replicas) -> Result<(), Failure> {
+    if partitions.len() <= UNKNOWN_PARTITIONS_MAX {
+        return Ok(());
+    }
+    let image = replicas.controller.image();
+    let is_unknown = |(id, index): &&PartitionId| {
+        image.topic(*id).and_then(|topic| topic.partition((*index).into())).is_none()
+    };
+    match partitions.iter().filter(is_unknown).count() {
+        ..=UNKNOWN_PARTITIONS_MAX => Ok(()),
+        count => Err(invalid(format!(
+            "{count} partitions of the request do not exist, and the most is {UNKNOWN_PARTITIONS_MAX}."
+        ))),
+    }
 }
 
 fn acks_of(id: PartitionId, partition: &FetchPartition) -> Option<PartitionAcks> {

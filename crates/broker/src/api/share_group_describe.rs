@@ -1,25 +1,27 @@
 //! ShareGroupDescribe (key 77, KIP-932): state and members of share groups.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use kafka_protocol::messages::{
     share_group_describe_response::{Assignment, DescribedGroup, Member, TopicPartitions},
-    GroupId, ShareGroupDescribeRequest, ShareGroupDescribeResponse, TopicName,
+    ShareGroupDescribeRequest, ShareGroupDescribeResponse, TopicName,
 };
+use kafka_protocol::protocol::StrBytes;
 use norn_core::{
     acl::{Operation, Resource, OPERATIONS_NOT_ASKED},
     group::{
         share::{DescribedShareGroup, DescribedShareMember, ASSIGNOR_NAME},
-        Refusal,
+        Coordinator, Refusal,
     },
     metadata::Image,
 };
 use norn_protocol::ErrorCode;
 
 use super::{
-    group::{query_groups, COORDINATOR_TIMEOUT},
-    share_group::{error_fields, require_level},
-    strings::{nullable_str_bytes, shared_str, str_bytes},
+    group::{query_group, COORDINATOR_TIMEOUT},
+    listing::{no_room_message, Listing, NO_ROOM},
+    share_group::require_level,
+    strings::{borrowed_str_bytes, nullable_str_bytes, str_bytes},
     Access, Call, Yielder,
 };
 use crate::{controller::Controller, coordinator::Coordinators, server::Reply};
@@ -34,44 +36,37 @@ pub(super) async fn handle(
     let (responder, deadline) = (call.responder(), call.received + COORDINATOR_TIMEOUT);
     let (access, coordinators, controller) = (call.access.clone(), coordinators.clone(), controller.clone());
     Reply::Pending(Box::pin(async move {
-        // A repeated id would multiply the response.
-        let mut seen = BTreeSet::new();
-        let ids =
-            request.group_ids.iter().map(|id| shared_str(id)).filter(|id| seen.insert(id.clone())).collect();
-        let results = query_groups(&access, &coordinators, deadline, ids, |state, group| {
-            state.describe_share_group(group)
-        })
-        .await;
-        let (mut groups, mut yielder) = (Vec::with_capacity(results.len()), Yielder::default());
-        for (group, result) in results {
-            yielder.tick().await;
-            let described = match level.clone().and_then(|()| result?) {
-                Ok(described) => fill(described, &access, &controller.image(), &mut yielder).await,
-                Err(refusal) => Err(refusal),
+        let mut groups = Listing::new(responder);
+        for id in &request.group_ids {
+            let failed = |code: ErrorCode, message| {
+                let response =
+                    DescribedGroup::default().with_group_id(id.clone()).with_error_code(code.code());
+                response.with_error_message(message).with_authorized_operations(OPERATIONS_NOT_ASKED)
             };
-            let response = match described.map_err(error_fields) {
-                Ok(response) => response.with_authorized_operations(
-                    access.operations(request.include_authorized_operations, Resource::group(&group)),
-                ),
-                Err((code, message)) => DescribedGroup::default()
-                    .with_error_code(code)
-                    .with_error_message(message)
-                    .with_authorized_operations(OPERATIONS_NOT_ASKED),
+            let described = async {
+                let found =
+                    query_group(&access, &coordinators, deadline, id, Coordinator::describe_share_group)
+                        .await;
+                let described = match level.clone().and_then(|()| found?) {
+                    Ok(group) => fill(group, &access, &controller.image()).await,
+                    Err(refusal) => Err(refusal),
+                };
+                match described {
+                    Ok(response) => response.with_group_id(id.clone()).with_authorized_operations(
+                        access.operations(request.include_authorized_operations, Resource::group(id)),
+                    ),
+                    Err(Refusal { code, message }) => failed(code, message.map(StrBytes::from_string)),
+                }
             };
-            groups.push(response.with_group_id(GroupId(str_bytes(&group))));
+            groups.add(described, || failed(NO_ROOM, no_room_message())).await;
         }
-        responder.respond(&ShareGroupDescribeResponse::default().with_groups(groups))
+        groups.respond(ShareGroupDescribeResponse::default(), ShareGroupDescribeResponse::with_groups)
     }))
 }
 
 /// As in Kafka, a client that may not describe an assigned topic learns nothing of the group.
-async fn fill(
-    group: DescribedShareGroup,
-    access: &Access,
-    image: &Image,
-    yielder: &mut Yielder,
-) -> Result<DescribedGroup, Refusal> {
-    let mut members = Vec::with_capacity(group.members.len());
+async fn fill(group: DescribedShareGroup, access: &Access, image: &Image) -> Result<DescribedGroup, Refusal> {
+    let (mut members, mut yielder) = (Vec::with_capacity(group.members.len()), Yielder::default());
     for DescribedShareMember { id, metadata, current } in group.members {
         let mut topics = Vec::with_capacity(current.partitions.len());
         for (topic_id, indexes) in current.partitions.iter() {
@@ -97,7 +92,7 @@ async fn fill(
                 .with_client_id(str_bytes(&metadata.client_id))
                 .with_client_host(str_bytes(&metadata.client_host))
                 .with_subscribed_topic_names(
-                    metadata.topic_names.iter().map(|it| TopicName(str_bytes(it))).collect(),
+                    metadata.topic_names.iter().map(|it| TopicName(borrowed_str_bytes(it))).collect(),
                 )
                 .with_assignment(Assignment::default().with_topic_partitions(topics)),
         );

@@ -1,17 +1,20 @@
 //! Connects `norn_core::group` to a coordinator's task.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use futures::FutureExt;
 use norn_core::{
     group::{
-        Action, AppendToken, Coordinator, Event, GroupType, Loader, Note, Record, RemovalCause, Response,
-        TopicChanges, TransactionWrite,
+        share::ShareEvent, Action, AppendToken, Coordinator, Event, GroupType, Loader, Note, Record,
+        RemovalCause, Response, TopicChanges, TransactionWrite,
     },
     metadata::Image,
     Millis,
 };
-use norn_env::clock::{self, Instant};
+use norn_env::{
+    clock::{self, Instant},
+    task,
+};
 use norn_protocol::{
     batch::{self, Batch, BatchHeader, BatchOptions, EndMarker},
     types::{Offset, Sequence},
@@ -27,6 +30,23 @@ use crate::{GroupObservation, Observation};
 
 /// The internal topic that holds offsets and group metadata.
 pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
+
+/// A step for a request with so many names takes about a millisecond.
+const NAMES_AT_ONCE: usize = 2048;
+
+/// The names in a request that cannot be split into several steps.
+fn names_in(event: &Event) -> usize {
+    match event {
+        Event::Join { request, .. } => request.protocols.len(),
+        Event::Sync { request, .. } => request.assignments.len(),
+        Event::Leave { request, .. } => request.members.len(),
+        Event::ConsumerHeartbeat { request, .. } => request.topic_names.as_ref().map_or(0, BTreeSet::len),
+        Event::Share(ShareEvent::Heartbeat { request, .. }) => {
+            request.topic_names.as_ref().map_or(0, BTreeSet::len)
+        }
+        _ => 0,
+    }
+}
 
 /// Shows a fact about a group in the log, in metrics, and to the simulator.
 fn report(context: &GroupContext, seat: &Seat, group: Arc<str>, note: Note) {
@@ -131,7 +151,8 @@ impl Machine for Coordinator {
     fn handle(&mut self, event: Event, seat: &Seat, image: &Image, actions: &mut Vec<Action>) {
         let partition = seat.index.0;
         debug!(partition, event = event.name(), group = event.group(), "group coordinator handles event");
-        self.step(event, clock::now(), Millis(clock::wall_ms()), image, actions);
+        let is_long = names_in(&event) > NAMES_AT_ONCE;
+        task::compute(is_long, || self.step(event, clock::now(), Millis(clock::wall_ms()), image, actions));
     }
 
     fn deadline(&self) -> Option<Instant> {

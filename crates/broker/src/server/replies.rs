@@ -55,7 +55,7 @@ impl Response {
         self
     }
 
-    /// A response that could not be encoded, because of a bug in this broker. The connection is closed.
+    /// A response that could not be encoded, because it exceeds its limit or because of a bug in this broker. The connection is closed.
     pub fn broken(reason: String) -> Self {
         Response(Err(reason))
     }

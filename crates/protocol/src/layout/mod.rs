@@ -12,11 +12,13 @@
 mod admin;
 mod groups;
 mod requests;
+mod size;
 mod transactions;
 mod utf8;
 
 use bytes::Bytes;
 
+pub use self::size::{Excess, Size};
 pub(crate) use self::utf8::with_utf8;
 use crate::wire::{Reader, WireError};
 use crate::ApiKey;
@@ -77,26 +79,44 @@ pub fn request(key: ApiKey) -> Option<&'static [Field]> {
 /// Trailing bytes are ignored, as in Kafka: from version 9 on, librdkafka appends three zero bytes when it requests
 /// the metadata of all topics.
 pub fn check(key: ApiKey, version: i16, body: &Bytes) -> Result<(), WireError> {
-    let Some(fields) = request(key) else { return Reader::new(body).finish() };
-    let flexible = key.request_header_version(version) >= 2;
-    let mut checker = Checker { reader: Reader::new(body), version, flexible, elements: 0 };
-    checker.structure(fields)
+    measure(key, version, body).map(drop)
 }
+
+/// As [`check`], and returns what the request contains.
+pub fn measure(key: ApiKey, version: i16, body: &Bytes) -> Result<Size, WireError> {
+    let size = Size { bytes: body.len(), ..Size::default() };
+    let Some(fields) = request(key) else { return Reader::new(body).finish().map(|()| size) };
+    let flexible = key.request_header_version(version) >= 2;
+    let mut checker = Checker { reader: Reader::new(body), version, flexible, size, enclosing_bytes: 0 };
+    checker.structure(fields).map(|()| checker.size)
+}
+
+/// The strings that name a structure are among its first ones, such as a transactional id and a group id.
+const NAMING_STRINGS: usize = 2;
 
 struct Checker<'a> {
     reader: Reader<'a>,
     version: i16,
     flexible: bool,
-    elements: usize,
+    size: Size,
+    /// The length of the names of all structures around the current position.
+    enclosing_bytes: usize,
 }
 
 impl Checker<'_> {
     fn structure(&mut self, fields: &'static [Field]) -> Result<(), WireError> {
+        let (outer_bytes, mut strings) = (self.enclosing_bytes, 0);
         for field in fields {
             if field.tag.is_none() && field.is_in(self.version) {
+                let start = self.reader.position();
                 self.value(field.kind)?;
+                if matches!(field.kind, Kind::Str) && strings < NAMING_STRINGS {
+                    strings += 1;
+                    self.enclosing_bytes += self.reader.position() - start;
+                }
             }
         }
+        self.enclosing_bytes = outer_bytes;
         if self.flexible {
             self.tags(fields)?;
         }
@@ -106,6 +126,7 @@ impl Checker<'_> {
     fn tags(&mut self, fields: &'static [Field]) -> Result<(), WireError> {
         for _ in 0..self.reader.uvarint()? {
             self.count(1)?;
+            self.size.entries += 1;
             let tag = self.reader.uvarint()?;
             let size = self.reader.uvarint()? as usize;
             match fields.iter().find(|field| field.tag == Some(tag)) {
@@ -138,30 +159,33 @@ impl Checker<'_> {
                 let len = self.reader.long_len(self.flexible)?;
                 self.reader.take(len.unwrap_or(0)).map(drop)
             }
-            Kind::List(element) => (0..self.array()?).try_for_each(|_| self.value(*element)),
+            Kind::List(element) => (0..self.array(*element)?).try_for_each(|_| self.value(*element)),
             Kind::Struct(fields) => self.structure(fields),
             Kind::Nullable(fields) => match self.reader.take(1)? {
                 [1] => self.structure(fields),
                 // The crate reads every other value as null.
                 _ => Ok(()),
             },
-            Kind::Structs(fields) => (0..self.array()?).try_for_each(|_| self.structure(fields)),
+            Kind::Structs(fields) => {
+                (0..self.array(Kind::Struct(fields))?).try_for_each(|_| self.structure(fields))
+            }
         }
     }
 
     /// Reads the length of an array. Each element takes at least one byte.
-    fn array(&mut self) -> Result<usize, WireError> {
+    fn array(&mut self, element: Kind) -> Result<usize, WireError> {
         let len = self.reader.long_len(self.flexible)?.unwrap_or(0);
         if len > self.reader.remaining() {
             return Err(WireError::Truncated);
         }
         self.count(len)?;
+        self.size.add(element, len, self.enclosing_bytes);
         Ok(len)
     }
 
     fn count(&mut self, elements: usize) -> Result<(), WireError> {
-        self.elements += elements;
-        if self.elements > ELEMENTS_MAX {
+        self.size.elements += elements;
+        if self.size.elements > ELEMENTS_MAX {
             return Err(WireError::TooManyElements);
         }
         Ok(())

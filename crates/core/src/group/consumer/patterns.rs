@@ -141,8 +141,11 @@ pub(super) fn match_slice(due: &[Due], topics: &dyn Topics, is_over: IsOver) -> 
         };
         let (mut compiled, mut next, mut matching) = (None, first, BTreeSet::new());
         while let Some(name) = names.get(next).filter(|_| !has_begun || !is_over()) {
-            let regex = compiled.get_or_insert_with(|| Pattern::compile(pattern).ok());
-            if regex.as_ref().is_some_and(|regex| regex.matches(name)) && describer.permits(name) {
+            // The permission is first, since it costs far less than a match may.
+            let compile = || Pattern::compile(pattern).ok();
+            if describer.permits(name)
+                && compiled.get_or_insert_with(compile).as_ref().is_some_and(|it| it.matches(name))
+            {
                 matching.insert(name.clone());
             }
             (next, has_begun) = (next + 1, true);

@@ -1,6 +1,8 @@
 //! ListTransactions (key 66, KIP-664): the transactional ids of all coordinators on this broker, with filters by state, producer
 //! id, duration (KIP-994) and pattern (KIP-1152).
 
+mod pattern;
+
 use std::{collections::BTreeSet, sync::Arc};
 
 use kafka_protocol::messages::{
@@ -12,34 +14,40 @@ use norn_core::{
     txn::{State, Transaction},
     Millis,
 };
-use norn_env::clock::{self, Instant};
+use norn_env::{
+    budget::Budget,
+    clock::{self, Instant},
+};
 use norn_protocol::ErrorCode;
-use regex_lite::{Regex, RegexBuilder};
 
-use super::{group::COORDINATOR_TIMEOUT, strings::str_bytes, Access, Call, Yielder};
+use self::pattern::Pattern;
+use super::{
+    group::COORDINATOR_TIMEOUT,
+    strings::{borrowed_str_bytes, str_bytes},
+    Access, Call, Yielder,
+};
 use crate::{
+    budgets::Budgets,
     coordinator::{await_response, CoordinatorHandle, TxnCoordinators, TxnMachine},
     server::Reply,
 };
 
 /// Ids that a coordinator lists in one query.
 const PAGE_IDS_MAX: usize = 1024;
-/// The longest pattern, and its largest compiled form. The time of a match is proportional to the latter.
-const PATTERN_LEN_MAX: usize = 4096;
-const COMPILED_BYTES_MAX: usize = 64 << 10;
 
 pub(super) async fn handle(
     call: Call,
     request: ListTransactionsRequest,
     transactions: &Arc<TxnCoordinators>,
+    budgets: &Budgets,
 ) -> Reply {
     let (responder, transactions, deadline) =
         (call.responder(), transactions.clone(), call.received + COORDINATOR_TIMEOUT);
-    let access = call.access.clone();
+    let (access, threads) = (call.access.clone(), budgets.matching().clone());
     Reply::Pending(Box::pin(async move {
         let unknown = request.state_filters.iter().filter(|name| !State::is_name(name)).cloned().collect();
         let response = ListTransactionsResponse::default().with_unknown_state_filters(unknown);
-        responder.respond(&match list_all(&transactions, &request, access, deadline).await {
+        responder.respond(&match list_all(&transactions, &request, access, &threads, deadline).await {
             Ok(listed) => response.with_transaction_states(listed),
             Err(error) => response.with_error_code(error.code()),
         })
@@ -50,9 +58,12 @@ async fn list_all(
     transactions: &TxnCoordinators,
     request: &ListTransactionsRequest,
     access: Access,
+    threads: &Budget,
     deadline: Instant,
 ) -> Result<Vec<TransactionState>, ErrorCode> {
-    let (filter, mut listed) = (Filter::of(request, access)?, vec![]);
+    let pattern = request.transactional_id_pattern.as_deref().filter(|pattern| !pattern.is_empty());
+    let pattern = pattern.map(Pattern::compile).transpose()?;
+    let (filter, mut listed) = (Filter::of(request, access), vec![]);
     for coordinator in transactions.coordinators.all() {
         match list(&coordinator, &filter, deadline).await {
             Ok(of_one) => listed.extend(of_one),
@@ -62,9 +73,13 @@ async fn list_all(
         }
     }
     // Ids without a coordinator must not seem expired. Those of other partitions are listed by their leaders.
-    match transactions.coordinators.is_any_missing() {
-        true => Err(ErrorCode::CoordinatorLoadInProgress),
-        false => Ok(listed),
+    if transactions.coordinators.is_any_missing() {
+        return Err(ErrorCode::CoordinatorLoadInProgress);
+    }
+    // The pattern is last, so that it costs nothing for the ids that the client may not see.
+    match pattern {
+        Some(pattern) => pattern.select(listed, threads, deadline).await,
+        None => Ok(listed),
     }
 }
 
@@ -84,7 +99,8 @@ async fn list(
         for (id, txn) in &page {
             yielder.tick().await;
             if filter.admits(id, txn) {
-                let state = TransactionState::default().with_transactional_id(TransactionalId(str_bytes(id)));
+                let state = TransactionState::default()
+                    .with_transactional_id(TransactionalId(borrowed_str_bytes(id)));
                 let state = state.with_producer_id(ProducerId(txn.producer.id.0));
                 listed.push(state.with_transaction_state(str_bytes(txn.state.name())));
             }
@@ -101,43 +117,28 @@ struct Filter {
     /// Empty for all.
     producer_ids: BTreeSet<i64>,
     started_before: Option<Millis>,
-    pattern: Option<Regex>,
     access: Access,
 }
 
 impl Filter {
-    fn of(request: &ListTransactionsRequest, access: Access) -> Result<Filter, ErrorCode> {
+    fn of(request: &ListTransactionsRequest, access: Access) -> Filter {
         let names = &request.state_filters;
         let is_wanted =
             |state: &State| names.is_empty() || names.iter().any(|name| name.as_str() == state.name());
-        let pattern = request.transactional_id_pattern.as_deref().filter(|pattern| !pattern.is_empty());
         let duration_ms = Some(request.duration_filter).filter(|duration_ms| *duration_ms >= 0);
-        Ok(Filter {
+        Filter {
             states: State::ALL.into_iter().filter(is_wanted).collect(),
             producer_ids: request.producer_id_filters.iter().map(|id| id.0).collect(),
             started_before: duration_ms
                 .map(|duration_ms| Millis(clock::wall_ms().saturating_sub(duration_ms))),
-            pattern: pattern.map(whole_match).transpose()?,
             access,
-        })
+        }
     }
 
     fn admits(&self, id: &str, txn: &Transaction) -> bool {
         self.states.contains(&txn.state)
             && (self.producer_ids.is_empty() || self.producer_ids.contains(&txn.producer.id.0))
             && self.started_before.is_none_or(|limit| txn.started_at < limit)
-            && self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(id))
             && self.access.permits(Operation::Describe, Resource::transactional_id(id))
     }
-}
-
-/// Compiles a pattern that must match a whole id.
-fn whole_match(pattern: &str) -> Result<Regex, ErrorCode> {
-    let compile = |pattern: &str| RegexBuilder::new(pattern).size_limit(COMPILED_BYTES_MAX).build().ok();
-    // Only the pattern alone shows that its parentheses are balanced.
-    let is_valid = pattern.len() <= PATTERN_LEN_MAX && compile(pattern).is_some();
-    is_valid
-        .then(|| compile(&format!(r"\A(?:{pattern})\z")))
-        .flatten()
-        .ok_or(ErrorCode::InvalidRegularExpression)
 }

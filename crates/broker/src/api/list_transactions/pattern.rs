@@ -1,0 +1,89 @@
+//! Matches a client's pattern against transactional ids. A match takes time in proportion to the compiled pattern and to the id,
+//! so it runs on a thread for blocking work. Requests take turns there, and a costly pattern is refused after a while.
+
+use kafka_protocol::messages::list_transactions_response::TransactionState;
+use norn_env::{
+    budget::Budget,
+    clock::{self, Duration, Instant},
+    task,
+};
+use norn_protocol::ErrorCode;
+use regex_lite::{Regex, RegexBuilder};
+use tracing::info;
+
+/// The longest pattern, and its largest compiled form.
+const LEN_MAX: usize = 4096;
+const COMPILED_BYTES_MAX: usize = 64 << 10;
+
+/// A match takes memory for each capturing group in each state of the compiled pattern.
+const GROUPS_MAX: usize = 200;
+
+/// A pattern of this compiled size has about a hundred states. It is never refused for its time, however busy the machine is.
+const CHEAP_BYTES_MAX: usize = 4 << 10;
+
+/// The time that a larger pattern has for one request, and in addition for each id. A usual match takes a microsecond.
+const TIME_MAX: Duration = Duration::from_millis(500);
+const TIME_PER_ID: Duration = Duration::from_micros(50);
+
+/// A request gives up its thread with the first id after this time.
+const SLICE: Duration = Duration::from_millis(20);
+
+pub(super) struct Pattern {
+    whole_id: Regex,
+    is_cheap: bool,
+}
+
+impl Pattern {
+    /// Compiles a pattern that must match a whole id.
+    pub fn compile(text: &str) -> Result<Pattern, ErrorCode> {
+        let build = |source: &str, bytes_max| RegexBuilder::new(source).size_limit(bytes_max).build().ok();
+        let compile = || {
+            // Only the pattern alone shows that its parentheses are balanced.
+            let groups = build(text, COMPILED_BYTES_MAX)?.captures_len().saturating_sub(1);
+            let whole_id = build(&format!(r"\A(?:{text})\z"), COMPILED_BYTES_MAX)?;
+            (groups <= GROUPS_MAX)
+                .then(|| Pattern { whole_id, is_cheap: build(text, CHEAP_BYTES_MAX).is_some() })
+        };
+        (text.len() <= LEN_MAX).then(compile).flatten().ok_or(ErrorCode::InvalidRegularExpression)
+    }
+
+    /// The transactions whose ids match, in their order.
+    pub async fn select(
+        self,
+        all: Vec<TransactionState>,
+        threads: &Budget,
+        deadline: Instant,
+    ) -> Result<Vec<TransactionState>, ErrorCode> {
+        let (mut rest, mut matching) = (all.into_iter(), vec![]);
+        let (mut spent, mut allowed) = (Duration::ZERO, TIME_MAX);
+        while !rest.as_slice().is_empty() {
+            if !self.is_cheap && spent > allowed {
+                info!("refused the pattern of a ListTransactions request after {spent:?} of matching: use a simpler one");
+                return Err(ErrorCode::InvalidRegularExpression);
+            }
+            let permit = clock::timeout_at(deadline, threads.acquire(1)).await.ok();
+            let permit =
+                permit.filter(|_| clock::now() < deadline).ok_or(ErrorCode::CoordinatorNotAvailable)?;
+            // A clone has its own memory for matches, which may be megabytes. So only the running slice holds any.
+            let (regex, before) = (self.whole_id.clone(), rest.len());
+            let slice = task::blocking("a pattern of transactional ids", move || {
+                let (_permit, began, mut found) = (permit, clock::now(), vec![]);
+                for state in rest.by_ref() {
+                    if regex.is_match(&state.transactional_id) {
+                        found.push(state);
+                    }
+                    if clock::now() >= began + SLICE {
+                        break;
+                    }
+                }
+                (rest, found, clock::now() - began)
+            });
+            let (unexamined, found, took) = slice.await;
+            rest = unexamined;
+            matching.extend(found);
+            spent += took;
+            allowed += TIME_PER_ID * (before - rest.len()) as u32;
+        }
+        Ok(matching)
+    }
+}

@@ -1,0 +1,118 @@
+//! Builds a response within its budget, for APIs whose entries are much longer than the names that request them.
+
+use std::future::Future;
+
+use kafka_protocol::protocol::{Encodable, StrBytes};
+use norn_protocol::{fetch::Part, response::Entries, ErrorCode};
+use tracing::info;
+
+use super::{strings::str_bytes, Responder, Yielder};
+use crate::server::Response;
+
+/// The error of an entry that the response has no room for.
+pub(super) const NO_ROOM: ErrorCode = ErrorCode::PolicyViolation;
+
+/// Its message, for responses that have one.
+pub(super) fn no_room_message() -> Option<StrBytes> {
+    Some(StrBytes::from_static_str("The response is full: request fewer at once."))
+}
+
+/// Entries of this length take about a millisecond.
+const BYTES_BETWEEN_YIELDS: usize = 64 << 10;
+
+/// The main array of a response. It keeps only the encoding of each entry.
+pub(super) struct Listing<T> {
+    responder: Responder,
+    entries: Entries<T>,
+    /// The entries that there was no room for.
+    refused: usize,
+    yielder: Yielder,
+    yielded_at_bytes: usize,
+}
+
+impl<T: Encodable + Default> Listing<T> {
+    pub fn new(responder: Responder) -> Self {
+        let entries = Entries::new(responder.key, responder.version);
+        Listing { responder, entries, refused: 0, yielder: Yielder::default(), yielded_at_bytes: 0 }
+    }
+
+    /// Adds the entry that `describe` makes, or else the `refusal`, which has the error [`NO_ROOM`]. After the first refusal nothing
+    /// more is described, so the budget bounds the work too.
+    pub async fn add(&mut self, describe: impl Future<Output = T>, refusal: impl FnOnce() -> T) {
+        if self.refused > 0 || !self.entries.push_within(&describe.await, self.responder.bytes_max) {
+            self.refused += 1;
+            self.entries.push_within(&refusal(), usize::MAX);
+        }
+        self.tick().await;
+    }
+
+    /// Adds an entry beyond the budget, in a response that has another bound.
+    pub async fn add_beyond(&mut self, entry: T) {
+        self.entries.push_within(&entry, usize::MAX);
+        self.tick().await;
+    }
+
+    async fn tick(&mut self) {
+        self.yielder.tick().await;
+        if self.entries.bytes() - self.yielded_at_bytes >= BYTES_BETWEEN_YIELDS {
+            self.yielded_at_bytes = self.entries.bytes();
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// `envelope` has the other fields of the response, and `with_entries` sets its array.
+    pub fn respond<R: Encodable>(self, envelope: R, with_entries: fn(R, Vec<T>) -> R) -> Response {
+        let Responder { key, correlation, bytes_max, .. } = self.responder;
+        if self.refused > 0 {
+            info!(
+                "a {key:?} response has reached {bytes_max} bytes (queued.max.request.bytes): its last {} entries have an error",
+                self.refused
+            );
+        }
+        match self.entries.finish(correlation, envelope, with_entries) {
+            Ok(parts) => Response::parts(parts.into_iter().map(Part::Bytes).collect()),
+            Err(error) => Response::broken(error.to_string()),
+        }
+    }
+}
+
+/// The error messages of the partitions in one response. A partition takes four bytes of a request, and its message hundreds.
+#[derive(Default)]
+pub(super) struct Messages {
+    bytes: usize,
+}
+
+impl Messages {
+    /// Enough for 10,000 usual messages.
+    const BYTES_MAX: usize = 1 << 20;
+
+    /// The message for the next error. Once the budget is spent, errors have only their code.
+    pub fn admit(&mut self, message: &str) -> Option<StrBytes> {
+        self.bytes += message.len();
+        (self.bytes <= Self::BYTES_MAX).then(|| str_bytes(message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kafka_protocol::messages::{describe_groups_response::DescribedGroup, ApiKey};
+
+    use super::*;
+
+    #[test]
+    fn nothing_is_described_after_the_first_entry_without_room() {
+        norn_env::testing::run(|| async {
+            let responder =
+                Responder { key: ApiKey::DescribeGroups, version: 0, correlation: 1, bytes_max: 2500 };
+            let (mut listing, mut described) = (Listing::new(responder), 0);
+            for _ in 0..10 {
+                let describe = async {
+                    described += 1;
+                    DescribedGroup::default().with_protocol_data(str_bytes(&"p".repeat(1000)))
+                };
+                listing.add(describe, DescribedGroup::default).await;
+            }
+            assert_eq!((described, listing.refused), (3, 8));
+        });
+    }
+}

@@ -1,0 +1,261 @@
+//! Merges what a request names more than once, so that its handler does the work once and answers once.
+//!
+//! Each request type must say here how it treats repeats, or the table of handlers does not compile.
+
+use std::collections::{btree_map::Entry, BTreeMap};
+
+use kafka_protocol::messages as m;
+
+pub(super) trait Repeats {
+    fn merge_repeats(&mut self) {}
+}
+
+/// Keeps the first item of each key in its place, and passes each later one to `absorb`.
+fn merge<T, K: Ord>(items: &mut Vec<T>, key: impl Fn(&T) -> K, absorb: impl Fn(&mut T, T)) {
+    // Most clients send their partitions in order.
+    if items.is_sorted_by(|one, next| key(one) < key(next)) {
+        return;
+    }
+    let mut places = BTreeMap::new();
+    for item in std::mem::take(items) {
+        match places.entry(key(&item)) {
+            Entry::Occupied(place) => absorb(&mut items[*place.get()], item),
+            Entry::Vacant(place) => {
+                place.insert(items.len());
+                items.push(item);
+            }
+        }
+    }
+}
+
+/// Of the items with one key the last counts, as if they were carried out in order.
+fn keep_last<T, K: Ord>(items: &mut Vec<T>, key: impl Fn(&T) -> K) {
+    merge(items, key, |first, later| *first = later);
+}
+
+/// Joins two selections, of which `None` selects everything.
+fn unite<T>(first: &mut Option<Vec<T>>, later: Option<Vec<T>>) {
+    match (first.as_mut(), later) {
+        (Some(first), Some(later)) => first.extend(later),
+        _ => *first = None,
+    }
+}
+
+/// Merges the topics of one name, and then their partitions. These are indexes, or structures with an `$index`.
+macro_rules! merge_topics {
+    ($topics:expr, $name:ident, $partitions:ident $(. $index:ident)?) => {{
+        let topics: &mut Vec<_> = $topics;
+        merge(topics, |topic| topic.$name.clone(), |first, later| first.$partitions.extend(later.$partitions));
+        for topic in topics {
+            keep_last(&mut topic.$partitions, |partition| (*partition)$(.$index)?);
+        }
+    }};
+}
+
+macro_rules! of_topics {
+    ($($request:ident: $name:ident, $partitions:ident $(. $index:ident)?;)*) => {$(
+        impl Repeats for m::$request {
+            fn merge_repeats(&mut self) {
+                merge_topics!(&mut self.topics, $name, $partitions $(. $index)?);
+            }
+        }
+    )*};
+}
+
+of_topics! {
+    OffsetCommitRequest: name, partitions.partition_index;
+    TxnOffsetCommitRequest: name, partitions.partition_index;
+    OffsetDeleteRequest: name, partitions.partition_index;
+    DeleteRecordsRequest: name, partitions.partition_index;
+    AlterPartitionReassignmentsRequest: name, partitions.partition_index;
+    DescribeProducersRequest: name, partition_indexes;
+}
+
+macro_rules! of_ids {
+    ($($request:ident: $ids:ident;)*) => {$(
+        impl Repeats for m::$request {
+            fn merge_repeats(&mut self) {
+                keep_last(&mut self.$ids, |id| id.clone());
+            }
+        }
+    )*};
+}
+
+of_ids! {
+    DescribeGroupsRequest: groups;
+    DeleteGroupsRequest: groups_names;
+    ConsumerGroupDescribeRequest: group_ids;
+    ShareGroupDescribeRequest: group_ids;
+    DescribeTransactionsRequest: transactional_ids;
+}
+
+impl Repeats for m::OffsetFetchRequest {
+    fn merge_repeats(&mut self) {
+        merge(
+            &mut self.groups,
+            |group| group.group_id.clone(),
+            |first, later| unite(&mut first.topics, later.topics),
+        );
+        for topics in self.groups.iter_mut().filter_map(|group| group.topics.as_mut()) {
+            merge_topics!(topics, name, partition_indexes);
+        }
+        if let Some(topics) = &mut self.topics {
+            merge_topics!(topics, name, partition_indexes);
+        }
+    }
+}
+
+impl Repeats for m::DescribeShareGroupOffsetsRequest {
+    fn merge_repeats(&mut self) {
+        merge(
+            &mut self.groups,
+            |group| group.group_id.clone(),
+            |first, later| unite(&mut first.topics, later.topics),
+        );
+        for topics in self.groups.iter_mut().filter_map(|group| group.topics.as_mut()) {
+            merge_topics!(topics, topic_name, partitions);
+        }
+    }
+}
+
+impl Repeats for m::ElectLeadersRequest {
+    fn merge_repeats(&mut self) {
+        if let Some(topics) = &mut self.topic_partitions {
+            merge_topics!(topics, topic, partitions);
+        }
+    }
+}
+
+impl Repeats for m::WriteTxnMarkersRequest {
+    fn merge_repeats(&mut self) {
+        for marker in &mut self.markers {
+            merge_topics!(&mut marker.topics, name, partition_indexes);
+        }
+    }
+}
+
+impl Repeats for m::DescribeConfigsRequest {
+    fn merge_repeats(&mut self) {
+        // An empty list selects all settings too.
+        for resource in &mut self.resources {
+            resource.configuration_keys.take_if(|keys| keys.is_empty());
+        }
+        merge(
+            &mut self.resources,
+            |resource| (resource.resource_type, resource.resource_name.clone()),
+            |first, later| unite(&mut first.configuration_keys, later.configuration_keys),
+        );
+    }
+}
+
+macro_rules! unmerged {
+    ($($request:ident),*) => {$(impl Repeats for m::$request {})*};
+}
+
+// These name one thing at most.
+unmerged!(
+    HeartbeatRequest,
+    SaslHandshakeRequest,
+    SaslAuthenticateRequest,
+    ApiVersionsRequest,
+    InitProducerIdRequest
+);
+unmerged!(
+    AddOffsetsToTxnRequest,
+    EndTxnRequest,
+    DescribeAclsRequest,
+    DescribeClusterRequest,
+    UnregisterBrokerRequest
+);
+unmerged!(AddRaftVoterRequest, RemoveRaftVoterRequest);
+
+// Their handlers refuse a repeat with Kafka's error. ListOffsets does so for searches, as its other answers cost nothing.
+unmerged!(
+    CreateTopicsRequest,
+    DeleteTopicsRequest,
+    CreatePartitionsRequest,
+    AlterConfigsRequest,
+    ListOffsetsRequest
+);
+unmerged!(IncrementalAlterConfigsRequest, DescribeClientQuotasRequest, AlterClientQuotasRequest);
+unmerged!(DescribeUserScramCredentialsRequest, AlterUserScramCredentialsRequest);
+
+// Their handlers collect the names in a set, and work on that.
+unmerged!(
+    FetchRequest,
+    MetadataRequest,
+    ListGroupsRequest,
+    ListTransactionsRequest,
+    AddPartitionsToTxnRequest
+);
+unmerged!(DescribeLogDirsRequest, ListPartitionReassignmentsRequest, UpdateFeaturesRequest);
+unmerged!(
+    ListConfigResourcesRequest,
+    DescribeTopicPartitionsRequest,
+    ConsumerGroupHeartbeatRequest,
+    SyncGroupRequest
+);
+unmerged!(ShareGroupHeartbeatRequest, AlterShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequest);
+
+// A repeat costs about as much as its bytes in the request. It has a meaning of its own, or clients find results by position.
+impl Repeats for norn_protocol::produce::ProduceRequest {}
+unmerged!(
+    FindCoordinatorRequest,
+    JoinGroupRequest,
+    LeaveGroupRequest,
+    OffsetForLeaderEpochRequest,
+    CreateAclsRequest
+);
+unmerged!(AlterReplicaLogDirsRequest, DescribeQuorumRequest, ShareFetchRequest, ShareAcknowledgeRequest);
+
+// Its handler limits the filters, and the ACLs that they select together.
+unmerged!(DeleteAclsRequest);
+
+#[cfg(test)]
+mod tests {
+    use m::{
+        offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
+        offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics},
+    };
+    use norn_protocol::client::topic_name;
+
+    use super::*;
+    use crate::api::strings::str_bytes;
+
+    #[test]
+    fn the_last_commit_of_a_partition_counts_in_the_place_of_the_first() {
+        let topic = |name, commits: &[(i32, i64)]| {
+            let partitions = commits.iter().map(|(index, offset)| {
+                OffsetCommitRequestPartition::default()
+                    .with_partition_index(*index)
+                    .with_committed_offset(*offset)
+            });
+            OffsetCommitRequestTopic::default()
+                .with_name(topic_name(name))
+                .with_partitions(partitions.collect())
+        };
+        let topics =
+            vec![topic("b", &[(1, 5), (0, 6)]), topic("a", &[(1, 7)]), topic("b", &[(2, 8), (1, 4)])];
+        let mut request = m::OffsetCommitRequest::default().with_topics(topics);
+        request.merge_repeats();
+        assert_eq!(request.topics, [topic("b", &[(1, 4), (0, 6), (2, 8)]), topic("a", &[(1, 7)])]);
+    }
+
+    #[test]
+    fn a_repeated_group_gets_all_that_it_asks_for() {
+        let group = |id, indexes: Option<Vec<i32>>| {
+            let topics = indexes
+                .map(|indexes| vec![OffsetFetchRequestTopics::default().with_partition_indexes(indexes)]);
+            OffsetFetchRequestGroup::default().with_group_id(m::GroupId(str_bytes(id))).with_topics(topics)
+        };
+        let groups = vec![
+            group("a", Some(vec![0])),
+            group("b", None),
+            group("a", Some(vec![0, 1])),
+            group("b", Some(vec![0])),
+        ];
+        let mut request = m::OffsetFetchRequest::default().with_groups(groups);
+        request.merge_repeats();
+        assert_eq!(request.groups, [group("a", Some(vec![0, 1])), group("b", None)]);
+    }
+}

@@ -1,0 +1,153 @@
+//! What a request contains, and whether that is in proportion to its length.
+//!
+//! A broker needs some hundred bytes for each entry of a request, and may write a group's or a topic's name into a record or a
+//! message for each partition below it. The limits here bound both for all APIs, before anything is decoded.
+
+use thiserror::Error;
+
+use super::Kind;
+
+/// The entries that any request may have. A long one may have one for each [`BYTES_PER_ENTRY`].
+const ENTRIES: usize = 1 << 16;
+const BYTES_PER_ENTRY: usize = 16;
+
+/// The repeated names that any request may have, in bytes: the longest name of a topic for 65,000 partitions. A long request may
+/// have [`NAME_BYTES_PER_BYTE`] times its length.
+const NAME_BYTES: usize = 16 << 20;
+const NAME_BYTES_PER_BYTE: usize = 16;
+
+/// The counts of one request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Size {
+    /// The length of its body.
+    pub bytes: usize,
+    /// The elements of all its arrays, and its tagged fields.
+    pub elements: usize,
+    /// Those of them that are neither a number nor a partition without records.
+    pub entries: usize,
+    /// The bytes that the names would take if each element had a copy of all names above it.
+    pub name_bytes: usize,
+}
+
+/// Why a request would cost too much for its length.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
+pub enum Excess {
+    /// See [`Size::entries`].
+    #[error("it has {count} entries, and the most for its length is {most}: split it into several requests")]
+    Entries {
+        /// Those of the request.
+        count: usize,
+        /// The limit.
+        most: usize,
+    },
+    /// See [`Size::name_bytes`].
+    #[error(
+        "its names take {bytes} bytes when each counts for all elements below it, and the most for its length is {most}: use \
+         shorter names, or split it into several requests"
+    )]
+    Names {
+        /// Those of the request.
+        bytes: usize,
+        /// The limit.
+        most: usize,
+    },
+}
+
+impl Size {
+    /// No request with a body of this length exceeds a limit, so that it need not be measured.
+    pub const HARMLESS_BYTES: usize = 4096;
+
+    /// Counts an array of `len` elements below names of `enclosing_bytes`.
+    pub(super) fn add(&mut self, element: Kind, len: usize, enclosing_bytes: usize) {
+        let is_entry = match element {
+            // These are flags, such as the types of acknowledgements.
+            Kind::Fixed(1) => return,
+            Kind::Fixed(_) => false,
+            Kind::Struct([first, rest @ ..]) if matches!(first.kind, Kind::Fixed(4)) => {
+                rest.iter().any(|field| matches!(field.kind, Kind::Bytes))
+            }
+            _ => true,
+        };
+        self.entries += if is_entry { len } else { 0 };
+        self.name_bytes = self.name_bytes.saturating_add(len.saturating_mul(enclosing_bytes));
+    }
+
+    /// Checks the counts against the limits for the request's length.
+    pub fn admit(&self) -> Result<(), Excess> {
+        let most = ENTRIES.max(self.bytes / BYTES_PER_ENTRY);
+        if self.entries > most {
+            return Err(Excess::Entries { count: self.entries, most });
+        }
+        let most = NAME_BYTES.max(self.bytes.saturating_mul(NAME_BYTES_PER_BYTE));
+        if self.name_bytes > most {
+            return Err(Excess::Names { bytes: self.name_bytes, most });
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use kafka_protocol::messages::{
+        consumer_group_heartbeat_request::TopicPartitions,
+        offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
+        produce_request::{PartitionProduceData, TopicProduceData},
+        ConsumerGroupHeartbeatRequest, DescribeGroupsRequest, GroupId, OffsetCommitRequest, ProduceRequest,
+    };
+    use kafka_protocol::protocol::{Request, StrBytes};
+
+    use super::*;
+    use crate::{layout::measure, ApiKey};
+
+    fn admit<R: Request>(version: i16, request: &R) -> Result<(), Excess> {
+        let mut body = BytesMut::new();
+        request.encode(&mut body, version).unwrap();
+        measure(ApiKey::try_from(R::KEY).unwrap(), version, &body.freeze()).unwrap().admit()
+    }
+
+    fn name(len: usize) -> StrBytes {
+        StrBytes::from_string("n".repeat(len))
+    }
+
+    #[test]
+    fn only_a_long_request_may_have_very_many_entries() {
+        let groups =
+            |count, len| DescribeGroupsRequest::default().with_groups(vec![GroupId(name(len)); count]);
+        assert_eq!(admit(5, &groups(ENTRIES, 1)), Ok(()));
+        assert_eq!(
+            admit(5, &groups(ENTRIES + 1, 1)),
+            Err(Excess::Entries { count: ENTRIES + 1, most: ENTRIES })
+        );
+        assert_eq!(admit(5, &groups(ENTRIES + 1, BYTES_PER_ENTRY)), Ok(()));
+        let topic =
+            TopicProduceData::default().with_partition_data(vec![PartitionProduceData::default(); ENTRIES]);
+        assert!(admit(9, &ProduceRequest::default().with_topic_data(vec![topic])).is_err());
+    }
+
+    #[test]
+    fn a_name_counts_for_each_partition_below_it() {
+        let commit = |group_len, count| {
+            let partitions = vec![OffsetCommitRequestPartition::default(); count];
+            let topics = vec![OffsetCommitRequestTopic::default().with_partitions(partitions)];
+            OffsetCommitRequest::default().with_group_id(GroupId(name(group_len))).with_topics(topics)
+        };
+        assert_eq!(admit(2, &commit(100, 100_000)), Ok(()));
+        assert_eq!(admit(2, &commit(32_000, 500)), Ok(()));
+        assert!(matches!(admit(2, &commit(32_000, 600)), Err(Excess::Names { .. })));
+    }
+
+    #[test]
+    fn a_pattern_is_no_name() {
+        let owned = vec![TopicPartitions::default().with_partitions((0..10_000).collect())];
+        let heartbeat = ConsumerGroupHeartbeatRequest::default().with_topic_partitions(Some(owned));
+        assert_eq!(admit(1, &heartbeat.with_subscribed_topic_regex(Some(name(16_000)))), Ok(()));
+    }
+
+    #[test]
+    fn a_short_request_cannot_exceed_a_limit() {
+        let half = Size::HARMLESS_BYTES / 2;
+        let worst = Size { entries: Size::HARMLESS_BYTES, name_bytes: half * half, ..Size::default() };
+        assert_eq!(worst.admit(), Ok(()));
+    }
+}
