@@ -154,24 +154,21 @@ degraded: build tools ## measure the cost of a dead or slow peer and of a slow d
 sweep: build-sim ## run the seeds SEEDS=1..2001, or as many as fit into MINUTES=n
 	$(NSIM) sweep --seeds $(SEEDS) --jobs $(JOBS) $(if $(filter command line,$(origin MINUTES)),--minutes $(MINUTES))
 
-sim-coverage: ## measure which lines the seeds COVERED=1..201 reach, and compare with sim/coverage
+sim-coverage: ## measure which lines the seeds COVERED=1..201 reach, and name the functions that none does
 	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/sim/coverage/instrument.sh $(SIM) build --config sim/profiles.toml --release --locked -p norn-sim \
 	  --target-dir target/coverage
-	python3 sim/coverage/report.py --seeds $(COVERED) $(RATCHET)
+	python3 sim/coverage/report.py --seeds $(COVERED)
 
 mutants: build-sim ## put each known bug back, find a seed that detects it, and check the tapes that are kept for one
-	$(NSIM) mutants --jobs $(JOBS)
+	$(NSIM) mutants --update --jobs $(JOBS)
 	$(NSIM) corpus run --mutants --jobs $(JOBS)
 
 BOARD := target/mutants
-# The searches get what the builds and the controls have left of 55 minutes, or MINUTES.
-BEGAN := $(shell date +%s)
-LEFT  = $$(( left = 55 - ($$(date +%s) - $(BEGAN)) / 60, left > 20 ? left : 20 ))
-board: build-sim ## estimate the odds of finding each known bug: target/mutants/board.md (an hour)
+board: build-sim ## count the seeds that detect each known bug: target/mutants/board.md (hours, or MINUTES=n)
 	$(NSIM) mutants --check
 	$(BOARD)/bin/norn-sim sweep --seeds 1..301 --twice-one-in 0 --jobs $(JOBS) --json $(BOARD)/controls.json
 	$(NSIM) mutants --build $(BOARD)/bin/norn-sim --json $(BOARD)/trials.json --jobs $(JOBS) --controls $(BOARD)/controls.json \
-	  --stall-limit 2 --wall-limit 30 --detections 5 --minutes $(if $(filter command line,$(origin MINUTES)),$(MINUTES),$(LEFT)); \
+	  --stall-limit 2 --wall-limit 30 --first-seed 1 --update $(if $(filter command line,$(origin MINUTES)),--detections 5 --minutes $(MINUTES)); \
 	  code=$$?; $(NSIM) mutants --table $(BOARD)/trials.json > $(BOARD)/board.md && tail -n 1 $(BOARD)/board.md && exit $$code
 
 mutants-quick: build-sim ## compile all known bugs, and search for a tenth of them

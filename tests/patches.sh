@@ -8,7 +8,7 @@ export GIT_CEILING_DIRECTORIES
 
 failed=0
 shopt -s nullglob
-for patch in sim/mutants/*.patch sim/mutants/unfound/*.patch; do
+for patch in sim/mutants/*.patch; do
   git apply --check "$patch" || { echo "$patch does not apply"; failed=1; }
 done
 tests/model-mutants.sh --check && exit $failed

@@ -60,11 +60,13 @@ jobs:
       - run: make sim-coverage
   board:
     runs-on: ubuntu-latest
-    timeout-minutes: 180
+    timeout-minutes: 300
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/toolchain
       - run: make board && cat target/mutants/board.md >> "$GITHUB_STEP_SUMMARY"
+      # The board has stored the seeds, so this adds little but the tapes that are kept for a mutant.
+      - run: make mutants
   model-mutants:
     runs-on: ubuntu-latest
     timeout-minutes: 60

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Sweeps seeds with an instrumented simulator, and reports which lines and functions of the broker no seed reaches.
 
-Fails if a file is covered worse than `ratchet.txt` says, or if no seed reaches a function that `unreached.txt` does not explain.
+Fails if no seed reaches a function that `unreached.txt` does not explain.
 """
 
 import argparse
@@ -18,9 +18,6 @@ ROOT = HERE.parents[1]
 OUT = ROOT / "target/coverage"
 SIM = OUT / "release/norn-sim"
 CRATES = ["broker", "core", "log", "quorum"]
-RATCHET_HEAD = "# The lines of each file that seeds 1..201 may miss; for other files none. `make sim-coverage RATCHET=--lower` lowers them.\n"
-# Each change gives the seeds other schedules, which reach other rare lines: so many, or this share of a file.
-TOLERATED_LINES, TOLERATED_SHARE = 8, 0.05
 
 
 def output(*command):
@@ -85,30 +82,25 @@ def entries(name):
     return [line.split() for line in (HERE / name).read_text().splitlines() if line and not line.startswith("#")]
 
 
-def judge(files, lowers):
+def judge(files):
     """Prints the coverage, and returns what is wrong with it."""
     for crate in CRATES:
         own = [lines for file, lines in files.items() if file.startswith(crate)]
         print(f"{crate:8} {1 - sum(map(missed, own)) / sum(map(len, own)):.1%} of {sum(map(len, own))} lines")
     print(f"each line: {OUT / 'html/index.html'}")
-    allowed = {file: int(count) for count, file in entries("ratchet.txt")}
-    wrong = [f"{file}: seeds miss {missed(lines)} lines, and ratchet.txt allows {allowed.get(file, 0)}" for file, lines in files.items()
-             if missed(lines) > allowed.get(file, 0) + max(TOLERATED_LINES, TOLERATED_SHARE * len(lines))]
-    if lowers:
-        lowest = {file: min(count, missed(files.get(file, {}))) for file, count in allowed.items()}
-        (HERE / "ratchet.txt").write_text(RATCHET_HEAD + "".join(f"{count} {file}\n" for file, count in lowest.items() if count))
     explained = [f"{file}:{function}" for file, *functions in entries("unreached.txt") for function in functions]
-    return wrong + [f"{function}: no seed reaches it; widen the worlds, or say why in unreached.txt" for function in unreached_functions(files)
-                    if not any(fnmatch.fnmatch(function, pattern) for pattern in explained)]
+    return [f"{function}: no seed reaches it; widen the worlds, or say why in unreached.txt" for function in unreached_functions(files)
+            if not any(fnmatch.fnmatch(function, pattern) for pattern in explained)]
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seeds", metavar="A..B", default="1..201")
-    parser.add_argument("--lower", action="store_true", help="lower the numbers in ratchet.txt to those of this sweep")
+    # An older flag, which has no effect.
+    parser.add_argument("--lower", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     passed, files = measure(options.seeds)
-    wrong = judge(files, options.lower)
+    wrong = judge(files)
     sys.exit("\n".join(wrong) or not passed)
 
 

@@ -28,6 +28,8 @@ mod invariants;
 #[cfg(madsim)]
 mod mutants;
 #[cfg(madsim)]
+mod notes;
+#[cfg(madsim)]
 mod probes;
 #[cfg(madsim)]
 mod replay;

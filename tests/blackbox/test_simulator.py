@@ -22,21 +22,48 @@ def test_a_fork_repeats_its_seed_up_to_its_time():
     assert fork == log("--fork", "11500/1") != log("--fork", "11500/2")
 
 
+IDLE_TAPE = ("idle", "--seed", "5", "--idle", "--about", "nothing happens")
+
+
+def run_corpus(directory, *args):
+    """Outside the source tree, so that the hashes go to `directory/target`."""
+    return subprocess.run([SIM, "corpus", *args, "--dir", directory], cwd=directory, capture_output=True, text=True, timeout=300)
+
+
 def test_the_corpus_tells_if_a_tape_runs_otherwise_than_it_did(tmp_path):
     def corpus(*args):
-        ran = subprocess.run([SIM, "corpus", *args, "--dir", tmp_path], capture_output=True, text=True, timeout=120)
+        ran = run_corpus(tmp_path, *args)
         return ran.returncode == 0, "other idle: " in ran.stdout
 
-    assert corpus("add", "idle", "--seed", "5", "--idle", "--about", "nothing happens") == (True, False)
+    assert corpus("add", *IDLE_TAPE) == (True, False)
     assert corpus("run", "--same-hashes") == (True, False)
-    entry = tmp_path / "idle.json"
-    kept = entry.read_text()
-    entry.write_text(json.dumps(json.loads(kept) | {"hash": "0"}))
-    assert [corpus("run"), corpus("run", "--same-hashes"), corpus("run", "--update")] == [(True, True), (False, True), (True, True)]
-    assert entry.read_text() == kept
+    entry, [stored] = tmp_path / "idle.json", (tmp_path / "target").rglob("idle.hash")
+    kept, right = entry.read_text(), stored.read_text()
+    assert "hash" not in json.loads(kept)
+    # An older file has its hash in it.
+    for file, text in [(stored, "0"), (entry, json.dumps(json.loads(kept) | {"hash": "0"}))]:
+        file.write_text(text)
+        assert [corpus("run"), corpus("run", "--same-hashes"), corpus("run", "--update")] == [(True, True), (False, True), (True, True)]
+        assert (entry.read_text(), stored.read_text()) == (kept, right)
+    stored.unlink()
+    assert corpus("run") == (True, False)
+    refused = run_corpus(tmp_path, "run", "--same-hashes")
+    assert refused.returncode != 0 and "no hash is stored for the tape idle" in refused.stderr
     wrong = json.dumps(json.loads(kept) | {"hash": "0", "expect": "order"})
     entry.write_text(wrong)
-    assert corpus("run", "--update") == (False, False) and entry.read_text() == wrong
+    assert corpus("run", "--update") == (False, False) and entry.read_text() == wrong and not stored.exists()
+
+
+def test_a_tape_must_reach_its_probe(tmp_path):
+    entry = tmp_path / "idle.json"
+    assert "has no probe" in run_corpus(tmp_path, "add", *IDLE_TAPE, "--probe", "pigs fly").stderr and not entry.exists()
+    assert run_corpus(tmp_path, "add", *IDLE_TAPE, "--probe", "broker started").returncode == 0
+    kept = json.loads(entry.read_text())
+    assert kept["probe"] == "broker started" and run_corpus(tmp_path, "run").returncode == 0
+    kept["tape"]["world"]["phases"]["chaos_ms"] = 1000
+    entry.write_text(json.dumps(kept | {"probe": "ISR shrinks"}))
+    ran = run_corpus(tmp_path, "run")
+    assert ran.returncode == 15 and 'none of 20 schedules reaches the probe "ISR shrinks"' in ran.stdout
 
 
 @pytest.mark.parametrize(("seed", "loss"), [("3", "Killed"), ("4", "Stopped")])

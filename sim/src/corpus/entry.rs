@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::report::{Report, Verdict};
-use crate::tape::{Tape, TapeError};
+use crate::tape::{layout, Tape, TapeError};
 
 /// A file of the corpus.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -17,8 +17,12 @@ pub struct Entry {
     pub about: String,
     /// The expected result: `pass`, or the check that fails.
     pub expect: String,
-    /// The hash of the run's trace. While it stays, the tape does exactly what it did when it was last examined.
-    pub hash: String,
+    /// The hash of the run's trace, which only older files have. `--update` moves it to `target/`.
+    #[serde(default, skip_serializing)]
+    pub hash: Option<String>,
+    /// The probe of the bug's fix. While the tape reaches it, the tape still tests that fix.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probe: Option<String>,
     /// A known bug that the tape detects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub finds: Option<Finds>,
@@ -57,8 +61,7 @@ impl Entry {
     }
 
     pub fn save(&self, path: &Path) -> Result<(), EntryError> {
-        let text = serde_json::to_string_pretty(self).map_err(std::io::Error::other);
-        let saved = text.and_then(|text| fs::write(path, text + "\n"));
+        let saved = layout::to_json(self).and_then(|text| fs::write(path, text));
         saved.map_err(|source| file_error(path, source))
     }
 }
@@ -111,7 +114,8 @@ mod tests {
         let entry = Entry {
             about: "x".to_owned(),
             expect: "pass".to_owned(),
-            hash: "1f".to_owned(),
+            hash: None,
+            probe: None,
             finds,
             tape: json.clone(),
         };

@@ -12,13 +12,19 @@ use clap::{Args, Subcommand};
 use self::entry::{is_as_expected, outcome, paths, Entry, EntryError, Finds};
 use crate::cli::Which;
 use crate::mutants::{self, MutantsError};
+use crate::notes::{Note, NoteError};
+use crate::probes;
 use crate::report::{Report, Verdict};
 use crate::sweep::child::{Job, MUTANT_VAR};
 use crate::sweep::{jobs, pool};
-use crate::tape::TapeError;
+use crate::tape::{Fork, Reseed, TapeError};
 
 /// The limit on a tape's real time.
 const WALL_LIMIT: Duration = Duration::from_secs(180);
+/// The number of schedules within which a tape must reach its probe.
+const SCHEDULES_MAX: u64 = 20;
+/// The advice for a tape that has lost its purpose.
+const OUTDATED: &str = "it does not find any more what it was kept for: shrink another seed that does";
 
 /// A command for the corpus.
 #[derive(Debug, Subcommand)]
@@ -39,10 +45,10 @@ pub struct RunArgs {
     /// Also reintroduce the known bugs that the tapes detect, and check that they still do. Builds the mutants first.
     #[arg(long)]
     mutants: bool,
-    /// Fail if a trace has another hash than its file: for a change that must not alter any run.
+    /// Fail if a trace has another hash than `--update` has stored: for a change that must not alter any run.
     #[arg(long)]
     same_hashes: bool,
-    /// Write the present hashes into the files whose results are as expected.
+    /// Store the present hashes of the tapes whose results are as expected, in target/hashes.
     #[arg(long, conflicts_with = "same_hashes")]
     update: bool,
     /// Cargo's profile to build mutants with.
@@ -65,6 +71,9 @@ pub struct AddArgs {
     /// What the tape tests, for people who see it fail.
     #[arg(long)]
     about: String,
+    /// The `sometimes!` in the fix of the bug. The tape fails once none of 20 schedules reaches it.
+    #[arg(long, value_name = "NAME")]
+    probe: Option<String>,
     #[arg(long, default_value = "sim/corpus")]
     dir: PathBuf,
     /// The limit on real time without progress of virtual time, in seconds.
@@ -81,6 +90,8 @@ pub enum CorpusError {
     Tape(#[from] TapeError),
     #[error(transparent)]
     Mutants(#[from] MutantsError),
+    #[error(transparent)]
+    Note(#[from] NoteError),
     #[error("cannot determine the path of this binary: {0}")]
     NoSelf(io::Error),
     #[error("the corpus has no tape {0}")]
@@ -91,6 +102,12 @@ pub enum CorpusError {
     NotFound(String),
     #[error("the run has no result to expect: {0}")]
     NoOutcome(String),
+    #[error("no hash is stored for the tape {0}: run `corpus run --update` with the build to compare with")]
+    NoHash(String),
+    #[error("this build has no probe {0:?}: give the text of a `sometimes!` in the broker's code")]
+    NoProbe(String),
+    #[error("the tape is not added:\n{0}")]
+    Wrong(String),
 }
 
 /// Runs a command for the corpus.
@@ -102,10 +119,12 @@ pub fn run(command: &CorpusCommand) -> Result<Verdict, CorpusError> {
 }
 
 /// A run of a tape, with its expected result.
+#[derive(Clone)]
 struct Case {
     name: String,
     about: String,
     expect: String,
+    probe: Option<String>,
     job: Job,
 }
 
@@ -114,29 +133,55 @@ impl Case {
         let seed = entry.tape.get("seed").and_then(serde_json::Value::as_u64).unwrap_or_default();
         let job = Job::new(exe.to_owned(), seed, WALL_LIMIT, Duration::from_secs(stall_limit));
         let job = Job { mutant: None, ..job }.arg("--tape").arg(path.display().to_string());
-        Self { name: stem(path), about: entry.about.clone(), expect: expect.to_owned(), job }
+        let (about, probe) = (entry.about.clone(), entry.probe.clone());
+        Self { name: stem(path), about, expect: expect.to_owned(), probe, job }
     }
 
-    /// The same run with a reintroduced bug.
+    /// The same run with a reintroduced bug, which may have removed the probe with the fix.
     fn with(self, finds: &Finds, exe: &Path) -> Self {
         let job = Job { mutant: Some(finds.mutant.clone()), exe: exe.to_owned(), ..self.job };
-        Self { name: format!("{} with {}", self.name, finds.mutant), expect: finds.by.clone(), job, ..self }
+        let name = format!("{} with {}", self.name, finds.mutant);
+        Self { name, expect: finds.by.clone(), probe: None, job, ..self }
     }
 
-    /// Compares the result with the expected one, and prints it.
-    fn evaluate(&self, report: &Report) -> Verdict {
-        let Self { name, about, expect, job } = self;
+    /// Compares the result with the expected one. Returns the verdict, and the lines to print.
+    fn evaluate(&self, report: &Report) -> (Verdict, String) {
+        let Self { name, about, expect, job, .. } = self;
         if is_as_expected(expect, report) {
-            println!("ok    {name}: {expect} ({:.1} s)", report.wall_s);
-            return Verdict::Pass;
+            let ok = || (Verdict::Pass, format!("ok    {name}: {expect} ({:.1} s)", report.wall_s));
+            return self.misses_probe(report).unwrap_or_else(ok);
         }
-        println!("WRONG {name}: {} came of it, and not {expect}\n  {about}", outcome(report));
+        let wrong = format!("WRONG {name}: {} came of it, and not {expect}\n  {about}", outcome(report));
         if report.verdict == Verdict::Pass {
-            println!("  it does not find any more what it was kept for: shrink another seed that does");
-            return Verdict::Harness;
+            return (Verdict::Harness, format!("{wrong}\n  {OUTDATED}"));
         }
-        println!("  {}\n  again: {}", report.first_finding(), job.again(report.verdict));
-        report.verdict
+        (
+            report.verdict,
+            format!("{wrong}\n  {}\n  again: {}", report.first_finding(), job.again(report.verdict)),
+        )
+    }
+
+    /// Runs other schedules until one reaches the probe, unless the first has. Returns the failure if none does, or if one fails a check.
+    fn misses_probe(&self, first: &Report) -> Option<(Verdict, String)> {
+        let probe = self.probe.as_ref()?;
+        let reaches = |report: &Report| report.probes.get(probe).is_some_and(|hits| *hits > 0);
+        if reaches(first) {
+            return None;
+        }
+        for salt in 1..SCHEDULES_MAX {
+            let fork = Some(Fork { reseed: Reseed { at_ms: 0, salt }, aim: None });
+            let other = Self { job: Job { fork, ..self.job.clone() }, ..self.clone() };
+            let report = other.job.run_confirmed();
+            if report.verdict != Verdict::Pass && !is_as_expected(&self.expect, &report) {
+                return Some(other.evaluate(&report));
+            }
+            if reaches(&report) {
+                return None;
+            }
+        }
+        let Self { name, about, .. } = self;
+        let wrong = format!("WRONG {name}: none of {SCHEDULES_MAX} schedules reaches the probe {probe:?}");
+        Some((Verdict::Harness, format!("{wrong}\n  {about}\n  {OUTDATED}")))
     }
 }
 
@@ -152,6 +197,10 @@ fn run_all(args: &RunArgs) -> Result<Verdict, CorpusError> {
     {
         return Err(CorpusError::Unknown(unknown.clone()));
     }
+    let unhashed = entries.iter().find(|(entry, path)| args.same_hashes && known_hash(entry, path).is_none());
+    if let Some((_, path)) = unhashed {
+        return Err(CorpusError::NoHash(stem(path)));
+    }
     let case =
         |(entry, path): &(Entry, PathBuf)| Case::new(path, entry, &entry.expect, &exe, args.stall_limit);
     let mut cases: Vec<Case> = entries.iter().map(case).collect();
@@ -162,35 +211,43 @@ fn run_all(args: &RunArgs) -> Result<Verdict, CorpusError> {
         let finding = entries.iter().filter_map(|entry| Some((entry, entry.0.finds.as_ref()?)));
         cases.extend(finding.map(|(entry, finds)| case(entry).with(finds, builds.of(&finds.mutant))));
     }
-    let reports = pool::each(jobs(args.jobs), cases.len(), |i| cases[i].job.run_confirmed());
-    let verdicts: Vec<Verdict> =
-        cases.iter().zip(&reports).map(|(case, report)| case.evaluate(report)).collect();
-    let wrong = || verdicts.iter().copied().filter(|verdict| *verdict != Verdict::Pass);
-    let changed = compare_hashes(&mut entries, &reports, args.update)?;
+    let results = pool::each(jobs(args.jobs), cases.len(), |i| {
+        let report = cases[i].job.run_confirmed();
+        (cases[i].evaluate(&report), report)
+    });
+    let (verdicts, reports): (Vec<_>, Vec<_>) = results.into_iter().unzip();
+    verdicts.iter().for_each(|(_, lines)| println!("{lines}"));
+    let wrong = || verdicts.iter().map(|(verdict, _)| *verdict).filter(|verdict| *verdict != Verdict::Pass);
+    let changed = compare_hashes(&entries, &reports, args.update)?;
     let (tapes, runs) = (entries.len(), cases.len());
     println!("{tapes} kept tapes, {runs} runs, {} wrong, {changed} with another hash", wrong().count());
-    if changed > 0 && !args.update {
-        println!(
-            "a tape that runs otherwise may miss its bug: --mutants tells, and --update keeps the new hashes"
-        );
-    }
     let by_hashes = if args.same_hashes && changed > 0 { Verdict::Nondeterminism } else { Verdict::Pass };
     Ok(wrong().min().unwrap_or(by_hashes))
 }
 
+fn known_hash(entry: &Entry, path: &Path) -> Option<String> {
+    entry.hash.clone().or_else(|| Note::hash_of(path).read())
+}
+
 /// Prints and counts the entries that had their expected result with another trace. `reports` begins with one for each entry.
 fn compare_hashes(
-    entries: &mut [(Entry, PathBuf)],
+    entries: &[(Entry, PathBuf)],
     reports: &[Report],
     update: bool,
 ) -> Result<usize, CorpusError> {
     let mut changed = 0;
-    for ((entry, path), report) in entries.iter_mut().zip(reports) {
-        if entry.hash != report.hash && is_as_expected(&entry.expect, report) {
-            println!("other {}: the hash is {}, and was {}", stem(path), report.hash, entry.hash);
+    for ((entry, path), report) in entries.iter().zip(reports) {
+        if !is_as_expected(&entry.expect, report) {
+            continue;
+        }
+        if let Some(known) = known_hash(entry, path).filter(|known| *known != report.hash) {
+            println!("other {}: the hash is {}, and was {known}", stem(path), report.hash);
             changed += 1;
-            if update {
-                entry.hash.clone_from(&report.hash);
+        }
+        if update {
+            Note::hash_of(path).write(&report.hash)?;
+            // The hash in an older file would hide the stored one.
+            if entry.hash.is_some() {
                 entry.save(path)?;
             }
         }
@@ -202,40 +259,53 @@ fn add(args: &AddArgs) -> Result<Verdict, CorpusError> {
     if args.name.is_empty() || !args.name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-') {
         return Err(CorpusError::Name(args.name.clone()));
     }
+    if let Some(unknown) = args.probe.as_ref().filter(|probe| probes::names().all(|name| name != *probe)) {
+        return Err(CorpusError::NoProbe(unknown.clone()));
+    }
     let exe = std::env::current_exe().map_err(CorpusError::NoSelf)?;
     let tape = serde_json::to_value(args.which.tape()?).unwrap_or_default();
     let path = args.dir.join(format!("{}.json", args.name));
-    let mut entry =
-        Entry { about: args.about.clone(), expect: String::new(), hash: String::new(), finds: None, tape };
+    let (about, probe) = (args.about.clone(), args.probe.clone());
+    let mut entry = Entry { about, expect: String::new(), hash: None, probe, finds: None, tape };
     // The test runs read the tape from a temporary file, so that an untested tape is never added.
     let tried = std::env::temp_dir().join(format!("norn-sim-corpus-{}.json", std::process::id()));
     entry.save(&tried)?;
     let kept = expect_what_comes(&mut entry, &tried, &exe, args.stall_limit);
     // A file that cannot be removed is left to the system's cleanup of temporary files.
     let _ = std::fs::remove_file(&tried);
-    kept?;
+    let hash = kept?;
     entry.save(&path)?;
+    // Only `--same-hashes` needs the hash, and says so if it is missing.
+    if let Err(error) = Note::hash_of(&path).write(&hash) {
+        eprintln!("norn-sim: {error}");
+    }
     let finds = entry.finds.map_or(String::new(), |finds| format!(", with {} {}", finds.mutant, finds.by));
     println!("{}: {}{finds}", path.display(), entry.expect);
+    if entry.probe.is_none() {
+        println!("without --probe, nothing shows when the tape stops reaching the code that it tests");
+    }
     Ok(Verdict::Pass)
 }
 
-/// Runs the tape to determine its expected results.
+/// Runs the tape to determine its expected results. Returns the hash of its trace.
 fn expect_what_comes(
     entry: &mut Entry,
     path: &Path,
     exe: &Path,
     stall_limit: u64,
-) -> Result<(), CorpusError> {
+) -> Result<String, CorpusError> {
     let case = || Case::new(path, entry, "", exe, stall_limit);
     let outcome_of = |job: Job| {
         let report = job.run_confirmed();
         match report.verdict {
             Verdict::Harness | Verdict::NotJudged => Err(CorpusError::NoOutcome(report.first_finding())),
-            _ => Ok((outcome(&report), report.hash)),
+            _ => Ok((outcome(&report), report)),
         }
     };
-    let (expect, hash) = outcome_of(case().job)?;
+    let (expect, report) = outcome_of(case().job)?;
+    if let Some((_, lines)) = Case::new(path, entry, &expect, exe, stall_limit).misses_probe(&report) {
+        return Err(CorpusError::Wrong(lines));
+    }
     let mut finds = None;
     if let Ok(mutant) = std::env::var(MUTANT_VAR) {
         let (by, _) = outcome_of(Job { mutant: Some(mutant.clone()), ..case().job })?;
@@ -244,8 +314,8 @@ fn expect_what_comes(
         }
         finds = Some(Finds { mutant, by });
     }
-    (entry.expect, entry.hash, entry.finds) = (expect, hash, finds);
-    Ok(())
+    (entry.expect, entry.finds) = (expect, finds);
+    Ok(report.hash)
 }
 
 fn stem(path: &Path) -> String {

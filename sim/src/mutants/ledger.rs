@@ -32,7 +32,7 @@ pub struct Trial {
     pub mutant: String,
     #[serde(flatten)]
     pub run: RunId,
-    /// Whether the run counts for the odds. The seed in a header does not, since it is known to detect the mutant.
+    /// Whether the run counts on the board. A stored seed does not, since it is known to detect the mutant.
     pub is_counted: bool,
     #[serde(flatten)]
     pub outcome: Outcome,

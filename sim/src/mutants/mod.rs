@@ -24,7 +24,9 @@ use self::hunt::Hunter;
 use self::ledger::{Outcome, Trial};
 use self::patch::{Mutant, PatchError};
 use self::search::{Search, Status};
+pub use self::tree::root as source_root;
 use self::tree::{Tree, TreeError};
+use crate::notes::{Note, NoteError};
 use crate::report::{Report, RunId, Verdict, COMMIT};
 use crate::sweep::child::Job;
 use crate::sweep::progress::Progress;
@@ -32,7 +34,7 @@ use crate::sweep::{self, jobs};
 
 /// `--quick` tests one in so many mutants.
 const ROTATION: usize = 10;
-/// The largest budget that `--quick` spends. Of a rarer mutant it runs only the seed in the header.
+/// The largest budget that `--quick` spends. Of a rarer mutant it runs only the stored seed.
 const QUICK_BUDGET_MAX: u64 = 40;
 
 /// Selects mutants, and the effort to detect them.
@@ -44,10 +46,10 @@ pub struct MutantsArgs {
     /// The number of seeds for each mutant, instead of the one in its header.
     #[arg(long)]
     budget: Option<u64>,
-    /// Search from this seed on, and ignore the seed in a mutant's header. Several, with commas, make as many searches.
+    /// Search from this seed on, and ignore a mutant's stored seed. Several, with commas, make as many searches.
     #[arg(long, value_name = "SEED", value_delimiter = ',')]
     first_seed: Vec<u64>,
-    /// Go on until so many seeds have detected each mutant, to estimate its odds. The seed in its header does not count.
+    /// Go on until so many seeds have detected each mutant. Its stored seed does not count.
     #[arg(long, value_name = "K", default_value_t = 0)]
     detections: usize,
     /// Start no more seeds after this many minutes. The mutants share the time evenly.
@@ -85,7 +87,7 @@ pub struct MutantsArgs {
     /// One that does not reach a mutant there is counted without a run. The later seeds follow, as far as a budget goes.
     #[arg(long, value_name = "FILE")]
     controls: Option<PathBuf>,
-    /// Write the lowest seed that has detected each mutant into its header.
+    /// Store the lowest seed that has detected each mutant in target/mutants/seeds. The next search tries it first.
     #[arg(long)]
     update: bool,
     /// Test nothing: print the last build's runs in a file of `--json` as a table in Markdown, or compare two.
@@ -100,6 +102,8 @@ pub enum MutantsError {
     Patch(#[from] PatchError),
     #[error(transparent)]
     Tree(#[from] TreeError),
+    #[error(transparent)]
+    Note(#[from] NoteError),
     #[error("there is no mutant called {0}")]
     Unknown(String),
     #[error("{path}: {source}")]
@@ -124,7 +128,7 @@ pub fn run(args: &MutantsArgs) -> Result<Verdict, MutantsError> {
         return Err(MutantsError::Unknown(unknown.clone()));
     }
     let mut wanted = if args.quick { quick(&all, COMMIT) } else { all.iter().collect() };
-    wanted.retain(|mutant| args.only.is_empty() || args.only.contains(&mutant.id));
+    wanted.retain(|mutant| is_selected(args, mutant));
     let builds = match &args.build {
         Some(exe) => Builds { together: exe.clone(), alone: BTreeMap::new() },
         None if args.lean => {
@@ -134,7 +138,7 @@ pub fn run(args: &MutantsArgs) -> Result<Verdict, MutantsError> {
         }
         None => {
             let tree = Tree::here()?;
-            tree.check(all.iter().chain(&unfound()?))?;
+            tree.check(all.iter())?;
             let (together, mut alone) = tree.combine(&all)?;
             println!("{} mutants apply, {} share a build", all.len(), together.len());
             alone.retain(|mutant| args.check || args.quick || wanted.contains(mutant));
@@ -151,7 +155,7 @@ pub fn run(args: &MutantsArgs) -> Result<Verdict, MutantsError> {
     for search in searches.iter().filter(|search| args.update && !search.mutant.everywhere) {
         let detections = search.trials.iter().filter(|trial| trial.detection().is_some());
         if let Some(run) = detections.map(|trial| &trial.run).filter(|run| run.fork.is_none()).min() {
-            search.mutant.save_seed(run.seed)?;
+            Note::seed_of(&search.mutant.id).write(&run.seed.to_string())?;
         }
     }
     let passes = |search: &Search<'_>| match search.status() {
@@ -165,24 +169,16 @@ pub fn run(args: &MutantsArgs) -> Result<Verdict, MutantsError> {
 fn print_table(first: &Path, second: Option<&PathBuf>) -> Result<Verdict, MutantsError> {
     let read = |path: &Path| ledger::read(path).map(ledger::of_last_build).map_err(MutantsError::json(path));
     let first = read(first)?;
-    if let Some(second) = second {
-        print!("{}", table::comparison(&first, &read(second)?));
-    } else {
-        let ids = Vec::from_iter(unfound()?.into_iter().map(|mutant| format!("`{}`", mutant.id)));
-        println!("{}", table::board(&first));
-        println!(
-            "No seed is known to detect {} further bugs, which are not run: {}.\n",
-            ids.len(),
-            ids.join(", ")
-        );
-        print!("{}", table::summary(&first));
+    match second {
+        Some(second) => print!("{}", table::comparison(&first, &read(second)?)),
+        None => print!("{}\n{}", table::board(&first), table::summary(&first)),
     }
     Ok(Verdict::Pass)
 }
 
-/// The mutants that no seed is known to detect. They must apply, but are not built.
-fn unfound() -> Result<Vec<Mutant>, MutantsError> {
-    Ok(Mutant::load_all(&tree::patches()?.join("unfound"))?)
+/// Whether the arguments ask for this mutant. Those that need a tape are left to `corpus run --mutants`.
+fn is_selected(args: &MutantsArgs, mutant: &Mutant) -> bool {
+    args.only.contains(&mutant.id) || (args.only.is_empty() && !mutant.by_tape)
 }
 
 /// The mutants of `--quick` for a commit, whose hash is hexadecimal.
@@ -192,7 +188,7 @@ fn quick<'a>(all: &'a [Mutant], commit: &str) -> Vec<&'a Mutant> {
     all.iter().enumerate().filter(is_due).map(|(_, mutant)| mutant).collect()
 }
 
-/// Whether only the seed in the header is run. Any change of the broker may give that seed another schedule, so it proves nothing if
+/// Whether only the stored seed is run. Any change of the broker may give that seed another schedule, so it proves nothing if
 /// it passes.
 fn is_too_rare(args: &MutantsArgs, mutant: &Mutant) -> bool {
     args.quick && !mutant.quick && mutant.budget > QUICK_BUDGET_MAX
@@ -384,6 +380,16 @@ mod tests {
         assert!(!is_spared(&["--quick"], QUICK_BUDGET_MAX, false));
         assert!(!is_spared(&["--quick"], QUICK_BUDGET_MAX + 1, true));
         assert!(!is_spared(&[], QUICK_BUDGET_MAX + 1, false));
+    }
+
+    #[test]
+    fn a_mutant_that_needs_a_tape_is_searched_for_only_by_its_name() {
+        let selects = |names: &[&str], header| {
+            let args = Command::parse_from(["mutants"].iter().chain(names)).args;
+            is_selected(&args, &search::tests::mutant(header))
+        };
+        assert!(selects(&[], "") && !selects(&["other"], ""));
+        assert!(selects(&["m"], "found: by a tape") && !selects(&[], "found: by a tape"));
     }
 
     #[test]

@@ -1,27 +1,28 @@
 //! A mutant's patch file: a header, then a unified diff.
 //!
 //! ```text
-//! mutant: ack-before-flush
+//! mutant: directory-not-synced
 //! symptom: an acknowledged record is gone after a loss of power
 //! fires: acked-durable, offset-commit-durable
 //! also: order             (optional: checks that may fail too, but do not suffice)
-//! found: at boot          (optional: the mutant may fail without faults; or `in every seed` of its budget)
+//! found: at boot          (optional: the mutant may fail without faults; or `in every seed` of its budget;
+//!                          or `by a tape` of the corpus, if a search takes too long)
 //! budget: 300             (optional: number of seeds)
-//! seed: 17                (optional: a seed of its budget that has detected it, which is tried first)
 //! needs: cluster          (optional: seeds with one broker cannot detect it, and are left out)
-//! likelier: full-disk     (with a budget above 300: the focus that raises its odds; see `tape::focus`)
-//! lacks: a check that …   (the same, if no focus suffices: the world or the check that would raise them)
 //! quick: yes              (optional: `--quick` tests this mutant for every commit)
 //! build: own              (optional: the bug cannot be enabled by `mutant!`)
 //!
 //! --- a/crates/…
 //! ```
+//!
+//! Older patches may also have a `seed` to try first, and the lines `likelier` and `lacks`, which have no effect.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::tape::{broker_count, focus};
+use crate::notes::Note;
+use crate::tape::broker_count;
 
 /// The most lines that a patch may add and remove.
 const CHANGED_MAX: usize = 40;
@@ -42,12 +43,14 @@ pub struct Mutant {
     pub at_boot: bool,
     /// Whether every seed must detect the bug.
     pub everywhere: bool,
+    /// Whether a tape of the corpus detects the bug, which is too rare to search for unless it is named.
+    pub by_tape: bool,
     /// Whether the bug is detected quickly enough for each test run.
     pub quick: bool,
     /// Whether only seeds with several brokers can detect the bug.
     pub needs_cluster: bool,
     pub budget: u64,
-    /// A seed that has detected the bug.
+    /// A seed that has detected the bug, and is tried first.
     pub seed: Option<u64>,
     /// Whether it needs a build of its own.
     pub own_build: bool,
@@ -82,7 +85,9 @@ impl Mutant {
         let shown = path.display().to_string();
         let text =
             fs::read_to_string(path).map_err(|source| PatchError::File { path: shown.clone(), source })?;
-        Self::parse(path, &text).map_err(|what| PatchError::Header { path: shown, what })
+        let mutant = Self::parse(path, &text).map_err(|what| PatchError::Header { path: shown, what })?;
+        let stored = Note::seed_of(&mutant.id).read().and_then(|seed| seed.parse().ok());
+        Ok(Self { seed: stored.or(mutant.seed), ..mutant })
     }
 
     pub(super) fn parse(path: &Path, text: &str) -> Result<Self, String> {
@@ -98,6 +103,7 @@ impl Mutant {
             also: vec![],
             at_boot: false,
             everywhere: false,
+            by_tape: false,
             quick: false,
             needs_cluster: false,
             budget: BUDGET,
@@ -105,7 +111,6 @@ impl Mutant {
             own_build: false,
             path: path.to_owned(),
         };
-        let mut names_remedy = false;
         for line in header.lines().filter(|line| !line.trim().is_empty()) {
             let (key, value) = line.split_once(':').ok_or_else(|| format!("not `key: value`: {line}"))?;
             let value = value.trim();
@@ -116,10 +121,10 @@ impl Mutant {
                 "also" => mutant.also = names(value),
                 "found" if value == "at boot" => mutant.at_boot = true,
                 "found" if value == "in every seed" => (mutant.at_boot, mutant.everywhere) = (true, true),
+                "found" if value == "by a tape" => mutant.by_tape = true,
                 "quick" if value == "yes" => mutant.quick = true,
                 "needs" if value == "cluster" => mutant.needs_cluster = true,
-                "likelier" if focus::ALL.iter().any(|focus| focus.name == value) => names_remedy = true,
-                "lacks" if !value.is_empty() => names_remedy = true,
+                "likelier" | "lacks" => {}
                 "budget" => mutant.budget = value.parse().map_err(|error| format!("budget: {error}"))?,
                 "seed" => mutant.seed = Some(value.parse().map_err(|error| format!("seed: {error}"))?),
                 "build" if value == "own" => mutant.own_build = true,
@@ -132,19 +137,7 @@ impl Mutant {
         if mutant.symptom.is_empty() || mutant.fires.is_empty() {
             return Err("symptom and fires are missing".to_owned());
         }
-        if mutant.budget > BUDGET && !names_remedy {
-            return Err(format!(
-                "it takes more than {BUDGET} seeds; name a focus as `likelier`, or what the simulator `lacks`"
-            ));
-        }
         Ok(mutant)
-    }
-
-    /// Writes `seed` into the header of the file.
-    pub fn save_seed(&self, seed: u64) -> Result<(), PatchError> {
-        let failed = |source| PatchError::File { path: self.path.display().to_string(), source };
-        let text = fs::read_to_string(&self.path).map_err(failed)?;
-        fs::write(&self.path, with_seed(&text, seed)).map_err(failed)
     }
 
     /// Whether the world of this seed has as many brokers as the mutant needs.
@@ -156,12 +149,6 @@ impl Mutant {
     pub fn lists(&self, name: &str) -> bool {
         self.fires.iter().any(|listed| listed == name)
     }
-}
-
-fn with_seed(text: &str, seed: u64) -> String {
-    let (header, diff) = split(text).unwrap_or((text, ""));
-    let kept = header.lines().filter(|line| !line.is_empty() && !line.starts_with("seed:"));
-    format!("{}\nseed: {seed}\n\n{diff}", Vec::from_iter(kept).join("\n"))
 }
 
 fn names(list: &str) -> Vec<String> {
@@ -193,11 +180,6 @@ mod tests {
     }
 
     #[test]
-    fn a_new_seed_replaces_the_old_one() {
-        assert_eq!(with_seed(&with_seed(TEXT, 3), 5), TEXT.replace("budget: 7\n", "budget: 7\nseed: 5\n"));
-    }
-
-    #[test]
     fn insufficient_checks_are_parsed_separately() {
         let text = TEXT.replace("budget: 7", "also: order, hw-monotonic");
         let mutant = Mutant::parse(Path::new("dir/m.patch"), &text).unwrap();
@@ -213,12 +195,9 @@ mod tests {
     }
 
     #[test]
-    fn a_rare_bug_must_name_what_would_make_it_likelier() {
-        let parse = |lines| Mutant::parse(Path::new("dir/m.patch"), &TEXT.replace("budget: 7", lines));
-        assert!(parse("budget: 301").is_err());
-        assert!(parse("budget: 301\nlikelier: luck").is_err());
-        assert!(parse("budget: 301\nlikelier: full-disk").is_ok());
-        assert!(parse("budget: 301\nlacks: a check of the time").is_ok());
+    fn an_older_header_is_read() {
+        let text = TEXT.replace("budget: 7", "budget: 301\nseed: 5\nlikelier: full-disk\nlacks: a check");
+        assert_eq!(Mutant::parse(Path::new("dir/m.patch"), &text).unwrap().seed, Some(5));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Decides which runs a mutant needs, and what they add up to. Pure.
 //!
-//! The seed in the mutant's header comes first, and usually detects it. The counted runs follow. They go on until the mutant is found or
-//! its budget is spent, and until there are as many detections as an estimate of its odds was asked for.
+//! The mutant's stored seed comes first, if it has one. The counted runs follow. They go on until the mutant is found or
+//! its budget is spent, and until there are as many detections as were asked for.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,7 +12,7 @@ use crate::report::RunId;
 
 /// A mutant that is not found yet gets so many times the time of the others.
 const UNFOUND_WEIGHT: f64 = 12.0;
-/// The same for one that only the seed in its header has detected: the first counted detection turns a bound into an estimate.
+/// The same for one that only its stored seed has detected.
 const UNCOUNTED_WEIGHT: f64 = 3.0;
 
 /// The state of a search.
@@ -47,8 +47,8 @@ pub struct Search<'a> {
     pub trials: Vec<Trial>,
     /// The runs to count, in their order.
     runs: Vec<RunId>,
-    /// The run that is tried before them: the seed in the mutant's header.
-    header: Option<RunId>,
+    /// The run that is tried before them: the mutant's stored seed.
+    stored: Option<RunId>,
     /// The number of counted detections to aim for.
     detections: usize,
     /// The runs that have ended or are under way, each with whether it counts.
@@ -67,16 +67,16 @@ impl<'a> Search<'a> {
         trials: Vec<Trial>,
     ) -> Self {
         let runs = Vec::from_iter(runs.filter(|run| mutant.suits(run.seed)).take(budget as usize));
-        let header = mutant.seed.map(RunId::from).filter(|run| runs.contains(run) && !mutant.everywhere);
+        let stored = mutant.seed.map(RunId::from).filter(|run| runs.contains(run) && !mutant.everywhere);
         let begun = trials.iter().map(|trial| (trial.run.clone(), trial.is_counted)).collect();
-        Self { mutant, trials, runs, header, detections, begun, spent_s: 0.0 }
+        Self { mutant, trials, runs, stored, detections, begun, spent_s: 0.0 }
     }
 
-    /// The same search with no knowledge beyond its counted runs: neither of the seed in the header, nor of other searches' trials.
+    /// The same search with no knowledge beyond its counted runs: neither of the stored seed, nor of other searches' trials.
     pub fn counted_only(mut self) -> Self {
         self.trials.retain(|trial| trial.is_counted && self.runs.contains(&trial.run));
         Self {
-            header: None,
+            stored: None,
             begun: self.trials.iter().map(|trial| (trial.run.clone(), true)).collect(),
             ..self
         }
@@ -84,7 +84,7 @@ impl<'a> Search<'a> {
 
     /// The next run, and whether it counts.
     pub fn next(&self) -> Option<(RunId, bool)> {
-        if let Some(run) = self.header.clone() {
+        if let Some(run) = self.stored.clone() {
             if !self.trials.iter().any(|trial| trial.run == run)
                 && !self.begun.contains(&(run.clone(), false))
             {
@@ -101,7 +101,7 @@ impl<'a> Search<'a> {
         left.find(|_| goes_on)
     }
 
-    /// The trial of this run as a counted one, if it has run as the seed in the header.
+    /// The trial of this run as a counted one, if it has run as the stored seed.
     pub fn repeated(&self, run: &RunId) -> Option<Trial> {
         let earlier = self.trials.iter().find(|trial| trial.run == *run)?;
         Some(Trial { is_counted: true, ..earlier.clone() })
@@ -118,7 +118,7 @@ impl<'a> Search<'a> {
         self.spent_s += wall_s;
     }
 
-    /// The search with the lowest rank runs next. So a limit on the time cuts off the rare mutants' odds, and not the last mutants.
+    /// The search with the lowest rank runs next. So a limit on the time cuts off the further detections of rare mutants, and not the last mutants.
     pub fn rank(&self) -> (usize, f64) {
         let under_way = self.begun.len().saturating_sub(self.trials.len());
         let weight = match (self.first_detection(), self.counted_detections()) {
@@ -185,14 +185,14 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_seed_in_the_header_saves_a_search_only_if_it_still_detects() {
+    fn the_stored_seed_saves_a_search_only_if_it_still_detects() {
         assert_eq!(search("seed: 4", 0, &[2, 4], vec![]), (vec![4], Status::Found));
         assert_eq!(search("seed: 4", 0, &[2], vec![]), (vec![4, 1, 2], Status::Found));
         assert_eq!(search("seed: 6", 0, &[6], vec![]), (vec![1, 2, 3, 4, 5], Status::Survived));
     }
 
     #[test]
-    fn a_search_from_a_first_seed_ignores_the_header_and_the_trials_of_other_seeds() {
+    fn a_search_from_a_first_seed_ignores_the_stored_seed_and_the_trials_of_other_seeds() {
         let mutant = mutant("seed: 13");
         let earlier = vec![trial(2, true), trial(11, false)];
         let search = Search::new(&mutant, (11..).map(RunId::from), 5, 0, earlier).counted_only();
@@ -200,15 +200,15 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_seed_in_the_header_is_no_counted_detection() {
+    fn the_stored_seed_is_no_counted_detection() {
         assert_eq!(search("seed: 4", 2, &[1, 3, 4], vec![]), (vec![4, 1, 2, 3], Status::Found));
     }
 
     #[test]
-    fn the_run_of_the_header_is_counted_in_its_turn_without_another() {
+    fn the_stored_seed_is_counted_in_its_turn_without_another() {
         let mutant = mutant("seed: 4");
-        let header = Trial { is_counted: false, ..trial(4, true) };
-        let search = Search::new(&mutant, (1..).map(RunId::from), 5, 1, vec![header]);
+        let stored = Trial { is_counted: false, ..trial(4, true) };
+        let search = Search::new(&mutant, (1..).map(RunId::from), 5, 1, vec![stored]);
         assert_eq!(search.repeated(&4.into()), Some(trial(4, true)));
         assert_eq!(search.repeated(&3.into()), None);
     }
@@ -221,8 +221,8 @@ pub(super) mod tests {
             search.end(trial, 1.0);
             search.rank()
         };
-        let header = rank(Trial { is_counted: false, ..trial(1, true) });
-        assert!(rank(trial(1, false)) < header && header < rank(trial(1, true)));
+        let stored = rank(Trial { is_counted: false, ..trial(1, true) });
+        assert!(rank(trial(1, false)) < stored && stored < rank(trial(1, true)));
     }
 
     #[test]

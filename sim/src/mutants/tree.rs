@@ -193,7 +193,7 @@ pub fn patches() -> Result<PathBuf, TreeError> {
 }
 
 /// The source tree around the working directory. An archive of it has no repository to ask.
-fn root() -> Result<PathBuf, TreeError> {
+pub fn root() -> Result<PathBuf, TreeError> {
     let here = std::env::current_dir().map_err(|source| file_error(Path::new("."), source))?;
     here.ancestors().find(|dir| dir.join("sim/mutants").is_dir()).map(Path::to_owned).ok_or(TreeError::NoTree)
 }

@@ -1,13 +1,13 @@
 //! Chooses the runs of a guided sweep from the probes that its earlier runs have met. Pure.
 //!
-//! A probe that few runs meet marks code that the sweep has hardly tested. The guide gives new seeds more of the faults that lead to such
-//! probes, and it forks passed runs just before one. It knows nothing of mutants.
+//! A probe that few runs meet marks code that the sweep has hardly tested. The guide forks passed runs just before such
+//! a probe, and gives new seeds more faults under a lighter load. It knows nothing of mutants.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use norn_env::sim::Stream;
 
-use super::causes::Causes;
+use crate::faults::Fault;
 use crate::probes;
 use crate::report::{Report, RunId, Verdict};
 use crate::tape::{focus, Aim, Fork, More, Reseed, Tape, World};
@@ -17,9 +17,9 @@ use crate::tape::{focus, Aim, Fork, More, Reseed, Tape, World};
 enum Way {
     /// The next seed, so that every world stays possible.
     Plain,
-    /// The next seed, with a focus that leads to rare probes.
+    /// The next seed, with a focus.
     Focused,
-    /// The next seed, with more faults of the kinds that lead to rare probes.
+    /// The next seed, with more faults of a few kinds.
     Dense,
     /// A passed seed with other random choices from just before a rare probe.
     Reseeded,
@@ -53,8 +53,6 @@ struct Parent {
 
 /// The source of runs for a guided sweep.
 pub struct Guide {
-    kinds: Causes,
-    foci: Causes,
     parents: VecDeque<Parent>,
     turns: usize,
     rng: Stream,
@@ -63,18 +61,11 @@ pub struct Guide {
 impl Guide {
     /// A guide that has seen no run yet. `seed` determines its random choices.
     pub fn new(seed: u64) -> Self {
-        let (kinds, foci) = (Causes::among_kinds(), Causes::among_foci());
-        Self { kinds, foci, parents: VecDeque::new(), turns: 0, rng: Stream::detached(seed, "guide") }
+        Self { parents: VecDeque::new(), turns: 0, rng: Stream::detached(seed, "guide") }
     }
 
     /// Takes note of a run. Only a seed that has passed is forked: the fork of a failure would fail again.
     pub fn learn(&mut self, report: &Report) {
-        let mut tape = Tape::draw(report.seed);
-        // The faults that are aimed at a probe are there because the seed has met it, so they are no cause of it.
-        let adds_more = |fork: &&Fork| matches!(fork.aim, Some(Aim::More(_)));
-        report.fork.iter().filter(adds_more).for_each(|fork| fork.apply(&mut tape));
-        self.kinds.learn(&tape, report.probes.keys());
-        self.foci.learn(&tape, report.probes.keys());
         if report.verdict != Verdict::Pass || report.fork.is_some() {
             return;
         }
@@ -106,22 +97,23 @@ impl Guide {
     }
 
     fn focused(&self, world: &World) -> More {
-        let suits = |name: &str| focus::named(name).is_some_and(|focus| focus.suits(world));
-        let weights = Vec::from_iter(self.foci.weights().into_iter().filter(|(name, _)| suits(name)));
-        More { focus: self.draw(&weights), ..More::default() }
+        let foci = Vec::from_iter(focus::ALL.iter().filter(|focus| focus.suits(world)));
+        More { focus: (!foci.is_empty()).then(|| self.rng.pick(&foci).name), ..More::default() }
     }
 
     fn dense(&self, world: &World) -> More {
-        let weights =
-            Vec::from_iter(self.kinds.weights().into_iter().filter(|(kind, _)| world.permits(kind)));
-        let kinds = BTreeSet::from_iter((0..KINDS_DRAWN).filter_map(|_| self.draw(&weights)));
+        let permitted = Vec::from_iter(Fault::KINDS.into_iter().filter(|kind| world.permits(kind)));
+        let kinds = BTreeSet::from_iter((0..KINDS_DRAWN).map(|_| *self.rng.pick(&permitted)));
         More { kinds: Vec::from_iter(kinds), ..More::default() }
     }
 
     /// A fork before a probe that is drawn by its rarity, of the cheaper of two seeds that met it during chaos.
     fn before_probe(&self, is_aimed: bool) -> Option<RunId> {
-        let known = BTreeSet::from_iter(self.parents.iter().flat_map(|parent| parent.moments.keys()));
-        let weights = Vec::from_iter(known.into_iter().map(|probe| (probe, self.kinds.rarity(probe))));
+        let mut seeds: BTreeMap<&String, f64> = BTreeMap::new();
+        for probe in self.parents.iter().flat_map(|parent| parent.moments.keys()) {
+            *seeds.entry(probe).or_default() += 1.0;
+        }
+        let weights = Vec::from_iter(seeds.into_iter().map(|(probe, seeds)| (probe, 1.0 / seeds)));
         let probe = self.draw(&weights)?;
         let parents = Vec::from_iter(self.parents.iter().filter(|parent| parent.moments.contains_key(probe)));
         let parent = (0..2).map(|_| *self.rng.pick(&parents)).min_by_key(|parent| parent.events)?;
@@ -173,30 +165,6 @@ mod tests {
         runs.into_iter().filter_map(of).collect()
     }
 
-    /// How many times as often the guide makes a choice if the seeds with some tapes have met a rare probe.
-    fn gain(meets: impl Fn(&Tape) -> bool, is_chosen: impl Fn(&More) -> bool) -> f64 {
-        let count = |runs| added(runs).iter().filter(|(_, more)| is_chosen(more)).count() as f64;
-        count(runs_after(|seed| meets(&Tape::draw(seed)), Verdict::Pass))
-            / count(runs_after(|_| false, Verdict::Pass))
-    }
-
-    #[test]
-    fn a_rare_probe_draws_more_of_the_fault_that_met_it() {
-        const KIND: &str = "disk-error";
-        let meets = |tape: &Tape| {
-            tape.seed.is_multiple_of(4) && tape.faults.iter().any(|timed| timed.fault.kind() == KIND)
-        };
-        let gain = gain(meets, |more| more.kinds.contains(&KIND));
-        assert!(gain > 1.5, "{gain}");
-    }
-
-    #[test]
-    fn a_rare_probe_draws_more_of_the_focus_that_met_it() {
-        const FOCUS: Option<&str> = Some("uncommitted-metadata");
-        let gain = gain(|tape| tape.seed > 150 && tape.focus.as_deref() == FOCUS, |more| more.focus == FOCUS);
-        assert!(gain > 1.5, "{gain}");
-    }
-
     #[test]
     fn each_seed_runs_once_with_faults_that_its_world_permits() {
         let runs = runs_after(|_| false, Verdict::Pass);
@@ -204,11 +172,13 @@ mod tests {
         let added = added(runs);
         assert_eq!(added.len(), 600);
         assert!((480..540).contains(&added.iter().filter(|(_, more)| more.is_light).count()));
-        for (seed, More { focus, kinds, .. }) in added {
-            let world = Tape::draw(seed).world;
-            let has_focus = focus.and_then(focus::named).is_some_and(|focus| focus.suits(&world));
+        for (seed, more) in added {
+            let (mut tape, More { focus, kinds, .. }) = (Tape::draw(seed), more.clone());
+            let has_focus = focus.and_then(focus::named).is_some_and(|focus| focus.suits(&tape.world));
             assert_eq!(has_focus, kinds.is_empty(), "{seed}: {focus:?}, {kinds:?}");
-            assert!(kinds.iter().all(|kind| world.permits(kind)), "{seed}: {kinds:?}");
+            assert!(kinds.iter().all(|kind| tape.world.permits(kind)), "{seed}: {kinds:?}");
+            Fork { reseed: Reseed { at_ms: 0, salt: 0 }, aim: Some(Aim::More(more)) }.apply(&mut tape);
+            assert_eq!(tape.contradictions(), [""; 0], "{seed}: {focus:?}, {kinds:?}");
         }
     }
 

@@ -2,7 +2,6 @@
 
 mod badge;
 pub mod build;
-mod causes;
 pub mod child;
 pub mod determinism;
 pub mod first_difference;
@@ -65,7 +64,7 @@ pub struct SweepArgs {
     /// Write the verdict and the number of seeds as JSON for a badge (an endpoint of shields.io).
     #[arg(long, value_name = "FILE")]
     pub badge: Option<PathBuf>,
-    /// Give most seeds more of the faults that lead to rare probes, and fork passed runs just before such probes.
+    /// Give most seeds a focus or more faults, and fork passed runs just before rare probes.
     #[arg(long, conflicts_with = "no_faults")]
     pub guided: bool,
     /// The limit on a seed's real time, in seconds.

@@ -1,7 +1,7 @@
 //! What the swarm has learned from bugs that took too many seeds. Independent faults rarely meet in the order that such a bug needs,
 //! so some seeds have a focus: they repeat one sequence of faults, in a world that suits it.
 //!
-//! A mutant names its focus in the header line `likelier`. A bug that no focus helps gets a new row in [`ALL`].
+//! A bug that no focus helps gets a new row in [`ALL`].
 
 use norn_clients::workload::Role;
 use norn_env::sim::Stream;

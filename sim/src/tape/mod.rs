@@ -11,6 +11,7 @@ pub mod focus;
 mod fork;
 mod groups;
 mod idle;
+pub mod layout;
 mod levels;
 mod limits;
 mod quorum;
@@ -245,8 +246,7 @@ impl Tape {
 
     /// Writes the tape to a file, for people to read and edit.
     pub fn save(&self, path: &Path) -> Result<(), TapeError> {
-        let text = serde_json::to_vec_pretty(self).map_err(std::io::Error::other);
-        let saved = text.and_then(|text| std::fs::write(path, text));
+        let saved = layout::to_json(self).and_then(|text| std::fs::write(path, text));
         saved.map_err(|source| TapeError::Write { path: path.display().to_string(), source })
     }
 

@@ -86,6 +86,13 @@ pub fn manual(root: &Path) -> io::Result<Vec<String>> {
     Ok(paths.iter().map(|path| relative(root, path)).collect())
 }
 
+/// The paths of all mutants: those of the simulator, and those of the model tests.
+pub fn mutants(root: &Path) -> io::Result<Vec<String>> {
+    let mut paths = vec![];
+    ["crates", "sim"].iter().try_for_each(|folder| walk(&root.join(folder), ".patch", &mut paths))?;
+    Ok(paths.iter().map(|path| relative(root, path)).collect())
+}
+
 fn relative(root: &Path, path: &Path) -> String {
     path.strip_prefix(root).unwrap_or(path).to_string_lossy().replace('\\', "/")
 }

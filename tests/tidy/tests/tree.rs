@@ -78,6 +78,16 @@ fn files_and_functions_do_not_grow_past_the_ratchet() {
     nothing(lengths::check(&measured, &allowed));
 }
 
+/// Every change of the broker has to keep these patches applying.
+#[test]
+fn at_most_80_mutants_are_kept() {
+    let count = source::mutants(&source::root()).expect("the mutants can be listed").len();
+    assert!(
+        (1..=80).contains(&count),
+        "{count} mutants: drop one whose check has another (docs/simulator/mutants.md)"
+    );
+}
+
 #[test]
 fn every_make_target_has_a_description() {
     nothing(documents::check_makefile(&text_of("Makefile")));
