@@ -8,7 +8,6 @@ use std::{
 
 use norn_core::acl::Principal;
 use norn_env::{
-    budget::Budget,
     clock::Instant,
     task::{self, Shutdown, ShutdownTrigger},
 };
