@@ -6,7 +6,7 @@ import time
 
 import pytest
 from acl_rows import fetch
-from acl_server import GROUP, GROUP_DENIED, PASSWORD, READ, SETTINGS, TOPIC, Acl, Connection, Server, batch, codes
+from acl_server import ALTER, GROUP, GROUP_DENIED, PASSWORD, READ, SETTINGS, TOPIC, WRITE, Acl, Connection, Server, batch, codes
 from certificates import EC_KEY, openssl, write_private
 from cluster import free_port, wait_for
 from oauth_provider import AUDIENCE, ISSUER, Key, jwks
@@ -229,3 +229,51 @@ def test_long_polls_end_with_their_acl(server):
         begin_polls(client, name)
         server.revoke(client.user)
         assert_no_late_record(server, client, name)
+
+
+def begin_creation(client, user):
+    credential = {"name": user, "mechanism": 1, "iterations": 4096, "salt": b"s" * 16, "salted_password": b"p" * 32}
+    client.send("AlterUserScramCredentials", 0, deletions=[], upsertions=[credential])
+
+
+def exists(server, user):
+    return not codes(server.admin.ask("DescribeUserScramCredentials", 0, users=[{"name": user}]))
+
+
+@pytest.mark.parametrize("is_revoked", [False, True], ids=["other-acl", "own-acl"])
+def test_a_request_behind_a_long_poll_needs_its_acl_when_its_turn_comes(server, is_revoked):
+    name = topic(server, f"behind-{is_revoked}")
+    server.grant("*", Acl(READ, TOPIC, name))
+    with server.new_user(Acl(ALTER), Acl(WRITE, TOPIC, name + "-sign")) as client, server.new_user(Acl(ALTER)) as other:
+        sign = topic(server, name + "-sign")
+        client.send("Fetch", 12, **fetch(12, None, name, 1, max_wait_ms=HOUR_MS))
+        begin_creation(client, name)
+        # A Produce acts on arrival, which shows that the requests before it have been read.
+        client.send("Produce", 9, acks=1, timeout_ms=30_000, topic_data=[{"name": sign, "partition_data": [{"index": 0, "records": batch(b"read")}]}])
+        server.admin.send("Fetch", 12, **fetch(12, None, sign, 1, max_wait_ms=60_000))
+        assert b"read" in server.admin.receive_frame()
+        server.revoke((client if is_revoked else other).user)
+        append(server, name, b"late")
+        assert b"late" in client.receive_frame()
+        assert (client.receive("AlterUserScramCredentials", 0) is None) == is_revoked
+        assert exists(server, name) != is_revoked
+
+
+def test_a_request_behind_unread_responses_needs_its_token_when_its_turn_comes(server):
+    name = topic(server, "unread")
+    server.commit(name, name)
+    for _ in range(16):
+        append(server, name, bytes(900_000))
+    everything = fetch(12, None, name, max_bytes=1 << 24)
+    everything["topics"][0]["partitions"][0]["partition_max_bytes"] = 1 << 24
+    with with_token(server) as client:
+        client.send("Fetch", 12, **everything)
+        # The coordinator is asked for one group after the other, so this reply is not made together with the first.
+        client.send("DescribeGroups", 0, groups=[f"{name}-{number}" for number in range(10)])
+        begin_creation(client, name)
+        time.sleep(LIFE_S + 0.5)
+        assert not exists(server, name)
+        assert b"early" in client.receive_frame()
+        client.receive_frame()
+        assert client.receive("AlterUserScramCredentials", 0) is None
+        assert not exists(server, name)

@@ -8,7 +8,7 @@ use std::{
     net::SocketAddr,
     sync::{
         atomic::{AtomicBool, Ordering::Relaxed},
-        Arc,
+        Arc, Mutex, PoisonError,
     },
 };
 
@@ -34,6 +34,47 @@ struct Restricted {
     key: i16,
     client_id: Option<StrBytes>,
     has_caught_up: AtomicBool,
+    /// What the request has been let do so far. `None` unless it [may wait for its turn](waits_for_turn).
+    grants: Option<Mutex<Vec<Grant>>>,
+}
+
+/// A [`Need`] that has been met, with its own copy of the resource's name.
+struct Grant {
+    need: Need<'static>,
+    name: Box<str>,
+}
+
+/// The permissions on which a pending reply rests.
+pub(super) struct Grants {
+    access: Access,
+    /// Those at the request's arrival.
+    rules: Option<Rules>,
+    all: Vec<Grant>,
+}
+
+impl Grants {
+    /// Whether the ACLs still permit all that they have permitted for the request.
+    pub async fn hold(&self) -> bool {
+        let Some(restricted) = self.access.0.as_ref().filter(|_| self.access.rules() != self.rules) else {
+            return true;
+        };
+        let (image, mut yielder) = (restricted.authorizer.controller.image(), Yielder::default());
+        for Grant { need, name } in &self.all {
+            yielder.tick().await;
+            let need = Need { resource: Resource { kind: need.resource.kind, name }, ..*need };
+            if (need.is_strict || restricted.is_enforced(&image)) && !restricted.is_granted_in(&image, need) {
+                return false;
+            }
+        }
+        true
+    }
+}
+
+/// Whether a request may act or read only when the responses before it are made. A Produce acts on arrival, and the others
+/// here check their ACLs again by themselves.
+fn waits_for_turn(key: i16) -> bool {
+    use ApiKey::{Fetch, JoinGroup, Produce, ShareFetch, SyncGroup};
+    !matches!(ApiKey::try_from(key), Ok(Produce | Fetch | ShareFetch | JoinGroup | SyncGroup))
 }
 
 /// An operation on a resource that a request needs.
@@ -107,6 +148,7 @@ impl Access {
                 key: head.key,
                 client_id: head.client_id.clone(),
                 has_caught_up: AtomicBool::new(false),
+                grants: waits_for_turn(head.key).then(Mutex::default),
             })
         }))
     }
@@ -123,8 +165,16 @@ impl Access {
                 key: *key,
                 client_id: None,
                 has_caught_up,
+                grants: None,
             })
         }))
+    }
+
+    /// Takes what the request has been let do since its arrival, at which the ACLs were `rules`. `None` if that is nothing.
+    pub(super) fn take_grants(&self, rules: Option<Rules>) -> Option<Grants> {
+        let grants = self.0.as_ref()?.grants.as_ref()?;
+        let all = std::mem::take(&mut *grants.lock().unwrap_or_else(PoisonError::into_inner));
+        (!all.is_empty()).then(|| Grants { access: self.lasting(), rules, all })
     }
 
     /// Whether anything can be denied.
@@ -139,11 +189,13 @@ impl Access {
 
     /// As [`check`](Self::check).
     pub(super) async fn require(&self, need: Need<'_>) -> Result<(), ErrorCode> {
-        match &self.0 {
+        let Some(restricted) = &self.0 else { return Ok(()) };
+        if !restricted.is_granted(need) {
             // Boxed, so that the futures of all other requests stay small.
-            Some(restricted) if !restricted.is_granted(need) => Box::pin(restricted.deny(need)).await,
-            _ => Ok(()),
+            Box::pin(restricted.deny(need)).await?;
         }
+        restricted.note_grant(need);
+        Ok(())
     }
 
     /// Whether the ACLs grant this, without a line in the log. If they do not, the image has caught up as for a denial.
@@ -216,6 +268,21 @@ impl Access {
 }
 
 impl Restricted {
+    fn note_grant(&self, Need { operation, resource, alternative, is_strict }: Need<'_>) {
+        if let Some(grants) = &self.grants {
+            let need = Need {
+                operation,
+                resource: Resource { kind: resource.kind, name: "" },
+                alternative,
+                is_strict,
+            };
+            grants
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .push(Grant { need, name: resource.name.into() });
+        }
+    }
+
     fn caller(&self) -> Caller<'_> {
         Caller { principal: &self.principal, address: self.peer.ip() }
     }

@@ -78,6 +78,7 @@ mod offset_for_leader_epoch;
 mod partition_lookup;
 mod private;
 mod produce;
+mod recheck;
 mod remove_raft_voter;
 mod repeats;
 mod replicas;
@@ -270,11 +271,18 @@ pub(crate) async fn dispatch(
     let client = client.clone();
     let quota = Account::open(&ctx.quotas, &client.throttle, client.principal().name(), key, &head);
     let (version, response_bytes_max) = (head.version, ctx.budgets.response_bytes_max());
+    let (authorized, rules) = (access.clone(), access.rules());
     let call = Call { key, version, head, client, access, quota, received, memory, response_bytes_max };
-    if call.quota.is_none() && !is_large {
-        return handle(call, ctx).await;
-    }
-    let (quota, responder) = (call.quota.clone(), call.responder());
+    let reply = match call.quota.is_none() && !is_large {
+        true => handle(call, ctx).await,
+        false => handle_costly(call, is_large, ctx).await,
+    };
+    recheck::at_its_turn(reply, authorized.take_grants(rules))
+}
+
+/// Handles a request that is large, or that counts against a quota.
+async fn handle_costly(call: Call, is_large: bool, ctx: &Context) -> Reply {
+    let (key, quota, responder) = (call.key, call.quota.clone(), call.responder());
     // Boxed, so that the future of a connection does not hold the state of all handlers twice.
     let handler = large::handle(key, is_large, Box::pin(handle(call, ctx)));
     match quota {

@@ -11,7 +11,7 @@ use norn_core::{
 use norn_env::clock::{self, Duration};
 use norn_protocol::{private, ErrorCode};
 
-use super::{access::failure, Access, Client, Context};
+use super::{access::failure, recheck, Access, Client, Context};
 use crate::{
     config::Config,
     coordinator::OFFSETS_TOPIC,
@@ -61,13 +61,17 @@ pub(super) async fn handle(frame: &Bytes, client: &Client, ctx: &Context) -> Rep
         }
     };
     let access = Access::new(&ctx.authorizer, client.principal(), client.peer, &head);
+    let rules = access.rules();
     if let Err(error) = access.check(command.operation(), Resource::CLUSTER).await {
         let Failure { code, message } = failure(error);
         let message = format!("{message} The command needs {} on the cluster.", command.operation());
         return Reply::Ready(respond(correlation, Err(Failure { code, message })));
     }
     match command {
-        AnyCommand::Nodes(command) => execute_for_nodes(correlation, command, client, ctx),
+        AnyCommand::Nodes(command) => recheck::at_its_turn(
+            execute_for_nodes(correlation, command, client, ctx),
+            access.take_grants(rules),
+        ),
         AnyCommand::Acl(acl::Command::CheckAcl(question)) => match Principal::parse(&question.principal) {
             Some(principal) => {
                 let explanation = ctx.authorizer.explain(&principal, &question).await;

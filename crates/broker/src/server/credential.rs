@@ -1,9 +1,10 @@
 //! Ends the waiting requests of a connection together with its credential.
 //!
 //! A request is authenticated when it is read, but a long poll or a JoinGroup brings news from long after that, and a client may send
-//! hundreds at once. Other responses confirm or describe what was asked for in time, so they are still sent.
+//! hundreds at once. Other pending replies start to work when their turn comes, which the client can delay by not reading. They need
+//! the credential until then, and are finished afterwards. A Produce acts on arrival, so its response only confirms.
 
-use std::sync::Arc;
+use std::{future::ready, sync::Arc};
 
 use futures::{
     future::{BoxFuture, OptionFuture},
@@ -33,22 +34,26 @@ pub(super) struct Credential {
 pub(super) enum Awaits {
     Records,
     Members,
+    /// Only the responses before it.
+    Turn,
 }
 
 impl Awaits {
     pub fn of(frame: &[u8]) -> Option<Awaits> {
-        match ApiKey::try_from(i16::from_be_bytes(*frame.first_chunk()?)).ok()? {
-            ApiKey::Fetch | ApiKey::ShareFetch => Some(Awaits::Records),
-            ApiKey::JoinGroup | ApiKey::SyncGroup => Some(Awaits::Members),
-            _ => None,
+        match ApiKey::try_from(i16::from_be_bytes(*frame.first_chunk()?)) {
+            Ok(ApiKey::Fetch | ApiKey::ShareFetch) => Some(Awaits::Records),
+            Ok(ApiKey::JoinGroup | ApiKey::SyncGroup) => Some(Awaits::Members),
+            Ok(ApiKey::Produce) => None,
+            _ => Some(Awaits::Turn),
         }
     }
 
-    /// A client cannot renew its session during a rebalance, so that may outlast `connections.max.reauth.ms`, as in Kafka.
+    /// A client cannot renew its session during a rebalance, so that may outlast `connections.max.reauth.ms`, as in Kafka,
+    /// and so may the requests behind it.
     fn ends(self, sasl: &Authenticator) -> Option<Instant> {
         match self {
             Awaits::Records => sasl.session_ends(),
-            Awaits::Members => sasl.token_ends(),
+            Awaits::Members | Awaits::Turn => sasl.token_ends(),
         }
     }
 }
@@ -68,11 +73,15 @@ impl Credential {
         self.outlived.notified().await;
     }
 
-    /// Gives a reply up if the credential is revoked or expires before the response is made.
+    /// Gives a reply up if the credential is revoked or expires while the reply waits.
     pub fn bind(&self, reply: Reply, awaits: Option<Awaits>, sasl: Option<&Authenticator>) -> Reply {
         match (reply, awaits.filter(|_| self.is_revocable)) {
             (Reply::Pending(pending), Some(awaits)) => {
-                Reply::Pending(self.while_valid(pending, sasl.and_then(|sasl| awaits.ends(sasl))))
+                let ends = sasl.and_then(|sasl| awaits.ends(sasl));
+                Reply::Pending(match awaits {
+                    Awaits::Turn => self.while_valid(ready(()).boxed(), ends).then(|()| pending).boxed(),
+                    Awaits::Records | Awaits::Members => self.while_valid(pending, ends),
+                })
             }
             (reply, _) => reply,
         }
@@ -104,7 +113,7 @@ impl Credential {
 
 #[cfg(test)]
 mod tests {
-    use std::future::{pending, ready};
+    use std::future::pending;
 
     use norn_env::clock::Duration;
 

@@ -19,10 +19,26 @@ use tracing::error;
 use super::admission::ResponsePermits;
 use crate::{budgets::charged, metrics::RequestTimer};
 
-/// An encoded response with its size prefix, or the reason why it could not be encoded. The records of a Fetch remain file
+/// An encoded response with its size prefix, or the reason why there is none. The records of a Fetch remain file
 /// ranges until they are sent.
 #[derive(Debug)]
-pub(crate) struct Response(Result<Vec<Part<File>>, String>);
+pub(crate) struct Response(Result<Vec<Part<File>>, Unsent>);
+
+/// Why the connection is closed in place of a response.
+#[derive(Debug)]
+enum Unsent {
+    Broken(String),
+    Withheld(&'static str),
+}
+
+impl From<Unsent> for SendEnd {
+    fn from(unsent: Unsent) -> SendEnd {
+        SendEnd::Closed(match unsent {
+            Unsent::Broken(reason) => reason,
+            Unsent::Withheld(reason) => reason.to_owned(),
+        })
+    }
+}
 
 impl Response {
     pub fn bytes(bytes: Bytes) -> Self {
@@ -57,7 +73,12 @@ impl Response {
 
     /// A response that could not be encoded, because it exceeds its limit or because of a bug in this broker. The connection is closed.
     pub fn broken(reason: String) -> Self {
-        Response(Err(reason))
+        Response(Err(Unsent::Broken(reason)))
+    }
+
+    /// A response that the client may not get any more. The connection is closed after the responses before it.
+    pub fn withheld(reason: &'static str) -> Self {
+        Response(Err(Unsent::Withheld(reason)))
     }
 }
 
@@ -177,10 +198,7 @@ pub(super) async fn send_replies(
             sent_memory.push(memory);
             let parts = match response.0 {
                 Ok(parts) => parts,
-                Err(reason) => {
-                    error!("could not encode a response, its connection is closed: {reason}");
-                    return SendEnd::Closed(reason);
-                }
+                Err(unsent) => return close(&mut wr, &mut buffer, unsent, idle_timeout).await,
             };
             for part in parts {
                 if let Err(end) = send_part(&mut wr, &mut buffer, part, budget, idle_timeout).await {
@@ -195,6 +213,20 @@ pub(super) async fn send_replies(
         sent.send_replace(clock::now());
         sent_memory.clear();
     }
+}
+
+/// Sends the responses before one that is missing.
+async fn close(
+    wr: &mut WriteHalf,
+    buffer: &mut WriteBuffer,
+    unsent: Unsent,
+    idle_timeout: Duration,
+) -> SendEnd {
+    if let Unsent::Broken(reason) = &unsent {
+        error!("could not encode a response, its connection is closed: {reason}");
+    }
+    let _it_ends_either_way = flush(wr, buffer, idle_timeout).await;
+    unsent.into()
 }
 
 /// Often many responses become ready together, such as after a group commit, and one write should send them all. The first must be
@@ -217,7 +249,7 @@ fn encrypted_bytes(outgoing: &[Outgoing]) -> usize {
 pub(super) async fn send_one(wr: &mut WriteHalf, reply: Reply, timeout: Duration) -> Result<(), SendEnd> {
     let Some(response) = resolve(reply).await.map_err(SendEnd::Closed)? else { return Ok(()) };
     let mut buffer = WriteBuffer::default();
-    for part in response.0.map_err(SendEnd::Closed)? {
+    for part in response.0? {
         if let Part::Bytes(bytes) = part {
             buffer.push(bytes);
         }
@@ -390,6 +422,7 @@ mod tests {
     }
 
     #[test]
+    #[allow(clippy::disallowed_methods, reason = "the test needs a file in the page cache")]
     fn copies_of_ranges_take_at_most_half_of_the_memory_until_they_are_sent() {
         norn_env::testing::run(|| async {
             let root = tempfile::tempdir().unwrap();
