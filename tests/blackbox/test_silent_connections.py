@@ -7,13 +7,15 @@ import struct
 import time
 
 import pytest
-from broker import Broker, get
+from broker import Broker, admin_of, get
 from certificates import write_private
 from cluster import free_port, wait_for
+from confluent_kafka.admin import NewTopic
 from oauth_provider import AUDIENCE, ISSUER, Key, jwks
 from sasl_clients import AUTHENTICATE, HANDSHAKE, TIMEOUT, Bare, string, total
 from secured_broker import SecuredBroker
 from test_descriptors import limit
+from test_tls import RPC_PREFACE
 
 FOR_EVER = {"internal__login__timeout__ms": 600_000}
 # The port, and what each connection sends to it.
@@ -23,6 +25,9 @@ BEGINNINGS = {
     "client-half-large": ("PLAINTEXT", struct.pack(">ih", 100_000, 3)),
     "node-silent": ("CONTROLLER", b""),
     "node-half": ("CONTROLLER", b"RA"),
+    "node-purpose": ("CONTROLLER", b"REPL"),
+    "node-half-frame": ("CONTROLLER", b"REPL" + struct.pack(">ih", 100_000, 0)),
+    "node-no-call": ("CONTROLLER", RPC_PREFACE),
     "http-silent": ("HTTP", b""),
     "http-half": ("HTTP", b"GET /healthz HTTP/1.1\r\n"),
 }
@@ -75,6 +80,25 @@ def test_each_port_closes_a_silent_connection_for_a_new_one(tmp_path):
         crowds = [[begin(sockets, port, b"") for _ in range(5)] for port in node.ports.values()]
         for crowd in crowds:
             assert [closed.recv(1) for closed in select.select(crowd, [], [], TIMEOUT)[0]] == [b""]
+
+
+def test_idle_connections_with_old_responses_give_way_to_a_scrape_with_a_larger_one(tmp_path):
+    with node_of(tmp_path) as node, contextlib.ExitStack() as sockets:
+        address = f"127.0.0.1:{node.http}"
+        admin = admin_of(node.bootstrap)
+
+        def grow(topics):
+            for created in admin.create_topics([NewTopic(f"t{number}", 1) for number in topics]).values():
+                created.result(TIMEOUT)
+
+        grow(range(20))
+        # Together they take all of the port's 16 MiB.
+        for _ in range((16 << 20) // len(get(address, "/metrics")[1]) + 1):
+            with contextlib.suppress(ConnectionError):
+                begin(sockets, node.http, KEPT_ALIVE[1]).recv(1)
+        grow(range(20, 60))
+        time.sleep(1)
+        assert get(address, "/metrics")[0] == 200
 
 
 def login(mechanism, message):

@@ -105,14 +105,18 @@ async fn serve(stream: Stream, slot: LoginSlot, context: &Arc<PeerContext>) -> i
     let (mut reader, mut writer) = stream.split();
     let admitted = admit((&mut reader, &mut writer), peer, context);
     let (first, _open) = slot.guard(admitted).await.map_err(io::Error::other)??;
-    drop(slot);
+    // Without a certificate, anybody can have sent these bytes. So the connection stays pending until its first frame or call.
+    let slot = (!writer.is_tls()).then_some(slot);
     let purpose =
         Purpose::of(&first).ok_or_else(|| io::Error::other("it is of no node of a Norn cluster"))?;
     if purpose == Purpose::Rpc {
-        let calls = rpc::serve(Io::new(first.freeze(), reader, writer), peer, context.clone());
-        return calls.await.map_err(io::Error::other);
+        let calls = rpc::serve(Io::new(first.freeze(), reader, writer), peer, slot, context.clone());
+        return calls.await;
     }
-    let (source, sink) = frames(reader, writer);
+    let (mut source, sink) = frames(reader, writer);
+    if let Some(slot) = slot {
+        slot.guard(source.await_first(&slot)).await.map_err(io::Error::other)??;
+    }
     match purpose {
         Purpose::Snapshot => snapshot::receive(source, sink, context).await,
         // A start may wait for other nodes for hours. Leaders dial again meanwhile, and their connections must not add up.

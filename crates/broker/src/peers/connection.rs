@@ -11,7 +11,7 @@ use norn_env::{
 };
 use norn_protocol::frame::FrameReader;
 
-use crate::security::tls::PeerTransport;
+use crate::security::{pending::LoginSlot, tls::PeerTransport};
 
 /// The largest frame without records: a message of Raft with one of the longest commands is far below it.
 pub(super) const FRAME_BYTES_MAX: usize = 128 << 20;
@@ -56,6 +56,8 @@ impl Purpose {
 pub(crate) struct FrameSource {
     half: ReadHalf,
     frames: FrameReader,
+    /// The first frame, from its arrival until it is asked for.
+    first: Option<Bytes>,
 }
 
 /// Sends frames.
@@ -84,7 +86,7 @@ impl Piece {
 
 /// Splits a connection for frames.
 pub(super) fn frames(reader: ReadHalf, writer: WriteHalf) -> (FrameSource, FrameSink) {
-    let source = FrameSource { half: reader, frames: FrameReader::new(FRAME_BYTES_MAX) };
+    let source = FrameSource { half: reader, frames: FrameReader::new(FRAME_BYTES_MAX), first: None };
     (source, FrameSink { half: writer, queue: VecDeque::new(), pushed: 0 })
 }
 
@@ -114,6 +116,21 @@ pub(super) async fn read_first(reader: &mut ReadHalf) -> io::Result<BytesMut> {
 }
 
 impl FrameSource {
+    /// Waits until the first frame has arrived, within the memory of `slot`. It remains the next one.
+    pub(super) async fn await_first(&mut self, slot: &LoginSlot) -> io::Result<()> {
+        let mut memory = None;
+        loop {
+            self.first = self.received()?;
+            if self.first.is_some() {
+                return Ok(());
+            }
+            if let Some(len) = self.frames.large_len().filter(|_| memory.is_none()) {
+                memory = Some(slot.reserve(len).await);
+            }
+            self.read().await?;
+        }
+    }
+
     /// The next frame. Dropping the future loses nothing.
     pub async fn next(&mut self) -> io::Result<Bytes> {
         loop {
@@ -154,6 +171,9 @@ impl FrameSource {
 
     /// The next frame, if all of it is here.
     pub fn received(&mut self) -> io::Result<Option<Bytes>> {
+        if let Some(first) = self.first.take() {
+            return Ok(Some(first));
+        }
         self.frames.next().map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
 

@@ -1,15 +1,16 @@
 //! Answers the calls of one connection.
 
-use std::{convert::Infallible, future::Future, net::SocketAddr, sync::Arc};
+use std::{convert::Infallible, future::Future, io, net::SocketAddr, sync::Arc};
 
 use futures::future::BoxFuture;
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use norn_env::{
     clock::{self, Duration, Instant},
     net::Io,
-    task,
+    select, task,
 };
 use norn_protocol::types::{Offset, TopicId};
+use tokio::sync::Notify;
 use tonic::{body::Body, server::UnaryService, Request, Response, Status};
 use tonic_prost::ProstCodec;
 use uuid::Uuid;
@@ -30,6 +31,7 @@ use super::{
 use crate::{
     controller::{Decided, RequestSender},
     peers::PeerContext,
+    security::pending::LoginSlot,
 };
 
 /// The longest that a call may take, whatever its caller says.
@@ -45,8 +47,13 @@ const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// A connection ends if no byte has arrived for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// Serves until the connection ends.
-pub(crate) async fn serve(io: Io, peer: SocketAddr, context: Arc<PeerContext>) -> hyper::Result<()> {
+/// Serves until the connection ends. It keeps its `slot` until its first call.
+pub(crate) async fn serve(
+    io: Io,
+    peer: SocketAddr,
+    slot: Option<LoginSlot>,
+    context: Arc<PeerContext>,
+) -> io::Result<()> {
     let mut http = http2::Builder::new(ConnectionTasks::new(format!("calls from {peer}")));
     http.timer(Clock)
         .auto_date_header(false)
@@ -55,11 +62,22 @@ pub(crate) async fn serve(io: Io, peer: SocketAddr, context: Arc<PeerContext>) -
         .initial_connection_window_size(CONNECTION_WINDOW)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT);
+    let called = Notify::new();
     let service = service_fn(|request: http::Request<Incoming>| {
+        called.notify_one();
         let answer = answer(request.map(Body::new), context.clone());
         async move { Ok::<_, Infallible>(answer.await) }
     });
-    http.serve_connection(watch(io, SILENCE_MAX), service).await
+    let evicted = async {
+        if let Some(slot) = slot {
+            slot.guard(called.notified()).await.map_err(io::Error::other)?;
+        }
+        std::future::pending().await
+    };
+    select! {
+        served = http.serve_connection(watch(io, SILENCE_MAX), service) => served.map_err(io::Error::other),
+        evicted = evicted => evicted,
+    }
 }
 
 async fn answer(request: http::Request<Body>, context: Arc<PeerContext>) -> http::Response<Body> {

@@ -95,6 +95,15 @@ impl Table {
         stalled.inspect(|(_, id)| self.displace(*id)).is_some()
     }
 
+    /// The connection that gives way for the memory of the `asking` one: another that has been stalled longest, or else the one with most.
+    fn to_free_memory(&self, asking: u64, now: Instant) -> Option<u64> {
+        let mut stalled =
+            self.waiting.iter().take_while(|(grace_ends, _)| now >= *grace_ends).map(|(_, id)| *id);
+        let has_memory =
+            |id: &u64| *id != asking && self.entries.get(id).is_some_and(|entry| entry.large_bytes > 0);
+        stalled.find(has_memory).or_else(|| self.large.last().map(|(_, Reverse(id))| *id))
+    }
+
     /// Notes that a connection waits for its peer from now on, or with `None` that the broker works for it.
     fn set_waiting(&mut self, id: u64, since: Option<Instant>) {
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.earns_grace) else { return };
@@ -264,14 +273,18 @@ impl LoginSlot {
         output
     }
 
-    /// Reserves the memory for a large request, until the next [`progress`](Self::progress). If too little is left, the
-    /// connections with the largest requests are displaced, which may include this one. Valid logins are small.
+    /// Reserves the memory for a large request, until the next [`progress`](Self::progress). If too little is left, other
+    /// connections without progress are displaced, and then those with the largest requests, which may include this one. Valid
+    /// logins are small.
     pub async fn reserve(&self, bytes: usize) -> Permit {
+        let now = clock::now();
         self.pending.change(|table| {
             table.set_large(self.id, bytes);
-            while let Some(&(_, Reverse(id))) =
-                table.large.last().filter(|_| table.large_bytes > LARGE_REQUEST_BYTES_MAX)
-            {
+            if bytes > LARGE_REQUEST_BYTES_MAX {
+                table.displace(self.id);
+            }
+            while table.large_bytes > LARGE_REQUEST_BYTES_MAX {
+                let Some(id) = table.to_free_memory(self.id, now) else { break };
                 table.displace(id);
             }
         });
