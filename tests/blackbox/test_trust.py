@@ -11,7 +11,7 @@ from oauth_provider import Key, Provider, jwks
 from sasl_clients import Bare
 from secured_broker import SecuredBroker
 from test_oauth import MODULE, node_of
-from test_tls import failed_start, is_served
+from test_tls import QUICK_RELOAD, connect, failed_start, is_served
 
 
 def issue_with(leaf, name, directory):
@@ -68,6 +68,20 @@ def test_all_revocation_lists_count_each_for_its_own_authority(tmp_path):
                       "ssl.crl.location": write_private(tmp_path / "lists.pem", lists)}
     with node:
         assert [one.name for one in (good, early, late, other, gone) if is_served(node.port, ca, one)] == ["good", "other"]
+
+
+def test_a_connection_ends_when_its_authority_in_the_trust_store_is_revoked(tmp_path):
+    node, issuer = SecuredBroker(tmp_path, "SSL"), Authority(tmp_path / "issuer", "issuer")
+    ca, lists = node.security.ca, tmp_path / "lists.pem"
+    write_private(issuer.certificate, openssl("x509", "-in", issuer.certificate, "-CA", ca.certificate, "-CAkey", ca.key, "-set_serial", "77"))
+    node.settings |= QUICK_RELOAD | {"ssl.truststore.location": bundle(tmp_path / "trusted.pem", ca, issuer),
+                                     "ssl.crl.location": write_private(lists, revocations(ca))}
+    app = issuer.issue("app")
+    with node, connect(node.port, ca, app) as connection:
+        assert is_served(node.port, ca, app)
+        write_private(lists, revocations(ca, issuer))
+        assert connection.recv(1) == b""
+        assert "is revoked" in node.log()
 
 
 @pytest.mark.parametrize("cause", ["not from a trusted authority", "is revoked"])

@@ -23,6 +23,7 @@ pub(super) struct Trust {
     /// The certificates of the store that are not `revoked`.
     listed: Vec<CertificateDer<'static>>,
     revoked: Vec<CertificateDer<'static>>,
+    revoked_authorities: Vec<TrustAnchor<'static>>,
     revocations: Revocations,
 }
 
@@ -40,6 +41,7 @@ impl Trust {
             algorithms: crypto::provider().signature_verification_algorithms,
             subjects: all.subjects(),
             authorities: anchors(listed.iter().filter(|der| is_authority(der))).roots,
+            revoked_authorities: anchors(revoked.iter().filter(|der| is_authority(der))).roots,
             listed,
             revoked,
             revocations,
@@ -63,6 +65,15 @@ impl Trust {
         let chained = certificate
             .verify_for_usage(algorithms, &self.authorities, issuers, now, usage, None, Some(&check))
             .map(drop);
+        // A peer need not send the issuers that the store has, and its open connections only end if the cause is the revocation.
+        let has_revoked_issuer = || {
+            certificate
+                .verify_for_usage(algorithms, &self.revoked_authorities, issuers, now, usage, None, None)
+                .is_ok()
+        };
+        if chained.is_err() && !is_among(&self.listed) && has_revoked_issuer() {
+            return Err(Error::CertRevoked);
+        }
         if matches!(chained, Ok(()) | Err(Error::CertRevoked)) || !is_among(&self.listed) {
             return chained;
         }
