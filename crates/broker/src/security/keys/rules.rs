@@ -108,10 +108,20 @@ impl Rule {
         let name = whole.is_match(subject).then(|| replace_all(subject, pattern, replacement))?;
         Some(match case {
             Case::Same => name,
-            Case::Lower => name.to_lowercase(),
-            Case::Upper => name.to_uppercase(),
+            Case::Lower => change_case(&name, str::to_lowercase),
+            Case::Upper => change_case(&name, str::to_uppercase),
         })
     }
+}
+
+/// Keeps the few other characters that Unicode would turn into ASCII. Otherwise a subject with the Kelvin sign would be the user `kafka`.
+fn change_case(name: &str, change: fn(&str) -> String) -> String {
+    let is_kept = |c: char| !c.is_ascii() && change(c.encode_utf8(&mut [0; 4])).is_ascii();
+    let changed = |part: &str| {
+        let (before, kept) = part.split_at(part.trim_end_matches(is_kept).len());
+        change(before) + kept
+    };
+    name.split_inclusive(is_kept).map(changed).collect()
 }
 
 /// Splits `text` at its first slash that is not escaped.
@@ -212,6 +222,18 @@ mod tests {
             ("RULE:^CN=other$/x/", None),
         ] {
             assert_eq!(PrincipalRules::parse(rules).unwrap().name(DUKE).as_deref(), name, "{rules}");
+        }
+    }
+
+    #[test]
+    fn a_change_of_case_turns_no_other_character_into_ascii() {
+        for (case, subject, name) in
+            [("L", "\u{212a}AFKA-Ü", "\u{212a}afka-ü"), ("U", "adm\u{131}n-ßü", "ADM\u{131}N-ßÜ")]
+        {
+            assert_eq!(
+                PrincipalRules::parse(&format!("RULE:(.+)/$1/{case}")).unwrap().name(subject).unwrap(),
+                name
+            );
         }
     }
 
