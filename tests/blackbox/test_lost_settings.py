@@ -7,6 +7,7 @@ from cluster import free_port
 from confluent_kafka.admin import AdminClient, ConfigResource
 from logins import PLAIN_MODULE, jaas
 from secured import AUTHORIZER
+from test_oauth import node_of
 
 SECRET = "Hunter2x"
 USERS = jaas(PLAIN_MODULE, {"user_admin": SECRET})
@@ -50,7 +51,9 @@ def test_other_variables_are_named_without_their_values(tmp_path):
     f"broker.rack=a\\\n  listener.name.plaintext.plain.sasl.jaas.config : {USERS}",
     f"config.providers=file\\\nssl.key.password={SECRET}",
     f"ssl.key.password={SECRET}\\\nauthorizer.class.name={AUTHORIZER}",
-], ids=["invalid", "valid", "providers", "protection"])
+    f'super.users=User:admin;\\\n  user_admin="{SECRET}";',
+    "broker.rack=a\\\ninter.broker.listener.name=SSL",
+], ids=["invalid", "valid", "providers", "protection", "option", "listener"])
 def test_a_line_that_is_joined_to_another_is_refused_and_not_quoted(tmp_path, lines):
     node = Broker(tmp_path, {"NORN_CONFIG": str(write_private(tmp_path / "server.properties", lines))})
     log = refusal(node)
@@ -75,3 +78,23 @@ def test_a_description_hides_a_url_with_a_query(tmp_path):
         admin = AdminClient({"bootstrap.servers": node.bootstrap})
         entry = admin.describe_configs([resource])[resource].result(60)[name]
         assert entry.is_sensitive and entry.value is None
+
+
+@pytest.mark.parametrize("arguments", [
+    ["--set", "ssl.key.password", SECRET],
+    ["--set", "ssl.key.password=", SECRET],
+    ["--set", "ssl.key.password=two", SECRET],
+    ["--set", "node.id=1", f"sasl.jaas.config={USERS}"],
+], ids=["no-separator", "blank", "unquoted", "no-flag"])
+def test_a_stray_argument_beside_a_secret_is_not_quoted(arguments):
+    ended = norn("serve", *arguments)
+    assert ended.returncode == 2 and "unexpected argument" in ended.stderr and SECRET not in ended.stderr, ended.stderr
+
+
+@pytest.mark.parametrize(("url", "options", "advice"), [
+    ("https://127.0.0.1:1/keys", {"ssl.enabled.protocols": "TLSv1.3"}, "remove the option ssl.enabled.protocols"),
+    ("https://127.0.0.1:1/keys", {"ssl.cipher.suites": "TLS_AES_256_GCM_SHA384"}, "remove the option ssl.cipher.suites"),
+    ("http://127.0.0.1:1/keys", {"ssl.truststore.location": "trusted.p12"}, "an https: URL"),
+], ids=["protocols", "suites", "plaintext"])
+def test_options_for_the_provider_of_tokens_that_would_have_no_effect_prevent_the_start(tmp_path, url, options, advice):
+    assert advice in refusal(node_of(tmp_path, url, options=options | {"clientSecret": SECRET}))

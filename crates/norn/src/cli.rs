@@ -4,6 +4,7 @@ use std::future::Future;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use norn_broker::config;
@@ -238,9 +239,22 @@ enum DebugCommand {
     },
 }
 
+/// Hides an unexpected argument if the command line has a secret setting, since it may be that setting's value without its quotes.
+fn without_secret(mut error: clap::Error) -> clap::Error {
+    let names_secret = |argument: std::ffi::OsString| {
+        let argument = argument.to_string_lossy();
+        argument.split('=').take(2).any(config::is_secret)
+    };
+    let is_flag = error.get(ContextKind::InvalidArg).is_some_and(|it| it.to_string().starts_with('-'));
+    if error.kind() == ErrorKind::UnknownArgument && !is_flag && std::env::args_os().any(names_secret) {
+        error.insert(ContextKind::InvalidArg, ContextValue::String("(hidden)".to_owned()));
+    }
+    error
+}
+
 /// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
-    match Cli::parse().command {
+    match Cli::try_parse().unwrap_or_else(|error| without_secret(error).exit()).command {
         Command::Serve(args) => serve::run(&args),
         Command::Topic(command) => run(topic::run(command)),
         Command::Group(command) => run(group::run(command)),

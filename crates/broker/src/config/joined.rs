@@ -24,7 +24,18 @@ const SECURITY: [&str; 11] = [
     "super.users",
 ];
 
-/// Such settings that only clients have.
+/// The beginnings of other settings without which a node would be less safe.
+const PROTECTING: [&str; 7] = [
+    "alter.config.policy.",
+    "controller.listener.",
+    "create.topic.policy.",
+    "inter.broker.listener.",
+    "listeners",
+    "max.connection",
+    "principal.builder.",
+];
+
+/// Settings for security that only clients have.
 const OF_CLIENTS: [&str; 7] = [
     "sasl.mechanism",
     "sasl.oauthbearer.client.secret",
@@ -89,8 +100,7 @@ fn setting_in(text: &str) -> Option<&'static str> {
         let found = text.match_indices(name).find(|(at, _)| is_key(&text[at + name.len()..]));
         found.map(|(at, _)| (at, name))
     };
-    let is_wanted =
-        |name: &&str| *name == "listeners" || SECURITY.iter().any(|start| name.starts_with(start));
+    let is_wanted = |name: &&str| SECURITY.iter().chain(&PROTECTING).any(|start| name.starts_with(start));
     names.filter(is_wanted).filter_map(position).min().map(|(_, name)| name)
 }
 
@@ -111,6 +121,8 @@ mod tests {
                 "a.B required p=\"hunter;\";authorizer.class.name=a.B",
                 "authorizer.class.name",
             ),
+            ("num.partitions", "1user_admin = \"hunter\";", "a password"),
+            ("broker.rack", "hunterprincipal.builder.class=a.B", "principal.builder.class"),
             ("client.id", "huntersecurity.protocol=SSL", "security.protocol"),
         ] {
             let allowed = check_not_joined(name, value).unwrap_err();
@@ -127,6 +139,7 @@ mod tests {
             ),
             ("ssl.keystore.location", "/run/ssl.keystore.location/my listeners"),
             ("ssl.key.password", "password=a"),
+            ("super.users", "User:CN=user_a,OU=b;User:user_c"),
             ("super.users", "User:CN=secret,OU=password"),
             ("sasl.oauthbearer.jwks.endpoint.url", "https://a/keys?secret=b"),
         ] {

@@ -294,7 +294,10 @@ pub fn mentions_secret(value: &str) -> bool {
     let mut text = value.to_ascii_lowercase();
     text.retain(|c| !c.is_whitespace());
     let marks = ["password=", ".password:", "secret=", "jaas.config=", "loginmodulerequired"];
-    marks.iter().any(|mark| text.contains(mark))
+    // The option `user_NAME="PASSWORD"` of PLAIN's module.
+    let is_option =
+        |rest: &str| rest.split_once(['=', ',', ';']).is_some_and(|(_, value)| value.starts_with('"'));
+    marks.iter().any(|mark| text.contains(mark)) || text.split("user_").skip(1).any(is_option)
 }
 
 /// Settings as they were set: name to text.
