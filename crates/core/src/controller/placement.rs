@@ -20,6 +20,8 @@ pub struct Placement {
     brokers: BTreeMap<NodeId, Load>,
     /// How many partitions were placed.
     placed: usize,
+    /// The same with those that were rejected afterwards.
+    attempted: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -53,12 +55,18 @@ impl Placement {
         };
         let staying = image.brokers().filter(|broker| !image.is_leaving(broker.node));
         let brokers = staying.map(|broker| (broker.node, load(broker))).collect();
-        Placement { brokers, placed: 0 }
+        Placement { brokers, placed: 0, attempted: 0 }
     }
 
     /// How many partitions were placed through it.
     pub fn placed(&self) -> usize {
         self.placed
+    }
+
+    /// Counts partitions that are about to be assigned, and returns their total.
+    pub(super) fn count_attempt(&mut self, partitions: usize) -> usize {
+        self.attempted += partitions;
+        self.attempted
     }
 
     /// The replicas for new partitions, `factor` for each. `grown` is their topic, if it exists already.

@@ -23,6 +23,9 @@ use serde::{Deserialize, Serialize};
 /// The most partitions that one request may add, to all topics (Kafka's `MAX_PARTITIONS_PER_BATCH`).
 pub const PARTITIONS_MAX: usize = 10_000;
 
+/// The same with those of rejected topics. Partitions are assigned before a full broker rejects them, which takes the controller's time.
+const ATTEMPTED_PARTITIONS_MAX: usize = 10 * PARTITIONS_MAX;
+
 /// A topic to create.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CreatableTopic {
@@ -127,7 +130,7 @@ fn check_name(image: &Image, name: &str) -> Result<(), ControllerError> {
 fn assignments(
     config: &ControllerConfig,
     image: &Image,
-    placement: &Placement,
+    placement: &mut Placement,
     asked: &CreatableTopic,
 ) -> Result<Vec<Vec<NodeId>>, ControllerError> {
     if !asked.assignments.is_empty() {
@@ -195,12 +198,15 @@ pub(super) fn check_capacity(
     Ok(())
 }
 
-fn bounded(placement: &Placement, partitions: usize) -> Result<(), ControllerError> {
+fn bounded(placement: &mut Placement, partitions: usize) -> Result<(), ControllerError> {
     let asked = placement.placed().saturating_add(partitions);
     if asked > PARTITIONS_MAX {
         return Err(ControllerError::TooManyPartitions { asked });
     }
-    Ok(())
+    match placement.count_attempt(partitions) {
+        ..=ATTEMPTED_PARTITIONS_MAX => Ok(()),
+        asked => Err(ControllerError::TooManyPartitions { asked }),
+    }
 }
 
 /// Caches the validated settings of the last topic of a request, since the next topic mostly has the same.

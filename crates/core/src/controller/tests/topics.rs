@@ -194,6 +194,27 @@ fn no_more_logs_are_created_than_their_broker_can_open() {
 }
 
 #[test]
+fn a_request_assigns_only_so_many_partitions_that_no_broker_can_hold() {
+    let mut cluster = Cluster::of(1);
+    let wide = |number| CreatableTopic {
+        id: id(number),
+        partitions: 10_000,
+        replication_factor: 1,
+        ..plain(&format!("t{number}"))
+    };
+    let request = create_all((1..=11).map(wide).collect());
+    cluster.tickets += 1;
+    let (ticket, capacity) = (Ticket(cluster.tickets), Some(LogCapacity { node: NodeId(1), logs_max: 3 }));
+    let actions = cluster.step(Event::Requested(Asked { ticket, header: None, capacity, request }));
+    let Response::Topics(topics) = cluster.run_actions(actions).response else { panic!() };
+    let full = ControllerError::TooManyReplicas { node: NodeId(1), logs: 10_000, available: 3 };
+    assert_eq!(
+        topics[9..],
+        [Err(failed(full)), Err(failed(ControllerError::TooManyPartitions { asked: 110_000 }))]
+    );
+}
+
+#[test]
 fn an_id_belongs_to_one_topic() {
     let mut cluster = Cluster::of(1);
     cluster.assign("a", 1, &[&[1]]).unwrap();
