@@ -24,8 +24,8 @@ use norn_env::{
     task,
 };
 use norn_protocol::{
-    batch::{message_set::is_message_set, produced_batch, Batch, BatchError, CLIENT_BUFFER_MAX},
-    compression::Compression,
+    batch::{message_set::is_message_set, produced_batch, Batch, BatchError, CLIENT_BUFFER_MAX, HEADER_LEN},
+    compression::{Compression, Decompressor},
     produce::{ProduceRequest, TopicRef},
     types::TopicId,
     ErrorCode,
@@ -51,6 +51,9 @@ const RECORD_ERRORS_MAX: usize = 1000;
 
 /// Clients before this version do not know KAFKA_STORAGE_ERROR, and would not retry.
 const STORAGE_ERROR_SINCE: i16 = 4;
+
+/// The memory of the decoder for a batch of up to 1 MiB, and for each MiB of a longer one.
+const DECODER_BYTES_PER_MIB: u64 = 80 << 20;
 
 pub(super) async fn handle(
     call: Call,
@@ -282,7 +285,8 @@ impl Appender<'_> {
         } else {
             let (records, quota) = (batch.clone(), self.call.quota.clone());
             let validating = self.budgets.decoding().run(&batch, move |limit| {
-                let validate = || rules.validate(&records, now, record_errors_max, limit);
+                let plain_max = if limit == CLIENT_BUFFER_MAX { plain_bytes_max(&records) } else { limit };
+                let validate = || rules.validate(&records, now, record_errors_max, plain_max);
                 match &quota {
                     // This limit is that of a thread for blocking work, whose time is not in the polls of the handler.
                     Some(account) if limit == CLIENT_BUFFER_MAX => account.measure(validate),
@@ -291,9 +295,20 @@ impl Appender<'_> {
             });
             let validated = clock::timeout_at(self.deadline + GRACE, validating).await;
             let validated = validated.map_err(|_| ErrorCode::RequestTimedOut)?;
-            validated.unwrap_or(Err(Invalid::Batch(BatchError::Oversized(CLIENT_BUFFER_MAX))))
+            validated.unwrap_or_else(|| Err(Invalid::Batch(BatchError::Oversized(plain_bytes_max(&batch)))))
         };
         validated.map_err(|invalid| Rejection::invalid(invalid, partition))
+    }
+}
+
+/// The most that a batch may decompress to. A decoder uses only as much of its window as the records fill. So zstd's highest level,
+/// whose window has 128 MiB, works unless a short batch would fill it.
+fn plain_bytes_max(batch: &Batch) -> u64 {
+    let codec = batch.header.compression().unwrap_or_default();
+    let affordable = DECODER_BYTES_PER_MIB * (batch.bytes.len() as u64).div_ceil(1 << 20);
+    match Decompressor::memory(codec, &batch.bytes.slice(HEADER_LEN..)) as u64 > affordable {
+        true => affordable,
+        false => CLIENT_BUFFER_MAX,
     }
 }
 
