@@ -57,10 +57,19 @@ pub(super) async fn handle(
     }
 }
 
-/// Whether the pending response waits for a coordinator after each entry. A change of threads would cost more than such a step.
+/// Whether the pending response waits for another task after each entry. A change of threads would cost more than such a step, and on
+/// a busy machine thousands of them start ever more threads.
 fn has_short_steps(key: ApiKey) -> bool {
-    use ApiKey::{ConsumerGroupDescribe, DescribeGroups, DescribeTransactions, ShareGroupDescribe};
-    matches!(key, DescribeGroups | ConsumerGroupDescribe | ShareGroupDescribe | DescribeTransactions)
+    matches!(
+        key,
+        ApiKey::DescribeGroups
+            | ApiKey::ConsumerGroupDescribe
+            | ApiKey::ShareGroupDescribe
+            | ApiKey::DescribeTransactions
+            | ApiKey::OffsetFetch
+            | ApiKey::DescribeShareGroupOffsets
+            | ApiKey::WriteTxnMarkers
+    )
 }
 
 fn computed<F: Future + Unpin>(mut future: F) -> impl Future<Output = F::Output> {
