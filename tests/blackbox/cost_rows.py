@@ -6,11 +6,13 @@ The bodies are in flexible versions, whose elements are shortest. A body is a fu
 import itertools
 import string
 import struct
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
 from acl_server import batch
 from group_wire import NO_TAGS, NULL, array, text, varint
+from kafka.record.util import calc_crc32c
 
 REQUEST_BYTES_MAX = 1_000_000
 # Nearly the most entries that a request of that size may have, and the most items of one change of the metadata.
@@ -108,6 +110,20 @@ def all_of(ids, after=b""):
     return array([text(name) + after for name in ids])
 
 
+def zstd_batch(value_bytes, window_log):
+    """A batch of one record, whose value repeats one byte. Four bytes stand for each 128 KiB of it."""
+    def block(size, is_run=False, is_last=False):
+        return (size << 3 | is_run << 1 | is_last).to_bytes(3, "little")
+
+    fields = b"\0\0\0\1" + varint(2 * value_bytes)
+    start = varint(2 * (len(fields) + value_bytes + 1)) + fields
+    frame = b"\x28\xb5\x2f\xfd\0" + bytes([window_log - 10 << 3]) + block(len(start)) + start
+    frame += (block(1 << 17, is_run=True) + b"v") * (value_bytes >> 17) + block(1, is_last=True) + b"\0"
+    now = int(time.time() * 1000)
+    checked = struct.pack(">hiqqqhii", 4, 0, now, now, -1, -1, -1, 1) + frame
+    return struct.pack(">qiibI", 0, len(checked) + 9, -1, 2, calc_crc32c(checked)) + checked
+
+
 MEMBER = text("members-0") + i32(1) + text("nobody") + NULL
 COMMITTER = i32(-1) + text("") + NULL
 OFFSET = i64(1) + i32(-1) + NULL + NO_TAGS
@@ -124,6 +140,7 @@ RECORDS = [
     row("Produce", 9, "without records", NULL, i16(1), TIMEOUT, topic("t", repeated(i32(0) + NULL + NO_TAGS))),
     row("Produce", 9, "of too many partitions", NULL, i16(1), TIMEOUT, topic("t", indexes(NULL + NO_TAGS)), is_refused=True),
     row("Produce", 9, "of short batches", NULL, i16(1), TIMEOUT, topic("t", repeated(i32(1) + blob(batch()) + NO_TAGS))),
+    row("Produce", 9, "with the widest window", NULL, i16(1), TIMEOUT, one(text("t"), one(i32(2), blob(zstd_batch(256 << 20, 27))))),
     row("Fetch", 12, "", FETCH, topic("t", indexes(FETCHED)), EMPTY, text("")),
     row("Fetch", 12, "of a long name", FETCH, topic(LONG, indexes(FETCHED)), EMPTY, text(""), is_refused=True),
     row("ListOffsets", 6, "", i32(-1), FALSE, topic("t", repeated(i32(0) + i32(-1) + i64(0) + NO_TAGS))),
@@ -159,6 +176,8 @@ GROUPS = [
     row("OffsetCommit", 8, "of too many copies", text(LONG), COMMITTER, topic("t", indexes(OFFSET)), is_refused=True),
     row("OffsetFetch", 6, "of one partition", text("offsets-0"), topic("t", repeated(i32(0)))),
     row("OffsetFetch", 6, "of missing partitions", text("offsets-0"), topic("t", indexes())),
+    row("OffsetFetch", 8, "of a group's missing partitions", topic("offsets-0", topic("t", indexes())), FALSE),
+    row("OffsetFetch", 8, "of missing groups", names(one(text("t"), array([i32(0)])) + NO_TAGS, most=ENTRIES // 2), FALSE),
     row("OffsetFetch", 8, "of one group", repeated(text("offsets-0") + NULL + NO_TAGS), FALSE),
     row("OffsetFetch", 8, "of all groups", all_of(OFFSET_GROUPS, NULL + NO_TAGS), FALSE),
     # It has no flexible version.
@@ -195,6 +214,8 @@ TRANSACTIONS = [
 SETTINGS = [
     row("DescribeConfigs", 4, "of groups", names(NULL + NO_TAGS, OF_GROUP), TRUE, TRUE),
     row("DescribeConfigs", 4, "of the broker", names(NO_TAGS, OF_BROKER + text("1") + b"\2", ENTRIES // 2), TRUE, TRUE),
+    row("DescribeConfigs", 4, "of the broker under many names",
+        array([OF_BROKER + text(sign + "0" * zeros + "1") + NULL + NO_TAGS for zeros in range(900) for sign in ("", "+")]), TRUE, TRUE),
     row("AlterConfigs", 2, "", names(EMPTY + NO_TAGS, OF_TOPIC), TRUE),
     row("IncrementalAlterConfigs", 1, "", names(EMPTY + NO_TAGS, OF_GROUP, ITEMS), TRUE),
     row("ListConfigResources", 1, "", repeated(OF_TOPIC, 250_000)),

@@ -1,9 +1,11 @@
 """No short request takes much of a node's memory or delays other clients, and large requests that make sense are answered."""
 
+import contextlib
 import os
 import pathlib
 import re
 import resource
+import socket
 import struct
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -14,13 +16,13 @@ import share_group_wire
 from acl_server import EVERYTHING, READ, SETTINGS, TOPIC, Acl, Connection, Server, codes, key_of
 from broker import IS_OPTIMISED
 from cluster import wait_for
-from cost_rows import EMPTY, ITEMS, MEMBER_GROUPS, OFFSET_GROUPS, PARTITIONS, REQUEST_BYTES_MAX, ROWS, SLOW_PATTERN, TRUE, i64
+from cost_rows import EMPTY, ITEMS, MEMBER_GROUPS, OFFSET_GROUPS, PARTITIONS, REQUEST_BYTES_MAX, ROWS, SLOW_PATTERN, TRUE, i64, zstd_batch
 from group_wire import NO_TAGS, Reader, text
 from kafka.record.default_records import DefaultRecordBatchBuilder
 from secured_broker import SecuredBroker
 
 GROWTH_MAX, DELAY_MAX = 100_000_000, 1
-INVALID_REQUEST, POLICY_VIOLATION, INVALID_REGULAR_EXPRESSION = 42, 44, 128
+INVALID_REQUEST, POLICY_VIOLATION, INVALID_RECORD, INVALID_REGULAR_EXPRESSION = 42, 44, 87, 128
 NOT_FLEXIBLE = ("OffsetDelete", "SaslHandshake")
 TRANSACTIONAL_IDS = [f"{'billing-stream-' * 15}{number}" for number in range(300)]
 
@@ -156,6 +158,34 @@ def test_a_full_response_has_errors_for_the_groups_that_a_second_request_gets(se
     rest = [group["group_id"] for group in described if not group["members"]]
     assert codes(described) == {POLICY_VIOLATION} and 0 < len(rest) < len(MEMBER_GROUPS) / 2
     assert all(group["members"] for group in done(server.admin, "DescribeGroups", 4, groups=rest)["groups"])
+
+
+def test_clients_that_read_no_long_responses_share_one_budget_and_lose_it_to_one_that_reads(server):
+    before = server.meter.reset_peak()
+    with contextlib.ExitStack() as stack:
+        for _ in range(2):
+            silent = stack.enter_context(Connection(server.port, "admin"))
+            silent.send("DescribeGroups", 4, groups=MEMBER_GROUPS)
+            # It returns once the response is complete.
+            silent.socket.recv(1, socket.MSG_PEEK)
+        assert all(group["members"] for group in done(server.admin, "DescribeGroups", 4, groups=MEMBER_GROUPS[:50])["groups"])
+        assert server.meter.bytes_of("VmHWM") - before <= GROWTH_MAX
+        wait_for(lambda: "did not read a long response" in server.node.log())
+
+
+def test_long_responses_that_exceed_the_budget_only_together_are_all_complete(server):
+    def describe(_):
+        with Connection(server.port, "admin") as connection:
+            return len(done(connection, "DescribeGroups", 4, groups=MEMBER_GROUPS[:40])["groups"])
+
+    with ThreadPoolExecutor(4) as pool:
+        assert list(pool.map(describe, range(4))) == [40] * 4
+
+
+@pytest.mark.parametrize(("mebibytes", "window_log", "errors"), [(64, 27, set()), (128, 23, set()), (128, 27, {INVALID_RECORD})])
+def test_only_a_batch_that_fills_the_widest_window_of_zstd_is_refused(server, mebibytes, window_log, errors):
+    data = [{"name": "t", "partition_data": [{"index": 3, "records": zstd_batch(mebibytes << 20, window_log)}]}]
+    assert codes(server.admin.ask("Produce", 8, acks=1, timeout_ms=60_000, topic_data=data)) == errors
 
 
 def test_a_partition_is_searched_once_in_a_request(server):

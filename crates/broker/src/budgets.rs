@@ -12,7 +12,7 @@ use prometheus_client::{
     metrics::{counter::ConstCounter, gauge::ConstGauge, MetricType},
 };
 
-use crate::config::Threads;
+use crate::{config::Threads, server::LongResponses};
 
 /// Memory for requests if `queued.max.request.bytes` is not set: enough for several of the largest requests that clients
 /// send by default. A large machine has a multiple.
@@ -38,6 +38,7 @@ struct Classes {
     /// The budgets for conversions, in the same order.
     conversions: Vec<Conversions>,
     responses: Budget,
+    long_responses: LongResponses,
     copies: Budget,
     decoding: Decoding,
     matching: Budget,
@@ -71,6 +72,7 @@ impl Budgets {
             large: Budget::new("the memory for large requests", total / 8 * 3),
             data: dirs.into_iter().map(data).collect(),
             responses: Budget::new("the memory for responses", total / 2),
+            long_responses: LongResponses::new(total.max(REQUEST_BYTES)),
             copies: Budget::new("the memory for copies of compacted records", total / 4),
             decoding: Decoding::new(threads.disk.io),
             matching: Budget::new("the threads that match patterns", MATCHING_THREADS),
@@ -118,7 +120,12 @@ impl Budgets {
 
     /// The longest response other than records: `queued.max.request.bytes`, but never less than its default.
     pub fn response_bytes_max(&self) -> usize {
-        (2 * self.0.responses.limit()).max(REQUEST_BYTES) as usize
+        self.0.long_responses.memory().limit() as usize
+    }
+
+    /// The entries of descriptions while they are built and sent. All together have as much as the longest one.
+    pub fn long_responses(&self) -> &LongResponses {
+        &self.0.long_responses
     }
 
     /// The threads that match the patterns of ListTransactions.
@@ -147,6 +154,7 @@ impl Budgets {
         let Classes { requests, large, data, conversions, responses, copies, decoding, .. } = &*self.0;
         let single = [("requests", requests), ("large_requests", large), ("responses", responses)];
         let single = single.into_iter().chain([("copies", copies), ("decoding", decoding.memory())]);
+        let single = single.chain([("long_responses", self.long_responses().memory())]);
         let data = data.iter().zip(conversions).flat_map(|((dir, data), Conversions { produce, fetch })| {
             let classes = [("data", data), ("produce_conversion", produce), ("fetch_conversion", fetch)];
             classes.map(|(class, budget)| (class, dir.as_str(), budget))

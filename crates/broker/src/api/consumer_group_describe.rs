@@ -21,7 +21,7 @@ use super::{
     strings::{borrowed_str_bytes, nullable_str_bytes, str_bytes},
     Access, Call, Yielder,
 };
-use crate::{controller::Controller, coordinator::Coordinators, server::Reply};
+use crate::{budgets::Budgets, controller::Controller, coordinator::Coordinators, server::Reply};
 
 /// From this version on, a member's description says which protocol it speaks.
 const MEMBER_TYPE_SINCE: i16 = 1;
@@ -31,11 +31,12 @@ pub(super) async fn handle(
     request: ConsumerGroupDescribeRequest,
     coordinators: &Arc<Coordinators>,
     controller: &Controller,
+    budgets: &Budgets,
 ) -> Reply {
     let (responder, deadline) = (call.responder(), call.received + COORDINATOR_TIMEOUT);
     let (access, coordinators, controller) = (call.access.clone(), coordinators.clone(), controller.clone());
+    let mut groups = Listing::new(responder, budgets);
     Reply::Pending(Box::pin(async move {
-        let mut groups = Listing::new(responder);
         for id in &request.group_ids {
             let failed = |code: ErrorCode, message| {
                 let response =

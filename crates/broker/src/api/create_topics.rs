@@ -23,7 +23,7 @@ use super::{
     topics::{new_topic_id, open_deadline, CreateOptions},
     Call, TopicCreator, Yielder,
 };
-use crate::{controller::Controller, effective_config::EffectiveConfig, server::Reply};
+use crate::{budgets::Budgets, controller::Controller, effective_config::EffectiveConfig, server::Reply};
 
 pub(super) async fn handle(
     call: Call,
@@ -31,6 +31,7 @@ pub(super) async fn handle(
     controller: &Controller,
     creator: &TopicCreator,
     effective_config: &EffectiveConfig,
+    budgets: &Budgets,
 ) -> Reply {
     let deadline = call.deadline(request.timeout_ms);
     let duplicates = duplicates(request.topics.iter().map(|topic| topic.name.as_str()));
@@ -69,7 +70,7 @@ pub(super) async fn handle(
         let created: Vec<TopicId> = results.iter().flatten().map(|topic| topic.id).collect();
         controller.await_leaders(&created, deadline).await;
     }
-    respond(&call, &request.topics, results, effective_config, &controller.image()).await
+    respond(&call, &request.topics, results, effective_config, &controller.image(), budgets).await
 }
 
 async fn respond(
@@ -78,8 +79,9 @@ async fn respond(
     results: Vec<Result<CreatedTopic, Failure>>,
     effective_config: &EffectiveConfig,
     image: &Image,
+    budgets: &Budgets,
 ) -> Reply {
-    let mut responses = Listing::new(call.responder());
+    let mut responses = Listing::new(call.responder(), budgets);
     for (topic, result) in topics.iter().zip(results) {
         let response = || CreatableTopicResult::default().with_name(topic.name.clone());
         match result {

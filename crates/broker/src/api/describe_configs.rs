@@ -23,6 +23,7 @@ use super::{
     Call,
 };
 use crate::{
+    budgets::Budgets,
     config::{describe, Config, Described, Overrides},
     controller::Controller,
     effective_config::EffectiveConfig,
@@ -39,9 +40,10 @@ pub(super) async fn handle(
     controller: &Controller,
     config: &Config,
     effective_config: &EffectiveConfig,
+    budgets: &Budgets,
 ) -> Reply {
     controller.refresh().await;
-    let mut results = Listing::new(call.responder());
+    let mut results = Listing::new(call.responder(), budgets);
     for resource in &request.resources {
         let result = || {
             DescribeConfigsResult::default()

@@ -18,7 +18,7 @@ use super::{
     strings::{nullable_str_bytes, str_bytes},
     Call,
 };
-use crate::{coordinator::Coordinators, server::Reply};
+use crate::{budgets::Budgets, coordinator::Coordinators, server::Reply};
 
 /// From this version on, a group that does not exist is an error. Before, its state is "Dead" without an error.
 const NOT_FOUND_SINCE: i16 = 6;
@@ -27,12 +27,13 @@ pub(super) async fn handle(
     call: Call,
     request: DescribeGroupsRequest,
     coordinators: &Arc<Coordinators>,
+    budgets: &Budgets,
 ) -> Reply {
     let (responder, coordinators, deadline) =
         (call.responder(), coordinators.clone(), call.received + COORDINATOR_TIMEOUT);
     let access = call.access.clone();
+    let mut groups = Listing::new(responder, budgets);
     Reply::Pending(Box::pin(async move {
-        let mut groups = Listing::new(responder);
         let has_messages = responder.version >= NOT_FOUND_SINCE;
         for id in &request.groups {
             let response = || {

@@ -31,7 +31,10 @@ use super::{
     strings::{shared_str, str_bytes},
     Access, Call, Yielder,
 };
-use crate::{controller::Controller, coordinator::Coordinators, server::Reply, share_state::ShareStates};
+use crate::{
+    budgets::Budgets, controller::Controller, coordinator::Coordinators, server::Reply,
+    share_state::ShareStates,
+};
 
 /// How long the share coordinators may take for one group. A partition without an answer then has an error.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -41,12 +44,14 @@ pub(super) async fn handle(
     request: DescribeShareGroupOffsetsRequest,
     coordinators: &Arc<Coordinators>,
     controller: &Controller,
+    budgets: &Budgets,
 ) -> Reply {
     let level = require_level(&call, controller).await;
     let (responder, deadline) = (call.responder(), call.received + COORDINATOR_TIMEOUT);
     let (access, coordinators, controller) = (call.access.clone(), coordinators.clone(), controller.clone());
+    let mut groups = Listing::new(responder, budgets);
     Reply::Pending(Box::pin(async move {
-        let (mut groups, states) = (Listing::new(responder), ShareStates::new(controller.clone()));
+        let states = ShareStates::new(controller.clone());
         for asked in request.groups {
             let (id, topics) = (asked.group_id, asked.topics);
             let response = || GroupOffsets::default().with_group_id(id.clone());

@@ -20,6 +20,7 @@ use super::{
     Access, Call,
 };
 use crate::{
+    budgets::Budgets,
     coordinator::{await_response, TxnCoordinators, TxnMachine},
     server::Reply,
 };
@@ -28,12 +29,13 @@ pub(super) async fn handle(
     call: Call,
     request: DescribeTransactionsRequest,
     transactions: &Arc<TxnCoordinators>,
+    budgets: &Budgets,
 ) -> Reply {
     let (responder, transactions, deadline) =
         (call.responder(), transactions.clone(), call.received + COORDINATOR_TIMEOUT);
     let access = call.access.clone();
+    let mut states = Listing::new(responder, budgets);
     Reply::Pending(Box::pin(async move {
-        let mut states = Listing::new(responder);
         for id in &request.transactional_ids {
             let failed = |error: ErrorCode| {
                 TransactionState::default().with_transactional_id(id.clone()).with_error_code(error.code())

@@ -7,7 +7,10 @@ use norn_protocol::{fetch::Part, response::Entries, ErrorCode};
 use tracing::info;
 
 use super::{strings::str_bytes, Responder, Yielder};
-use crate::server::Response;
+use crate::{
+    budgets::Budgets,
+    server::{Reservation, Response},
+};
 
 /// The error of an entry that the response has no room for.
 pub(super) const NO_ROOM: ErrorCode = ErrorCode::PolicyViolation;
@@ -24,6 +27,7 @@ const BYTES_BETWEEN_YIELDS: usize = 64 << 10;
 pub(super) struct Listing<T> {
     responder: Responder,
     entries: Entries<T>,
+    reservation: Reservation,
     /// The entries that there was no room for.
     refused: usize,
     yielder: Yielder,
@@ -31,19 +35,39 @@ pub(super) struct Listing<T> {
 }
 
 impl<T: Encodable + Default> Listing<T> {
-    pub fn new(responder: Responder) -> Self {
+    pub fn new(responder: Responder, budgets: &Budgets) -> Self {
         let entries = Entries::new(responder.key, responder.version);
-        Listing { responder, entries, refused: 0, yielder: Yielder::default(), yielded_at_bytes: 0 }
+        let reservation = budgets.long_responses().reservation();
+        Listing {
+            responder,
+            entries,
+            reservation,
+            refused: 0,
+            yielder: Yielder::default(),
+            yielded_at_bytes: 0,
+        }
     }
 
     /// Adds the entry that `describe` makes, or else the `refusal`, which has the error [`NO_ROOM`]. After the first refusal nothing
     /// more is described, so the budget bounds the work too.
     pub async fn add(&mut self, describe: impl Future<Output = T>, refusal: impl FnOnce() -> T) {
-        if self.refused > 0 || !self.entries.push_within(&describe.await, self.responder.bytes_max) {
+        if self.refused > 0 || !self.push(describe.await).await {
             self.refused += 1;
             self.entries.push_within(&refusal(), usize::MAX);
         }
         self.tick().await;
+    }
+
+    /// Returns whether there was room.
+    async fn push(&mut self, entry: T) -> bool {
+        let Responder { version, bytes_max, .. } = self.responder;
+        if self.entries.push_within(&entry, bytes_max.min(self.reservation.bytes())) {
+            return true;
+        }
+        let bytes = self.entries.bytes() + entry.compute_size(version).unwrap_or(0);
+        bytes <= bytes_max
+            && self.reservation.grow_to(bytes).await
+            && self.entries.push_within(&entry, bytes_max)
     }
 
     /// Adds an entry beyond the budget, in a response that has another bound.
@@ -62,15 +86,18 @@ impl<T: Encodable + Default> Listing<T> {
 
     /// `envelope` has the other fields of the response, and `with_entries` sets its array.
     pub fn respond<R: Encodable>(self, envelope: R, with_entries: fn(R, Vec<T>) -> R) -> Response {
-        let Responder { key, correlation, bytes_max, .. } = self.responder;
+        let Responder { key, correlation, .. } = self.responder;
         if self.refused > 0 {
             info!(
-                "a {key:?} response has reached {bytes_max} bytes (queued.max.request.bytes): its last {} entries have an error",
+                "a {key:?} response has no more memory after {} bytes (queued.max.request.bytes): its last {} entries have an error",
+                self.entries.bytes(),
                 self.refused
             );
         }
         match self.entries.finish(correlation, envelope, with_entries) {
-            Ok(parts) => Response::parts(parts.into_iter().map(Part::Bytes).collect()),
+            Ok(parts) => {
+                Response::parts(parts.into_iter().map(Part::Bytes).collect()).holding(self.reservation)
+            }
             Err(error) => Response::broken(error.to_string()),
         }
     }
@@ -98,13 +125,15 @@ mod tests {
     use kafka_protocol::messages::{describe_groups_response::DescribedGroup, ApiKey};
 
     use super::*;
+    use crate::config::Threads;
 
     #[test]
     fn nothing_is_described_after_the_first_entry_without_room() {
         norn_env::testing::run(|| async {
             let responder =
                 Responder { key: ApiKey::DescribeGroups, version: 0, correlation: 1, bytes_max: 2500 };
-            let (mut listing, mut described) = (Listing::new(responder), 0);
+            let budgets = Budgets::new(None, Threads { workers: 1, lanes: 1, disk: Default::default() }, []);
+            let (mut listing, mut described) = (Listing::new(responder, &budgets), 0);
             for _ in 0..10 {
                 let describe = async {
                     described += 1;

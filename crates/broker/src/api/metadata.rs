@@ -25,7 +25,7 @@ use super::{
     strings::str_bytes,
     Call, TopicCreator, Yielder,
 };
-use crate::{config::Config, controller::Controller, server::Reply};
+use crate::{budgets::Budgets, config::Config, controller::Controller, server::Reply};
 
 /// How long the creation of missing topics may take. Then the client gets LEADER_NOT_AVAILABLE, and retries.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,6 +50,7 @@ pub(super) async fn handle(
     creator: &TopicCreator,
     config: &Config,
     cluster_id: &str,
+    budgets: &Budgets,
 ) -> Reply {
     let all = requests_all(&request, call.version);
     let requested = if all { vec![] } else { requested_topics(&request) };
@@ -58,11 +59,8 @@ pub(super) async fn handle(
     let (denied, missing) = check_names(&call, controller, &requested, may_create).await;
     let mut failed: BTreeMap<String, ErrorCode> = BTreeMap::new();
     if !missing.is_empty() {
-        failed = creator
-            .auto_create(missing, call.quota.as_ref(), call.received + CREATE_TIMEOUT)
-            .await
-            .into_iter()
-            .collect();
+        failed
+            .extend(creator.auto_create(missing, call.quota.as_ref(), call.received + CREATE_TIMEOUT).await);
     }
     let image = controller.image_for_clients();
     let view = ListenerView { image: &image, listener: &call.client.listener };
@@ -76,7 +74,7 @@ pub(super) async fn handle(
         topic.with_topic_authorized_operations(operations)
     };
     // The limit of the metadata bounds this response. A client could not work with a part of it.
-    let (mut topics, mut yielder) = (Listing::new(call.responder()), Yielder::default());
+    let (mut topics, mut yielder) = (Listing::new(call.responder(), budgets), Yielder::default());
     if all {
         for topic in image.topics_by_name() {
             yielder.tick().await;

@@ -33,6 +33,7 @@ use super::{
     Access, Call, Responder, Yielder,
 };
 use crate::{
+    budgets::Budgets,
     controller::Controller,
     coordinator::{await_response, CoordinatorHandle, Coordinators},
     server::{self, Reply},
@@ -45,6 +46,7 @@ pub(super) async fn handle(
     request: OffsetFetchRequest,
     coordinators: &Arc<Coordinators>,
     controller: &Controller,
+    budgets: &Budgets,
 ) -> Reply {
     let (responder, coordinators, controller) = (call.responder(), coordinators.clone(), controller.clone());
     let access = call.access.clone();
@@ -75,11 +77,11 @@ pub(super) async fn handle(
         let member = (group.member_id.as_ref().map_or_else(Arc::default, shared_str), group.member_epoch);
         queries.push((group.group_id.clone(), member, remaining));
     }
+    let mut groups = Listing::new(responder, budgets);
     Reply::Pending(Box::pin(async move {
         // The queries start only when it is time to respond. Otherwise the offsets of many groups would stay in memory until the
         // peer has read the earlier responses.
         let deadline = clock::now() + COORDINATOR_TIMEOUT;
-        let mut groups = Listing::new(responder);
         for (group_id, member, remaining) in queries {
             let query =
                 GroupQuery::new(&coordinators, &controller, shared_str(&group_id.0), deadline, remaining);

@@ -24,19 +24,20 @@ use super::{
     strings::{borrowed_str_bytes, nullable_str_bytes, str_bytes},
     Access, Call, Yielder,
 };
-use crate::{controller::Controller, coordinator::Coordinators, server::Reply};
+use crate::{budgets::Budgets, controller::Controller, coordinator::Coordinators, server::Reply};
 
 pub(super) async fn handle(
     call: Call,
     request: ShareGroupDescribeRequest,
     coordinators: &Arc<Coordinators>,
     controller: &Controller,
+    budgets: &Budgets,
 ) -> Reply {
     let level = require_level(&call, controller).await;
     let (responder, deadline) = (call.responder(), call.received + COORDINATOR_TIMEOUT);
     let (access, coordinators, controller) = (call.access.clone(), coordinators.clone(), controller.clone());
+    let mut groups = Listing::new(responder, budgets);
     Reply::Pending(Box::pin(async move {
-        let mut groups = Listing::new(responder);
         for id in &request.group_ids {
             let failed = |code: ErrorCode, message| {
                 let response =

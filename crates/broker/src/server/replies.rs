@@ -10,19 +10,19 @@ use norn_env::{
     clock::{self, Instant},
     disk::File,
     net::{WriteHalf, TLS_BUFFER_BYTES},
-    task,
+    select, task,
 };
 use norn_protocol::fetch::Part;
 use tokio::sync::{mpsc, watch};
 use tracing::error;
 
-use super::admission::ResponsePermits;
+use super::{admission::ResponsePermits, Reservation};
 use crate::{budgets::charged, metrics::RequestTimer};
 
 /// An encoded response with its size prefix, or the reason why there is none. The records of a Fetch remain file
 /// ranges until they are sent.
 #[derive(Debug)]
-pub(crate) struct Response(Result<Vec<Part<File>>, Unsent>);
+pub(crate) struct Response(Result<Vec<Part<File>>, Unsent>, Option<Box<Reservation>>);
 
 /// Why the connection is closed in place of a response.
 #[derive(Debug)]
@@ -42,11 +42,16 @@ impl From<Unsent> for SendEnd {
 
 impl Response {
     pub fn bytes(bytes: Bytes) -> Self {
-        Response(Ok(vec![Part::Bytes(bytes)]))
+        Response::parts(vec![Part::Bytes(bytes)])
     }
 
     pub fn parts(parts: Vec<Part<File>>) -> Self {
-        Response(Ok(parts))
+        Response(Ok(parts), None)
+    }
+
+    /// Keeps the memory in which it was built until it is sent.
+    pub fn holding(self, reservation: Reservation) -> Self {
+        Response(self.0, reservation.complete().map(Box::new))
     }
 
     /// Its size in memory, without file ranges.
@@ -73,12 +78,12 @@ impl Response {
 
     /// A response that could not be encoded, because it exceeds its limit or because of a bug in this broker. The connection is closed.
     pub fn broken(reason: String) -> Self {
-        Response(Err(Unsent::Broken(reason)))
+        Response(Err(Unsent::Broken(reason)), None)
     }
 
     /// A response that the client may not get any more. The connection is closed after the responses before it.
     pub fn withheld(reason: &'static str) -> Self {
-        Response(Err(Unsent::Withheld(reason)))
+        Response(Err(Unsent::Withheld(reason)), None)
     }
 }
 
@@ -139,6 +144,10 @@ pub(super) enum SendEnd {
     Closed(String),
     #[error("the peer read no response for {0:?} (connections.max.idle.ms)")]
     Stalled(Duration),
+    #[error(
+        "the peer did not read a long response, whose memory others wait for (queued.max.request.bytes)"
+    )]
+    HoldsMemory,
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -200,10 +209,10 @@ pub(super) async fn send_replies(
                 Ok(parts) => parts,
                 Err(unsent) => return close(&mut wr, &mut buffer, unsent, idle_timeout).await,
             };
-            for part in parts {
-                if let Err(end) = send_part(&mut wr, &mut buffer, part, budget, idle_timeout).await {
-                    return end;
-                }
+            let reservation = response.1.as_deref();
+            if let Err(end) = send_parts(&mut wr, &mut buffer, parts, reservation, budget, idle_timeout).await
+            {
+                return end;
             }
             timer.done();
         }
@@ -289,6 +298,27 @@ impl WriteBuffer {
         self.bytes += bytes.len();
         self.parts.push_back(bytes);
     }
+}
+
+/// A response with a reservation is written part by part, which shows whether its peer reads.
+async fn send_parts(
+    wr: &mut WriteHalf,
+    buffer: &mut WriteBuffer,
+    parts: Vec<Part<File>>,
+    reservation: Option<&Reservation>,
+    budget: &Budget,
+    idle_timeout: Duration,
+) -> Result<(), SendEnd> {
+    for part in parts {
+        send_part(wr, buffer, part, budget, idle_timeout).await?;
+        if let Some(reservation) = reservation {
+            select! {
+                flushed = flush(wr, buffer, idle_timeout) => flushed?,
+                () = reservation.stalled() => return Err(SendEnd::HoldsMemory),
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Adds bytes in memory to the buffer. A file range that is not in memory is sent at once, after the buffer.
