@@ -1,6 +1,7 @@
 """Share groups neither drop nor repeat records when members fail, leave, change connections, or are slow."""
 
 import contextlib
+import os
 import socket
 
 import pytest
@@ -14,7 +15,7 @@ from secured_broker import SecuredBroker
 from share_members import PROMPT
 from share_session import Session, acquired
 from share_wire import ACCEPT, RELEASE
-from test_share_sessions import SESSION_NOT_FOUND, Queue, metric
+from test_share_sessions import CORRUPT_MESSAGE, SESSION_NOT_FOUND, Queue, metric
 
 FETCH_SESSION_NOT_FOUND = 70
 
@@ -109,6 +110,21 @@ def test_a_last_delivery_shares_its_response_with_no_other_partition(queue):
     queue.commands.write(topic, ["b"], partition=1)
     first = member.acquire((0, 0, RELEASE))
     assert sorted([first, member.acquire()]) == [[(0, 0, 1)], [(0, 0, 2)]]
+
+
+# The last bytes of the leader epoch and of the base offset. With a lower base offset, the batch still contains the next record.
+@pytest.mark.parametrize(("byte", "bit"), [(15, 64), (7, 2)], ids=["epoch", "offset"])
+def test_a_batch_with_a_flipped_bit_that_no_checksum_covers_is_not_delivered(node, queue, byte, bit):
+    queue.append(10, value=bytes(1000))
+    member = queue.member()
+    assert member.acquire() == [(0, 9, 1)]
+    [segment] = (node.directory / "data" / f"{queue.name}-0").glob("*.log")
+    at = segment.stat().st_size + byte
+    queue.append(10, 10, value=bytes(1000))
+    with open(segment, "r+b") as file:
+        os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, at)[0] ^ bit]), at)
+    [partition] = member.fetch(wait_ms=60_000)["partitions"]
+    assert (partition["error_code"], partition["acquired"]) == (CORRUPT_MESSAGE, [])
 
 
 def test_acquired_ranges_follow_the_batch_size(queue):

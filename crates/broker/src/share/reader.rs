@@ -7,10 +7,10 @@
 use std::sync::Arc;
 
 use norn_core::share::{count, Offsets, Plan, Span};
-use norn_env::{disk::File, task};
+use norn_env::disk::File;
 use norn_log::{FileRange, ReadError};
 use norn_protocol::{
-    batch::{verify_crc, BatchHeader, BatchIter},
+    batch::{BatchHeader, BatchIter},
     fetch::Part,
     types::{Offset, ProducerId},
     ErrorCode,
@@ -65,13 +65,6 @@ pub(super) struct Reader {
     pub bytes_per_record: u64,
 }
 
-/// Where a read has ended.
-enum Next {
-    At(Offset),
-    Done,
-    Corrupt(Offset),
-}
-
 impl Reader {
     /// After some batches, an error only ends the search. The next request meets it.
     pub async fn find(self) -> Result<Found, ErrorCode> {
@@ -118,36 +111,29 @@ impl Reader {
         let Some(range) = located.map_err(|cause| self.failed(cause))? else { return Ok(None) };
         let budget = self.led.context.budgets.fetch_conversion(partition.dir());
         let _memory = budget.ok_or(ErrorCode::KafkaStorageError)?.acquire(range.len as usize).await;
-        let bytes = range.file.read_at(range.pos, range.len as usize).await;
-        let path = || range.file.path().to_owned();
-        let bytes = bytes.map_err(|source| self.failed(ReadError::Io { path: path(), source }))?;
         *scanned += range.len;
-        match task::compute(range.len > 2 * READ_BYTES_MAX, || self.take(&range, &bytes, end, found)) {
-            Next::At(next) => Ok(Some(next)),
-            Next::Done => Ok(None),
-            Next::Corrupt(at) => Err(match view.log.corrupt_range(at).await {
+        match view.log.read_range_verified(&range).await {
+            Ok(batches) => Ok(self.take(&range, &batches, end, found)),
+            Err(ReadError::Corrupt { first, .. }) => Err(match view.log.corrupt_range(first).await {
                 Ok(Some(range)) if !view.log.is_truncated() => self.failed(range.into()),
                 // The batch has been repaired or truncated since, or the disk fails. The client asks again.
                 _ => ErrorCode::KafkaStorageError,
             }),
+            Err(cause) => Err(self.failed(cause)),
         }
     }
 
-    /// Adds those batches of `range` below `end` that the plan names.
-    fn take(&self, range: &FileRange, bytes: &[u8], end: Offset, found: &mut Found) -> Next {
+    /// Adds those batches of `range` below `end` that the plan names. Returns the offset after them, unless the search is over.
+    fn take(&self, range: &FileRange, bytes: &[u8], end: Offset, found: &mut Found) -> Option<Offset> {
         let read = found.files.len();
         found.files.push(range.file.clone());
         let aborted = self.aborted(range.offset, bytes);
         let (mut next, mut pos) = (range.offset, range.pos);
         for (header, batch) in BatchIter::new(bytes).map_while(Result::ok) {
             let (offsets, len) = (header.base_offset..header.next_offset(), batch.len() as u64);
-            let is_in_place = offsets.start == next || (pos == range.pos && offsets.contains(&next));
-            if !is_in_place || verify_crc(batch).is_err() {
-                return Next::Corrupt(next);
-            }
             let ranges = self.ranges_from(offsets.start);
             if offsets.end > end || ranges.is_empty() {
-                return Next::Done;
+                return None;
             }
             let overlapping = ranges.iter().take_while(|range| range.start < offsets.end);
             let planned: usize =
@@ -157,7 +143,7 @@ impl Reader {
                 let is_first = found.bytes == 0 && self.want.at_least_one_batch;
                 if found.bytes + len > self.want.bytes_max && !is_first {
                     found.is_full = true;
-                    return Next::Done;
+                    return None;
                 }
                 found.bytes += len;
                 found.records += planned.min(header.record_count as usize);
@@ -170,14 +156,10 @@ impl Reader {
             pos += len;
             if found.records >= self.plan.records_max {
                 found.is_full = true;
-                return Next::Done;
+                return None;
             }
         }
-        if pos == range.pos + range.len && next > range.offset {
-            Next::At(next)
-        } else {
-            Next::Corrupt(next)
-        }
+        Some(next)
     }
 
     /// Says of each of these batches whether it is to be skipped as aborted. The first contains `from`.

@@ -92,12 +92,17 @@ impl LogView {
         limit: FilePosition,
     ) -> Result<Option<Bytes>, ReadError> {
         let Some(range) = self.locate(offset, max_bytes, limit, true).await? else { return Ok(None) };
-        let verified = self.verify(&range).await;
+        self.read_range_verified(&range).await.map(Some)
+    }
+
+    /// As [`LogView::read_verified`], for a range that this view has located. It may end early, before a corrupt batch.
+    pub async fn read_range_verified(&self, range: &FileRange) -> Result<Bytes, ReadError> {
+        let verified = self.verify(range).await;
         // After a truncation the same place may contain valid records of another leader.
         if self.is_truncated() {
             return Err(ReadError::Truncated);
         }
-        verified.map(Some)
+        verified
     }
 
     /// The valid batches at the beginning of the range. Fails if the first is corrupt.
