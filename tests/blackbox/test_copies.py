@@ -135,6 +135,36 @@ def test_copies_that_start_before_their_originals_do_not_win_over_the_third_vote
     assert not any(has_on_disk(each, "real") for each in copies)
 
 
+def test_a_drill_does_not_take_over_a_cluster_that_restarts_as_a_whole(site):
+    one, two, three = site.voters
+    voters = listed(addresses(2))
+    copies = [site.copy(each, {VOTERS: voters}) for each in (1, 2)]
+    start(*copies)
+    wait_for(lambda: strangers(site.observer) > 4 * len(copies))
+    # A node that outlives the voters would take the copies for them.
+    for each in (site.observer, three, two, one):
+        each.kill()
+    for each in (three, site.observer):
+        each.launch()
+        each.wait_for_log(REFUSED)
+    start(one, two)
+    site.assert_own_records()
+
+
+def test_copies_that_list_only_each_other_do_not_win_over_the_third_voter(site):
+    one, two, three = site.voters
+    for each in (site.observer, one, two):
+        assert each.stop(60) == 0
+    voters = listed(addresses(2))
+    copies = [site.copy(each, {VOTERS: voters}) for each in (1, 2)]
+    start(*copies)
+    three.wait_for_log("does not list node 3")
+    start(one, two)
+    start(site.observer)
+    site.assert_own_records()
+    assert not any(has_on_disk(each, "real") for each in copies)
+
+
 def test_a_clone_beside_its_original_ends_its_start(site):
     clone = site.copy(2, {VOTERS: site.voters[1].settings[VOTERS], "controller.listener.names": "CONTROLLER"})
     clone.settings["listeners"] += f",CONTROLLER://127.0.0.1:{free_port()}"

@@ -20,6 +20,8 @@ pub(super) struct Addresses {
     stated: BTreeMap<u64, Endpoint>,
     /// `controller.quorum.bootstrap.servers`
     servers: Vec<Endpoint>,
+    /// The nodes here have seen another process run with this one's data directory. They forget that when they restart.
+    refused_as_copy: Vec<Endpoint>,
     /// The newest in this node's log or in a Hello.
     members: Members,
     /// By data directory, so that a second process with a member's node id does not take its place.
@@ -39,6 +41,30 @@ impl Addresses {
     /// The node's address in `controller.quorum.voters`.
     pub fn stated(&self, node: u64) -> Option<&Endpoint> {
         self.stated.get(&node)
+    }
+
+    /// The node ids in `controller.quorum.voters`.
+    pub fn listed(&self) -> BTreeSet<u64> {
+        self.stated.keys().copied().collect()
+    }
+
+    /// Whether the voters in this node's settings contradict those that a member has `listed`: these have the member at another address
+    /// than it `claims`, and those lack the `own` node.
+    pub fn contradicts(&self, own: u64, member: &Member, claims: &Endpoint, listed: &BTreeSet<u64>) -> bool {
+        let is_left_out = self.stated.contains_key(&own) && !listed.is_empty() && !listed.contains(&own);
+        let is_elsewhere = self.stated(member.node).is_some_and(|stated| stated != claims);
+        is_left_out && is_elsewhere && stored(&self.members, member).as_ref() != Some(claims)
+    }
+
+    /// Notes that the node at this address has refused this process as a copy.
+    pub fn note_refused_as_copy(&mut self, at: &Endpoint) {
+        if !self.is_refused_as_copy(at) {
+            self.refused_as_copy.push(at.clone());
+        }
+    }
+
+    pub fn is_refused_as_copy(&self, at: &Endpoint) -> bool {
+        self.refused_as_copy.contains(at)
     }
 
     /// Whether the settings name this address, and not only the metadata.

@@ -19,7 +19,7 @@ use uuid::Uuid;
 use super::{
     addresses::Addresses,
     connection::Purpose,
-    greeting::{Answer, Greeting},
+    greeting::{Answer, Greeting, Refusal},
     levels::Levels,
     liveness::Liveness,
     named::NamedBrokers,
@@ -280,7 +280,16 @@ impl PeerContext {
             true => BTreeMap::new(),
             false => addresses.stated_elsewhere(&hello.member()),
         };
-        Greeting { company: Company { reached, expected }, ..Greeting::new(hello, self.endpoint.clone()) }
+        let (listed, is_known_copy) = (addresses.listed(), addresses.is_refused_as_copy(to));
+        let company = Company { reached, expected, listed, is_known_copy };
+        Greeting { company, ..Greeting::new(hello, self.endpoint.clone()) }
+    }
+
+    /// Remembers an error of a greeting, if the node at this address has taken this process for a copy.
+    pub(super) fn note_refusal(&self, at: &Endpoint, error: &io::Error) {
+        if Refusal::of(error).is_some_and(|refusal| refusal.is_copy) {
+            self.with_addresses(|addresses| addresses.note_refused_as_copy(at));
+        }
     }
 
     /// Has another node's greeting answered.

@@ -58,6 +58,10 @@ struct GreetingFields {
     expected: Vec<ExpectedFields>,
     #[prost(bool, tag = "6")]
     is_question: bool,
+    #[prost(uint64, repeated, tag = "7")]
+    listed: Vec<u64>,
+    #[prost(bool, tag = "8")]
+    is_known_copy: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -126,6 +130,8 @@ impl Greeting {
             reached: reached.collect(),
             expected: expected.collect(),
             is_question: self.is_question,
+            listed: self.company.listed.iter().copied().collect(),
+            is_known_copy: self.company.is_known_copy,
         };
         fields.encode_to_vec().into()
     }
@@ -143,6 +149,8 @@ impl Greeting {
             let company = Company {
                 reached: reached.collect::<Option<_>>()?,
                 expected: expected.collect::<Option<_>>()?,
+                listed: fields.listed.into_iter().collect(),
+                is_known_copy: fields.is_known_copy,
             };
             Some(Greeting {
                 hello: Hello::decode(&fields.hello)?,

@@ -53,8 +53,6 @@ pub(crate) struct Joining {
     own_server: Option<Endpoint>,
     /// The last reason for which a node has taken this process for a stranger.
     refusal: Option<String>,
-    /// The nodes here know the original of this node. They are not asked again, or this copy would take its place when it restarts.
-    shunned: Vec<Endpoint>,
     /// When the next refusal may be logged. A refused node asks again after each [`ASK_PAUSE`].
     next_warning: Instant,
 }
@@ -90,7 +88,6 @@ impl Joining {
             without_address,
             own_server,
             refusal: None,
-            shunned: vec![],
             next_warning,
         }
     }
@@ -143,7 +140,7 @@ impl Joining {
         if *is_copy && self.context.addresses.borrow().is_stated(endpoint) {
             return Some(Joined::Copy(reason.clone()));
         }
-        self.shunned.extend(is_copy.then(|| endpoint.clone()));
+        self.context.note_refusal(endpoint, error);
         self.refusal =
             Some(format!("the node at {}:{} refuses this one: {reason}", endpoint.host, endpoint.port));
         None
@@ -204,9 +201,6 @@ impl Joining {
         for action in actions {
             match action {
                 Action::Ask { to, hello } => match self.context.endpoint_of(to) {
-                    Some(endpoint) if self.shunned.contains(&endpoint) => {
-                        self.context.with_addresses(|known| known.failed(to, &endpoint));
-                    }
                     Some(endpoint) => self.ask(Target::Voter(to), endpoint, hello),
                     None => _ = self.without_address.insert(to),
                 },

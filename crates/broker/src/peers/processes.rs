@@ -2,7 +2,7 @@
 //!
 //! A copy of a data directory has all ids of its original. Only the incarnation, which each process draws anew, tells the two apart.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use norn_core::metadata::Endpoint;
 use norn_quorum::{founding::Identity, Member, Members};
@@ -26,6 +26,10 @@ pub(super) struct Company {
     pub reached: BTreeMap<Member, Uuid>,
     /// Where the sender's settings expect nodes that it does not reach, and that its metadata know at other addresses.
     pub expected: BTreeMap<u64, Endpoint>,
+    /// The node ids in the sender's `controller.quorum.voters`.
+    pub listed: BTreeSet<u64>,
+    /// Whether a node at the greeted address has already seen the sender's original run beside it.
+    pub is_known_copy: bool,
 }
 
 /// What a question at a member's address has shown, compared with the process that a greeting names.

@@ -97,6 +97,7 @@ pub(super) async fn run(
 async fn connect(member: &Member, context: &PeerContext) -> io::Result<(Uuid, FrameSource, FrameSink)> {
     let endpoint = context.endpoint_of_member(member).ok_or(io::ErrorKind::NotFound)?;
     let connected = greet(member, &endpoint, context).await;
+    let connected = connected.inspect_err(|error| context.note_refusal(&endpoint, error));
     context.with_addresses(|addresses| match connected.is_ok() {
         true => addresses.reached(member.node, endpoint),
         false => addresses.failed(member.node, &endpoint),

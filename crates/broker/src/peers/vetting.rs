@@ -6,6 +6,7 @@
 //! 1. It asks for the member itself. The new process is admitted if it answers there, and refused if another one does.
 //! 2. If nobody answers, the member may only be down. It then asks for each other member about which the greeting disagrees with
 //!    this node. One that runs shows that the new process belongs to a copy of the cluster.
+//! 3. If none runs, all originals may be down. Then only the greeting itself can show that.
 
 use std::io;
 
@@ -50,20 +51,47 @@ impl PeerContext {
         }
         let endpoint = self.place_of(&member, Some(&greeting.endpoint));
         let mut found = vec![self.ask_for(member, Some(incarnation), endpoint).await];
+        let mut evident = None;
         if found[0].0 == Found::Nobody {
             let disputed = self.disputed(greeting, &own).into_iter().map(|(member, named)| {
                 let endpoint = self.place_of(&member, None);
                 self.ask_for(member, named, endpoint)
             });
             found = join_all(Vec::from_iter(disputed)).await;
+            let has_other_peers = found.iter().any(|(found, ..)| *found == Found::Nobody);
+            evident = self.evident_copy(greeting, has_other_peers);
         }
         if let Some((_, node, Some(at))) = found.iter().find(|(found, ..)| *found == Found::Other) {
             return Ok(Some(refusal(greeting, *node, at)));
         }
-        match found.iter().any(|(found, ..)| *found == Found::Unknown) {
+        match evident.is_none() && found.iter().any(|(found, ..)| *found == Found::Unknown) {
             true => Err(io::Error::other("another process is still connected as that node")),
-            false => Ok(None),
+            false => Ok(evident),
         }
+    }
+
+    /// The refusal of a process whose original is down, if its own greeting shows that it has not just moved. `has_other_peers`: it also
+    /// knows another member that does not run at the address that this node knows.
+    fn evident_copy(&self, greeting: &Greeting, has_other_peers: bool) -> Option<Refusal> {
+        let (own, member, company) = (self.hello().from.node, greeting.hello.member(), &greeting.company);
+        let Endpoint { host, port } = &greeting.endpoint;
+        let is_contradicted =
+            self.addresses.borrow().contradicts(own, &member, &greeting.endpoint, &company.listed);
+        let reason = if company.is_known_copy {
+            format!(
+                "the process at {host}:{port} has run beside node {} with a copy of its data directory: stop it, or restart it if it is \
+                 to replace that node for good",
+                member.node
+            )
+        } else if has_other_peers && is_contradicted {
+            format!(
+                "the process at {host}:{port} has new addresses for several voters and does not list node {own}, so it belongs to a copy of \
+                 the cluster: stop it, or list all voters in its controller.quorum.voters"
+            )
+        } else {
+            return None;
+        };
+        Some(Refusal { reason, is_copy: false })
     }
 
     /// Where the member runs as far as this node knows. The settings decide for a process that `claims` their address, since
@@ -76,7 +104,7 @@ impl PeerContext {
 
     /// The other members about which a greeting disagrees with this node, each with the process that the greeting names.
     fn disputed(&self, greeting: &Greeting, own: &Hello) -> Vec<(Member, Option<Uuid>)> {
-        let (Company { reached, expected }, sender) = (&greeting.company, greeting.hello.from.node);
+        let (Company { reached, expected, .. }, sender) = (&greeting.company, greeting.hello.from.node);
         let mut known = self.processes.borrow().all_reached();
         known.insert(own.member(), own.from.incarnation);
         let addresses = self.addresses.borrow();
