@@ -13,7 +13,8 @@ from voters import three_voters
 LOSSY = {"min.insync.replicas": "1", "unclean.leader.election.enable": "true"}
 
 # The steps that both replicas get, those that only the lost leader gets, those after the election, and what read_committed shows.
-# A letter begins a transaction with that record, `+` adds the record "more", and `init` starts the producer again.
+# A letter begins a transaction with that record, `+` adds the record "more", `init` starts the producer again, and `aside` begins a
+# transaction in another topic.
 STORIES = {
     "next-epoch": ("a", "abort", "init b commit", ["b"]),
     "same-epoch": ("a commit b", "abort", "c commit", ["a", "c"]),
@@ -22,6 +23,7 @@ STORIES = {
     "commit-lost": ("a", "commit", "init b abort c commit", ["a", "c"]),
     "commit-lost-never-returns": ("a", "commit", "", ["a"]),
     "still-open": ("a abort b", "", "+ commit", ["b", "more"]),
+    "aborted-elsewhere": ("aside abort a", "", "commit", ["a"]),
 }
 
 
@@ -36,6 +38,8 @@ class Story:
             elif step in ("commit", "abort"):
                 getattr(self.producer, f"{step}_transaction")(TIMEOUT_S)
                 becomes(lambda: states(self.cluster)[self.topic], f"Complete{step.title()}")
+            elif step == "aside":
+                begin(self.producer, "aside", step)
             elif step == "+":
                 self.producer.produce(self.topic, "more", partition=0)
                 assert self.producer.flush(TIMEOUT_S) == 0
@@ -73,6 +77,7 @@ def cluster(tmp_path_factory):
 def stories(cluster):
     for topic in STORIES:
         cluster.create(topic, [[1, 2]], **LOSSY)
+    cluster.create("aside", [[3]])
     told = {topic: Story(cluster, topic) for topic in STORIES}
     for topic, story in told.items():
         story.tell(STORIES[topic][0])

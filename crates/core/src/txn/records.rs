@@ -8,8 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use norn_protocol::types::{PartitionIndex, ProducerEpoch, ProducerId};
 
+use super::decisions::Decisions;
 use super::state::{Producer, State, TopicPartition, Transaction, LAST_EPOCH};
-use super::testimony::Outcomes;
 use crate::record_format::{Reader, RecordError, Writer};
 use crate::Millis;
 
@@ -21,8 +21,8 @@ const NEXT_ID_TAG: u32 = 1;
 const CLIENT_VERSION_TAG: u32 = 2;
 /// Kafka keeps the previous epoch in memory only, and so fences a producer that repeats InitProducerId after a failover.
 const PREVIOUS_EPOCH_TAG: u32 = 10_000;
-/// The times of the last commit and the last abort.
-const OUTCOMES_TAG: u32 = 10_001;
+/// The times of the last commit, and of the last abort in each partition.
+const DECISIONS_TAG: u32 = 10_001;
 
 /// The state of a transactional id. A value of `None` is a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,8 +75,7 @@ fn encode_value(txn: &Transaction) -> Bytes {
         txn.next_id.map(|id| (NEXT_ID_TAG, id.0.to_be_bytes().to_vec())),
         txn.is_version_2.then(|| (CLIENT_VERSION_TAG, 2_i16.to_be_bytes().to_vec())),
         txn.previous.map(|previous| (PREVIOUS_EPOCH_TAG, previous.epoch.0.to_be_bytes().to_vec())),
-        txn.outcomes
-            .map(|it| (OUTCOMES_TAG, [it.committed_at.0, it.aborted_at.0].map(i64::to_be_bytes).concat())),
+        txn.decisions.as_ref().map(|decisions| (DECISIONS_TAG, decisions.encode())),
     ];
     writer.tags(&tags.into_iter().flatten().collect::<Vec<_>>());
     writer.finish()
@@ -96,17 +95,14 @@ fn decode_value(bytes: &[u8]) -> Result<Transaction, RecordError> {
     let partitions = Arc::new(decode_partitions(&mut reader, flexible)?);
     let (updated_at, started_at) = (Millis(reader.i64()?), Millis(reader.i64()?));
     let (mut previous_id, mut previous_epoch, mut next_id, mut is_version_2) = (None, None, None, false);
-    let mut outcomes = None;
+    let mut decisions = None;
     reader.tags(flexible, |tag, field| {
         match tag {
             PREVIOUS_ID_TAG => previous_id = Some(ProducerId(field.i64()?)).filter(|id| id.is_some()),
             NEXT_ID_TAG => next_id = Some(ProducerId(field.i64()?)).filter(|id| id.is_some()),
             CLIENT_VERSION_TAG => is_version_2 = field.i16()? >= 2,
             PREVIOUS_EPOCH_TAG => previous_epoch = Some(ProducerEpoch(field.i16()?)),
-            OUTCOMES_TAG => {
-                outcomes =
-                    Some(Outcomes { committed_at: Millis(field.i64()?), aborted_at: Millis(field.i64()?) })
-            }
+            DECISIONS_TAG => decisions = Some(Decisions::decode(field)?),
             _ => {}
         }
         Ok(())
@@ -123,7 +119,7 @@ fn decode_value(bytes: &[u8]) -> Result<Transaction, RecordError> {
         updated_at,
         started_at,
         is_version_2,
-        outcomes,
+        decisions,
     })
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use norn_protocol::types::{ErrorCode, ProducerEpoch, ProducerId};
 
 use super::config::TxnConfig;
+use super::decisions::Decisions;
 use super::event::Request;
 use super::state::{Producer, State, TopicPartition, Transaction, LAST_EPOCH};
 use super::testimony::Outcomes;
@@ -63,7 +64,7 @@ pub(super) fn decide(
         let producer = Producer { id, epoch: facts.first_epoch };
         // A client whose id has expired names the producer that it had.
         let empty = Transaction::empty(producer, expected, timeout_ms, facts.wall);
-        *state = Some(Transaction { outcomes: Some(Outcomes::NONE), ..empty });
+        *state = Some(Transaction { decisions: Some(Decisions::unknown_until(Outcomes::NEVER)), ..empty });
         return Ok(Verdict::Changed);
     };
     match *request {
@@ -136,8 +137,8 @@ fn init(
         Some(id) => Producer { id, epoch: ProducerEpoch(0) },
         None => return Ok(Verdict::NeedsId),
     };
-    let outcomes = Some(txn.known_outcomes());
-    *txn = Transaction { outcomes, ..Transaction::empty(producer, expected, timeout_ms, facts.wall) };
+    let decisions = Some(txn.known_decisions());
+    *txn = Transaction { decisions, ..Transaction::empty(producer, expected, timeout_ms, facts.wall) };
     Ok(Verdict::Changed)
 }
 
@@ -146,7 +147,7 @@ fn add(txn: &mut Transaction, partitions: &[TopicPartition], is_version_2: bool,
         return Verdict::AwaitsMarkers;
     }
     if txn.state != State::Ongoing {
-        txn.outcomes = Some(txn.known_outcomes());
+        txn.decisions = Some(txn.known_decisions());
         (txn.state, txn.started_at, txn.previous) = (State::Ongoing, wall, None);
     } else if partitions.iter().all(|partition| txn.partitions.contains(partition)) {
         return Verdict::Unchanged;
@@ -223,7 +224,12 @@ fn raise_for_markers(txn: &mut Transaction, previous: Option<Producer>, facts: F
 }
 
 fn prepare(txn: &mut Transaction, is_commit: bool, is_version_2: bool, wall: Millis) {
-    txn.outcomes = Some(txn.known_outcomes().with(is_commit, wall));
+    let mut decisions = txn.known_decisions();
+    match is_commit {
+        true => decisions.note_commit(wall),
+        false => decisions.note_abort(&txn.partitions, wall),
+    }
+    txn.decisions = Some(decisions);
     txn.state = if is_commit { State::PrepareCommit } else { State::PrepareAbort };
     (txn.updated_at, txn.is_version_2) = (wall, is_version_2);
 }

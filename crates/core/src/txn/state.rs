@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use norn_protocol::types::{PartitionIndex, ProducerEpoch, ProducerId};
 
-use super::testimony::Outcomes;
+use super::decisions::Decisions;
 use crate::Millis;
 
 /// The last epoch that a producer gets. The one above it is for the markers that fence this one.
@@ -101,7 +101,7 @@ pub struct Transaction {
     /// Whether a request of the second protocol version (KIP-890) has made the last change.
     pub is_version_2: bool,
     /// `None` in the records of a release that did not note them.
-    pub outcomes: Option<Outcomes>,
+    pub decisions: Option<Decisions>,
 }
 
 impl Transaction {
@@ -122,7 +122,7 @@ impl Transaction {
             updated_at: wall,
             started_at: Millis(-1),
             is_version_2: false,
-            outcomes: None,
+            decisions: None,
         }
     }
 
@@ -131,9 +131,9 @@ impl Transaction {
         self.next_id.map_or(self.producer, |id| Producer { id, epoch: ProducerEpoch(0) })
     }
 
-    /// Without noted outcomes, any earlier transaction may have been aborted.
-    pub(super) fn known_outcomes(&self) -> Outcomes {
-        self.outcomes.unwrap_or(Outcomes { aborted_at: self.updated_at, ..Outcomes::NONE })
+    /// Without noted decisions, any earlier transaction may have been aborted.
+    pub(super) fn known_decisions(&self) -> Decisions {
+        self.decisions.clone().unwrap_or_else(|| Decisions::unknown_until(self.updated_at))
     }
 
     pub(super) fn timeout(&self) -> Duration {

@@ -5,7 +5,7 @@ use norn_protocol::types::ProducerEpoch;
 use super::state::{State, TopicPartition, Transaction};
 use crate::Millis;
 
-/// When a transactional id last decided on each outcome, by its coordinator's clock.
+/// When a transactional id last committed, and last aborted a transaction with one partition, by its coordinator's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outcomes {
     /// No commit is known after this time.
@@ -16,16 +16,6 @@ pub struct Outcomes {
 
 impl Outcomes {
     pub const NEVER: Millis = Millis(-1);
-    /// Of a new id.
-    pub(super) const NONE: Outcomes = Outcomes { committed_at: Self::NEVER, aborted_at: Self::NEVER };
-
-    /// With a decision at `wall`.
-    pub(super) fn with(self, is_commit: bool, wall: Millis) -> Outcomes {
-        match is_commit {
-            true => Outcomes { committed_at: wall, ..self },
-            false => Outcomes { aborted_at: self.aborted_at.max(wall), ..self },
-        }
-    }
 }
 
 /// What the coordinators know of one producer id and one partition. The default says that none has the producer.
@@ -49,7 +39,7 @@ impl Testimony {
             is_open,
             epoch: (is_open && txn.state != State::PrepareAbort).then_some(epoch),
             has_own_epoch: txn.is_version_2,
-            outcomes: Some(txn.known_outcomes()),
+            outcomes: Some(txn.known_decisions().outcomes_in(partition)),
         }
     }
 }

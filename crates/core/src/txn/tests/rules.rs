@@ -308,4 +308,5 @@ fn the_times_of_the_last_outcomes_outlast_a_new_epoch_and_a_new_coordinator() {
         testimony(&rig, 0),
         Testimony { is_open: true, epoch: Some(second.epoch), has_own_epoch: true, outcomes }
     );
+    assert_eq!(testimony(&rig, 1).outcomes.unwrap().aborted_at, Outcomes::NEVER, "it aborted nothing there");
 }
