@@ -103,7 +103,7 @@ blackbox: build build-sim build-drive tools ## test the optimised broker with re
 	$(PYTEST) -n 3 --dist worksteal --ignore tests/page tests
 
 blackbox-full: build-old ## run the black-box tests at full size, and upgrade from earlier releases
-	NORN_TEST_FULL=1 NORN_TEST_OLD_BINARY=$(CURDIR)/target/old-$(OLD_COMMIT)/debug/norn \
+	NORN_TEST_FULL=1 PYTEST_ADDOPTS="-o faulthandler_timeout=3600" NORN_TEST_OLD_BINARY=$(CURDIR)/target/old-$(OLD_COMMIT)/debug/norn \
 	  NORN_TEST_LAST_BINARY=$(CURDIR)/target/old-$(LAST_COMMIT)/debug/norn $(MAKE) blackbox
 
 monitoring-test: build-quick tools ## let Debian's Prometheus scrape three nodes, and check the dashboard and the alerts

@@ -3,6 +3,7 @@
 import contextlib
 
 import pytest
+from acl_server import Connection, codes
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
 from peer_links import in_sync, wait_until
@@ -101,23 +102,43 @@ def test_each_transaction_keeps_its_own_outcome(cluster, stories, topic):
 
 def test_aborted_offsets_are_not_committed_by_the_next_transaction(cluster):
     cluster.create("input", [[3], [3]])
-    producer, partitions = producer_of(cluster, "input"), [TopicPartition("input", index) for index in (0, 1)]
+    partitions = [TopicPartition("input", index) for index in (0, 1)]
+
+    # On the wire, since librdkafka can hang in `send_offsets_to_transaction` after the group's coordinator has died.
+    def coordinator_answers(api, node_ids=(1, 2, 3), **fields):
+        answers = []
+
+        def is_answered():
+            for node_id in node_ids:
+                with Connection(cluster.nodes[node_id].port) as connection:
+                    connection.ask("FindCoordinator", 1, key="input", key_type=1)
+                    answers.append(connection.ask(api, 1, transactional_id="input", **fields))
+                if not codes(answers[-1]):
+                    return True
+            return False
+
+        becomes(is_answered, True)
+        return answers[-1]
+
+    answer = coordinator_answers("InitProducerId", transaction_timeout_ms=600_000)
+    producer = {name: answer[name] for name in ("producer_id", "producer_epoch")}
 
     def send_offset(partition):
-        producer.begin_transaction()
-        producer.send_offsets_to_transaction([TopicPartition("input", partition, 7)], group, TIMEOUT_S)
+        coordinator_answers("AddOffsetsToTxn", group_id="group", **producer)
+        topics = [{"name": "input", "partitions": [{"partition_index": partition, "committed_offset": 7}]}]
+        coordinator_answers("TxnOffsetCommit", group_id="group", topics=topics, **producer)
 
     with consumer_of(cluster, "group") as consumer:
-        group, (nothing, _) = consumer.consumer_group_metadata(), consumer.committed(partitions, TIMEOUT_S)
+        nothing, _ = consumer.committed(partitions, TIMEOUT_S)
     entries = [ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET) for name, value in LOSSY.items()]
     (altered,) = cluster.admin.incremental_alter_configs([ConfigResource("topic", OFFSETS, incremental_configs=entries)]).values()
     altered.result(TIMEOUT_S)
     cluster.move(OFFSETS, [[1, 2]])
     send_offset(0)
     with losing_markers(cluster, [OFFSETS]):
-        producer.abort_transaction(TIMEOUT_S)
+        coordinator_answers("EndTxn", (1, 3), committed=False, **producer)
         becomes(lambda: states(cluster)["input"], "CompleteAbort")
     send_offset(1)
-    producer.commit_transaction(TIMEOUT_S)
+    coordinator_answers("EndTxn", committed=True, **producer)
     with consumer_of(cluster, "group") as consumer:
         assert [it.offset for it in consumer.committed(partitions, TIMEOUT_S)] == [nothing.offset, 7]
