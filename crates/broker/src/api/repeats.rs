@@ -63,8 +63,6 @@ macro_rules! of_topics {
 }
 
 of_topics! {
-    OffsetCommitRequest: name, partitions.partition_index;
-    TxnOffsetCommitRequest: name, partitions.partition_index;
     OffsetDeleteRequest: name, partitions.partition_index;
     DeleteRecordsRequest: name, partitions.partition_index;
     AlterPartitionReassignmentsRequest: name, partitions.partition_index;
@@ -91,9 +89,10 @@ of_ids! {
 
 impl Repeats for m::OffsetFetchRequest {
     fn merge_repeats(&mut self) {
+        // A request for all of a group's offsets stays apart, since its answer lacks the named partitions without one.
         merge(
             &mut self.groups,
-            |group| group.group_id.clone(),
+            |group| (group.group_id.clone(), group.topics.is_none()),
             |first, later| unite(&mut first.topics, later.topics),
         );
         for topics in self.groups.iter_mut().filter_map(|group| group.topics.as_mut()) {
@@ -206,6 +205,7 @@ unmerged!(
     OffsetForLeaderEpochRequest,
     CreateAclsRequest
 );
+unmerged!(OffsetCommitRequest, TxnOffsetCommitRequest);
 unmerged!(AlterReplicaLogDirsRequest, DescribeQuorumRequest, ShareFetchRequest, ShareAcknowledgeRequest);
 
 // Its handler limits the filters, and the ACLs that they select together.
@@ -214,7 +214,7 @@ unmerged!(DeleteAclsRequest);
 #[cfg(test)]
 mod tests {
     use m::{
-        offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
+        delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic},
         offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics},
     };
     use norn_protocol::client::topic_name;
@@ -223,20 +223,16 @@ mod tests {
     use crate::api::strings::str_bytes;
 
     #[test]
-    fn the_last_commit_of_a_partition_counts_in_the_place_of_the_first() {
-        let topic = |name, commits: &[(i32, i64)]| {
-            let partitions = commits.iter().map(|(index, offset)| {
-                OffsetCommitRequestPartition::default()
-                    .with_partition_index(*index)
-                    .with_committed_offset(*offset)
+    fn the_last_change_of_a_partition_counts_in_the_place_of_the_first() {
+        let topic = |name, changes: &[(i32, i64)]| {
+            let partitions = changes.iter().map(|(index, offset)| {
+                DeleteRecordsPartition::default().with_partition_index(*index).with_offset(*offset)
             });
-            OffsetCommitRequestTopic::default()
-                .with_name(topic_name(name))
-                .with_partitions(partitions.collect())
+            DeleteRecordsTopic::default().with_name(topic_name(name)).with_partitions(partitions.collect())
         };
         let topics =
             vec![topic("b", &[(1, 5), (0, 6)]), topic("a", &[(1, 7)]), topic("b", &[(2, 8), (1, 4)])];
-        let mut request = m::OffsetCommitRequest::default().with_topics(topics);
+        let mut request = m::DeleteRecordsRequest::default().with_topics(topics);
         request.merge_repeats();
         assert_eq!(request.topics, [topic("b", &[(1, 4), (0, 6), (2, 8)]), topic("a", &[(1, 7)])]);
     }
@@ -253,9 +249,13 @@ mod tests {
             group("b", None),
             group("a", Some(vec![0, 1])),
             group("b", Some(vec![0])),
+            group("b", None),
         ];
         let mut request = m::OffsetFetchRequest::default().with_groups(groups);
         request.merge_repeats();
-        assert_eq!(request.groups, [group("a", Some(vec![0, 1])), group("b", None)]);
+        assert_eq!(
+            request.groups,
+            [group("a", Some(vec![0, 1])), group("b", None), group("b", Some(vec![0]))]
+        );
     }
 }
