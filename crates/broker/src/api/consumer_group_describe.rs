@@ -17,7 +17,7 @@ use norn_protocol::ErrorCode;
 
 use super::{
     group::{query_group, COORDINATOR_TIMEOUT},
-    listing::{no_room_message, Listing, NO_ROOM},
+    listing::{response_full_message, Listing, RESPONSE_FULL},
     strings::{borrowed_str_bytes, nullable_str_bytes, str_bytes},
     Access, Call, Yielder,
 };
@@ -57,7 +57,7 @@ pub(super) async fn handle(
                     Err(Refusal { code, message }) => failed(code, message.map(StrBytes::from_string)),
                 }
             };
-            groups.add(described, || failed(NO_ROOM, no_room_message())).await;
+            groups.add(described, || failed(RESPONSE_FULL, response_full_message())).await;
         }
         groups.respond(ConsumerGroupDescribeResponse::default(), ConsumerGroupDescribeResponse::with_groups)
     }))

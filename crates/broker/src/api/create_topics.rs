@@ -18,7 +18,7 @@ use norn_protocol::{
 use super::{
     access::{Alternative, Need},
     item_results::{duplicates, ItemResults},
-    listing::{Listing, NO_ROOM},
+    listing::{Listing, RESPONSE_FULL},
     strings::str_bytes,
     topics::{new_topic_id, open_deadline, CreateOptions},
     Call, TopicCreator, Yielder,
@@ -88,7 +88,7 @@ async fn respond(
             Ok(created) if call.access.permits(Operation::DescribeConfigs, Resource::topic(&topic.name)) => {
                 let id = created.id;
                 let with_configs = async { created_response(effective_config, image, response(), created) };
-                responses.add(with_configs, || without_configs(response(), id, NO_ROOM)).await;
+                responses.add(with_configs, || without_configs(response(), id, RESPONSE_FULL)).await;
             }
             Ok(created) => {
                 let denied = ErrorCode::TopicAuthorizationFailed;

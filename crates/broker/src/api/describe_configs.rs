@@ -18,7 +18,7 @@ use norn_protocol::ErrorCode;
 use super::{
     access::failure,
     alter_resources::{acl_resource, BROKER, GROUP, TOPIC},
-    listing::{no_room_message, Listing, NO_ROOM},
+    listing::{response_full_message, Listing, RESPONSE_FULL},
     strings::str_bytes,
     Call,
 };
@@ -70,7 +70,8 @@ pub(super) async fn handle(
                 }
             }
         };
-        let refusal = || result().with_error_code(NO_ROOM.code()).with_error_message(no_room_message());
+        let refusal =
+            || result().with_error_code(RESPONSE_FULL.code()).with_error_message(response_full_message());
         results.add(described, refusal).await;
     }
     Reply::Ready(results.respond(DescribeConfigsResponse::default(), DescribeConfigsResponse::with_results))

@@ -14,7 +14,7 @@ use norn_protocol::ErrorCode;
 
 use super::{
     group::{query_group, COORDINATOR_TIMEOUT},
-    listing::{no_room_message, Listing, NO_ROOM},
+    listing::{response_full_message, Listing, RESPONSE_FULL},
     strings::{nullable_str_bytes, str_bytes},
     Call,
 };
@@ -54,8 +54,8 @@ pub(super) async fn handle(
             };
             let refusal = || {
                 response()
-                    .with_error_code(NO_ROOM.code())
-                    .with_error_message(no_room_message().filter(|_| has_messages))
+                    .with_error_code(RESPONSE_FULL.code())
+                    .with_error_message(response_full_message().filter(|_| has_messages))
             };
             groups.add(described, refusal).await;
         }

@@ -26,7 +26,7 @@ use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 use super::{
     group::{query_group, COORDINATOR_TIMEOUT},
-    listing::{no_room_message, Listing, NO_ROOM},
+    listing::{response_full_message, Listing, RESPONSE_FULL},
     share_group::{denial, error_fields, require_level},
     strings::{shared_str, str_bytes},
     Access, Call, Yielder,
@@ -73,7 +73,9 @@ pub(super) async fn handle(
                 fill(&mut topics, &shared_str(&id), &stored, &states, deadline).await;
                 response().with_topics(topics)
             };
-            let refusal = || response().with_error_code(NO_ROOM.code()).with_error_message(no_room_message());
+            let refusal = || {
+                response().with_error_code(RESPONSE_FULL.code()).with_error_message(response_full_message())
+            };
             groups.add(described, refusal).await;
         }
         groups.respond(

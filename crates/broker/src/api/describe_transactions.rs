@@ -15,7 +15,7 @@ use norn_protocol::ErrorCode;
 
 use super::{
     group::COORDINATOR_TIMEOUT,
-    listing::{Listing, NO_ROOM},
+    listing::{Listing, RESPONSE_FULL},
     strings::{shared_str, str_bytes},
     Access, Call,
 };
@@ -46,7 +46,7 @@ pub(super) async fn handle(
                     Err(error) => failed(error),
                 }
             };
-            states.add(state, || failed(NO_ROOM)).await;
+            states.add(state, || failed(RESPONSE_FULL)).await;
         }
         states.respond(
             DescribeTransactionsResponse::default(),

@@ -12,11 +12,11 @@ use crate::{
     server::{Reservation, Response},
 };
 
-/// The error of an entry that the response has no room for.
-pub(super) const NO_ROOM: ErrorCode = ErrorCode::PolicyViolation;
+/// The error of an entry that the response has no space for.
+pub(super) const RESPONSE_FULL: ErrorCode = ErrorCode::PolicyViolation;
 
 /// Its message, for responses that have one.
-pub(super) fn no_room_message() -> Option<StrBytes> {
+pub(super) fn response_full_message() -> Option<StrBytes> {
     Some(StrBytes::from_static_str("The response is full: request fewer at once."))
 }
 
@@ -28,7 +28,7 @@ pub(super) struct Listing<T> {
     responder: Responder,
     entries: Entries<T>,
     reservation: Reservation,
-    /// The entries that there was no room for.
+    /// The entries that there was no space for.
     refused: usize,
     yielder: Yielder,
     yielded_at_bytes: usize,
@@ -48,7 +48,7 @@ impl<T: Encodable + Default> Listing<T> {
         }
     }
 
-    /// Adds the entry that `describe` makes, or else the `refusal`, which has the error [`NO_ROOM`]. After the first refusal nothing
+    /// Adds the entry that `describe` makes, or else the `refusal`, which has the error [`RESPONSE_FULL`]. After the first refusal nothing
     /// more is described, so the budget bounds the work too.
     pub async fn add(&mut self, describe: impl Future<Output = T>, refusal: impl FnOnce() -> T) {
         if self.refused > 0 || !self.push(describe.await).await {
@@ -58,7 +58,7 @@ impl<T: Encodable + Default> Listing<T> {
         self.tick().await;
     }
 
-    /// Returns whether there was room.
+    /// Returns whether there was space.
     async fn push(&mut self, entry: T) -> bool {
         let Responder { version, bytes_max, .. } = self.responder;
         if self.entries.push_within(&entry, bytes_max.min(self.reservation.bytes())) {
@@ -128,7 +128,7 @@ mod tests {
     use crate::config::Threads;
 
     #[test]
-    fn nothing_is_described_after_the_first_entry_without_room() {
+    fn nothing_is_described_after_the_first_entry_without_space() {
         norn_env::testing::run(|| async {
             let responder =
                 Responder { key: ApiKey::DescribeGroups, version: 0, correlation: 1, bytes_max: 2500 };

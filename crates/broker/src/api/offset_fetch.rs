@@ -28,7 +28,7 @@ use tokio::sync::oneshot;
 use super::{
     error_code,
     group::{CHUNK_PARTITIONS_MAX, COORDINATOR_TIMEOUT},
-    listing::{Listing, NO_ROOM},
+    listing::{Listing, RESPONSE_FULL},
     strings::{borrowed_str_bytes, shared_str, str_bytes},
     Access, Call, Responder, Yielder,
 };
@@ -93,7 +93,7 @@ pub(super) async fn handle(
                     Err(error) => response().with_error_code(error.code()),
                 }
             };
-            groups.add(described, || response().with_error_code(NO_ROOM.code())).await;
+            groups.add(described, || response().with_error_code(RESPONSE_FULL.code())).await;
         }
         groups.respond(OffsetFetchResponse::default(), OffsetFetchResponse::with_groups)
     }))

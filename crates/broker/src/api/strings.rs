@@ -9,7 +9,7 @@ pub(super) fn str_bytes(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-/// As [`str_bytes`], for a text of the broker's state that may be long. It is not copied until the response is known to have room.
+/// As [`str_bytes`], for a text of the broker's state that may be long. It is not copied until the response is known to have space.
 pub(super) fn borrowed_str_bytes(text: &Arc<str>) -> StrBytes {
     /// Sharing a text takes about this much memory.
     const COPIED_LEN_MAX: usize = 64;

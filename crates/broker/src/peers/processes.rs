@@ -89,8 +89,13 @@ impl Processes {
         reached.map(|(member, process)| (member.clone(), process.incarnation)).collect()
     }
 
-    /// Judges the answer at a member's address. `named` is `None` if the greeting says that no process of the member runs there.
-    pub fn judge(&self, member: &Member, named: Option<Uuid>, answer: Result<&Identity, Silence>) -> Found {
+    /// Classifies the answer at a member's address. `named` is `None` if the greeting says that no process of the member runs there.
+    pub fn classify(
+        &self,
+        member: &Member,
+        named: Option<Uuid>,
+        answer: Result<&Identity, Silence>,
+    ) -> Found {
         let is_other = |process: &Process| process.reached_at.is_some() && Some(process.incarnation) != named;
         match answer {
             Ok(from) if (from.node, from.directory) != (member.node, member.directory) => Found::Nobody,
@@ -130,12 +135,12 @@ mod tests {
         let answer = |directory, incarnation| Identity::of_this_build(1, directory, incarnation, None);
         let answers =
             [answer(member.directory, FIRST), answer(member.directory, SECOND), answer(FIRST, FIRST)];
-        let found = answers.map(|from| processes.judge(&member, Some(SECOND), Ok(&from)));
+        let found = answers.map(|from| processes.classify(&member, Some(SECOND), Ok(&from)));
         assert_eq!(found, [Found::Other, Found::Same, Found::Nobody]);
-        assert_eq!(processes.judge(&member, Some(SECOND), Err(Silence::Refused)), Found::Nobody);
-        assert_eq!(processes.judge(&member, Some(SECOND), Err(Silence::Open)), Found::Unknown);
+        assert_eq!(processes.classify(&member, Some(SECOND), Err(Silence::Refused)), Found::Nobody);
+        assert_eq!(processes.classify(&member, Some(SECOND), Err(Silence::Open)), Found::Unknown);
         processes.lost(|_| true);
-        assert_eq!(processes.judge(&member, Some(SECOND), Err(Silence::Open)), Found::Nobody);
+        assert_eq!(processes.classify(&member, Some(SECOND), Err(Silence::Open)), Found::Nobody);
     }
 
     #[test]

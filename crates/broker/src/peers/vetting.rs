@@ -140,7 +140,7 @@ impl PeerContext {
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Err(Silence::Refused),
             _ => Err(Silence::Open),
         };
-        let found = self.processes.borrow().judge(&member, named, answer);
+        let found = self.processes.borrow().classify(&member, named, answer);
         (found, member.node, endpoint)
     }
 
@@ -203,10 +203,10 @@ impl PeerContext {
                 }
             }
         };
-        let patience = clock::now() + GREETING_TIMEOUT;
-        let known = clock::timeout_at(deadline.min(patience), known);
+        let greeted_by = clock::now() + GREETING_TIMEOUT;
+        let known = clock::timeout_at(deadline.min(greeted_by), known);
         let is_known = wait(|| format!("the greeting of node {node}"), known).await.is_ok();
-        if !is_known && patience <= deadline {
+        if !is_known && greeted_by <= deadline {
             self.strangers.refused(node, "it has sent a call, but is neither registered nor admitted here");
         }
         is_known

@@ -56,7 +56,7 @@ impl Reservation {
         (self.permits.len() + 1) * STEP_BYTES
     }
 
-    /// Makes room for a response of `bytes`. Returns false if the memory does not become free in time.
+    /// Makes space for a response of `bytes`. Returns false if the memory does not become free in time.
     pub async fn grow_to(&mut self, bytes: usize) -> bool {
         let deadline = clock::now() + self.wait_left;
         let has_grown = self.acquire(bytes, deadline).await.is_some();

@@ -327,7 +327,7 @@ impl ReadHalf {
         self.half.has_ended()
     }
 
-    /// Lets reads fail once `refusal` has ended, with its text. It judges the peer's certificate, so it is ignored without TLS.
+    /// Lets reads fail once `refusal` has ended, with its text. It concerns the peer's certificate, so it is ignored without TLS.
     pub fn fail_after(&mut self, refusal: impl Future<Output = String> + Send + 'static) {
         if let Some(tls) = &mut self.tls {
             tls.fail_after(Box::pin(refusal));

@@ -38,7 +38,7 @@ impl<T: Encodable + Default> Entries<T> {
         self.bytes
     }
 
-    /// Appends an entry, unless all entries would then exceed `bytes_max`. Returns whether there was room.
+    /// Appends an entry, unless all entries would then exceed `bytes_max`. Returns whether there was space.
     pub fn push_within(&mut self, entry: &T, bytes_max: usize) -> bool {
         // The encoding reports the same errors.
         let len = entry.compute_size(self.version).unwrap_or(0);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_without_room_is_left_out_and_a_shorter_one_still_fits() {
+    fn an_entry_without_space_is_left_out_and_a_shorter_one_still_fits() {
         let mut entries = Entries::new(ApiKey::Metadata, 0);
         let fits = [100, 100, 10].map(|name_len| entries.push_within(&topic(name_len), 150));
         assert_eq!((fits, entries.bytes()), ([true, false, true], 108 + 18));
