@@ -1,14 +1,16 @@
-"""An unclean election takes markers from a partition. No transaction may get the outcome of its producer's next one."""
+"""An unclean election or a loss of power takes markers from a partition. No transaction may get the outcome of its producer's next one."""
 
 import contextlib
+import shutil
 
 import pytest
 from acl_server import Connection, codes
+from broker import Broker
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
 from peer_links import in_sync, wait_until
 from test_reassignment import OFFSETS, Cluster
-from test_transactions import TIMEOUT_S, becomes, begin, consumer_of, producer_of, read, states
+from test_transactions import TIMEOUT_S, becomes, begin, consumer_of, create, producer_of, read, states
 from voters import three_voters
 
 LOSSY = {"min.insync.replicas": "1", "unclean.leader.election.enable": "true"}
@@ -142,3 +144,24 @@ def test_aborted_offsets_are_not_committed_by_the_next_transaction(cluster):
     coordinator_answers("EndTxn", committed=True, **producer)
     with consumer_of(cluster, "group") as consumer:
         assert [it.offset for it in consumer.committed(partitions, TIMEOUT_S)] == [nothing.offset, 7]
+
+
+def test_an_abort_that_a_loss_of_power_takes_is_not_replaced_by_the_next_commit(tmp_path):
+    disks = f"{tmp_path / 'first'},{tmp_path / 'second'}"
+    with Broker(tmp_path, flush__mode="async", log__dirs=disks, transaction__state__log__num__partitions=1) as node:
+        create(node, "t")
+        story = Story(node, "t")
+        story.tell("a commit b")
+        create(node, "aside")
+        (disk,) = (log.parent for log in tmp_path.glob("*/t-0"))
+        assert not (disk / "__transaction_state-0").exists()
+        flushed = shutil.copytree(disk, tmp_path / "flushed")
+        # A new coordinator writes the markers of the last transaction again.
+        story.tell("abort aside commit")
+        node.kill()
+        shutil.rmtree(disk)
+        # The lock file names the boot of the last process.
+        (flushed.rename(disk) / ".lock").write_bytes(b"")
+        node.start()
+        story.tell("c commit")
+        assert read(node, "t") == ["a", "c"]

@@ -125,6 +125,9 @@ impl Actor {
             state.repairs.begin_restoring(&state.context);
             state.step(Event::Repairing(true));
         }
+        if dir.report().lost_unsynced && state.context.config.flush_mode == metadata::FlushMode::Async {
+            state.appender.note_power_loss();
+        }
         state.assign(assignment);
         state.add_corrupt(corrupt);
         state.hide_producers(hidden);

@@ -53,6 +53,8 @@ pub(super) struct Appender {
     rejections: Rejections,
     markers: Markers,
     suspects: Suspects,
+    /// The end of the log after a loss of power that may have taken acknowledged markers.
+    end_after_power_loss: Offset,
     /// The newest coordinator that announced itself.
     coordinator: Option<CoordinatorIncarnation>,
 }
@@ -64,6 +66,7 @@ impl Appender {
             rejections: Rejections::default(),
             markers: Markers::default(),
             suspects: Suspects::default(),
+            end_after_power_loss: Offset::ZERO,
             coordinator: None,
         }
     }
@@ -76,9 +79,14 @@ impl Appender {
     pub fn leader_changed(&mut self, replica: &Replica) {
         self.markers = Markers::default();
         self.suspects = match replica.leads_in() {
-            Some(_) => Suspects::new(replica.end_before_unclean_election()),
+            Some(_) => Suspects::new(replica.end_before_unclean_election().max(self.end_after_power_loss)),
             None => Suspects::default(),
         };
+    }
+
+    /// The log has just been opened, and may have lost acknowledged records at its end.
+    pub fn note_power_loss(&mut self) {
+        self.end_after_power_loss = self.next_offset;
     }
 
     pub fn suspects(&self) -> &Suspects {

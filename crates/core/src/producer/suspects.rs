@@ -22,7 +22,7 @@ const CLOCK_SKEW_MAX_MS: i64 = 60_000;
 pub enum Suspicion {
     /// It has been open for longer than any may.
     Overdue,
-    /// Its latest batch precedes an unclean election.
+    /// Its latest batch precedes an unclean election, or a loss of power without syncs.
     Inherited,
     /// The producer has a later epoch, which it gets only after all markers are written.
     Superseded,
@@ -80,7 +80,7 @@ impl Suspect {
 /// The suspects of a leader, in one leader epoch.
 #[derive(Debug, Default)]
 pub struct Suspects {
-    /// The records below this offset precede the last unclean election.
+    /// The records below this offset precede the last such loss.
     inherited_below: Offset,
     /// What the leader has learned of a producer's transaction, with the offset of its latest batch. `None`: it is still open.
     findings: BTreeMap<ProducerId, (Offset, Option<Suspicion>)>,
