@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::error::ControllerError;
+use super::invariants::assert_sound;
 use crate::metadata::{put_record, Batch, Image, Record, State};
 
 /// The largest batch in bytes, without the outcome of its request. It stays below the bound of an entry of the metadata log.
@@ -75,6 +76,9 @@ impl<'a> Draft<'a> {
     }
 
     fn apply(&mut self, record: &Record) {
+        if cfg!(debug_assertions) {
+            assert_sound(self.image(), record);
+        }
         if let Err(error) = self.state.apply_record(record) {
             panic!("the controller decides only what its image allows: {error}");
         }

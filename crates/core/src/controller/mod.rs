@@ -12,6 +12,7 @@ mod draft;
 mod elections;
 mod error;
 mod internal;
+mod invariants;
 mod levels;
 mod message;
 mod mutations;

@@ -343,6 +343,15 @@ impl ClassicGroup {
 
     /// The record from which a later coordinator loads this generation, with these assignments.
     pub(super) fn record(&self, assignments: &BTreeMap<Arc<str>, Bytes>) -> Record {
+        debug_assert!(
+            self.members.is_empty()
+                || self.leader.as_ref().is_some_and(|leader| self.members.contains(leader)),
+            "a generation with members is led by one of them: {self:?}"
+        );
+        debug_assert!(
+            self.static_members.values().all(|id| self.members.contains(id)),
+            "an instance id names a member: {self:?}"
+        );
         let protocol = self.protocol.as_deref().unwrap_or_default();
         let value = |member: &Member| MemberValue {
             member_id: member.id.clone(),

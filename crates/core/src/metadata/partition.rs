@@ -192,7 +192,7 @@ impl Partition {
     }
 
     /// The partition after a change.
-    pub(super) fn changed(&self, change: &PartitionChange) -> Partition {
+    pub(crate) fn changed(&self, change: &PartitionChange) -> Partition {
         Partition {
             replicas: self.replicas.clone(),
             directories: self.directories.clone(),

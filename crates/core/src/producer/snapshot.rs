@@ -154,10 +154,18 @@ impl ProducerTable {
         let producers = self.producers.iter().map(ProducerFields::of).collect();
         let transactions = TransactionFields::of(&self.transactions);
         let expired_marker = self.expired_marker.map(|offset| offset.0);
-        seal(
-            VERSION,
-            &TableFields { end: self.end.0, producers, transactions, expired_marker }.encode_to_vec(),
-        )
+        let fields = TableFields { end: self.end.0, producers, transactions, expired_marker };
+        let bytes = seal(VERSION, &fields.encode_to_vec());
+        debug_assert!(self.is_kept_by(&bytes), "a snapshot gives its table back: {self:?}");
+        bytes
+    }
+
+    fn is_kept_by(&self, snapshot: &[u8]) -> bool {
+        // A log without transactions does not store where its corrupt batches were.
+        let has_transactions =
+            |it: &ProducerTable| !self.transactions.is_used() || it.transactions == self.transactions;
+        ProducerTable::decode(snapshot)
+            .is_ok_and(|it| it.producers == self.producers && has_transactions(&it))
     }
 
     /// Decodes what [`ProducerTable::encode`] wrote.

@@ -13,6 +13,7 @@ mod epochs;
 mod follower;
 #[cfg(test)]
 mod histories;
+mod invariants;
 mod isr;
 mod leader;
 mod log;

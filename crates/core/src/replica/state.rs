@@ -293,6 +293,7 @@ impl Replica {
 
     /// Handles an event; appends the resulting orders to `actions`.
     pub fn step(&mut self, event: Event, now: Instant, actions: &mut Vec<Action>) {
+        let before = (self.bounds(), self.leads_in(), actions.len());
         match event {
             Event::Assigned(partition) => self.assigned(partition, now, actions),
             Event::Configured(settings) => self.shared.settings = settings,
@@ -346,9 +347,7 @@ impl Replica {
             }
         }
         self.advance(now, actions);
-        let log = &self.shared.log;
-        assert!(log.start <= log.high_watermark, "log start <= high watermark: {log:?}");
-        assert!(log.high_watermark <= log.end, "high watermark <= log end: {log:?}");
+        self.assert_step(before.0, before.1, &actions[before.2..]);
     }
 
     fn connected(

@@ -156,6 +156,8 @@ impl SharePartition {
             }
         };
         for (offsets, deliveries) in in_flight {
+            debug_assert!(at <= offsets.start, "an offset in flight is either available or locked: {self:?}");
+            debug_assert!(offsets.end <= self.end, "an offset in flight was delivered or passed: {self:?}");
             add(at..offsets.start, DeliveryState::Archived, 0);
             at = offsets.end;
             if deliveries > 0 {

@@ -310,6 +310,9 @@ impl Entry {
         ctx: &mut StepContext,
     ) {
         assert!(self.is_idle(), "an id has one change at a time, and none while it is prepared");
+        if let Some(next) = state.as_ref().filter(|_| cfg!(debug_assertions)) {
+            next.assert_follows(self.state());
+        }
         let completion = self.completion_due.take().map(|_| self.record(self.state.clone()));
         let position = i64::from(completion.is_some());
         let records = completion.into_iter().chain([self.record(state.clone())]).collect();

@@ -140,6 +140,25 @@ impl Transaction {
         Duration::from_millis(self.timeout_ms.max(0) as u64)
     }
 
+    /// What holds for a state before it is written. `former` is the committed one.
+    pub(super) fn assert_follows(&self, former: Option<&Transaction>) {
+        assert!(self.next_id.is_none() || self.state.is_prepared(), "only markers delay a new id: {self:?}");
+        assert!(
+            self.partitions.is_empty() || self.state.is_open(),
+            "only an open one has partitions: {self:?}"
+        );
+        let Some(former) = former else { return };
+        assert!(!former.state.is_prepared(), "a decided outcome stays: {former:?} to {self:?}");
+        let has_fallen =
+            self.producer.id == former.producer.id && self.producer.epoch < former.producer.epoch;
+        assert!(!has_fallen, "a producer's epoch never falls: {former:?} to {self:?}");
+        if former.state == State::Ongoing {
+            let keeps_all = self.state.is_open() && self.partitions.is_superset(&former.partitions);
+            assert!(keeps_all, "each partition of a transaction gets its marker: {former:?} to {self:?}");
+            assert_eq!(self.producer.id, former.producer.id, "markers name the producer of the records");
+        }
+    }
+
     /// Follows from the prepared state alone, so each coordinator that writes the markers gets the same result.
     pub(super) fn complete(&mut self, wall: Millis) {
         assert!(self.state.is_prepared(), "only a prepared transaction has markers");

@@ -12,6 +12,7 @@ mod cleaning_recovery;
 mod dirty_ranges;
 mod epoch_recording;
 mod epoch_recovery;
+mod invariants;
 mod log_start;
 mod loss;
 mod metadata;
@@ -266,6 +267,7 @@ impl PartitionLog {
         time: Option<i64>,
         shown: Option<&mut Vec<WrittenBatch>>,
     ) -> Result<(), LogError> {
+        self.assert_may_write(epoch);
         let segment = self.writer.segment().clone();
         let position = segment.size();
         let mut headers = Vec::with_capacity(batches.len());
@@ -445,6 +447,7 @@ impl PartitionLog {
         match self.fault() {
             Some(reason) => Err(LogError::Offline { reason }),
             None => {
+                self.assert_at_rest();
                 self.in_operation = true;
                 Ok(())
             }

@@ -96,6 +96,7 @@ impl PartitionLog {
             true => disk.run_together(opened).await.map_err(LogError::io("open", &*dir))??,
             false => opened.await?,
         };
+        log.assert_at_rest();
         report.producer_snapshot = log.replay_producers(visit).await?;
         log.note_used_snapshot(report.producer_snapshot);
         Ok((log, report))

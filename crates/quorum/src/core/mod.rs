@@ -11,6 +11,7 @@ mod admission;
 mod apply;
 mod changes;
 mod election;
+mod invariants;
 mod pending;
 mod reads;
 mod ready;

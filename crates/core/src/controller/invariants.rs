@@ -1,0 +1,77 @@
+//! What holds for each record that a controller decides, before it is proposed. Production does not check this.
+
+use crate::metadata::{put_record, Batch, Image, Partition, Record};
+
+/// `image` does not have the record yet.
+pub(super) fn assert_sound(image: &Image, record: &Record) {
+    let mut encoded = Batch::begin();
+    put_record(record, &mut encoded);
+    let decoded = Batch::decode(&encoded).map(|batch| batch.records);
+    assert_eq!(
+        decoded.as_deref(),
+        Ok(std::slice::from_ref(record)),
+        "all nodes read what the controller applies"
+    );
+    let former = |topic, index| image.topic(topic).and_then(|topic| topic.partition(index));
+    match record {
+        Record::Partition { partition, .. } => assert_partition(partition),
+        Record::PartitionChange { topic, index, change } => {
+            former(*topic, *index).inspect(|former| assert_change(former, &former.changed(change)));
+        }
+        Record::PartitionReplicas { topic, index, partition } => {
+            former(*topic, *index).inspect(|former| assert_change(former, partition));
+        }
+        _ => {}
+    }
+}
+
+fn assert_partition(partition: &Partition) {
+    let Partition { replicas, directories, isr, leader, elr, leader_epoch, last_unclean_epoch, .. } =
+        partition;
+    let is_repeated = |(at, node)| replicas[..at].contains(node);
+    assert!(!replicas.iter().enumerate().any(is_repeated), "a node has one replica: {partition:?}");
+    assert_eq!(replicas.len(), directories.len(), "each replica has a directory: {partition:?}");
+    assert!(isr.union(elr).all(|node| replicas.contains(node)), "only replicas are electable: {partition:?}");
+    assert!(
+        !isr.is_empty() && isr.is_disjoint(elr),
+        "the ISR has members, and none of the ELR: {partition:?}"
+    );
+    assert!(leader.is_none_or(|leader| isr.contains(&leader)), "the leader is in sync: {partition:?}");
+    assert!(last_unclean_epoch <= leader_epoch, "an unclean election lies in the past: {partition:?}");
+}
+
+fn assert_change(former: &Partition, next: &Partition) {
+    assert_partition(next);
+    let is_new_epoch = next.leader_epoch > former.leader_epoch;
+    let is_same_lead = (next.leader, next.leader_epoch) == (former.leader, former.leader_epoch);
+    assert!(is_new_epoch || is_same_lead, "another leader has a later epoch: {former:?} to {next:?}");
+    let is_unclean = is_new_epoch && next.last_unclean_epoch == next.leader_epoch;
+    assert!(
+        is_unclean || next.leader.is_none_or(|leader| former.is_electable(leader)),
+        "a clean election chooses a replica with all committed records: {former:?} to {next:?}"
+    );
+    assert!(
+        is_unclean || next.last_unclean_epoch == former.last_unclean_epoch,
+        "an unclean election is remembered: {former:?} to {next:?}"
+    );
+    assert!(
+        next.elr.iter().all(|node| former.is_electable(*node)),
+        "only a replica that leaves the ISR becomes eligible: {former:?} to {next:?}"
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_protocol::types::NodeId;
+
+    use super::*;
+
+    #[test]
+    #[should_panic = "a clean election chooses"]
+    fn an_unclean_election_that_is_not_recorded_is_noticed() {
+        let former = Partition::create(vec![NodeId(1), NodeId(2)], |node| node == NodeId(1));
+        let next = former.elect_uncleanly(NodeId(2));
+        assert_change(&former, &next);
+        assert_change(&former, &Partition { last_unclean_epoch: former.last_unclean_epoch, ..next });
+    }
+}

@@ -1,0 +1,47 @@
+//! What holds for a log once it is opened, and before each operation on its files. Recovery establishes this whatever the files
+//! contain. Production does not check it, since one log must not end the process.
+
+use std::sync::Arc;
+
+use norn_protocol::types::LeaderEpoch;
+
+use super::PartitionLog;
+
+impl PartitionLog {
+    pub(super) fn assert_at_rest(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+        let PartitionLog { id, start, end, flushed_offset, segments, snapshots, cleaning, .. } = self;
+        assert!(start <= end, "{id} starts at {start}, behind its end {end}");
+        assert!(flushed_offset <= end, "{id} is flushed up to {flushed_offset}, beyond its end {end}");
+        assert!(segments.is_sorted_by(|one, next| one.base() < next.base()), "the segments of {id} rise");
+        assert!(segments[0].base() <= *start, "{id} starts at {start}, before its first segment");
+        let active = self.writer.segment();
+        assert!(
+            segments.last().is_some_and(|last| Arc::ptr_eq(last, active)),
+            "{id} writes to its last segment"
+        );
+        assert_eq!(active.next_offset(), *end, "{id} ends with its last segment");
+        assert!(snapshots.is_sorted_by(|one, next| one < next), "the snapshots of {id} rise: {snapshots:?}");
+        assert!(snapshots.last() <= Some(end), "{id} ends at {end}, before a snapshot: {snapshots:?}");
+        assert!(self.recent.back().is_none_or(|(at, _)| at <= end), "{id} remembers only ends that it has");
+        assert!(cleaning.cleaned <= cleaning.reach, "{id} is cleaned only within the reach: {cleaning:?}");
+        let epochs = self.epochs();
+        assert!(
+            epochs.last().is_none_or(|last| last.start <= *end),
+            "{id} ends at {end}, before an epoch: {epochs:?}"
+        );
+    }
+
+    /// Records of `epoch` are about to be written at the log end.
+    pub(super) fn assert_may_write(&self, epoch: LeaderEpoch) {
+        debug_assert_eq!(
+            self.epochs.epoch_at(self.end),
+            Some(epoch),
+            "{} knows the epoch of its records",
+            self.id
+        );
+        debug_assert!(self.epoch_tickets.is_empty(), "an epoch of {} is durable before its records", self.id);
+    }
+}

@@ -1,0 +1,66 @@
+//! What holds for a Ready before it is written, and for a message before it is sent. Production does not check this.
+
+use raft::eraftpb::{HardState, Message, MessageType};
+use raft::{Ready, StateRole};
+
+use super::Core;
+use crate::StateMachine;
+
+impl<S: StateMachine> Core<S> {
+    pub(super) fn assert_ready(&self, ready: &Ready) {
+        let (raft, stored) = (&self.node.raft, self.node.store().hard_state());
+        assert_follows(stored, ready.hs().unwrap_or(stored));
+        assert!(self.applied.0 <= raft.raft_log.committed, "only committed entries are applied");
+        assert!(raft.raft_log.committed <= raft.raft_log.last_index(), "committed entries are in the log");
+        let entries = ready.entries();
+        assert!(entries.first().is_none_or(|first| first.index > self.applied.0), "applied entries stay");
+        assert!(
+            entries.is_sorted_by(|one, next| one.index + 1 == next.index),
+            "entries are written without gaps"
+        );
+        if ready.ss().is_some() && raft.state == StateRole::Leader {
+            assert_eq!(raft.vote, raft.id, "a leader has voted for itself");
+            assert_eq!(raft.raft_log.last_term(), raft.term, "a leader begins with an entry of its term");
+        }
+    }
+
+    /// A message must not promise what a crash can undo.
+    pub(super) fn assert_promise(&self, message: &Message) {
+        let written = &self.written;
+        let voted_for = match message.get_msg_type() {
+            MessageType::MsgRequestVote => message.from,
+            MessageType::MsgRequestVoteResponse if !message.reject => message.to,
+            MessageType::MsgAppendResponse if !message.reject => {
+                return assert!(
+                    written.term >= message.term,
+                    "a term is written before entries are confirmed in it"
+                );
+            }
+            _ => return,
+        };
+        assert!(
+            written.term > message.term || (written.term, written.vote) == (message.term, voted_for),
+            "a vote is written before it is sent: {message:?} with {written:?}"
+        );
+    }
+}
+
+fn assert_follows(former: &HardState, next: &HardState) {
+    assert!(next.term >= former.term, "the term never falls: {former:?} to {next:?}");
+    assert!(next.commit >= former.commit, "the commit index never falls: {former:?} to {next:?}");
+    let is_free = next.term > former.term || former.vote == raft::INVALID_ID;
+    assert!(is_free || next.vote == former.vote, "a node has one vote in a term: {former:?} to {next:?}");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic = "one vote in a term"]
+    fn a_second_vote_in_a_term_is_noticed() {
+        let state = |term, vote| HardState { term, vote, ..HardState::default() };
+        assert_follows(&state(1, 2), &state(2, 3));
+        assert_follows(&state(2, 3), &state(2, 4));
+    }
+}
