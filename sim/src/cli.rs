@@ -199,9 +199,7 @@ const WAITS_SHOWN_MAX: usize = 60;
 
 /// Prints the findings of a run.
 pub fn print_findings(report: &Report) {
-    for Finding { checker, detail } in &report.findings {
-        println!("{checker}: {detail}");
-    }
+    report.findings.iter().for_each(|finding| println!("{finding}"));
     // Idle tasks explain why something does not happen, and not why something wrong has happened.
     let matters =
         |wait: &&String| report.verdict != Verdict::Correctness || !crate::run::waits::is_idle(wait);

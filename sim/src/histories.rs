@@ -72,7 +72,7 @@ pub fn check(args: &CheckArgs) -> Result<Verdict, HistoryError> {
     let stats = Stats::of(&file.events);
     let outcome = Outcome {
         judged: file.events.contains(&Event::ReadBackEnded) && stats.acked_records > 0,
-        findings: found.map(|found| Finding::new(found.checker, found.detail)).collect(),
+        findings: found.map(Finding::of_violation).collect(),
         stats,
         waits: file.events.iter().find_map(Event::waits_when_overdue).unwrap_or_default(),
         ..Outcome::default()

@@ -5,7 +5,8 @@ use std::fmt;
 use std::process::ExitCode;
 
 use norn_clients::check::file::HistoryFile;
-use norn_clients::check::AckTimes;
+use norn_clients::check::{AckTimes, Violation};
+use norn_env::sim;
 use serde::{Deserialize, Serialize};
 
 use crate::signature::masked;
@@ -97,11 +98,49 @@ pub struct Finding {
     /// The checker's stable name, or the verdict's if there is no checker.
     pub checker: String,
     pub detail: String,
+    /// The virtual time at which it showed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at_ms: Option<u64>,
+    /// The name of the host, if it concerns one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
 }
 
 impl Finding {
+    /// A finding of this moment, about the running host, or else about the first broker that `detail` names.
     pub fn new(checker: &str, detail: impl Into<String>) -> Self {
-        Self { checker: checker.to_owned(), detail: detail.into() }
+        let (detail, world) = (detail.into(), sim::try_world());
+        let mut words = detail.split(|c: char| !c.is_alphanumeric() && c != '-');
+        let named =
+            words.find(|word| word.strip_prefix("broker-").is_some_and(|id| id.parse::<u8>().is_ok()));
+        // Node 0 is the simulator.
+        let running =
+            world.as_ref().map(|_| sim::node::current()).filter(|key| *key > 0).map(sim::node::name);
+        let node = running.or(named.map(str::to_owned));
+        Self {
+            checker: checker.to_owned(),
+            detail,
+            at_ms: world.map(|it| it.elapsed().as_millis() as u64),
+            node,
+        }
+    }
+
+    /// A finding in the clients' history. Its time is the last one that it names.
+    pub fn of_violation(Violation { checker, detail }: Violation) -> Self {
+        let times =
+            detail.split("at ").skip(1).filter_map(|rest| rest.split_once(" s")?.0.parse::<f64>().ok());
+        let named = times.map(|seconds| (seconds * 1e3).round() as u64).max();
+        let finding = Self::new(checker, detail);
+        Self { at_ms: named.or(finding.at_ms), ..finding }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (first, rest) = self.detail.split_at(self.detail.find('\n').unwrap_or(self.detail.len()));
+        let node = self.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
+        let place = self.at_ms.map(|ms| format!(" (at {:.3} s{node})", ms as f64 / 1e3)).unwrap_or_default();
+        write!(f, "{}: {first}{place}{rest}", self.checker)
     }
 }
 
@@ -246,11 +285,8 @@ impl Report {
 
     /// The first finding with its original details.
     pub fn first_finding(&self) -> String {
-        let shown = |finding: &Finding| {
-            let lines: Vec<&str> = finding.detail.lines().take(FINDING_LINES_MAX).collect();
-            format!("{}: {}", finding.checker, lines.join("\n    "))
-        };
-        self.findings.first().map(shown).unwrap_or_default()
+        let shown = self.findings.first().map(Finding::to_string).unwrap_or_default();
+        Vec::from_iter(shown.lines().take(FINDING_LINES_MAX)).join("\n    ")
     }
 
     /// The last line of a run's output.
@@ -280,6 +316,13 @@ mod tests {
             |detail: &str| Report::bare(1, Verdict::Correctness, Finding::new("order", detail)).signature();
         assert_eq!(of("offset 17 of t-3 before 9\nmore"), of("offset 2 of t-11 before 1234\nother"));
         assert_ne!(of("offset 17 lost"), of("offset 17 doubled"));
+    }
+
+    #[test]
+    fn a_violation_has_the_last_time_and_the_first_broker_that_it_names() {
+        let detail = "sent at 7.500 s to broker-2, known at 3.000 s, took 9.0 s\nmore".to_owned();
+        let shown = Finding::of_violation(Violation { checker: "order", detail }).to_string();
+        assert!(shown.ends_with("took 9.0 s (at 7.500 s on broker-2)\nmore"), "{shown}");
     }
 
     #[test]

@@ -55,4 +55,7 @@ pub use levels::EXEMPT_TAG;
 pub use lifecycle::{start, Broker};
 pub use lost_majority::{CarriedOut, RecoveryError, Survivor};
 pub use migration::MigrationError;
-pub use observation::{GroupObservation, Observation, ReplicaObservation, ShareObservation};
+pub use observation::{
+    CoordinatorObservation, DerivedObservation, GroupObservation, Observation, ReplicaObservation,
+    ShareObservation,
+};

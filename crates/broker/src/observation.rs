@@ -5,10 +5,15 @@ use std::sync::Arc;
 use norn_core::{
     group::{GroupSnapshot, Record, RemovalCause},
     metadata::{Image, PartitionEpoch, State},
-    replica::ReplicaState,
+    producer::ProducerTable,
+    reload::Logged,
+    replica::{EpochEnd, ReplicaState},
 };
-use norn_log::LogId;
-use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicId};
+use norn_log::{epoch_cache::EpochCache, LogId};
+use norn_protocol::{
+    batch::Batch,
+    types::{BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicId},
+};
 
 /// The value of an `observe!` in this crate.
 #[derive(Debug)]
@@ -29,6 +34,44 @@ pub enum Observation {
     Group(TopicId, i32, GroupObservation),
     /// Of the leader of this partition, for this share group.
     Share(Arc<str>, TopicId, i32, ShareObservation),
+    /// Of the coordinator of this partition of any internal topic.
+    Coordinator(TopicId, i32, CoordinatorObservation),
+    /// Of the producers and epochs that a replica derives from its log.
+    Derived(LogId, DerivedObservation),
+}
+
+/// What the task of any coordinator shows, so that its state can be compared with its log.
+#[derive(Debug)]
+pub enum CoordinatorObservation {
+    /// It begins to load a partition of this topic, or begins again.
+    Loads(&'static str),
+    Reads(Logged),
+    /// No change is pending. The next value is its core, which an observation cannot own.
+    Idle,
+}
+
+/// What the task of a partition shows, so that the states which it derives from batches can be compared with those.
+#[derive(Debug)]
+pub enum DerivedObservation {
+    /// The leader of `epoch` is about to write these batches behind `after`. Their headers lack offsets, epoch and time.
+    Appends {
+        epoch: LeaderEpoch,
+        after: EpochEnd,
+        batches: Vec<(Batch, Offset)>,
+        log_append_time: Option<i64>,
+    },
+    /// Producers have expired whose batches lie below this offset.
+    Expired(Offset),
+    /// A snapshot at this offset lacks corrupt batches that no replica has provided.
+    Incomplete(Offset),
+    /// The states at a moment without a write or a repair. The log has all batches from `dense_from` on as their leaders wrote them.
+    State {
+        start: Offset,
+        dense_from: Offset,
+        last: EpochEnd,
+        epochs: Arc<EpochCache>,
+        producers: ProducerTable,
+    },
 }
 
 /// What the task of a share-partition shows.

@@ -19,6 +19,7 @@ pub mod quota;
 mod record_format;
 pub mod record_rules;
 pub mod recovery;
+pub mod reload;
 pub mod repair;
 pub mod replica;
 pub mod share;

@@ -31,6 +31,8 @@ pub struct FaultLog {
     pub corrupted: Vec<Corrupted>,
     /// The partitions of which an operator has damaged a replica.
     pub damaged_logs: Vec<(String, i32)>,
+    /// When each replica first truncated its log: the index of its broker, its node in `norn_env::sim`, and its partition.
+    pub truncations: BTreeMap<(usize, u64, String, i32), Duration>,
     /// The nodes in `norn_env::sim` whose metadata log was harmed, and when.
     pub damaged_metadata: Vec<(u64, Duration)>,
     /// The snapshots in which a bit was flipped after their broker had ceased to lead: its index, and the file's name.

@@ -4,6 +4,7 @@
 //! failures are rare in a seed, and certain in a fleet. So brokers show their steps with `observe!`, and these checks fail at the
 //! first one. Each keeps its own account of the cluster, and takes no decision of a broker for granted.
 
+mod derived;
 mod groups;
 mod leader_acks;
 mod level;
@@ -28,6 +29,7 @@ use norn_env::sim::{node, probes, world};
 use norn_protocol::types::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use tokio::sync::Notify;
 
+use self::derived::DerivedCheck;
 use self::groups::GroupCheck;
 use self::leader_acks::{LeaderAckCheck, Moment};
 use self::level::LevelCheck;
@@ -73,8 +75,8 @@ struct Cluster {
     leader_acks: BTreeMap<(TopicId, i32), LeaderAckCheck>,
     broker_count: usize,
     groups: BTreeMap<(NodeId, TopicId, i32), GroupCheck>,
-    /// By the key of the host, and the partition.
-    reloads: BTreeMap<(u64, i32), ReloadCheck>,
+    reloads: ReloadCheck,
+    derived: BTreeMap<(TopicId, i32), DerivedCheck>,
     quorum: QuorumCheck,
     restarts: RestartCheck,
     level: LevelCheck,
@@ -87,29 +89,22 @@ struct Cluster {
 }
 
 impl Invariants {
-    /// Checks these brokers from now on, if they are several. The clients of a single broker see all that it does, but not what its
-    /// coordinators would load.
+    /// Checks these brokers from now on. The clients of a single broker see all that it does, but not what it would load.
     pub fn watch(brokers: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<FaultLog>>) -> Self {
         let voters = (1..).zip(brokers.iter()).filter(|(_, host)| host.spec.is_voter()).map(|(id, _)| id);
         let quorum = QuorumCheck::new(voters.collect());
         let cluster =
             Arc::new(Mutex::new(Cluster { quorum, broker_count: brokers.len(), ..Cluster::default() }));
-        let of_groups = cluster.clone();
+        let shared = cluster.clone();
         probes::add_observer(move |value| {
-            let Some(Observation::Group(_, index, observation)) = value.downcast_ref() else { return };
-            let mut cluster = of_groups.lock().expect("no holder panics");
-            let check = cluster.reloads.entry((node::current(), *index)).or_insert_with(ReloadCheck::new);
-            let checked = check.observe(observation);
+            let (key, mut cluster) = (node::current(), shared.lock().expect("no holder panics"));
+            let checked = cluster.of_any_world(key, value, &fault_log);
             cluster.note(checked);
+            if let Some(index) = brokers.iter().position(|host| host.key == key).filter(|_| brokers.len() > 1)
+            {
+                cluster.observe(&brokers[index], index, value, &fault_log);
+            }
         });
-        if brokers.len() > 1 {
-            let cluster = cluster.clone();
-            probes::add_observer(move |value| {
-                let key = node::current();
-                let Some(index) = brokers.iter().position(|host| host.key == key) else { return };
-                cluster.lock().expect("no holder panics").observe(&brokers[index], index, value, &fault_log);
-            });
-        }
         Self(cluster)
     }
 
@@ -131,20 +126,26 @@ impl Invariants {
 }
 
 impl Cluster {
+    fn of_any_world(&mut self, host: u64, value: &dyn Any, fault_log: &Mutex<FaultLog>) -> Checked {
+        let is_damaged = |topic: &str, index| {
+            let fault_log = fault_log.lock().expect("no holder panics");
+            fault_log.has_flipped(topic, index) || fault_log.damaged_logs.contains(&(topic.to_owned(), index))
+        };
+        self.reloads.observe(host, value, is_damaged)?;
+        if let Some(Observation::Derived(log, observation)) = value.downcast_ref() {
+            let check = self.derived.entry((log.topic_id, log.partition)).or_default();
+            check.observe(observation).map_err(|finding| of(log, finding))?;
+        }
+        // The judge of error lines shows its findings.
+        value.downcast_ref().cloned().map_or(Ok(()), Err)
+    }
+
     fn observe(&mut self, host: &BrokerHost, index: usize, value: &dyn Any, fault_log: &Mutex<FaultLog>) {
         let process = Process { node: NodeId(index as i32 + 1), incarnation: host.incarnation() };
         let checked = match value.downcast_ref() {
+            Some(Observation::Coordinator(..) | Observation::Derived(..)) => return,
             Some(observation) => {
-                if let Observation::Image(image) = observation {
-                    self.note_lag(host, image.applied(), fault_log);
-                }
-                if let Observation::Replica(log, ReplicaObservation::Opened) = observation {
-                    // The checkpoint file of a log start is its only evidence.
-                    let damaged = &fault_log.lock().expect("no holder panics").damaged_logs;
-                    if damaged.contains(&(log.topic.to_string(), log.partition)) {
-                        self.partitions.entry((log.topic_id, log.partition)).or_default().forget_deletions();
-                    }
-                }
+                self.note_causes(host, observation, fault_log);
                 let is_intact = |incarnation| {
                     let is_clean =
                         |exit: &Exit| exit.incarnation == incarnation && exit.served && exit.error.is_none();
@@ -157,7 +158,7 @@ impl Cluster {
                 self.of_broker(process, observation, is_intact).and(acks).and(coordinators)
             }
             None => {
-                let observation = value.downcast_ref().expect("only brokers and their quorums show values");
+                let Some(observation) = value.downcast_ref() else { return };
                 let now = world().elapsed();
                 let is_delayed = |since| {
                     host.was_suspended()
@@ -172,12 +173,35 @@ impl Cluster {
     }
 
     fn note(&mut self, checked: Checked) {
-        let Err(Finding { checker, detail }) = checked else { return };
-        if self.findings.iter().all(|known| known.checker != checker) {
-            tracing::warn!(target: "norn_sim::invariant", "{checker}: {detail}");
-            let at = world().elapsed().as_secs_f64();
-            self.findings.push(Finding { checker, detail: format!("{detail} (at {at:.3}s)") });
+        let Err(finding) = checked else { return };
+        if self.findings.iter().all(|known| known.checker != finding.checker) {
+            tracing::warn!(target: "norn_sim::invariant", "{}: {}", finding.checker, finding.detail);
+            self.findings.push(finding);
             self.broken.notify_one();
+        }
+    }
+
+    /// Notes what excuses later findings.
+    fn note_causes(&mut self, host: &BrokerHost, observation: &Observation, fault_log: &Mutex<FaultLog>) {
+        let (log, observation) = match observation {
+            Observation::Image(image) => return self.note_lag(host, image.applied(), fault_log),
+            Observation::Replica(log, observation) => (log, observation),
+            _ => return,
+        };
+        let partition = self.partitions.entry((log.topic_id, log.partition)).or_default();
+        let mut fault_log = fault_log.lock().expect("no holder panics");
+        match observation {
+            // The checkpoint file of a log start is its only evidence.
+            ReplicaObservation::Opened
+                if fault_log.damaged_logs.contains(&(log.topic.to_string(), log.partition)) =>
+            {
+                partition.forget_deletions()
+            }
+            ReplicaObservation::State(state) if Some(state.last.end) < partition.end_on(host.node()) => {
+                let replica = (host.index, host.key, log.topic.to_string(), log.partition);
+                fault_log.truncations.entry(replica).or_insert(world().elapsed());
+            }
+            _ => {}
         }
     }
 
@@ -253,7 +277,10 @@ impl Cluster {
             Observation::Image(image) if image.applied() == self.image.applied() => {
                 RemovalCheck::compare(process.node, &self.image, image)
             }
-            Observation::Image(_) | Observation::Share(..) => Ok(()),
+            Observation::Image(_)
+            | Observation::Share(..)
+            | Observation::Coordinator(..)
+            | Observation::Derived(..) => Ok(()),
             Observation::Snapshot(state) => LevelCheck::snapshot(state),
             Observation::ControllerElected { term, applied } => {
                 self.quorum.controller_elected(process.node, *term, *applied)

@@ -121,6 +121,10 @@ impl PartitionCheck {
         self.deleted = None;
     }
 
+    pub fn end_on(&self, node: NodeId) -> Option<Offset> {
+        Some(self.replicas.get(&node)?.state?.last.end)
+    }
+
     /// The highest high watermark of any leader.
     pub fn committed(&self) -> Offset {
         self.committed.map_or(Offset::ZERO, |(committed, _)| committed)

@@ -3,6 +3,8 @@
 use norn_broker::ReplicaObservation;
 use norn_core::metadata::{FlushMode, Partition, PartitionEpoch};
 use norn_core::replica::{EpochEnd, ReplicaState};
+use norn_log::epoch_cache::EpochCache;
+use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::{LeaderEpoch, Offset};
 use norn_quorum::{Members, Observation as OfQuorum, Status};
 use uuid::Uuid;
@@ -231,4 +233,35 @@ fn a_snapshot_is_not_sent_for_ever() {
     let received =
         |times| quorum((0..times).map(|_| (1, 0, OfQuorum::SnapshotReceived { index: 9 })).collect());
     assert_eq!((received(8), received(9).as_deref()), (None, Some("snapshot-installed")));
+}
+
+#[test]
+fn a_replica_has_the_epochs_and_producers_of_the_batches_that_its_log_continues() {
+    use norn_broker::DerivedObservation::{Appends, State};
+    use norn_protocol::types::{ProducerEpoch, ProducerId};
+    let end = |epoch, end| EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(end) };
+    let marker = |id| norn_protocol::batch::EndMarker {
+        producer_id: ProducerId(id),
+        producer_epoch: ProducerEpoch(0),
+        is_commit: true,
+        coordinator_epoch: LeaderEpoch(0),
+    };
+    let mut check = DerivedCheck::default();
+    // The second leader lacks the last batch of the first.
+    for (epoch, after, id) in [(0, end(-1, 0), 1), (0, end(0, 1), 2), (1, end(0, 1), 3)] {
+        let (epoch, batches) = (LeaderEpoch(epoch), vec![(marker(id).batch(0), after.end)]);
+        check.observe(&Appends { epoch, after, batches, log_append_time: None }).unwrap();
+    }
+    let mut holds = |ids: [i64; 2], second_epoch_at| {
+        let (mut producers, mut epochs) = (norn_core::producer::ProducerTable::new(), EpochCache::default());
+        for (offset, marker) in (0..).map(Offset).zip(ids.map(marker)) {
+            let header = BatchHeader { base_offset: offset, ..marker.batch(0).header };
+            producers.record_marker(&header, &marker, norn_core::Millis(0));
+        }
+        epochs.assign(LeaderEpoch(0), Offset(0));
+        epochs.assign(LeaderEpoch(1), Offset(second_epoch_at));
+        let (start, dense_from, epochs) = (Offset(0), Offset(0), Arc::new(epochs));
+        check.observe(&State { start, dense_from, last: end(1, 2), epochs, producers }).is_ok()
+    };
+    assert_eq!([holds([1, 3], 1), holds([1, 2], 1), holds([1, 3], 2)], [true, false, false]);
 }

@@ -3,19 +3,50 @@
 
 use std::time::Duration;
 
-use super::logs::Logged;
+use norn_env::sim::node;
+
+use super::logs::{self, Logged};
 use crate::faults::injector::FaultLog;
 use crate::faults::{Fault, FileKind};
+use crate::report::Finding;
+use crate::world::Outcome;
+
+const UNEXPLAINED: &str = "an error was logged that no fault explains";
 
 /// The next process may find the consequences of a disk fault until the cluster has recovered, and must have done so within this time.
 const TAKEN_OVER_WITHIN: Duration = Duration::from_secs(10);
 
-/// The first unexplained error.
-pub fn unexplained<'a>(errors: &'a [Logged], fault_log: &FaultLog) -> Option<&'a Logged> {
+/// The finding for the first unexplained error.
+pub fn judge(errors: &[Logged], fault_log: &FaultLog) -> Option<Finding> {
+    let Logged { at, node, line } = unexplained(errors, fault_log)?;
+    let finding = Finding::new("no-error-log-unexplained", format!("{UNEXPLAINED}: {line}"));
+    Some(Finding { at_ms: Some(at.as_millis() as u64), node: Some(node::name(*node)), ..finding })
+}
+
+/// Judges all errors again at the end of a run, when the true ends of its faults are known.
+pub fn judge_all(outcome: &mut Outcome) {
+    if outcome.judged {
+        let early = outcome.findings.iter().position(|finding| finding.detail.starts_with(UNEXPLAINED));
+        let end = outcome.findings.len();
+        outcome
+            .findings
+            .splice(early.map_or(end..end, |at| at..at + 1), judge(&logs::errors(0), &outcome.fault_log));
+    }
+}
+
+fn unexplained<'a>(errors: &'a [Logged], fault_log: &FaultLog) -> Option<&'a Logged> {
     errors.iter().find(|error| {
-        ![of_a_bad_disk, of_a_flip, of_a_damaged_file, of_damaged_metadata, of_a_lost_marker, of_spoilt_keys]
-            .iter()
-            .any(|explains| explains(error, fault_log))
+        ![
+            of_a_bad_disk,
+            of_a_flip,
+            of_a_damaged_file,
+            of_a_lost_truncation,
+            of_damaged_metadata,
+            of_a_lost_marker,
+            of_spoilt_keys,
+        ]
+        .iter()
+        .any(|explains| explains(error, fault_log))
     })
 }
 
@@ -39,6 +70,21 @@ fn of_a_damaged_file(error: &Logged, fault_log: &FaultLog) -> bool {
             }
             _ => false,
         }
+    })
+}
+
+/// A damaged journal may lack a truncation. After a power loss, the broker cannot tell that from lost records, and copies them again.
+fn of_a_lost_truncation(error: &Logged, fault_log: &FaultLog) -> bool {
+    fault_log.truncations.iter().any(|((broker, node, topic, partition), truncated)| {
+        let damages = fault_log.periods.iter().filter(|period| {
+            matches!(period.fault, Fault::FileDamage { broker: its, file: FileKind::Journal, .. } if its == *broker)
+        });
+        let damaged = damages.map(|period| *period.span.start()).find(|at| at >= truncated);
+        let mut losses = fault_log.losses.iter().filter(|(its, _)| its == broker).map(|(_, loss)| loss.start());
+        *node == error.node
+            && error.line.contains("records are corrupt")
+            && names(&error.line, topic, *partition)
+            && damaged.is_some_and(|damaged| losses.any(|at| (damaged..=error.at).contains(at)))
     })
 }
 
@@ -107,6 +153,32 @@ mod tests {
             crate::world::Aftermath::with_recoveries(vec![Duration::from_secs(16)..=Duration::from_secs(17)]);
         let recovered = FaultLog { aftermath, ..fault_log };
         assert_eq!([17, 18].map(|at_s| unexplained(&error(at_s, ""), &recovered).is_none()), [true, false]);
+    }
+
+    #[test]
+    fn a_truncation_a_damaged_journal_and_a_power_loss_explain_missing_records_of_that_replica_only() {
+        let explained = |(node, log, seconds): (u64, &str, [u64; 3])| {
+            let [truncated, damaged, lost] = seconds.map(Duration::from_secs);
+            let fault = Fault::FileDamage {
+                broker: 0,
+                file: FileKind::Journal,
+                is_lost: true,
+                choice: 0,
+                down_ms: 0,
+            };
+            let fault_log = FaultLog {
+                truncations: [((0, node, "t0".to_owned(), 1), truncated)].into(),
+                periods: vec![FaultPeriod { fault, span: damaged..=damaged }],
+                losses: vec![(0, lost..=lost)],
+                ..FaultLog::default()
+            };
+            unexplained(&error(9, &format!("records are corrupt file=/data/0/{log}/00.log")), &fault_log)
+                .is_none()
+        };
+        assert!(explained((1, "t0-1", [1, 2, 3])));
+        let others =
+            [(2, "t0-1", [1, 2, 3]), (1, "t0-2", [1, 2, 3]), (1, "t0-1", [2, 1, 3]), (1, "t0-1", [1, 3, 2])];
+        assert_eq!(others.map(explained), [false; 4]);
     }
 
     #[test]

@@ -9,6 +9,8 @@ use std::time::Duration;
 use norn_env::{clock, sim};
 
 use super::watchdog::Pulse;
+use super::{errors, logs};
+use crate::faults::injector::FaultLog;
 use crate::tape::{Reseed, Tape};
 
 /// The virtual time between two heartbeats.
@@ -17,21 +19,23 @@ const BEAT: Duration = Duration::from_millis(500);
 /// What [`crate::report::Report::moments`] holds.
 pub type Moments = Arc<Mutex<BTreeMap<String, u64>>>;
 
-/// Feeds the watchdog, reseeds the world at the times of its tape, and notes when probes are hit.
+/// Feeds the watchdog, reseeds the world at the times of its tape, judges new error lines, and notes when probes are hit.
 pub struct Heartbeat {
     pulse: Pulse,
     reseeds: Vec<Reseed>,
     chaos_ms: Range<u64>,
     moments: Moments,
+    fault_log: Arc<Mutex<FaultLog>>,
 }
 
 impl Heartbeat {
-    pub fn new(tape: &Tape, pulse: Pulse, moments: Moments) -> Self {
-        Self { pulse, reseeds: tape.reseeds.clone(), chaos_ms: tape.world.phases.chaos(), moments }
+    pub fn new(tape: &Tape, pulse: Pulse, moments: Moments, fault_log: Arc<Mutex<FaultLog>>) -> Self {
+        Self { pulse, reseeds: tape.reseeds.clone(), chaos_ms: tape.world.phases.chaos(), moments, fault_log }
     }
 
     /// Beats until the task is dropped.
     pub async fn run(mut self) {
+        let mut judged = 0;
         loop {
             self.pulse.beat();
             let now_ms = sim::world().elapsed().as_millis() as u64;
@@ -40,6 +44,10 @@ impl Heartbeat {
                 .for_each(|due| sim::reseed(due.salt));
             let before = self.chaos_ms.contains(&now_ms).then(sim::probes);
             clock::sleep(BEAT).await;
+            let lines = logs::errors(judged);
+            judged += lines.len();
+            let found = errors::judge(&lines, &self.fault_log.lock().expect("no holder panics"));
+            found.iter().for_each(|finding| sim::probes::observe(finding));
             let Some(before) = before else { continue };
             let mut moments = self.moments.lock().expect("no holder panics");
             for (probe, hits) in sim::probes() {

@@ -107,9 +107,9 @@ pub fn lines() -> Lines {
     LINES.with(Lines::clone)
 }
 
-/// Returns and removes the errors of this thread.
-pub fn take_errors() -> Vec<Logged> {
-    ERRORS.take()
+/// The errors of this thread, without the first `known` ones.
+pub fn errors(known: usize) -> Vec<Logged> {
+    ERRORS.with_borrow(|errors| errors[known..].to_vec())
 }
 
 /// Begins a printed line with the virtual time and the node.

@@ -21,7 +21,6 @@ use norn_env::sim::{self, trace, Options};
 use norn_env::task;
 
 use self::heartbeat::{Heartbeat, Moments};
-use self::logs::Logged;
 use self::watchdog::{Pulse, Stopped};
 use crate::faults::injector::{FaultLog, FaultPeriod};
 use crate::replay::history::RecordPosition;
@@ -105,6 +104,7 @@ fn hang(seed: u64, stack: &str, node: Option<u64>, shared: SharedWorld, run_opti
         let started = shared.lock().expect("no holder panics").take()?;
         let node = node.map_or("the executor".to_owned(), |node| started.world.node_name(node));
         let mut report = bare(&format!(" of {node} at {:.6} s", started.world.elapsed().as_secs_f64()));
+        report.findings[0].node = Some(node);
         started.complete(&mut report, &run_options);
         Some(report)
     };
@@ -124,11 +124,12 @@ fn simulate(tape: Tape, run_options: RunOptions, pulse: Pulse, shared: SharedWor
         rt.block_on(async move {
             let started = Started::now();
             let (history, faults) = (started.history.clone(), started.faults.clone());
-            let heartbeat = Heartbeat::new(&tape, pulse, started.moments.clone());
+            let heartbeat = Heartbeat::new(&tape, pulse, started.moments.clone(), faults.clone());
             *keep.lock().expect("no holder panics") = Some(started);
             let heartbeat = task::spawn("watchdog's beat", heartbeat.run());
-            let outcome = task::supervised("world", world::execute(tape, ending, history, faults)).await;
+            let mut outcome = task::supervised("world", world::execute(tape, ending, history, faults)).await;
             drop(heartbeat);
+            outcome.iter_mut().for_each(errors::judge_all);
             let chain = if chain { trace::chain() } else { vec![] };
             let captured =
                 trace::captured().into_iter().map(|(index, at, event)| format!("#{index} {at:?} {event:?}"));
@@ -136,10 +137,8 @@ fn simulate(tape: Tape, run_options: RunOptions, pulse: Pulse, shared: SharedWor
         })
     }));
     let started = shared.lock().expect("no holder panics").take();
-    let mut fault_log = FaultLog::default();
     let mut report = match result {
         Ok((outcome, probes, chain, captured)) => {
-            fault_log = outcome.as_ref().map(|outcome| outcome.fault_log.clone()).unwrap_or_default();
             let judged = outcome.as_ref().ok().filter(|outcome| outcome.judged && run_options.exports);
             let exported =
                 judged.zip(started.as_ref()).map(|(outcome, started)| started.export(seed, outcome));
@@ -154,9 +153,7 @@ fn simulate(tape: Tape, run_options: RunOptions, pulse: Pulse, shared: SharedWor
             Report::bare(seed, verdict, finding)
         }
     };
-    let errors = logs::take_errors();
-    add_unexplained_error(&mut report, &errors, &fault_log);
-    report.errors = errors.into_iter().map(|error| error.line).take(ERRORS_REPORTED_MAX).collect();
+    report.errors = logs::errors(0).into_iter().map(|error| error.line).take(ERRORS_REPORTED_MAX).collect();
     if let Some(started) = started {
         started.complete(&mut report, &run_options);
     }
@@ -232,6 +229,10 @@ impl Started {
         report.hash = format!("{:016x}", hash.hash);
         report.events = hash.events;
         report.virtual_s = world.elapsed().as_secs_f64();
+        report
+            .findings
+            .iter_mut()
+            .for_each(|it| _ = it.at_ms.get_or_insert(world.elapsed().as_millis() as u64));
         history.with(|history| {
             let position = run_options.history.as_ref();
             report.history = position.map(|position| position.describe(history)).unwrap_or_default();
@@ -268,17 +269,6 @@ pub fn report_of(seed: u64, outcome: Result<Outcome, ConfigRejected>) -> Report 
     report.terms = outcome.terms;
     report.waits = outcome.waits;
     report
-}
-
-/// Reports a logged error that no fault explains, whatever the clients observed.
-fn add_unexplained_error(report: &mut Report, errors: &[Logged], fault_log: &FaultLog) {
-    let is_complete = matches!(report.verdict, Verdict::Pass | Verdict::Correctness | Verdict::Liveness);
-    let Some(error) = errors::unexplained(errors, fault_log).filter(|_| is_complete) else { return };
-    let detail = format!("an error was logged that no fault explains: {}", error.line);
-    report.findings.push(Finding::new("no-error-log-unexplained", detail));
-    if report.verdict == Verdict::Pass {
-        report.verdict = Verdict::Correctness;
-    }
 }
 
 /// CPU time of this process so far, in seconds.

@@ -3,17 +3,13 @@
 use std::backtrace::Backtrace;
 use std::sync::Mutex;
 
+use norn_env::sim::node;
+
 use crate::functions::function_at;
 use crate::report::{Finding, Verdict};
 
-struct Panic {
-    message: String,
-    location: String,
-    stack: String,
-}
-
 /// The first panic in this process. Later ones are mostly consequences.
-static FIRST: Mutex<Option<Panic>> = Mutex::new(None);
+static FIRST: Mutex<Option<Finding>> = Mutex::new(None);
 
 /// The stack frames in a report.
 const FRAMES_MAX: usize = 16;
@@ -37,7 +33,11 @@ pub fn record() {
         let mut first = FIRST.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         if first.is_none() {
             let stack = own_frames(&Backtrace::force_capture().to_string());
-            *first = Some(Panic { message, location, stack });
+            let (checker, detail) = ("no-panic".to_owned(), format!("{message} at {location}\n{stack}"));
+            // Other code also runs between tasks, where a question for the node would panic again.
+            let is_in_task = location.starts_with("crates/") && !location.starts_with("crates/env/");
+            let node = is_in_task.then(|| node::name(node::current()));
+            *first = Some(Finding { checker, detail, at_ms: None, node });
         }
     }));
 }
@@ -51,15 +51,15 @@ fn without_registry(location: &str) -> &str {
 /// The verdict and the finding for the first panic.
 pub fn last() -> (Verdict, Finding) {
     let first = FIRST.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take();
-    let Some(Panic { message, location, stack }) = first else {
+    let Some(finding) = first else {
         return (Verdict::Crash, Finding::new("no-panic", "a panic without a trace"));
     };
-    if message.contains("all tasks will block forever") {
+    if finding.detail.contains("all tasks will block forever") {
         (Verdict::Liveness, Finding::new("liveness", "every task waits and nothing is to come"))
-    } else if message.contains("time limit exceeded") {
+    } else if finding.detail.contains("time limit exceeded") {
         (Verdict::Harness, Finding::new("harness", "the world did not end within the limit of virtual time"))
     } else {
-        (Verdict::Crash, Finding::new("no-panic", format!("{message} at {location}\n{stack}")))
+        (Verdict::Crash, finding)
     }
 }
 

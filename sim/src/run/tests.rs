@@ -3,7 +3,6 @@
 use norn_clients::workload::Role;
 
 use super::*;
-use crate::faults::injector::FaultPeriod;
 use crate::faults::{Direction, DiskVerb, Fault};
 use crate::tape::{Aim, Fork, Reseed, Timed};
 
@@ -215,35 +214,16 @@ fn a_world_with_clients_can_end_early() {
 }
 
 #[test]
-fn an_error_line_is_a_finding_unless_a_fault_explains_it() {
-    let bad_disk = || {
-        let fault = Fault::DiskError { broker: 0, op: DiskVerb::Sync, count: 1, for_ms: 9, stays_ms: 0 };
-        let period = FaultPeriod { fault, span: Duration::ZERO..=Duration::from_secs(2) };
-        FaultLog { periods: vec![period], ..FaultLog::default() }
-    };
-    let verdict = |fault_log: FaultLog, verdict| {
-        let mut report = Report::bare(1, verdict, Finding::new("x", "y"));
-        let line = "1.000s norn_broker: it broke".to_owned();
-        add_unexplained_error(
-            &mut report,
-            &[Logged { at: Duration::from_secs(1), node: 1, line }],
-            &fault_log,
-        );
-        (report.verdict, report.findings.len())
-    };
-    assert_eq!(verdict(FaultLog::default(), Verdict::Pass), (Verdict::Correctness, 2));
-    assert_eq!(verdict(FaultLog::default(), Verdict::Liveness), (Verdict::Liveness, 2));
-    assert_eq!(verdict(bad_disk(), Verdict::Pass), (Verdict::Pass, 1));
-    // The faults of a crashed world are unknown.
-    assert_eq!(verdict(FaultLog::default(), Verdict::Crash), (Verdict::Crash, 1));
-}
-
-#[test]
-fn the_error_lines_of_a_world_are_collected() {
+fn an_error_line_is_a_finding_at_the_next_heartbeat() {
+    let tape = empty(1);
     logs::install(None, false);
-    tracing::error!(number = 7, "it broke");
-    assert!(logs::take_errors()[0].line.ends_with("it broke number=7"));
-    assert!(logs::take_errors().is_empty());
+    let world = move |pulse| {
+        tracing::error!(number = 7, "it broke");
+        simulate(tape, RunOptions { first_finding: true, ..RunOptions::default() }, pulse, Arc::default())
+    };
+    let report = watchdog::watch("errors".to_owned(), None, world).unwrap();
+    assert!(report.first_finding().contains("it broke number=7 (at 0.000 s"), "{report:?}");
+    assert!(report.verdict == Verdict::Correctness && report.virtual_s < 1.0, "{report:?}");
 }
 
 #[test]

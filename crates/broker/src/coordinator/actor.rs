@@ -28,7 +28,7 @@ use super::{
 };
 use crate::controller::Controller;
 use crate::partition::{Acks, CoordinatorIncarnation, Origin, Partition, Produce, Produced, ReadySet};
-use crate::GroupObservation;
+use crate::{CoordinatorObservation, GroupObservation, Observation};
 
 /// How long the commit of an append may take. Then its outcome is unknown.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -103,6 +103,7 @@ pub(crate) async fn run<M: Machine>(setup: Setup<M>) -> CoordinatorEnd {
         if view.epoch != epoch || view.unavailable.is_some() {
             break CoordinatorEnd::EpochOver(epoch);
         }
+        actor.show_if_idle();
         let deadline = actor.state.as_ref().and_then(M::deadline);
         let is_due = deadline.is_some_and(|at| at <= clock::now());
         let deadline_is_next = actor.deadline_order.deadline_is_next(is_due, actor.setup.queue.len());
@@ -182,6 +183,16 @@ impl<M: Machine> Actor<M> {
                 ("uncommitted changes", self.state.as_ref().map_or(0, M::pending_changes)),
             ]
         });
+    }
+
+    fn show_if_idle(&self) {
+        let Seat { topic_id, index, .. } = self.seat;
+        if let Some(state) =
+            self.state.as_ref().filter(|it| self.appends.is_empty() && it.pending_changes() == 0)
+        {
+            norn_env::observe!(Observation::Coordinator(topic_id, index.0, CoordinatorObservation::Idle));
+            state.observe_core();
+        }
     }
 
     async fn receive(&mut self, message: Message<M>) {

@@ -16,7 +16,7 @@ use norn_env::{
     task,
 };
 use norn_protocol::{
-    batch::{self, Batch, BatchHeader, BatchOptions, EndMarker},
+    batch::{self, Batch, BatchHeader, BatchOptions},
     types::{Offset, Sequence},
     ErrorCode,
 };
@@ -112,15 +112,7 @@ impl Machine for Coordinator {
     }
 
     fn apply(loader: &mut Loader, header: &BatchHeader, record: &batch::Record) -> Result<(), String> {
-        if let Some(marker) = EndMarker::of_record(header, record) {
-            loader.apply_marker(marker.producer_id, marker.is_commit);
-        }
-        let Some(key) = record.key.as_ref().filter(|_| !header.is_control()) else { return Ok(()) };
-        let applied = match header.is_transactional() {
-            true => loader.apply_in_transaction(header.producer_id, key, record.value.as_deref()),
-            false => loader.apply_record(key, record.value.as_deref()),
-        };
-        applied.map_err(|cause| cause.to_string())
+        loader.replay(header, record).map_err(|cause| cause.to_string())
     }
 
     fn skip_lost_records(loader: &mut Loader, cause: &dyn std::fmt::Display) {
@@ -210,6 +202,10 @@ impl Machine for Coordinator {
             }
             Action::Share(action) => super::share_groups::effect(action, context, seat),
         }
+    }
+
+    fn observe_core(&self) {
+        norn_env::observe!(*self);
     }
 
     fn probe(milestone: Milestone) {

@@ -17,6 +17,7 @@ use tracing::{error, warn};
 
 use super::machine::Machine;
 use crate::partition::{CoordinatorIncarnation, Partition, ReadySet, View};
+use crate::{CoordinatorObservation, Observation};
 
 /// Bytes of one read.
 const READ_BYTES: u64 = 1 << 20;
@@ -36,7 +37,7 @@ pub(super) async fn load<M: Machine>(
     partition: Arc<Partition>,
     epoch: LeaderEpoch,
     incarnation: CoordinatorIncarnation,
-    new_loader: impl Fn() -> M::Loader,
+    new_loader: impl Fn() -> M::Loader + Sync,
 ) -> Result<M, ErrorCode> {
     let moved = Arc::new(ReadySet::default());
     partition.watch(&moved, 0);
@@ -47,6 +48,10 @@ pub(super) async fn load<M: Machine>(
         task::wait(name, moved.changed()).await;
         moved.take();
     }
+    let new_loader = || {
+        observe(&partition, || CoordinatorObservation::Loads(M::TOPIC));
+        new_loader()
+    };
     // One view for all reads: between two views, compaction could remove the tombstone of a record that was read.
     let mut view = view_in_epoch(&partition, epoch)?;
     let (mut loader, mut offset) = (new_loader(), view.log_start);
@@ -61,6 +66,10 @@ pub(super) async fn load<M: Machine>(
         }
     }
     Ok(M::finish_loading(loader))
+}
+
+fn observe(partition: &Partition, observation: impl FnOnce() -> CoordinatorObservation) {
+    norn_env::observe!(Observation::Coordinator(partition.topic_id(), partition.index(), observation()));
 }
 
 async fn announce(
@@ -113,6 +122,7 @@ async fn read_some<M: Machine>(
             if record.offset < offset {
                 continue;
             }
+            observe(partition, || CoordinatorObservation::Reads((header, record.clone())));
             if let Err(cause) = M::apply(loader, &header, &record) {
                 if !M::may_skip(loader, &cause) {
                     return Ok(read_later(partition, record.offset, BLOCKED_PAUSE).await);

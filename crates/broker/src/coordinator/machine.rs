@@ -71,6 +71,8 @@ pub(crate) trait Machine: Sized + Send + 'static {
 
     /// Tells the simulator of a step. Each kind of coordinator has its own probes.
     fn probe(milestone: Milestone);
+    /// Shows the core itself to the simulator, which compares it with its log.
+    fn observe_core(&self);
     /// Shows something to the simulator's checks.
     fn observe(_seat: &Seat, _observation: GroupObservation) {}
     /// The append that the action orders, if the simulator's checks follow it.

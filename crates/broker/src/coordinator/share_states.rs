@@ -70,13 +70,8 @@ impl Machine for ShareMachine {
     }
 
     fn apply(loader: &mut ShareLoader, header: &BatchHeader, record: &batch::Record) -> Result<(), String> {
-        let Some(key) = record.key.as_ref().filter(|_| !header.is_control()) else { return Ok(()) };
-        let decoded =
-            Record::decode(key, record.value.as_deref()).inspect_err(|_| loader.skip_lost_records());
-        if let Some(decoded) = decoded.map_err(|cause| cause.to_string())? {
-            loader.core.apply(decoded);
-        }
-        Ok(())
+        let applied = loader.core.replay(header, record);
+        applied.inspect_err(|_| loader.skip_lost_records()).map_err(|cause| cause.to_string())
     }
 
     fn skip_lost_records(loader: &mut ShareLoader, cause: &dyn std::fmt::Display) {
@@ -149,6 +144,10 @@ impl Machine for ShareMachine {
                 Effect::Call(check_topics(context.controller.clone(), topics).boxed())
             }
         }
+    }
+
+    fn observe_core(&self) {
+        norn_env::observe!(self.core);
     }
 
     fn probe(milestone: Milestone) {

@@ -70,12 +70,7 @@ impl Machine for TxnMachine {
     }
 
     fn apply(loader: &mut TxnLoader, header: &BatchHeader, record: &batch::Record) -> Result<(), String> {
-        let Some(key) = record.key.as_ref().filter(|_| !header.is_control()) else { return Ok(()) };
-        if let Some(decoded) =
-            Record::decode(key, record.value.as_deref()).map_err(|cause| cause.to_string())?
-        {
-            loader.core.apply(decoded, record.offset);
-        }
+        loader.core.replay(header, record).map_err(|cause| cause.to_string())?;
         loader.blocked = None;
         Ok(())
     }
@@ -162,6 +157,10 @@ impl Machine for TxnMachine {
                 Effect::Done
             }
         }
+    }
+
+    fn observe_core(&self) {
+        norn_env::observe!(self.core);
     }
 
     fn probe(milestone: Milestone) {

@@ -131,6 +131,7 @@ impl Actor {
         state.assign(assignment);
         state.add_corrupt(corrupt);
         state.hide_producers(hidden);
+        state.show_derived(&log);
         Actor { log, dir, queue, retention, state }
     }
 
@@ -233,7 +234,7 @@ impl Actor {
 
     /// Stores the producers' states beside the log, so that a recovery reads only later batches.
     async fn store_producer_snapshot(&mut self) {
-        let stored = self.log.store_producer_snapshot(self.state.producers.encode());
+        let stored = self.log.store_producer_snapshot(self.state.producer_snapshot());
         if let Some(Err(cause)) = serve_during(&mut self.state, stored).await {
             self.state.log_failed(&cause);
         }
@@ -270,10 +271,11 @@ impl Actor {
             Err(cause) => return Err(failed(&cause)),
         }
         update_log(&mut self.log, &mut self.state).await;
+        self.state.show_derived(&self.log);
         let is_skipped = is_late && self.log.has_short_tail();
         if !is_skipped && !self.log.is_snapshot_current() && !self.state.repairs.blocks_producers() {
             self.log
-                .store_producer_snapshot(self.state.producers.encode())
+                .store_producer_snapshot(self.state.producer_snapshot())
                 .await
                 .map_err(|cause| failed(&cause))?;
         }

@@ -9,8 +9,8 @@ use tokio::sync::Notify;
 
 use super::{cleaner_inbox::CleanerInbox, settings::ReplicaLimits};
 use crate::{
-    controller::Controller, data_dirs::FreeSpace, metrics::Metrics, replication::Links, Observation,
-    ReplicaObservation,
+    controller::Controller, data_dirs::FreeSpace, metrics::Metrics, replication::Links, DerivedObservation,
+    Observation, ReplicaObservation,
 };
 
 /// See the module. Only `config` ever changes.
@@ -33,6 +33,10 @@ impl PartitionContext {
     /// Shows something to the simulator's checks.
     pub fn observe(&self, observation: impl FnOnce() -> ReplicaObservation) {
         norn_env::observe!(Observation::Replica(self.id.clone(), observation()));
+    }
+
+    pub fn observe_derived(&self, observation: impl FnOnce() -> DerivedObservation) {
+        norn_env::observe!(Observation::Derived(self.id.clone(), observation()));
     }
 
     /// The nodes of the partition's replicas, except this one.

@@ -4,6 +4,7 @@
 
 use std::{collections::BTreeSet, fmt::Display, sync::Arc};
 
+use bytes::Bytes;
 use norn_core::{
     metadata,
     producer::ProducerTable,
@@ -41,7 +42,7 @@ use super::{
     verifications::Verifications,
     view::{PublishedView, View},
 };
-use crate::{data_dirs::DirStalls, metrics::PartitionCount, ReplicaObservation};
+use crate::{data_dirs::DirStalls, metrics::PartitionCount, DerivedObservation, ReplicaObservation};
 
 /// What a partition's state is created with.
 pub(super) struct StateSetup {
@@ -287,6 +288,29 @@ impl PartitionState {
     pub fn log_start_changed(&mut self, log: &PartitionLog) {
         self.log_changed(log);
         self.step(Event::LogStartMoved { start: log.start() });
+    }
+
+    /// Shows the simulator what is derived from the log, unless a write or a repair is under way.
+    pub fn show_derived(&self, log: &PartitionLog) {
+        let is_busy = self.replica.is_writing() || self.availability.is_offline();
+        let is_lacking = self.repairs.is_active() || self.repairs.hidden_from().is_some();
+        if !is_busy && !is_lacking {
+            self.context.observe_derived(|| DerivedObservation::State {
+                start: log.start(),
+                dense_from: log.cleaning().reach.max(self.replica.cleaned().sparse_end),
+                last: self.replica.state().last,
+                epochs: log.view().epochs,
+                producers: self.producers.clone(),
+            });
+        }
+    }
+
+    /// The producers' states, for a snapshot at the log end.
+    pub fn producer_snapshot(&self) -> Bytes {
+        if self.repairs.hidden_from().is_some() {
+            self.context.observe_derived(|| DerivedObservation::Incomplete(self.replica.bounds().end));
+        }
+        self.producers.encode()
     }
 
     /// The committed offset below which all producers have expired.

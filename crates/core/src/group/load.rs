@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use norn_protocol::batch::{self, BatchHeader, EndMarker};
 use norn_protocol::{ErrorCode, ProducerId, TopicId};
 
 use super::action::Action;
@@ -63,6 +64,18 @@ impl Loader {
     pub fn new(config: GroupConfig) -> Loader {
         let cleanup = Cleanup::new(config.cleanup);
         Loader { coordinator: Coordinator { config, cleanup, ..Coordinator::default() }, ..Loader::default() }
+    }
+
+    /// Applies the next record of the log, whether it is a marker, part of a transaction, or neither.
+    pub fn replay(&mut self, header: &BatchHeader, record: &batch::Record) -> Result<(), RecordError> {
+        if let Some(marker) = EndMarker::of_record(header, record) {
+            self.apply_marker(marker.producer_id, marker.is_commit);
+        }
+        let Some(key) = record.key.as_ref().filter(|_| !header.is_control()) else { return Ok(()) };
+        match header.is_transactional() {
+            true => self.apply_in_transaction(header.producer_id, key, record.value.as_deref()),
+            false => self.apply_record(key, record.value.as_deref()),
+        }
     }
 
     /// Applies the next record. Records of unknown types are skipped.

@@ -33,6 +33,7 @@ mod pending;
 mod read;
 mod rebalance;
 mod records;
+mod reload;
 mod shapes;
 pub mod share;
 mod size;

@@ -14,6 +14,7 @@ use super::event::AppendToken;
 use super::pending::PendingOffsets;
 use super::records::{OffsetValue, Record};
 use super::topics::{is_same, Partition};
+use crate::reload::same;
 
 /// The offsets of all groups of a coordinator.
 #[derive(Debug, Default)]
@@ -35,6 +36,26 @@ pub(super) struct InFlight {
 }
 
 impl Offsets {
+    /// See [`crate::reload`].
+    pub(super) fn compare(&self, loaded: &Offsets) -> Result<(), String> {
+        let Offsets { committed, pending, in_flight: _ } = self;
+        for group in committed.keys().chain(loaded.committed.keys()) {
+            let partitions = self.of_group(group, None).chain(loaded.of_group(group, None));
+            for (key @ (topic, index), _) in partitions {
+                let (live, mut stored) =
+                    (self.get(group, topic, *index), loaded.get(group, topic, *index).cloned());
+                // A record without a topic id gets that of the existing topic, in memory only.
+                if let (Some(live), Some(stored)) =
+                    (live, stored.as_mut().filter(|it| it.topic_id == TopicId::NONE))
+                {
+                    stored.topic_id = live.topic_id;
+                }
+                same("a committed offset", (group, key), live, stored.as_ref())?;
+            }
+        }
+        pending.compare(&loaded.pending)
+    }
+
     pub(super) fn groups_in_flight(&self) -> usize {
         self.in_flight.len()
     }

@@ -10,6 +10,7 @@ use norn_protocol::ProducerId;
 
 use super::records::OffsetValue;
 use super::topics::Partition;
+use crate::reload::same_entries;
 
 /// The pending offsets of all groups of a coordinator.
 #[derive(Debug, Default)]
@@ -20,7 +21,7 @@ pub(super) struct PendingOffsets {
     by_producer: BTreeMap<ProducerId, BTreeSet<(Arc<str>, Partition)>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub(super) struct PendingOffset {
     producer: ProducerId,
     pub(super) value: OffsetValue,
@@ -29,6 +30,13 @@ pub(super) struct PendingOffset {
 }
 
 impl PendingOffsets {
+    /// See [`crate::reload`].
+    pub(super) fn compare(&self, loaded: &PendingOffsets) -> Result<(), String> {
+        let PendingOffsets { by_group, by_producer } = self;
+        same_entries("the pending offsets of a group", by_group, &loaded.by_group)?;
+        same_entries("the keys of an open transaction", by_producer, &loaded.by_producer)
+    }
+
     pub(super) fn of_group(&self, group: &str) -> Option<&BTreeMap<Partition, Vec<PendingOffset>>> {
         self.by_group.get(group)
     }

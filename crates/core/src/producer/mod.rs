@@ -10,6 +10,7 @@ mod entry;
 mod expiry;
 mod markers;
 mod rejections;
+mod reload;
 mod snapshot;
 #[cfg(test)]
 mod suspect_tests;

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use norn_protocol::batch::{self, BatchHeader};
 use norn_protocol::types::{ErrorCode, TopicId};
 
 use super::event::{Action, Event, Outcome, Request};
@@ -14,7 +15,8 @@ use super::records::Record;
 use super::rules::{self, Decision};
 use super::snapshot::{ShareKey, StateError};
 use super::table::Table;
-use crate::group::{AppendToken, Slot, NAME_LEN_MAX};
+use crate::group::{AppendToken, RecordError, Slot, NAME_LEN_MAX};
+use crate::reload::{replay, same, Logged, Reload};
 use crate::Millis;
 
 /// The most bytes of an append with more than one record. They take about a millisecond.
@@ -33,6 +35,15 @@ pub struct Loader {
 }
 
 impl Loader {
+    /// Decodes and applies the next record of the log.
+    pub fn replay(&mut self, header: &BatchHeader, record: &batch::Record) -> Result<(), RecordError> {
+        let Some(key) = record.key.as_ref().filter(|_| !header.is_control()) else { return Ok(()) };
+        if let Some(decoded) = Record::decode(key, record.value.as_deref())? {
+            self.apply(decoded);
+        }
+        Ok(())
+    }
+
     pub fn apply(&mut self, record: Record) {
         match record.value.as_ref().is_some_and(|stored| stored.snapshot.progress.start_offset.is_none()) {
             true => self.undecided.insert(record.key.clone()),
@@ -73,6 +84,16 @@ pub struct Coordinator {
     busy: BTreeSet<ShareKey>,
     next_token: u64,
     sweep: Sweep,
+}
+
+impl Reload for Coordinator {
+    fn compare_with_log(&self, log: &[Logged], _: Instant) -> Result<(), String> {
+        let Coordinator { table, busy, has_lost_records: _, appends: _, next_token: _, sweep: _ } = self;
+        let mut loader = Loader::default();
+        replay(log, |header, record| loader.replay(header, record))?;
+        table.compare(&loader.table)?;
+        same("the keys with a pending record", "the coordinator", busy, &BTreeSet::new())
+    }
 }
 
 #[derive(Debug)]

@@ -7,6 +7,7 @@ use norn_protocol::types::{Offset, TopicId};
 
 use super::records::{Record, Stored};
 use super::snapshot::ShareKey;
+use crate::reload::{same, same_entries};
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
@@ -36,6 +37,13 @@ impl Table {
         {
             Arc::make_mut(stored).snapshot.progress.start_offset.get_or_insert(Offset::ZERO);
         }
+    }
+
+    /// See [`crate::reload`].
+    pub fn compare(&self, loaded: &Table) -> Result<(), String> {
+        let Table { by_topic, len } = self;
+        same_entries("the share-partitions of a topic", by_topic, &loaded.by_topic)?;
+        same("the number of share-partitions", "the coordinator", *len, loaded.len)
     }
 
     pub fn get(&self, key: &ShareKey) -> Option<&Stored> {

@@ -5,6 +5,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Instant;
 
+use norn_protocol::batch::{self, BatchHeader};
 use norn_protocol::types::{ErrorCode, LeaderEpoch, Offset, ProducerId};
 
 use super::action::{Action, Answer};
@@ -16,7 +17,8 @@ use super::records::Record;
 use super::rules;
 use super::state::{TopicPartition, Transaction};
 use super::testimony::Testimony;
-use crate::group::Slot;
+use crate::group::{RecordError, Slot};
+use crate::reload::{replay, same, Logged, Reload};
 use crate::Millis;
 
 /// The most ids whose deadlines one step handles, since each may order an append.
@@ -34,6 +36,15 @@ impl Loader {
     /// `epoch` is the leader epoch of the partition, and so the coordinator's epoch.
     pub fn new(config: TxnConfig, epoch: LeaderEpoch) -> Loader {
         Loader { config, epoch, newest: BTreeMap::new() }
+    }
+
+    /// Decodes and applies the next record of the log.
+    pub fn replay(&mut self, header: &BatchHeader, record: &batch::Record) -> Result<(), RecordError> {
+        let Some(key) = record.key.as_ref().filter(|_| !header.is_control()) else { return Ok(()) };
+        if let Some(decoded) = Record::decode(key, record.value.as_deref())? {
+            self.apply(decoded, record.offset);
+        }
+        Ok(())
     }
 
     pub fn apply(&mut self, record: Record, offset: Offset) {
@@ -146,6 +157,28 @@ impl Coordinator {
         });
         let slots = self.ids.entries.into_values().flat_map(Entry::into_slots).chain(searches);
         actions.extend(slots.map(|slot| Action::Reply { slot, response: Err(ErrorCode::NotCoordinator) }));
+    }
+}
+
+impl Reload for Coordinator {
+    fn compare_with_log(&self, log: &[Logged], now: Instant) -> Result<(), String> {
+        let Coordinator { config, epoch, ids: Ids { entries, deadlines: _, open, producers }, appends: _ } =
+            self;
+        let mut loader = Loader::new(*config, *epoch);
+        replay(log, |header, record| loader.replay(header, record))?;
+        for (id, (stored, _)) in &mut loader.newest {
+            // The record of a completion is written later, and may be rejected.
+            let completed =
+                self.describe(id).filter(|live| !live.state.is_open() && stored.state.is_prepared());
+            completed.inspect(|live| stored.complete(live.updated_at));
+        }
+        let loaded = loader.finish_loading(now, Millis(0)).ids;
+        for id in entries.keys().chain(loaded.entries.keys()) {
+            let [live, stored] = [entries, &loaded.entries].map(|all| all.get(id).and_then(Entry::stored));
+            same("a transaction", id, live, stored)?;
+        }
+        same("an index", "the open transactions", open, &loaded.open)?;
+        same("an index", "the producers", producers, &loaded.producers)
     }
 }
 

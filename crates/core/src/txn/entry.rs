@@ -115,6 +115,13 @@ impl Entry {
         self.state.as_ref()
     }
 
+    /// What a load has to restore: the state, and for the markers of an open transaction the offset of its record.
+    pub fn stored(&self) -> Option<(&Transaction, Option<Offset>)> {
+        let Entry { state, offset, id: _, work: _, waiting: _, fresh_id: _, due: _, completion_due: _ } =
+            self;
+        state.as_ref().map(|txn| (txn, txn.state.is_open().then_some(*offset)))
+    }
+
     /// The producer id of the open transaction.
     pub fn open_producer(&self) -> Option<ProducerId> {
         self.state().filter(|txn| txn.state.is_open()).map(|txn| txn.producer.id)

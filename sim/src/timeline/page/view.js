@@ -75,8 +75,14 @@ function namedPartition() {
   return words.find(word => word in run.partitions);
 }
 
+/// A finding with its time and its node, as the terminal shows it.
+function findingText({ checker, detail, at_ms, node }) {
+  const place = at_ms === undefined ? '' : ` (at ${(at_ms / 1e3).toFixed(3)} s${node ? ` on ${node}` : ''})`;
+  return `${checker}: ${detail.replace(/$/m, place)}`;
+}
+
 /// Times in the first finding.
-const contradiction = [...(data.findings[0]?.detail || '').matchAll(TIME)]
+const contradiction = [...(data.findings.map(findingText)[0] || '').matchAll(TIME)]
   .map(found => Number(found[1]) * 1e6).filter(time => time > 0 && time <= run.end);
 
 /// Each run of a cluster ends with the loss of a broker, which explains only a finding of that check.
@@ -109,7 +115,7 @@ function showFindings() {
     $('findings').append(pre);
   };
   if (listedFaults.length) block('The faults:\n' + listedFaults.map(faultText).join('\n'), 'waits');
-  data.findings.forEach(finding => block(`${finding.checker}: ${finding.detail}`, 'finding'));
+  data.findings.forEach(finding => block(findingText(finding), 'finding'));
   if (data.waits.length && !data.wait_graph.length) block('What the tasks waited for:\n' + data.waits.join('\n'), 'waits', false);
   if (data.errors.length) block('Errors in the logs:\n' + data.errors.join('\n'), 'waits');
 }

@@ -7,6 +7,7 @@ use norn_log::PartitionLog;
 use norn_protocol::{batch::Batch, types::Offset};
 
 use crate::partition::{appender::Write, events::serve_during, message::Produce, state::PartitionState};
+use crate::DerivedObservation;
 
 /// Appends the batches of `requests` in their order. Each request is rejected, or waits for its acknowledgement.
 pub(in crate::partition) async fn append(
@@ -33,6 +34,10 @@ pub(in crate::partition) async fn append(
     }
     let Write { batches, log_append_time, .. } = write;
     if !batches.is_empty() {
+        state.context.observe_derived(|| {
+            let (after, batches) = (state.replica.state().last, batches.clone());
+            DerivedObservation::Appends { epoch, after, batches, log_append_time }
+        });
         let mut for_followers = state.replica.unsent().map(|_| Vec::with_capacity(batches.len()));
         let writing = async {
             let written = log.append_showing(&batches, epoch, log_append_time, for_followers.as_mut()).await;

@@ -96,7 +96,7 @@ pub(super) async fn apply(
     step: CleaningStep,
 ) -> Result<Option<Applied>, LogError> {
     if step.wants_snapshot() && !log.is_snapshot_current() && !state.repairs.blocks_producers() {
-        let stored = log.store_producer_snapshot(state.producers.encode());
+        let stored = log.store_producer_snapshot(state.producer_snapshot());
         let Some(stored) = serve_during(state, stored).await else { return Ok(None) };
         stored?;
     }

@@ -38,6 +38,7 @@ pub(in crate::partition) async fn update_log(log: &mut PartitionLog, state: &mut
             Ok(()) => state.log_changed(log),
             Err(cause) => return state.log_failed(&cause),
         }
+        state.show_derived(log);
     }
     execute_orders(log, state).await;
     if !state.availability.is_offline() {
@@ -58,9 +59,11 @@ pub(in crate::partition) async fn update_log(log: &mut PartitionLog, state: &mut
 pub(in crate::partition) async fn execute_orders(log: &mut PartitionLog, state: &mut PartitionState) {
     while !state.availability.is_offline() {
         let Some(order) = state.log.next_order() else { return };
-        let executed = Box::pin(execute(log, state, order)).await;
-        if let Err(cause) = executed {
-            state.log_failed(&cause);
+        let changes_producers = !matches!(order, LogOrder::DeleteRecords { .. } | LogOrder::Roll);
+        match Box::pin(execute(log, state, order)).await {
+            Ok(()) if changes_producers => state.show_derived(log),
+            Ok(()) => {}
+            Err(cause) => state.log_failed(&cause),
         }
     }
 }

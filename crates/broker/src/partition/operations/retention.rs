@@ -7,6 +7,7 @@ use norn_protocol::{types::Offset, ErrorCode};
 use tracing::info;
 
 use crate::partition::{events::serve_during, pending_acks::DeletionReply, state::PartitionState};
+use crate::DerivedObservation;
 
 /// How long the other replicas may take to delete records. Their sender has a deadline of its own.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -70,6 +71,9 @@ pub(in crate::partition) async fn enforce_retention(
     let ttl_ms = i64::try_from(producer_ttl.as_millis()).unwrap_or(i64::MAX);
     let now = clock::wall_ms();
     let expired = state.producers.expire_below(state.expiry.active_from(), Millis(now), ttl_ms);
+    if expired > 0 {
+        state.context.observe_derived(|| DerivedObservation::Expired(log.end()));
+    }
     if state.replica.followed().is_some() && state.producers.has_seemingly_idle(Millis(now), ttl_ms) {
         state.expiry.ask(&state.context, &state.replica);
     }

@@ -115,6 +115,22 @@ impl ConsumerGroup {
         GroupSnapshot(Box::new(self.state.committed().clone()))
     }
 
+    /// See [`crate::reload`].
+    pub(in crate::group) fn compare(&self, loaded: &ConsumerGroup) -> Result<(), String> {
+        let ConsumerGroup {
+            id,
+            state,
+            planner: _,
+            held: _,
+            waiting_since: _,
+            origin: _,
+            closing: _,
+            is_too_large_to_downgrade: _,
+            is_dead: _,
+        } = self;
+        crate::reload::same("a consumer group", id, state.head(), loaded.state.committed())
+    }
+
     pub(in crate::group) fn is_stored(&self) -> bool {
         !matches!(self.origin, Origin::New(_))
     }

@@ -53,6 +53,12 @@ impl ShareGroup {
         ShareGroup::new(id, ShareState::of(&records))
     }
 
+    /// See [`crate::reload`].
+    pub(in crate::group) fn compare(&self, loaded: &ShareGroup) -> Result<(), String> {
+        let ShareGroup { id, staged, storage: _, target: _, assigning: _, changed_at: _, is_dead: _ } = self;
+        crate::reload::same("a share group", id, staged.head(), loaded.committed())
+    }
+
     pub(super) fn committed(&self) -> &ShareState {
         self.staged.committed()
     }

@@ -1,0 +1,110 @@
+//! Compares a group coordinator with one that is loaded from its log.
+
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::coordinator::Coordinator;
+use super::groups::Group;
+use super::load::Loader;
+use super::member::Member;
+use super::state::ClassicGroup;
+use crate::reload::{replay, same, Logged, Reload};
+use crate::Millis;
+
+impl Reload for Coordinator {
+    fn compare_with_log(&self, log: &[Logged], now: Instant) -> Result<(), String> {
+        let Coordinator {
+            config,
+            groups,
+            offsets,
+            timers: _,
+            appends: _,
+            cleanup: _,
+            subscribers: _,
+            last_job: _,
+        } = self;
+        let mut loader = Loader::new(config.clone());
+        replay(log, |header, record| loader.replay(header, record))?;
+        let loaded = loader.finish_loading(now, Millis(0));
+        offsets.compare(&loaded.offsets)?;
+        let mut all = groups.starting_at(Bound::Unbounded).chain(loaded.groups.starting_at(Bound::Unbounded));
+        all.try_for_each(|(id, _)| {
+            compare(id, groups.get(id).and_then(Group::visible), loaded.groups.get(id))
+        })
+    }
+}
+
+fn compare(id: &Arc<str>, live: Option<&Group>, loaded: Option<&Group>) -> Result<(), String> {
+    // A classic group has no record until its first rebalance ends.
+    let blank = Group::simple(id.clone());
+    match (live.unwrap_or(&blank), loaded.unwrap_or(&blank)) {
+        (Group::Classic(live), Group::Classic(loaded)) => live.compare(loaded),
+        (Group::Consumer(live), Group::Consumer(loaded)) => live.compare(loaded),
+        (Group::Share(live), Group::Share(loaded)) => live.compare(loaded),
+        _ => same("the type of a group", id, live.map(Group::kind), loaded.map(Group::kind)),
+    }
+}
+
+impl ClassicGroup {
+    fn compare(&self, loaded: &ClassicGroup) -> Result<(), String> {
+        let id = &self.id;
+        if !self.is_stable() {
+            // A rebalance is written only at its end, and the record of an empty group may have been rejected.
+            return same(
+                "the newest generation",
+                id,
+                self.generation,
+                self.generation.max(loaded.generation),
+            );
+        }
+        same("a stable group", id, self.stored(), loaded.stored())
+    }
+
+    fn stored(&self) -> impl PartialEq + std::fmt::Debug + '_ {
+        let ClassicGroup {
+            protocol_type,
+            protocol,
+            generation,
+            leader,
+            members,
+            static_members,
+            id: _,
+            state: _,
+            // The record is written before the group becomes stable.
+            state_since: _,
+            pending_join: _,
+            pending_sync: _,
+            // A static member that returns with other topics begins no generation, as in Kafka.
+            subscribed_topics: _,
+        } = self;
+        let members = Vec::from_iter(members.iter().map(|member| {
+            let Member {
+                id,
+                instance_id,
+                client_id,
+                client_host,
+                session_timeout_ms,
+                rebalance_timeout_ms,
+                assignment,
+                // Only that of the generation is stored.
+                protocols: _,
+                is_new: _,
+                awaiting_join: _,
+                awaiting_sync: _,
+            } = member;
+            let metadata = member.metadata(protocol.as_deref().unwrap_or_default());
+            (
+                id,
+                instance_id,
+                client_id,
+                client_host,
+                session_timeout_ms,
+                rebalance_timeout_ms,
+                assignment,
+                metadata,
+            )
+        }));
+        (generation, protocol_type, protocol, leader, members, static_members)
+    }
+}
