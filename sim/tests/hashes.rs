@@ -19,12 +19,12 @@ fn a_seed_has_the_same_hash_in_every_process() {
     let first = hash(&["run", "--seed", "1"]);
     assert!(first.contains("hash="), "{first}");
     assert_eq!(hash(&["run", "--seed", "1"]), first);
-    assert_ne!(hash(&["run", "--seed", "22"]), first);
+    assert_ne!(hash(&["run", "--seed", "33"]), first);
 }
 
 #[test]
 fn a_traced_replay_has_the_hash_of_the_run() {
-    let args = ["--seed", "22", "--no-faults"];
+    let args = ["--seed", "33", "--no-faults"];
     let run = hash(&[&["run"], &args[..]].concat());
     assert_eq!(hash(&[&["replay", "--trace", "norn_broker=debug"], &args[..]].concat()), run);
 }
@@ -32,7 +32,7 @@ fn a_traced_replay_has_the_hash_of_the_run() {
 /// The trace includes each byte on the network, and so the keys and the nonces.
 #[test]
 fn a_seed_with_tls_has_the_same_hash_in_every_process() {
-    let args = ["--seed", "25"];
+    let args = ["--seed", "4"];
     let replay = [&["replay", "--trace", "norn_broker::security::tls=info"], &args[..]].concat();
     let out =
         Command::new(env!("CARGO_BIN_EXE_norn-sim")).args(&replay).output().expect("the binary was built");

@@ -11,6 +11,8 @@ use serde_json::{json, Value};
 /// The exit codes of two verdicts.
 const LIVENESS: i32 = 11;
 const HARNESS: i32 = 15;
+/// A world with one broker, whose first topic has a producer and a group.
+const SEED: &str = "93";
 
 /// Runs `norn-sim`. Returns the exit code and the output.
 fn norn_sim(args: &[&str]) -> (i32, String) {
@@ -33,10 +35,10 @@ impl Dir {
         self.0.join(name).display().to_string()
     }
 
-    /// Writes the tape of a seed, shortened to a few seconds and modified by `change`.
-    fn tape(&self, name: &str, seed: &str, change: impl Fn(&mut Value)) -> String {
+    /// Writes the tape of [`SEED`], shortened to a few seconds and modified by `change`.
+    fn tape(&self, name: &str, change: impl Fn(&mut Value)) -> String {
         let path = self.path(name);
-        let (_, output) = norn_sim(&["replay", "--seed", seed, "--until", "0.01", "--save-tape", &path]);
+        let (_, output) = norn_sim(&["replay", "--seed", SEED, "--until", "0.01", "--save-tape", &path]);
         let mut tape = read(Path::new(&path)).unwrap_or_else(|| panic!("{output}"));
         tape["world"]["phases"]["chaos_ms"] = json!(4_000);
         if let Some(faults) = tape["faults"].as_array_mut() {
@@ -68,8 +70,8 @@ fn in_no_time(tape: &mut Value) {
 fn a_diff_shows_where_two_runs_part() {
     let dir = Dir::new("diff");
     let fault = json!({ "at_ms": 500, "kind": "restart", "broker": 0 });
-    let calm = dir.tape("calm.json", "1", |tape| tape["faults"] = json!([]));
-    let faulty = dir.tape("faulty.json", "1", |tape| tape["faults"] = json!([fault]));
+    let calm = dir.tape("calm.json", |tape| tape["faults"] = json!([]));
+    let faulty = dir.tape("faulty.json", |tape| tape["faults"] = json!([fault]));
     let (code, output) = norn_sim(&["diff", &calm, &calm]);
     assert_eq!(code, 0, "{output}");
     let (code, output) = norn_sim(&["diff", &calm, &faulty]);
@@ -81,7 +83,7 @@ fn a_diff_shows_where_two_runs_part() {
 #[test]
 fn unneeded_parts_are_removed() {
     let dir = Dir::new("shrink");
-    let (tape, small) = (dir.tape("tape.json", "1", in_no_time), dir.path("small.json"));
+    let (tape, small) = (dir.tape("tape.json", in_no_time), dir.path("small.json"));
     let before = read(Path::new(&tape)).expect("it was just written");
     assert_eq!(norn_sim(&["run", "--tape", &tape]).0, LIVENESS);
     let (code, output) = norn_sim(&["shrink", "--tape", &tape, "--out", &small]);
@@ -98,7 +100,7 @@ fn unneeded_parts_are_removed() {
 #[test]
 fn a_passed_run_cannot_be_shrunk() {
     let dir = Dir::new("no-failure");
-    let tape = dir.tape("tape.json", "1", |tape| tape["faults"] = json!([]));
+    let tape = dir.tape("tape.json", |tape| tape["faults"] = json!([]));
     let (code, output) = norn_sim(&["shrink", "--tape", &tape, "--out", &dir.path("small.json")]);
     assert_eq!(code, HARNESS, "{output}");
     assert!(output.contains("there is nothing to shrink"), "{output}");
@@ -114,7 +116,7 @@ fn an_invalid_tape_fails_the_harness() {
     ] {
         let ((at, field, value), expected) = (change, expected);
         let fault = json!({ "at_ms": 5, "kind": "kill", "broker": 0, "down_ms": 5 });
-        let tape = dir.tape("tape.json", "1", |tape| {
+        let tape = dir.tape("tape.json", |tape| {
             tape["faults"] = json!([fault]);
             let place = tape.pointer_mut(&format!("/{at}")).expect("a tape has it");
             place[field] = value.clone();
@@ -130,7 +132,7 @@ fn an_invalid_tape_fails_the_harness() {
 fn corpus_tapes_are_compared_with_their_expected_results() {
     let dir = Dir::new("corpus");
     let at = dir.path("");
-    let (passes, fails) = (dir.tape("tape", "1", |_| {}), dir.tape("other", "1", in_no_time));
+    let (passes, fails) = (dir.tape("tape", |_| {}), dir.tape("other", "1", in_no_time));
     for (name, tape, expect) in [("good", &passes, "pass"), ("late", &fails, "liveness")] {
         let added = norn_sim(&["corpus", "add", name, "--tape", tape, "--about", "a test", "--dir", &at]);
         assert!(added.0 == 0 && added.1.contains(&format!("{name}.json: {expect}")), "{added:?}");
@@ -160,7 +162,7 @@ fn a_sweep_can_stop_at_the_first_failure() {
 #[test]
 fn the_history_of_an_offset_is_complete() {
     let dir = Dir::new("history");
-    let tape = dir.tape("tape.json", "1", |tape| tape["faults"] = json!([]));
+    let tape = dir.tape("tape.json", |tape| tape["faults"] = json!([]));
     let (code, output) = norn_sim(&["replay", "--tape", &tape, "--history", "t0-0@0"]);
     assert_eq!(code, 0, "{output}");
     for expected in ["is sent with", "is acknowledged here", "the final reader (pass "] {
@@ -173,8 +175,8 @@ fn removing_a_fault_changes_nothing_before_it() {
     let dir = Dir::new("struck");
     let fault = |at_ms: u64| json!({ "at_ms": at_ms, "kind": "kill", "broker": 0, "down_ms": 100 });
     let faults = |faults: Vec<Value>| move |tape: &mut Value| tape["faults"] = json!(faults);
-    let both = dir.tape("both.json", "1", faults(vec![fault(500), fault(2_500)]));
-    let first = dir.tape("first.json", "1", faults(vec![fault(500)]));
+    let both = dir.tape("both.json", faults(vec![fault(500), fault(2_500)]));
+    let first = dir.tape("first.json", faults(vec![fault(500)]));
     let run = |tape: &str, more: &[&str]| -> Value {
         let (_, output) = norn_sim(&[&["run", "--report", "--tape", tape], more].concat());
         let report = output.lines().find_map(|line| line.strip_prefix("report=")).expect("there is a report");
@@ -202,7 +204,7 @@ fn removing_a_fault_changes_nothing_before_it() {
 #[test]
 fn tracing_a_replay_shows_the_brokers_steps_and_changes_nothing() {
     let dir = Dir::new("trace");
-    let tape = dir.tape("tape.json", "1", |tape| tape["faults"] = json!([]));
+    let tape = dir.tape("tape.json", |tape| tape["faults"] = json!([]));
     let hash = |output: &str| output.split(' ').find(|word| word.starts_with("hash=")).map(str::to_owned);
     let (_, run) = norn_sim(&["run", "--tape", &tape]);
     let filter = "norn_broker=debug,norn_log=debug,norn_quorum=debug";
@@ -231,7 +233,7 @@ fn tracing_a_replay_shows_the_brokers_steps_and_changes_nothing() {
 #[test]
 fn an_exported_history_passes_as_its_run_did() {
     let dir = Dir::new("export");
-    let tape = dir.tape("tape.json", "1", |tape| {
+    let tape = dir.tape("tape.json", |tape| {
         (tape["faults"], tape["world"]["phases"]["chaos_ms"]) = (json!([]), json!(1))
     });
     let history = dir.path("history.jsonl");
@@ -244,7 +246,7 @@ fn an_exported_history_passes_as_its_run_did() {
 #[test]
 fn each_kind_of_thing_is_followed_through_the_brokers_log() {
     let dir = Dir::new("follow");
-    let tape = dir.tape("tape.json", "1", |tape| tape["faults"] = json!([]));
+    let tape = dir.tape("tape.json", |tape| tape["faults"] = json!([]));
     let follow = |thing: &str, expected: &[&str]| {
         let (code, output) = norn_sim(&["trace", "--tape", &tape, "--follow", thing]);
         assert!(code == 0 && expected.iter().all(|text| output.contains(text)), "{thing}: {output}");
@@ -269,7 +271,7 @@ fn each_kind_of_thing_is_followed_through_the_brokers_log() {
 #[test]
 fn a_failure_of_all_futures_has_no_turning_point() {
     let dir = Dir::new("when");
-    let tape = dir.tape("tape.json", "1", in_no_time);
+    let tape = dir.tape("tape.json", in_no_time);
     let (_, output) = norn_sim(&["when", "--tape", &tape, "--times", "2", "--futures", "1"]);
     assert!(output.contains("0.0 s    1 of 1") && output.contains("no time makes a difference"), "{output}");
 }

@@ -18,7 +18,7 @@ const CHAOS_MS: u64 = 12_000;
 
 /// Topics with one partition each, in two data directories, each with a producer and a consumer. No faults.
 fn healthy(seed: u64) -> Tape {
-    let mut tape = Tape::draw(seed).without_faults().with_one_broker();
+    let mut tape = Tape::large(seed).without_faults().with_one_broker();
     let broker = &mut tape.world.brokers[0];
     broker.config.retain(|key, _| {
         ["controller.listener.names", "http.port", "listeners", "node.id"].contains(&key.as_str())

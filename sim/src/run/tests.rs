@@ -8,14 +8,14 @@ use crate::tape::{Aim, Fork, Reseed, Timed};
 
 /// A world without clients and faults.
 fn empty(seed: u64) -> Tape {
-    let mut tape = Tape::draw(seed).without_faults().with_one_broker();
+    let mut tape = Tape::large(seed).without_faults().with_one_broker();
     tape.clients.clients.clear();
     tape
 }
 
 /// A world with two producers and without faults.
 fn busy(seed: u64) -> Tape {
-    let mut tape = Tape::draw(seed).without_faults().with_one_broker();
+    let mut tape = Tape::large(seed).without_faults().with_one_broker();
     tape.clients.clients.retain(|client| matches!(client.role, Role::Idempotent { .. } | Role::Plain { .. }));
     tape.clients.clients.truncate(2);
     tape.clients.clients.iter_mut().enumerate().for_each(|(number, client)| client.number = number);
@@ -209,7 +209,7 @@ fn a_world_can_end_early() {
 #[test]
 fn a_world_with_clients_can_end_early() {
     let report =
-        run(Tape::draw(5), RunOptions { until: Some(Duration::from_secs(20)), ..RunOptions::default() });
+        run(Tape::large(5), RunOptions { until: Some(Duration::from_secs(20)), ..RunOptions::default() });
     assert_eq!(report.verdict, Verdict::NotJudged);
 }
 

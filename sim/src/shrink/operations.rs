@@ -62,7 +62,7 @@ mod tests {
 
     /// A tape of one idempotent producer and 16 s without faults.
     fn producer() -> Tape {
-        let mut tape = Tape::draw(1);
+        let mut tape = Tape::large(1);
         tape.faults.clear();
         tape.clients = tape.clients.with_clients(&[0]);
         let phases = &mut tape.world.phases;

@@ -11,7 +11,7 @@ use super::summary::FaultCount;
 /// The probability at most that chance alone fails one requirement, if its share is only just met. Most are met by far.
 const SIGNIFICANCE: f64 = 1e-4;
 /// Half of all seeds must acknowledge so many records.
-pub(super) const ACKED_MEDIAN_MIN: u64 = 2_000;
+pub(super) const ACKED_MEDIAN_MIN: u64 = 250;
 /// Half of all seeds must apply so many faults.
 pub(super) const FAULTS_MEDIAN_MIN: u64 = 5;
 /// The least share of seeds that apply a kind of fault, or meet a probe.

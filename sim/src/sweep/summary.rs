@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::requirements::{self, ACKED_MEDIAN_MIN, FAULTS_MEDIAN_MIN};
 use crate::faults::Fault;
 use crate::report::{Finding, Report, Verdict};
-use crate::tape::Tape;
+use crate::tape::Class;
 
 /// Statistics of a kind of fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
@@ -39,7 +39,7 @@ pub struct Idle {
     pub virtual_per_cpu: f64,
 }
 
-/// What the seeds of one kind of world have cost.
+/// What the seeds of one class of worlds have cost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Cost {
     pub seeds: u32,
@@ -277,16 +277,7 @@ impl Summary {
 fn costs(reports: &[Report]) -> BTreeMap<&'static str, Cost> {
     let mut costs = BTreeMap::<_, Cost>::new();
     for report in reports {
-        let tape = Tape::draw(report.seed);
-        let kind = match tape.world.brokers.len() {
-            _ if tape.world.is_changing() => "changing clusters",
-            _ if tape.clients.idle_partitions > 0 => "many partitions",
-            1 => "1 broker",
-            2 => "2 brokers",
-            3 => "3 brokers",
-            _ => "4 to 7 brokers",
-        };
-        let cost = costs.entry(kind).or_default();
+        let cost = costs.entry(Class::of(report.seed).name).or_default();
         cost.seeds += 1;
         cost.virtual_s += report.virtual_s;
         cost.cpu_s += report.cpu_s;

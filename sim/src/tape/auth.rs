@@ -9,11 +9,8 @@ use norn_env::sim::Stream;
 
 use super::schedule::CALM_MS;
 use super::Tape;
-use crate::faults::operator::LEVEL_MAX;
 
-/// The share of the worlds that have SASL and an authorizer.
-const WITH_LOGINS: f64 = 0.5;
-/// Each client with the share of those worlds that have it, and its longest pause.
+/// Each client with the share of these worlds that have it, and its longest pause.
 const CLIENTS: [(AccessRole, f64, u64); 5] = [
     (AccessRole::Admin, 1.0, 1_400),
     (AccessRole::Guest, 1.0, 250),
@@ -24,12 +21,9 @@ const CLIENTS: [(AccessRole, f64, u64); 5] = [
 /// Longer than a login may wait for the provider's keys.
 const REQUEST_TIMEOUT_MS: u64 = 10_000;
 
-/// Gives some worlds logins.
+/// Gives the world SASL and an authorizer.
 pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
-    if !rng.chance(WITH_LOGINS) {
-        return;
-    }
-    let may_lack_level = tape.world.brokers.iter().any(|host| host.config.contains_key(LEVEL_MAX));
+    let may_lack_level = tape.world.may_lack_level();
     let session_ms = if rng.chance(0.6) { rng.range(10_000..25_000) } else { 0 };
     let provider = provider(rng, tape.world.phases.chaos().end - CALM_MS);
     let mut mechanisms = vec![Mechanism::Plain];
@@ -80,9 +74,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_of_the_worlds_have_logins_and_their_workloads_use_each_mechanism() {
+    fn the_workloads_use_each_mechanism() {
         let plans = Vec::from_iter((0..400).filter_map(|seed| Tape::draw(seed).world.security.auth));
-        assert!((160..240).contains(&plans.len()), "{}", plans.len());
         for mechanism in Mechanism::ALL {
             let uses = |plan: &&AccessPlan| plan.logins.iter().any(|(used, _)| *used == mechanism);
             assert!(plans.iter().filter(uses).count() > 20, "{mechanism:?}");

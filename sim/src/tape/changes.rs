@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use norn_clients::workload::tools::ALL_THROTTLED;
 use norn_env::sim::Stream;
 
+use super::features::Feature;
 use super::schedule::CALM_MS;
 use super::{broker_ip, levels, BrokerNode, Tape, Timed, World};
 use crate::faults::Fault;
@@ -12,14 +13,10 @@ use crate::faults::Fault;
 pub const BOOTSTRAP_SERVERS: &str = "controller.quorum.bootstrap.servers";
 pub(super) const ROLES: &str = "process.roles";
 
-/// The probability that a cluster changes, if it begins with so many brokers at most. Each further host makes a seed dearer.
-const CHANGING: f64 = 0.42;
-const FOUNDERS_MAX: usize = 5;
-/// Of those with three brokers at most, the shares that replace all founders, and that have dedicated controllers.
+/// Of the changing clusters with three brokers at most, the shares that replace all founders, and that have dedicated controllers.
 const REPLACED: f64 = 0.3;
 const DEDICATED: f64 = 0.3;
-/// Of those without such controllers, the share that begins with an old build, and the share of these that raises its level.
-const OLD: f64 = 0.25;
+/// The share of those with an old build that raises its level.
 const RAISED: f64 = 0.8;
 /// The share of the changing clusters that has no faults, so that nothing excuses what a change costs the clients.
 const WITHOUT_FAULTS: f64 = 0.15;
@@ -44,17 +41,18 @@ pub(super) struct Shape {
 
 impl Shape {
     /// The shape of a world that begins with so many brokers.
-    pub fn draw(rng: &Stream, brokers: usize) -> Self {
-        if !(2..=FOUNDERS_MAX).contains(&brokers) || !rng.chance(CHANGING) {
+    pub fn draw(rng: &Stream, brokers: usize, features: &[Feature]) -> Self {
+        if !features.contains(&Feature::Changes) {
             return Self::default();
         }
         let replaces_founders = brokers <= 3 && rng.chance(REPLACED);
-        let is_dedicated = brokers == 3 && !replaces_founders && rng.chance(DEDICATED);
+        let is_old = features.contains(&Feature::Upgrade);
+        let is_dedicated = brokers == 3 && !replaces_founders && !is_old && rng.chance(DEDICATED);
         Self {
             controllers: if is_dedicated { *rng.pick(&[1, 3, 3]) } else { 0 },
             spares: if replaces_founders { brokers } else { rng.range(1..3) as usize },
             replaces_founders,
-            is_old: !is_dedicated && rng.chance(OLD),
+            is_old,
         }
     }
 
@@ -84,24 +82,20 @@ impl Shape {
 
     /// Adds the changes to a tape that has its faults.
     pub fn add_changes(self, rng: &Stream, tape: &mut Tape) {
-        if self.spares == 0 {
-            return;
-        }
         if rng.chance(WITHOUT_FAULTS) {
             (tape.faults, tape.focus) = (vec![], None);
         }
         // The first corrupt batch would end all moves.
         tape.faults.retain(|timed| !matches!(timed.fault, Fault::BitFlip { .. } | Fault::SegmentLoss { .. }));
-        tape.clients.idle_partitions = 0;
         for topic in tape.clients.topics.iter_mut().filter(|topic| !topic.auto) {
             topic.configs.extend(ALL_THROTTLED.map(|(name, value)| (name.to_owned(), value.to_owned())));
         }
-        let end = tape.world.phases.chaos_ms - CALM_MS;
         let mut changes = vec![];
-        let mut at_ms = if self.is_old { levels::roll(rng, &tape.world, &mut changes) } else { 0 };
+        let mut at_ms = if self.is_old { levels::roll(rng, &mut tape.world, &mut changes) } else { 0 };
+        let end = tape.world.phases.chaos_ms - CALM_MS;
         changes.extend((self.is_old && rng.chance(RAISED)).then_some(Timed { at_ms, fault: Fault::Upgrade }));
         for fault in self.of_nodes(rng, &tape.world) {
-            at_ms += rng.below(2 * NODES_EVERY_MS);
+            at_ms += tape.world.phases.scaled(rng.below(2 * NODES_EVERY_MS));
             changes.push(Timed { at_ms: at_ms.min(end - 1), fault });
         }
         changes.extend(of_replicas(rng, tape, end));
@@ -160,7 +154,7 @@ fn of_replicas(rng: &Stream, tape: &Tape, end: u64) -> Vec<Timed> {
         changes.push(Timed { at_ms, fault: reassign(rng, topic) });
         at_ms += rng.below(2 * MOVES_EVERY_MS);
     }
-    let mut at_ms = if rng.chance(0.7) { rng.below(THROTTLES_EVERY_MS) } else { end };
+    let mut at_ms = if rng.chance(0.7) { rng.below(THROTTLES_EVERY_MS.min(end)) } else { end };
     while at_ms < end {
         let for_ms = rng.range(1_000..THROTTLES_EVERY_MS);
         changes.push(Timed { at_ms, fault: throttle(rng, for_ms) });
@@ -244,11 +238,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_third_of_the_clusters_change_and_some_of_them_in_each_way() {
+    fn some_clusters_replace_their_founders_and_some_have_dedicated_controllers() {
         let clusters = Vec::from_iter((0..600).map(Tape::draw).filter(|tape| tape.world.brokers.len() > 1));
         let count = |has: &dyn Fn(&Tape) -> bool| clusters.iter().filter(|tape| has(tape)).count();
-        let changing = count(&|tape| tape.world.is_changing());
-        assert!((clusters.len() / 4..clusters.len() / 2).contains(&changing), "{changing}");
         let replaces_founders = |tape: &Tape| {
             let mut founders = tape.world.brokers.iter().enumerate().filter(|(_, host)| !host.is_newcomer());
             founders.all(|(index, _)| {
@@ -258,6 +250,5 @@ mod tests {
         };
         assert!(count(&replaces_founders) > 5);
         assert!(count(&|tape| !tape.world.brokers[0].is_broker()) > 5);
-        assert!(count(&|tape| tape.faults.iter().any(|timed| timed.fault == Fault::Upgrade)) > 5);
     }
 }

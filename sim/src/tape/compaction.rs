@@ -5,14 +5,11 @@ use std::collections::BTreeMap;
 use norn_clients::workload::COMPACTED_TOPIC;
 use norn_env::sim::Stream;
 
-use super::schedule::{self, CALM_MS};
-use super::{Tape, Timed};
+use super::{Tape, World};
 use crate::faults::fail_points::{self, LATE_SWAP};
 use crate::faults::{Fault, Strike};
-use crate::probes::KNOWN;
 
-/// The share of the worlds that have such a cleaner, and the share of these that have the topic. The others clean internal topics.
-const PROMPT: f64 = 0.6;
+/// The share of these worlds that have the topic. The others clean internal topics.
 const WITH_TOPIC: f64 = 0.8;
 /// The share of them in which faults wait for the cleaner, unless they have a focus, and the mean time between two such faults.
 const AIMED: f64 = 0.7;
@@ -22,18 +19,14 @@ const PROBES: [&str; 3] = ["cleaned", "cleaner", "cleaning"];
 /// A key map for each data directory that 18 keys fill.
 const SMALLEST_MAP_BYTES: usize = 400;
 
-/// Makes some worlds such.
+/// Gives the world such a cleaner.
 pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
-    if !rng.chance(PROMPT) {
-        return;
-    }
-    let settings = settings(rng);
-    tape.world.brokers.iter_mut().for_each(|broker| broker.config.extend(settings.clone()));
+    tape.world.configure(&settings(rng));
     if rng.chance(WITH_TOPIC) {
         tape.clients.add_compacted_topic(rng);
     }
-    if tape.focus.is_none() && !tape.faults.is_empty() && rng.chance(AIMED) {
-        aim(rng, tape);
+    if tape.takes_aimed_faults() && rng.chance(AIMED) {
+        tape.repeat(rng, AIMED_EVERY_MS, |world| aimed(rng, world));
     }
 }
 
@@ -74,23 +67,12 @@ fn settings(rng: &Stream) -> BTreeMap<String, String> {
     settings
 }
 
-fn aim(rng: &Stream, Tape { world, faults, .. }: &mut Tape) {
-    let probes = Vec::from_iter(KNOWN.iter().filter(|name| PROBES.iter().any(|word| name.contains(word))));
-    let mut at_ms = rng.below(AIMED_EVERY_MS);
-    while at_ms < world.phases.chaos_ms - CALM_MS {
-        let (probe, for_ms) = (rng.pick(&probes).to_string(), rng.range(50..3_000));
-        let mut fault = schedule::at_probe(probe, AIMED_EVERY_MS, rng, &world.brokers[0], for_ms);
-        if let (Fault::AtProbe { strike, .. }, true) = (&mut fault, rng.chance(0.3)) {
-            *strike = *rng.pick(&[Strike::DiskFull, Strike::DiskFull, Strike::SyncError, Strike::MetaError]);
-        }
-        faults.push(Timed { at_ms, fault });
-        if rng.chance(0.3) {
-            let broker = rng.below(world.brokers.len() as u64) as usize;
-            faults.extend(
-                fail_points::draw(LATE_SWAP, rng, broker, for_ms).map(|fault| Timed { at_ms, fault }),
-            );
-        }
-        at_ms += rng.range(AIMED_EVERY_MS / 2..AIMED_EVERY_MS * 3 / 2);
+fn aimed(rng: &Stream, world: &World) -> Vec<Fault> {
+    let (broker, for_ms) = (rng.below(world.brokers.len() as u64) as usize, rng.range(50..3_000));
+    let mut fault = world.at_probe(rng, &PROBES, AIMED_EVERY_MS, for_ms);
+    if let (Fault::AtProbe { strike, .. }, true) = (&mut fault, rng.chance(0.3)) {
+        *strike = *rng.pick(&[Strike::DiskFull, Strike::DiskFull, Strike::SyncError, Strike::MetaError]);
     }
-    faults.sort_by_key(|timed| timed.at_ms);
+    let late_swap = fail_points::draw(LATE_SWAP, rng, broker, for_ms).filter(|_| rng.chance(0.3));
+    [fault].into_iter().chain(late_swap).collect()
 }

@@ -1,6 +1,7 @@
 //! Generates a tape from a seed, by swarm testing: each seed enables a random selection of features and faults at
 //! random rates, instead of a little of everything.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use norn_clients::workload::Plan;
@@ -9,88 +10,104 @@ use norn_env::sim::net::NetConfig;
 use norn_env::sim::Stream;
 
 use super::changes::Shape;
+use super::features::{self, Feature};
 use super::{
-    config, focus, limits, replication_factor, schedule, BrokerNode, DiskSpeed, Phases, Tape, World,
+    config, focus, limits, replication_factor, schedule, BrokerNode, Class, DiskSpeed, Phases, Tape, World,
 };
 use crate::faults::Fault;
 
 impl Tape {
     /// The tape of a default seed.
     pub fn draw(seed: u64) -> Self {
-        let stream = |name: &str| Stream::detached(seed, name);
-        let phases = phases(&stream("tape/phases"));
-        let changes = Shape::draw(&stream("tape/changing"), broker_count(seed));
+        Self::of_class(seed, Class::of(seed))
+    }
+
+    pub(super) fn of_class(seed: u64, class: &Class) -> Self {
+        let (stream, count) = (|name: &str| Stream::detached(seed, name), class.broker_count(seed));
+        let features = features::draw(&stream("tape/features"), class, count);
+        let changes = Shape::draw(&stream("tape/changing"), count, &features);
         let world = World {
-            brokers: brokers(seed, changes),
+            brokers: brokers(seed, count, changes),
             net: net(&stream("tape/net")),
             buggify: stream("tape/buggify").chance(0.7),
             small_limits: false,
             security: Default::default(),
-            phases,
+            phases: phases(&stream("tape/phases"), class),
         };
-        let shape =
-            WorldShape { settings: world.brokers[0].config.clone(), has_fast_network: is_fast(&world.net) };
-        let clients =
-            Plan::draw(&mut stream("tape/workload"), &shape).with_old_clients(&stream("tape/old-clients"));
-        let clients = match replication_factor(broker_count(seed)) {
-            1 => clients,
-            replicas => clients.replicated(replicas as i16, &stream("tape/min-isr")),
-        };
-        let mut faults = schedule::draw(&stream("tape/faults"), &world, clients.client_count());
-        schedule::disturb_stops(&stream("tape/disturbed-stops"), &mut faults);
-        schedule::interrupt_syncs(&stream("tape/interrupted-syncs"), &world, &mut faults);
-        super::quorum::slow_all_disks(&stream("tape/all-disks-slow"), &world, &mut faults);
-        schedule::black_out(&stream("tape/black-outs"), &world, &mut faults);
-        schedule::fail_in_series(&stream("tape/series"), &world, &mut faults);
-        schedule::part(&stream("tape/partings"), &world, &mut faults);
-        schedule::flap(&stream("tape/flaps"), &world, &mut faults);
-        schedule::roll(&stream("tape/rolls"), &world, &mut faults);
-        let mut tape = Self { seed, focus: None, world, faults, clients, reseeds: vec![] };
+        let mut clients = clients(seed, &world, count);
+        class.reduce(&stream("tape/roles"), &mut clients);
+        let faults = schedule::draw(seed, &world, clients.client_count());
+        let mut tape = Self { seed, focus: None, world, faults, clients, experiments: None, reseeds: vec![] };
         focus::draw(&stream("tape/focus"), &mut tape);
-        super::compaction::draw(&stream("tape/compaction"), &mut tape);
-        changes.add_changes(&stream("tape/changes"), &mut tape);
-        super::levels::draw(&stream("tape/levels"), &mut tape);
-        super::transactions::draw(&stream("tape/transactions"), &mut tape);
-        super::compaction::shrink_map_for_transactions(&mut tape);
-        super::shares::draw(&stream("tape/share-groups"), &mut tape);
-        super::groups::draw(&stream("tape/groups"), &mut tape);
+        let add = |tape: &mut Tape, feature, draw: &dyn Fn(&Stream, &mut Tape)| {
+            if features.contains(&feature) {
+                draw(&stream(&format!("tape/{feature:?}")), tape);
+            }
+        };
+        add(&mut tape, Feature::IdlePartitions, &|rng, tape| {
+            tape.clients.idle_partitions = tape.world.phases.scaled(rng.range(300..2_001)) as i32;
+        });
+        add(&mut tape, Feature::Cleaner, &super::compaction::draw);
+        add(&mut tape, Feature::Changes, &|rng, tape| changes.add_changes(rng, tape));
+        add(&mut tape, Feature::Upgrade, &super::levels::draw);
+        add(&mut tape, Feature::Transactions, &super::transactions::draw);
+        add(&mut tape, Feature::ShareGroups, &super::shares::draw);
+        add(&mut tape, Feature::ConsumerGroups, &super::groups::draw);
+        add(&mut tape, Feature::Tls, &super::tls::draw);
+        add(&mut tape, Feature::Logins, &super::auth::draw);
+        tape.hasten_turnover();
         tape.fit_journals();
         super::racks::complete(&mut tape.world.brokers);
         limits::draw(&stream("tape/small-limits"), &mut tape);
         limits::draw_open_files(&stream("tape/open-files"), &mut tape);
-        super::security::draw(&mut tape);
+        class.draw_experiments(&stream("tape/experiments"), &mut tape);
+        tape.draw_bursts(&stream("tape/bursts"));
         tape
     }
 
     /// Gives the brokers of a world with idle partitions the default journal. A short one has no space for the leader epochs of
     /// thousands of logs, and writing their files takes longer than the checks allow.
     pub(super) fn fit_journals(&mut self) {
-        if self.clients.idle_partitions == 0 {
-            return;
+        if self.clients.idle_partitions > 0 {
+            self.settings_mut().for_each(|settings| _ = settings.remove(JOURNAL_BYTES));
         }
+    }
+
+    /// The settings of all brokers, restarts and topics.
+    pub(super) fn settings_mut(&mut self) -> impl Iterator<Item = &mut BTreeMap<String, String>> {
         let of_faults = self.faults.iter_mut().filter_map(|timed| match &mut timed.fault {
             Fault::Reconfigure { settings, .. } => Some(settings),
             _ => None,
         });
-        let of_brokers = self.world.brokers.iter_mut().map(|broker| &mut broker.config);
-        of_brokers.chain(of_faults).for_each(|settings| _ = settings.remove(JOURNAL_BYTES));
+        let of_topics = self.clients.topics.iter_mut().map(|topic| &mut topic.configs);
+        self.world.brokers.iter_mut().map(|broker| &mut broker.config).chain(of_faults).chain(of_topics)
     }
 }
 
 const JOURNAL_BYTES: &str = "internal.journal.file.bytes";
-/// The number of brokers: half of the worlds have one, most others three.
-const SIZES: [usize; 20] = [1, 1, 1, 1, 1, 1, 1, 1, 1, 2, 3, 3, 3, 3, 3, 3, 4, 5, 6, 7];
 /// The probability that the brokers of a larger cluster are in two racks.
 const RACKS: f64 = 0.5;
 
 /// The number of brokers with which the world of a seed begins.
 pub fn broker_count(seed: u64) -> usize {
-    SIZES[Stream::detached(seed, "tape/size").below(SIZES.len() as u64) as usize]
+    Class::of(seed).broker_count(seed)
 }
 
-fn brokers(seed: u64, changes: Shape) -> Vec<BrokerNode> {
+/// The clients that need no feature, for a world that begins with `count` brokers.
+fn clients(seed: u64, world: &World, count: usize) -> Plan {
     let stream = |name: &str| Stream::detached(seed, name);
-    let count = broker_count(seed);
+    let shape =
+        WorldShape { settings: world.brokers[0].config.clone(), has_fast_network: is_fast(&world.net) };
+    let plan = Plan { idle_partitions: 0, ..Plan::draw(&mut stream("tape/workload"), &shape) };
+    let plan = plan.with_old_clients(&stream("tape/old-clients"));
+    match replication_factor(count) {
+        1 => plan,
+        replicas => plan.replicated(replicas as i16, &stream("tape/min-isr")),
+    }
+}
+
+fn brokers(seed: u64, count: usize, changes: Shape) -> Vec<BrokerNode> {
+    let stream = |name: &str| Stream::detached(seed, name);
     let host = |index| broker(&stream(&format!("tape/broker/{index}")), index);
     let mut brokers: Vec<BrokerNode> = (0..changes.controllers + count).map(host).collect();
     if count > 1 {
@@ -116,11 +133,11 @@ fn brokers(seed: u64, changes: Shape) -> Vec<BrokerNode> {
     brokers
 }
 
-fn phases(rng: &Stream) -> Phases {
+fn phases(rng: &Stream, class: &Class) -> Phases {
     Phases {
         start_ms: 1_000,
-        steady_ms: rng.range(2_000..6_000),
-        chaos_ms: rng.range(60_000..75_000),
+        steady_ms: rng.range(class.steady_ms.clone()),
+        chaos_ms: rng.range(class.chaos_ms.clone()),
         heal_ms_max: 90_000,
         read_back_ms_max: 300_000,
     }
@@ -199,15 +216,6 @@ mod tests {
     }
 
     #[test]
-    fn a_tape_can_be_saved_and_loaded() {
-        for seed in 0..100 {
-            let text = serde_json::to_string(&Tape::draw(seed)).unwrap();
-            let tape: Tape = serde_json::from_str(&text).unwrap();
-            assert_eq!(serde_json::to_string(&tape).unwrap(), text);
-        }
-    }
-
-    #[test]
     fn some_worlds_lose_power_during_the_sync_of_retried_batches() {
         let interrupted = |seed: &u64| {
             let faults = Tape::draw(*seed).faults;
@@ -221,15 +229,5 @@ mod tests {
             })
         };
         assert!((10..80).contains(&(0..200).filter(interrupted).count()));
-    }
-
-    #[test]
-    fn faults_are_ordered_and_end_with_chaos() {
-        for seed in 0..200 {
-            let tape = Tape::draw(seed);
-            assert!(tape.world.phases.chaos_ms >= 60_000);
-            assert!(tape.faults.windows(2).all(|pair| pair[0].at_ms <= pair[1].at_ms));
-            assert!(tape.faults.iter().all(|timed| timed.at_ms < tape.world.phases.chaos_ms));
-        }
     }
 }

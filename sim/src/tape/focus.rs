@@ -281,11 +281,7 @@ impl Focus {
 
     pub(super) fn apply(&self, rng: &Stream, Tape { focus, world, faults, clients, .. }: &mut Tape) {
         *focus = Some(self.name.to_owned());
-        for broker in &mut world.brokers {
-            broker
-                .config
-                .extend(self.settings.iter().map(|(name, value)| (name.to_string(), value.to_string())));
-        }
+        world.configure(&self.settings.iter().map(|&(name, value)| (name.into(), value.into())).collect());
         if self.has_contenders && clients.clients.iter().all(|client| client.role != Role::Contender) {
             (0..3).for_each(|_| clients.add_client(rng, Role::Contender));
         }
@@ -313,7 +309,7 @@ impl Focus {
                     at_ms += rng.below(*ms_max);
                 }
             }
-            at_ms += rng.range(2_000..8_000);
+            at_ms += world.phases.scaled(rng.range(2_000..8_000));
         }
         faults.retain(|timed| timed.at_ms < end);
         faults.sort_by_key(|timed| timed.at_ms);

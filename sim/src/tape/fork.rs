@@ -80,6 +80,10 @@ impl Fork {
             Some(Aim::More(more)) => more.apply(&rng, tape, span_ms),
         }
         tape.faults.sort_by_key(|timed| timed.at_ms);
+        // The pauses between bursts were drawn for the former faults.
+        for client in tape.clients.clients.iter_mut().filter(|_| self.aim.is_some()) {
+            client.idle_ms.retain(|ms| ms.start < self.reseed.at_ms);
+        }
     }
 }
 
@@ -218,7 +222,7 @@ mod tests {
 
     #[test]
     fn an_aimed_fork_adds_faults_only_from_its_time_on() {
-        let (seed, mut forked) = (Tape::draw(1), Tape::draw(1));
+        let (seed, mut forked) = (Tape::large(1), Tape::large(1));
         let at_ms = seed.world.phases.chaos().start + 30_000;
         Fork { reseed: Reseed { at_ms, salt: 1 }, aim: Some(Aim::Probe("ISR shrinks".to_owned())) }
             .apply(&mut forked);
@@ -229,7 +233,7 @@ mod tests {
     }
 
     fn forked(seed: u64, fork: &str) -> Tape {
-        let mut tape = Tape::draw(seed);
+        let mut tape = Tape::large(seed);
         fork.parse::<Fork>().unwrap().apply(&mut tape);
         tape
     }
@@ -248,7 +252,7 @@ mod tests {
     #[test]
     fn a_fork_adds_the_kinds_that_the_world_permits() {
         for seed in 1..20 {
-            let (own, tape) = (Tape::draw(seed), forked(seed, "30000/1/disk-full+peer-cut"));
+            let (own, tape) = (Tape::large(seed), forked(seed, "30000/1/disk-full+peer-cut"));
             let added = Vec::from_iter(tape.faults.iter().filter(|timed| !own.faults.contains(timed)));
             assert_eq!(tape.faults.len(), own.faults.len() + added.len());
             assert!(added[0].at_ms + own.world.phases.chaos().start >= 30_000);
@@ -263,7 +267,7 @@ mod tests {
         for (seed, focus) in (1..20).flat_map(|seed| focus::ALL.iter().map(move |focus| (seed, focus))) {
             let tape = forked(seed, &format!("0/1/{}", focus.name));
             assert_eq!(tape.focus.as_deref() == Some(focus.name), focus.suits(&tape.world));
-            assert_eq!(tape.faults != Tape::draw(seed).faults, focus.suits(&tape.world));
+            assert_eq!(tape.faults != Tape::large(seed).faults, focus.suits(&tape.world));
             assert_eq!(tape.contradictions(), [""; 0]);
         }
     }
@@ -272,7 +276,7 @@ mod tests {
     fn the_clock_jumps_of_a_fork_do_not_add_up() {
         for seed in 1..20 {
             let (own, mut jumped_ms) =
-                (Tape::draw(seed).faults, vec![0; Tape::draw(seed).world.brokers.len()]);
+                (Tape::large(seed).faults, vec![0; Tape::large(seed).world.brokers.len()]);
             for timed in forked(seed, "0/1/clock-jump").faults.iter().filter(|timed| !own.contains(timed)) {
                 let Fault::ClockJump { broker, by_ms } = timed.fault else { panic!("{timed:?}") };
                 jumped_ms[broker] += by_ms;
@@ -296,7 +300,7 @@ mod tests {
                 .contains("journal.file.bytes")
         };
         let (idle, others): (Vec<u64>, Vec<u64>) =
-            (1..200).partition(|seed| Tape::draw(*seed).clients.idle_partitions > 0);
+            (1..500).partition(|seed| Tape::large(*seed).clients.idle_partitions > 0);
         assert!(!idle.is_empty() && !idle.into_iter().any(shortens) && others.into_iter().any(shortens));
     }
 }

@@ -54,6 +54,7 @@ impl Tape {
             focus: None,
             world: calm_world(broker, phases),
             faults: vec![],
+            experiments: None,
             reseeds: vec![],
             clients: Plan {
                 seed,

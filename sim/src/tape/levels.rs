@@ -9,15 +9,13 @@ use super::{BrokerNode, Tape, Timed, World};
 use crate::faults::operator::LEVEL_MAX;
 use crate::faults::Fault;
 
-/// The share of the worlds without other changes that do, if they have so many brokers at most. More are not restarted in time.
-const OLD: f64 = 0.12;
-const BROKERS_MAX: usize = 5;
+/// The least time from the last restart to the end of the faults, in which clients use the new level.
+const RAISED_FOR_MS: u64 = 6_000;
 
-/// Upgrades some of the worlds that have faults and no other changes.
+/// Upgrades the world, unless its other changes do.
 pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
     let world = &mut tape.world;
-    if world.is_changing() || world.brokers.len() > BROKERS_MAX || tape.faults.is_empty() || !rng.chance(OLD)
-    {
+    if world.is_changing() {
         return;
     }
     install_old_build(rng, &mut world.brokers);
@@ -33,12 +31,12 @@ pub(super) fn install_old_build(rng: &Stream, founders: &mut [BrokerNode]) {
 }
 
 /// Restarts the founders with the new build, in some clusters back and forth. Before the last has it, an upgrade must be refused.
-/// Returns the time of the end (ms).
-pub(super) fn roll(rng: &Stream, world: &World, changes: &mut Vec<Timed>) -> u64 {
+/// Returns the time of the end (ms), and lets the faults last beyond it.
+pub(super) fn roll(rng: &Stream, world: &mut World, changes: &mut Vec<Timed>) -> u64 {
     let founders = world.brokers.iter().filter(|host| !host.is_newcomer()).count();
     let (old, new) = (&world.brokers[0].config[LEVEL_MAX], &FeatureLevel::HIGHEST.0.to_string());
-    let builds = if rng.chance(0.3) { vec![new, old, new] } else { vec![new] };
-    let mut at_ms = rng.range(2_000..12_000);
+    let builds = if rng.chance(0.3 * world.phases.scale()) { vec![new, old, new] } else { vec![new] };
+    let mut at_ms = world.phases.scaled(rng.range(2_000..12_000));
     for (round, build) in builds.into_iter().enumerate() {
         for broker in 0..founders {
             if round == 0 && broker == founders - 1 {
@@ -51,20 +49,6 @@ pub(super) fn roll(rng: &Stream, world: &World, changes: &mut Vec<Timed>) -> u64
             at_ms += rng.range(500..2_500);
         }
     }
+    world.phases.chaos_ms = world.phases.chaos_ms.max(at_ms + RAISED_FOR_MS);
     at_ms
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn about_a_tenth_of_the_worlds_rise_from_one_of_the_former_levels() {
-        let rises =
-            |tape: &Tape| tape.faults.iter().filter(|timed| timed.fault == Fault::Upgrade).count() == 2;
-        let tapes = (0..500).map(Tape::draw).filter(rises);
-        let levels = Vec::from_iter(tapes.map(|tape| tape.world.brokers[0].config[LEVEL_MAX].clone()));
-        assert!((30..100).contains(&levels.len()), "{levels:?}");
-        assert!(["1", "2"].iter().all(|level| levels.iter().filter(|it| it == level).count() > 10));
-    }
 }

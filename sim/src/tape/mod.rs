@@ -4,9 +4,11 @@
 
 mod auth;
 mod changes;
+mod class;
 mod compaction;
 mod config;
 mod draw;
+mod features;
 pub mod focus;
 mod fork;
 mod groups;
@@ -29,6 +31,7 @@ use std::path::Path;
 use std::time::Duration;
 
 pub use changes::BOOTSTRAP_SERVERS;
+pub use class::Class;
 pub use config::broker_ip;
 pub use draw::broker_count;
 pub use fork::{Aim, Fork, More};
@@ -55,8 +58,23 @@ pub struct Tape {
     /// The faults and the changes of the cluster, in order.
     pub faults: Vec<Timed>,
     pub clients: Plan,
+    /// The final experiments, beside the scenarios of the clients. Without a list, the seed selects among all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub experiments: Option<Vec<Experiment>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reseeds: Vec<Reseed>,
+}
+
+/// A long check of the healed cluster. It does nothing in a world that lacks what it needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Experiment {
+    Throttle,
+    IdleEmpty,
+    Tls,
+    SlowNetwork,
+    Failover,
+    SlowDisks,
 }
 
 /// A time from which the run makes other random choices. It takes effect within half a second.
@@ -203,6 +221,16 @@ impl Phases {
         let start = self.start_ms + self.steady_ms;
         start..start + self.chaos_ms
     }
+
+    /// The length of the chaos phase as a share of a large world's. A short world has fewer kinds of faults, and each about as often.
+    fn scale(&self) -> f64 {
+        (self.chaos_ms as f64 / class::LARGE.chaos_ms.start as f64).clamp(0.35, 1.0)
+    }
+
+    /// An interval or a size of a large world, for this one.
+    fn scaled(&self, value: u64) -> u64 {
+        (value as f64 * self.scale()) as u64
+    }
 }
 
 /// Why a tape cannot be read or written.
@@ -248,6 +276,19 @@ impl Tape {
     pub fn save(&self, path: &Path) -> Result<(), TapeError> {
         let saved = layout::to_json(self).and_then(|text| std::fs::write(path, text));
         saved.map_err(|source| TapeError::Write { path: path.display().to_string(), source })
+    }
+
+    /// Whether the run ends with this experiment; `None` if the tape has no list.
+    pub fn lists(&self, experiment: Experiment) -> Option<bool> {
+        Some(self.experiments.as_ref()?.contains(&experiment))
+    }
+
+    /// The world that a seed would have if it were large, with clients that are never idle.
+    #[cfg(test)]
+    pub fn large(seed: u64) -> Self {
+        let mut tape = Self::of_class(seed, &class::LARGE);
+        tape.clients.clients.iter_mut().for_each(|client| client.idle_ms.clear());
+        tape
     }
 
     /// The same world with its first broker alone, and open to all.

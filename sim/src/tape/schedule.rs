@@ -44,7 +44,23 @@ const STAYS_MS_MAX: u64 = 20_000;
 const LASTS_MS_MAX: u64 = 15_000;
 
 /// Generates the faults of a tape.
-pub fn draw(rng: &Stream, world: &World, clients: usize) -> Vec<Timed> {
+pub fn draw(seed: u64, world: &World, clients: usize) -> Vec<Timed> {
+    let stream = |name: &str| Stream::detached(seed, name);
+    let mut faults = independent(&stream("tape/faults"), world, clients);
+    disturb_stops(&stream("tape/disturbed-stops"), &mut faults);
+    interrupt_syncs(&stream("tape/interrupted-syncs"), world, &mut faults);
+    super::quorum::slow_all_disks(&stream("tape/all-disks-slow"), world, &mut faults);
+    black_out(&stream("tape/black-outs"), world, &mut faults);
+    fail_in_series(&stream("tape/series"), world, &mut faults);
+    part(&stream("tape/partings"), world, &mut faults);
+    flap(&stream("tape/flaps"), world, &mut faults);
+    roll(&stream("tape/rolls"), world, &mut faults);
+    faults.retain(|timed| timed.at_ms < world.phases.chaos_ms - CALM_MS);
+    faults.sort_by_key(|timed| timed.at_ms);
+    faults
+}
+
+fn independent(rng: &Stream, world: &World, clients: usize) -> Vec<Timed> {
     if rng.below(QUIET_ONE_IN) == 0 {
         return vec![];
     }
@@ -54,12 +70,12 @@ pub fn draw(rng: &Stream, world: &World, clients: usize) -> Vec<Timed> {
         for kind in
             Fault::KINDS.into_iter().filter(|kind| !operator::is_change(kind) && !tls::KINDS.contains(kind))
         {
-            if !rng.chance(probability(kind)) || !world.permits(kind) {
+            if !rng.chance(probability(kind) * world.phases.scale()) || !world.permits(kind) {
                 continue;
             }
             let mut at_ms = 0;
             loop {
-                at_ms += pause_ms(kind, rng);
+                at_ms += world.phases.scaled(pause_ms(kind, rng));
                 if at_ms >= end {
                     break;
                 }
@@ -69,7 +85,6 @@ pub fn draw(rng: &Stream, world: &World, clients: usize) -> Vec<Timed> {
             }
         }
     }
-    faults.sort_by_key(|timed| timed.at_ms);
     faults
 }
 
@@ -95,7 +110,7 @@ pub(super) fn is_fail_point(kind: &str) -> bool {
 }
 
 /// Kills some processes during a clean shutdown, while the marker is being written.
-pub fn disturb_stops(rng: &Stream, faults: &mut Vec<Timed>) {
+fn disturb_stops(rng: &Stream, faults: &mut Vec<Timed>) {
     let stops = faults.iter().filter_map(|timed| match timed.fault {
         Fault::GracefulStop { broker, down_ms } => Some((timed.at_ms, broker, down_ms)),
         _ => None,
@@ -110,18 +125,17 @@ pub fn disturb_stops(rng: &Stream, faults: &mut Vec<Timed>) {
     });
     let disturbed: Vec<Timed> = disturbed.collect();
     faults.extend(disturbed);
-    faults.sort_by_key(|timed| timed.at_ms);
 }
 
 /// In some worlds, power fails while batches wait for their sync that producers have retried, because they got no
 /// response.
-pub fn interrupt_syncs(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
+fn interrupt_syncs(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
     // Worlds without faults are not changed.
-    if faults.is_empty() || !rng.chance(SYNCS_INTERRUPTED) {
+    if faults.is_empty() || !rng.chance(SYNCS_INTERRUPTED * world.phases.scale()) {
         return;
     }
     let end = world.phases.chaos_ms - CALM_MS;
-    let mut at_ms = rng.range(0..INTERRUPTION_EVERY_MS);
+    let mut at_ms = world.phases.scaled(rng.range(0..INTERRUPTION_EVERY_MS));
     loop {
         let broker = rng.below(world.brokers.len() as u64) as usize;
         let reset_ms = at_ms + rng.range(500..2_000);
@@ -141,7 +155,6 @@ pub fn interrupt_syncs(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
         ]);
         at_ms = dark_ms + rng.range(INTERRUPTION_EVERY_MS / 2..INTERRUPTION_EVERY_MS * 2);
     }
-    faults.sort_by_key(|timed| timed.at_ms);
 }
 
 /// The probability that a seed enables a kind of fault. Each kind shortens the times without faults, in which most can be checked.
@@ -223,7 +236,7 @@ fn peer_fault(kind: &str, rng: &Stream, (broker, other): (usize, usize), for_ms:
 }
 
 /// In some clusters the power fails at once, for all hosts or for those of one rack.
-pub fn black_out(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
+fn black_out(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
     let probability =
         if world.brokers[0].config.contains_key("broker.rack") { RACK_GONE } else { BLACKED_OUT };
     if world.brokers.len() < 2 || faults.is_empty() || !rng.chance(probability) {
@@ -242,7 +255,6 @@ pub fn black_out(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
             faults.push(Timed { at_ms, fault: Fault::PowerLoss { broker, down_ms } });
         }
     }
-    faults.sort_by_key(|timed| timed.at_ms);
 }
 
 /// Adds episodes to some clusters, at random intervals around `every_ms`. `episode` adds the faults of one that begins at the given
@@ -254,20 +266,18 @@ pub(super) fn add_episodes(
     (probability, every_ms): (f64, u64),
     episode: impl Fn(u64, &mut Vec<Timed>) -> u64,
 ) {
-    if world.brokers.len() < 2 || faults.is_empty() || !rng.chance(probability) {
+    if world.brokers.len() < 2 || faults.is_empty() || !rng.chance(probability * world.phases.scale()) {
         return;
     }
-    let end = world.phases.chaos_ms - CALM_MS;
+    let (end, every_ms) = (world.phases.chaos_ms - CALM_MS, world.phases.scaled(every_ms));
     let mut at_ms = rng.range(500..every_ms);
     while at_ms < end {
         at_ms = episode(at_ms, faults) + rng.range(every_ms / 2..every_ms * 2);
     }
-    faults.retain(|timed| timed.at_ms < end);
-    faults.sort_by_key(|timed| timed.at_ms);
 }
 
 /// In some clusters an operator restarts all brokers, one after the other, half of the time with other settings.
-pub fn roll(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
+fn roll(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
     add_episodes(rng, world, faults, (ROLLED, ROLLED_EVERY_MS), |mut at_ms, faults| {
         let settings = if rng.chance(0.5) { config::changes(rng) } else { BTreeMap::new() };
         let (down_ms, pause_ms) = (rng.range(20..1_000), rng.range(500..4_000));
@@ -282,7 +292,7 @@ pub fn roll(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
 
 /// In some clusters brokers fail in quick succession: a leader ends before its followers have all records, and its successor
 /// before the first one is back in sync.
-pub fn fail_in_series(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
+fn fail_in_series(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
     add_episodes(rng, world, faults, (SERIES, SERIES_EVERY_MS), |mut at_ms, faults| {
         let mut broker = rng.below(world.brokers.len() as u64) as usize;
         for _ in 0..rng.range(2..6) {
@@ -306,7 +316,7 @@ pub fn fail_in_series(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
 
 /// In some clusters one broker is parted from all others for seconds, or all are far from each other, while some of them end. So
 /// leaders change among brokers that know different things.
-pub fn part(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
+fn part(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
     let count = world.brokers.len();
     add_episodes(rng, world, faults, (PARTED, PARTED_EVERY_MS), |at_ms, faults| {
         let for_ms = rng.range(2_000..LASTS_MS_MAX);
@@ -331,7 +341,7 @@ pub fn part(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
 }
 
 /// In some clusters the link between two brokers, or all links of one, go down and up again and again, at about the pace of an election.
-pub fn flap(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
+fn flap(rng: &Stream, world: &World, faults: &mut Vec<Timed>) {
     add_episodes(rng, world, faults, (FLAPPING, FLAPPING_EVERY_MS), |mut at_ms, faults| {
         let broker = rng.below(world.brokers.len() as u64) as usize;
         let only = rng.chance(0.5).then(|| another(broker, rng, world));

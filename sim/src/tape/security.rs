@@ -1,10 +1,9 @@
 //! What protects the ports of a world. The brokers' settings follow from it when their processes start, so one field turns it off.
 
 use norn_clients::workload::access_plan::AccessPlan;
-use norn_env::sim::Stream;
 use serde::{Deserialize, Serialize};
 
-use super::tls::{self, Tls};
+use super::tls::Tls;
 use super::Tape;
 use crate::faults::Fault;
 
@@ -29,12 +28,4 @@ impl Tape {
     pub fn is_secured_later(&self) -> bool {
         self.world.security.tls.is_some() && self.faults.iter().any(|it| it.fault == Fault::SecureCluster)
     }
-}
-
-/// Secures some worlds.
-pub(super) fn draw(tape: &mut Tape) {
-    let seed = tape.seed;
-    let stream = |name: &str| Stream::detached(seed, name);
-    tls::draw(&stream("tape/tls"), tape);
-    super::auth::draw(&stream("tape/auth"), tape);
 }

@@ -10,9 +10,7 @@ use super::{Tape, Timed, World};
 use crate::faults::tls::{self, KeyHarm, Stranger};
 use crate::faults::{operator, Fault};
 
-/// The share of the worlds that have TLS.
-const WITH_TLS: f64 = 0.1;
-/// The share of those that begin without it, if they have so many founders at most. More are not restarted twice in time.
+/// The share of these worlds that begin without it, if they have so many founders at most. More are not restarted twice in time.
 const SECURED_LATER: f64 = 0.35;
 const FOUNDERS_MAX: usize = 5;
 /// The probability that such a world has a kind of fault, and the mean time between two of that kind.
@@ -50,11 +48,8 @@ impl Tls {
     }
 }
 
-/// Gives some worlds TLS, and its faults if they have any others.
+/// Gives the world TLS, and its faults if it has any others.
 pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
-    if !rng.chance(WITH_TLS) {
-        return;
-    }
     tape.world.security.tls = Some(Tls {
         client_auth: *rng.pick(&[ClientAuth::None, ClientAuth::Requested, ClientAuth::Required]),
         is_old_version: rng.chance(0.2),
@@ -67,14 +62,15 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
     let world = &tape.world;
     let founders = world.brokers.iter().filter(|host| !host.is_newcomer()).count();
     if founders <= FOUNDERS_MAX && rng.chance(SECURED_LATER) {
-        tape.faults.push(Timed { at_ms: rng.range(500..20_000), fault: Fault::SecureCluster });
+        tape.faults
+            .push(Timed { at_ms: world.phases.scaled(rng.range(500..20_000)), fault: Fault::SecureCluster });
     }
     for kind in tls::KINDS.into_iter().filter(|kind| permits(world, kind) && rng.chance(KIND_ENABLED)) {
-        let mut at_ms = rng.range(500..2 * EVERY_MS);
+        let mut at_ms = world.phases.scaled(rng.range(500..2 * EVERY_MS));
         while at_ms < world.phases.chaos_ms.saturating_sub(CALM_MS) {
             let target = (rng.below(world.brokers.len() as u64) as usize, schedule::lasts_ms(rng));
             tape.faults.push(Timed { at_ms, fault: fault(kind, rng, world, target) });
-            at_ms += rng.range(EVERY_MS / 10..2 * EVERY_MS);
+            at_ms += world.phases.scaled(rng.range(EVERY_MS / 10..2 * EVERY_MS));
         }
     }
     tape.faults.sort_by_key(|timed| timed.at_ms);
@@ -107,9 +103,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tenth_of_the_worlds_have_tls_and_some_of_them_get_it_later() {
+    fn some_worlds_get_tls_later() {
         let tapes = Vec::from_iter((0..1_000).map(Tape::draw).filter(|it| it.world.security.tls.is_some()));
-        assert!((70..130).contains(&tapes.len()), "{}", tapes.len());
         let later = tapes.iter().filter(|tape| tape.is_secured_later()).count();
         assert!((10..tapes.len() / 2).contains(&later), "{later}");
         assert!(tapes.into_iter().all(|tape| !tape.without_faults().is_secured_later()));

@@ -118,15 +118,17 @@ mod tests {
     }
 
     #[test]
-    fn generated_tapes_are_valid() {
+    fn generated_tapes_are_valid_and_load_as_they_were_saved() {
         for seed in 0..300 {
-            assert_eq!(problems(&Tape::draw(seed), |_| {}), [""; 0], "seed {seed}");
+            let json = serde_json::to_value(Tape::draw(seed)).unwrap();
+            let loaded = Tape::of_json(json.clone(), &format!("of seed {seed}")).unwrap();
+            assert_eq!(serde_json::to_value(loaded).unwrap(), json);
         }
     }
 
     #[test]
     fn unknown_fields_are_reported_with_their_paths() {
-        let tape = Tape::draw(1);
+        let tape = Tape::large(1);
         assert_eq!(problems(&tape, |json| json["sede"] = 1.into()), ["unknown field sede"]);
         let nested = |json: &mut Value| {
             json["faults"][0]["dwon_ms"] = 1.into();
@@ -139,7 +141,7 @@ mod tests {
 
     #[test]
     fn invalid_references_are_reported() {
-        let mut tape = Tape::draw(1);
+        let mut tape = Tape::large(1);
         let fault = |at_ms, fault| Timed { at_ms, fault };
         tape.faults = vec![
             fault(5, Fault::Restart { broker: 7 }),

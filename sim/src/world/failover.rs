@@ -1,6 +1,6 @@
 //! `failover`: a healthy cluster loses a broker, and producers and administrators go on without it in time.
 //!
-//! Each world with three or more brokers ends with this, after all other checks, while a client produces to each partition: a process is
+//! Many worlds with three or more brokers end with this, after all other checks, while a client produces to each partition: a process is
 //! killed, stopped or suspended, or its disks hang, or it returns at once with an empty disk, or all brokers lose power and one of them
 //! does not return. Nothing else bounds the time without an acknowledgement: a cluster that notices a dead process only by a timeout heals too.
 //!

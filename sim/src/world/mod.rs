@@ -53,7 +53,7 @@ use crate::invariants::Invariants;
 use crate::report::{Finding, Terms};
 use crate::run::logs::PHASES;
 use crate::run::waits;
-use crate::tape::Tape;
+use crate::tape::{Experiment, Tape};
 
 /// The time limit for the clean shutdown at the end.
 const STOP_MAX: Duration = Duration::from_secs(60);
@@ -286,34 +286,36 @@ async fn inspect(
     findings.extend(replicas::differences(brokers, fault_log).await);
     findings.extend(compaction::check(tape, brokers, &workload.history, fault_log).await);
     findings.extend(metadata_logs::differences(nodes, fault_log).await);
-    let mut baseline = None;
+    let (mut baseline, runs) = (None, |experiment| tape.lists(experiment).unwrap_or(true));
     // Scenarios need healthy brokers.
     if findings.is_empty() {
         baseline = stability::Baseline::take(nodes, latencies_max(tape)[1]);
         findings.extend(client_hosts::run_scenarios(workload.clone()).await);
         findings.extend(changes::check_returns(hosts).await);
     }
-    if baseline.is_some() {
+    if baseline.is_some() && runs(Experiment::Throttle) {
         findings.extend(changes::check_throttle(tape.seed, hosts, &fault_log.newest).await);
     }
     findings.extend(retention::check(&tape.clients.topics, brokers, fault_log).await);
     disks::record_logs(brokers, &workload.history, began).await;
     findings.extend(orphans::check(nodes).await);
     permits::record_budgets(brokers, &workload.history).await;
-    if findings.is_empty() {
+    if findings.is_empty() && runs(Experiment::IdleEmpty) {
         findings.extend(idle::check(nodes, Clients { count: tape.clients.client_count() }, fault_log).await);
     }
     if let Some(baseline) = baseline {
         findings.extend(baseline.check(nodes).await);
     }
-    if findings.is_empty() {
+    if findings.is_empty() && runs(Experiment::Tls) {
         findings.extend(security::check::after_faults(tape.seed, nodes, hosts.len() > 1).await);
     }
     if findings.is_empty() {
-        findings.extend(slow_network::check(tape.seed, brokers, addresses(brokers)).await);
+        findings.extend(slow_network::check(tape, brokers, addresses(brokers)).await);
     }
     let mut waits = vec![];
-    findings.extend(failover::check(tape, hosts, fault_log, &mut waits).await);
+    if runs(Experiment::Failover) {
+        findings.extend(failover::check(tape, hosts, fault_log, &mut waits).await);
+    }
     if findings.is_empty() {
         findings.extend(slow_disks::check(tape, nodes, fault_log, &mut waits).await);
     }

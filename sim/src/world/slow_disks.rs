@@ -16,9 +16,9 @@ use super::{addresses, client_hosts, metadata_logs, BrokerHost};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::run::{logs, waits};
-use crate::tape::Tape;
+use crate::tape::{Experiment, Tape};
 
-/// The share of the worlds that can have this check, and have it.
+/// The probability of this check, if the tape lists no experiments.
 const SHARE: f64 = 0.25;
 const SYNC_MS: std::ops::Range<u64> = 700..1_000;
 /// The time limit for the client, and for the return of the former controller.
@@ -38,7 +38,7 @@ pub async fn check(
     // The failover before may have left a broker without power, or without its vote.
     let is_whole = || brokers.iter().all(|broker| broker.monitor().is_some());
     if voters < 3
-        || !rng.chance(SHARE)
+        || !tape.lists(Experiment::SlowDisks).unwrap_or(rng.chance(SHARE))
         || !is_whole()
         || !metadata_logs::differences(brokers, fault_log).await.is_empty()
     {

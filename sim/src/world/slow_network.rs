@@ -14,8 +14,9 @@ use norn_env::sim::{DiskCtl, NetCtl, Stream};
 
 use super::{client_hosts, disks, BrokerHost};
 use crate::report::Finding;
+use crate::tape::{Experiment, Tape};
 
-/// The probability that a cluster is checked.
+/// The probability that a cluster is checked, if its tape lists no experiments.
 const CHECKED: f64 = 0.6;
 /// The rate of a slow link, and the seconds that the batch takes on it. It stays below the default of `message.max.bytes`.
 const BYTES_PER_S: Range<u64> = 16 << 10..48 << 10;
@@ -38,9 +39,9 @@ enum Slowness {
 }
 
 /// Checks some of the clusters.
-pub async fn check(seed: u64, brokers: &[BrokerHost], bootstrap: Vec<SocketAddr>) -> Option<Finding> {
-    let rng = Stream::detached(seed, "slow-network");
-    if brokers.len() < 2 || !rng.chance(CHECKED) {
+pub async fn check(tape: &Tape, brokers: &[BrokerHost], bootstrap: Vec<SocketAddr>) -> Option<Finding> {
+    let (seed, rng) = (tape.seed, Stream::detached(tape.seed, "slow-network"));
+    if brokers.len() < 2 || !tape.lists(Experiment::SlowNetwork).unwrap_or(rng.chance(CHECKED)) {
         return None;
     }
     let slowness = match rng.below(4) {

@@ -1,0 +1,160 @@
+//! The size of a seed's world. Most are small: a bug shows in one of many short runs sooner than in one of a few long ones.
+
+use std::mem::discriminant;
+use std::ops::Range;
+
+use norn_clients::workload::{Plan, Role};
+use norn_env::sim::Stream;
+
+use super::Experiment::{Failover, IdleEmpty, SlowDisks, SlowNetwork, Throttle, Tls};
+use super::Tape;
+
+/// What the worlds of one size have.
+pub struct Class {
+    pub name: &'static str,
+    percent: u64,
+    /// One of these is the number of brokers with which a world begins.
+    brokers: &'static [usize],
+    pub(super) steady_ms: Range<u64>,
+    pub(super) chaos_ms: Range<u64>,
+    pub(super) features_max: Range<u64>,
+    /// The probability that a world keeps the clients of a role, beside its first producer and consumer.
+    roles_kept: f64,
+    partitions_max: i32,
+    experiments_max: usize,
+}
+
+const SMALL: Class = Class {
+    name: "small",
+    percent: 70,
+    brokers: &[1, 3, 3, 3, 3],
+    steady_ms: 1_500..3_000,
+    chaos_ms: 10_000..20_000,
+    features_max: 2..4,
+    roles_kept: 0.35,
+    partitions_max: 3,
+    experiments_max: 1,
+};
+const MEDIUM: Class = Class {
+    name: "medium",
+    percent: 25,
+    brokers: &[2, 3, 3, 4, 5],
+    chaos_ms: 25_000..35_000,
+    features_max: 3..5,
+    roles_kept: 0.6,
+    partitions_max: 6,
+    experiments_max: 2,
+    ..SMALL
+};
+pub const LARGE: Class = Class {
+    name: "large",
+    percent: 5,
+    brokers: &[1, 1, 1, 1, 1, 1, 1, 1, 1, 2, 3, 3, 3, 3, 3, 3, 4, 5, 6, 7],
+    steady_ms: 2_000..6_000,
+    chaos_ms: 60_000..75_000,
+    features_max: 99..100,
+    roles_kept: 1.0,
+    partitions_max: i32::MAX,
+    experiments_max: usize::MAX,
+};
+
+/// The settings of brokers and topics that shrink with the time of the faults, each with its least value. So segments, journals and
+/// snapshots turn over in a short world as often as in a long one.
+const TURNOVER: [(&str, u64); 13] = [
+    ("internal.journal.file.bytes", 1 << 15),
+    ("internal.metadata.snapshot.entries", 5),
+    ("internal.segment.bytes", 2_000),
+    ("leader.imbalance.check.interval.seconds", 1),
+    ("log.cleaner.backoff.ms", 400),
+    ("log.retention.check.interval.ms", 1_000),
+    ("log.roll.ms", 2_000),
+    ("log.segment.delete.delay.ms", 0),
+    ("offsets.retention.check.interval.ms", 1_000),
+    ("retention.bytes", 5_000),
+    ("retention.ms", 3_000),
+    ("segment.ms", 1_000),
+    ("transactional.id.expiration.ms", 3_000),
+];
+/// A burst of work begins so long before a fault begins or ends, and ends so long after that.
+const BURST_MS: (u64, u64) = (500, 1_000);
+/// The probability that a client is idle between two bursts. The others show how a calm cluster answers.
+const IDLE: f64 = 0.7;
+
+impl Class {
+    pub fn of(seed: u64) -> &'static Self {
+        match Stream::detached(seed, "tape/class").below(SMALL.percent + MEDIUM.percent + LARGE.percent) {
+            drawn if drawn < SMALL.percent => &SMALL,
+            drawn if drawn < SMALL.percent + MEDIUM.percent => &MEDIUM,
+            _ => &LARGE,
+        }
+    }
+
+    pub(super) fn broker_count(&self, seed: u64) -> usize {
+        *Stream::detached(seed, "tape/size").pick(self.brokers)
+    }
+
+    /// Removes partitions and clients. Those of one role stay or go together, since members and contenders need their rivals.
+    pub(super) fn reduce(&self, rng: &Stream, plan: &mut Plan) {
+        plan.topics.iter_mut().for_each(|topic| topic.partitions = topic.partitions.min(self.partitions_max));
+        let others = plan.clients.split_off(2);
+        let roles = others.chunk_by(|one, next| discriminant(&one.role) == discriminant(&next.role));
+        plan.clients.extend(roles.filter(|_| rng.chance(self.roles_kept)).flatten().cloned());
+        plan.clients.iter_mut().enumerate().for_each(|(number, client)| client.number = number);
+    }
+
+    /// Keeps some of the experiments that the world permits. The scenarios together count as one.
+    pub(super) fn draw_experiments(&self, rng: &Stream, Tape { world, clients, experiments, .. }: &mut Tape) {
+        let replicas = clients.replication_factor;
+        let weights = [
+            (None, 4, !clients.scenarios.is_empty()),
+            (Some(Throttle), 3, world.is_changing()),
+            (Some(IdleEmpty), 3, true),
+            (Some(Tls), 8, world.security.tls.is_some()),
+            (Some(SlowNetwork), 2, replicas > 1),
+            (Some(Failover), 4, replicas > 2),
+            (Some(SlowDisks), 1, replicas > 2),
+        ];
+        let permitted = weights.into_iter().filter(|(.., is_permitted)| *is_permitted);
+        let mut lots = Vec::from_iter(permitted.flat_map(|(experiment, weight, _)| vec![experiment; weight]));
+        let mut drawn = vec![];
+        while drawn.len() < self.experiments_max && !lots.is_empty() {
+            let experiment = *rng.pick(&lots);
+            lots.retain(|other| *other != experiment);
+            drawn.push(experiment);
+        }
+        clients.scenarios.retain(|_| drawn.contains(&None));
+        *experiments = Some(drawn.into_iter().flatten().collect());
+    }
+}
+
+impl Tape {
+    /// Scales the settings of [`TURNOVER`].
+    pub(super) fn hasten_turnover(&mut self) {
+        let phases = self.world.phases.clone();
+        for settings in self.settings_mut() {
+            for (name, least) in TURNOVER {
+                let Some(text) = settings.get_mut(name) else { continue };
+                let value: u64 = text.parse().expect("each was drawn as a number");
+                *text = phases.scaled(value).max(least).min(value).to_string();
+            }
+        }
+    }
+
+    /// Lets producers and readers work in bursts around the faults. Requests cost most of a run, and few of the others meet anything new.
+    pub(super) fn draw_bursts(&mut self, rng: &Stream) {
+        let chaos = self.world.phases.chaos();
+        let edges = self.faults.iter().flat_map(|timed| [timed.at_ms, timed.at_ms + timed.fault.lasts_ms()]);
+        let mut edges = Vec::from_iter(edges.map(|at_ms| chaos.end.min(chaos.start + at_ms)));
+        edges.sort_unstable();
+        let calm = edges.windows(2).map(|pair| pair[0] + BURST_MS.1..pair[1] - BURST_MS.0);
+        for client in &mut self.clients.clients {
+            if let Role::Idempotent { .. }
+            | Role::Plain { .. }
+            | Role::Consumer { .. }
+            | Role::Committer { .. } = client.role
+            {
+                client.idle_ms = calm.clone().filter(|ms| !ms.is_empty() && rng.chance(IDLE)).collect();
+            }
+        }
+    }
+}

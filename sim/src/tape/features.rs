@@ -1,0 +1,155 @@
+//! The features of a world. Each seed draws a random subset, so that any feature meets any other.
+
+use std::collections::BTreeMap;
+
+use norn_clients::workload::Role;
+use norn_env::sim::Stream;
+
+use self::Feature::*;
+use super::schedule::{self, CALM_MS};
+use super::{Class, Tape, Timed, World};
+use crate::faults::operator::{self, LEVEL_MAX};
+use crate::faults::Fault;
+use crate::probes::KNOWN;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Feature {
+    Cleaner,
+    Transactions,
+    ShareGroups,
+    ConsumerGroups,
+    /// Nodes join and leave, and replicas move.
+    Changes,
+    /// The world begins with an old build.
+    Upgrade,
+    Logins,
+    Tls,
+    IdlePartitions,
+}
+
+/// The probability of each feature, before the class of the world limits their number.
+const SHARES: [(Feature, f64); 9] = [
+    (Cleaner, 0.5),
+    (Transactions, 0.45),
+    (ShareGroups, 0.33),
+    (ConsumerGroups, 0.4),
+    (Changes, 0.35),
+    (Upgrade, 0.15),
+    (Logins, 0.4),
+    (Tls, 0.12),
+    (IdlePartitions, 0.02),
+];
+/// The pairs that never meet. The first feature displaces the second.
+const EXCLUDED: [(Feature, Feature); 4] = [
+    // Moving thousands of logs outlasts the time limit of a removal.
+    (IdlePartitions, Changes),
+    // Opening thousands of logs outlasts the timeouts of transactions, locks and sessions.
+    (IdlePartitions, Transactions),
+    (IdlePartitions, ShareGroups),
+    (IdlePartitions, ConsumerGroups),
+];
+/// The most brokers with which a world begins that changes or is upgraded. More are not restarted in time.
+const FOUNDERS_MAX: usize = 5;
+
+/// At least two features for a world that begins with so many brokers.
+pub(super) fn draw(rng: &Stream, class: &Class, brokers: usize) -> Vec<Feature> {
+    let is_permitted = |feature: &Feature| match feature {
+        Changes => (2..=FOUNDERS_MAX).contains(&brokers),
+        Upgrade => brokers <= FOUNDERS_MAX,
+        _ => true,
+    };
+    let mut features = vec![];
+    while features.len() < 2 {
+        let drawn = SHARES.into_iter().filter(|(_, share)| rng.chance(*share));
+        features = drawn.map(|(feature, _)| feature).filter(is_permitted).collect();
+        for (first, second) in EXCLUDED {
+            if features.contains(&first) {
+                features.retain(|feature| *feature != second);
+            }
+        }
+    }
+    for _ in rng.range(class.features_max.clone())..features.len() as u64 {
+        features.remove(rng.below(features.len() as u64) as usize);
+    }
+    features
+}
+
+impl World {
+    /// Whether the world begins with an old build.
+    pub(super) fn may_lack_level(&self) -> bool {
+        self.brokers.iter().any(|host| host.config.contains_key(LEVEL_MAX))
+    }
+
+    /// Gives all brokers these settings.
+    pub(super) fn configure(&mut self, settings: &BTreeMap<String, String>) {
+        self.brokers.iter_mut().for_each(|broker| broker.config.extend(settings.clone()));
+    }
+
+    /// A fault that waits for one of the probes whose names have any of these parts.
+    pub(super) fn at_probe(&self, rng: &Stream, parts: &[&str], within_ms: u64, for_ms: u64) -> Fault {
+        let probes = Vec::from_iter(KNOWN.iter().filter(|name| parts.iter().any(|part| name.contains(part))));
+        schedule::at_probe(rng.pick(&probes).to_string(), within_ms, rng, &self.brokers[0], for_ms)
+    }
+}
+
+impl Tape {
+    /// Whether features may add faults of their own. A focus keeps its sequence, and a world without faults stays so.
+    pub(super) fn takes_aimed_faults(&self) -> bool {
+        let is_fault = |kind| !operator::is_change(kind) && kind != "reconfigure";
+        self.focus.is_none() && self.faults.iter().any(|timed| is_fault(timed.fault.kind()))
+    }
+
+    /// The numbers of the clients with such a role.
+    pub(super) fn numbers_of(&self, is_own: fn(&Role) -> bool) -> Vec<usize> {
+        self.clients
+            .clients
+            .iter()
+            .filter(|client| is_own(&client.role))
+            .map(|client| client.number)
+            .collect()
+    }
+
+    /// Adds faults that begin together until the calm at the end, about every `every_ms`, and about three times at least.
+    pub(super) fn repeat(&mut self, rng: &Stream, every_ms: u64, draw: impl Fn(&World) -> Vec<Fault>) {
+        let end = self.world.phases.chaos_ms - CALM_MS;
+        let every_ms = every_ms.min(end / 3);
+        let mut at_ms = rng.below(every_ms);
+        while at_ms < end {
+            self.faults.extend(draw(&self.world).into_iter().map(|fault| Timed { at_ms, fault }));
+            at_ms += rng.range(every_ms / 2..every_ms * 3 / 2);
+        }
+        self.faults.sort_by_key(|timed| timed.at_ms);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn has(Tape { world, clients, .. }: &Tape, feature: Feature) -> bool {
+        match feature {
+            Cleaner => world.brokers[0].config.contains_key("log.cleaner.backoff.ms"),
+            Transactions => clients.transactions.is_some(),
+            ShareGroups => !clients.share_groups().is_empty(),
+            ConsumerGroups => clients.groups.is_some(),
+            Changes => world.is_changing(),
+            Upgrade => world.may_lack_level(),
+            Logins => world.security.auth.is_some(),
+            Tls => world.security.tls.is_some(),
+            IdlePartitions => clients.idle_partitions > 0,
+        }
+    }
+
+    #[test]
+    fn each_feature_meets_each_other_one_unless_the_pair_is_excluded() {
+        let (tapes, features) =
+            (Vec::from_iter((0..5_000).map(Tape::draw)), SHARES.map(|(feature, _)| feature));
+        for (one, other) in features.into_iter().flat_map(|one| features.map(|other| (one, other))) {
+            let meets = tapes.iter().any(|tape| has(tape, one) && has(tape, other));
+            let is_excluded = EXCLUDED.contains(&(one, other)) || EXCLUDED.contains(&(other, one));
+            assert_ne!(meets, is_excluded, "{one:?} and {other:?}");
+        }
+        let is_calm = |feature| tapes.iter().any(|tape| has(tape, feature) && tape.faults.is_empty());
+        assert!([Cleaner, Transactions, ShareGroups, ConsumerGroups, Logins, Tls].into_iter().all(is_calm));
+    }
+}
