@@ -77,7 +77,7 @@ pub fn run(args: &ShrinkArgs) -> Result<Verdict, ShrinkError> {
         let why = first.findings.first().map_or("", |finding| finding.detail.as_str());
         return Err(ShrinkError::NoFailure(format!("{} {why}", first.line())));
     };
-    println!("{}: {}", symptom.checker, detail(&first, &symptom));
+    println!("{}", finding(&first, &symptom));
     search.end_early(true);
     let early = search.run(&tape);
     if symptom.shows_in(&early) {
@@ -89,7 +89,7 @@ pub fn run(args: &ShrinkArgs) -> Result<Verdict, ShrinkError> {
         println!("each run goes through all phases, since another finding comes before this one");
         search.end_early(false);
     }
-    let small = search.shrink(tape.clone(), &symptom)?;
+    let small = search.shrink(tape.clone(), &symptom, first.findings[0].at_ms.unwrap_or(u64::MAX))?;
     // After Ctrl-C no tape is run.
     let last = if interrupt::asked() { first } else { search.run(&small) };
     summarise(&tape, &small, &search, &symptom, &last);
@@ -97,9 +97,9 @@ pub fn run(args: &ShrinkArgs) -> Result<Verdict, ShrinkError> {
 }
 
 /// The finding that the symptom describes.
-fn detail<'a>(report: &'a Report, symptom: &Symptom) -> &'a str {
+fn finding(report: &Report, symptom: &Symptom) -> String {
     let found = report.findings.iter().find(|finding| finding.checker == symptom.checker);
-    found.map_or("", |finding| finding.detail.as_str())
+    found.map(ToString::to_string).unwrap_or_default()
 }
 
 fn summarise(before: &Tape, small: &Tape, search: &Search, symptom: &Symptom, last: &Report) {
@@ -125,7 +125,7 @@ fn summarise(before: &Tape, small: &Tape, search: &Search, symptom: &Symptom, la
     for topic in &small.clients.topics {
         println!("  topic {}: {} partitions {:?}", topic.name, topic.partitions, topic.configs);
     }
-    println!("{}: {}", symptom.checker, detail(last, symptom));
+    println!("{}", finding(last, symptom));
     println!("the tape: {}\nagain: {}", search.out().display(), search.again(small, symptom.verdict));
 }
 

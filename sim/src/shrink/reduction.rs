@@ -12,6 +12,8 @@ const CALM_MS: [u64; 4] = [1_000, 3_000, 10_000, 25_000];
 /// The parts of a tape whose items can be removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
+    /// All faults of one kind.
+    Kinds,
     Faults,
     Clients,
     Topics,
@@ -21,12 +23,13 @@ pub enum Part {
 
 impl Part {
     pub const ALL: [Self; 4] = [Self::Faults, Self::Clients, Self::Topics, Self::Operations];
-    /// The parts with large items, which are removed first.
-    pub const COARSE: [Self; 3] = [Self::Faults, Self::Clients, Self::Topics];
+    /// The parts that are removed first, in this order. Single faults come last, since each takes a run.
+    pub const COARSE: [Self; 4] = [Self::Clients, Self::Kinds, Self::Topics, Self::Faults];
 
     /// The number of items of this part.
     pub fn count(self, tape: &Tape) -> usize {
         match self {
+            Self::Kinds => kinds(tape).len(),
             Self::Faults => tape.faults.len(),
             Self::Clients => tape.clients.clients.len(),
             Self::Topics => tape.clients.topics.len(),
@@ -38,6 +41,10 @@ impl Part {
     pub fn keep(self, tape: &Tape, kept: &[usize]) -> Tape {
         let mut left = tape.clone();
         match self {
+            Self::Kinds => {
+                let kinds = kinds(tape);
+                left.faults.retain(|timed| kept.iter().any(|index| kinds[*index] == timed.fault.kind()));
+            }
             Self::Faults => {
                 left.faults = kept.iter().filter_map(|index| tape.faults.get(*index)).cloned().collect();
             }
@@ -51,12 +58,17 @@ impl Part {
 
     pub fn name(self) -> &'static str {
         match self {
+            Self::Kinds => "kinds of faults",
             Self::Faults => "faults",
             Self::Clients => "clients",
             Self::Topics => "topics",
             Self::Operations => "slices of operations",
         }
     }
+}
+
+fn kinds(tape: &Tape) -> Vec<&'static str> {
+    Vec::from_iter(BTreeSet::from_iter(tape.faults.iter().map(|timed| timed.fault.kind())))
 }
 
 /// Removes faults whose targets have been removed.
@@ -78,16 +90,21 @@ fn strike_aimless(tape: &mut Tape) {
     });
 }
 
-/// The tape with less time after the last fault, shortest first.
-pub fn shortened(tape: &Tape) -> Vec<Tape> {
-    let last = tape.faults.last().map_or(0, |timed| timed.at_ms);
-    let ends = CALM_MS.iter().map(|calm| last + calm).filter(|end| *end < tape.world.phases.chaos_ms);
+/// The tape without the faults from the virtual time `found_ms` on, and with less time after the last one; shortest first.
+pub fn shortened(tape: &Tape, found_ms: u64) -> Vec<Tape> {
+    let phases = &tape.world.phases;
+    let found = found_ms.saturating_sub(phases.chaos().start);
+    let count = tape.faults.partition_point(|timed| timed.at_ms <= found);
+    let last =
+        if found < phases.chaos_ms { found } else { tape.faults.last().map_or(0, |timed| timed.at_ms) };
     let with_end = |end| {
         let mut tape = tape.clone();
+        tape.faults.truncate(count);
         tape.world.phases.chaos_ms = end;
         tape
     };
-    ends.map(with_end).collect()
+    let ends = CALM_MS.iter().map(|calm| last + calm).filter(|end| *end < phases.chaos_ms);
+    ends.chain((count < tape.faults.len()).then_some(phases.chaos_ms)).map(with_end).collect()
 }
 
 #[cfg(test)]
@@ -98,7 +115,7 @@ mod tests {
     fn reduced_tapes_are_valid() {
         for seed in 0..100 {
             let tape = Tape::draw(seed);
-            for part in Part::ALL {
+            for part in Part::ALL.into_iter().chain([Part::Kinds]) {
                 let count = part.count(&tape);
                 for kept in [vec![], (0..count).step_by(2).collect::<Vec<_>>()] {
                     let left = part.keep(&tape, &kept);
@@ -106,7 +123,11 @@ mod tests {
                     assert_eq!(left.contradictions(), [""; 0], "seed {seed}, {kept:?} of {}", part.name());
                 }
             }
-            assert!(shortened(&tape).iter().all(|tape| tape.contradictions().is_empty()));
+            let found_ms = tape.world.phases.chaos().start + 4_000;
+            for cut in shortened(&tape, found_ms) {
+                assert_eq!(cut.contradictions(), [""; 0]);
+                assert!(cut.faults.iter().eq(tape.faults.iter().filter(|timed| timed.at_ms <= 4_000)));
+            }
         }
     }
 

@@ -15,10 +15,13 @@ use crate::report::{Finding, Report, Verdict};
 use crate::sweep::child::Job;
 use crate::sweep::progress::Progress;
 use crate::sweep::{interrupt, pool};
-use crate::tape::Tape;
+use crate::tape::{Reseed, Tape};
 
 /// The limit on real time without progress, once the place of a hang is known. A run that is merely slow stops at another place.
 const KNOWN_HANG_AFTER: Duration = Duration::from_secs(1);
+
+/// The other schedules with which a large removal is tried. It may have lost only the timing of the failure.
+const OTHER_SCHEDULES: u64 = 2;
 
 /// A search with its results so far.
 pub struct Search {
@@ -64,81 +67,100 @@ impl Search {
         self.ends_early = ends_early;
     }
 
-    /// Reduces `tape` as long as it shows `symptom`.
-    pub fn shrink(&mut self, tape: Tape, symptom: &Symptom) -> Result<Tape, ShrinkError> {
-        let mut best = tape;
-        best.save(&self.out)?;
+    /// Reduces `tape` as long as it shows `symptom`, which it does at the virtual time `found_ms`.
+    pub fn shrink(&mut self, tape: Tape, symptom: &Symptom, found_ms: u64) -> Result<Tape, ShrinkError> {
+        tape.save(&self.out)?;
         if symptom.verdict == Verdict::Hang {
             self.job.stall_limit = self.job.stall_limit.min(KNOWN_HANG_AFTER);
         }
-        loop {
+        let best = self.shorten(tape, symptom, found_ms)?;
+        let mut best = self.simplify(Simplification::large(&best), best, symptom, OTHER_SCHEDULES)?;
+        for round in 0.. {
             let before = sizes(&best);
             for part in Part::COARSE {
-                best = self.without(part, best, symptom)?;
-                // Each later run is cheaper for it.
-                if part == Part::Faults {
-                    best = self.shorten(best, symptom)?;
-                }
+                let is_large = round == 0 && matches!(part, Part::Clients | Part::Kinds);
+                best = self.without(part, best, symptom, if is_large { OTHER_SCHEDULES } else { 0 })?;
             }
+            best = self.shorten(best, symptom, u64::MAX)?;
             // Removing one part may make parts of another one removable, so all are tried again.
             if sizes(&best) == before || self.is_over() {
                 break;
             }
         }
-        let best = self.simplify(best, symptom)?;
+        let best = self.simplify(Simplification::all(&best), best, symptom, 0)?;
         // Last, since a tape with few operations seldom fails after any other change.
-        let best = self.without(Part::Operations, best, symptom)?;
+        let best = self.without(Part::Operations, best, symptom, 0)?;
         self.progress().clear();
         Ok(best)
     }
 
-    /// Ends the chaos as soon after the last fault as the symptom allows.
-    fn shorten(&self, tape: Tape, symptom: &Symptom) -> Result<Tape, ShrinkError> {
-        let mut shorter = shortened(&tape);
-        let Some(found) = self.first_failing(&shorter, symptom, "time") else { return Ok(tape) };
-        shorter[found].save(&self.out)?;
-        Ok(shorter.swap_remove(found))
+    /// Ends the faults as soon as the symptom allows.
+    fn shorten(&self, tape: Tape, symptom: &Symptom, found_ms: u64) -> Result<Tape, ShrinkError> {
+        Ok(self
+            .first_failing(&shortened(&tape, found_ms), 0, symptom, "time")?
+            .map_or(tape, |(_, found)| found))
     }
 
-    /// Tries each simplification once, and keeps those with which the symptom stays.
-    fn simplify(&mut self, mut best: Tape, symptom: &Symptom) -> Result<Tape, ShrinkError> {
-        let mut left = Simplification::all(&best);
+    /// Tries each step once, and keeps those with which the symptom stays.
+    fn simplify(
+        &mut self,
+        mut left: Vec<Simplification>,
+        mut best: Tape,
+        symptom: &Symptom,
+        others: u64,
+    ) -> Result<Tape, ShrinkError> {
         loop {
-            let (steps, mut tapes): (Vec<_>, Vec<_>) =
+            let (steps, tapes): (Vec<_>, Vec<_>) =
                 left.iter().filter_map(|step| Some((step.clone(), step.apply(&best)?))).unzip();
             let what = format!("{} simplifications", steps.len());
-            let Some(found) = self.first_failing(&tapes, symptom, &what) else { return Ok(best) };
-            best = tapes.swap_remove(found);
-            best.save(&self.out)?;
-            self.simplified.push(steps[found].to_string());
-            left = steps[found + 1..].to_vec();
+            let Some((at, found)) = self.first_failing(&tapes, others, symptom, &what)? else {
+                return Ok(best);
+            };
+            self.simplified.push(steps[at].name.clone());
+            (best, left) = (found, steps[at + 1..].to_vec());
         }
     }
 
     /// Removes everything from a part that the symptom does not need.
-    fn without(&self, part: Part, tape: Tape, symptom: &Symptom) -> Result<Tape, ShrinkError> {
-        let mut best = tape.clone();
-        let mut failed = Ok(());
+    fn without(&self, part: Part, tape: Tape, symptom: &Symptom, others: u64) -> Result<Tape, ShrinkError> {
+        let (mut best, mut failed) = (tape.clone(), Ok(()));
         ddmin::minimise(part.count(&tape), |candidates| {
-            let tapes: Vec<Tape> = candidates.iter().map(|kept| part.keep(&tape, kept)).collect();
+            let keep = |kept: &Vec<_>| Tape { reseeds: best.reseeds.clone(), ..part.keep(&tape, kept) };
+            let tapes = Vec::from_iter(candidates.iter().map(keep));
             let what = format!("{} {} of {}", part.name(), part.count(&best), part.count(&tape));
-            let found = self.first_failing(&tapes, symptom, &what)?;
-            best = tapes[found].clone();
-            failed = best.save(&self.out);
-            Some(found)
+            // The removal of one item, or of all, gets no second chance.
+            let size = part.count(&best).saturating_sub(candidates[0].len());
+            let others = if size > 1 && !candidates[0].is_empty() { others } else { 0 };
+            let found = self.first_failing(&tapes, others, symptom, &what);
+            let (at, found) = found.map_err(|error| failed = Err(error)).ok()??;
+            best = found;
+            Some(at)
         });
-        failed?;
-        Ok(best)
+        failed.map(|()| best)
     }
 
-    /// The index of the first tape that shows the symptom.
-    fn first_failing(&self, tapes: &[Tape], symptom: &Symptom, what: &str) -> Option<usize> {
-        pool::first(self.jobs, tapes.len(), |candidate| {
-            let shows = self.shows(&tapes[candidate], symptom);
+    /// Saves and returns the first tape that shows the symptom, with its index. If none does, each gets `others` other schedules.
+    fn first_failing(
+        &self,
+        tapes: &[Tape],
+        others: u64,
+        symptom: &Symptom,
+        what: &str,
+    ) -> Result<Option<(usize, Tape)>, ShrinkError> {
+        let candidate = |number: usize| {
+            let (mut tape, salt) = (tapes[number % tapes.len()].clone(), (number / tapes.len()) as u64);
+            tape.reseeds.extend((salt > 0).then_some(Reseed { at_ms: 0, salt }));
+            tape
+        };
+        let found = pool::first(self.jobs, tapes.len() * (1 + others as usize), |number| {
+            let shows = self.shows(&candidate(number), symptom);
             let (runs, elapsed) = (self.runs(), self.elapsed_s());
             self.progress().show(|| format!("{what} left, {runs} runs, {elapsed:.0} s"));
             shows
-        })
+        });
+        let found = found.map(|number| (number % tapes.len(), candidate(number)));
+        found.iter().try_for_each(|(_, tape)| tape.save(&self.out))?;
+        Ok(found)
     }
 
     fn shows(&self, tape: &Tape, symptom: &Symptom) -> bool {
@@ -212,6 +234,6 @@ impl Drop for Search {
     }
 }
 
-fn sizes(tape: &Tape) -> [usize; 3] {
+fn sizes(tape: &Tape) -> [usize; 4] {
     Part::COARSE.map(|part| part.count(tape))
 }

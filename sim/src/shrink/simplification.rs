@@ -1,8 +1,6 @@
 //! Makes what is left of a tape simpler: fewer brokers and partitions, default settings, right clocks, whole numbers.
 
-use std::fmt;
-
-use norn_clients::workload::scenarios::Scenario;
+use std::rc::Rc;
 
 use crate::faults::Fault;
 use crate::tape::Tape;
@@ -39,83 +37,80 @@ const NEEDED: [&str; 27] = [
 ];
 
 /// One change of a tape.
-#[derive(Clone, Debug)]
-pub enum Simplification {
-    /// Only so many brokers, with the faults among them.
-    Brokers(usize),
-    NoReseeds,
-    NoBuggify,
-    NoTls,
-    NoLogins,
-    UsualLimits,
-    /// The network loses and resets nothing by itself.
-    ReliableNetwork,
-    RightClocks,
-    NoIdlePartitions,
-    NoScenario(Scenario),
-    /// Of the topic with this name.
-    OnePartition(String),
-    /// No broker and no topic has this setting.
-    Default(String),
-    /// Faults begin at multiples of so many milliseconds.
-    RoundTimes(u64),
+#[derive(Clone)]
+pub struct Simplification {
+    /// What the failure then also happens with.
+    pub name: String,
+    change: Rc<dyn Fn(&mut Tape)>,
+}
+
+fn step(name: impl ToString, change: impl Fn(&mut Tape) + 'static) -> Simplification {
+    Simplification { name: name.to_string(), change: Rc::new(change) }
 }
 
 impl Simplification {
-    /// What can be tried with a tape. Those that make runs cheaper come first.
-    pub fn all(tape: &Tape) -> Vec<Self> {
-        let (brokers, topics) = (&tape.world.brokers, &tape.clients.topics);
+    /// The removals that make each later run much cheaper: experiments, features and brokers.
+    pub fn large(tape: &Tape) -> Vec<Self> {
+        let brokers = &tape.world.brokers;
         // Topics keep their number of replicas.
         let controllers = brokers.iter().take_while(|host| !host.is_broker()).count();
         let fewest = controllers + usize::from(tape.clients.replication_factor.unsigned_abs());
-        let mut all = Vec::from_iter((fewest..brokers.len()).map(Self::Brokers));
+        let mut all = vec![
+            step("no experiments", |tape| tape.experiments = Some(vec![])),
+            step("no scenarios", |tape| tape.clients.scenarios.clear()),
+            step("no idle partitions", |tape| tape.clients.idle_partitions = 0),
+            step("no TLS", |tape| tape.world.security.tls = None),
+            step("no logins", |tape| tape.world.security.auth = None),
+        ];
+        let with_brokers = |count| step(format!("{count} brokers"), move |tape| keep_brokers(tape, count));
+        all.extend((fewest..brokers.len()).map(with_brokers));
+        all
+    }
+
+    /// All that can be tried with a tape.
+    pub fn all(tape: &Tape) -> Vec<Self> {
+        let (brokers, topics) = (&tape.world.brokers, &tape.clients.topics);
+        let mut all = Self::large(tape);
         all.extend([
-            Self::NoIdlePartitions,
-            Self::NoReseeds,
-            Self::NoBuggify,
-            Self::NoTls,
-            Self::NoLogins,
-            Self::UsualLimits,
-            Self::ReliableNetwork,
-            Self::RightClocks,
+            step("the random choices of its seed", |tape| tape.reseeds.clear()),
+            step("no rare branches", |tape| tape.world.buggify = false),
+            step("the usual limits", |tape| tape.world.small_limits = false),
+            step("a reliable network", |tape| tape.world.net.heal()),
+            step("right clocks", |tape| {
+                tape.world.brokers.iter_mut().for_each(|it| (it.clock_offset_ms, it.clock_drift_ppm) = (0, 0))
+            }),
         ]);
-        all.extend(tape.clients.scenarios.iter().copied().map(Self::NoScenario));
-        all.extend(topics.iter().map(|topic| Self::OnePartition(topic.name.clone())));
+        all.extend(tape.clients.scenarios.iter().map(|&scenario| {
+            step(format!("no scenario {scenario:?}"), move |tape| {
+                tape.clients.scenarios.retain(|it| *it != scenario)
+            })
+        }));
+        all.extend(topics.iter().enumerate().map(|(at, topic)| {
+            step(format!("one partition of {}", topic.name), move |tape| {
+                tape.clients.topics[at].partitions = 1
+            })
+        }));
         let settings = brokers[0].config.keys().chain(topics.iter().flat_map(|topic| topic.configs.keys()));
         // The timeouts of share groups are valid only together with their bounds.
         let is_needed = |name: &str| NEEDED.contains(&name) || name.starts_with("group.share.");
-        all.extend(settings.filter(|name| !is_needed(name)).cloned().map(Self::Default));
-        all.extend([1_000, 100].map(Self::RoundTimes));
+        all.extend(settings.filter(|name| !is_needed(name)).cloned().map(|name| {
+            step(format!("default {name}"), move |Tape { world, clients, .. }| {
+                world.brokers.iter_mut().for_each(|broker| _ = broker.config.remove(&name));
+                clients.topics.iter_mut().for_each(|topic| _ = topic.configs.remove(&name));
+            })
+        }));
+        all.extend([1_000, 100].map(|ms| {
+            step(format!("faults at multiples of {ms} ms"), move |tape| {
+                tape.faults.iter_mut().for_each(|timed| timed.at_ms -= timed.at_ms % ms)
+            })
+        }));
         all
     }
 
     /// The simpler tape; `None` if this changes nothing.
     pub fn apply(&self, before: &Tape) -> Option<Tape> {
         let mut tape = before.clone();
-        let (brokers, topics) = (tape.world.brokers.iter_mut(), tape.clients.topics.iter_mut());
-        match self {
-            Self::Brokers(count) => keep_brokers(&mut tape, *count),
-            Self::NoReseeds => tape.reseeds.clear(),
-            Self::NoTls => tape.world.security.tls = None,
-            Self::NoLogins => tape.world.security.auth = None,
-            Self::NoBuggify => tape.world.buggify = false,
-            Self::UsualLimits => tape.world.small_limits = false,
-            Self::ReliableNetwork => tape.world.net.heal(),
-            Self::RightClocks => {
-                brokers.for_each(|broker| (broker.clock_offset_ms, broker.clock_drift_ppm) = (0, 0))
-            }
-            Self::NoIdlePartitions => tape.clients.idle_partitions = 0,
-            Self::NoScenario(scenario) => tape.clients.scenarios.retain(|other| other != scenario),
-            Self::OnePartition(name) => {
-                topics.filter(|topic| topic.name == *name).for_each(|topic| topic.partitions = 1)
-            }
-            Self::Default(name) => {
-                let configs =
-                    brokers.map(|broker| &mut broker.config).chain(topics.map(|topic| &mut topic.configs));
-                configs.for_each(|config| _ = config.remove(name));
-            }
-            Self::RoundTimes(ms) => tape.faults.iter_mut().for_each(|timed| timed.at_ms -= timed.at_ms % ms),
-        }
+        (self.change)(&mut tape);
         (serde_json::to_value(&tape).ok() != serde_json::to_value(before).ok()).then_some(tape)
     }
 }
@@ -140,26 +135,6 @@ fn keep_brokers(tape: &mut Tape, count: usize) {
         Fault::PeerMisresolved { other, to, .. } if other.max(to) >= count => false,
         ref fault => fault.broker().is_none_or(|broker| broker < count),
     });
-}
-
-impl fmt::Display for Simplification {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Brokers(count) => write!(f, "{count} brokers"),
-            Self::NoReseeds => f.write_str("the random choices of its seed"),
-            Self::NoTls => f.write_str("no TLS"),
-            Self::NoLogins => f.write_str("no logins"),
-            Self::NoBuggify => f.write_str("no rare branches"),
-            Self::ReliableNetwork => f.write_str("a reliable network"),
-            Self::RightClocks => f.write_str("right clocks"),
-            Self::NoIdlePartitions => f.write_str("no idle partitions"),
-            Self::NoScenario(scenario) => write!(f, "no scenario {scenario:?}"),
-            Self::OnePartition(topic) => write!(f, "one partition of {topic}"),
-            Self::Default(name) => write!(f, "default {name}"),
-            Self::UsualLimits => write!(f, "the usual limits"),
-            Self::RoundTimes(ms) => write!(f, "faults at multiples of {ms} ms"),
-        }
-    }
 }
 
 #[cfg(test)]
