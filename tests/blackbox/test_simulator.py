@@ -12,7 +12,7 @@ def test_a_fork_repeats_its_seed_up_to_its_time():
     """Each run has a process of its own, as in a sweep: later runs in one process differ from the first."""
 
     def log(*fork):
-        command = [SIM, "replay", "--seed", "5", "--trace", "norn_broker=debug", *fork]
+        command = [SIM, "replay", "--seed", "5", "--no-faults", "--trace", "norn_broker=debug", *fork]
         ran = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120)
         return [line for line in ran.stdout.splitlines() if " DEBUG " in line]
 

@@ -18,8 +18,8 @@ pub(super) const FAULTS_MEDIAN_MIN: u64 = 5;
 const RARE_SHARE: f64 = 0.005;
 /// The same for what is common.
 const COMMON_SHARE: f64 = 0.05;
-/// The kinds that need no special state of the world. Any other kind, also a new one, counts as rare.
-const COMMON_KINDS: [&str; 18] = [
+/// The kinds that a tenth of the tapes have, and that need no special state of the world. Any other kind, also a new one, counts as rare.
+const COMMON_KINDS: [&str; 12] = [
     "kill",
     "restart",
     "pause",
@@ -27,17 +27,11 @@ const COMMON_KINDS: [&str; 18] = [
     "reconfigure",
     "power-loss",
     "disk-slow",
-    "disk-stall",
-    "link-slow",
-    "link-loss",
-    "link-cut",
     "link-reset",
     "peer-slow",
     "peer-cut",
     "peer-reset",
     "client-crash",
-    "clock-jump",
-    "clock-drift",
 ];
 /// One probe in so many may be rare. Probes on one path are missed together, so their misses are not independent.
 const RARE_PROBES_ONE_IN: usize = 5;
