@@ -267,7 +267,6 @@ impl PartitionLog {
         time: Option<i64>,
         shown: Option<&mut Vec<WrittenBatch>>,
     ) -> Result<(), LogError> {
-        self.assert_may_write(epoch);
         let segment = self.writer.segment().clone();
         let position = segment.size();
         let mut headers = Vec::with_capacity(batches.len());
@@ -285,6 +284,7 @@ impl PartitionLog {
             headers.push(header);
             bytes.extend(batch.patched(*base, epoch, time));
         }
+        self.assert_may_write(epoch);
         let keep_bytes = self.config.flush == FlushMode::Sync;
         let len = bytes.iter().map(|piece| piece.len() as u64).sum();
         let sync_early = keep_bytes && self.group_commit.claim_early_sync(len);
