@@ -238,8 +238,7 @@ async fn conclude(
 ) -> Outcome {
     let context = context(tape, brokers, &fault_log, began);
     let violations = history.with(|events| check::violations(events, &context));
-    let violations: Vec<Finding> =
-        violations.into_iter().map(Finding::of_violation).collect();
+    let violations: Vec<Finding> = violations.into_iter().map(Finding::of_violation).collect();
     if !violations.is_empty() {
         waits = waits_at_failure(history, waits).await;
     }
