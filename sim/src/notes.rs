@@ -44,5 +44,5 @@ impl Note {
 
 /// The source tree, or else the working directory.
 fn root() -> PathBuf {
-    source_root().unwrap_or_default()
+    source_root().unwrap_or_else(|_| ".".into())
 }
