@@ -109,7 +109,8 @@ impl Converter {
         active: &ActiveSession,
         limits: Limits,
     ) -> Collector {
-        let max_bytes = limits.max_bytes.min(self.budgets.responses().limit() / RESPONSES_PER_BUDGET);
+        let share = self.budgets.responses().limit() / RESPONSES_PER_BUDGET;
+        let max_bytes = limits.max_bytes.min(share.max(SHORT_RESPONSE as u64));
         let min_bytes = limits.min_bytes.min(max_bytes);
         let reads_until = limits.deadline + READS_TIMEOUT;
         let mut limits = Limits { max_bytes, min_bytes, batch_of_each: true, ..limits };
@@ -210,7 +211,8 @@ impl Converter {
         let responses = self.budgets.responses();
         let free = if responses.is_exhausted() { None } else { responses.try_acquire(len) };
         let permit = free.unwrap_or_else(|| responses.acquire_beyond(len.min(SHORT_RESPONSE)));
-        self.space = permit.amount() as usize;
+        // A very small budget must not reduce a consumer to a few messages for each round trip.
+        self.space = (permit.amount() as usize).max(len.min(SHORT_RESPONSE));
         self.permits.push(permit);
     }
 
