@@ -132,7 +132,7 @@ fn an_invalid_tape_fails_the_harness() {
 fn corpus_tapes_are_compared_with_their_expected_results() {
     let dir = Dir::new("corpus");
     let at = dir.path("");
-    let (passes, fails) = (dir.tape("tape", |_| {}), dir.tape("other", "1", in_no_time));
+    let (passes, fails) = (dir.tape("tape", |_| {}), dir.tape("other", in_no_time));
     for (name, tape, expect) in [("good", &passes, "pass"), ("late", &fails, "liveness")] {
         let added = norn_sim(&["corpus", "add", name, "--tape", tape, "--about", "a test", "--dir", &at]);
         assert!(added.0 == 0 && added.1.contains(&format!("{name}.json: {expect}")), "{added:?}");
