@@ -70,7 +70,7 @@ pub enum DerivedObservation {
         dense_from: Offset,
         last: EpochEnd,
         epochs: Arc<EpochCache>,
-        producers: ProducerTable,
+        producers: Box<ProducerTable>,
     },
 }
 

@@ -300,7 +300,7 @@ impl PartitionState {
                 dense_from: log.cleaning().reach.max(self.replica.cleaned().sparse_end),
                 last: self.replica.state().last,
                 epochs: log.view().epochs,
-                producers: self.producers.clone(),
+                producers: Box::new(self.producers.clone()),
             });
         }
     }
