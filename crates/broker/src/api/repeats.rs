@@ -64,7 +64,6 @@ macro_rules! of_topics {
 
 of_topics! {
     OffsetDeleteRequest: name, partitions.partition_index;
-    DeleteRecordsRequest: name, partitions.partition_index;
     AlterPartitionReassignmentsRequest: name, partitions.partition_index;
     DescribeProducersRequest: name, partition_indexes;
 }
@@ -113,6 +112,20 @@ impl Repeats for m::DescribeShareGroupOffsetsRequest {
         );
         for topics in self.groups.iter_mut().filter_map(|group| group.topics.as_mut()) {
             merge_topics!(topics, topic_name, partitions);
+        }
+    }
+}
+
+impl Repeats for m::DeleteRecordsRequest {
+    fn merge_repeats(&mut self) {
+        merge(
+            &mut self.topics,
+            |topic| topic.name.clone(),
+            |first, later| first.partitions.extend(later.partitions),
+        );
+        for topic in &mut self.topics {
+            // A later offset does not replace an earlier one, since it may be lower or invalid.
+            keep_last(&mut topic.partitions, |partition| (partition.partition_index, partition.offset));
         }
     }
 }
@@ -223,7 +236,7 @@ mod tests {
     use crate::api::strings::str_bytes;
 
     #[test]
-    fn the_last_change_of_a_partition_counts_in_the_place_of_the_first() {
+    fn a_repeated_deletion_is_kept_once_in_the_place_of_the_first() {
         let topic = |name, changes: &[(i32, i64)]| {
             let partitions = changes.iter().map(|(index, offset)| {
                 DeleteRecordsPartition::default().with_partition_index(*index).with_offset(*offset)
@@ -231,10 +244,10 @@ mod tests {
             DeleteRecordsTopic::default().with_name(topic_name(name)).with_partitions(partitions.collect())
         };
         let topics =
-            vec![topic("b", &[(1, 5), (0, 6)]), topic("a", &[(1, 7)]), topic("b", &[(2, 8), (1, 4)])];
+            vec![topic("b", &[(1, 5), (0, 6)]), topic("a", &[(1, 7)]), topic("b", &[(0, 6), (1, 4)])];
         let mut request = m::DeleteRecordsRequest::default().with_topics(topics);
         request.merge_repeats();
-        assert_eq!(request.topics, [topic("b", &[(1, 4), (0, 6), (2, 8)]), topic("a", &[(1, 7)])]);
+        assert_eq!(request.topics, [topic("b", &[(1, 5), (0, 6), (1, 4)]), topic("a", &[(1, 7)])]);
     }
 
     #[test]
