@@ -16,7 +16,7 @@ pub fn producer_snapshot(bytes: &[u8]) -> Result<Bytes, Corrupt> {
     let end = Offset(reader.i64()?);
     let producers = reader.list(producer)?.into_iter().collect();
     reader.end()?;
-    let encoded = ProducerTable { producers, end, ..ProducerTable::new() }.encode();
+    let encoded = ProducerTable { producers, end, ..ProducerTable::new() }.encode_unchecked();
     ProducerTable::decode(&encoded).map_err(|_| Corrupt("its producers contradict each other"))?;
     Ok(encoded)
 }

@@ -151,13 +151,18 @@ impl ProducerFields {
 impl ProducerTable {
     /// Encodes the table. Equal tables have equal bytes.
     pub fn encode(&self) -> Bytes {
+        let bytes = self.encode_unchecked();
+        debug_assert!(self.is_kept_by(&bytes), "a snapshot gives its table back: {self:?}");
+        bytes
+    }
+
+    /// Encodes a table that may contradict itself, since it was read from a disk.
+    pub(crate) fn encode_unchecked(&self) -> Bytes {
         let producers = self.producers.iter().map(ProducerFields::of).collect();
         let transactions = TransactionFields::of(&self.transactions);
         let expired_marker = self.expired_marker.map(|offset| offset.0);
         let fields = TableFields { end: self.end.0, producers, transactions, expired_marker };
-        let bytes = seal(VERSION, &fields.encode_to_vec());
-        debug_assert!(self.is_kept_by(&bytes), "a snapshot gives its table back: {self:?}");
-        bytes
+        seal(VERSION, &fields.encode_to_vec())
     }
 
     fn is_kept_by(&self, snapshot: &[u8]) -> bool {
