@@ -64,7 +64,6 @@ macro_rules! of_topics {
 
 of_topics! {
     OffsetDeleteRequest: name, partitions.partition_index;
-    AlterPartitionReassignmentsRequest: name, partitions.partition_index;
     DescribeProducersRequest: name, partition_indexes;
 }
 
@@ -127,6 +126,18 @@ impl Repeats for m::DeleteRecordsRequest {
             // A later offset does not replace an earlier one, since it may be lower or invalid.
             keep_last(&mut topic.partitions, |partition| (partition.partition_index, partition.offset));
         }
+    }
+}
+
+impl Repeats for m::AlterPartitionReassignmentsRequest {
+    fn merge_repeats(&mut self) {
+        merge(
+            &mut self.topics,
+            |topic| topic.name.clone(),
+            |first, later| first.partitions.extend(later.partitions),
+        );
+        // Different moves of a partition are carried out in order.
+        self.topics.iter_mut().for_each(|topic| topic.partitions.dedup());
     }
 }
 
