@@ -261,7 +261,9 @@ fn a_replica_has_the_epochs_and_producers_of_the_batches_that_its_log_continues(
         epochs.assign(LeaderEpoch(0), Offset(0));
         epochs.assign(LeaderEpoch(1), Offset(second_epoch_at));
         let (start, dense_from, epochs) = (Offset(0), Offset(0), Arc::new(epochs));
-        check.observe(&State { start, dense_from, last: end(1, 2), epochs, producers }).is_ok()
+        check
+            .observe(&State { start, dense_from, last: end(1, 2), epochs, producers: Box::new(producers) })
+            .is_ok()
     };
     assert_eq!([holds([1, 3], 1), holds([1, 2], 1), holds([1, 3], 2)], [true, false, false]);
 }
