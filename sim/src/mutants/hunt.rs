@@ -217,8 +217,9 @@ mod tests {
 
     #[test]
     fn a_bug_of_a_cluster_must_pass_without_faults_in_a_cluster() {
+        let single = (1..100).find(|seed| crate::tape::broker_count(*seed) == 1).unwrap();
         let has_single = |needs_cluster| {
-            let seeds = calm_seeds(&Mutant { needs_cluster, ..mutant(&["order"]) }, 2);
+            let seeds = calm_seeds(&Mutant { needs_cluster, ..mutant(&["order"]) }, single);
             seeds.into_iter().any(|seed| crate::tape::broker_count(seed) == 1)
         };
         assert!(has_single(false) && !has_single(true));
