@@ -454,7 +454,7 @@ mod tests {
     #[test]
     #[allow(clippy::disallowed_methods, reason = "the test needs a file in the page cache")]
     fn copies_of_ranges_take_at_most_half_of_the_memory_until_they_are_sent() {
-        norn_env::testing::run(|| async {
+        norn_env::testing::run_on_real_disk(|| async {
             let root = tempfile::tempdir().unwrap();
             std::fs::write(root.path().join("f"), [0; 100]).unwrap();
             let file = Disk::open(root.path()).unwrap().open_file("f", Open::Read).await.unwrap();
