@@ -8,7 +8,7 @@
 //! - the peer closes it or sends a malformed request,
 //! - its login fails, its session expires, its user is deleted, or its certificate expires or is revoked,
 //! - it loses its [`LoginSlot`] before its first request,
-//! - its peer has given up a Produce that a quota delayed,
+//! - its peer has abandoned a Produce that a quota delayed,
 //! - it is idle for `connections.max.idle.ms`,
 //! - its peer sends a large request too slowly while others wait for the memory, or
 //! - the broker shuts down.
