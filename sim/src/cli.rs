@@ -201,8 +201,10 @@ const WAITS_SHOWN_MAX: usize = 60;
 pub fn print_findings(report: &Report) {
     report.findings.iter().for_each(|finding| println!("{finding}"));
     // Idle tasks explain why something does not happen, and not why something wrong has happened.
-    let matters =
-        |wait: &&String| report.verdict != Verdict::Correctness || !crate::run::waits::is_idle(wait);
+    let matters = |wait: &&String| {
+        !matches!(report.verdict, Verdict::Correctness | Verdict::NotJudged)
+            || !crate::run::waits::is_idle(wait)
+    };
     let waits = Vec::from_iter(report.waits.iter().filter(matters));
     for wait in waits.iter().take(WAITS_SHOWN_MAX) {
         println!("  {wait}");

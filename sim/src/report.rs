@@ -219,6 +219,9 @@ pub struct Report {
     /// The mutants whose `mutant!` was evaluated, in a build with mutants of which none is enabled.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub reached: BTreeSet<String>,
+    /// The share of the faults' time in which a partition had no excuse for an error or a long delay.
+    #[serde(default)]
+    pub judged_percent: u64,
     #[serde(default)]
     pub acked_records: u64,
     /// The latencies of acknowledgements, by topic.
@@ -267,6 +270,7 @@ impl Report {
             probes: BTreeMap::new(),
             moments: BTreeMap::new(),
             reached: BTreeSet::new(),
+            judged_percent: 0,
             acked_records: 0,
             acks: BTreeMap::new(),
             fetched_records: 0,
@@ -291,8 +295,8 @@ impl Report {
 
     /// The last line of a run's output.
     pub fn line(&self) -> String {
-        let (id, Self { verdict, hash, events, virtual_s, wall_s, .. }) = (self.id(), self);
-        format!("{id} verdict={verdict} hash={hash}@{events} events={events} virtual={virtual_s:.1}s wall={wall_s:.2}s")
+        let (id, Self { verdict, hash, events, virtual_s, wall_s, judged_percent, .. }) = (self.id(), self);
+        format!("{id} verdict={verdict} hash={hash}@{events} events={events} virtual={virtual_s:.1}s wall={wall_s:.2}s judged={judged_percent}%")
     }
 
     /// The key that groups equal failures: the checker and its message, without numbers and names.

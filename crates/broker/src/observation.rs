@@ -1,6 +1,6 @@
 //! What a broker shows to the simulator, which checks invariants across all brokers at the moment of each change.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use norn_core::{
     group::{GroupSnapshot, Record, RemovalCause},
@@ -38,6 +38,12 @@ pub enum Observation {
     Coordinator(TopicId, i32, CoordinatorObservation),
     /// Of the producers and epochs that a replica derives from its log.
     Derived(LogId, DerivedObservation),
+    /// A call to this node has ended at its deadline.
+    CallExpired {
+        node: NodeId,
+        method: &'static str,
+        timeout: Duration,
+    },
 }
 
 /// What the task of any coordinator shows, so that its state can be compared with its log.

@@ -23,6 +23,8 @@ use crate::world::{segment_name, stored_batches, topic_id};
 
 /// Position of the CRC within a batch. It covers everything after it.
 const CRC_AT: usize = 17;
+/// Positions within the leader epoch. The low bytes give wrong values that seem right.
+const EPOCH_AT: [u64; 4] = [12, 14, 15, 15];
 
 /// A batch with a flipped bit, or the batches of a lost segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +42,8 @@ pub struct Corrupted {
     /// The file; `position` is the first wrong byte.
     pub path: String,
     pub position: u64,
+    /// The batch's CRC, which identifies it in all replicas.
+    pub crc: u32,
 }
 
 impl Corrupted {
@@ -78,7 +82,8 @@ impl Candidate {
 }
 
 impl FaultInjector {
-    pub(super) fn bit_flip(&self, fault: &Fault, broker: usize, [file, batch, bit]: [u64; 3]) {
+    pub(super) fn bit_flip(&self, fault: &Fault) {
+        let Fault::BitFlip { broker, file, batch, bit, ref log, in_epoch } = *fault else { return };
         if self.needs_all_records() {
             return;
         }
@@ -86,27 +91,32 @@ impl FaultInjector {
         let is_cluster = self.brokers.len() > 1;
         let mut candidates = candidates(key);
         candidates.retain(|file| !file.topic.starts_with("__") || is_cluster);
-        let Some(file) = pick(&candidates, file) else { return };
+        let Some(file) = choose(&candidates, log, file).or(pick(&candidates, file)) else { return };
         let batches = file.batches(key);
         let Some((at, header)) = pick(&batches, batch) else { return };
         if is_cluster && !self.are_valid_elsewhere(broker, file, &[*header]) {
             return;
         }
         let covered = (header.total_len() - CRC_AT) as u64;
-        let position = *at as u64 + CRC_AT as u64 + bit / 8 % covered;
+        let within = if in_epoch && is_cluster {
+            EPOCH_AT[bit as usize / 8 % EPOCH_AT.len()]
+        } else {
+            CRC_AT as u64 + bit / 8 % covered
+        };
+        let position = *at as u64 + within;
         if DiskCtl::current().flip_bit(key, &file.path, position, (bit % 8) as u8) {
             self.note(fault);
-            self.note_corrupted(broker, file, header.base_offset.0..=header.last_offset().0, position);
+            self.note_corrupted(
+                broker,
+                file,
+                header.base_offset.0..=header.last_offset().0,
+                (position, header.crc),
+            );
         }
     }
 
-    pub(super) async fn segment_loss(
-        &self,
-        fault: &Fault,
-        broker: usize,
-        (of_offsets, file): (bool, u64),
-        down_ms: u64,
-    ) {
+    pub(super) async fn segment_loss(&self, fault: &Fault) {
+        let Fault::SegmentLoss { broker, of_offsets, file, down_ms, ref log } = *fault else { return };
         let (host, disks) = (&self.brokers[broker], DiskCtl::current());
         if !host.is_running() || !host.served() || host.met_failing_disk() || self.needs_all_records() {
             return;
@@ -117,15 +127,16 @@ impl FaultInjector {
         disks.sync_all(host.key);
         let topics = if of_offsets { &["__consumer_offsets"][..] } else { &["t0", COMPACTED_TOPIC] };
         let mut candidates = candidates(host.key);
-        candidates.retain(|file| topics.contains(&file.topic.as_str()) && file.is_all_durable);
-        if let Some(file) = pick(&candidates, file) {
+        candidates.retain(|file| file.is_all_durable);
+        let others = Vec::from_iter(candidates.iter().filter(|file| topics.contains(&file.topic.as_str())));
+        if let Some(file) = choose(&candidates, log, file).or(pick(&others, file).copied()) {
             let lost: Vec<BatchHeader> =
                 file.batches(host.key).into_iter().map(|(_, header)| header).collect();
             let offsets =
                 lost.first().zip(lost.last()).map(|(first, last)| first.base_offset.0..=last.last_offset().0);
             if let Some(offsets) = offsets.filter(|_| self.are_valid_elsewhere(broker, file, &lost)) {
                 self.count(fault);
-                self.note_corrupted(broker, file, offsets, 0);
+                self.note_corrupted(broker, file, offsets, (0, 0));
                 disks.remove(host.key, &file.path);
                 disks.sync_all(host.key);
             }
@@ -136,12 +147,26 @@ impl FaultInjector {
 
     /// A replica that is rebuilt or moved needs the records of the others, and a file that is rebuilt needs those of its log.
     fn needs_all_records(&self) -> bool {
-        let fault_log = self.fault_log();
-        fault_log.any(&["disk-replace", "disk-restore", "file-damage", "log-damage", "bad-start"])
-            || fault_log.any(&["reassign", "balance", "remove"])
+        self.log(|log| {
+            log.is_recovering_from(&[
+                "disk-replace",
+                "disk-restore",
+                "file-damage",
+                "log-damage",
+                "bad-start",
+                "lost-majority",
+            ]) || log.newest.image().reassignments().next().is_some()
+                || log.any(&["balance", "remove"])
+        })
     }
 
-    fn note_corrupted(&self, broker: usize, file: &Candidate, offsets: RangeInclusive<i64>, position: u64) {
+    fn note_corrupted(
+        &self,
+        broker: usize,
+        file: &Candidate,
+        offsets: RangeInclusive<i64>,
+        (position, crc): (u64, u32),
+    ) {
         let dir = file.path.rsplit_once('/').map_or("", |(dir, _)| dir);
         let corrupted = Corrupted {
             broker,
@@ -153,9 +178,10 @@ impl FaultInjector {
             last_offset: *offsets.end(),
             path: file.path.clone(),
             position,
+            crc,
         };
         tracing::info!(target: "norn_sim::fault", "{corrupted:?}");
-        self.fault_log.lock().expect("no holder panics").corrupted.push(corrupted);
+        self.log(|log| log.corrupted.push(corrupted));
     }
 
     /// Whether another broker has each of these batches of `file`, durably and valid. Each replica cleans in its own way, so for a cleaned
@@ -194,6 +220,12 @@ fn candidates(key: u64) -> Vec<Candidate> {
     let files = DiskCtl::current().files(key);
     let recovery_points = recovery_points(key, &files);
     files.iter().filter_map(|file| candidate(file, &recovery_points)).collect()
+}
+
+/// One of the segments of this log.
+fn choose<'a>(candidates: &'a [Candidate], log: &Option<String>, choice: u64) -> Option<&'a Candidate> {
+    let own = candidates.iter().filter(|file| *log == Some(format!("{}-{}", file.topic, file.partition)));
+    pick(&Vec::from_iter(own), choice).copied()
 }
 
 pub(super) fn pick<T>(items: &[T], choice: u64) -> Option<&T> {

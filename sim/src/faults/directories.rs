@@ -88,7 +88,7 @@ impl FaultInjector {
         if must_refuse && host.is_running() && host.served() {
             let detail = format!("{} serves in spite of {mistake:?}", broker_name(broker));
             let finding = Finding::new("start-refused", detail);
-            self.fault_log.lock().expect("no holder panics").findings.push(finding);
+            self.log(|log| log.findings.push(finding));
         }
         host.keep_stopped();
         host.kill();

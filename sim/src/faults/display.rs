@@ -21,6 +21,7 @@ impl fmt::Display for Fault {
             ("kind" | "broker", ..) => Ok(()),
             ("client", ..) if self.broker().is_none() => Ok(()),
             ("other" | "to", _, Some(broker)) => write!(f, " {name}={}", broker_name(broker as usize)),
+            ("log", Value::Null, _) => Ok(()),
             (_, Value::Null, _) => write!(f, " {name}=all"),
             (_, Value::String(text), _) => write!(f, " {name}={text}"),
             _ => write!(f, " {name}={value}"),

@@ -26,8 +26,9 @@ pub const LATE_SWAP: &str = "cleaner pauses before a swap";
 const SOME: &[u32] = &[20, 50, 90];
 
 /// A large sweep must reach each.
-pub const FAIL_POINTS: [FailPoint; 10] = [
+pub const FAIL_POINTS: [FailPoint; 11] = [
     FailPoint { name: "AlterPartition is lost", percents: SOME, count: 100, delay_ms: 200 },
+    FailPoint { name: "call is late", percents: SOME, count: 100, delay_ms: 1_500 },
     FailPoint { name: LATE_SWAP, percents: SOME, count: 100, delay_ms: 2_000 },
     FailPoint { name: "controller is slow", percents: SOME, count: 4, delay_ms: 4_000 },
     FailPoint { name: "coordinator has a short timeout", percents: SOME, count: 100, delay_ms: 400 },

@@ -5,13 +5,14 @@ use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use norn_clients::check::DeclaredLoss;
 use norn_env::task::Tasks;
 use norn_env::{clock, sim};
 
 use super::active::{ActiveFaults, Target};
 use super::bit_flip::Corrupted;
 use super::links::Peers;
-use super::{operator, slow_network, tls, Fault};
+use super::{operator, slow_network, tls, Fault, Unclean};
 use crate::tape::Timed;
 use crate::world::security::Secured;
 use crate::world::{BrokerHost, Clients, Newest, Presence};
@@ -23,6 +24,13 @@ pub struct FaultLog {
     pub applied: Vec<Fault>,
     /// When unsynced bytes may have been lost, with the index of the broker.
     pub losses: Vec<(usize, RangeInclusive<Duration>)>,
+    pub unclean: Unclean,
+    pub declared_losses: Vec<DeclaredLoss>,
+    /// The nodes in `norn_env::sim` of the hosts, and those on which copies have run.
+    pub host_keys: Vec<u64>,
+    pub copies: Vec<u64>,
+    /// The highest offset up to which any replica of each partition has cleaned. Others may have copied that.
+    pub cleaned: BTreeMap<(String, i32), i64>,
     /// The topics in which such a loss may take the marker of a transaction.
     pub async_txn_topics: Vec<String>,
     /// When each fault was active; for a current fault, its planned end.
@@ -41,6 +49,8 @@ pub struct FaultLog {
     pub metadata_lags: Vec<(usize, RangeInclusive<Duration>)>,
     /// When the cluster had recovered from them.
     pub aftermath: crate::world::Aftermath,
+    /// What they have touched.
+    pub troubles: crate::world::TroubleLog,
     /// The cluster as it is now, also in a copy of this record.
     pub newest: Newest,
     /// Whether the operator has changed the voters from or to fewer than three. None may lose its metadata log any more.
@@ -55,6 +65,11 @@ impl FaultLog {
     /// Whether a replica of the partition got a flipped bit, or lost a segment.
     pub fn has_flipped(&self, topic: &str, partition: i32) -> bool {
         self.corrupted.iter().any(|flip| flip.topic == topic && flip.partition == partition)
+    }
+
+    /// Whether a topic, whose records survive a power loss if it `is_sync`, may have lost any.
+    pub fn may_have_lost(&self, topic: &str, is_sync: bool) -> bool {
+        !is_sync && !self.losses.is_empty() || self.declared_losses.iter().any(|loss| loss.topic == topic)
     }
 
     /// The replicas of the partition in which this offset was corrupted.
@@ -94,6 +109,12 @@ impl FaultLog {
         counts
     }
 
+    /// Whether the cluster has yet to recover from a fault of one of these kinds.
+    pub fn is_recovering_from(&self, kinds: &[&str]) -> bool {
+        let mut periods = self.periods.iter().filter(|period| kinds.contains(&period.fault.kind()));
+        periods.any(|period| self.aftermath.recovered_from(*period.span.end()) == Duration::MAX)
+    }
+
     /// Whether a fault of one of these kinds was applied.
     pub fn any(&self, kinds: &[&str]) -> bool {
         self.applied.iter().any(|fault| kinds.contains(&fault.kind()))
@@ -127,9 +148,11 @@ impl FaultInjector {
     pub async fn run(&self, faults: Vec<Timed>) {
         let start = clock::now();
         let mut running = Tasks::new();
-        for Timed { at_ms, fault } in faults.into_iter().filter(|it| !operator::is_change(it.fault.kind())) {
+        for Timed { at_ms, role, fault } in
+            faults.into_iter().filter(|it| !operator::is_change(it.fault.kind()))
+        {
             clock::sleep_until(start + Duration::from_millis(at_ms)).await;
-            let injector = self.clone();
+            let (injector, fault) = (self.clone(), self.cast(fault, role.as_ref()));
             running.spawn(format!("fault {}", fault.kind()), async move {
                 match fault {
                     Fault::SecureCluster => injector.secure_cluster().await,
@@ -160,6 +183,16 @@ impl FaultInjector {
         self.fault_log.lock().expect("no holder panics").clone()
     }
 
+    pub(super) fn log<T>(&self, f: impl FnOnce(&mut FaultLog) -> T) -> T {
+        f(&mut self.fault_log.lock().expect("no holder panics"))
+    }
+
+    /// Whether all members serve, and none has trouble.
+    pub(super) fn is_calm(&self) -> bool {
+        let mut members = self.brokers.iter().filter(|host| host.is_member());
+        members.all(|host| host.monitor().is_some()) && self.log(|log| log.troubles.is_calm)
+    }
+
     /// Whether the host may lose its metadata log, as far as the changes of the cluster go. One that leaves would join anew.
     pub(super) fn may_forget_votes(&self, host: &BrokerHost) -> bool {
         host.presence() == Presence::Member
@@ -179,13 +212,13 @@ impl FaultInjector {
 
     /// Records that `fault` had an effect.
     pub(super) fn count(&self, fault: &Fault) {
-        self.fault_log.lock().expect("no holder panics").applied.push(fault.clone());
+        self.log(|log| log.applied.push(fault.clone()));
     }
 
     /// Records that a broker may have lost unsynced bytes since `began`.
     pub(super) fn note_loss(&self, broker: usize, began: Duration) {
         let span = began..=sim::world().elapsed();
-        self.fault_log.lock().expect("no holder panics").losses.push((broker, span));
+        self.log(|log| log.losses.push((broker, span)));
     }
 
     /// The instant after this time, at the latest the end of all faults.
@@ -293,6 +326,7 @@ impl FaultInjector {
             Fault::PeerMisresolved { broker, other, to, for_ms } => {
                 self.misresolve(&fault, [*broker, *other, *to], *for_ms).await
             }
+            Fault::Copies { .. } => self.copies(&fault).await,
             Fault::FailPoint { .. } => self.fail_point(&fault).await,
             _ if tls::KINDS.contains(&fault.kind()) => self.tls_fault(&fault).await,
             _ => self.apply_to_disk(fault).await,
@@ -315,12 +349,8 @@ impl FaultInjector {
             Fault::DiskReplace { broker, dir, down_ms } => {
                 self.disk_replace(&fault, *broker, *dir, *down_ms).await;
             }
-            Fault::BitFlip { broker, file, batch, bit } => {
-                self.bit_flip(&fault, *broker, [*file, *batch, *bit])
-            }
-            Fault::SegmentLoss { broker, of_offsets, file, down_ms } => {
-                self.segment_loss(&fault, *broker, (*of_offsets, *file), *down_ms).await;
-            }
+            Fault::BitFlip { .. } => self.bit_flip(&fault),
+            Fault::SegmentLoss { .. } => self.segment_loss(&fault).await,
             Fault::LogDamage { .. } => self.log_damage(&fault).await,
             Fault::WriteStall { broker, dir, for_ms } => self.write_stall(&fault, *broker, *dir, *for_ms),
             Fault::FileDamage { broker, file, is_lost, choice, down_ms } => {

@@ -123,8 +123,8 @@ impl FaultInjector {
             if let Some(dir) = damage(host, (&files, &older), (scope, harm, choice)) {
                 tracing::info!(target: "norn_sim::fault", "{dir} is damaged");
                 self.count(fault);
-                let log = log_of(&dir).map(|(topic, partition)| (topic.to_owned(), partition));
-                self.fault_log.lock().expect("no holder panics").damaged_logs.extend(log);
+                let damaged = log_of(&dir).map(|(topic, partition)| (topic.to_owned(), partition));
+                self.log(|log| log.damaged_logs.extend(damaged));
             }
         }
         host.allow_start();

@@ -89,11 +89,7 @@ impl FaultInjector {
         if is_loss && self.comes_true(self.end, || serves(host)).await && meta_properties(host) == identity {
             let detail =
                 format!("{} takes part as its former self in spite of {harm:?}", broker_name(broker));
-            self.fault_log
-                .lock()
-                .expect("no holder panics")
-                .findings
-                .push(Finding::new("start-refused", detail));
+            self.log(|log| log.findings.push(Finding::new("start-refused", detail)));
         }
     }
 
@@ -156,11 +152,11 @@ impl FaultInjector {
 
     fn note_damaged_metadata(&self, host: &BrokerHost) {
         let damage = (host.key, norn_env::sim::world().elapsed());
-        self.fault_log.lock().expect("no holder panics").damaged_metadata.push(damage);
+        self.log(|log| log.damaged_metadata.push(damage));
     }
 
     /// Whether the condition holds before the deadline.
-    async fn comes_true(&self, deadline: clock::Instant, condition: impl Fn() -> bool) -> bool {
+    pub(super) async fn comes_true(&self, deadline: clock::Instant, condition: impl Fn() -> bool) -> bool {
         while clock::now() < deadline {
             if condition() {
                 return true;

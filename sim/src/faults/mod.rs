@@ -7,18 +7,20 @@ mod active;
 mod aimed;
 pub mod bit_flip;
 pub mod clean_shutdown;
+mod copies;
 mod directories;
 mod disk;
 mod display;
+pub mod effect;
 pub mod fail_points;
 mod files;
 pub mod injector;
-mod kinds;
 mod links;
 pub mod log_damage;
 mod metadata;
 pub mod operator;
 mod process;
+mod role;
 pub mod slow_network;
 #[cfg(test)]
 mod tests;
@@ -37,12 +39,15 @@ pub use self::files::FileKind;
 pub use self::links::Direction;
 use self::log_damage::{Harm, Scope};
 pub use self::metadata::MetadataHarm;
+use self::operator::Blunder;
+pub use self::role::Role;
 use self::tls::{KeyHarm, Stranger};
 
 /// A fault of a tape. Brokers and clients are counted from 0. Faults of clients that the world does not have are
 /// ignored.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, strum::IntoStaticStr, strum::VariantNames)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
 pub enum Fault {
     /// The process is killed (SIGKILL) and restarted later.
     Kill { broker: usize, down_ms: u64 },
@@ -78,11 +83,28 @@ pub enum Fault {
     /// The process is killed, and the disk of one data directory is replaced by an empty one before it starts again, if no partition
     /// counts the broker as in sync by then.
     DiskReplace { broker: usize, dir: usize, down_ms: u64 },
-    /// A bit flips in a durable record batch. The numbers select file, batch and bit.
-    BitFlip { broker: usize, file: u64, batch: u64, bit: u64 },
+    /// A bit flips in a durable record batch. The numbers select file, batch and bit, in `log` if that has any. `in_epoch`:
+    /// the bit is one of the leader epoch, which no CRC covers.
+    BitFlip {
+        broker: usize,
+        file: u64,
+        batch: u64,
+        bit: u64,
+        #[serde(default)]
+        log: Option<String>,
+        #[serde(default)]
+        in_epoch: bool,
+    },
     /// The process is killed, and a segment's file is gone before the next one starts, if other replicas have all its records. `file`
-    /// selects it among those of the offsets topic, or of the topics that keep all records or the last of each key.
-    SegmentLoss { broker: usize, of_offsets: bool, file: u64, down_ms: u64 },
+    /// selects it among those of `log`, of the offsets topic, or of the topics that keep all records or the last of each key.
+    SegmentLoss {
+        broker: usize,
+        of_offsets: bool,
+        file: u64,
+        down_ms: u64,
+        #[serde(default)]
+        log: Option<String>,
+    },
     /// The process ends, and after `down_ms` some files of one replica are damaged, if another replica is intact. `choice` selects them. An
     /// older copy is made `age_ms` before.
     LogDamage {
@@ -170,6 +192,20 @@ pub enum Fault {
     Balance { cancel_after_ms: u64 },
     /// A rate limits the replicas that moves add. Kafka's rates limit all that are not in sync.
     Throttle { is_kafkas: bool, bytes_per_s: u64, for_ms: u64 },
+    /// A topic has another setting for some time.
+    Configure { topic: String, name: String, value: String, for_ms: u64 },
+    /// All but so many records of the partition are deleted.
+    Trim { topic: String, partition: i32, kept: i64 },
+    /// The topic is deleted, and created again.
+    Recreate { topic: String },
+    /// The operator asks for something that the cluster must refuse.
+    Blunder { broker: usize, blunder: Blunder },
+    /// The followers of the partition are down for `lag_ms`, and then its leader is. Meanwhile the operator asks for unclean elections.
+    UncleanElection { topic: String, partition: i32, lag_ms: u64, down_ms: u64 },
+    /// All nodes are killed, and one is recovered as the only voter. The others return with their records or with empty disks.
+    LostMajority { broker: usize, is_wiped: bool },
+    /// So many nodes from `broker` on are copied, while all run or are stopped. The copies run on other hosts, and get records.
+    Copies { broker: usize, count: usize, is_stopped: bool, for_ms: u64 },
     /// All brokers and clients get new certificates, from the same authority or from its successor.
     TlsRotation { is_new_authority: bool },
     /// The broker's certificate expires, and its connections are reset. By the end it has loaded a new one.
@@ -184,24 +220,32 @@ pub enum Fault {
     SecureCluster,
 }
 
+/// How a replica that lacks committed records may be elected.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Unclean {
+    #[default]
+    Never,
+    OnRequest,
+    /// Also while the former leader runs.
+    BySetting,
+}
+
 impl Fault {
+    /// The names of all kinds, as tapes, reports and forks have them.
+    pub const KINDS: &'static [&'static str] = <Self as strum::VariantNames>::VARIANTS;
+
+    pub fn kind(&self) -> &'static str {
+        self.into()
+    }
+
     /// Whether the fault ends at once, and so has no effect.
     pub fn lasts_no_time(&self) -> bool {
-        match self {
-            Self::Pause { for_ms, .. }
-            | Self::DiskSlow { for_ms, .. }
-            | Self::DiskStall { for_ms, .. }
-            | Self::DiskError { for_ms, .. }
-            | Self::DiskFull { for_ms, .. }
-            | Self::LinkSlow { for_ms, .. }
-            | Self::LinkLoss { for_ms, .. }
-            | Self::PeerSlow { for_ms, .. }
-            | Self::PeerLoss { for_ms, .. }
-            | Self::AddressChange { for_ms, .. }
-            | Self::PeerCut { for_ms, .. }
-            | Self::LinkCut { for_ms, .. } => *for_ms == 0,
-            _ => false,
-        }
+        let is_timed = ["pause", "disk-slow", "disk-stall", "disk-error", "disk-full", "address-change"]
+            .contains(&self.kind())
+            || ["-slow", "-loss", "-cut"]
+                .iter()
+                .any(|end| ["link", "peer"].contains(&self.kind().trim_end_matches(end)));
+        is_timed && self.lasts_ms() == 0
     }
 
     /// The affected broker.
@@ -251,17 +295,11 @@ impl Fault {
             | Self::Promote { broker }
             | Self::Demote { broker }
             | Self::Remove { broker, .. }
+            | Self::Blunder { broker, .. }
+            | Self::LostMajority { broker, .. }
+            | Self::Copies { broker, .. }
             | Self::ClockDrift { broker, .. } => Some(*broker),
-            Self::ClientCrash { .. }
-            | Self::ClientPause { .. }
-            | Self::AtProbe { .. }
-            | Self::AtUnsynced { .. }
-            | Self::Upgrade
-            | Self::Reassign { .. }
-            | Self::Balance { .. }
-            | Self::TlsRotation { .. }
-            | Self::SecureCluster
-            | Self::Throttle { .. } => None,
+            _ => None,
         }
     }
 
@@ -317,6 +355,7 @@ impl Fault {
             Self::BitFlip { .. }
             | Self::ClockJump { .. }
             | Self::ClockDrift { .. }
+            | Self::Copies { .. }
             | Self::ClientCrash { .. } => None,
             Self::LinkSlow { client, .. }
             | Self::LinkLoss { client, .. }
@@ -324,7 +363,7 @@ impl Fault {
             | Self::LinkReset { client, .. } => Some(*client),
             Self::ClientPause { client, .. } => Some(Some(*client)),
             Self::Remove { is_dead: true, .. } | Self::Throttle { is_kafkas: true, .. } => Some(None),
-            Self::TlsExpiry { .. } => Some(None),
+            Self::TlsExpiry { .. } | Self::Recreate { .. } | Self::LostMajority { .. } => Some(None),
             _ if operator::is_change(self.kind()) || tls::KINDS.contains(&self.kind()) => None,
             _ => Some(None),
         }
@@ -368,26 +407,14 @@ impl Fault {
             | Self::AddressChange { for_ms, .. }
             | Self::PeerCut { for_ms, .. }
             | Self::Throttle { for_ms, .. }
+            | Self::Configure { for_ms, .. }
+            | Self::Copies { for_ms, .. }
             | Self::TlsExpiry { for_ms, .. }
             | Self::TlsFileDamage { for_ms, .. }
             | Self::TlsStall { for_ms, .. }
             | Self::LinkCut { for_ms, .. } => *for_ms,
-            Self::Restart { .. }
-            | Self::BitFlip { .. }
-            | Self::LinkReset { .. }
-            | Self::PeerReset { .. }
-            | Self::ClockJump { .. }
-            | Self::ClockDrift { .. }
-            | Self::Join { .. }
-            | Self::Promote { .. }
-            | Self::Demote { .. }
-            | Self::Remove { .. }
-            | Self::Upgrade
-            | Self::Reassign { .. }
-            | Self::TlsRotation { .. }
-            | Self::TlsStranger { .. }
-            | Self::SecureCluster
-            | Self::Balance { .. } => 0,
+            Self::UncleanElection { lag_ms, down_ms, .. } => lag_ms + down_ms,
+            _ => 0,
         }
     }
 }

@@ -102,7 +102,7 @@ impl FaultInjector {
         match clock::timeout_at(clock::now() + STOP_MAX, host.ended()).await {
             Ok(true) => {
                 let missing = clean_shutdown::missing(host, &self.fault_log());
-                self.fault_log.lock().expect("no holder panics").findings.extend(missing);
+                self.log(|log| log.findings.extend(missing));
             }
             // Another fault killed the process.
             Ok(false) => return host.allow_start(),
@@ -128,7 +128,7 @@ impl FaultInjector {
         if !self.fault_log().periods.iter().any(excuses) {
             let waits = waits::culprits(host.key).await;
             let detail = format!("the broker did not stop within {STOP_MAX:?}\n{waits}");
-            self.fault_log.lock().expect("no holder panics").findings.push(Finding::new("liveness", detail));
+            self.log(|log| log.findings.push(Finding::new("liveness", detail)));
         }
     }
 

@@ -266,7 +266,7 @@ fn injector() -> (BrokerHost, u64, FaultInjector) {
 }
 
 fn timed(at_ms: u64, fault: Fault) -> Timed {
-    Timed { at_ms, fault }
+    Timed::new(at_ms, fault)
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::tape::BrokerNode;
 
 /// A fault waits for one in so many kinds of changes. Otherwise the most frequent kind would always come first.
 const KINDS_ONE_IN: u64 = 3;
-const WITHIN_MS: u64 = 20_000;
+const WITHIN_MS: u64 = 8_000;
 const DOWN_MS_MAX: u64 = 2_000;
 
 /// A fault that strikes between the next few operations of a disk like that of `node`, or much later. By then only a change without a

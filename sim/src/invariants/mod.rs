@@ -23,9 +23,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use norn_broker::{Observation, ReplicaObservation};
-use norn_clients::check::NOTED_LAG_MIN;
+use norn_clients::check::{DeclaredLoss, NOTED_LAG_MIN};
 use norn_core::metadata::{Image, ImageDelta};
-use norn_env::sim::{node, probes, world};
+use norn_env::sim::{node, world};
 use norn_protocol::types::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use tokio::sync::Notify;
 
@@ -39,8 +39,13 @@ use self::reload::ReloadCheck;
 use self::removals::RemovalCheck;
 use self::restarts::{RestartCheck, DISK_FAULTS};
 use crate::faults::injector::FaultLog;
+use crate::faults::operator::Refounded;
+use crate::faults::Unclean;
 use crate::report::{Finding, Terms};
 use crate::world::{BrokerHost, Exit};
+
+/// How long after its isolation a broker may still lead.
+const HEARD_WITHIN: Duration = Duration::from_secs(5);
 
 /// A broken invariant is an error.
 type Checked = Result<(), Finding>;
@@ -96,7 +101,7 @@ impl Invariants {
         let cluster =
             Arc::new(Mutex::new(Cluster { quorum, broker_count: brokers.len(), ..Cluster::default() }));
         let shared = cluster.clone();
-        probes::add_observer(move |value| {
+        crate::world::observe(&brokers.clone(), move |value| {
             let (key, mut cluster) = (node::current(), shared.lock().expect("no holder panics"));
             let checked = cluster.of_any_world(key, value, &fault_log);
             cluster.note(checked);
@@ -131,6 +136,9 @@ impl Cluster {
             let fault_log = fault_log.lock().expect("no holder panics");
             fault_log.has_flipped(topic, index) || fault_log.damaged_logs.contains(&(topic.to_owned(), index))
         };
+        if let Some(Refounded(node)) = value.downcast_ref() {
+            (self.quorum, self.removals) = (QuorumCheck::new([*node].into()), RemovalCheck::default());
+        }
         self.reloads.observe(host, value, is_damaged)?;
         if let Some(Observation::Derived(log, observation)) = value.downcast_ref() {
             let check = self.derived.entry((log.topic_id, log.partition)).or_default();
@@ -190,7 +198,28 @@ impl Cluster {
         };
         let partition = self.partitions.entry((log.topic_id, log.partition)).or_default();
         let mut fault_log = fault_log.lock().expect("no holder panics");
+        if let Some((first, is_certain)) = partition.unclean_start(host.node(), observation) {
+            // The former leader commits on until it hears of its successor.
+            let (now, unclean) = (world().elapsed(), fault_log.unclean);
+            let isolations = fault_log
+                .periods
+                .iter()
+                .filter(|it| unclean == Unclean::BySetting && !it.fault.isolated().is_empty());
+            let span = now..=isolations.map(|it| *it.span.end() + HEARD_WITHIN).fold(now, Duration::max);
+            if unclean == Unclean::BySetting || unclean == Unclean::OnRequest && is_certain {
+                fault_log.declared_losses.push(DeclaredLoss {
+                    topic: log.topic.to_string(),
+                    partition: log.partition,
+                    first: first.0,
+                    span,
+                });
+            }
+        }
         match observation {
+            ReplicaObservation::Cleans(end) => {
+                let cleaned = fault_log.cleaned.entry((log.topic.to_string(), log.partition)).or_default();
+                *cleaned = end.0.max(*cleaned);
+            }
             // The checkpoint file of a log start is its only evidence.
             ReplicaObservation::Opened
                 if fault_log.damaged_logs.contains(&(log.topic.to_string(), log.partition)) =>
@@ -278,6 +307,7 @@ impl Cluster {
                 RemovalCheck::compare(process.node, &self.image, image)
             }
             Observation::Image(_)
+            | Observation::CallExpired { .. }
             | Observation::Share(..)
             | Observation::Coordinator(..)
             | Observation::Derived(..) => Ok(()),

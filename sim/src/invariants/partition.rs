@@ -33,8 +33,12 @@ pub(super) struct PartitionCheck {
     deleted: Option<Offset>,
     /// AlterPartition requests that the controller may still carry out.
     requests: Vec<IsrRequest>,
-    /// Whether committed records may be lost: under `flush.mode=async`, or after an unclean election.
+    /// Whether committed records may be lost under `flush.mode=async`.
     may_lose: bool,
+    /// The epoch of the last unclean election, and whether a leader has begun since. Until then nobody knows what remains.
+    unclean: Option<(LeaderEpoch, bool)>,
+    /// The highest high watermark before it, which former replicas have until they truncate.
+    committed_before: Offset,
 }
 
 /// One leader epoch: its leader has written the records from `start` to `end`.
@@ -49,6 +53,8 @@ struct Replica {
     /// Kept after the end of its process: what is flushed stays.
     state: Option<ReplicaState>,
     log_start: Option<Offset>,
+    /// The end of the committed records that it is known to have.
+    kept: Offset,
     /// The process that has shown that state.
     incarnation: u64,
     /// The newest that its present task has applied.
@@ -116,6 +122,27 @@ impl PartitionCheck {
         Ok(())
     }
 
+    /// If this is the first leader after an unclean election: the offset from which records may be lost, and whether it lacks committed ones.
+    pub fn unclean_start(
+        &mut self,
+        node: NodeId,
+        observation: &ReplicaObservation,
+    ) -> Option<(Offset, bool)> {
+        let (ReplicaObservation::State(state), Some((epoch, false))) = (observation, self.unclean) else {
+            return None;
+        };
+        state.leads_in.filter(|own| *own >= epoch)?;
+        let (committed, newest) = self.committed.unwrap_or((Offset::ZERO, None));
+        let has_all = state.last.end >= committed
+            && (state.last.epoch == LeaderEpoch::NONE || Some(state.last.epoch) >= newest);
+        let kept = self.replicas.get(&node).map_or(Offset::ZERO, |replica| replica.kept);
+        let first = if has_all { committed } else { kept.min(state.last.end) };
+        (self.unclean, self.committed, self.deleted) = (Some((epoch, true)), Some((first, None)), None);
+        self.committed_before = self.committed_before.max(committed);
+        self.replicas.values_mut().for_each(|replica| replica.kept = replica.kept.min(first));
+        Some((first, !has_all))
+    }
+
     /// An operator may have taken a replica's log start away.
     pub fn forget_deletions(&mut self) {
         self.deleted = None;
@@ -127,14 +154,16 @@ impl PartitionCheck {
 
     /// The highest high watermark of any leader.
     pub fn committed(&self) -> Offset {
-        self.committed.map_or(Offset::ZERO, |(committed, _)| committed)
+        self.committed.map_or(Offset::ZERO, |(committed, _)| committed).max(self.committed_before)
     }
 
     /// The newest image has another state of the partition; `None` if its topic is deleted.
     pub fn assign(&mut self, assignment: Option<Arc<Partition>>, image: &Image) -> Checked {
         let former = std::mem::replace(&mut self.assignment, assignment.clone());
         let Some(next) = assignment else { return Ok(()) };
-        self.may_lose |= next.last_unclean_epoch != LeaderEpoch::NONE;
+        if next.last_unclean_epoch > self.unclean.map_or(LeaderEpoch::NONE, |(epoch, _)| epoch) {
+            self.unclean = Some((next.last_unclean_epoch, false));
+        }
         // What a replica has flushed goes with it.
         let moved_away = self.replicas.iter_mut().filter(|(node, _)| !next.replicas.contains(node));
         moved_away.for_each(|(_, replica)| replica.state = None);
@@ -211,7 +240,15 @@ impl PartitionCheck {
         self.may_lose |= state.flush_mode == FlushMode::Async;
         let (committed, newest_epoch) = self.committed.unwrap_or((Offset::ZERO, None));
         let high_watermark = state.high_watermark;
-        if high_watermark <= committed {
+        let is_deposed =
+            state.leads_in.is_some_and(|own| self.unclean.is_some_and(|(epoch, begun)| begun && own < epoch));
+        if is_deposed {
+            self.committed_before = self.committed_before.max(high_watermark);
+        }
+        if high_watermark <= committed
+            || is_deposed
+            || state.leads_in.is_none() && high_watermark <= self.committed_before
+        {
             return Ok(());
         }
         ensure(state.leads_in.is_some(), "committed-prefix", || {
@@ -253,7 +290,7 @@ impl PartitionCheck {
 
     fn check_electable(&self, image: &Image) -> Checked {
         let (Some(partition), Some((committed, epoch)), false) =
-            (&self.assignment, self.committed, self.may_lose)
+            (&self.assignment, self.committed, self.may_lose || matches!(self.unclean, Some((_, false))))
         else {
             return Ok(());
         };
@@ -283,7 +320,7 @@ impl PartitionCheck {
 impl Replica {
     fn advance(&mut self, node: NodeId, state: &ReplicaState) -> Checked {
         let before = std::mem::replace(&mut self.partition_epoch, state.partition_epoch);
-        self.state = Some(*state);
+        (self.state, self.kept) = (Some(*state), self.kept.max(state.high_watermark).min(state.flushed));
         let [before, now] = [before, state.partition_epoch].map(|epoch| epoch.map_or(-1, |epoch| epoch.0));
         ensure(now >= before, "one-leader-per-epoch", || {
             format!("node {node} has returned from partition epoch {before} to {now}")

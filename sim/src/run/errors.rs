@@ -1,4 +1,4 @@
-//! Decides which logged errors a fault explains: a disk fault explains errors in its period, a flipped bit those that
+//! Decides which logged errors a fault explains: a disk fault explains the errors of its node in its period, a flipped bit those that
 //! name its log.
 
 use std::time::Duration;
@@ -35,7 +35,7 @@ pub fn judge_all(outcome: &mut Outcome) {
 }
 
 fn unexplained<'a>(errors: &'a [Logged], fault_log: &FaultLog) -> Option<&'a Logged> {
-    errors.iter().find(|error| {
+    errors.iter().filter(|error| !fault_log.copies.contains(&error.node)).find(|error| {
         ![
             of_a_bad_disk,
             of_a_flip,
@@ -55,7 +55,9 @@ fn of_a_bad_disk(error: &Logged, fault_log: &FaultLog) -> bool {
         let bad = matches!(period.fault.kind(), "disk-error" | "disk-full" | "bad-start");
         let end = *period.span.end();
         let taken_over = fault_log.aftermath.recovered_from(end).min(end + TAKEN_OVER_WITHIN);
-        bad && (*period.span.start()..=taken_over).contains(&error.at)
+        let is_struck =
+            period.fault.broker().is_some_and(|broker| fault_log.host_keys.get(broker) == Some(&error.node));
+        bad && is_struck && (*period.span.start()..=taken_over).contains(&error.at)
     })
 }
 
@@ -101,9 +103,13 @@ fn of_spoilt_keys(error: &Logged, fault_log: &FaultLog) -> bool {
 
 /// A leader ends a transaction by itself only if its topic may have lost the marker.
 fn of_a_lost_marker(error: &Logged, fault_log: &FaultLog) -> bool {
+    let is_async = fault_log.async_txn_topics.iter().any(|topic| error.line.contains(topic));
+    let mut declared = fault_log.declared_losses.iter().filter(|loss| *loss.span.start() <= error.at);
     error.line.contains("aborted a hanging transaction")
-        && fault_log.async_txn_topics.iter().any(|topic| error.line.contains(topic))
-        && fault_log.losses.iter().any(|(_, loss)| *loss.start() <= error.at)
+        && (is_async && fault_log.losses.iter().any(|(_, loss)| *loss.start() <= error.at)
+            || declared.any(|loss| {
+                loss.topic == "__transaction_state" || names(&error.line, &loss.topic, loss.partition)
+            }))
 }
 
 fn of_a_flip(error: &Logged, fault_log: &FaultLog) -> bool {
@@ -145,10 +151,15 @@ mod tests {
     fn a_disk_fault_explains_errors_in_its_period() {
         let fault = Fault::DiskError { broker: 0, op: DiskVerb::Sync, count: 1, for_ms: 5_000, stays_ms: 0 };
         let span = Duration::from_secs(10)..=Duration::from_secs(15);
-        let fault_log = FaultLog { periods: vec![FaultPeriod { fault, span }], ..FaultLog::default() };
+        let fault_log = FaultLog {
+            periods: vec![FaultPeriod { fault, span }],
+            host_keys: vec![1],
+            ..FaultLog::default()
+        };
         let explained = |at_s| unexplained(&error(at_s, "log is offline"), &fault_log).is_none();
         assert_eq!([9, 10, 25, 26].map(explained), [false, true, true, false]);
         assert!(unexplained(&error(12, ""), &FaultLog::default()).is_some());
+        assert!(unexplained(&error(12, ""), &FaultLog { host_keys: vec![2], ..fault_log.clone() }).is_some());
         let aftermath =
             crate::world::Aftermath::with_recoveries(vec![Duration::from_secs(16)..=Duration::from_secs(17)]);
         let recovered = FaultLog { aftermath, ..fault_log };
@@ -215,6 +226,7 @@ mod tests {
             last_offset: 3,
             path: "/data/0/t0-1/00.log".to_owned(),
             position: 7,
+            crc: 0,
         };
         let fault_log = FaultLog { corrupted: vec![flip], ..FaultLog::default() };
         let explained = |at_s, line| unexplained(&error(at_s, line), &fault_log).is_none();

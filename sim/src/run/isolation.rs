@@ -82,7 +82,7 @@ fn acks(tape: Tape) -> BTreeMap<String, norn_clients::check::AckTimes> {
 /// Consecutive stalls of five seconds. A single one would hardly change the p99, since a client waits for a response
 /// before its next request.
 fn stalls(tape: &mut Tape, fault: &Fault) {
-    tape.faults = (0..2).map(|n| Timed { at_ms: 1_000 + n * 5_500, fault: fault.clone() }).collect();
+    tape.faults = (0..2).map(|n| Timed::new(1_000 + n * 5_500, fault.clone())).collect();
 }
 
 /// The topics with the latency and throughput of a healthy world.

@@ -262,6 +262,7 @@ pub fn report_of(seed: u64, outcome: Result<Outcome, ConfigRejected>) -> Report 
     let rename = |finding: Finding| Finding { detail: with_names(&finding.detail), ..finding };
     report.findings = outcome.findings.into_iter().map(rename).collect();
     report.faults = outcome.fault_log.counts();
+    report.judged_percent = outcome.fault_log.troubles.judged_percent();
     report.acked_records = outcome.stats.acked_records;
     report.acks = outcome.stats.acks;
     report.fetched_records = outcome.stats.fetched_records;

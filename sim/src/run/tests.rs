@@ -23,7 +23,7 @@ fn busy(seed: u64) -> Tape {
 }
 
 fn with_faults(mut tape: Tape, faults: Vec<Fault>) -> Tape {
-    tape.faults = faults.into_iter().zip(1..).map(|(fault, i)| Timed { at_ms: i * 4_000, fault }).collect();
+    tape.faults = faults.into_iter().zip(1..).map(|(fault, i)| Timed::new(i * 4_000, fault)).collect();
     tape
 }
 
@@ -79,7 +79,7 @@ fn disk_and_link_faults_are_applied_and_end() {
 #[test]
 fn a_fault_without_a_target_is_not_counted() {
     let nothing = vec![
-        Fault::BitFlip { broker: 0, file: 1, batch: 2, bit: 3 },
+        Fault::BitFlip { broker: 0, file: 1, batch: 2, bit: 3, log: None, in_epoch: false },
         Fault::ClientCrash { client: 9, down_ms: 100 },
     ];
     assert!(passes(with_faults(empty(4), nothing)).faults.is_empty());
@@ -125,7 +125,7 @@ fn power_can_fail_while_no_process_runs() {
     {
         let mut tape = with_faults(empty(5), vec![down]);
         let at_ms = tape.faults[0].at_ms + 1_500;
-        tape.faults.push(Timed { at_ms, fault: Fault::PowerLoss { broker: 0, down_ms: 1_500 } });
+        tape.faults.push(Timed::new(at_ms, Fault::PowerLoss { broker: 0, down_ms: 1_500 }));
         assert_eq!(passes(tape).faults.len(), 2);
     }
 }
@@ -187,7 +187,7 @@ fn a_stopping_process_can_be_killed() {
         let mut tape = with_faults(empty(5), vec![Fault::GracefulStop { broker: 0, down_ms: 500 }]);
         tape.world.brokers[0].disk.sync_us = 100_000..200_000;
         let at_ms = tape.faults[0].at_ms + 20;
-        tape.faults.push(Timed { at_ms, fault: disturbance });
+        tape.faults.push(Timed::new(at_ms, disturbance));
         assert_eq!(passes(tape).faults.len(), 2);
     }
 }

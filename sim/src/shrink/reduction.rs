@@ -80,7 +80,10 @@ fn strike_aimless(tape: &mut Tape) {
     tape.faults.retain(|timed| {
         let topic = match &timed.fault {
             Fault::LogStall { log, .. } => log.rsplit_once('-').map(|(topic, _)| topic),
-            Fault::Reassign { topic, .. } => Some(topic.as_str()),
+            Fault::Reassign { topic, .. }
+            | Fault::Configure { topic, .. }
+            | Fault::Trim { topic, .. }
+            | Fault::Recreate { topic } => Some(topic.as_str()),
             _ => None,
         };
         // Internal topics do not belong to the plan.

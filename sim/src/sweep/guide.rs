@@ -102,7 +102,7 @@ impl Guide {
     }
 
     fn dense(&self, world: &World) -> More {
-        let permitted = Vec::from_iter(Fault::KINDS.into_iter().filter(|kind| world.permits(kind)));
+        let permitted = Vec::from_iter(Fault::KINDS.iter().copied().filter(|kind| world.permits(kind)));
         let kinds = BTreeSet::from_iter((0..KINDS_DRAWN).map(|_| *self.rng.pick(&permitted)));
         More { kinds: Vec::from_iter(kinds), ..More::default() }
     }

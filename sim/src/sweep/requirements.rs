@@ -12,6 +12,8 @@ use super::summary::FaultCount;
 const SIGNIFICANCE: f64 = 1e-4;
 /// Half of all seeds must acknowledge so many records.
 pub(super) const ACKED_MEDIAN_MIN: u64 = 250;
+/// Half of all seeds must be judged for so many percent of their faults' time.
+pub(super) const JUDGED_MEDIAN_MIN: u64 = 50;
 /// Half of all seeds must apply so many faults.
 pub(super) const FAULTS_MEDIAN_MIN: u64 = 5;
 /// The least share of seeds that apply a kind of fault, or meet a probe.
@@ -122,7 +124,7 @@ mod tests {
     #[test]
     fn tapes_draw_each_kind_more_often_than_sweeps_must_apply_it() {
         let tapes = Vec::from_iter((0..1_000).map(Tape::draw));
-        for kind in Fault::KINDS {
+        for &kind in Fault::KINDS {
             let has_kind = |tape: &&Tape| tape.faults.iter().any(|timed| timed.fault.kind() == kind);
             let drawn = tapes.iter().filter(has_kind).count();
             let share = if COMMON_KINDS.contains(&kind) { COMMON_SHARE } else { RARE_SHARE };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::requirements::{self, ACKED_MEDIAN_MIN, FAULTS_MEDIAN_MIN};
+use super::requirements::{self, ACKED_MEDIAN_MIN, FAULTS_MEDIAN_MIN, JUDGED_MEDIAN_MIN};
 use crate::faults::Fault;
 use crate::report::{Finding, Report, Verdict};
 use crate::tape::Class;
@@ -95,6 +95,8 @@ pub struct Summary {
     pub fetched_median: f64,
     pub commits_median: f64,
     pub faults_median: f64,
+    pub judged_median: f64,
+    pub cpu_median: f64,
     pub terms: TermsSpent,
     pub virtual_s: f64,
     pub cpu_s: f64,
@@ -148,6 +150,8 @@ impl Summary {
             fetched_median: median(whole().map(|report| report.fetched_records as f64)),
             commits_median: median(whole().map(|report| report.commits as f64)),
             faults_median: median(whole().map(|report| report.faults.values().sum::<u64>() as f64)),
+            judged_median: median(whole().map(|report| report.judged_percent as f64)),
+            cpu_median: median(whole().map(|report| report.cpu_s)),
             virtual_s,
             cpu_s,
             virtual_per_cpu: virtual_s / cpu_s.max(1e-9),
@@ -194,6 +198,15 @@ impl Summary {
         if requirements::is_median_below(&faults, FAULTS_MEDIAN_MIN) {
             missing.push(format!("the median seed has {faults_median} faults, not {FAULTS_MEDIAN_MIN}"));
         }
+        if requirements::is_median_below(
+            &Vec::from_iter(unforked.iter().map(|it| it.judged_percent)),
+            JUDGED_MEDIAN_MIN,
+        ) {
+            missing.push(format!(
+                "the median seed is judged {} % of its time, not {JUDGED_MEDIAN_MIN}",
+                self.judged_median
+            ));
+        }
         for (kind, applied_in) in requirements::lacking_kinds(&self.faults, unforked.len()) {
             missing.push(format!("{kind} was applied in {applied_in} of {seeds} seeds only"));
         }
@@ -233,6 +246,7 @@ impl Summary {
         }
         let Self { acked_median, fetched_median, commits_median, faults_median, .. } = self;
         println!("median seed: {acked_median} records acknowledged, {fetched_median} fetched, {commits_median} offset commits, {faults_median} faults");
+        println!("median seed: {} % judged, {:.2} CPU s", self.judged_median, self.cpu_median);
         self.terms.print();
         println!(
             "loaded: {:.0} virtual s in {:.0} CPU s: {:.0} virtual s per CPU s (median seed {:.0})",

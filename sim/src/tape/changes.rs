@@ -7,6 +7,7 @@ use norn_env::sim::Stream;
 
 use super::features::Feature;
 use super::schedule::CALM_MS;
+use super::subject::Subject;
 use super::{broker_ip, levels, BrokerNode, Tape, Timed, World};
 use crate::faults::Fault;
 
@@ -18,8 +19,6 @@ const REPLACED: f64 = 0.3;
 const DEDICATED: f64 = 0.3;
 /// The share of those with an old build that raises its level.
 const RAISED: f64 = 0.8;
-/// The share of the changing clusters that has no faults, so that nothing excuses what a change costs the clients.
-const WITHOUT_FAULTS: f64 = 0.15;
 /// The probability that a removed node is dead, and that a change is cancelled.
 const DEAD: f64 = 0.35;
 const CANCELLED: f64 = 0.3;
@@ -80,23 +79,18 @@ impl Shape {
         }
     }
 
-    /// Adds the changes to a tape that has its faults.
+    /// Adds the changes to a tape.
     pub fn add_changes(self, rng: &Stream, tape: &mut Tape) {
-        if rng.chance(WITHOUT_FAULTS) {
-            (tape.faults, tape.focus) = (vec![], None);
-        }
-        // The first corrupt batch would end all moves.
-        tape.faults.retain(|timed| !matches!(timed.fault, Fault::BitFlip { .. } | Fault::SegmentLoss { .. }));
         for topic in tape.clients.topics.iter_mut().filter(|topic| !topic.auto) {
             topic.configs.extend(ALL_THROTTLED.map(|(name, value)| (name.to_owned(), value.to_owned())));
         }
         let mut changes = vec![];
         let mut at_ms = if self.is_old { levels::roll(rng, &mut tape.world, &mut changes) } else { 0 };
         let end = tape.world.phases.chaos_ms - CALM_MS;
-        changes.extend((self.is_old && rng.chance(RAISED)).then_some(Timed { at_ms, fault: Fault::Upgrade }));
+        changes.extend((self.is_old && rng.chance(RAISED)).then_some(Timed::new(at_ms, Fault::Upgrade)));
         for fault in self.of_nodes(rng, &tape.world) {
             at_ms += tape.world.phases.scaled(rng.below(2 * NODES_EVERY_MS));
-            changes.push(Timed { at_ms: at_ms.min(end - 1), fault });
+            changes.push(Timed::new(at_ms.min(end - 1), fault));
         }
         changes.extend(of_replicas(rng, tape, end));
         tape.faults.extend(changes);
@@ -145,19 +139,16 @@ impl Shape {
 
 /// Reassignments and throttles until `end` (ms), also at the first level, which must refuse them.
 fn of_replicas(rng: &Stream, tape: &Tape, end: u64) -> Vec<Timed> {
-    let mut topics = Vec::from_iter(tape.clients.topics.iter().map(|topic| topic.name.as_str()));
-    topics.push("__consumer_offsets");
     let mut changes = vec![];
     let mut at_ms = rng.below(1_000);
     while at_ms < end {
-        let topic = *rng.pick(&topics);
-        changes.push(Timed { at_ms, fault: reassign(rng, topic) });
+        changes.push(Timed::new(at_ms, Subject::draw(rng, tape, false).fault("reassign", rng, tape, (0, 0))));
         at_ms += rng.below(2 * MOVES_EVERY_MS);
     }
     let mut at_ms = if rng.chance(0.7) { rng.below(THROTTLES_EVERY_MS.min(end)) } else { end };
     while at_ms < end {
         let for_ms = rng.range(1_000..THROTTLES_EVERY_MS);
-        changes.push(Timed { at_ms, fault: throttle(rng, for_ms) });
+        changes.push(Timed::new(at_ms, throttle(rng, for_ms)));
         at_ms += for_ms + rng.below(2 * THROTTLES_EVERY_MS);
     }
     changes
@@ -172,7 +163,6 @@ pub(super) fn change(kind: &str, rng: &Stream, broker: usize, for_ms: u64) -> Fa
         "remove" => {
             Fault::Remove { broker, is_dead: rng.chance(DEAD), cancel_after_ms: cancel_after_ms(rng) }
         }
-        "reassign" => reassign(rng, rng.pick::<&str>(&["t0", "__consumer_offsets"])),
         "balance" => balance(rng),
         "throttle" => throttle(rng, for_ms),
         _ => Fault::Upgrade,
@@ -225,7 +215,7 @@ fn set_role(config: &mut BTreeMap<String, String>, index: usize, role: &str) {
 }
 
 /// Nodes know each other by names, and clients know them by addresses.
-pub(super) fn set_listeners(config: &mut BTreeMap<String, String>, index: usize, is_broker: bool) {
+pub fn set_listeners(config: &mut BTreeMap<String, String>, index: usize, is_broker: bool) {
     let (ip, id) = (broker_ip(index), index + 1);
     let for_clients = if is_broker { format!("PLAINTEXT://{ip}:9092,") } else { String::new() };
     config.insert("listeners".to_owned(), format!("{for_clients}CONTROLLER://{ip}:5001"));

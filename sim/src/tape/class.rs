@@ -29,7 +29,7 @@ const SMALL: Class = Class {
     percent: 70,
     brokers: &[1, 3, 3, 3, 3],
     steady_ms: 1_500..3_000,
-    chaos_ms: 10_000..20_000,
+    chaos_ms: 12_000..22_000,
     features_max: 2..4,
     roles_kept: 0.35,
     partitions_max: 3,
@@ -63,7 +63,7 @@ pub const LARGE: Class = Class {
 const TURNOVER: [(&str, u64); 13] = [
     ("internal.journal.file.bytes", 1 << 15),
     ("internal.metadata.snapshot.entries", 5),
-    ("internal.segment.bytes", 2_000),
+    ("internal.segment.bytes", 700),
     ("leader.imbalance.check.interval.seconds", 1),
     ("log.cleaner.backoff.ms", 400),
     ("log.retention.check.interval.ms", 1_000),

@@ -1,21 +1,16 @@
-//! Worlds with a prompt cleaner: its settings, a compacted topic, and faults between the steps of its passes.
+//! Worlds with a prompt cleaner: its settings, and a compacted topic.
 
 use std::collections::BTreeMap;
 
 use norn_clients::workload::COMPACTED_TOPIC;
 use norn_env::sim::Stream;
 
-use super::{Tape, World};
-use crate::faults::fail_points::{self, LATE_SWAP};
-use crate::faults::{Fault, Strike};
+use super::Tape;
 
 /// The share of these worlds that have the topic. The others clean internal topics.
 const WITH_TOPIC: f64 = 0.8;
-/// The share of them in which faults wait for the cleaner, unless they have a focus, and the mean time between two such faults.
-const AIMED: f64 = 0.7;
-const AIMED_EVERY_MS: u64 = 6_000;
-/// The names of the probes between the steps of a pass have one of these words.
-const PROBES: [&str; 3] = ["cleaned", "cleaner", "cleaning"];
+/// The share of them in which some cleaners are busy elsewhere, so that replicas copy and repair what others have cleaned.
+const UNEVEN: f64 = 0.4;
 /// A key map for each data directory that 18 keys fill.
 const SMALLEST_MAP_BYTES: usize = 400;
 
@@ -25,8 +20,9 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
     if rng.chance(WITH_TOPIC) {
         tape.clients.add_compacted_topic(rng);
     }
-    if tape.takes_aimed_faults() && rng.chance(AIMED) {
-        tape.repeat(rng, AIMED_EVERY_MS, |world| aimed(rng, world));
+    let is_uneven = rng.chance(UNEVEN);
+    for broker in tape.world.brokers.iter_mut().filter(|_| is_uneven && rng.chance(0.5)) {
+        broker.config.insert("log.cleaner.backoff.ms".to_owned(), rng.range(30_000..45_000).to_string());
     }
 }
 
@@ -65,14 +61,4 @@ fn settings(rng: &Stream) -> BTreeMap<String, String> {
         settings.insert("log.roll.ms".to_owned(), rng.range(3_000..12_000).to_string());
     }
     settings
-}
-
-fn aimed(rng: &Stream, world: &World) -> Vec<Fault> {
-    let (broker, for_ms) = (rng.below(world.brokers.len() as u64) as usize, rng.range(50..3_000));
-    let mut fault = world.at_probe(rng, &PROBES, AIMED_EVERY_MS, for_ms);
-    if let (Fault::AtProbe { strike, .. }, true) = (&mut fault, rng.chance(0.3)) {
-        *strike = *rng.pick(&[Strike::DiskFull, Strike::DiskFull, Strike::SyncError, Strike::MetaError]);
-    }
-    let late_swap = fail_points::draw(LATE_SWAP, rng, broker, for_ms).filter(|_| rng.chance(0.3));
-    [fault].into_iter().chain(late_swap).collect()
 }

@@ -14,7 +14,7 @@ pub fn broker_ip(index: usize) -> std::net::Ipv4Addr {
 fn disk_limits(rng: &Stream) -> BTreeMap<String, String> {
     BTreeMap::from([
         ("internal.reserve.bytes".to_owned(), "262144".to_owned()),
-        ("log.dir.stall.timeout.ms".to_owned(), rng.range(100..20_000).to_string()),
+        ("log.dir.stall.timeout.ms".to_owned(), rng.range(100..*rng.pick(&[3_000, 20_000])).to_string()),
     ])
 }
 
@@ -113,7 +113,7 @@ pub fn draw_member(rng: &Stream, index: usize, voters: usize) -> BTreeMap<String
         set("broker.session.timeout.ms", rng.range(1_500..9_000).to_string());
     }
     if rng.chance(0.5) {
-        set("replica.lag.time.max.ms", rng.range(300..10_000).to_string());
+        set("replica.lag.time.max.ms", rng.range(300..*rng.pick(&[1_500, 10_000])).to_string());
     }
     if rng.chance(0.5) {
         set("leader.imbalance.check.interval.seconds", rng.range(1..20).to_string());

@@ -12,7 +12,7 @@ use norn_env::sim::Stream;
 use super::changes::Shape;
 use super::features::{self, Feature};
 use super::{
-    config, focus, limits, replication_factor, schedule, BrokerNode, Class, DiskSpeed, Phases, Tape, World,
+    config, limits, replication_factor, sequence, BrokerNode, Class, DiskSpeed, Phases, Tape, World,
 };
 use crate::faults::Fault;
 
@@ -26,9 +26,19 @@ impl Tape {
         let (stream, count) = (|name: &str| Stream::detached(seed, name), class.broker_count(seed));
         let features = features::draw(&stream("tape/features"), class, count);
         let changes = Shape::draw(&stream("tape/changing"), count, &features);
+        // Nothing then excuses what a change of the cluster costs the clients.
+        let has_faults = !stream("tape/quiet").chance(if features.contains(&Feature::Changes) {
+            QUIET_CHANGING
+        } else {
+            QUIET
+        });
+        let restarts = features
+            .iter()
+            .any(|it| matches!(it, Feature::Changes | Feature::Upgrade | Feature::IdlePartitions));
+        let only_delays = !restarts && count > 1 && stream("tape/only-delays").chance(ONLY_DELAYS);
         let world = World {
-            brokers: brokers(seed, count, changes),
-            net: net(&stream("tape/net")),
+            brokers: brokers(seed, count, changes, only_delays),
+            net: net(&stream("tape/net"), only_delays),
             buggify: stream("tape/buggify").chance(0.7),
             small_limits: false,
             security: Default::default(),
@@ -36,9 +46,8 @@ impl Tape {
         };
         let mut clients = clients(seed, &world, count);
         class.reduce(&stream("tape/roles"), &mut clients);
-        let faults = schedule::draw(seed, &world, clients.client_count());
-        let mut tape = Self { seed, focus: None, world, faults, clients, experiments: None, reseeds: vec![] };
-        focus::draw(&stream("tape/focus"), &mut tape);
+        let mut tape =
+            Self { seed, focus: None, world, faults: vec![], clients, experiments: None, reseeds: vec![] };
         let add = |tape: &mut Tape, feature, draw: &dyn Fn(&Stream, &mut Tape)| {
             if features.contains(&feature) {
                 draw(&stream(&format!("tape/{feature:?}")), tape);
@@ -53,9 +62,14 @@ impl Tape {
         add(&mut tape, Feature::Transactions, &super::transactions::draw);
         add(&mut tape, Feature::ShareGroups, &super::shares::draw);
         add(&mut tape, Feature::ConsumerGroups, &super::groups::draw);
-        add(&mut tape, Feature::Tls, &super::tls::draw);
+        add(&mut tape, Feature::Tls, &|rng, tape| super::tls::draw(rng, tape, has_faults && !only_delays));
         add(&mut tape, Feature::Logins, &super::auth::draw);
+        if has_faults {
+            sequence::draw(&stream("tape/sequences"), &mut tape, only_delays);
+        }
+        tape.fit_unclean_elections(&stream("tape/unclean"));
         tape.hasten_turnover();
+        tape.fit_timeouts(only_delays);
         tape.fit_journals();
         super::racks::complete(&mut tape.world.brokers);
         limits::draw(&stream("tape/small-limits"), &mut tape);
@@ -63,6 +77,32 @@ impl Tape {
         class.draw_experiments(&stream("tape/experiments"), &mut tape);
         tape.draw_bursts(&stream("tape/bursts"));
         tape
+    }
+
+    /// Such an election loses nothing unless a leader commits alone, and the quorum can spare its followers.
+    fn fit_unclean_elections(&mut self, rng: &Stream) {
+        if self.faults.iter().all(|timed| timed.fault.kind() != "unclean-election") {
+            return;
+        }
+        self.clients.replication_factor = 2;
+        self.clients.topics.iter_mut().for_each(|topic| _ = topic.configs.remove("min.insync.replicas"));
+        if rng.chance(0.25) {
+            self.world.configure(&[("unclean.leader.election.enable".to_owned(), "true".to_owned())].into());
+        }
+    }
+
+    /// A timeout below the world's latency would strike at any time, and so excuse everything.
+    fn fit_timeouts(&mut self, only_delays: bool) {
+        let least_ms = self.world.latency_max().as_millis() as u64 + if only_delays { 2_000 } else { 100 };
+        for settings in self.settings_mut() {
+            let names = ["log.dir.stall.timeout.ms", "replica.lag.time.max.ms"];
+            for (_, ms) in settings
+                .iter_mut()
+                .filter(|(name, _)| names[..1 + usize::from(only_delays)].contains(&name.as_str()))
+            {
+                *ms = ms.parse().unwrap_or(0).max(least_ms).to_string();
+            }
+        }
     }
 
     /// Gives the brokers of a world with idle partitions the default journal. A short one has no space for the leader epochs of
@@ -85,6 +125,13 @@ impl Tape {
 }
 
 const JOURNAL_BYTES: &str = "internal.journal.file.bytes";
+/// The shares of the worlds without faults, among those that change and among the others.
+const QUIET_CHANGING: f64 = 0.12;
+const QUIET: f64 = 0.02;
+/// The share of the clusters without restarts that are fast, and whose faults only delay.
+const ONLY_DELAYS: f64 = 0.25;
+/// The probability that a host has another kind of disk than the others.
+const OTHER_DISK: f64 = 0.15;
 /// The probability that the brokers of a larger cluster are in two racks.
 const RACKS: f64 = 0.5;
 
@@ -106,9 +153,13 @@ fn clients(seed: u64, world: &World, count: usize) -> Plan {
     }
 }
 
-fn brokers(seed: u64, count: usize, changes: Shape) -> Vec<BrokerNode> {
+fn brokers(seed: u64, count: usize, changes: Shape, is_fast: bool) -> Vec<BrokerNode> {
     let stream = |name: &str| Stream::detached(seed, name);
-    let host = |index| broker(&stream(&format!("tape/broker/{index}")), index);
+    let host = |index| {
+        let rng = stream(&format!("tape/broker/{index}"));
+        let disk = disk(&if rng.chance(OTHER_DISK) { rng.clone() } else { stream("tape/disks") }, is_fast);
+        broker(&rng, index, disk)
+    };
     let mut brokers: Vec<BrokerNode> = (0..changes.controllers + count).map(host).collect();
     if count > 1 {
         let fewest_voters = if count < 3 { 1 } else { 3 };
@@ -143,7 +194,7 @@ fn phases(rng: &Stream, class: &Class) -> Phases {
     }
 }
 
-fn broker(rng: &Stream, index: usize) -> BrokerNode {
+fn broker(rng: &Stream, index: usize, disk: DiskSpeed) -> BrokerNode {
     let wrong_clock = rng.chance(0.5);
     let clock = |range: u64| match wrong_clock {
         true => rng.range(0..2 * range) as i64 - range as i64,
@@ -152,14 +203,14 @@ fn broker(rng: &Stream, index: usize) -> BrokerNode {
     BrokerNode {
         clock_offset_ms: clock(120_000),
         clock_drift_ppm: clock(500),
-        disk: disk(rng),
+        disk,
         config: config::draw(rng, index),
     }
 }
 
-fn disk(rng: &Stream) -> DiskSpeed {
+fn disk(rng: &Stream, is_fast: bool) -> DiskSpeed {
     let cold_reads = [0.0, 0.02, 0.1, 0.5][rng.below(4) as usize];
-    let (read_us, write_us, sync_us, meta_us, slow) = match rng.below(10) {
+    let (read_us, write_us, sync_us, meta_us, slow) = match rng.below(if is_fast { 7 } else { 10 }) {
         // A disk with a battery-backed cache.
         0..=1 => (5..50, 2..10, 20..200, 5..50, 0.001),
         // A solid-state disk.
@@ -177,17 +228,20 @@ fn is_fast(net: &NetConfig) -> bool {
     is_steady && net.bandwidth.is_none() && net.latency.end < Duration::from_millis(1)
 }
 
-fn net(rng: &Stream) -> NetConfig {
+fn net(rng: &Stream, is_fast: bool) -> NetConfig {
     let ms =
         |range: std::ops::Range<u64>| Duration::from_micros(range.start)..Duration::from_micros(range.end);
-    let latency = match rng.below(4) {
+    let latency = match rng.below(if is_fast { 3 } else { 4 }) {
         0 => ms(20..120),
         1 | 2 => ms(100..2_000),
         _ => ms(500..12_000),
     };
     let mut net = NetConfig { latency, ..NetConfig::default() };
+    if is_fast {
+        return NetConfig { spike_probability: 0.0, ..net };
+    }
     net.spike_probability = [0.0, 0.002, 0.01][rng.below(3) as usize];
-    if rng.chance(0.15) {
+    if rng.chance(0.1) {
         net.loss = rng.unit() * 0.01;
     }
     if rng.chance(0.2) {
@@ -213,21 +267,5 @@ mod tests {
         let text = |seed| serde_json::to_string(&Tape::draw(seed)).unwrap();
         assert_eq!(text(7), text(7));
         assert_ne!(text(7), text(8));
-    }
-
-    #[test]
-    fn some_worlds_lose_power_during_the_sync_of_retried_batches() {
-        let interrupted = |seed: &u64| {
-            let faults = Tape::draw(*seed).faults;
-            // Faults of other kinds may come between the three.
-            faults.iter().any(|slow| {
-                let Fault::DiskSlow { for_ms, .. } = slow.fault else { return false };
-                let end = slow.at_ms + for_ms;
-                let mut during = faults.iter().filter(|it| (slow.at_ms..=end).contains(&it.at_ms));
-                during.any(|it| matches!(it.fault, Fault::LinkReset { client: None, .. }))
-                    && during.any(|it| it.at_ms == end && matches!(it.fault, Fault::PowerLoss { .. }))
-            })
-        };
-        assert!((10..80).contains(&(0..200).filter(interrupted).count()));
     }
 }

@@ -2,15 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use norn_clients::workload::Role;
 use norn_env::sim::Stream;
 
 use self::Feature::*;
-use super::schedule::{self, CALM_MS};
-use super::{Class, Tape, Timed, World};
-use crate::faults::operator::{self, LEVEL_MAX};
-use crate::faults::Fault;
-use crate::probes::KNOWN;
+use super::{Class, World};
+use crate::faults::operator::LEVEL_MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Feature {
@@ -84,47 +80,12 @@ impl World {
     pub(super) fn configure(&mut self, settings: &BTreeMap<String, String>) {
         self.brokers.iter_mut().for_each(|broker| broker.config.extend(settings.clone()));
     }
-
-    /// A fault that waits for one of the probes whose names have any of these parts.
-    pub(super) fn at_probe(&self, rng: &Stream, parts: &[&str], within_ms: u64, for_ms: u64) -> Fault {
-        let probes = Vec::from_iter(KNOWN.iter().filter(|name| parts.iter().any(|part| name.contains(part))));
-        schedule::at_probe(rng.pick(&probes).to_string(), within_ms, rng, &self.brokers[0], for_ms)
-    }
-}
-
-impl Tape {
-    /// Whether features may add faults of their own. A focus keeps its sequence, and a world without faults stays so.
-    pub(super) fn takes_aimed_faults(&self) -> bool {
-        let is_fault = |kind| !operator::is_change(kind) && kind != "reconfigure";
-        self.focus.is_none() && self.faults.iter().any(|timed| is_fault(timed.fault.kind()))
-    }
-
-    /// The numbers of the clients with such a role.
-    pub(super) fn numbers_of(&self, is_own: fn(&Role) -> bool) -> Vec<usize> {
-        self.clients
-            .clients
-            .iter()
-            .filter(|client| is_own(&client.role))
-            .map(|client| client.number)
-            .collect()
-    }
-
-    /// Adds faults that begin together until the calm at the end, about every `every_ms`, and about three times at least.
-    pub(super) fn repeat(&mut self, rng: &Stream, every_ms: u64, draw: impl Fn(&World) -> Vec<Fault>) {
-        let end = self.world.phases.chaos_ms - CALM_MS;
-        let every_ms = every_ms.min(end / 3);
-        let mut at_ms = rng.below(every_ms);
-        while at_ms < end {
-            self.faults.extend(draw(&self.world).into_iter().map(|fault| Timed { at_ms, fault }));
-            at_ms += rng.range(every_ms / 2..every_ms * 3 / 2);
-        }
-        self.faults.sort_by_key(|timed| timed.at_ms);
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tape::Tape;
 
     fn has(Tape { world, clients, .. }: &Tape, feature: Feature) -> bool {
         match feature {

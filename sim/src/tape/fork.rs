@@ -9,8 +9,9 @@ use norn_env::sim::Stream;
 use serde::{Deserialize, Serialize};
 
 use super::schedule::{self, CALM_MS};
+use super::subject::Subject;
 use super::{focus, Reseed, Tape, Timed};
-use crate::faults::{tls, Fault};
+use crate::faults::Fault;
 use crate::probes;
 
 /// The time for which each fault of a fork waits for its probe. The next one begins then.
@@ -45,7 +46,7 @@ pub enum Aim {
 /// More of some faults, as far as the world permits them. A focus and a light load change a run from its start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct More {
-    /// The name of a focus, whose sequence replaces most faults of the tape.
+    /// The name of a focus, which stands for its kinds.
     pub focus: Option<&'static str>,
     /// The kinds of which faults are added.
     pub kinds: Vec<&'static str>,
@@ -55,10 +56,10 @@ pub struct More {
 
 impl More {
     fn apply(&self, rng: &Stream, tape: &mut Tape, span_ms: Range<u64>) {
-        if let Some(focus) = self.focus.and_then(focus::named).filter(|focus| focus.suits(&tape.world)) {
-            focus.apply(rng, tape);
-        }
-        add_kinds(rng, tape, span_ms, &self.kinds);
+        let focus = self.focus.and_then(focus::named).filter(|focus| focus.suits(&tape.world));
+        tape.focus = focus.map(|focus| focus.name.to_owned());
+        let kinds = focus.iter().flat_map(|focus| focus.kinds()).chain(self.kinds.iter().copied());
+        add_kinds(rng, tape, span_ms, &Vec::from_iter(kinds));
         tape.fit_journals();
         for client in tape.clients.clients.iter_mut().filter(|_| self.is_light) {
             client.think_ms = client.think_ms.max(LIGHT_THINK_MS);
@@ -92,7 +93,7 @@ fn add_strikes(rng: &Stream, tape: &mut Tape, span_ms: Range<u64>, probe: &str) 
         let for_ms = rng.range(50..STRIKE_LASTS_MS_MAX);
         let fault =
             schedule::at_probe(probe.to_owned(), STRIKE_EVERY_MS, rng, &tape.world.brokers[0], for_ms);
-        tape.faults.push(Timed { at_ms, fault });
+        tape.faults.push(Timed::new(at_ms, fault));
     }
 }
 
@@ -102,10 +103,12 @@ fn add_kinds(rng: &Stream, tape: &mut Tape, span_ms: Range<u64>, kinds: &[&str])
     let mut at_ms = span_ms.start + rng.below(MORE_EVERY_MS);
     while at_ms < span_ms.end && !kinds.is_empty() {
         let target = (rng.below(tape.world.brokers.len() as u64) as usize, schedule::lasts_ms(rng));
-        let mut fault = match *rng.pick(&kinds) {
-            kind if tls::KINDS.contains(&kind) => super::tls::fault(kind, rng, &tape.world, target),
-            kind => schedule::fault(kind, rng, &tape.world, tape.clients.client_count(), target),
-        };
+        let (kind, subject) = (*rng.pick(&kinds), Subject::draw(rng, tape, false));
+        if !subject.permits(kind, tape) {
+            at_ms += rng.below(MORE_EVERY_MS / 4);
+            continue;
+        }
+        let mut fault = subject.fault(kind, rng, tape, target);
         // Each second jump undoes the one before. Many would add up to an hour, and a broker then rightly refuses the clients' timestamps.
         if let Fault::ClockJump { broker, by_ms } = &mut fault {
             if jumped_ms[*broker] != 0 {
@@ -113,7 +116,7 @@ fn add_kinds(rng: &Stream, tape: &mut Tape, span_ms: Range<u64>, kinds: &[&str])
             }
             jumped_ms[*broker] += *by_ms;
         }
-        tape.faults.push(Timed { at_ms, fault });
+        tape.faults.push(Timed::new(at_ms, fault));
         at_ms += rng.below(2 * MORE_EVERY_MS);
     }
 }
@@ -165,7 +168,7 @@ impl FromStr for Aim {
         }
         let mut more = More::default();
         for word in text.split('+') {
-            match (Fault::KINDS.into_iter().find(|kind| *kind == word), focus::named(word)) {
+            match (Fault::KINDS.iter().copied().find(|kind| *kind == word), focus::named(word)) {
                 (Some(kind), _) => more.kinds.push(kind),
                 (None, Some(focus)) if more.focus.is_none() => more.focus = Some(focus.name),
                 (None, Some(_)) => return Err(format!("a fork has one focus, and {word} is a second")),
@@ -240,10 +243,10 @@ mod tests {
 
     #[test]
     fn a_fork_with_any_kind_or_focus_reads_back_from_its_text() {
-        let kinds = Fault::KINDS.map(|kind| More { kinds: vec![kind], ..More::default() });
+        let kinds = Fault::KINDS.iter().map(|kind| More { kinds: vec![kind], ..More::default() });
         let foci = focus::ALL.iter().map(|focus| More { focus: Some(focus.name), ..More::default() });
         let all = More { focus: Some("new-disk"), kinds: vec!["kill", "pause"], is_light: true };
-        for aim in kinds.into_iter().chain(foci).chain([all]).map(|more| Some(Aim::More(more))) {
+        for aim in kinds.chain(foci).chain([all]).map(|more| Some(Aim::More(more))) {
             let fork = Fork { reseed: Reseed { at_ms: 0, salt: 7 }, aim };
             assert_eq!(fork.to_string().parse(), Ok(fork));
         }

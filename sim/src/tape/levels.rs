@@ -20,7 +20,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
     }
     install_old_build(rng, &mut world.brokers);
     let at_ms = roll(rng, world, &mut tape.faults);
-    tape.faults.push(Timed { at_ms, fault: Fault::Upgrade });
+    tape.faults.push(Timed::new(at_ms, Fault::Upgrade));
     tape.faults.sort_by_key(|timed| timed.at_ms);
 }
 
@@ -40,12 +40,12 @@ pub(super) fn roll(rng: &Stream, world: &mut World, changes: &mut Vec<Timed>) ->
     for (round, build) in builds.into_iter().enumerate() {
         for broker in 0..founders {
             if round == 0 && broker == founders - 1 {
-                changes.push(Timed { at_ms, fault: Fault::Upgrade });
+                changes.push(Timed::new(at_ms, Fault::Upgrade));
                 at_ms += 500;
             }
             let settings = BTreeMap::from([(LEVEL_MAX.to_owned(), build.clone())]);
             let fault = Fault::Reconfigure { broker, settings, down_ms: rng.range(20..500) };
-            changes.push(Timed { at_ms, fault });
+            changes.push(Timed::new(at_ms, fault));
             at_ms += rng.range(500..2_500);
         }
     }

@@ -16,11 +16,12 @@ mod idle;
 pub mod layout;
 mod levels;
 mod limits;
-mod quorum;
 mod racks;
 mod schedule;
 mod security;
+mod sequence;
 mod shares;
+mod subject;
 mod tls;
 mod transactions;
 mod validation;
@@ -30,7 +31,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
-pub use changes::BOOTSTRAP_SERVERS;
+pub use changes::{set_listeners, BOOTSTRAP_SERVERS};
 pub use class::Class;
 pub use config::broker_ip;
 pub use draw::broker_count;
@@ -44,14 +45,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 pub use tls::{ClientAuth, Tls};
 
-use crate::faults::Fault;
+use crate::faults::{Fault, Role};
 
 /// The description of a run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Tape {
     /// The seed of the run's own random streams: schedule, network, disk, buggify.
     pub seed: u64,
-    /// The [`focus`] that has shaped the world and its faults. It only informs the reader.
+    /// The [`focus`] of a fork. It only informs the reader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub focus: Option<String>,
     pub world: World,
@@ -91,8 +92,16 @@ pub struct Reseed {
 pub struct Timed {
     /// Virtual time since the start of the chaos phase.
     pub at_ms: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<Role>,
     #[serde(flatten)]
     pub fault: Fault,
+}
+
+impl Timed {
+    pub fn new(at_ms: u64, fault: Fault) -> Self {
+        Self { at_ms, role: None, fault }
+    }
 }
 
 /// The simulated world.
@@ -125,7 +134,31 @@ fn replication_factor(brokers: usize) -> usize {
     brokers.min(3)
 }
 
+/// How long a response may take without faults. The base is for the broker's own pauses. The others are the numbers of steps that may
+/// be in the way: slow syncs, hops from host to host, their spikes and lost packets, and bytes on a link.
+const ANSWERED_WITHIN: Duration = Duration::from_millis(100);
+const SYNCS: u32 = 4;
+const HOPS: u32 = 16;
+const SPIKES: u32 = 3;
+const RESENT: u32 = 2;
+const SENT_BYTES: u64 = 512 << 10;
+
 impl World {
+    /// How long a response may take without faults, beyond what its request allows.
+    pub fn latency_max(&self) -> Duration {
+        let disks = self.brokers.iter().map(|broker| broker.disk.latency_max()).max().unwrap_or_default();
+        ANSWERED_WITHIN + disks + self.network_latency_max()
+    }
+
+    pub fn network_latency_max(&self) -> Duration {
+        let net = &self.net;
+        let resent = if net.loss > 0.0 { net.retransmit.end * RESENT } else { Duration::ZERO };
+        let spikes = if net.spike_probability > 0.0 { net.spike.end * SPIKES } else { Duration::ZERO };
+        let sending =
+            net.bandwidth.map_or(Duration::ZERO, |per_s| Duration::from_millis(SENT_BYTES * 1_000 / per_s));
+        net.latency.end * HOPS + spikes + resent + sending
+    }
+
     /// Whether the operator may change the cluster.
     pub fn is_changing(&self) -> bool {
         self.brokers.iter().any(BrokerNode::is_newcomer)
@@ -188,6 +221,11 @@ pub struct DiskSpeed {
 const SLOW_UP_TO_FACTOR: u32 = 30;
 
 impl DiskSpeed {
+    /// Its part of [`World::latency_max`].
+    pub fn latency_max(&self) -> Duration {
+        Duration::from_micros(self.sync_us.end) * Latency::SLOW * SYNCS
+    }
+
     /// Converts to the simulated disk's type, `factor` times slower.
     pub fn latency(&self, factor: u32) -> Latency {
         let range = |us: &Range<u64>| {

@@ -5,17 +5,13 @@ use std::time::Duration;
 use norn_env::sim::Stream;
 use serde::{Deserialize, Serialize};
 
-use super::schedule::{self, CALM_MS};
 use super::{Tape, Timed, World};
 use crate::faults::tls::{self, KeyHarm, Stranger};
-use crate::faults::{operator, Fault};
+use crate::faults::Fault;
 
 /// The share of these worlds that begin without it, if they have so many founders at most. More are not restarted twice in time.
 const SECURED_LATER: f64 = 0.35;
 const FOUNDERS_MAX: usize = 5;
-/// The probability that such a world has a kind of fault, and the mean time between two of that kind.
-const KIND_ENABLED: f64 = 0.7;
-const EVERY_MS: u64 = 15_000;
 /// How long a broker may need to read and decode its files.
 const LOADED_WITHIN_MS: u64 = 500;
 
@@ -48,30 +44,18 @@ impl Tls {
     }
 }
 
-/// Gives the world TLS, and its faults if it has any others.
-pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
+/// Gives the world TLS. One that `has_faults` may begin without.
+pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
     tape.world.security.tls = Some(Tls {
         client_auth: *rng.pick(&[ClientAuth::None, ClientAuth::Requested, ClientAuth::Required]),
         is_old_version: rng.chance(0.2),
         names_peers: rng.chance(0.5),
         reload_ms: if rng.chance(0.2) { 5_000 } else { rng.range(200..2_000) },
     });
-    if tape.faults.iter().all(|timed| operator::is_change(timed.fault.kind())) {
-        return;
-    }
     let world = &tape.world;
     let founders = world.brokers.iter().filter(|host| !host.is_newcomer()).count();
-    if founders <= FOUNDERS_MAX && rng.chance(SECURED_LATER) {
-        tape.faults
-            .push(Timed { at_ms: world.phases.scaled(rng.range(500..20_000)), fault: Fault::SecureCluster });
-    }
-    for kind in tls::KINDS.into_iter().filter(|kind| permits(world, kind) && rng.chance(KIND_ENABLED)) {
-        let mut at_ms = world.phases.scaled(rng.range(500..2 * EVERY_MS));
-        while at_ms < world.phases.chaos_ms.saturating_sub(CALM_MS) {
-            let target = (rng.below(world.brokers.len() as u64) as usize, schedule::lasts_ms(rng));
-            tape.faults.push(Timed { at_ms, fault: fault(kind, rng, world, target) });
-            at_ms += world.phases.scaled(rng.range(EVERY_MS / 10..2 * EVERY_MS));
-        }
+    if has_faults && founders <= FOUNDERS_MAX && rng.chance(SECURED_LATER) {
+        tape.faults.push(Timed::new(world.phases.scaled(rng.range(500..20_000)), Fault::SecureCluster));
     }
     tape.faults.sort_by_key(|timed| timed.at_ms);
 }

@@ -142,7 +142,7 @@ mod tests {
     #[test]
     fn invalid_references_are_reported() {
         let mut tape = Tape::large(1);
-        let fault = |at_ms, fault| Timed { at_ms, fault };
+        let fault = |at_ms, fault| Timed::new(at_ms, fault);
         tape.faults = vec![
             fault(5, Fault::Restart { broker: 7 }),
             fault(4, Fault::ClientCrash { client: 99, down_ms: 1 }),

@@ -350,6 +350,17 @@ impl BrokerHost {
         self.with(|state| state.former_settings.iter().map(value).fold(value(&state.settings), choose))
     }
 
+    pub fn settings(&self) -> BTreeMap<String, String> {
+        self.with(|state| state.settings.clone())
+    }
+
+    /// The configuration of a process that starts now.
+    pub fn config(&self) -> norn_broker::config::Config {
+        let mut settings = self.settings();
+        super::Secured::current().add_settings(self.index, &mut settings);
+        process::config(&settings).expect("the broker has started with these")
+    }
+
     /// A setting of the next process.
     pub fn setting(&self, name: &str) -> Option<String> {
         self.with(|state| state.settings.get(name).cloned())

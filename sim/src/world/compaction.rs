@@ -94,7 +94,7 @@ fn judge(
         return Some(Finding::new("compaction", detail));
     }
     let plan = plan?;
-    let has_all = plan.sync || fault_log.losses.is_empty();
+    let has_all = !fault_log.may_have_lost(&plan.name, plan.sync);
     let cleaned_everywhere = replicas.iter().map(|(_, log)| log.active_base).min()?;
     replicas.iter().find_map(|(broker, log)| {
         let forgotten = forgotten_producer(log, observed, start).filter(|_| has_all);
@@ -110,7 +110,7 @@ fn keeps_markers(tape: &Tape, topic: &str, fault_log: &FaultLog) -> bool {
     let may_expire =
         tape.world.brokers.iter().any(|host| host.config.contains_key("log.cleaner.delete.retention.ms"));
     let has_all =
-        tape.clients.transactions.as_ref().is_some_and(|plan| plan.sync || fault_log.losses.is_empty());
+        tape.clients.transactions.as_ref().is_some_and(|plan| !fault_log.may_have_lost(topic, plan.sync));
     txn_plan::TOPICS.contains(&topic) && has_all && !may_expire
 }
 

@@ -32,7 +32,11 @@ impl Ending {
         let in_time = async {
             let Some(until) = self.until else { return phases.await };
             let cut = clock::now() + until.saturating_sub(world().elapsed());
-            clock::timeout_at(cut, phases).await.unwrap_or_default()
+            let mut phases = std::pin::pin!(phases);
+            match clock::timeout_at(cut, &mut phases).await {
+                Ok(outcome) => outcome,
+                Err(_) => Outcome { waits: crate::run::waits::lines().await, ..Outcome::default() },
+            }
         };
         select! {
             outcome = in_time => outcome,

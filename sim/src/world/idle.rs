@@ -54,6 +54,7 @@ pub async fn check(brokers: &[BrokerHost], clients: Clients, fault_log: &FaultLo
     while !busy.is_empty() && clock::now() < deadline {
         clock::sleep(POLL_INTERVAL).await;
         busy.look_again();
+        tracing::trace!("pending: {:?}", busy.0);
     }
     let describe = |(table, len): (&Table, &usize)| {
         format!("{}, {}: {len} {}", node::name(table.node), table.owner, table.name)

@@ -25,13 +25,16 @@ mod slow_disks;
 mod slow_network;
 mod stability;
 mod stored;
+mod troubles;
 
+use std::any::Any;
 use std::future::Future;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 pub use broker::presence::{addresses, brokers, members, Presence};
 pub use broker::{BrokerHost, ConfigRejected, Exit};
+pub use client_hosts::on_host;
 pub use clients::Clients;
 pub use disks::{stored_batches, topic_id};
 pub use ending::Ending;
@@ -39,16 +42,16 @@ pub use newest::Newest;
 use norn_clients::broker_name;
 use norn_clients::check::{self, CheckContext, Event, FaultSpan, History, Stats};
 use norn_clients::workload::{Phase, Plan, Workload, WorldShape};
-use norn_env::sim::disk::Latency;
 use norn_env::sim::{self, world, ClockCtl};
 use norn_env::{clock, task};
 pub use recovery::Aftermath;
 use security::Secured;
 pub use stored::segment_name;
 use tokio::sync::watch;
+pub use troubles::TroubleLog;
 
 use crate::faults::injector::{FaultInjector, FaultLog};
-use crate::faults::{clean_shutdown, operator};
+use crate::faults::{clean_shutdown, operator, Unclean};
 use crate::invariants::Invariants;
 use crate::report::{Finding, Terms};
 use crate::run::logs::PHASES;
@@ -58,16 +61,9 @@ use crate::tape::{Experiment, Tape};
 /// The time limit for the clean shutdown at the end.
 const STOP_MAX: Duration = Duration::from_secs(60);
 
-/// How long a response may take without faults. The base is for the broker's own pauses. The others are the numbers of steps that may
-/// be in the way: slow syncs, hops from host to host, their spikes and lost packets, and bytes on a link. Each idle partition adds
-/// time while the logs are created, and so does `buggify!`.
-const ANSWERED_WITHIN: Duration = Duration::from_millis(100);
-const SYNCS: u32 = 4;
-const HOPS: u32 = 16;
-const SPIKES: u32 = 3;
-const SENT_BYTES: u64 = 512 << 10;
+/// Each idle partition adds so much to the time of a response while the logs are created.
 const OPENED_WITHIN: Duration = Duration::from_millis(15);
-const RESENT: u32 = 2;
+/// Without a record of their troubles, `buggify!` may delay any response of such a world.
 const BUGGIFY_DELAYS_BY: Duration = Duration::from_secs(2);
 
 /// The result of a world.
@@ -106,8 +102,15 @@ pub async fn execute(
     }
     let brokers = Arc::new(brokers);
     fault_log.lock().expect("no holder panics").async_txn_topics = tape.clients.async_txn_topics();
+    fault_log.lock().expect("no holder panics").host_keys = brokers.iter().map(|host| host.key).collect();
     let newest = fault_log.lock().expect("no holder panics").newest.clone();
-    sim::probes::add_observer(move |value| newest.observe(value));
+    observe(&brokers, move |value| newest.observe(value));
+    if brokers
+        .iter()
+        .any(|host| host.setting("unclean.leader.election.enable").is_some_and(|it| it == "true"))
+    {
+        fault_log.lock().expect("no holder panics").unclean = Unclean::BySetting;
+    }
     let invariants = Invariants::watch(brokers.clone(), fault_log.clone());
     shares::watch(&tape.clients, brokers.clone(), history.clone());
     let mut managers = task::Tasks::new();
@@ -116,6 +119,7 @@ pub async fn execute(
         "watcher of recoveries",
         recovery::Watcher::new(&tape, brokers.clone(), fault_log.clone()).run(),
     );
+    managers.spawn("sampler of troubles", troubles::run(tape.clone(), brokers.clone(), fault_log.clone()));
     for broker in brokers.iter() {
         managers.spawn(format!("manager of {}", sim::node::name(broker.key)), broker.clone().manage());
     }
@@ -126,6 +130,16 @@ pub async fn execute(
     outcome.findings.splice(..0, invariants.findings());
     outcome.terms = invariants.terms();
     Ok(outcome)
+}
+
+/// Adds an observer of these hosts and of the simulator. Copies of nodes show a cluster of their own.
+pub fn observe(hosts: &[BrokerHost], observer: impl Fn(&dyn Any) + Send + Sync + 'static) {
+    let last = hosts.iter().map(|host| host.key).max().unwrap_or_default();
+    sim::probes::add_observer(move |value| {
+        if sim::node::current() <= last || value.is::<operator::Refounded>() {
+            observer(value);
+        }
+    });
 }
 
 /// Runs all phases. `began` is the virtual time at which the history started.
@@ -154,7 +168,7 @@ async fn run_phases(
     let end = clock::now() + ms(phases.chaos_ms);
     let clients = Clients { count: tape.clients.client_count() };
     let injector = FaultInjector::new(brokers.clone(), clients, end, fault_log);
-    let changes = start_operator(tape, &injector);
+    let changes = start_operator(tape, &injector, &history);
     injector.run(tape.faults.clone()).await;
     clock::sleep_until(end).await;
     injector.heal();
@@ -190,11 +204,19 @@ async fn run_phases(
 }
 
 /// Starts the operator, if the tape has changes. The future ends with those that the cluster has not completed.
-fn start_operator(tape: &Tape, injector: &FaultInjector) -> impl Future<Output = Vec<Finding>> {
+fn start_operator(
+    tape: &Tape,
+    injector: &FaultInjector,
+    history: &History,
+) -> impl Future<Output = Vec<Finding>> {
     let operator = tape.faults.iter().any(|timed| operator::is_change(timed.fault.kind())).then(|| {
         task::spawn(
             "operator",
-            client_hosts::on_host("operator", 30, operator::run(injector.clone(), tape.clone())),
+            client_hosts::on_host(
+                "operator",
+                30,
+                operator::run(injector.clone(), tape.clone(), history.clone()),
+            ),
         )
     });
     async move {
@@ -362,19 +384,8 @@ fn unexplained(exit: &Exit) -> Finding {
 
 /// What [`CheckContext::latencies_max`] is in this world.
 fn latencies_max(tape: &Tape) -> [Duration; 2] {
-    let Tape { world, clients, .. } = tape;
-    let sync_us = world.brokers.iter().map(|broker| broker.disk.sync_us.end).max().unwrap_or_default();
-    let slowest_sync = Duration::from_micros(sync_us) * Latency::SLOW;
-    let resent = if world.net.loss > 0.0 { world.net.retransmit.end * RESENT } else { Duration::ZERO };
-    let spikes =
-        if world.net.spike_probability > 0.0 { world.net.spike.end * SPIKES } else { Duration::ZERO };
-    let sending =
-        world.net.bandwidth.map_or(Duration::ZERO, |per_s| Duration::from_millis(SENT_BYTES * 1_000 / per_s));
-    let network = world.net.latency.end * HOPS + spikes + resent + sending;
-    let healed = ANSWERED_WITHIN + slowest_sync * SYNCS + network;
-    let created = OPENED_WITHIN * clients.idle_partitions.unsigned_abs();
-    let buggified = if world.buggify { BUGGIFY_DELAYS_BY } else { Duration::ZERO };
-    [healed + created + buggified, healed]
+    let (healed, idle) = (tape.world.latency_max(), tape.clients.idle_partitions.unsigned_abs());
+    [healed + OPENED_WITHIN * idle + BUGGIFY_DELAYS_BY * idle.min(1), healed]
 }
 
 /// What [`CheckContext::transfer_of_mib_max`] is in this world: each window of a connection takes a round trip.
@@ -407,6 +418,8 @@ fn context(tape: &Tape, brokers: &[BrokerHost], fault_log: &FaultLog, began: Dur
                 since(*span.start())..=since(end)
             })
             .collect(),
+        declared_losses: fault_log.declared_losses.clone(),
+        troubles: fault_log.troubles.for_checks(&fault_log.newest.image()),
         flips: fault_log.corrupted.iter().map(|flip| flip.in_history(began)).collect(),
         restarts: brokers
             .iter()

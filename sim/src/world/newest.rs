@@ -27,6 +27,11 @@ impl Newest {
         }
     }
 
+    /// The quorum begins anew.
+    pub fn forget_members(&self) {
+        self.0.lock().expect("no holder panics").1 = Arc::default();
+    }
+
     pub fn image(&self) -> Arc<Image> {
         self.0.lock().expect("no holder panics").0.clone()
     }

@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const OF_CONNECTIONS: [&str; 4] =
     ["client connections", "fetch sessions", "share sessions", "pending logins"];
 /// The `buggify!` point that clients notice by more than a delay.
-const COORDINATOR_GIVES_UP: &str = "a coordinator gives up on an append early";
+pub(super) const COORDINATOR_GIVES_UP: &str = "a coordinator gives up on an append early";
 
 /// What was observed beside the faults of the tape.
 #[derive(Clone, Debug, Default)]
@@ -142,7 +142,7 @@ impl Watcher {
             !stability::has_time(&brokers, super::latencies_max(tape)[1]) || tape.clients.idle_partitions > 0;
         let watcher = Arc::new(Self { brokers, fault_log, topics, is_slow, images: Mutex::default() });
         let observer = watcher.clone();
-        probes::add_observer(move |value| observer.observe(value));
+        super::observe(&watcher.brokers, move |value| observer.observe(value));
         watcher
     }
 
@@ -236,8 +236,11 @@ impl Watcher {
         if clock::now() < attempt.drained_by {
             return Some(attempt);
         }
-        let busy =
-            attempt.busy.get_or_insert_with(|| Busy::now(|table| !OF_CONNECTIONS.contains(&&*table.owner)));
+        let busy = attempt.busy.get_or_insert_with(|| {
+            Busy::now(|table| {
+                !OF_CONNECTIONS.contains(&&*table.owner) && self.brokers.iter().any(|it| it.key == table.node)
+            })
+        });
         busy.look_again();
         let images = self.images.lock().expect("no holder panics");
         let mut applied =

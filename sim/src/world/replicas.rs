@@ -48,10 +48,16 @@ pub async fn differences(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Fi
 
 fn compare(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<String> {
     let mut different = vec![];
-    for ((name, _), replicas) in &stored::partitions(brokers) {
+    for ((name, _), replicas) in &mut stored::partitions(brokers) {
+        let is_flipped = |crc| {
+            fault_log.corrupted.iter().any(|it| it.crc == crc && it.path.contains(&format!("/{name}/")))
+        };
+        replicas.iter_mut().for_each(|(_, log)| log.batches.retain(|(header, _)| !is_flipped(header.crc)));
         let Some((topic, partition)) = LogId::parse_dir_name(name) else { continue };
         let was_corrupted = |offset| fault_log.corrupted_at(topic, partition, offset).next().is_some();
-        let cleaned_end = replicas.iter().map(|(_, log)| log.cleaned_end).max().unwrap_or_default();
+        // A replica may have copied what one has cleaned that has moved away since.
+        let cleaned = fault_log.cleaned.get(&(topic.to_owned(), partition)).copied().unwrap_or_default();
+        let cleaned_end = replicas.iter().map(|(_, log)| log.cleaned_end).fold(cleaned, i64::max);
         let logs = Vec::from_iter(replicas.iter().map(|(broker, log)| {
             (broker, log, Batches { batches: log.keys_from(cleaned_end), end: log.end })
         }));

@@ -7,7 +7,7 @@ use norn_broker::{Observation, ShareObservation};
 use norn_clients::check::{Event, History, ShareEvent, SharePartition, TopicPartition};
 use norn_clients::workload::Plan;
 use norn_core::metadata::Image;
-use norn_env::sim::{node, probes};
+use norn_env::sim::node;
 
 use super::BrokerHost;
 
@@ -19,7 +19,7 @@ pub fn watch(plan: &Plan, hosts: Arc<Vec<BrokerHost>>, history: History) {
         return;
     }
     let newest: Mutex<Arc<Image>> = Mutex::default();
-    probes::add_observer(move |value| {
+    super::observe(&hosts.clone(), move |value| {
         let newest = || newest.lock().expect("no holder panics");
         let (group, topic_id, index, observation) = match value.downcast_ref() {
             Some(Observation::Image(image)) if image.applied() > newest().applied() => {

@@ -46,7 +46,7 @@ use super::{
     LogEndResponse, ReadRecordsRequest, ReadRecordsResponse, AWAIT_LEADERS, FORWARD, FROM, LOG_END,
     MESSAGE_BYTES_MAX, MISDIRECTED, READ_RECORDS, TO_CLUSTER, TO_NODE,
 };
-use crate::security::tls::PeerTransport;
+use crate::{security::tls::PeerTransport, Observation};
 
 /// How long a connection may take to open.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -256,6 +256,10 @@ impl Clients {
         Asked: prost::Message + 'static,
         Answered: prost::Message + Default + 'static,
     {
+        let began = clock::now();
+        if let Some(delay) = norn_env::fail_point!("call is late") {
+            clock::sleep_until(deadline.min(began + delay)).await;
+        }
         let opening = self.opening(node, endpoint);
         let opened = clock::timeout_at(deadline, Shared::clone(&opening));
         let opened =
@@ -283,7 +287,15 @@ impl Clients {
         };
         let answered =
             task::wait(|| format!("node {node} to answer a call"), clock::timeout_at(answered_by, call));
-        match answered.on_nodes(|| vec![node.0]).await {
+        let answered = answered.on_nodes(|| vec![node.0]).await;
+        if clock::now() >= deadline {
+            norn_env::observe!(Observation::CallExpired {
+                node,
+                method,
+                timeout: deadline.saturating_duration_since(began)
+            });
+        }
+        match answered {
             Ok(Err(status)) if status.code() == MISDIRECTED => {
                 norn_env::sometimes!("call reaches another node");
                 // The next call resolves the name again.

@@ -1,6 +1,6 @@
 //! `acked-durable`: the final read finds each acknowledged record, as far as its topic promised. A record may be
 //! missing if DeleteRecords, retention or the deletion of its topic removed it. It may also be missing if unsynced
-//! bytes were lost and its topic promised only to survive the death of processes. Or a bit of its batch was flipped,
+//! bytes were lost and its topic promised only to survive the death of processes, or if an operator has given it up. Or a bit of its batch was flipped,
 //! and the broker reports the batch as corrupt. In a compacted topic, `compaction` judges the gaps.
 
 use std::cell::LazyCell;
@@ -18,7 +18,10 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     for event in log.events {
         let Event::Acked { tp, first, count, base, span, .. } = event else { continue };
         let facts = log.facts(&tp.topic);
-        if log.was_deleted(tp) || !facts.sync && ctx.lost_between(span.sent, Duration::MAX) {
+        let lost_from = log.lost_from(ctx, tp, span.sent, Duration::MAX);
+        if log.was_deleted(tp)
+            || lost_from.is_some_and(|lost| base.is_none_or(|base| base + i64::from(*count) > lost))
+        {
             continue;
         }
         let Some(read) = log.read_back.get(tp).filter(|read| read.is_whole) else {

@@ -2,7 +2,6 @@
 //! end of the final log.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use super::context::CheckContext;
 use super::event::{Content, Event};
@@ -25,7 +24,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         {
             found.push(format!("{tp}: client {client} got {content} at {at:.3} s, which was rejected with error {error} (aborted-read)"));
         }
-        let may_lose = !log.facts(&tp.topic).sync && ctx.lost_between(span.sent, Duration::MAX);
+        let may_lose = log.may_lose(ctx, tp, span.sent);
         // The final reader itself may get late records, of requests whose producers had given up.
         let Some(read) =
             log.read_back.get(tp).filter(|read| read.is_whole && !may_lose && client != FINAL_READER)

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::event::printed_id;
 use super::event::{Span, TopicPartition};
+use super::troubles::{Route, Troubles, OUTAGE};
 
 /// The limit on how long a broker takes after a fault to learn of a change of the metadata.
 const METADATA_LAG: Duration = Duration::from_secs(5);
@@ -22,6 +23,9 @@ pub struct CheckContext {
     /// lost records only of topics with `flush.mode=async`. In a cluster each lasts until the broker is back, since other replicas
     /// serve the records until then.
     pub losses: Vec<RangeInclusive<Duration>>,
+    /// The losses that an operator has accepted.
+    #[serde(default)]
+    pub declared_losses: Vec<DeclaredLoss>,
     /// Batches with flipped bits. They excuse only errors at their own offsets.
     pub flips: Vec<Flip>,
     /// When broker processes ended, for any reason, and when the next ones began, with the broker's index. A new process trusts no
@@ -32,8 +36,10 @@ pub struct CheckContext {
     /// For how long each fault had effects. Only the simulator knows. Otherwise a fault excuses as much as the limits on recovery permit.
     #[serde(default)]
     pub causes: Option<Causes>,
-    /// How long a response may take without faults, beyond what its request allows: while `buggify!` takes rare branches, and after
-    /// all faults.
+    /// What these causes have touched. Without it, each excuses all requests.
+    #[serde(default)]
+    pub troubles: Option<Troubles>,
+    /// How long a response may take without faults, beyond what its request allows: before and after the end of all faults.
     pub latencies_max: [Duration; 2],
     /// How long the network may need in addition for each MiB of a response.
     #[serde(default)]
@@ -55,6 +61,17 @@ pub struct CheckContext {
     pub has_early_high_watermark: bool,
     /// Whether partitions have several replicas, which repair corrupt records of one another.
     pub is_replicated: bool,
+}
+
+/// Records that an unclean election, a recovery or the deletion of their topic has given up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeclaredLoss {
+    pub topic: String,
+    pub partition: i32,
+    /// All records below this offset remain.
+    pub first: i64,
+    /// From the election until the former leader cannot answer any more.
+    pub span: RangeInclusive<Duration>,
 }
 
 /// A period in which a fault may delay responses.
@@ -127,9 +144,25 @@ impl CheckContext {
         self.latencies_max[usize::from(sent >= self.healed)]
     }
 
+    /// What the causes that were felt within the span may have added to a request of this client or, with `None`, of any.
+    pub fn delay(&self, client: Option<u32>, route: &Route, span: Span) -> Duration {
+        self.troubles.as_ref().map_or(OUTAGE, |troubles| troubles.delay(client, route, span))
+    }
+
+    /// Whether such a request may have failed.
+    pub fn may_fail(&self, client: Option<u32>, route: &Route, span: Span) -> bool {
+        self.causes.as_ref().is_none_or(|causes| causes.explain(client, span))
+            && self.delay(client, route, span) == OUTAGE
+    }
+
     /// Whether unsynced bytes may have been lost between the two times.
     pub fn lost_between(&self, from: Duration, to: Duration) -> bool {
         self.losses.iter().any(|loss| *loss.start() <= to && *loss.end() >= from)
+    }
+
+    /// Whether an operator has given up records of the topic at this time or later.
+    pub(super) fn has_given_up(&self, topic: &str, since: Duration) -> bool {
+        self.declared_losses.iter().any(|loss| loss.topic == topic && since <= *loss.span.end())
     }
 
     /// The flips that affect this offset, up to `by`.

@@ -13,6 +13,7 @@ use super::access::event::AccessEvent;
 use super::group_event::GroupEvent;
 use super::linearizable::{TopicAnswer, TopicOp};
 use super::share::event::{ShareEvent, SharePartition};
+use super::troubles::Route;
 use super::txn::event::TxnEvent;
 
 /// A topic's id as Kafka prints it.
@@ -290,7 +291,14 @@ pub enum Event {
         errors: Vec<String>,
     },
     /// No response arrived before the client's deadline, on a connection opened at `opened`.
-    TimedOut { client: u32, what: String, opened: Duration, span: Span },
+    TimedOut {
+        client: u32,
+        what: String,
+        opened: Duration,
+        span: Span,
+        #[serde(default)]
+        route: Route,
+    },
     /// A response came later than its request allowed. `span` begins when the broker had answered the requests before it on the
     /// connection. `bytes` is the size of the response.
     Late {
@@ -300,11 +308,20 @@ pub enum Event {
         span: Span,
         #[serde(default)]
         bytes: u32,
+        #[serde(default)]
+        route: Route,
     },
     /// A Fetch that was to wait for so long brought nothing before.
     Early { client: u32, wait: Duration, span: Span },
     /// A response to a client that sends only valid requests had this error.
-    Errored { client: u32, what: String, error: i16, span: Span },
+    Errored {
+        client: u32,
+        what: String,
+        error: i16,
+        span: Span,
+        #[serde(default)]
+        route: Route,
+    },
     /// The broker with this index, or the network, has ended a connection. `span` begins with its last answered request.
     /// `sent_unanswered`: it has carried a Produce with acks=0.
     Disconnected { client: u32, broker: usize, sent_unanswered: bool, span: Span },

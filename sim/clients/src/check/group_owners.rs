@@ -13,14 +13,14 @@ use super::group_handovers;
 use super::log::Log;
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
-    let is_async = !log.facts(OFFSETS_TOPIC).sync;
-    let mut found = group_handovers::check(log, ctx, |from, to| is_async && ctx.lost_between(from, to));
+    let may_lose = |from, to| log.topic_may_lose(ctx, OFFSETS_TOPIC, from, to);
+    let mut found = group_handovers::check(log, ctx, may_lose);
     let mut owners: BTreeMap<(&str, i32, &str, i32), &str> = BTreeMap::new();
     // When a member first received each generation.
     let mut given: BTreeMap<&str, BTreeMap<i32, Duration>> = BTreeMap::new();
     let mut sent = BTreeMap::new();
     // A coordinator that has lost unsynced records may assign the same generations again.
-    let forgets = |at: Duration| is_async && ctx.lost_between(at, Duration::MAX);
+    let forgets = |at: Duration| may_lose(at, Duration::MAX);
     let first_commits = first_commits(log, forgets);
     let has_offsets = |group: &str, at| first_commits.get(group).is_some_and(|first| *first <= at);
     for event in log.events {

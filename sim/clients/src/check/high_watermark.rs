@@ -54,8 +54,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         }
     }
     for (tp, observations) in observations {
-        let sync = log.facts(&tp.topic).sync;
-        found.extend(decreases(tp, observations, ctx, sync));
+        found.extend(decreases(tp, observations, ctx, log));
     }
     found
 }
@@ -65,7 +64,7 @@ fn decreases(
     tp: &TopicPartition,
     mut observations: Vec<Observation>,
     ctx: &CheckContext,
-    sync: bool,
+    log: &Log<'_>,
 ) -> Vec<String> {
     // Observations are processed in the order of their requests, after all responses that arrived before.
     let mut answered: Vec<(Duration, Option<u32>, i64, Duration)> =
@@ -82,7 +81,7 @@ fn decreases(
             let of_client = client.filter(|_| !ctx.single_broker);
             for to in of_client.map(Some).into_iter().chain([None]) {
                 let most = best.entry(to).or_insert((hw, sent, done));
-                let reset = !sync && ctx.lost_between(most.1, done);
+                let reset = log.lost_from(ctx, tp, most.1, done).is_some();
                 if hw >= most.0 || reset {
                     *most = (hw, sent, done);
                 }
@@ -93,7 +92,8 @@ fn decreases(
         let among_all = ctx.known_by(observation.span.sent).is_some();
         let from = if among_all { None } else { Some(client) };
         let Some((hw, sent, done)) = best.get(&from) else { continue };
-        let lost = !sync && ctx.lost_between(*sent, observation.span.done);
+        let lost =
+            log.lost_from(ctx, tp, *sent, observation.span.done).is_some_and(|lost| observation.hw >= lost);
         if observation.hw < *hw && !lost {
             let (asked, known) = (observation.span.sent.as_secs_f64(), done.as_secs_f64());
             found.push(format!(

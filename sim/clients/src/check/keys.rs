@@ -71,9 +71,8 @@ impl<'a> Keys<'a> {
         let batch = |first: Content, count: u32| {
             (0..u64::from(count)).map(move |i| Content { counter: first.counter + i, ..first })
         };
-        let counts = |tp: &TopicPartition| {
-            log.is_compacted(&tp.topic) && (log.facts(&tp.topic).sync || ctx.losses.is_empty())
-        };
+        let counts =
+            |tp: &TopicPartition| log.is_compacted(&tp.topic) && !log.may_lose(ctx, tp, Duration::ZERO);
         for event in log.events {
             match event {
                 Event::Produced { tp, first, count, at, .. } if counts(tp) => {

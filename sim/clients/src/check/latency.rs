@@ -1,10 +1,10 @@
-//! `latency`: without faults, a response takes no longer than its request allows and the world's disks and network explain. And a
+//! `latency`: a response takes no longer than its request allows, and the world's disks, network and faults explain. And a
 //! Fetch that finds nothing takes as long as its client wants to wait: otherwise idle consumers would ask without a pause.
 
 use super::context::CheckContext;
 use super::event::Event;
 use super::log::Log;
-use super::timeouts::is_excused;
+use super::timeouts::{excused_delay, is_excused};
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut found = vec![];
@@ -15,13 +15,14 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 found.push(format!("client {client}: a Fetch, sent at {sent:.3} s, brought nothing after {took:?}, and was to wait {wait:?}"));
             }
         }
-        let Event::Late { client, what, allowed, span, bytes } = event else { continue };
+        let Event::Late { client, what, allowed, span, bytes, route } = event else { continue };
         let took = span.done - span.sent;
-        let transfer = ctx.transfer_of_mib_max * *bytes / (1 << 20);
-        if took > *allowed + ctx.latency_max(span.sent) + transfer && !is_excused(ctx, *client, *span) {
+        let limit = *allowed + ctx.latency_max(span.sent) + ctx.transfer_of_mib_max * *bytes / (1 << 20);
+        if took > limit && took > limit.saturating_add(excused_delay(ctx, *client, route, *span)) {
+            let [sent, middle] = [span.sent, span.sent + took / 2].map(|at| at.as_secs_f64());
             found.push(format!(
-                "client {client}: {what}, first in line at {:.3} s, took {took:?}, and may take {allowed:?}",
-                span.sent.as_secs_f64()
+                "client {client}: {what}, first in line at {sent:.3} s, took {took:?}, and may take {allowed:?}\n\
+                 `replay --until {middle:.3}` shows who waits for whom"
             ));
         }
     }
@@ -30,8 +31,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::context::FaultSpan;
     use super::super::testing::*;
+    use super::super::{Course, FaultSpan, Route, Subject, Troubles, OUTAGE};
     use super::*;
 
     /// Checks a response that took `took` seconds. The request allows 1 s. The world adds 2 s, and 1 s after all faults, from
@@ -46,7 +47,18 @@ mod tests {
             ..ctx()
         };
         let (what, span) = ("Fetch v13".to_owned(), span(sent, sent + took));
-        check(&Log::of(&[Event::Late { client: 1, what, allowed: secs(1), span, bytes: 0 }]), &ctx).len()
+        check(
+            &Log::of(&[Event::Late {
+                client: 1,
+                what,
+                allowed: secs(1),
+                span,
+                bytes: 0,
+                route: Default::default(),
+            }]),
+            &ctx,
+        )
+        .len()
     }
 
     #[test]
@@ -58,6 +70,7 @@ mod tests {
             allowed: secs(1),
             span: span(10, 13),
             bytes,
+            route: Default::default(),
         };
         assert_eq!([1 << 20, 2 << 20].map(|bytes| check(&Log::of(&[late(bytes)]), &ctx).len()), [1, 0]);
     }
@@ -74,6 +87,35 @@ mod tests {
         let faults = |fault_spans| CheckContext { fault_spans, ..ctx() };
         assert_eq!(check(&Log::of(std::slice::from_ref(&early)), &faults(vec![])).len(), 1);
         assert_eq!(check(&Log::of(&[early]), &faults(vec![fault])).len(), 0);
+    }
+
+    #[test]
+    fn a_fault_excuses_only_its_own_subject_and_size() {
+        let found = |(broker, delay)| {
+            let course = Course { delays: vec![(secs(20)..=secs(21), delay)], leaders: vec![] };
+            let ctx = CheckContext {
+                fault_spans: vec![FaultSpan { client: None, span: secs(20)..=secs(21) }],
+                troubles: Some(Troubles {
+                    courses: vec![(Subject::Node(broker), course)],
+                    offsets_partitions: 1,
+                }),
+                ..ctx()
+            };
+            let (what, route) = ("Fetch".to_owned(), Route { broker: Some(1), needs: vec![] });
+            check(
+                &Log::of(&[Event::Late {
+                    client: 1,
+                    what,
+                    allowed: secs(1),
+                    span: span(20, 25),
+                    bytes: 0,
+                    route,
+                }]),
+                &ctx,
+            )
+            .len()
+        };
+        assert_eq!([(1, secs(4)), (1, secs(3)), (1, OUTAGE), (2, OUTAGE)].map(found), [0, 1, 0, 1]);
     }
 
     #[test]

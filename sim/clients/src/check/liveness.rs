@@ -25,7 +25,7 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
                     "client {client}: {what}: under way since {since:.3} s, not ended at {at:.3} s{errors}"
                 ));
             }
-            Event::TimedOut { client, what, opened, span }
+            Event::TimedOut { client, what, opened, span, .. }
                 if log.healed.is_some_and(|healed| *opened >= healed) =>
             {
                 let (sent, done) = (span.sent.as_secs_f64(), span.done.as_secs_f64());
@@ -65,8 +65,13 @@ mod tests {
 
     #[test]
     fn a_response_may_be_missing_only_on_old_connections() {
-        let timed_out =
-            |opened| Event::TimedOut { client: 1, what: "Fetch".to_owned(), opened, span: span(60, 90) };
+        let timed_out = |opened| Event::TimedOut {
+            client: 1,
+            what: "Fetch".to_owned(),
+            opened,
+            span: span(60, 90),
+            route: Default::default(),
+        };
         let healed = Event::Healed { at: secs(50) };
         assert_eq!(verdict(&[healed.clone(), timed_out(secs(40))]), 0);
         assert_eq!(verdict(&[healed, timed_out(secs(55))]), 1);

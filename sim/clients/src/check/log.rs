@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::context::CheckContext;
 use super::event::{Content, Event, TopicFacts, TopicPartition, Trim};
 pub use crate::workload::names::FINAL_READER;
 
@@ -39,6 +40,8 @@ pub struct ReadBack {
     pub corrupt: Vec<i64>,
 }
 
+/// Stands for each partition of a topic.
+const ANY: i32 = -1;
 /// Topics outside the plan, such as internal ones, promise nothing.
 const NO_PROMISE: TopicFacts = TopicFacts { sync: false, trim: Trim::Retention, append_time: false };
 
@@ -98,6 +101,33 @@ impl<'a> Log<'a> {
     /// What a topic promises about its records.
     pub fn facts(&self, topic: &str) -> TopicFacts {
         self.topics.get(topic).copied().unwrap_or(NO_PROMISE)
+    }
+
+    /// The offset from which the partition may have lost records between the two times, and may have given their offsets to others.
+    pub fn lost_from(
+        &self,
+        ctx: &CheckContext,
+        tp: &TopicPartition,
+        from: Duration,
+        to: Duration,
+    ) -> Option<i64> {
+        let declared = ctx
+            .declared_losses
+            .iter()
+            .filter(|it| *it.topic == *tp.topic && [it.partition, ANY].contains(&tp.partition));
+        let firsts =
+            declared.filter(|it| *it.span.start() <= to && from <= *it.span.end()).map(|it| it.first);
+        firsts.chain((!self.facts(&tp.topic).sync && ctx.lost_between(from, to)).then_some(0)).min()
+    }
+
+    /// Whether it may have lost any since this time.
+    pub fn may_lose(&self, ctx: &CheckContext, tp: &TopicPartition, since: Duration) -> bool {
+        self.lost_from(ctx, tp, since, Duration::MAX).is_some()
+    }
+
+    /// Whether any partition of the topic may have lost records between the two times.
+    pub fn topic_may_lose(&self, ctx: &CheckContext, topic: &str, from: Duration, to: Duration) -> bool {
+        self.lost_from(ctx, &TopicPartition::new(&topic.into(), ANY), from, to).is_some()
     }
 
     /// Whether the topic belongs to the plan.

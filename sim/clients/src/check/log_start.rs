@@ -47,8 +47,12 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             observations.entry(tp).or_default().push(Observation { span: *span, informed, offset, what });
         }
     }
+    // An unclean leader may not have heard of a deletion.
     starts
         .into_iter()
+        .filter(|(tp, _)| {
+            !ctx.declared_losses.iter().any(|it| *it.topic == *tp.topic && it.partition == tp.partition)
+        })
         .flat_map(|(tp, starts)| decreases(tp, starts, observations.remove(tp).unwrap_or_default()))
         .collect()
 }

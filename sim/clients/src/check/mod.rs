@@ -40,6 +40,7 @@ mod stats;
 #[cfg(test)]
 mod testing;
 mod timeouts;
+mod troubles;
 mod txn;
 mod undisturbed;
 mod unique_offsets;
@@ -48,7 +49,8 @@ mod well_formed;
 pub use access::acl::{Acl, Operation, Question, Resource, EVERYONE, WILDCARD};
 pub use access::event::{AccessEvent, Claim, Quota, Rule, Rules};
 pub use access::provider::ProviderPlan;
-pub use context::{Causes, CheckContext, FaultSpan, Flip, NOTED_LAG_MIN};
+pub use context::{Causes, CheckContext, DeclaredLoss, FaultSpan, Flip, NOTED_LAG_MIN};
+pub(crate) use event::printed_id;
 pub use event::{
     AskedTime, Content, Event, ListedTopic, MemberStep, Reader, Seen, Span, TopicFacts, TopicPartition, Trim,
 };
@@ -60,6 +62,7 @@ pub use metadata::DELETED_FILES_LINGER;
 pub use permits::{limits as budget_limits, used as used_budgets};
 pub use share::event::{AckType, Delivery, ShareCall, ShareEvent, SharePartition};
 pub use stats::{AckTimes, Stats};
+pub use troubles::{Course, Route, Subject, Troubles, OUTAGE};
 pub use txn::event::{Lookup, TxnEvent, TxnRecord};
 
 /// A broken promise.

@@ -101,7 +101,8 @@ impl Slot {
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut found = vec![];
-    let sync = log.facts(OFFSETS_TOPIC).sync;
+    let may_lose = |from, to| log.topic_may_lose(ctx, OFFSETS_TOPIC, from, to);
+    let sync = !may_lose(Duration::ZERO, Duration::MAX);
     let mut slots: BTreeMap<(&str, &TopicPartition), Slot> = BTreeMap::new();
     let mut sent = BTreeMap::new();
     for event in log.events {
@@ -125,11 +126,10 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let slot = slots.entry((group, tp)).or_default();
                 // An isolated coordinator may have a successor that it does not know of, as in Kafka.
                 let informed = ctx.informed_until(*broker, *span);
-                let kept = |acked: &Acked| !ctx.lost_between(acked.sent, span.done);
+                let kept = |acked: &Acked| !may_lose(acked.sent, span.done);
                 let fetch = Fetched { informed, done: span.done, offset: *offset };
                 let why = slot.contradiction(*offset, informed, (!sync).then_some(kept));
-                let why =
-                    why.or_else(|| slot.comeback(&fetch, |sent| !sync && ctx.lost_between(sent, span.done)));
+                let why = why.or_else(|| slot.comeback(&fetch, |sent| !sync && may_lose(sent, span.done)));
                 slot.fetched.push(fetch);
                 found.extend(why.map(|why| {
                     format!(

@@ -118,7 +118,7 @@ fn finds_largest(log: &Log<'_>, ctx: &CheckContext, tp: &TopicPartition, span: S
 /// Whether a flip may have hidden a batch, or the records at that time may have been lost since.
 fn excused(log: &Log<'_>, ctx: &CheckContext, tp: &TopicPartition, span: Span) -> bool {
     let flipped = ctx.flips.iter().any(|flip| flip.covers(tp) && flip.at <= span.done);
-    flipped || !log.facts(&tp.topic).sync && ctx.lost_between(span.sent, Duration::MAX)
+    flipped || log.may_lose(ctx, tp, span.sent)
 }
 
 fn known<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<&'a TopicPartition, Known<'a>> {
@@ -139,7 +139,7 @@ fn known<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<&'a TopicPartition, 
                 of.records.extend(records.iter().filter(|seen| seen.offset >= start).filter(is_kept));
             }
             Event::Bounds { tp, hw, span, .. } => {
-                let lost = !log.facts(&tp.topic).sync && ctx.lost_between(span.sent, Duration::MAX);
+                let lost = log.may_lose(ctx, tp, span.sent);
                 if let Some(of) = known.get_mut(tp).filter(|_| !lost) {
                     of.high_watermarks.push((span.done, *hw));
                 }

@@ -26,7 +26,7 @@ fn streams(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         let mut last: BTreeMap<(u32, u32), (i64, Content)> = BTreeMap::new();
         let facts = log.facts(&tp.topic);
         // A loss of bytes may include the state of a producer's sequence.
-        let forgets = |since: Duration| !facts.sync && ctx.lost_between(since, Duration::MAX);
+        let forgets = |since: Duration| log.may_lose(ctx, tp, since);
         // Retention may have removed records during the read, so that the first ones are missing.
         let kept = read.records.iter().filter(|record| *record.0 >= read.start);
         for (offset, content) in kept {
@@ -156,7 +156,7 @@ fn refusals(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                     Trim::Retention => starts.at_most(tp, *span, ctx).is_none_or(|start| *position < start),
                 };
                 let since = got.get(&(*reader, tp)).copied().unwrap_or_default();
-                let lost = !facts.sync && ctx.lost_between(since, span.done);
+                let lost = log.lost_from(ctx, tp, since, span.done).is_some();
                 // Only the epoch tells a deposed leader that the reader has records of its successor (KIP-320).
                 let deposed =
                     without_epoch_at.is_some_and(|broker| ctx.informed_until(broker, *span) < span.sent);
@@ -172,7 +172,7 @@ fn refusals(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let facts = log.facts(&tp.topic);
                 let stream = streams.get(&(tp, first.client, first.stream));
                 let since = stream.map_or(Duration::ZERO, |stream| stream.since);
-                let lost = !facts.sync && ctx.lost_between(since, *at);
+                let lost = log.lost_from(ctx, tp, since, *at).is_some();
                 let excused =
                     facts.trim != Trim::Never || forgotten(log, ctx, tp, *first, *at) || log.was_deleted(tp);
                 let deposed = by.is_some_and(|by| lacks_acked_batch(log, ctx, tp, *first, by));

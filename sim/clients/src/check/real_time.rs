@@ -20,7 +20,7 @@ impl<'a> AckedEnds<'a> {
                 ends.entry(tp).or_default().push((span.done, base + i64::from(*count)));
             }
         }
-        ends.retain(|tp, _| !log.was_deleted(tp) && (log.facts(&tp.topic).sync || ctx.losses.is_empty()));
+        ends.retain(|tp, _| !log.was_deleted(tp) && !log.may_lose(ctx, tp, Duration::ZERO));
         for ends in ends.values_mut() {
             ends.sort_unstable();
             ends.dedup_by(|later, earlier| later.1 <= earlier.1);

@@ -5,7 +5,6 @@
 //! A record of message format v0 gets some time from the broker, and a reader of that format sees none.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use super::context::CheckContext;
 use super::event::{Event, Seen, TopicPartition};
@@ -34,7 +33,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             format!("{tp}: {} at offset {}, for {}: {problem}", seen.content, seen.offset, at())
         }));
         // After a loss of unsynced bytes, another epoch may reuse the offsets.
-        let may_lose = || !facts.sync && ctx.lost_between(span.sent, Duration::MAX);
+        let may_lose = || log.may_lose(ctx, tp, span.sent);
         if facts.append_time && has_timestamps && (log.has_epochs(reader.client) || !may_lose()) {
             let may_lose = may_lose();
             let known = given.entry(tp).or_default();
@@ -73,7 +72,7 @@ fn append_time_problem(
 ) -> Option<String> {
     let Event::Acked { tp, first, base: Some(base), append_time, span, .. } = event else { return None };
     let facts = log.facts(&tp.topic);
-    let lost = !facts.sync && ctx.lost_between(span.sent, Duration::MAX);
+    let lost = log.may_lose(ctx, tp, span.sent);
     if lost || !log.knows(&tp.topic) || !log.has_timestamps(first.client) {
         return None;
     }

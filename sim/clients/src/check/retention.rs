@@ -2,6 +2,7 @@
 //! the disks, which the simulator inspects.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::context::CheckContext;
 use super::event::Event;
@@ -18,7 +19,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         match event {
             // After a loss, an offset may name another record.
             Event::SettingSent { topic, name, value: Some(value), .. }
-                if name == "retention.ms" && (log.facts(topic).sync || ctx.losses.is_empty()) =>
+                if name == "retention.ms"
+                    && !log.topic_may_lose(ctx, topic, Duration::ZERO, Duration::MAX) =>
             {
                 retention_ms.extend(value.parse::<i64>().map(|ms| (topic, ms)));
             }

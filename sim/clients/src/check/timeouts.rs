@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::context::{CheckContext, FaultSpan};
 use super::event::{Event, Span};
 use super::log::Log;
+use super::troubles::{Route, OUTAGE};
 
 /// A fault has effects after its end: a process starts, a peer retransmits. A recovery that takes longer than this excuses no delay.
 const RECOVERED_WITHIN: Duration = Duration::from_secs(6);
@@ -13,9 +14,10 @@ const RECOVERED_WITHIN: Duration = Duration::from_secs(6);
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut found = vec![];
     for event in log.events {
-        let Event::TimedOut { client, what, opened, span } = event else { continue };
+        let Event::TimedOut { client, what, opened, span, route } = event else { continue };
         let healed = log.healed.is_some_and(|healed| *opened >= healed);
-        if !healed && !is_excused(ctx, *client, *span) {
+        let limit = ctx.latency_max(span.sent).saturating_add(excused_delay(ctx, *client, route, *span));
+        if !healed && span.done - span.sent > limit {
             let (sent, done) = (span.sent.as_secs_f64(), span.done.as_secs_f64());
             found.push(format!(
                 "client {client}: {what}, sent at {sent:.3} s, had no answer at {done:.3} s, and no fault was under way"
@@ -23,6 +25,17 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         }
     }
     found
+}
+
+/// What faults and `buggify!` may have added to the time of a request.
+pub(super) fn excused_delay(ctx: &CheckContext, client: u32, route: &Route, span: Span) -> Duration {
+    match ctx.delay(Some(client), route, span) {
+        // A planned election or a move may cost errors, but no time.
+        OUTAGE if !is_excused(ctx, client, span) => {
+            ctx.troubles.as_ref().map_or(Duration::ZERO, |it| it.longest(Some(client), route, span, false))
+        }
+        delay => delay,
+    }
 }
 
 /// Whether a fault may have delayed the response.
@@ -55,7 +68,13 @@ mod tests {
     }
 
     fn timed_out() -> Event {
-        Event::TimedOut { client: 1, what: "Fetch".to_owned(), opened: secs(10), span: span(20, 30) }
+        Event::TimedOut {
+            client: 1,
+            what: "Fetch".to_owned(),
+            opened: secs(10),
+            span: span(20, 30),
+            route: Route::default(),
+        }
     }
 
     #[test]

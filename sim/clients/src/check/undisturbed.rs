@@ -11,6 +11,7 @@ use kafka_protocol::ResponseError;
 use super::context::{Causes, CheckContext};
 use super::event::{Event, MemberStep, Span};
 use super::log::Log;
+use super::troubles::{Route, Subject, OUTAGE};
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let Some(causes) = &ctx.causes else { return vec![] };
@@ -33,16 +34,25 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             {
                 None
             }
-            Event::Errored { client, what, error, span } => {
+            // A client keeps the id of a deleted topic until it next uses it.
+            Event::Errored { error, .. }
+                if *error == ResponseError::UnknownTopicId.code()
+                    && log.deleted.iter().any(|(_, id)| id.is_nil()) =>
+            {
+                None
+            }
+            Event::Errored { client, what, error, span, route } => {
                 let is_unexplained = meanings(what, *error)
-                    .all(|error| is_error_unexplained(ctx, causes, *client, error, *span));
+                    .all(|error| is_error_unexplained(ctx, causes, (*client, route), error, *span));
                 is_unexplained.then(|| (*client, span.done, format!("got {} for {what}", name(*error))))
             }
             Event::Disconnected { client, broker, sent_unanswered, span } => {
                 let is_idle = span.done - span.sent + ctx.latency_max(span.sent) >= causes.idle_max;
                 // A broker can report the error of a Produce with acks=0 in no other way, and their producer does not keep to the leaders.
                 let is_error = *sent_unanswered && !ctx.single_broker;
-                let is_unexplained = !is_idle && !is_error && !causes.explain(Some(*client), *span);
+                let is_unexplained = !is_idle
+                    && !is_error
+                    && !ctx.may_fail(Some(*client), &Route { broker: Some(*broker), needs: vec![] }, *span);
                 is_unexplained.then(|| {
                     (*client, span.done, format!("lost its connection to {}", crate::broker_name(*broker)))
                 })
@@ -53,11 +63,16 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             }
             Event::SequenceRejected { tp, first, error, at, .. } => {
                 let sent = streams.get(&(first.client, first.stream)).copied().unwrap_or_default();
-                let is_unexplained = !causes.explain(None, Span { sent, done: *at });
+                let route = Route::new(None, Subject::Partition(tp.topic.to_string(), tp.partition));
+                let is_unexplained = !ctx.may_fail(None, &route, Span { sent, done: *at });
                 is_unexplained.then(|| (first.client, *at, format!("got {error} for its next batch to {tp}")))
             }
             Event::Member { client, group, generation, step, span } => {
-                let what = groups.entry(group).or_default().step(causes, *client, *generation, *step, *span);
+                let route = Route::new(None, Subject::Group(group.to_string()));
+                // The fault of another client may delay a join.
+                let is_disturbed = |span| ctx.may_fail(None, &route, span);
+                let what =
+                    groups.entry(group).or_default().step(is_disturbed, *client, *generation, *step, *span);
                 what.map(|what| (*client, span.done, format!("{what} in generation {generation} of {group}")))
             }
             _ => None,
@@ -91,8 +106,15 @@ fn meanings(what: &str, error: i16) -> impl Iterator<Item = i16> {
     std::iter::once(error).chain(is_ambiguous.then(|| ResponseError::KafkaStorageError.code()))
 }
 
-fn is_error_unexplained(ctx: &CheckContext, causes: &Causes, client: u32, error: i16, span: Span) -> bool {
+fn is_error_unexplained(
+    ctx: &CheckContext,
+    causes: &Causes,
+    (client, route): (u32, &Route),
+    error: i16,
+    span: Span,
+) -> bool {
     use ResponseError as E;
+    let was_struck = || ctx.delay(Some(client), route, Span { sent: Duration::ZERO, ..span }) == OUTAGE;
     let may_be_late = match ResponseError::try_from_code(error) {
         // A step of the protocol, or the subject of `order` or `latency`.
         Some(E::MemberIdRequired | E::DuplicateSequenceNumber | E::OffsetOutOfRange | E::RequestTimedOut) => {
@@ -108,17 +130,19 @@ fn is_error_unexplained(ctx: &CheckContext, causes: &Causes, client: u32, error:
         // A static member may end without a word.
         Some(E::UnreleasedInstanceId) => return false,
         // A client learns of a new leader only when it next uses the former one.
-        Some(E::NotLeaderOrFollower | E::NotCoordinator) => !ctx.single_broker,
+        Some(E::NotLeaderOrFollower | E::NotCoordinator) => {
+            !ctx.single_broker && !ctx.troubles.as_ref().is_some_and(|it| it.has_led(route, span))
+        }
         Some(E::FencedLeaderEpoch) => true,
         // A group keeps the members that a fault has left behind for a session, and a new coordinator knows only one protocol of each.
         Some(E::GroupMaxSizeReached | E::InconsistentGroupProtocol) => true,
         // A session ends only after its connection, and `Event::Disconnected` has that.
         Some(E::FetchSessionIdNotFound) => return false,
         // What a fault has done to a file shows when the file is read.
-        Some(E::KafkaStorageError | E::CorruptMessage) => true,
+        Some(E::KafkaStorageError | E::CorruptMessage) => was_struck(),
         _ => false,
     };
-    !(may_be_late && causes.had_fault(span.done) || causes.explain(Some(client), span))
+    !(may_be_late && causes.had_fault(span.done) || ctx.may_fail(Some(client), route, span))
 }
 
 /// What the members of a group have seen so far.
@@ -144,12 +168,14 @@ impl Group {
     /// Returns what happened to the client, if nothing explains it.
     fn step(
         &mut self,
-        causes: &Causes,
+        is_disturbed: impl Fn(Span) -> bool,
         client: u32,
         generation: i32,
         step: MemberStep,
         span: Span,
     ) -> Option<String> {
+        let last = self.renewals.get(&client).copied();
+        let undisturbed = || last.filter(|last| !is_disturbed(Span { sent: last.sent, done: span.done }));
         match step {
             MemberStep::ChangeBegan => {
                 self.renewals.remove(&client);
@@ -161,7 +187,7 @@ impl Group {
                 self.renewals.insert(client, Renewal { generation, sent: span.sent, session, rebalance });
             }
             MemberStep::Rebalancing => {
-                let last = self.undisturbed_since(causes, client, span.done)?;
+                let last = undisturbed()?;
                 let alive = self
                     .renewals
                     .values()
@@ -171,7 +197,7 @@ impl Group {
                 return (is_complete && !is_asked_for).then(|| "was told of a rebalance".to_owned());
             }
             MemberStep::Evicted { error } => {
-                let last = self.undisturbed_since(causes, client, span.done)?;
+                let last = undisturbed()?;
                 self.renewals.remove(&client);
                 // A rebalance may have begun right after the renewal, and have ended without this member.
                 let was_in_time = span.done < last.sent + last.session.min(last.rebalance);
@@ -179,14 +205,6 @@ impl Group {
             }
         }
         None
-    }
-
-    /// The client's last renewal, unless a fault has struck since. That of another client may delay a join.
-    fn undisturbed_since(&self, causes: &Causes, client: u32, done: Duration) -> Option<Renewal> {
-        self.renewals
-            .get(&client)
-            .copied()
-            .filter(|last| !causes.explain(None, Span { sent: last.sent, done }))
     }
 }
 
@@ -210,6 +228,7 @@ mod tests {
             what: "Produce v9".to_owned(),
             error: error.code(),
             span: span(at, at + 1),
+            route: Route::default(),
         }]
     }
 

@@ -54,7 +54,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     for event in log.events {
         match event {
             Event::Read { reader, tp, records, span, .. } => {
-                let may_lose = !log.facts(&tp.topic).sync && ctx.lost_between(span.sent, Duration::MAX);
+                let may_lose = log.may_lose(ctx, tp, span.sent);
                 if may_lose && !log.has_epochs(reader.client) {
                     continue;
                 }
@@ -66,7 +66,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 }));
             }
             Event::Acked { tp, first, count, base: Some(base), span, .. } => {
-                if !log.facts(&tp.topic).sync && ctx.lost_between(span.sent, Duration::MAX) {
+                if log.may_lose(ctx, tp, span.sent) {
                     continue;
                 }
                 let known = known.entry(tp).or_default();

@@ -1,5 +1,6 @@
 //! A connection with pipelined requests. Responses are expected in the order of the requests.
 
+use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
 use std::marker::PhantomData;
 use std::net::SocketAddr;
@@ -17,14 +18,14 @@ use norn_env::{select, task};
 use tokio::sync::{mpsc, oneshot};
 
 use super::access::Access;
-use super::allowance;
 use super::bare::BareConnection;
 use super::error::CallError;
 use super::first_error::{codes, first_error};
 use super::identity::Identity;
 use super::sasl::{Exchange, Login, Session};
 use super::wire::{decode_response, encode_request, next_frame};
-use crate::check::{Event, Span};
+use super::{allowance, needs};
+use crate::check::{Event, Route, Span, Subject};
 
 /// The target of log lines about the ends of requests.
 pub const REQUESTS: &str = "norn_sim::request";
@@ -61,6 +62,7 @@ struct Reply {
     sent: Duration,
     /// How long the broker may keep it on purpose, if that is known.
     allowed: Option<Duration>,
+    route: Arc<Route>,
     to: oneshot::Sender<Bytes>,
 }
 
@@ -123,7 +125,7 @@ impl Connection {
             Ok(frame.freeze())
         };
         // The response to an unknown version is of version 0. Kafka lists only the versions of ApiVersions in it, so the client asks again.
-        let pending: Pending<'_, ApiVersionsRequest> = self.enqueue(0, Some(Duration::ZERO), frame).await?;
+        let pending: Pending<'_, ApiVersionsRequest> = self.enqueue(0, &request, frame).await?;
         let (response, _) = pending.answer(deadline).await?;
         match response.error_code {
             35 => Box::pin(self.ask_versions(0)).await,
@@ -155,8 +157,7 @@ impl Connection {
         version: i16,
         request: &R,
     ) -> Result<Pending<'_, R>, CallError> {
-        let allowed = allowance::of(request);
-        self.enqueue(version, allowed, |correlation| self.encode(correlation, version, request)).await
+        self.enqueue(version, request, |correlation| self.encode(correlation, version, request)).await
     }
 
     /// Sends a request without a response (Produce with acks=0).
@@ -171,20 +172,21 @@ impl Connection {
             .map_err(|error| self.malformed(format!("our own request does not encode: {error}")))
     }
 
-    async fn enqueue<R: Request>(
+    async fn enqueue<R: Request + 'static>(
         &self,
         version: i16,
-        allowed: Option<Duration>,
+        request: &R,
         encode: impl FnOnce(i32) -> Result<Bytes, CallError>,
     ) -> Result<Pending<'_, R>, CallError> {
         let correlation = self.next_correlation();
         let bytes = encode(correlation)?;
         let (to, reply) = oneshot::channel();
         let sent = self.who.history.now();
-        let outgoing =
-            Outgoing { bytes, reply: Some(Reply { correlation, key: R::KEY, version, sent, allowed, to }) };
-        self.push(outgoing).await?;
-        Ok(Pending { connection: self, version, sent, reply, request: PhantomData })
+        let route = Arc::new(Route { broker: Some(self.broker), needs: needs::of_request(request) });
+        let allowed = allowance::of(request);
+        let expected = Reply { correlation, key: R::KEY, version, sent, allowed, route: route.clone(), to };
+        self.push(Outgoing { bytes, reply: Some(expected) }).await?;
+        Ok(Pending { connection: self, version, sent, route, reply, request: PhantomData })
     }
 
     /// Queues a request. Closes the connection if the queue stays full until the request timeout.
@@ -270,11 +272,12 @@ pub struct Pending<'a, R> {
     connection: &'a Connection,
     version: i16,
     sent: Duration,
+    route: Arc<Route>,
     reply: oneshot::Receiver<Bytes>,
     request: PhantomData<R>,
 }
 
-impl<R: Request> Pending<'_, R> {
+impl<R: Request<Response: 'static>> Pending<'_, R> {
     /// Waits for the response. Closes the connection after `deadline`.
     pub async fn answer(self, deadline: Instant) -> Result<(R::Response, Span), CallError> {
         let who = &self.connection.who;
@@ -294,28 +297,47 @@ impl<R: Request> Pending<'_, R> {
             Ok(Err(_)) => return Err(CallError::Lost),
             Err(_) => {
                 let (client, opened) = (who.client, self.connection.opened);
-                who.history.record(Event::TimedOut { client, what: what(), opened, span });
+                // It may have waited behind any other request.
+                let route = Route::new(self.route.broker, Subject::Cluster);
+                who.history.record(Event::TimedOut { client, what: what(), opened, span, route });
                 self.connection.close();
                 return Err(CallError::TimedOut);
             }
         };
         who.history.note_response(who.client, (R::KEY, self.version), frame.clone());
-        note_errors(who, R::KEY, self.version, &frame, span);
-        match decode_response::<R>(self.version, frame) {
-            Ok(response) => Ok((response, span)),
-            Err(error) => Err(self.connection.malformed(format!("{}: {error}", what()))),
-        }
+        let response = decode_response::<R>(self.version, frame.clone())
+            .map_err(|error| self.connection.malformed(format!("{}: {error}", what())))?;
+        note_errors(who, (R::KEY, self.version), (&frame, &response), &self.route, span);
+        Ok((response, span))
     }
 }
 
 /// Records the errors in a response. Metadata has some for topics that are still to be created.
-fn note_errors(who: &Identity, key: i16, version: i16, frame: &Bytes, span: Span) {
+fn note_errors(
+    who: &Identity,
+    (key, version): (i16, i16),
+    (frame, response): (&Bytes, &dyn Any),
+    route: &Route,
+    span: Span,
+) {
     let api = ApiKey::try_from(key).ok().filter(|api| who.expects_success && *api != ApiKey::Metadata);
     let mut errors = api.and_then(|api| codes(api, version, frame)).unwrap_or_default();
     errors.retain(|error| *error != 0);
     errors.dedup();
     for error in errors {
-        who.history.record(Event::Errored { client: who.client, what: name(key, version), error, span });
+        let mut routes = Vec::from_iter(
+            needs::of_error(response, error).into_iter().map(|it| Route::new(route.broker, it)),
+        );
+        routes.extend(routes.is_empty().then(|| route.clone()));
+        for route in routes {
+            who.history.record(Event::Errored {
+                client: who.client,
+                what: name(key, version),
+                error,
+                span,
+                route,
+            });
+        }
     }
 }
 
@@ -388,7 +410,15 @@ async fn renew(
         let request = {
             let mut waiting = waiting.lock().expect("no holder panics");
             let (correlation, sent) = (waiting.next_correlation(), who.history.now());
-            waiting.replies.push_back(Reply { correlation, key, version, sent, allowed: None, to });
+            waiting.replies.push_back(Reply {
+                correlation,
+                key,
+                version,
+                sent,
+                allowed: None,
+                route: Arc::default(),
+                to,
+            });
             exchange.request(correlation)?
         };
         writer.write_all(&mut VecDeque::from([request])).await.map_err(|_| CallError::Lost)?;
@@ -404,7 +434,14 @@ fn note_if_late(reply: &Reply, bytes: u32, last_answered: Duration, who: &Identi
     let span = who.history.since(reply.sent.max(last_answered));
     if span.done - span.sent > allowed + LATE_BY {
         let (client, what) = (who.client, name(reply.key, reply.version));
-        who.history.record(Event::Late { client, what, allowed, span, bytes });
+        who.history.record(Event::Late {
+            client,
+            what,
+            allowed,
+            span,
+            bytes,
+            route: Route::clone(&reply.route),
+        });
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::error::CallError;
 use super::sasl::{Login, Mechanism};
-use crate::check::{AccessEvent, Claim, Event, History, Span};
+use crate::check::{AccessEvent, Claim, Event, History, Route, Span, Subject};
 
 #[derive(Clone)]
 pub struct Identity {
@@ -44,6 +44,7 @@ impl Identity {
                     what: "a login".to_owned(),
                     opened: span.sent,
                     span,
+                    route: Route::new(Some(broker), Subject::Cluster),
                 });
             }
             CallError::Malformed(detail) => self.note_malformed(detail),

@@ -14,6 +14,7 @@ mod first_error;
 mod identity;
 mod legacy;
 mod message_set;
+mod needs;
 mod private;
 mod produce;
 mod records;

@@ -131,6 +131,11 @@ impl Actor {
         self.record(Event::Malformed { client, detail, at });
     }
 
+    /// Whether the operator has done this so far.
+    pub fn has_met(&self, act: impl Fn(&Event) -> bool) -> bool {
+        self.history().with(|events| events.iter().any(act))
+    }
+
     /// The topics of the plan with these indexes.
     pub fn topics(&self, indices: &[usize]) -> Vec<TopicPlan> {
         indices.iter().filter_map(|index| self.plan.topics.get(*index)).cloned().collect()

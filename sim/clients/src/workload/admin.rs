@@ -3,11 +3,10 @@
 
 use std::sync::Arc;
 
-use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::{
-    DeleteGroupsRequest, DeleteRecordsRequest, DescribeClusterRequest, DescribeConfigsRequest,
-    DescribeGroupsRequest, ElectLeadersRequest, ListGroupsRequest, MetadataRequest,
+    DeleteGroupsRequest, DescribeClusterRequest, DescribeConfigsRequest, DescribeGroupsRequest,
+    ElectLeadersRequest, ListGroupsRequest, MetadataRequest,
 };
 use kafka_protocol::protocol::StrBytes;
 use norn_env::clock::Duration;
@@ -21,7 +20,6 @@ use super::reading::{list_offset, EARLIEST, LATEST};
 use super::requests::{self, BROKER, TIMEOUT_MS, TOPIC};
 use super::{inspection, limits, short_lived};
 use crate::check::{Event, ListedTopic, TopicPartition};
-use crate::client::topic_name;
 use crate::client::{CallError, Connection};
 
 /// The source of a setting that was set for the topic itself.
@@ -286,11 +284,7 @@ pub async fn delete_before(
     before: Option<i64>,
 ) -> Result<(), CallError> {
     actor.record(Event::DeleteRecordsAsked { tp: tp.clone(), before: before.unwrap_or(i64::MAX) });
-    let part = DeleteRecordsPartition::default()
-        .with_partition_index(tp.partition)
-        .with_offset(before.unwrap_or(-1));
-    let of_topic = DeleteRecordsTopic::default().with_name(topic_name(&tp.topic)).with_partitions(vec![part]);
-    let request = |_| DeleteRecordsRequest::default().with_topics(vec![of_topic]).with_timeout_ms(TIMEOUT_MS);
+    let request = |_| requests::delete_records(tp, before.unwrap_or(-1));
     let (response, span) = actor.cluster.call(connection, 0, request).await?;
     for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {
         if answer.error_code == 0 {

@@ -2,14 +2,17 @@
 
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
+use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::{
-    CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, DescribeConfigsRequest,
-    IncrementalAlterConfigsRequest,
+    BrokerId, CreatePartitionsRequest, CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest,
+    DescribeConfigsRequest, IncrementalAlterConfigsRequest, ListOffsetsRequest, ListOffsetsResponse,
 };
 
+use crate::check::TopicPartition;
 use crate::client::topic_name;
 
 /// The time limit for a change by the broker, in ms.
@@ -22,7 +25,7 @@ pub const BROKER: i8 = 4;
 pub const GROUP: i8 = 32;
 
 /// An operation of IncrementalAlterConfigs, the name of a setting, and a value.
-pub type Edit<'a> = (i8, &'static str, Option<&'a str>);
+pub type Edit<'a> = (i8, &'a str, Option<&'a str>);
 pub const SET: i8 = 0;
 pub const DELETE: i8 = 1;
 pub const APPEND: i8 = 2;
@@ -64,7 +67,10 @@ pub fn delete(version: i16, topics: &[&str]) -> DeleteTopicsRequest {
 pub fn alter((kind, resource): Resource<'_>, edits: &[Edit<'_>]) -> IncrementalAlterConfigsRequest {
     let config = |&(operation, name, value): &Edit<'_>| {
         let value = value.map(|value| value.to_owned().into());
-        AlterableConfig::default().with_config_operation(operation).with_name(name.into()).with_value(value)
+        AlterableConfig::default()
+            .with_config_operation(operation)
+            .with_name(name.to_owned().into())
+            .with_value(value)
     };
     let resource = AlterConfigsResource::default()
         .with_resource_type(kind)
@@ -74,11 +80,7 @@ pub fn alter((kind, resource): Resource<'_>, edits: &[Edit<'_>]) -> IncrementalA
 }
 
 /// Sets one setting, or removes it.
-pub fn set(
-    resource: Resource<'_>,
-    name: &'static str,
-    value: Option<&str>,
-) -> IncrementalAlterConfigsRequest {
+pub fn set(resource: Resource<'_>, name: &str, value: Option<&str>) -> IncrementalAlterConfigsRequest {
     alter(resource, &[(if value.is_some() { SET } else { DELETE }, name, value)])
 }
 
@@ -89,4 +91,20 @@ pub fn describe((kind, resource): Resource<'_>, name: &'static str) -> DescribeC
         .with_resource_name(resource.to_owned().into())
         .with_configuration_keys(Some(vec![name.into()]));
     DescribeConfigsRequest::default().with_resources(vec![resource])
+}
+
+pub fn list_offset(tp: &TopicPartition, time: i64) -> ListOffsetsRequest {
+    let part = ListOffsetsPartition::default().with_partition_index(tp.partition).with_timestamp(time);
+    let topic = ListOffsetsTopic::default().with_name(topic_name(&tp.topic)).with_partitions(vec![part]);
+    ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic])
+}
+
+pub fn listed_offset(response: &ListOffsetsResponse) -> Option<i64> {
+    response.topics.first()?.partitions.first().filter(|part| part.error_code == 0).map(|part| part.offset)
+}
+
+pub fn delete_records(tp: &TopicPartition, before: i64) -> DeleteRecordsRequest {
+    let part = DeleteRecordsPartition::default().with_partition_index(tp.partition).with_offset(before);
+    let topic = DeleteRecordsTopic::default().with_name(topic_name(&tp.topic)).with_partitions(vec![part]);
+    DeleteRecordsRequest::default().with_topics(vec![topic]).with_timeout_ms(TIMEOUT_MS)
 }

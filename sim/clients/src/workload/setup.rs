@@ -2,13 +2,11 @@
 
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::CreateTopicsRequest;
-use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
 use super::errors::{INVALID_REPLICATION_FACTOR, TOPIC_ALREADY_EXISTS};
 use super::plan::{Plan, TopicPlan};
 use crate::check::Event;
-use crate::client::topic_name;
 use crate::client::{CallError, Cluster};
 
 const TIMEOUT_MS: i32 = 5_000;
@@ -31,6 +29,16 @@ pub async fn create_topics(cluster: &mut Cluster, plan: &Plan) {
     }
 }
 
+pub(super) fn creatable(topic: &TopicPlan, replication_factor: i16) -> CreatableTopic {
+    let config = |(name, value): (&String, &String)| {
+        CreatableTopicConfig::default().with_name(name.clone().into()).with_value(Some(value.clone().into()))
+    };
+    let configs = topic.configs.iter().map(config).collect();
+    super::requests::topic(&topic.name, topic.partitions)
+        .with_replication_factor(replication_factor)
+        .with_configs(configs)
+}
+
 /// Sends one request for some topics. Returns those that exist now.
 async fn create(
     cluster: &mut Cluster,
@@ -38,18 +46,7 @@ async fn create(
     replication_factor: i16,
 ) -> Result<Vec<String>, CallError> {
     let connection = cluster.any().await;
-    let creatable = |topic: &&TopicPlan| {
-        let config = |(name, value): (&String, &String)| {
-            let config = CreatableTopicConfig::default().with_name(StrBytes::from_string(name.clone()));
-            config.with_value(Some(StrBytes::from_string(value.clone())))
-        };
-        CreatableTopic::default()
-            .with_name(topic_name(&topic.name))
-            .with_num_partitions(topic.partitions)
-            .with_replication_factor(replication_factor)
-            .with_configs(topic.configs.iter().map(config).collect())
-    };
-    let creatable: Vec<_> = topics.iter().map(creatable).collect();
+    let creatable = topics.iter().map(|topic| creatable(topic, replication_factor)).collect();
     let request = |_| CreateTopicsRequest::default().with_topics(creatable).with_timeout_ms(TIMEOUT_MS);
     let (response, _) = cluster.call(&connection, 2, request).await?;
     let mut created = vec![];

@@ -8,10 +8,12 @@ use kafka_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };
 use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopicConfig};
+use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
+use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
 use kafka_protocol::messages::{
-    AddRaftVoterRequest, AlterPartitionReassignmentsRequest, BrokerId, RemoveRaftVoterRequest,
-    UnregisterBrokerRequest, UpdateFeaturesRequest,
+    AddRaftVoterRequest, AlterPartitionReassignmentsRequest, BrokerId, DeleteTopicsRequest,
+    ElectLeadersRequest, RemoveRaftVoterRequest, UnregisterBrokerRequest, UpdateFeaturesRequest,
 };
 use kafka_protocol::protocol::Request;
 use norn_env::seeded::Stream;
@@ -19,8 +21,9 @@ use serde_json::{json, Value};
 use uuid::Uuid;
 
 use super::errors::{NOT_CONTROLLER, REQUEST_TIMED_OUT, TOPIC_ALREADY_EXISTS};
-use super::requests::{self, BROKER, TIMEOUT_MS};
-use crate::check::{Content, History};
+use super::requests::{self, BROKER, TIMEOUT_MS, TOPIC};
+use super::TopicPlan;
+use crate::check::{Content, History, TopicPartition};
 use crate::client::{
     call_private, encode_batch, produce_request, topic_name, BatchSpec, ClientOptions, Cluster,
     ProduceAnswer, VersionChoice,
@@ -39,6 +42,8 @@ pub const MOVE_RATE: &str = "reassignment.rate";
 const REQUEST_TIMEOUT_MS: u64 = 6_000;
 /// The type of an update of a feature that raises its level.
 const UPGRADE: i8 = 1;
+/// The type of an election that may lose records.
+const UNCLEAN: i8 = 1;
 
 /// A partition and its target. `None` cancels its move.
 pub type Move = (i32, Option<Vec<i32>>);
@@ -173,6 +178,52 @@ impl Tools {
         }
     }
 
+    /// Sends a record for each partition to one of the brokers, and never to a leader that it names.
+    pub async fn produce_anywhere(&mut self, topic: &str, partitions: i32) {
+        let batch = encode_batch(&BatchSpec::single(Content { client: u32::MAX, stream: 0, counter: 0 }));
+        let batches = (0..partitions).map(|partition| (partition, batch.clone())).collect();
+        let Some(broker) = self.choose() else { return };
+        let Ok(connection) = self.cluster.connect(broker).await else { return };
+        let request = produce_request(7, 1, TIMEOUT_MS, (topic, Uuid::nil()), batches);
+        let Ok(pending) = connection.send_at(7, &request).await else { return };
+        _ = pending.answer(self.cluster.deadline()).await;
+    }
+
+    pub async fn elect_uncleanly(&mut self, topic: &str, partitions: &[i32]) {
+        let topic =
+            TopicPartitions::default().with_topic(topic_name(topic)).with_partitions(partitions.to_vec());
+        let request = ElectLeadersRequest::default()
+            .with_election_type(UNCLEAN)
+            .with_topic_partitions(Some(vec![topic]));
+        self.call(request.with_timeout_ms(TIMEOUT_MS)).await;
+    }
+
+    /// Sets a topic's setting, or removes it.
+    pub async fn configure(&mut self, topic: &str, name: &str, value: Option<&str>) {
+        self.call(requests::set((TOPIC, topic), name, value)).await;
+    }
+
+    /// By its id, so that a late request spares a successor.
+    pub async fn delete(&mut self, topic: Uuid) {
+        let topic = DeleteTopicState::default().with_name(None).with_topic_id(topic);
+        self.call(DeleteTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(TIMEOUT_MS)).await;
+    }
+
+    pub async fn create_or_grow(&mut self, plan: &TopicPlan, replication_factor: i16) {
+        self.call(requests::create(super::setup::creatable(plan, replication_factor))).await;
+        self.call(requests::grow(&plan.name, plan.partitions)).await;
+    }
+
+    pub async fn end_of(&mut self, leader: SocketAddr, tp: &TopicPartition) -> Option<i64> {
+        requests::listed_offset(
+            &self.call_at(leader, requests::list_offset(tp, super::reading::LATEST)).await?,
+        )
+    }
+
+    pub async fn delete_records(&mut self, leader: SocketAddr, tp: &TopicPartition, before: i64) {
+        self.call_at(leader, requests::delete_records(tp, before)).await;
+    }
+
     async fn ask(&mut self, command: &Value) -> Option<Value> {
         let answer = call_private(self.choose()?, command, self.cluster.deadline()).await;
         tracing::debug!(target: "norn_sim::operator", "{command}: {answer:?}");
@@ -180,7 +231,10 @@ impl Tools {
     }
 
     async fn call<R: Request + 'static>(&mut self, request: R) -> Option<R::Response> {
-        let broker = self.choose()?;
+        self.call_at(self.choose()?, request).await
+    }
+
+    async fn call_at<R: Request + 'static>(&mut self, broker: SocketAddr, request: R) -> Option<R::Response> {
         let connection = self.cluster.connect(broker).await.ok()?;
         let answered = self.cluster.call(&connection, 0, |_| request).await;
         self.cluster.hang_up();

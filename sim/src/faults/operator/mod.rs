@@ -4,17 +4,24 @@
 //! repeats each until it has taken effect, also after the faults. Each change checks its own conditions, so that any others may be
 //! left out of a tape.
 
+mod blunders;
+mod losses;
 mod nodes;
 mod replicas;
+mod topics;
 
 use std::time::Duration;
 
+use norn_clients::check::History;
 use norn_clients::workload::tools::Tools;
+use norn_clients::workload::Plan;
 use norn_core::metadata::FeatureLevel;
 use norn_env::clock::{self, Instant};
 use norn_env::sim::world;
 use norn_env::task::Tasks;
 
+pub use self::blunders::Blunder;
+pub use self::losses::Refounded;
 use super::injector::{FaultInjector, FaultLog, FaultPeriod};
 use super::Fault;
 use crate::report::Finding;
@@ -22,8 +29,14 @@ use crate::tape::{Tape, Timed};
 use crate::world::{addresses, BrokerHost, Newest};
 
 /// The kinds of changes. Those of one row wait for each other.
-pub const KINDS: [&[&str]; 3] =
-    [&["join", "promote", "demote", "remove", "upgrade"], &["reassign", "balance"], &["throttle"]];
+pub const KINDS: [&[&str]; 6] = [
+    &["join", "promote", "demote", "remove", "upgrade", "blunder", "lost-majority"],
+    &["reassign", "balance"],
+    &["throttle"],
+    &["configure", "recreate"],
+    &["trim"],
+    &["unclean-election"],
+];
 /// The setting with which a node acts as a build that knows no higher feature level.
 pub const LEVEL_MAX: &str = "internal.feature.level.max";
 
@@ -48,6 +61,9 @@ struct Operator {
     injector: FaultInjector,
     tools: Tools,
     newest: Newest,
+    plan: Plan,
+    /// That of the clients, whose checkers must know of changes to their topics.
+    history: History,
     /// The number of brokers that the clients' topics need.
     brokers_min: usize,
     /// Whether the tape removes nodes, which a partition with more replicas could prevent.
@@ -57,14 +73,14 @@ struct Operator {
 }
 
 /// Makes the changes of the tape, whose times count from now. Returns when the cluster has completed them, or with those that it has not.
-pub async fn run(injector: FaultInjector, tape: Tape) -> Vec<Finding> {
+pub async fn run(injector: FaultInjector, tape: Tape, history: History) -> Vec<Finding> {
     let (start, mut rows) = (clock::now(), Tasks::new());
     for kinds in KINDS {
         let changes =
             Vec::from_iter(tape.faults.iter().filter(|it| kinds.contains(&it.fault.kind())).cloned());
         rows.spawn(
             format!("operator for {}", kinds[0]),
-            Operator::new(&injector, &tape, kinds[0]).run(start, changes),
+            Operator::new(&injector, &tape, &history, kinds[0]).run(start, changes),
         );
     }
     clock::sleep_until(injector.end + LATE_BY).await;
@@ -72,8 +88,9 @@ pub async fn run(injector: FaultInjector, tape: Tape) -> Vec<Finding> {
     while let Some((_, finding)) = rows.join_next().await {
         findings.extend(finding.ok().flatten());
     }
-    let mut operator = Operator::new(&injector, &tape, "end");
-    if findings.is_empty() && clock::timeout_at(clock::now() + ENDS_WITHIN, operator.settle()).await.is_err()
+    let mut operator = Operator::new(&injector, &tape, &history, "end");
+    if findings.is_empty()
+        && clock::timeout_at(clock::now() + ENDS_WITHIN, operator.settle(&tape)).await.is_err()
     {
         findings.push(operator.overdue("a move or a balance").await);
     }
@@ -81,11 +98,13 @@ pub async fn run(injector: FaultInjector, tape: Tape) -> Vec<Finding> {
 }
 
 impl Operator {
-    fn new(injector: &FaultInjector, tape: &Tape, name: &str) -> Self {
+    fn new(injector: &FaultInjector, tape: &Tape, history: &History, name: &str) -> Self {
         Self {
             injector: injector.clone(),
             tools: Tools::new(tape.seed, &format!("operator-{name}"), vec![]),
             newest: injector.fault_log().newest,
+            plan: tape.clients.clone(),
+            history: history.clone(),
             brokers_min: usize::from(tape.clients.replication_factor.unsigned_abs()),
             removes_nodes: tape.faults.iter().any(|timed| timed.fault.kind() == "remove"),
             period: None,
@@ -93,7 +112,7 @@ impl Operator {
     }
 
     async fn run(mut self, start: Instant, changes: Vec<Timed>) -> Option<Finding> {
-        for Timed { at_ms, fault } in changes {
+        for Timed { at_ms, fault, .. } in changes {
             clock::sleep_until(start + Duration::from_millis(at_ms)).await;
             let ended = clock::timeout_at(self.deadline(), self.make(&fault)).await;
             self.end_period();
@@ -117,6 +136,12 @@ impl Operator {
             // These are about the load, and end with it.
             _ if !self.has_faults() => {}
             Fault::Reassign { .. } => self.reassign(change).await,
+            Fault::Configure { .. } => self.configure(change).await,
+            Fault::Trim { .. } => self.trim(change).await,
+            Fault::Recreate { .. } => self.recreate(change).await,
+            Fault::Blunder { broker, blunder } => self.blunder(change, &hosts[broker], blunder).await,
+            Fault::UncleanElection { .. } => self.unclean_election(change).await,
+            Fault::LostMajority { .. } => self.lost_majority(change).await,
             Fault::Balance { cancel_after_ms } => self.balance(change, cancel_after_ms).await,
             Fault::Throttle { is_kafkas, bytes_per_s, for_ms } => {
                 self.throttle(change, is_kafkas, bytes_per_s, for_ms).await;
@@ -153,7 +178,7 @@ impl Operator {
     }
 
     fn log<T>(&self, f: impl FnOnce(&mut FaultLog) -> T) -> T {
-        f(&mut self.injector.fault_log.lock().expect("no holder panics"))
+        self.injector.log(f)
     }
 
     /// Records the start of a change, or of its next stage.

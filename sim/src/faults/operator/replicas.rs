@@ -6,6 +6,7 @@ use norn_env::sim::Stream;
 
 use super::{pause, Operator};
 use crate::faults::Fault;
+use crate::tape::Tape;
 use crate::world::{BrokerHost, Presence};
 
 /// How often a request is sent whose outcome is unknown.
@@ -25,7 +26,7 @@ impl Operator {
     pub(super) async fn reassign(&mut self, change: &Fault) {
         let Fault::Reassign { ref topic, replicas, choice, cancel_after_ms } = *change else { return };
         let moves = self.plan(topic, replicas, &Stream::detached(choice, "reassign"));
-        if moves.is_empty() || self.has_corruption() {
+        if moves.is_empty() {
             return;
         }
         self.begin(change);
@@ -53,7 +54,10 @@ impl Operator {
         let brokers = Vec::from_iter(self.injector.brokers.iter().filter(stays).map(|host| host.node().0));
         let replicas_max = if self.removes_nodes { self.brokers_min } else { brokers.len() };
         let mut moves = vec![];
-        for (index, partition) in topic.partitions().filter(|_| rng.chance(MOVED)) {
+        for (index, partition) in topic
+            .partitions()
+            .filter(|(index, _)| rng.chance(MOVED) && !self.log(|log| log.has_flipped(name, index.0)))
+        {
             // The controller may not know yet that a replica is damaged.
             let is_damaged = self.log(|log| log.damaged_logs.contains(&(name.to_owned(), index.0)));
             let count = replicas.min(replicas_max).max(if is_damaged { 2 } else { 1 });
@@ -99,8 +103,13 @@ impl Operator {
         }
     }
 
-    /// Waits until nothing moves any more.
-    pub(super) async fn settle(&mut self) {
+    /// Takes back what late requests have set, and waits until nothing moves any more.
+    pub(super) async fn settle(&mut self, tape: &Tape) {
+        for timed in &tape.faults {
+            if let Fault::Configure { topic, name, .. } = &timed.fault {
+                self.reset(topic, name).await;
+            }
+        }
         let is_busy =
             |image: &Image| image.reassignments().next().is_some() || image.node_changes().is_under_way();
         loop {

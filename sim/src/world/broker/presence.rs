@@ -33,7 +33,11 @@ impl Presence {
 
 impl BrokerHost {
     pub fn node(&self) -> NodeId {
-        NodeId(self.index as i32 + 1)
+        Self::node_of(self.index)
+    }
+
+    pub fn node_of(index: usize) -> NodeId {
+        NodeId(index as i32 + 1)
     }
 
     pub fn name(&self) -> String {

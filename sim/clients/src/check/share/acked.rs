@@ -8,6 +8,8 @@ use crate::check::group_owners::OFFSETS_TOPIC;
 use crate::check::log::Log;
 use crate::check::{CheckContext, TopicPartition};
 
+pub(super) const STATE_TOPIC: &str = "__share_group_state";
+
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut found = vec![];
     for (partition, ledger) in ledger::of(log) {
@@ -51,20 +53,20 @@ fn may_be_reset(
     ledger.resets.values().filter(|reset| reset.to <= again.delivery.offset && reset.sent <= until).any(
         |reset| {
             // A group that loses the end of a deletion makes it again.
-            let is_repeated = !log.facts(OFFSETS_TOPIC).sync && ctx.lost_between(reset.sent, until);
+            let is_repeated = log.topic_may_lose(ctx, OFFSETS_TOPIC, reset.sent, until);
             is_repeated || reset.acked.is_none_or(|acked| acked >= answer.span.sent)
         },
     )
 }
 
-/// Under `flush.mode=async`, a power loss may give the offset to another record.
+/// A loss may give the offset to another record, or take the state.
 fn may_be_lost(log: &Log<'_>, ctx: &CheckContext, tp: &TopicPartition, first: &Lock, again: &Lock) -> bool {
     // The replicas of a cluster lose different records, and the next leader drops the state of all that it lacks.
     let is_same_record =
         ctx.single_broker && first.delivery.epoch.is_some() && first.delivery.epoch == again.delivery.epoch;
-    !is_same_record
-        && !log.facts(&tp.topic).sync
-        && ctx.lost_between(first.call.span.sent, again.call.span.done)
+    let (from, to) = (first.call.span.sent, again.call.span.done);
+    (!is_same_record || log.was_deleted(tp)) && log.lost_from(ctx, tp, from, to).is_some()
+        || ctx.has_given_up(STATE_TOPIC, from)
 }
 
 #[cfg(test)]

@@ -11,9 +11,10 @@ use crate::check::{CheckContext, Span, Trim};
 
 pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
     let mut found = vec![];
-    for (partition, ledger) in ledger::of(log) {
+    for (partition, ledger) in ledger::of(log).into_iter().filter(|(it, _)| !log.was_deleted(&it.tp)) {
         // A new log start ends the locks below it.
-        let keeps_records = log.facts(&partition.tp.topic).trim == Trim::Never;
+        let keeps_records =
+            log.facts(&partition.tp.topic).trim == Trim::Never && log.trimmed_below(&partition.tp) == 0;
         let problem = two_locks(&ledger).or_else(|| refused_lock(&ledger).filter(|_| keeps_records));
         found.extend(problem.map(|problem| format!("{partition}: {problem}")));
     }

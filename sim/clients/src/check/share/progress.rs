@@ -5,6 +5,7 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::acked::STATE_TOPIC;
 use super::event::{AckType, ShareEvent};
 use super::ledger::{self, Ledger, Lock, Reset, NOT_LOCKED};
 use crate::check::group_owners::OFFSETS_TOPIC;
@@ -68,14 +69,17 @@ fn beginning(
 }
 
 fn may_have_lost(log: &Log<'_>, ctx: &CheckContext, topic: &str) -> bool {
-    !log.facts(topic).sync && !ctx.losses.is_empty()
+    log.topic_may_lose(ctx, topic, Duration::ZERO, Duration::MAX)
 }
 
 /// The records of the final read that every leader has had.
 fn retained(log: &Log<'_>, ctx: &CheckContext, keys: &Keys<'_>, tp: &TopicPartition) -> Records {
     // Each replica loses its own records, and expires them by its own clock.
     let has_lost = may_have_lost(log, ctx, &tp.topic);
-    if !ctx.single_broker && (has_lost || log.facts(&tp.topic).trim == Trim::Retention) {
+    if log.was_deleted(tp)
+        || ctx.has_given_up(STATE_TOPIC, Duration::ZERO)
+        || !ctx.single_broker && (has_lost || log.facts(&tp.topic).trim == Trim::Retention)
+    {
         return Records::new();
     }
     // Each replica also cleans in its own way.

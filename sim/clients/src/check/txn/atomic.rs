@@ -35,11 +35,13 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     }
     let mut problems = vec![];
     for (tp, found) in &partitions {
-        problems
-            .extend(found.records.iter().filter_map(|record| surplus(txns.get(&record.txn)?, tp, record)));
+        problems.extend(found.records.iter().filter_map(|record| {
+            let txn = txns.get(&record.txn)?;
+            surplus(txn, tp, record, log.may_lose(ctx, tp, txn.began))
+        }));
     }
     for txn in txns.values().filter(|txn| txn.committed_at().is_some()) {
-        problems.extend(missing(txn, &partitions));
+        problems.extend(missing(log, txn, &partitions));
         problems.extend(zombie(txn, fences.get(&**txn.id).map_or(&[][..], Vec::as_slice)));
     }
     problems.extend(super::offsets::check(log, ctx, &txns));
@@ -47,12 +49,12 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
 }
 
 /// What is wrong if the final read finds this record.
-fn surplus(txn: &Txn<'_>, tp: &TopicPartition, record: &TxnRecord) -> Option<String> {
+fn surplus(txn: &Txn<'_>, tp: &TopicPartition, record: &TxnRecord, may_lose: bool) -> Option<String> {
     let TxnRecord { offset, index, .. } = record;
     if let Some(why) = txn.why_invisible(Duration::MAX) {
         return Some(format!("{tp}: offset {offset} is committed, and its {txn} {why} (aborted read)"));
     }
-    let is_acknowledged = txn.records.contains(&(tp, *record));
+    let is_acknowledged = may_lose || txn.records.contains(&(tp, *record));
     (!is_acknowledged).then(|| {
         format!(
             "{tp}: offset {offset} has record {index} of {txn}, which was acknowledged elsewhere (duplicate)"
@@ -60,11 +62,11 @@ fn surplus(txn: &Txn<'_>, tp: &TopicPartition, record: &TxnRecord) -> Option<Str
     })
 }
 
-fn missing(txn: &Txn<'_>, partitions: &BTreeMap<&TopicPartition, Found>) -> Option<String> {
+fn missing(log: &Log<'_>, txn: &Txn<'_>, partitions: &BTreeMap<&TopicPartition, Found>) -> Option<String> {
     let (tp, record) = txn.records.iter().find(|(tp, record)| {
-        partitions
-            .get(tp)
-            .is_some_and(|found| record.offset < found.reached && !found.records.contains(record))
+        partitions.get(tp).is_some_and(|found| {
+            (log.trimmed_below(tp)..found.reached).contains(&record.offset) && !found.records.contains(record)
+        })
     })?;
     Some(format!("{tp}: offset {} is not committed, and its {txn} is (torn transaction)", record.offset))
 }

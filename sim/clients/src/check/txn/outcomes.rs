@@ -18,10 +18,7 @@ pub fn events<'a>(log: &Log<'a>) -> impl Iterator<Item = &'a TxnEvent> {
     })
 }
 
-/// Whether the topic may have lost records since this time, and may have given their offsets to others.
-pub fn may_have_lost(log: &Log<'_>, ctx: &CheckContext, topic: &str, since: Duration) -> bool {
-    !log.facts(topic).sync && ctx.lost_between(since, Duration::MAX)
-}
+const STATE_TOPIC: &str = "__transaction_state";
 
 /// One transaction.
 pub struct Txn<'a> {
@@ -33,7 +30,7 @@ pub struct Txn<'a> {
     is_refused: bool,
     /// When a client first knew of its commit: from the acknowledgement, a record, or an offset.
     committed_at: Option<Duration>,
-    /// The acknowledged records.
+    /// The acknowledged records that no loss may have taken.
     pub records: Vec<(&'a TopicPartition, TxnRecord)>,
     /// Whether its offsets must have its outcome. A lost marker of the offsets topic breaks only that.
     pub has_durable_offsets: bool,
@@ -66,16 +63,13 @@ impl fmt::Display for Txn<'_> {
     }
 }
 
-/// The transactions that must be atomic, by their numbers. Left out are those that a delayed request may have ended, and those that began
-/// before a loss in a topic with `flush.mode=async`: it may have taken a record or a marker.
+/// The transactions whose outcomes must hold, by their numbers. Left out are those that a delayed request may have ended, and those that
+/// their coordinator may have forgotten.
 pub fn of<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<u64, Txn<'a>> {
-    let is_async =
-        |event: &TxnEvent| matches!(event, TxnEvent::Written { tp, .. } if !log.facts(&tp.topic).sync);
-    let has_async_topic = events(log).any(is_async);
     let mut txns = BTreeMap::new();
     for event in events(log) {
         match event {
-            TxnEvent::Began { at, .. } if has_async_topic && ctx.lost_between(*at, Duration::MAX) => {}
+            TxnEvent::Began { at, .. } if ctx.has_given_up(STATE_TOPIC, *at) => {}
             TxnEvent::Began { txn, client, id, is_exposed: false, at } => {
                 let began = Txn {
                     number: *txn,
@@ -86,12 +80,16 @@ pub fn of<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<u64, Txn<'a>> {
                     is_refused: false,
                     committed_at: None,
                     records: vec![],
-                    has_durable_offsets: !may_have_lost(log, ctx, OFFSETS_TOPIC, *at),
+                    has_durable_offsets: !log.topic_may_lose(ctx, OFFSETS_TOPIC, *at, Duration::MAX),
                 };
                 txns.insert(*txn, began);
             }
             _ => note(&mut txns, event),
         }
+    }
+    // A loss may take a record, or the marker that commits it. But it never shows an aborted record.
+    for txn in txns.values_mut() {
+        txn.records.retain(|(tp, _)| !log.may_lose(ctx, tp, txn.began));
     }
     txns
 }

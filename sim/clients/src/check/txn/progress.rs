@@ -4,7 +4,7 @@
 use super::event::TxnEvent;
 use super::outcomes::events;
 use crate::check::log::Log;
-use crate::check::CheckContext;
+use crate::check::{CheckContext, Route, Subject};
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let problem = |event: &TxnEvent| match event {
@@ -12,7 +12,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         TxnEvent::Stuck { tp: Some(tp), at, .. } if ctx.has_flip(tp, *at) => None,
         TxnEvent::Stuck { detail, at, .. } => Some(format!("{detail} at {:.3} s", at.as_secs_f64())),
         TxnEvent::Failed { txn, client, error, span } => {
-            let is_explained = ctx.causes.as_ref()?.explain(Some(*client), *span);
+            let is_explained = ctx.may_fail(Some(*client), &Route::new(None, Subject::Cluster), *span);
             let at = span.done.as_secs_f64();
             (!is_explained).then(|| {
                 format!("client {client}: transaction {txn} got error {error} at {at:.3} s, and no fault explains it")

@@ -2,10 +2,11 @@
 //! last stable offset stays before each open transaction, and limits each response.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use super::event::{TxnEvent, TxnRecord};
-use super::outcomes::{self, events, may_have_lost, Txn};
+use super::outcomes::{self, events, Txn};
 use crate::check::log::Log;
 use crate::check::{CheckContext, Span, TopicPartition};
 
@@ -24,9 +25,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let txns = outcomes::of(log, ctx);
     let partitions = committed(&txns);
     // After a loss, other records may have taken the offsets.
-    let at = |tp: &TopicPartition, span: &Span| {
-        partitions.get(tp).filter(|_| !may_have_lost(log, ctx, &tp.topic, span.sent))
-    };
+    let at =
+        |tp: &TopicPartition, span: &Span| partitions.get(tp).filter(|_| !log.may_lose(ctx, tp, span.sent));
     let problem = |event: &TxnEvent| {
         let (client, tp, done, wrong) = match event {
             TxnEvent::Read { client, tp, offsets, records, last_base, last_stable, hw, span } => {
@@ -37,16 +37,19 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 };
                 let wrong = uncommitted(&txns, records, span.done)
                     .or_else(|| unstable(*last_base, *last_stable, *hw))
-                    .or_else(|| passes_open(at(tp, span)?, *last_stable, span.done))
+                    .or_else(|| passes_open(at(tp, span)?, log.trimmed_below(tp)..*last_stable, span.done))
                     .or_else(skipped);
                 (client, tp, span.done, wrong?)
             }
             TxnEvent::Acquired { client, tp, records, at } => {
                 (client, tp, *at, uncommitted(&txns, records, *at)?)
             }
-            TxnEvent::LastStable { client, tp, offset, span } => {
-                (client, tp, span.done, passes_open(at(tp, span)?, *offset, span.done)?)
-            }
+            TxnEvent::LastStable { client, tp, offset, span } => (
+                client,
+                tp,
+                span.done,
+                passes_open(at(tp, span)?, log.trimmed_below(tp)..*offset, span.done)?,
+            ),
             TxnEvent::Unreadable { client, tp, offset, detail, at } if !ctx.has_flip(tp, *at) => {
                 (client, tp, *at, format!("got {detail} at offset {offset}"))
             }
@@ -95,8 +98,10 @@ fn unstable(last_base: Option<i64>, last_stable: i64, hw: i64) -> Option<String>
     Some(format!("got the batch at offset {base} with the last stable offset {last_stable}"))
 }
 
-/// Only committed transactions are certain to have been open: the coordinator may abort one at any time.
-fn passes_open(partition: &Partition<'_>, last_stable: i64, at: Duration) -> Option<String> {
+/// Only committed transactions are certain to have been open: the coordinator may abort one at any time. DeleteRecords may move the
+/// last stable offset to the start of `stable`.
+fn passes_open(partition: &Partition<'_>, stable: Range<i64>, at: Duration) -> Option<String> {
+    let last_stable = Some(stable.end).filter(|_| !stable.is_empty())?;
     let txn = partition.range(..last_stable).next_back()?.1.longest;
     Some(format!("got the last stable offset {last_stable}, beyond {txn}, which {}", txn.why_invisible(at)?))
 }

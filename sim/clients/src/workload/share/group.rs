@@ -30,6 +30,8 @@ pub struct Group {
     pub member_id: StrBytes,
     /// The partitions that the coordinator has assigned to this member.
     pub assigned: Vec<TopicPartition>,
+    /// Whether one of its topics has a successor, which only a new consumer finds.
+    pub is_outdated: bool,
     ids: BTreeMap<Arc<str>, Uuid>,
     coordinator: Option<Arc<Connection>>,
     epoch: i32,
@@ -57,6 +59,7 @@ impl Group {
             plan,
             member_id,
             assigned: vec![],
+            is_outdated: false,
             ids,
             coordinator: None,
             epoch: JOINS,
@@ -145,6 +148,12 @@ impl Group {
                 for index in topic.partitions {
                     match self.partition(topic.topic_id, index) {
                         Some(tp) => self.assigned.push(tp),
+                        None if actor.has_met(
+                            |it| matches!(it, Event::DeleteTopicAsked { id, .. } if id.is_nil()),
+                        ) =>
+                        {
+                            self.is_outdated = true
+                        }
                         None => actor.unexpected(format!(
                             "a share consumer was assigned the topic {}",
                             topic.topic_id

@@ -42,6 +42,10 @@ pub async fn run(actor: &mut Actor, plan: SharePlan) {
         if consumer.group.stay(actor).await.is_err() {
             actor.cluster.pause().await;
         }
+        if consumer.group.is_outdated {
+            consumer.leave(actor).await;
+            consumer = Consumer::new(actor, consumer.plan).await;
+        }
         let assigned = &consumer.group.assigned;
         let wanted = if is_greedy && !assigned.is_empty() { all.clone() } else { assigned.clone() };
         for (tp, offsets) in consumer.poll(actor, &wanted).await {

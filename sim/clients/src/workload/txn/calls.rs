@@ -10,7 +10,7 @@ use kafka_protocol::protocol::{Request, StrBytes};
 use kafka_protocol::ResponseError::{self, *};
 use uuid::Uuid;
 
-use crate::check::{Span, TopicPartition};
+use crate::check::{Event, Span, TopicPartition};
 use crate::client::Connection;
 use crate::workload::actor::Actor;
 use crate::workload::errors::{
@@ -160,6 +160,13 @@ fn refusal(actor: &Actor, key: i16, error: i16) -> i16 {
         Some(InvalidTxnState | TransactionAbortable | TransactionalIdNotFound | UnstableOffsetCommit) => true,
         Some(OutOfOrderSequenceNumber | DuplicateSequenceNumber | UnknownProducerId) => true,
         Some(IllegalGeneration | UnknownMemberId | RebalanceInProgress) => true,
+        // A coordinator refuses to store more than its topic takes, but ends what it has admitted.
+        Some(UnknownServerError) => {
+            key != ApiKey::EndTxn as i16
+                && actor.has_met(
+                    |it| matches!(it, Event::SettingSent { name, .. } if name == "max.message.bytes"),
+                )
+        }
         Some(UnsupportedVersion) => actor.plan.transactions.as_ref().is_some_and(|plan| plan.may_lack_level),
         _ => false,
     };

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use kafka_protocol::messages::{BrokerId, FetchRequest, ListOffsetsRequest};
+use kafka_protocol::messages::FetchRequest;
 
 use crate::check::{Event, Span, TopicPartition, TxnEvent};
-use crate::client::{filter_committed, topic_name, Connection, FetchFrom, FetchLimits, Fetched, Fetcher};
+use crate::client::{filter_committed, Connection, FetchFrom, FetchLimits, Fetched, Fetcher};
 use crate::workload::actor::Actor;
 use crate::workload::errors::{passes, CORRUPT_MESSAGE, OFFSET_OUT_OF_RANGE};
-use crate::workload::reading::LATEST;
+use crate::workload::reading::{EARLIEST, LATEST};
+use crate::workload::requests::{list_offset, listed_offset};
 use crate::workload::txn_plan::TOPICS;
 
 const READ_COMMITTED: i8 = 1;
@@ -51,11 +51,19 @@ pub struct Reader {
     pub ends: BTreeMap<TopicPartition, (i64, i64)>,
     fetchers: BTreeMap<usize, (Arc<Connection>, Fetcher)>,
     sessions: bool,
+    /// The partitions whose positions are out of range.
+    lost: Vec<TopicPartition>,
 }
 
 impl Reader {
     pub fn new(sessions: bool) -> Self {
-        Self { positions: BTreeMap::new(), ends: BTreeMap::new(), fetchers: BTreeMap::new(), sessions }
+        Self {
+            positions: BTreeMap::new(),
+            ends: BTreeMap::new(),
+            fetchers: BTreeMap::new(),
+            sessions,
+            lost: vec![],
+        }
     }
 
     /// Fetches once from the leader of a random partition.
@@ -114,6 +122,13 @@ impl Reader {
         for part in fetcher.take(response).ok()? {
             is_served &= self.take(actor, part, span);
         }
+        for tp in std::mem::take(&mut self.lost) {
+            if let Ok((response, _)) =
+                actor.cluster.call(&connection, 1, |_| list_offset(&tp, EARLIEST)).await
+            {
+                self.positions.extend(listed_offset(&response).map(|start| (tp, start)));
+            }
+        }
         self.fetchers.insert(connection.broker(), (connection, fetcher));
         Some(is_served)
     }
@@ -154,7 +169,7 @@ impl Reader {
             CORRUPT_MESSAGE => format!("error {CORRUPT_MESSAGE}"),
             error => {
                 if error == OFFSET_OUT_OF_RANGE {
-                    *position = 0;
+                    self.lost.push(tp);
                 } else if !passes(error) {
                     actor.unexpected(format!("a fetch of {tp} was answered with error {error}"));
                 }
@@ -174,18 +189,14 @@ impl Reader {
 
 async fn list_last_stable(actor: &mut Actor, tp: &TopicPartition) {
     let (connection, _) = actor.cluster.leader(&tp.topic, tp.partition).await;
-    let part = ListOffsetsPartition::default().with_partition_index(tp.partition).with_timestamp(LATEST);
-    let topic = ListOffsetsTopic::default().with_name(topic_name(&tp.topic)).with_partitions(vec![part]);
-    let request = ListOffsetsRequest::default()
-        .with_replica_id(BrokerId(-1))
-        .with_isolation_level(READ_COMMITTED)
-        .with_topics(vec![topic]);
-    let Ok((response, span)) = actor.cluster.call(&connection, LIST_ISOLATED, |_| request).await else {
-        return;
-    };
-    for part in response.topics.iter().flat_map(|topic| &topic.partitions).filter(|part| part.error_code == 0)
-    {
-        let (client, tp, offset) = (actor.cluster.client(), tp.clone(), part.offset);
-        actor.record(Event::Txn(TxnEvent::LastStable { client, tp, offset, span }));
+    let request = |_| list_offset(tp, LATEST).with_isolation_level(READ_COMMITTED);
+    let Ok((response, span)) = actor.cluster.call(&connection, LIST_ISOLATED, request).await else { return };
+    if let Some(offset) = listed_offset(&response) {
+        actor.record(Event::Txn(TxnEvent::LastStable {
+            client: actor.cluster.client(),
+            tp: tp.clone(),
+            offset,
+            span,
+        }));
     }
 }

@@ -1,0 +1,162 @@
+//! What a fault has touched, and when. It excuses only the requests that depend on that.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::event::Span;
+use super::group_owners::OFFSETS_TOPIC;
+
+/// The delay that stands for an outage: it has no limit, and requests may fail.
+pub const OUTAGE: Duration = Duration::MAX;
+
+/// Something that a request may depend on. Brokers are counted from 0.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Subject {
+    Node(usize),
+    /// The links between a broker and a client. `None` stands for all.
+    Link(Option<usize>, Option<u32>),
+    /// By the name of its topic, or by the id as Kafka prints it.
+    Partition(String, i32),
+    /// The partition of the offsets topic that has this group.
+    Group(String),
+    Metadata,
+    /// The metadata, and each partition.
+    Cluster,
+}
+
+/// The broker that got a request, and what else the answer depends on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Route {
+    pub broker: Option<usize>,
+    pub needs: Vec<Subject>,
+}
+
+impl Route {
+    pub(crate) fn new(broker: Option<usize>, need: Subject) -> Self {
+        Self { broker, needs: vec![need] }
+    }
+}
+
+/// The times in which one subject was slow or out. Only the simulator knows.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Course {
+    /// Each with what it adds to the time of a request.
+    pub delays: Vec<(RangeInclusive<Duration>, Duration)>,
+    /// For a partition: when each leader epoch began, and its leader.
+    pub leaders: Vec<(Duration, Option<usize>)>,
+}
+
+/// The courses of all subjects in a run.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Troubles {
+    pub courses: Vec<(Subject, Course)>,
+    pub offsets_partitions: i32,
+}
+
+impl Troubles {
+    /// What troubles may have added to the time of a request of this client or, with `None`, of any.
+    pub fn delay(&self, client: Option<u32>, route: &Route, span: Span) -> Duration {
+        self.longest(client, route, span, true)
+    }
+
+    /// The same, with or without outages.
+    pub(super) fn longest(
+        &self,
+        client: Option<u32>,
+        route: &Route,
+        span: Span,
+        has_outages: bool,
+    ) -> Duration {
+        let (mut of_links, mut of_cluster) = (Duration::ZERO, Duration::ZERO);
+        for (subject, course) in self.on(client, route) {
+            let felt =
+                course.delays.iter().filter(|(at, _)| *at.start() <= span.done && span.sent <= *at.end());
+            let longest = if matches!(subject, Subject::Link(..)) { &mut of_links } else { &mut of_cluster };
+            *longest = felt
+                .map(|(_, delay)| *delay)
+                .filter(|delay| has_outages || *delay != OUTAGE)
+                .fold(*longest, Duration::max);
+        }
+        of_links.saturating_add(of_cluster)
+    }
+
+    /// Whether this broker has led all partitions of the route throughout the span, each in one epoch.
+    pub fn has_led(&self, route: &Route, span: Span) -> bool {
+        let partitions =
+            self.on(None, route).filter(|(subject, _)| matches!(subject, Subject::Partition(..)));
+        let mut epochs =
+            partitions.map(|(_, it)| it.leaders.iter().rfind(|(since, _)| *since <= span.done)).peekable();
+        epochs.peek().is_some()
+            && epochs.all(|epoch| {
+                epoch.is_some_and(|(since, leader)| *since < span.sent && *leader == route.broker)
+            })
+    }
+
+    fn on<'a>(
+        &'a self,
+        client: Option<u32>,
+        route: &'a Route,
+    ) -> impl Iterator<Item = &'a (Subject, Course)> {
+        fn meet<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
+            one.is_none() || other.is_none() || one == other
+        }
+        let is_needed = |subject: &Subject, need: &Subject| match (need, subject) {
+            (Subject::Cluster, _) => true,
+            (Subject::Group(group), Subject::Partition(topic, index)) => {
+                topic == OFFSETS_TOPIC && *index == self.partition_of(group)
+            }
+            _ => need == subject,
+        };
+        self.courses.iter().filter(move |(subject, _)| match subject {
+            Subject::Node(broker) => route.broker == Some(*broker),
+            Subject::Link(broker, of) => meet(*broker, route.broker) && meet(*of, client),
+            _ => route.needs.iter().any(|need| is_needed(subject, need)),
+        })
+    }
+
+    /// Kafka's choice, by Java's hash of the name.
+    fn partition_of(&self, group: &str) -> i32 {
+        let hash =
+            group.encode_utf16().fold(0_i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(unit.into()));
+        hash.checked_abs().unwrap_or_default() % self.offsets_partitions.max(1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::*;
+    use super::*;
+
+    fn partition(topic: &str, index: i32) -> Subject {
+        Subject::Partition(topic.to_owned(), index)
+    }
+
+    #[test]
+    fn a_trouble_delays_only_the_requests_that_depend_on_its_subject() {
+        let delay = |subject, need, at| {
+            let course = Course { delays: vec![(secs(10)..=secs(12), secs(3))], leaders: vec![] };
+            let troubles = Troubles { courses: vec![(subject, course)], offsets_partitions: 50 };
+            troubles.delay(Some(7), &Route::new(Some(1), need), span(at, at + 1)).as_secs()
+        };
+        assert_eq!([8, 9, 12, 13].map(|at| delay(partition("t", 0), partition("t", 0), at)), [0, 3, 3, 0]);
+        let links =
+            [Subject::Link(Some(1), None), Subject::Link(Some(2), None), Subject::Link(None, Some(8))];
+        assert_eq!(links.map(|subject| delay(subject, Subject::Cluster, 11)), [3, 0, 0]);
+        let others = [Subject::Node(1), Subject::Node(2), partition("t", 1), Subject::Metadata];
+        assert_eq!(others.clone().map(|subject| delay(subject, partition("t", 0), 11)), [3, 0, 0, 0]);
+        assert_eq!(others.map(|subject| delay(subject, Subject::Cluster, 11)), [3, 0, 3, 3]);
+        let of_group = |index| delay(partition(OFFSETS_TOPIC, index), Subject::Group("g".to_owned()), 11);
+        assert_eq!([3, 4].map(of_group), [3, 0]);
+    }
+
+    #[test]
+    fn a_broker_has_led_only_within_its_epoch() {
+        let course = Course { delays: vec![], leaders: vec![(secs(5), Some(1)), (secs(10), Some(2))] };
+        let troubles = Troubles { courses: vec![(partition("t", 0), course)], offsets_partitions: 1 };
+        let has_led = |at| troubles.has_led(&Route::new(Some(1), partition("t", 0)), span(at, at + 1));
+        assert_eq!([4, 6, 9, 11].map(has_led), [false, true, false, false]);
+    }
+}

@@ -1,0 +1,88 @@
+//! Copies of nodes that run beside the originals, as a cloned machine or the drill of a restore does. They excuse nothing.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use norn_clients::workload::tools::Tools;
+use norn_env::clock;
+use norn_env::sim::DiskCtl;
+
+use super::injector::FaultInjector;
+use super::Fault;
+use crate::tape::{set_listeners, BrokerNode};
+use crate::world::{addresses, on_host, BrokerHost};
+
+/// The index of the first copy's host, and the number of its producer's.
+const FIRST_HOST: usize = 40;
+const COPIES_MAX: usize = 60;
+/// How long the originals are down for a copy, and how long the drill's producer pauses.
+const STOPPED_FOR_MS: u64 = 300;
+const PAUSE: Duration = Duration::from_millis(200);
+
+impl FaultInjector {
+    pub(super) async fn copies(&self, fault: &Fault) {
+        let Fault::Copies { broker, count, is_stopped, for_ms } = *fault else { return };
+        let all = self.brokers.iter().cycle().skip(broker).take(self.brokers.len());
+        let originals = Vec::from_iter(all.filter(|host| host.is_broker()).take(count));
+        if !self.comes_true(self.after_ms(for_ms), || self.is_calm()).await {
+            return;
+        }
+        let stop = |host: &BrokerHost| {
+            Box::pin(self.inject(Fault::GracefulStop { broker: host.index, down_ms: STOPPED_FOR_MS }))
+        };
+        let copy = async {
+            self.comes_true(self.end, || !is_stopped || originals.iter().all(|host| !host.is_running()))
+                .await;
+            let of = |host: &&BrokerHost| {
+                Vec::from_iter(
+                    host.data_dirs().into_iter().map(|dir| (DiskCtl::current().copy(host.key, &dir), dir)),
+                )
+            };
+            Vec::from_iter(originals.iter().map(of))
+        };
+        let (disks, _) = futures::join!(copy, join_all(self.brokers.iter().filter(|_| is_stopped).map(stop)));
+        // A copy that starts while its original is down is that node, at a new address.
+        let first = FIRST_HOST + self.log(|log| log.copies.len());
+        if !self.comes_true(self.end, || self.is_calm()).await || first > FIRST_HOST + COPIES_MAX {
+            return;
+        }
+        self.note(fault);
+        let voters = (first..)
+            .zip(&originals)
+            .map(|(index, host)| format!("{}@broker-{}:5001", host.node(), index + 1));
+        let voters = Vec::from_iter(voters).join(",");
+        let mut hosts = vec![];
+        for ((index, original), dirs) in (first..).zip(&originals).zip(disks) {
+            let mut config = original.settings();
+            set_listeners(&mut config, index, true);
+            config.entry("controller.quorum.voters".to_owned()).and_modify(|listed| {
+                if count > 1 {
+                    listed.clone_from(&voters)
+                }
+            });
+            let Ok(host) =
+                BrokerHost::build(index, BrokerNode { config, ..BrokerNode::clone(&original.spec) })
+            else {
+                continue;
+            };
+            dirs.into_iter().for_each(|(copy, dir)| DiskCtl::current().restore(host.key, &dir, copy));
+            self.log(|log| log.copies.push(host.key));
+            hosts.push(host);
+        }
+        let (mut tools, until, newest) = (
+            Tools::new(first as u64, "drill", addresses(&hosts)),
+            self.after_ms(for_ms),
+            self.log(|log| log.newest.clone()),
+        );
+        let produce = async move {
+            loop {
+                for topic in Vec::from_iter(newest.image().topics().filter(|it| !it.is_internal()).cloned()) {
+                    tools.produce_anywhere(&topic.name, topic.partition_count()).await;
+                }
+                clock::sleep(PAUSE).await;
+            }
+        };
+        on_host("drill", first as u8, async move { _ = clock::timeout_at(until, produce).await }).await;
+        hosts.iter().for_each(BrokerHost::kill);
+    }
+}

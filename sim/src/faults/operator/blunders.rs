@@ -1,0 +1,84 @@
+//! `unsafe-refused`: a careless operator asks once for something harmful, without a look at the cluster. The refusals that
+//! `docs/operating/` promises must come. The request excuses nothing, so the other checks see whatever it has changed.
+
+use std::time::Duration;
+
+use norn_core::metadata::{FeatureLevel, Topic};
+use norn_env::sim::world;
+use serde::{Deserialize, Serialize};
+
+use super::Operator;
+use crate::faults::Fault;
+use crate::report::Finding;
+use crate::world::BrokerHost;
+
+/// How much later than its session ends all nodes know that a voter is down.
+const KNOWN_WITHIN: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::VariantArray)]
+#[serde(rename_all = "kebab-case")]
+pub enum Blunder {
+    /// The node has a vote.
+    Unregister,
+    /// Topics need all brokers.
+    Remove,
+    /// Another voter may be down. The node gets its vote back.
+    Demote,
+    MoveToUnknown,
+    MoveToTwice,
+    Downgrade,
+}
+
+impl Operator {
+    pub(super) async fn blunder(&mut self, change: &Fault, host: &BrokerHost, blunder: Blunder) {
+        let (image, node, voters) = (self.newest.image(), host.node(), self.newest.voters());
+        let needs_all =
+            |topic: &Topic| topic.partitions().all(|(_, it)| it.target().len() >= image.brokers().count());
+        let is_unsafe = match blunder {
+            Blunder::Unregister => voters.contains(&node) && !self.log(|log| log.needs_all_voters),
+            // A move that is under way may reduce one of them.
+            Blunder::Remove => image.topics().filter(|topic| needs_all(topic)).count() > 1,
+            Blunder::Demote => {
+                voters.len() == 3
+                    && voters.contains(&node)
+                    && !self.log(|log| log.is_recovering_from(&["metadata-damage", "disk-replace"]))
+            }
+            _ => image.topic_by_name("t0").is_some(),
+        };
+        if !is_unsafe || !image.has_level(FeatureLevel::NODE_CHANGES) {
+            return;
+        }
+        self.injector.note(change);
+        let answer = match blunder {
+            Blunder::Unregister => self.tools().unregister(node.0).await,
+            Blunder::Remove => self.tools().command("remove", Some(node.0)).await,
+            Blunder::Demote => self.demote_carelessly(host).await,
+            Blunder::MoveToUnknown => self.tools().reassign("t0", &[(0, Some(vec![node.0, 99]))]).await,
+            Blunder::MoveToTwice => self.tools().reassign("t0", &[(0, Some(vec![node.0, node.0]))]).await,
+            Blunder::Downgrade => self.tools().raise_level(1).await,
+        };
+        if answer == Some(0) {
+            self.log(|log| {
+                log.findings.push(Finding::new("unsafe-refused", format!("{change} is accepted")))
+            });
+        }
+    }
+
+    /// The answer, if another voter was down throughout.
+    async fn demote_carelessly(&mut self, host: &BrokerHost) -> Option<i16> {
+        let (members, voters, hosts) =
+            (self.newest.members(), self.newest.voters(), self.injector.brokers.clone());
+        let own = members.of_node(host.node().0 as u64).find(|raft_id| members.is_voter(*raft_id))?;
+        let known_since = world().elapsed().saturating_sub(host.silence_timeout() + KNOWN_WITHIN);
+        let change = Fault::Demote { broker: host.index };
+        self.log(|log| log.needs_all_voters = true);
+        self.begin(&change);
+        let answer = self.tools().remove_voter(host.node().0, members.get(own)?.directory).await;
+        let is_down =
+            |other: &BrokerHost| !other.is_running() && other.restarts().last() < Some(&known_since);
+        let lacks_majority =
+            hosts.iter().any(|it| it.key != host.key && voters.contains(&it.node()) && is_down(it));
+        self.set_vote(&Fault::Promote { broker: host.index }, host, true).await;
+        answer.filter(|_| lacks_majority)
+    }
+}

@@ -1,0 +1,137 @@
+//! The acts with which an operator gives up records. The invariants declare what each may take, when a leader begins without them.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use madsim::runtime::Handle;
+use norn_broker::{RecoveryError, Survivor};
+use norn_core::metadata::{FeatureLevel, Topic};
+use norn_core::recovery::Report;
+use norn_env::clock;
+use norn_env::sim::{probes, DiskCtl};
+use norn_protocol::types::PartitionIndex;
+
+use super::{pause, Operator};
+use crate::faults::{Fault, Unclean};
+use crate::world::{members, BrokerHost, Presence};
+
+/// Shown to the invariants: the quorum begins anew, with this node as its only voter.
+pub struct Refounded(pub u64);
+
+impl Operator {
+    pub(super) async fn unclean_election(&mut self, change: &Fault) {
+        let Fault::UncleanElection { ref topic, partition, lag_ms, down_ms } = *change else { return };
+        let (image, injector) = (self.newest.image(), self.injector.clone());
+        let partition = image.topic_by_name(topic).and_then(|it| it.partition(PartitionIndex(partition)));
+        let Some((partition, leader)) = partition.and_then(|it| Some((it, it.leader?))) else { return };
+        self.begin(change);
+        self.log(|log| log.unclean = log.unclean.max(Unclean::OnRequest));
+        // The followers return just after their leader has ended.
+        let kill = |node: i32, down_ms| injector.inject(Fault::Kill { broker: node as usize - 1, down_ms });
+        let lag =
+            join_all(partition.replicas.iter().filter(|it| **it != leader).map(|it| kill(it.0, lag_ms + 1)));
+        let lose = async {
+            injector.wait_ms(lag_ms).await;
+            let elect = async {
+                loop {
+                    pause().await;
+                    self.elect_uncleanly().await;
+                }
+            };
+            futures::join!(kill(leader.0, down_ms), clock::timeout_at(injector.after_ms(down_ms), elect))
+        };
+        _ = futures::join!(lag, lose);
+    }
+
+    /// Asks for an unclean election in each partition without a leader. Returns whether there was any.
+    async fn elect_uncleanly(&mut self) -> bool {
+        let offline = |topic: &Topic| {
+            Vec::from_iter(topic.partitions().filter(|(_, it)| it.leader.is_none()).map(|(index, _)| index.0))
+        };
+        let mut topics =
+            Vec::from_iter(self.newest.image().topics().map(|it| (it.name.to_string(), offline(it))));
+        topics.retain(|(_, partitions)| !partitions.is_empty());
+        for (topic, partitions) in &topics {
+            self.tools().elect_uncleanly(topic, partitions).await;
+        }
+        !topics.is_empty()
+    }
+
+    /// Follows `docs/operating/lost-majority.md`. Each step is repeated until no fault interrupts it.
+    pub(super) async fn lost_majority(&mut self, change: &Fault) {
+        let Fault::LostMajority { broker, is_wiped } = *change else { return };
+        let injector = self.injector.clone();
+        let is_ready = || {
+            injector.is_calm()
+                && injector.log(|log| {
+                    log.corrupted.is_empty() && log.newest.image().has_level(FeatureLevel::NODE_CHANGES)
+                })
+        };
+        if !injector.comes_true(injector.end, is_ready).await || self.newest.voters().len() < 3 {
+            return;
+        }
+        let (hosts, voters) = (members(&injector.brokers), self.newest.voters());
+        self.begin(change);
+        self.log(|log| (log.needs_all_voters, log.unclean) = (true, log.unclean.max(Unclean::OnRequest)));
+        hosts.iter().for_each(|host| host.set_presence(Presence::Lost));
+        // The checks of the metadata know no losses, so the survivor has the newest.
+        let mut ranked = vec![];
+        for host in &hosts {
+            let last = recover(host, None).await.metadata.map(|it| (it.last_term, it.last_index));
+            ranked.push((last, host.index == broker, host));
+        }
+        let Some((.., survivor)) = ranked.into_iter().max_by_key(|(last, is_drawn, _)| (*last, *is_drawn))
+        else {
+            return;
+        };
+        recover(survivor, Some(vec![])).await;
+        let report = recover(survivor, None).await;
+        self.newest.forget_members();
+        probes::observe(&Refounded(survivor.node().0 as u64));
+        for lost in hosts.iter().filter(|host| host.key != survivor.key) {
+            match is_wiped {
+                true => lost.data_dirs().iter().for_each(|dir| DiskCtl::current().replace(lost.key, dir)),
+                false => _ = recover(lost, Some(vec![report.clone()])).await,
+            }
+        }
+        hosts.iter().for_each(|host| host.set_presence(Presence::Member));
+        while !hosts.iter().all(|host| host.monitor().is_some()) || is_wiped && self.elect_uncleanly().await {
+            pause().await;
+        }
+        for host in hosts.iter().filter(|host| voters.contains(&host.node())) {
+            self.set_vote(&Fault::Promote { broker: host.index }, host, true).await;
+        }
+    }
+}
+
+/// Runs `norn metadata recover` on a stopped node, with the reports of other survivors. Without a list it only makes its own.
+async fn recover(host: &BrokerHost, others: Option<Vec<Report>>) -> Report {
+    loop {
+        let (config, others) = (host.config(), others.clone());
+        let command = async move {
+            let mut survivor = Survivor::open(&config).await?;
+            let done = async {
+                if let Some(others) = others {
+                    let plan = survivor.plan(others, false).await?;
+                    survivor.carry_out(&plan).await?;
+                }
+                Ok::<_, RecoveryError>(survivor.report().clone())
+            };
+            let report = done.await;
+            survivor.close().await;
+            report
+        };
+        // The node of a host that is to have no process starts empty.
+        Handle::current().kill(host.id);
+        Handle::current().restart(host.id);
+        let node = Handle::current().get_node(host.id).expect("a host has a node");
+        match node.spawn(norn_env::task::supervised("norn metadata recover", command)).await {
+            Ok(Ok(report)) if report.problems.is_empty() => return report,
+            Ok(ended) => {
+                tracing::info!(target: "norn_sim::fault", "the recovery of {} is repeated: {:?}", host.name(), ended.map(|it| it.problems))
+            }
+            Err(_) => {}
+        }
+        clock::sleep(Duration::from_millis(500)).await;
+    }
+}

@@ -1,0 +1,95 @@
+//! Changes of a topic under its clients: of its settings, its log start, and its existence.
+
+use std::time::Duration;
+
+use norn_clients::check::{DeclaredLoss, Event, TopicPartition};
+use norn_clients::workload::TopicPlan;
+use norn_env::sim::world;
+use uuid::Uuid;
+
+use super::{pause, Operator};
+use crate::faults::Fault;
+
+impl Operator {
+    fn plan_of(&self, name: &str) -> Option<TopicPlan> {
+        self.plan.topics.iter().cloned().chain(self.plan.txn_topics()).find(|topic| topic.name == name)
+    }
+
+    pub(super) async fn configure(&mut self, change: &Fault) {
+        let Fault::Configure { ref topic, ref name, ref value, for_ms } = *change else { return };
+        self.begin(change);
+        self.set(topic, name, Some(value)).await;
+        self.injector.wait_ms(for_ms).await;
+        self.reset(topic, name).await;
+    }
+
+    /// Returns when the topic has the setting of its plan, if the topic exists.
+    pub(super) async fn reset(&mut self, topic: &str, name: &str) {
+        let planned = self.plan_of(topic).and_then(|it| it.configs.get(name).cloned());
+        while self
+            .newest
+            .image()
+            .topic_by_name(topic)
+            .is_some_and(|it| it.configs.get(name) != planned.as_ref())
+        {
+            self.set(topic, name, planned.as_deref()).await;
+            pause().await;
+        }
+    }
+
+    /// For the checkers, the change may take effect at any time.
+    async fn set(&mut self, topic: &str, name: &str, value: Option<&str>) {
+        if !name.starts_with("internal.") {
+            self.history.set_setting(topic, name, value.map(str::to_owned));
+        }
+        self.tools().configure(topic, name, value).await;
+    }
+
+    pub(super) async fn trim(&mut self, change: &Fault) {
+        let Fault::Trim { ref topic, partition, kept } = *change else { return };
+        let image = self.newest.image();
+        let leader =
+            image.topic_by_name(topic).and_then(|it| it.partitions().nth(partition as usize)?.1.leader);
+        let Some(leader) = leader.map(|node| self.injector.brokers[node.0 as usize - 1].address()) else {
+            return;
+        };
+        let tp = TopicPartition::new(&topic.as_str().into(), partition);
+        let Some(before) = self.tools.end_of(leader, &tp).await.map(|end| (end - kept).max(0)) else {
+            return;
+        };
+        self.begin(change);
+        self.history.record(Event::DeleteRecordsAsked { tp: tp.clone(), before });
+        self.tools.delete_records(leader, &tp, before).await;
+    }
+
+    pub(super) async fn recreate(&mut self, change: &Fault) {
+        let Fault::Recreate { ref topic } = *change else { return };
+        let (newest, began) = (self.newest.clone(), world().elapsed());
+        let found = || newest.image().topic_by_name(topic).map(|it| (it.id, it.partition_count()));
+        let Some(((id, _), plan)) = found().zip(self.plan_of(topic)) else { return };
+        self.begin(change);
+        self.history.record(Event::DeleteTopicAsked { topic: topic.as_str().into(), id: Uuid::nil() });
+        while found().is_some_and(|(now, _)| now == id) {
+            self.tools().delete(id.0).await;
+            pause().await;
+        }
+        // A client may create it first, with the defaults.
+        while found().is_none_or(|(_, partitions)| partitions < plan.partitions) {
+            let replicas = self.plan.replication_factor;
+            self.tools().create_or_grow(&plan, replicas).await;
+            pause().await;
+        }
+        for name in plan.configs.keys() {
+            self.reset(topic, name).await;
+        }
+        // A broker that lags serves the former topic meanwhile.
+        let span = began..=world().elapsed() + Duration::from_secs(1);
+        let lost = (0..plan.partitions).map(|partition| DeclaredLoss {
+            topic: topic.clone(),
+            partition,
+            first: 0,
+            span: span.clone(),
+        });
+        self.log(|log| log.declared_losses.extend(lost));
+    }
+}

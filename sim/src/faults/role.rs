@@ -1,0 +1,45 @@
+//! Faults that strike whichever node has a role at their time.
+
+use norn_log::LogId;
+use norn_protocol::types::PartitionIndex;
+use serde::{Deserialize, Serialize};
+
+use super::injector::FaultInjector;
+use super::Fault;
+
+/// The node with this role takes the place of broker 0 in a fault, and broker 0 takes its place. A partition is named as its log is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Role {
+    Leader(String),
+    /// The last of the other replicas.
+    Follower(String),
+    Controller,
+}
+
+impl FaultInjector {
+    /// The fault for the cluster as it is now. Without a node in the role, it stays as it is.
+    pub(super) fn cast(&self, fault: Fault, role: Option<&Role>) -> Fault {
+        let holder = role.and_then(|role| self.holder(role)).filter(|index| *index < self.brokers.len());
+        let (Some(holder), Ok(mut fields)) = (holder, serde_json::to_value(&fault)) else { return fault };
+        for name in ["broker", "other", "to"] {
+            match fields.get(name).and_then(|it| it.as_u64()) {
+                Some(0) => fields[name] = holder.into(),
+                Some(index) if index == holder as u64 => fields[name] = 0.into(),
+                _ => {}
+            }
+        }
+        serde_json::from_value(fields).expect("only numbers have changed")
+    }
+
+    fn holder(&self, role: &Role) -> Option<usize> {
+        let (Role::Leader(log) | Role::Follower(log)) = role else {
+            return self.brokers.iter().position(|host| host.monitor().is_some_and(|it| it.is_controller()));
+        };
+        let (image, (topic, index)) = (self.log(|log| log.newest.image()), LogId::parse_dir_name(log)?);
+        let partition = image.topic_by_name(topic)?.partition(PartitionIndex(index))?;
+        let follower = || partition.replicas.iter().copied().rfind(|node| Some(*node) != partition.leader);
+        let node = if matches!(role, Role::Leader(_)) { partition.leader } else { follower() };
+        Some(node?.0 as usize - 1)
+    }
+}

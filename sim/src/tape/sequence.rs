@@ -1,0 +1,237 @@
+//! Generates the faults of a tape. Independent faults rarely meet in the order that a bug needs. So a seed draws a subject and a short
+//! sequence of steps around it, and repeats that with new timings. Any kind of step may follow any other, for any subject.
+
+use norn_env::sim::Stream;
+
+use super::schedule::{lasts_ms, CALM_MS};
+use super::subject::Subject;
+use super::{Tape, Timed};
+use crate::faults::{operator, Direction, Fault, Role};
+
+/// The classes of steps with their weights. A kind that stands twice is twice as likely.
+const CLASSES: [(u64, &str); 10] = [
+    (24, "kill kill kill restart graceful-stop reconfigure power-loss power-loss power-loss pause address-change"),
+    (13, "disk-slow disk-slow disk-stall log-stall write-stall disk-error disk-full"),
+    (13, "peer-cut peer-cut peer-cut peer-slow peer-slow peer-reset peer-loss peer-misresolved peer-throttle slow-resolver dead-address"),
+    (7, "link-slow link-loss link-cut link-reset client-crash client-crash client-pause accept-error"),
+    (16, "bit-flip bit-flip segment-loss segment-loss file-damage log-damage metadata-damage disk-replace disk-restore bad-start"),
+    (15, "at-probe at-probe at-probe fail-point fail-point fail-point fail-point at-unsynced"),
+    (2, "clock-jump clock-drift"),
+    (14, "reassign reassign reassign balance throttle configure configure trim recreate blunder blunder"),
+    (7, "unclean-election unclean-election unclean-election lost-majority copies copies"),
+    (30, "tls-rotation tls-expiry tls-file-damage tls-stall tls-stranger"),
+];
+/// The kinds of a world whose faults only delay. A wait cycle turns such a delay into a whole timeout.
+const DELAYS: [(u64, &str); 1] =
+    [(1, "disk-slow disk-stall log-stall write-stall peer-slow link-slow fail-point fail-point fail-point")];
+/// The settings whose times a step may wait for, with their defaults (ms).
+const EXPIRIES: [(&str, u64); 6] = [
+    ("broker.session.timeout.ms", 2_000),
+    ("replica.lag.time.max.ms", 2_000),
+    ("log.dir.stall.timeout.ms", 2_000),
+    ("log.cleaner.backoff.ms", 3_000),
+    ("log.retention.check.interval.ms", 3_000),
+    ("transactional.id.expiration.ms", 4_000),
+];
+/// The share of the seeds with independent faults beside their sequences.
+const WITH_INDEPENDENT: f64 = 0.3;
+/// About so long a cluster takes to recover. Calm follows, in which all of it is judged.
+const RECOVERS_MS: u64 = 1_000;
+
+/// The nodes that a step strikes.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Target {
+    /// That of the subject, in each step and repetition.
+    Node,
+    Leader,
+    Follower,
+    Controller,
+    /// All but the leader.
+    Others,
+    /// All at once, or those of the node's rack.
+    All,
+    InTurn,
+}
+
+/// When the next step begins.
+#[derive(Clone, Copy)]
+enum Next {
+    AtOnce,
+    During,
+    After,
+    /// This step lasts for one of the world's expiry times, and the next one follows.
+    AtExpiry,
+}
+
+struct Step {
+    kind: &'static str,
+    target: Target,
+    /// How often it strikes in a row, as a link that flaps.
+    times: u64,
+    next: Next,
+}
+
+fn draw_kind(rng: &Stream, tape: &Tape, subject: &Subject) -> &'static str {
+    let classes: &[_] = if subject.only_delays { &DELAYS } else { &CLASSES };
+    let lots = Vec::from_iter(classes.iter().flat_map(|(weight, kinds)| (0..*weight).map(move |_| *kinds)));
+    loop {
+        let kinds = Vec::from_iter(
+            rng.pick(&lots).split(' ').filter(|kind| tape.world.permits(kind) && subject.permits(kind, tape)),
+        );
+        if !kinds.is_empty() {
+            return rng.pick::<&str>(&kinds);
+        }
+    }
+}
+
+impl Step {
+    fn draw(rng: &Stream, tape: &Tape, subject: &Subject) -> Self {
+        use {Next::*, Target::*};
+        let kind = draw_kind(rng, tape, subject);
+        let is_single = operator::is_change(kind)
+            || ["at-probe", "at-unsynced", "copies", "tls-rotation"].contains(&kind);
+        let target = match kind {
+            _ if is_single || tape.world.brokers.len() == 1 => Node,
+            // Any node may be the one that reaches it.
+            "fail-point" => All,
+            _ => *rng.pick(&[
+                Node, Node, Node, Leader, Leader, Leader, Follower, Follower, Controller, Others, All, InTurn,
+            ]),
+        };
+        let times = if !is_single && rng.chance(0.1) { rng.range(2..6) } else { 1 };
+        Self {
+            kind,
+            target,
+            times,
+            next: *rng.pick(&[AtOnce, AtOnce, During, During, During, After, After, AtExpiry]),
+        }
+    }
+
+    /// Adds the faults of one strike that begins at `at_ms`, and returns its end.
+    fn strike(
+        &self,
+        rng: &Stream,
+        tape: &mut Tape,
+        subject: &Subject,
+        (mut at_ms, for_ms): (u64, u64),
+    ) -> u64 {
+        let (count, log) = (tape.world.brokers.len(), subject.log());
+        let rack = |broker: usize| tape.world.brokers[broker].config.get("broker.rack");
+        let (brokers, role) = match self.target {
+            Target::Node => (vec![subject.node], None),
+            Target::Leader => (vec![0], Some(Role::Leader(log))),
+            Target::Follower => (vec![0], Some(Role::Follower(log))),
+            Target::Controller => (vec![0], Some(Role::Controller)),
+            Target::Others => (Vec::from_iter(1..count), Some(Role::Leader(log))),
+            Target::All if rng.chance(0.5) => {
+                ((0..count).filter(|it| rack(*it) == rack(subject.node)).collect(), None)
+            }
+            Target::All | Target::InTurn => (Vec::from_iter(0..count), None),
+        };
+        let (fail_point, isolates, mut end_ms) =
+            (subject.fail_point(rng), brokers.len() == 1 && rng.chance(0.6), at_ms);
+        for broker in brokers {
+            let kind = if self.kind == "fail-point" { fail_point } else { self.kind };
+            let faults = match subject.fault(kind, rng, tape, (broker, for_ms)) {
+                Fault::PeerCut { .. } if isolates => {
+                    let others = (0..count).filter(|other| *other != broker);
+                    others
+                        .map(|other| Fault::PeerCut { broker, other, cut: Direction::Both, for_ms })
+                        .collect()
+                }
+                fault => vec![fault],
+            };
+            end_ms = end_ms.max(at_ms + faults[0].lasts_ms());
+            tape.faults.extend(faults.into_iter().map(|fault| Timed { at_ms, role: role.clone(), fault }));
+            if self.target == Target::InTurn {
+                at_ms += rng.range(30..1_200) + if rng.chance(0.5) { end_ms - at_ms } else { 0 };
+            }
+        }
+        end_ms
+    }
+}
+
+/// Adds one repetition of the steps, and returns its end.
+fn play(rng: &Stream, tape: &mut Tape, subject: &Subject, steps: &[Step], mut at_ms: u64) -> u64 {
+    let (longest_ms, mut last_ms) = (tape.world.phases.chaos_ms / 3, at_ms);
+    for step in steps {
+        let (name, default_ms) = *rng.pick(&EXPIRIES);
+        let expiry_ms =
+            tape.world.brokers[0].config.get(name).and_then(|ms| ms.parse().ok()).unwrap_or(default_ms);
+        let (mut began_ms, mut end_ms) = (at_ms, at_ms);
+        for _ in 0..step.times {
+            let for_ms = match step.next {
+                _ if step.times > 1 || step.target == Target::InTurn => rng.range(50..700),
+                Next::AtExpiry if !subject.only_delays => longest_ms.min(expiry_ms + rng.below(500)),
+                _ => longest_ms.min(lasts_ms(rng)),
+            };
+            (began_ms, end_ms) = (at_ms, step.strike(rng, tape, subject, (at_ms, for_ms)));
+            at_ms = end_ms + rng.range(50..700);
+        }
+        last_ms = last_ms.max(end_ms);
+        at_ms = match step.next {
+            Next::AtOnce => began_ms + rng.below(60),
+            Next::During => rng.range(began_ms..end_ms + 1),
+            Next::After | Next::AtExpiry => at_ms - 50,
+        };
+    }
+    last_ms
+}
+
+/// Adds the sequences of a seed, and in some seeds independent faults.
+pub(super) fn draw(rng: &Stream, tape: &mut Tape, only_delays: bool) {
+    let end_ms = tape.world.phases.chaos_ms - CALM_MS;
+    let mut sequences = vec![];
+    for _ in 0..rng.range(1..3) + end_ms / 25_000 {
+        let subject = Subject::draw(rng, tape, only_delays);
+        subject.prepare(rng, tape);
+        sequences
+            .push((Vec::from_iter((0..rng.range(2..6)).map(|_| Step::draw(rng, tape, &subject))), subject));
+    }
+    let mut at_ms = rng.below(1_000);
+    for (steps, subject) in sequences.iter().cycle() {
+        let ended_ms = play(rng, tape, subject, steps, at_ms);
+        at_ms = ended_ms + if only_delays { 0 } else { RECOVERS_MS } + rng.below((ended_ms - at_ms).max(500));
+        if at_ms >= end_ms {
+            break;
+        }
+    }
+    for _ in 0..if rng.chance(WITH_INDEPENDENT) { end_ms / 2_500 } else { 0 } {
+        let subject = Subject::draw(rng, tape, only_delays);
+        let step = Step { times: 1, ..Step::draw(rng, tape, &subject) };
+        play(rng, tape, &subject, &[step], rng.below(end_ms));
+    }
+    tape.faults.retain(|timed| timed.at_ms < end_ms);
+    tape.faults.sort_by_key(|timed| timed.at_ms);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn each_class_of_steps_follows_each_other_one_and_meets_each_feature() {
+        let class = |timed: &Timed| {
+            CLASSES.iter().position(|(_, kinds)| kinds.split(' ').any(|it| it == timed.fault.kind()))
+        };
+        let (mut pairs, mut met) = (BTreeSet::new(), BTreeSet::new());
+        for tape @ Tape { clients, world, .. } in &Vec::from_iter((0..3_000).map(Tape::draw)) {
+            pairs.extend(tape.faults.windows(2).filter_map(|pair| class(&pair[0]).zip(class(&pair[1]))));
+            let has = [
+                clients.transactions.is_some(),
+                !clients.share_groups().is_empty(),
+                clients.is_compacted("k0"),
+                world.is_changing(),
+            ];
+            let features = (0..has.len()).filter(|feature| has[*feature]);
+            met.extend(
+                features.flat_map(|feature| {
+                    tape.faults.iter().filter_map(class).map(move |class| (feature, class))
+                }),
+            );
+        }
+        assert_eq!((pairs.len(), met.len()), (CLASSES.len().pow(2), 4 * CLASSES.len()));
+    }
+}

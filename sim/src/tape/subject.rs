@@ -1,0 +1,219 @@
+//! What the steps of a sequence are about: a partition, with the probes, fail points and clients of its feature, and a node.
+
+use norn_clients::workload::{share_plan, txn_plan, Role, TrimPlan, COMPACTED_TOPIC};
+use norn_core::share_state::SHARE_STATE_TOPIC;
+use norn_core::txn::TRANSACTION_STATE_TOPIC;
+use norn_env::sim::Stream;
+use strum::VariantArray;
+
+use super::{changes, schedule, Tape};
+use crate::faults::effect::LATE_POINTS;
+use crate::faults::fail_points::{FAIL_POINTS, LATE_SWAP, OF_TRANSACTIONS};
+use crate::faults::operator::Blunder;
+use crate::faults::{tls, Fault};
+use crate::probes::KNOWN;
+
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
+/// The probability that a step takes its probe, fail point or client from the subject's feature.
+const OWN: f64 = 0.65;
+/// The longest fault in a world whose faults only delay.
+const DELAY_MS_MAX: u64 = 200;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Feature {
+    Records,
+    Metadata,
+    Groups,
+    Cleaner,
+    Transactions,
+    Shares,
+}
+
+pub(super) struct Subject {
+    feature: Feature,
+    topic: String,
+    partition: i32,
+    pub node: usize,
+    pub only_delays: bool,
+}
+
+impl Subject {
+    pub fn draw(rng: &Stream, Tape { world, clients, .. }: &Tape, only_delays: bool) -> Self {
+        let any = &rng.pick(&clients.topics).name;
+        let (has_cleaner, has_shares) =
+            (clients.is_compacted(COMPACTED_TOPIC), !clients.share_groups().is_empty());
+        let candidates: [(Feature, &[&str], bool); 7] = [
+            (Feature::Records, &["t0", any], true),
+            (Feature::Metadata, &["t0"], true),
+            (Feature::Groups, &[OFFSETS_TOPIC], true),
+            (Feature::Groups, &[OFFSETS_TOPIC], clients.groups.is_some()),
+            (Feature::Cleaner, &[COMPACTED_TOPIC; 3], has_cleaner),
+            (
+                Feature::Transactions,
+                &[txn_plan::TOPICS[0], txn_plan::TOPICS[1], txn_plan::TOPICS[1], TRANSACTION_STATE_TOPIC],
+                clients.transactions.is_some(),
+            ),
+            (Feature::Shares, &[share_plan::TOPIC, share_plan::TOPIC, SHARE_STATE_TOPIC], has_shares),
+        ];
+        let present = candidates.iter().filter(|(.., is_present)| *is_present);
+        let (feature, topic) = *rng.pick(&Vec::from_iter(
+            present.flat_map(|(feature, topics, _)| topics.iter().map(|it| (*feature, *it))),
+        ));
+        let planned = clients.topics.iter().cloned().chain(clients.txn_topics()).find(|it| it.name == topic);
+        let partition = rng.below(planned.map_or(1, |it| it.partitions) as u64) as i32;
+        let founders = world.brokers.iter().filter(|host| !host.is_newcomer()).count();
+        let node = rng.below(if rng.chance(0.8) { founders } else { world.brokers.len() } as u64) as usize;
+        Self { feature, topic: topic.to_owned(), partition, node, only_delays }
+    }
+
+    /// Gives the metadata the traffic that other subjects have anyway.
+    pub fn prepare(&self, rng: &Stream, Tape { world, clients, .. }: &mut Tape) {
+        if self.feature == Feature::Metadata
+            && clients.clients.iter().all(|client| client.role != Role::Contender)
+        {
+            (0..3).for_each(|_| clients.add_client(rng, Role::Contender));
+            world.configure(
+                &[("internal.metadata.snapshot.entries".to_owned(), rng.range(5..40).to_string())].into(),
+            );
+        }
+    }
+
+    pub fn log(&self) -> String {
+        format!("{}-{}", self.topic, self.partition)
+    }
+
+    /// Whether the checkers can follow a step of this kind.
+    pub fn permits(&self, kind: &str, tape: &Tape) -> bool {
+        let of_transactions = txn_plan::TOPICS.contains(&self.topic.as_str());
+        match kind {
+            // Only these topics have keys.
+            "configure" => self.feature == Feature::Transactions || self.feature == Feature::Cleaner,
+            "trim" => {
+                of_transactions
+                    || tape
+                        .clients
+                        .topics
+                        .iter()
+                        .any(|it| it.name == self.topic && it.trim == TrimPlan::Records)
+            }
+            // The offsets of the copiers would go with their input.
+            "recreate" => [txn_plan::TOPICS[1], share_plan::TOPIC].contains(&self.topic.as_str()),
+            "lost-majority" => !tape.is_secured_later(),
+            _ => true,
+        }
+    }
+
+    pub fn fail_point(&self, rng: &Stream) -> &'static str {
+        match self.feature {
+            _ if self.only_delays => {
+                rng.pick::<&str>(&LATE_POINTS[..if self.feature == Feature::Transactions { 5 } else { 3 }])
+            }
+            Feature::Cleaner if rng.chance(OWN) => LATE_SWAP,
+            Feature::Transactions if rng.chance(OWN) => rng.pick(&OF_TRANSACTIONS).name,
+            Feature::Groups | Feature::Shares if rng.chance(OWN / 2.0) => "coordinator has a short timeout",
+            _ => rng.pick(&FAIL_POINTS).name,
+        }
+    }
+
+    /// Half of the other probes stand before or between the steps of an operation on files, which their names tell.
+    fn probe(&self, rng: &Stream) -> String {
+        let parts: &[&str] = match self.feature {
+            Feature::Cleaner if rng.chance(OWN) => &["cleaned", "cleaner", "cleaning"],
+            Feature::Transactions if rng.chance(OWN) => &["transaction", "marker", "verifi"],
+            Feature::Shares if rng.chance(OWN) => &["share ", "share-"],
+            Feature::Groups if rng.chance(OWN) => &["group"],
+            _ if rng.chance(0.5) => &[", before", "begins"],
+            _ => &[""],
+        };
+        rng.pick(&Vec::from_iter(KNOWN.iter().filter(|name| parts.iter().any(|part| name.contains(part)))))
+            .to_string()
+    }
+
+    fn client(&self, rng: &Stream, tape: &Tape) -> usize {
+        let is_own = |role: &Role| match self.feature {
+            Feature::Transactions => matches!(role, Role::Transactional(_)),
+            Feature::Shares => matches!(role, Role::Share(_)),
+            Feature::Groups => {
+                matches!(role, Role::Grouped(_) | Role::Member { .. } | Role::Committer { .. })
+            }
+            _ => false,
+        };
+        let own =
+            Vec::from_iter(tape.clients.clients.iter().filter(|it| is_own(&it.role)).map(|it| it.number));
+        if !own.is_empty() && rng.chance(OWN) {
+            *rng.pick(&own)
+        } else {
+            rng.below(tape.clients.client_count().max(1) as u64) as usize
+        }
+    }
+
+    /// A fault of this kind, or at the fail point with this name. It strikes `broker` for at most `for_ms`, as far as its kind has a
+    /// broker and a duration.
+    pub fn fault(&self, kind: &str, rng: &Stream, tape: &Tape, (broker, for_ms): (usize, u64)) -> Fault {
+        let (topic, partition, world) = (self.topic.clone(), self.partition, &tape.world);
+        let own_log = || rng.chance(OWN).then(|| self.log());
+        let mut fault = match kind {
+            "fail-point" => return self.fault(self.fail_point(rng), rng, tape, (broker, for_ms)),
+            "log-stall" => Fault::LogStall { broker, log: self.log(), for_ms },
+            "bit-flip" => Fault::BitFlip {
+                broker,
+                file: rng.u64(),
+                batch: rng.u64(),
+                bit: rng.u64(),
+                log: own_log(),
+                in_epoch: rng.chance(0.3),
+            },
+            "segment-loss" => Fault::SegmentLoss {
+                broker,
+                of_offsets: rng.chance(0.5),
+                file: rng.u64(),
+                down_ms: for_ms.min(1_000),
+                log: own_log(),
+            },
+            "at-probe" => {
+                schedule::at_probe(self.probe(rng), 6_000, rng, &world.brokers[broker], for_ms.min(4_000))
+            }
+            "reassign" => changes::reassign(rng, &topic),
+            "configure" if topic == TRANSACTION_STATE_TOPIC => Fault::Configure {
+                topic,
+                name: "max.message.bytes".to_owned(),
+                value: rng.range(100..260).to_string(),
+                for_ms,
+            },
+            "configure" => {
+                let value = rng.pick(&["delete", "compact", "compact,delete"]).to_string();
+                Fault::Configure { topic, name: "cleanup.policy".to_owned(), value, for_ms }
+            }
+            "trim" => Fault::Trim { topic, partition, kept: rng.below(12) as i64 },
+            "recreate" => Fault::Recreate { topic },
+            "unclean-election" => Fault::UncleanElection {
+                topic,
+                partition,
+                lag_ms: rng.range(300..2_500),
+                down_ms: rng.range(1_000..4_000),
+            },
+            "lost-majority" => Fault::LostMajority { broker, is_wiped: rng.chance(0.5) },
+            "copies" => Fault::Copies {
+                broker,
+                count: *rng.pick(&[1, 2, 2]),
+                is_stopped: rng.chance(0.6),
+                for_ms: rng.range(1_500..5_000),
+            },
+            "blunder" => Fault::Blunder { broker, blunder: *rng.pick(Blunder::VARIANTS) },
+            kind if tls::KINDS.contains(&kind) => super::tls::fault(kind, rng, world, (broker, for_ms)),
+            kind => schedule::fault(kind, rng, world, self.client(rng, tape), (broker, for_ms)),
+        };
+        match &mut fault {
+            _ if !self.only_delays => {}
+            Fault::DiskSlow { factor, .. }
+            | Fault::PeerSlow { factor, .. }
+            | Fault::LinkSlow { factor, .. } => *factor = rng.range(2..5) as u32,
+            Fault::DiskStall { for_ms: ms, .. }
+            | Fault::LogStall { for_ms: ms, .. }
+            | Fault::WriteStall { for_ms: ms, .. }
+            | Fault::FailPoint { delay_ms: ms, .. } => *ms = rng.range(5..DELAY_MS_MAX),
+            _ => {}
+        }
+        fault
+    }
+}
