@@ -6,7 +6,7 @@ import shutil
 import pytest
 from acl_server import Connection, codes
 from broker import Broker
-from confluent_kafka import TopicPartition
+from confluent_kafka import KafkaException, TopicPartition
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
 from peer_links import in_sync, wait_until
 from test_reassignment import OFFSETS, Cluster
@@ -17,17 +17,30 @@ LOSSY = {"min.insync.replicas": "1", "unclean.leader.election.enable": "true"}
 
 # The steps that both replicas get, those that only the lost leader gets, those after the election, and what read_committed shows.
 # A letter begins a transaction with that record, `+` adds the record "more", `init` starts the producer again, and `aside` begins a
-# transaction in another topic.
+# transaction in another topic. `wait` waits until the leader has ended the open one, and `fenced` until the coordinator has.
 STORIES = {
     "next-epoch": ("a", "abort", "init b commit", ["b"]),
-    "same-epoch": ("a commit b", "abort", "c commit", ["a", "c"]),
-    "next-begun": ("a", "abort b", "commit", []),
+    "same-epoch": ("a commit b", "abort", "wait c commit", ["a", "c"]),
+    "next-begun": ("a", "abort b", "fenced", []),
     "never-returns": ("a commit b", "abort", "", ["a"]),
     "commit-lost": ("a", "commit", "init b abort c commit", ["a", "c"]),
     "commit-lost-never-returns": ("a", "commit", "", ["a"]),
-    "still-open": ("a abort b", "", "+ commit", ["b", "more"]),
+    "still-open": ("a commit b", "", "+ commit", ["a", "b", "more"]),
+    "open-after-abort": ("a abort b", "", "fenced init c commit", ["c"]),
     "aborted-elsewhere": ("aside abort a", "", "commit", ["a"]),
 }
+
+
+def wait_until_ended(cluster, topic):
+    """A transaction that begins in the same epoch before the leader has ended the last one is aborted too."""
+
+    def has_none_open(node):
+        with Connection(node.port) as connection:
+            answer = connection.ask("DescribeProducers", 0, topics=[{"name": topic, "partition_indexes": [0]}])
+        producers = answer["topics"][0]["partitions"][0]["active_producers"]
+        return not codes(answer) and all(producer["current_txn_start_offset"] == -1 for producer in producers)
+
+    becomes(lambda: has_none_open(cluster.nodes[2]), True)
 
 
 class Story:
@@ -41,6 +54,12 @@ class Story:
             elif step in ("commit", "abort"):
                 getattr(self.producer, f"{step}_transaction")(TIMEOUT_S)
                 becomes(lambda: states(self.cluster)[self.topic], f"Complete{step.title()}")
+            elif step == "wait":
+                wait_until_ended(self.cluster, self.topic)
+            elif step == "fenced":
+                becomes(lambda: states(self.cluster)[self.topic], "CompleteAbort")
+                with pytest.raises(KafkaException):
+                    self.producer.commit_transaction(TIMEOUT_S)
             elif step == "aside":
                 begin(self.producer, "aside", step)
             elif step == "+":
@@ -140,6 +159,7 @@ def test_aborted_offsets_are_not_committed_by_the_next_transaction(cluster):
     with losing_markers(cluster, [OFFSETS]):
         coordinator_answers("EndTxn", (1, 3), committed=False, **producer)
         becomes(lambda: states(cluster)["input"], "CompleteAbort")
+    wait_until_ended(cluster, OFFSETS)
     send_offset(1)
     coordinator_answers("EndTxn", committed=True, **producer)
     with consumer_of(cluster, "group") as consumer:
@@ -163,5 +183,6 @@ def test_an_abort_that_a_loss_of_power_takes_is_not_replaced_by_the_next_commit(
         # The lock file names the boot of the last process.
         (flushed.rename(disk) / ".lock").write_bytes(b"")
         node.start()
+        node.wait_for_log("aborted a hanging transaction")
         story.tell("c commit")
         assert read(node, "t") == ["a", "c"]

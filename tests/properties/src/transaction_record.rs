@@ -17,7 +17,7 @@ pub fn transaction_record(input: &[u8]) {
 mod tests {
     use std::sync::Arc;
 
-    use norn_core::txn::{Decisions, Producer, State, Transaction};
+    use norn_core::txn::{Aborts, Producer, State, Transaction};
     use norn_core::Millis;
     use norn_protocol::types::{PartitionIndex, ProducerEpoch, ProducerId};
     use proptest::prelude::*;
@@ -47,7 +47,7 @@ mod tests {
                 updated_at: Millis(2),
                 started_at: Millis(1),
                 is_version_2,
-                decisions: previous.map(|_| Decisions::unknown_until(Millis(1))),
+                aborts: Aborts::unknown_until(previous.unwrap_or(producer).epoch),
             };
             Record { id: "id".into(), value: Some(txn) }.encode().1.unwrap().to_vec()
         })

@@ -256,7 +256,7 @@ impl<M: Machine> Actor<M> {
         let partition = self.seat.index.0;
         let mut actions = std::mem::take(&mut self.actions);
         for action in actions.drain(..) {
-            let inherited = M::admits_state(&action).then(|| M::inherited_bytes(&action));
+            let admits_state = M::admits_state(&action);
             match M::effect(action, &self.setup.context, &self.seat) {
                 Effect::Reply { slot, response } => {
                     debug!(partition, slot = slot.0, "{} request answered", M::KIND);
@@ -265,10 +265,7 @@ impl<M: Machine> Actor<M> {
                 Effect::Append { token, records, batch } => {
                     M::probe(Milestone::Appended);
                     debug!(partition, append = token.0, records, "appending {} records", M::KIND);
-                    let batch = match inherited {
-                        Some(inherited) => batch.and_then(|it| self.limited(it, inherited)),
-                        None => batch,
-                    };
+                    let batch = if admits_state { batch.and_then(|it| self.limited(it)) } else { batch };
                     self.append(token, batch, None).await;
                 }
                 Effect::AppendInTransaction { token, write, batch } => {
@@ -283,9 +280,9 @@ impl<M: Machine> Actor<M> {
     }
 
     /// Rejects a batch above the topic's limit. Its client gets only UNKNOWN_SERVER_ERROR, as from Kafka, so the log has the reason.
-    fn limited(&mut self, batch: Batch, inherited_bytes: usize) -> Result<Batch, ErrorCode> {
+    fn limited(&mut self, batch: Batch) -> Result<Batch, ErrorCode> {
         let (bytes, limit) = (batch.bytes.len(), self.setup.partition.view().record_rules.batch_bytes_max);
-        if bytes <= limit + inherited_bytes {
+        if bytes <= limit {
             return Ok(batch);
         }
         if self.next_size_warning <= clock::now() {

@@ -47,10 +47,6 @@ pub(crate) trait Machine: Sized + Send + 'static {
     fn admits_state(_action: &Self::Action) -> bool {
         false
     }
-    /// The bytes of such a batch that follow from earlier state, and so do not count towards the limit.
-    fn inherited_bytes(_action: &Self::Action) -> usize {
-        0
-    }
     fn handle(&mut self, event: Self::Event, seat: &Seat, image: &Image, actions: &mut Vec<Self::Action>);
     /// The time of the next [`Machine::deadline_reached`].
     fn deadline(&self) -> Option<Instant>;

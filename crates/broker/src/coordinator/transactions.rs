@@ -7,8 +7,8 @@ use norn_core::{
     group::AppendToken,
     metadata::Image,
     txn::{
-        Action, Coordinator, Event, Loader, Marker, Note, Record, Response, State, TopicPartition,
-        Transaction, TxnConfig, TRANSACTION_STATE_TOPIC,
+        Action, Coordinator, Event, Loader, Marker, Note, Record, Response, State, TopicPartition, TxnConfig,
+        TRANSACTION_STATE_TOPIC,
     },
     Millis,
 };
@@ -136,20 +136,6 @@ impl Machine for TxnMachine {
         let Action::Append { records, .. } = action else { return false };
         let mut states = records.iter().filter_map(|record| record.value.as_ref());
         states.any(|txn| matches!(txn.state, State::Empty | State::Ongoing))
-    }
-
-    /// Those of the times of earlier aborts, which no client can remove.
-    fn inherited_bytes(action: &Action) -> usize {
-        let Action::Append { records, .. } = action else { return 0 };
-        let bytes_of = |record: &Record| {
-            let Some(txn) = &record.value else { return 0 };
-            let len = |decisions| {
-                let value = Some(Transaction { decisions, partitions: Arc::default(), ..txn.clone() });
-                Record { id: record.id.clone(), value }.encode().1.map_or(0, |value| value.len())
-            };
-            len(txn.decisions.clone()) - len(None)
-        };
-        records.iter().map(bytes_of).sum()
     }
 
     fn effect(action: Action, context: &Arc<TxnContext>, _: &Seat) -> Effect<Self> {

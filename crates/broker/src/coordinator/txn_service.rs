@@ -11,10 +11,11 @@ use futures::{
 use norn_core::txn::{Answer, Event, Marker, Producer, Request, Response, Testimony, TopicPartition};
 use norn_env::clock::Instant;
 use norn_protocol::{
-    types::{LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId},
+    types::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId},
     ErrorCode,
 };
 use tokio::sync::{oneshot, watch};
+use tracing::warn;
 use uuid::Uuid;
 
 use super::{
@@ -97,9 +98,16 @@ impl TxnCoordinators {
     async fn find_open(&self, asked: FindOpen, deadline: Instant) -> Result<Testimony, ErrorCode> {
         let producer_id = ProducerId(asked.producer_id);
         let partition: TopicPartition = (asked.topic.into(), PartitionIndex(asked.partition));
+        let abort_epoch = asked.abort_epoch.and_then(|epoch| i16::try_from(epoch).ok()).map(ProducerEpoch);
         let mut calls = FuturesUnordered::new();
         for index in asked.coordinators {
-            calls.push(self.testify(PartitionIndex(index), producer_id, partition.clone(), deadline));
+            calls.push(self.testify(
+                PartitionIndex(index),
+                producer_id,
+                partition.clone(),
+                abort_epoch,
+                deadline,
+            ));
         }
         let mut denial = Ok(Testimony::default());
         while let Some(answer) = calls.next().await {
@@ -117,9 +125,13 @@ impl TxnCoordinators {
         index: PartitionIndex,
         producer_id: ProducerId,
         partition: TopicPartition,
+        abort_epoch: Option<ProducerEpoch>,
         deadline: Instant,
     ) -> Result<Option<Testimony>, ErrorCode> {
         let coordinator = self.coordinators.at(index)?;
+        if let Some(epoch) = abort_epoch {
+            abort_ongoing(&coordinator, Producer { id: producer_id, epoch }, &partition, deadline).await?;
+        }
         // A search for a producer that nobody has makes the coordinator commit a record, which proves that it still leads.
         let searched = partition.clone();
         let proof = move |slot| Event::FindOpen { slot, producer_id: ProducerId::NONE, partition: searched };
@@ -159,6 +171,26 @@ impl TxnCoordinators {
             _ => partition.write_marker(marker, leader_epoch, deadline).await,
         }
     }
+}
+
+/// Aborts the producer's ongoing transaction for the leader of a partition, if this coordinator has it.
+async fn abort_ongoing(
+    coordinator: &CoordinatorHandle<TxnMachine>,
+    producer: Producer,
+    (topic, index): &TopicPartition,
+    deadline: Instant,
+) -> Result<(), ErrorCode> {
+    let find = move |state: &TxnMachine| state.core.ongoing_id(producer);
+    let Some(id) = await_response(coordinator.query(deadline, find).await?, deadline).await?? else {
+        return Ok(());
+    };
+    warn!(
+        transactional_id = %id, %topic, partition = index.0,
+        "aborting a transaction: the partition may have lost a marker, by an unclean election or with flush.mode=async, and cannot \
+         tell it from an earlier one that was aborted"
+    );
+    let abort = move |slot| Event::Request { slot, id, request: Request::Abort { producer } };
+    await_response(coordinator.submit(deadline, abort).await?, deadline).await?.map(drop)
 }
 
 impl TxnService for TxnCoordinators {

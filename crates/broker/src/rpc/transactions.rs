@@ -4,8 +4,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use norn_core::txn::{Marker, Outcomes, Testimony, Verification};
-use norn_core::Millis;
+use norn_core::txn::{Marker, Testimony, Verification};
 use norn_env::clock::Instant;
 use norn_protocol::{
     types::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId},
@@ -159,6 +158,9 @@ pub(crate) struct FindOpen {
     /// Partitions of `__transaction_state`.
     #[prost(int32, repeated, tag = "4")]
     pub coordinators: Vec<i32>,
+    /// The producer's ongoing transaction of this epoch is aborted first. Earlier releases ignore it.
+    #[prost(int32, optional, tag = "5")]
+    pub abort_epoch: Option<i32>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -177,10 +179,8 @@ pub(crate) struct TxnAnswer {
     producer_epoch: Option<i32>,
     #[prost(bool, tag = "5")]
     has_own_epoch: bool,
-    #[prost(sint64, optional, tag = "6")]
-    committed_at: Option<i64>,
-    #[prost(sint64, optional, tag = "7")]
-    aborted_at: Option<i64>,
+    #[prost(sint32, optional, tag = "6")]
+    aborted_until: Option<i32>,
     #[prost(int64, optional, tag = "8")]
     pub active_from: Option<i64>,
 }
@@ -193,25 +193,24 @@ impl TxnAnswer {
 
     /// The answer to a search.
     pub fn of_search(found: Result<Testimony, ErrorCode>) -> TxnAnswer {
-        let Testimony { is_open, epoch, has_own_epoch, outcomes } = found.unwrap_or_default();
+        let Testimony { is_open, epoch, has_own_epoch, aborted_until } = found.unwrap_or_default();
         TxnAnswer {
             is_open,
             producer_epoch: epoch.map(|epoch| epoch.0.into()),
             has_own_epoch,
-            committed_at: outcomes.map(|it| it.committed_at.0),
-            aborted_at: outcomes.map(|it| it.aborted_at.0),
+            aborted_until: aborted_until.map(|epoch| epoch.0.into()),
             ..TxnAnswer::of([found.err()])
         }
     }
 
     pub fn testimony(&self) -> Result<Testimony, ErrorCode> {
         self.outcome(0)?;
-        let times = self.committed_at.map(Millis).zip(self.aborted_at.map(Millis));
+        let narrow = |epoch: i32| i16::try_from(epoch).ok().map(ProducerEpoch);
         Ok(Testimony {
             is_open: self.is_open,
-            epoch: self.producer_epoch.and_then(|epoch| epoch.try_into().ok()).map(ProducerEpoch),
+            epoch: self.producer_epoch.and_then(narrow),
             has_own_epoch: self.has_own_epoch,
-            outcomes: times.map(|(committed_at, aborted_at)| Outcomes { committed_at, aborted_at }),
+            aborted_until: self.aborted_until.and_then(narrow),
         })
     }
 

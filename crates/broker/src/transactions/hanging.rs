@@ -13,7 +13,7 @@ use norn_env::{
 };
 use norn_protocol::{
     batch::EndMarker,
-    types::{LeaderEpoch, Offset, PartitionIndex, TopicId},
+    types::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, TopicId},
     ErrorCode,
 };
 use tokio::sync::{watch, Notify};
@@ -154,6 +154,20 @@ impl HangingTransactions {
         resolved
     }
 
+    /// Asks the coordinators; see [`search::testimony`].
+    async fn fate(
+        &self,
+        partition: &Partition,
+        suspect: Suspect,
+        abort_epoch: Option<ProducerEpoch>,
+        deadline: Instant,
+    ) -> Result<Fate, ErrorCode> {
+        let (topic, index) = (partition.topic().clone(), PartitionIndex(partition.index()));
+        let asked =
+            search::testimony(&self.controller, suspect.producer_id, topic, index, abort_epoch, deadline);
+        Ok(suspect.fate(&asked.await.map_err(|_| ErrorCode::CoordinatorNotAvailable)?))
+    }
+
     async fn resolve(
         &self,
         partition: &Partition,
@@ -163,14 +177,18 @@ impl HangingTransactions {
     ) -> Result<(), ErrorCode> {
         let Suspect { producer_id, producer_epoch, open, .. } = suspect;
         let (topic, index) = (partition.topic(), partition.index());
-        let asked =
-            search::testimony(&self.controller, producer_id, topic.clone(), PartitionIndex(index), deadline);
-        let is_commit = match suspect.fate(&asked.await.map_err(|_| ErrorCode::CoordinatorNotAvailable)?) {
+        let is_commit = match self.fate(partition, suspect, None, deadline).await? {
             Fate::Open if suspect.suspicion == Suspicion::Overdue => return Ok(()),
             Fate::Open => {
                 let question = |reply| LeaderQuestion::Clear { suspect, reply };
                 return partition.ask_leader(epoch, question, deadline).await;
             }
+            Fate::Doubtful => match self.fate(partition, suspect, Some(producer_epoch), deadline).await? {
+                // The commit is decided already, and its marker would show the doubtful records.
+                Fate::Doubtful => false,
+                // The coordinator's marker is on its way. If it is late, the next scan asks again.
+                _ => return Ok(()),
+            },
             Fate::Committed => true,
             Fate::Aborted => false,
         };

@@ -6,7 +6,7 @@ use futures::{stream::FuturesUnordered, StreamExt};
 use norn_core::txn::{Testimony, TRANSACTION_STATE_TOPIC};
 use norn_env::clock::Instant;
 use norn_protocol::{
-    types::{LeaderEpoch, NodeId, PartitionIndex, ProducerId},
+    types::{LeaderEpoch, NodeId, PartitionIndex, ProducerEpoch, ProducerId},
     ErrorCode,
 };
 
@@ -16,12 +16,13 @@ use crate::{
 };
 
 /// What the producer's coordinator knows of its transactions in the partition. That none has the producer is the answer only if
-/// each has proved that it still led after this call began.
+/// each has proved that it still led after this call began. With `abort_epoch`, it first aborts an ongoing transaction of that epoch.
 pub(super) async fn testimony(
     controller: &Controller,
     producer_id: ProducerId,
     topic: Arc<str>,
     partition: PartitionIndex,
+    abort_epoch: Option<ProducerEpoch>,
     deadline: Instant,
 ) -> Result<Testimony, ErrorCode> {
     let image = controller.current_image(deadline).await.map_err(|_| ErrorCode::CoordinatorNotAvailable)?;
@@ -43,13 +44,16 @@ pub(super) async fn testimony(
             topic: topic.to_string(),
             partition: partition.0,
             coordinators,
+            abort_epoch: abort_epoch.map(|epoch| epoch.0.into()),
         };
         calls.push(controller.ask_about_transactions(node, Question::FindOpen(question), deadline));
     }
     while let Some(answer) = calls.next().await {
         match answer.and_then(|answer| answer.testimony()) {
             Ok(found) if found == Testimony::default() => {}
-            Ok(found) => return Ok(Testimony { outcomes: found.outcomes.filter(|_| is_complete), ..found }),
+            Ok(found) => {
+                return Ok(Testimony { aborted_until: found.aborted_until.filter(|_| is_complete), ..found })
+            }
             Err(error) => denial = Err(error),
         }
     }

@@ -4,7 +4,7 @@ use norn_protocol::types::{Offset, ProducerEpoch, ProducerId};
 
 use super::transaction_tests::{batch, end, marker, prepared, write};
 use super::{Fate, ProducerTable, Suspect, Suspects, Suspicion};
-use crate::txn::{Outcomes, Testimony};
+use crate::txn::Testimony;
 use crate::Millis;
 
 /// Producer 1 has a transaction open in epoch 3.
@@ -49,33 +49,39 @@ fn a_later_epoch_never_joins_an_open_transaction() {
 #[test]
 fn a_suspect_stays_open_or_commits_only_if_no_abort_can_have_been_its_own() {
     use {Fate::*, Suspicion::*};
-    const MARKER: i64 = 1_000_000;
     let listed = Suspects::default().list(&with_open(), Offset(1))[0];
-    // The epoch that is open at the coordinator, whether it is of version 2, and the times of the last commit and abort.
+    // The epoch that is open at the coordinator, whether it is of version 2, and the last epoch that may have aborted batches.
     let cases = [
-        (Inherited, Some(3), false, (-1, -1), Open),
-        (Inherited, Some(3), false, (-1, MARKER - 1), Open),
-        (Inherited, Some(3), false, (-1, MARKER + 1), Aborted),
-        (Inherited, Some(3), true, (-1, MARKER + 1), Open),
-        (Inherited, Some(4), true, (MARKER + 1, -1), Committed),
-        (Inherited, Some(4), true, (MARKER + 2, MARKER + 1), Aborted),
-        (Inherited, None, false, (MARKER + 1, 5), Committed),
-        (Inherited, None, false, (MARKER + 1, MARKER - 1), Aborted),
-        (Inherited, None, false, (MARKER - 1, -1), Aborted),
-        (Superseded, Some(3), true, (-1, -1), Aborted),
-        (Overdue, Some(3), false, (-1, MARKER + 1), Open),
-        (Overdue, Some(4), false, (-1, MARKER + 1), Aborted),
+        (Inherited, Some(3), false, Some(2), Open),
+        (Inherited, Some(3), false, Some(3), Doubtful),
+        (Inherited, Some(3), false, None, Doubtful),
+        (Inherited, Some(3), true, Some(3), Open),
+        (Inherited, Some(4), true, Some(2), Committed),
+        (Inherited, Some(5), true, Some(4), Aborted),
+        (Inherited, None, false, Some(2), Committed),
+        (Inherited, None, false, Some(3), Aborted),
+        (Inherited, None, false, None, Aborted),
+        (Superseded, Some(3), true, Some(2), Aborted),
+        (Superseded, Some(4), true, Some(2), Committed),
+        (Overdue, Some(3), false, Some(3), Open),
+        (Overdue, Some(4), false, Some(3), Aborted),
     ];
-    for (suspicion, epoch, has_own_epoch, (committed_at, aborted_at), fate) in cases {
-        let outcomes = Some(Outcomes { committed_at: Millis(committed_at), aborted_at: Millis(aborted_at) });
-        let testimony =
-            Testimony { is_open: epoch.is_some(), epoch: epoch.map(ProducerEpoch), has_own_epoch, outcomes };
-        let suspect = Suspect { suspicion, previous_marker_at: Millis(MARKER), ..listed };
-        assert_eq!(suspect.fate(&testimony), fate, "{suspicion:?} {testimony:?}");
+    for (suspicion, epoch, has_own_epoch, aborted_until, fate) in cases {
+        let (epoch, aborted_until) = (epoch.map(ProducerEpoch), aborted_until.map(ProducerEpoch));
+        let testimony = Testimony { is_open: epoch.is_some(), epoch, has_own_epoch, aborted_until };
+        assert_eq!(Suspect { suspicion, ..listed }.fate(&testimony), fate, "{suspicion:?} {testimony:?}");
     }
-    let of_last_release = |is_open| Testimony { is_open, ..Testimony::default() };
-    let inherited = Suspect { suspicion: Inherited, ..listed };
-    assert_eq!([true, false].map(|is_open| inherited.fate(&of_last_release(is_open))), [Open, Aborted]);
+}
+
+#[test]
+fn an_open_transaction_of_no_known_epoch_clears_no_suspect() {
+    let overdue = Suspects::default().list(&with_open(), Offset(1))[0];
+    let inherited = Suspect { suspicion: Suspicion::Inherited, ..overdue };
+    let of_last_release = Testimony { is_open: true, ..Testimony::default() };
+    let being_aborted = Testimony { aborted_until: Some(ProducerEpoch(3)), ..of_last_release };
+    for testimony in [of_last_release, being_aborted] {
+        assert_eq!([inherited, overdue].map(|it| it.fate(&testimony)), [Fate::Aborted, Fate::Open]);
+    }
 }
 
 #[test]

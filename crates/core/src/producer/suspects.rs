@@ -11,11 +11,7 @@ use norn_protocol::types::{Offset, ProducerEpoch, ProducerId};
 use super::markers::{Cause, Ending};
 use super::table::ProducerTable;
 use super::transactions::OpenTransaction;
-use crate::txn::{Outcomes, Testimony};
-use crate::Millis;
-
-/// How far the clocks of two brokers may differ without a leader committing an aborted transaction by itself.
-const CLOCK_SKEW_MAX_MS: i64 = 60_000;
+use crate::txn::Testimony;
 
 /// Why an open transaction may have ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,8 +30,6 @@ pub struct Suspect {
     pub producer_id: ProducerId,
     pub producer_epoch: ProducerEpoch,
     pub open: OpenTransaction,
-    /// The timestamp of the producer's marker before it; -1 if none is known.
-    pub previous_marker_at: Millis,
     pub suspicion: Suspicion,
 }
 
@@ -44,35 +38,28 @@ pub struct Suspect {
 pub enum Fate {
     /// The coordinator's next marker may end it.
     Open,
+    /// It is either the coordinator's open transaction or an aborted one. It must be aborted, if possible in all partitions.
+    Doubtful,
     Committed,
     /// It was aborted, or nobody can exclude that.
     Aborted,
 }
 
 impl Suspect {
-    /// Decides by the coordinator's answer. In the first protocol version, a producer's transactions share one epoch. The open one
-    /// may then continue only if the producer has aborted none since the previous marker.
+    /// Decides by the coordinator's answer. In the first protocol version, a producer's transactions share one epoch. Once it has
+    /// aborted one in the partition, any batch of that epoch may be aborted.
     pub fn fate(&self, testimony: &Testimony) -> Fate {
-        let has_no_abort = |outcomes: Outcomes, margin_ms| {
-            outcomes.aborted_at == Outcomes::NEVER
-                || self.previous_marker_at.since(outcomes.aborted_at) >= margin_ms
-        };
-        let may_continue = match (self.suspicion, testimony.epoch) {
-            (Suspicion::Superseded, _) => false,
-            (_, Some(epoch)) if epoch != self.producer_epoch => false,
-            (Suspicion::Overdue, _) | (Suspicion::Inherited, None) => true,
-            (Suspicion::Inherited, Some(_)) => {
-                testimony.has_own_epoch || testimony.outcomes.is_some_and(|it| has_no_abort(it, 0))
+        let has_no_abort = testimony.aborted_until.is_some_and(|epoch| epoch < self.producer_epoch);
+        let is_epoch_open = testimony.epoch == Some(self.producer_epoch);
+        match self.suspicion {
+            Suspicion::Overdue if is_epoch_open || testimony.is_open && testimony.epoch.is_none() => {
+                Fate::Open
             }
-        };
-        let has_committed =
-            |it: Outcomes| it.committed_at > self.previous_marker_at && has_no_abort(it, CLOCK_SKEW_MAX_MS);
-        if testimony.is_open && may_continue {
-            Fate::Open
-        } else if testimony.outcomes.is_some_and(has_committed) {
-            Fate::Committed
-        } else {
-            Fate::Aborted
+            Suspicion::Inherited if is_epoch_open && (testimony.has_own_epoch || has_no_abort) => Fate::Open,
+            Suspicion::Inherited if is_epoch_open => Fate::Doubtful,
+            _ if has_no_abort && !is_epoch_open => Fate::Committed,
+            // An abort under way is not awaited: the lost leader may have acknowledged its marker.
+            _ => Fate::Aborted,
         }
     }
 }
@@ -106,13 +93,7 @@ impl Suspects {
         let suspects = table.transactions().open.iter().filter_map(|(id, open)| {
             let overdue = (open.first < overdue_below).then_some(Suspicion::Overdue);
             let (suspicion, entry) = (self.suspicion(*id, *open).or(overdue)?, table.producers.get(id)?);
-            Some(Suspect {
-                producer_id: *id,
-                producer_epoch: entry.epoch,
-                open: *open,
-                previous_marker_at: entry.last_marker.map_or(Millis(-1), |marker| marker.timestamp),
-                suspicion,
-            })
+            Some(Suspect { producer_id: *id, producer_epoch: entry.epoch, open: *open, suspicion })
         });
         suspects.collect()
     }

@@ -134,7 +134,7 @@ fn a_transaction_coordinator_differs_from_a_log_with_another_state() {
             updated_at: Millis(0),
             started_at: Millis(0),
             is_version_2: false,
-            decisions: None,
+            aborts: txn::Aborts::NONE,
         };
         vec![logged(None, txn::Record { id: "id".into(), value: Some(value) }.encode())]
     };

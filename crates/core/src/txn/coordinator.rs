@@ -15,7 +15,7 @@ use super::entry::{of_append, Entry};
 use super::event::Event;
 use super::records::Record;
 use super::rules;
-use super::state::{TopicPartition, Transaction};
+use super::state::{Producer, State, TopicPartition, Transaction};
 use super::testimony::Testimony;
 use crate::group::{RecordError, Slot};
 use crate::reload::{replay, same, Logged, Reload};
@@ -139,6 +139,13 @@ impl Coordinator {
     pub fn testimony(&self, producer_id: ProducerId, partition: &TopicPartition) -> Option<Testimony> {
         let (found, id) = self.ids.producers.range((producer_id, Arc::<str>::from(""))..).next()?;
         self.describe(id).filter(|_| *found == producer_id).map(|txn| Testimony::of(txn, partition))
+    }
+
+    /// The id whose ongoing transaction is of this producer.
+    pub fn ongoing_id(&self, producer: Producer) -> Option<Arc<str>> {
+        let (_, id) = self.ids.open.range((producer.id, Arc::<str>::from(""))..).next()?;
+        let txn = self.describe(id)?;
+        (txn.state == State::Ongoing && txn.producer == producer).then(|| id.clone())
     }
 
     /// The ids behind `after` with their committed states, in ascending order.

@@ -4,12 +4,12 @@
 //! [`Action`]s, and `next_deadline`. `rules` decides what a request does to a transaction, and `entry` orders the writes, markers
 //! and waiting requests of one id. docs/internals/transactions.md has the differences from Kafka's `TransactionCoordinator`.
 
+mod aborts;
 mod action;
 mod calls;
 mod config;
 mod context;
 mod coordinator;
-mod decisions;
 mod entry;
 mod event;
 mod records;
@@ -20,12 +20,12 @@ mod testimony;
 #[cfg(test)]
 mod tests;
 
+pub use aborts::Aborts;
 pub use action::{Action, Answer, Note, Response};
 pub use calls::{Marker, Verification};
 pub use config::{TxnConfig, TRANSACTION_STATE_SETTINGS, TRANSACTION_STATE_TOPIC};
 pub use coordinator::{Coordinator, Loader};
-pub use decisions::Decisions;
 pub use event::{Event, Request};
 pub use records::Record;
 pub use state::{Producer, State, TopicPartition, Transaction};
-pub use testimony::{Outcomes, Testimony};
+pub use testimony::Testimony;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use norn_protocol::types::{PartitionIndex, ProducerEpoch, ProducerId};
 
-use super::decisions::Decisions;
+use super::aborts::Aborts;
 use super::state::{Producer, State, TopicPartition, Transaction, LAST_EPOCH};
 use crate::record_format::{Reader, RecordError, Writer};
 use crate::Millis;
@@ -21,8 +21,8 @@ const NEXT_ID_TAG: u32 = 1;
 const CLIENT_VERSION_TAG: u32 = 2;
 /// Kafka keeps the previous epoch in memory only, and so fences a producer that repeats InitProducerId after a failover.
 const PREVIOUS_EPOCH_TAG: u32 = 10_000;
-/// The times of the last commit, and of the last abort in each partition.
-const DECISIONS_TAG: u32 = 10_001;
+/// The producer's [`Aborts`]. A record without them leaves all in doubt, up to its epoch.
+const ABORTS_TAG: u32 = 10_001;
 
 /// The state of a transactional id. A value of `None` is a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,12 +70,13 @@ fn encode_value(txn: &Transaction) -> Bytes {
     writer.i64(txn.updated_at.0);
     writer.i64(txn.started_at.0);
     let previous_id = txn.previous.map(|previous| previous.id).filter(|id| *id != txn.producer.id);
+    let knows_aborts = txn.aborts != Aborts::unknown_until(txn.producer.epoch);
     let tags = [
         previous_id.map(|id| (PREVIOUS_ID_TAG, id.0.to_be_bytes().to_vec())),
         txn.next_id.map(|id| (NEXT_ID_TAG, id.0.to_be_bytes().to_vec())),
         txn.is_version_2.then(|| (CLIENT_VERSION_TAG, 2_i16.to_be_bytes().to_vec())),
         txn.previous.map(|previous| (PREVIOUS_EPOCH_TAG, previous.epoch.0.to_be_bytes().to_vec())),
-        txn.decisions.as_ref().map(|decisions| (DECISIONS_TAG, decisions.encode())),
+        knows_aborts.then(|| (ABORTS_TAG, txn.aborts.encode())),
     ];
     writer.tags(&tags.into_iter().flatten().collect::<Vec<_>>());
     writer.finish()
@@ -95,14 +96,14 @@ fn decode_value(bytes: &[u8]) -> Result<Transaction, RecordError> {
     let partitions = Arc::new(decode_partitions(&mut reader, flexible)?);
     let (updated_at, started_at) = (Millis(reader.i64()?), Millis(reader.i64()?));
     let (mut previous_id, mut previous_epoch, mut next_id, mut is_version_2) = (None, None, None, false);
-    let mut decisions = None;
+    let mut aborts = Aborts::unknown_until(producer.epoch);
     reader.tags(flexible, |tag, field| {
         match tag {
             PREVIOUS_ID_TAG => previous_id = Some(ProducerId(field.i64()?)).filter(|id| id.is_some()),
             NEXT_ID_TAG => next_id = Some(ProducerId(field.i64()?)).filter(|id| id.is_some()),
             CLIENT_VERSION_TAG => is_version_2 = field.i16()? >= 2,
             PREVIOUS_EPOCH_TAG => previous_epoch = Some(ProducerEpoch(field.i16()?)),
-            DECISIONS_TAG => decisions = Some(Decisions::decode(field)?),
+            ABORTS_TAG => aborts = Aborts::decode(field)?,
             _ => {}
         }
         Ok(())
@@ -119,7 +120,7 @@ fn decode_value(bytes: &[u8]) -> Result<Transaction, RecordError> {
         updated_at,
         started_at,
         is_version_2,
-        decisions,
+        aborts,
     })
 }
 

@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use norn_protocol::types::{ErrorCode, ProducerEpoch, ProducerId};
 
+use super::aborts::Aborts;
 use super::config::TxnConfig;
-use super::decisions::Decisions;
 use super::event::Request;
 use super::state::{Producer, State, TopicPartition, Transaction, LAST_EPOCH};
-use super::testimony::Outcomes;
 use crate::Millis;
 
 /// What the rules need besides the state.
@@ -64,7 +63,7 @@ pub(super) fn decide(
         let producer = Producer { id, epoch: facts.first_epoch };
         // A client whose id has expired names the producer that it had.
         let empty = Transaction::empty(producer, expected, timeout_ms, facts.wall);
-        *state = Some(Transaction { decisions: Some(Decisions::unknown_until(Outcomes::NEVER)), ..empty });
+        *state = Some(Transaction { aborts: Aborts::NONE, ..empty });
         return Ok(Verdict::Changed);
     };
     match *request {
@@ -86,15 +85,20 @@ pub(super) fn decide(
         Request::End { producer, is_commit, is_version_2: true } => {
             end_version_2(txn, producer, is_commit, facts)
         }
+        Request::Abort { producer } if txn.state == State::Ongoing && txn.producer == producer => {
+            Ok(time_out(txn, facts))
+        }
+        Request::Abort { .. } => Ok(Verdict::Unchanged),
     }
 }
 
 /// Aborts a transaction that has lasted too long. The higher epoch fences its late writes. Its client may still get that epoch.
 pub(super) fn time_out(txn: &mut Transaction, facts: Facts) -> Verdict {
-    if !raise_for_markers(txn, Some(txn.producer), facts) {
+    let producer = txn.producer;
+    if !raise_for_markers(txn, Some(producer), facts) {
         return Verdict::NeedsId;
     }
-    prepare(txn, false, false, facts.wall);
+    prepare(txn, producer.epoch, false, false, facts.wall);
     Verdict::Changed
 }
 
@@ -127,7 +131,7 @@ fn init(
         if !raise_for_markers(txn, expected, facts) {
             return Ok(Verdict::NeedsId);
         }
-        prepare(txn, false, false, facts.wall);
+        prepare(txn, owner.epoch, false, false, facts.wall);
         return Ok(Verdict::AbortsFirst);
     }
     let producer = match facts.fresh_id {
@@ -137,8 +141,8 @@ fn init(
         Some(id) => Producer { id, epoch: ProducerEpoch(0) },
         None => return Ok(Verdict::NeedsId),
     };
-    let decisions = Some(txn.known_decisions());
-    *txn = Transaction { decisions, ..Transaction::empty(producer, expected, timeout_ms, facts.wall) };
+    let aborts = if producer.id == owner.id { txn.aborts } else { Aborts::NONE };
+    *txn = Transaction { aborts, ..Transaction::empty(producer, expected, timeout_ms, facts.wall) };
     Ok(Verdict::Changed)
 }
 
@@ -147,7 +151,6 @@ fn add(txn: &mut Transaction, partitions: &[TopicPartition], is_version_2: bool,
         return Verdict::AwaitsMarkers;
     }
     if txn.state != State::Ongoing {
-        txn.decisions = Some(txn.known_decisions());
         (txn.state, txn.started_at, txn.previous) = (State::Ongoing, wall, None);
     } else if partitions.iter().all(|partition| txn.partitions.contains(partition)) {
         return Verdict::Unchanged;
@@ -165,7 +168,7 @@ fn end_version_1(
 ) -> Result<Verdict, ErrorCode> {
     check_owner(txn, producer)?;
     if txn.state == State::Ongoing {
-        prepare(txn, is_commit, false, wall);
+        prepare(txn, producer.epoch, is_commit, false, wall);
         Ok(Verdict::Changed)
     } else if txn.state.is_commit() != Some(is_commit) {
         Err(ErrorCode::InvalidTxnState)
@@ -207,7 +210,7 @@ fn end_version_2(
     if !has_begun {
         txn.started_at = facts.wall;
     }
-    prepare(txn, is_commit, true, facts.wall);
+    prepare(txn, producer.epoch, is_commit, true, facts.wall);
     Ok(Verdict::Changed)
 }
 
@@ -223,13 +226,11 @@ fn raise_for_markers(txn: &mut Transaction, previous: Option<Producer>, facts: F
     true
 }
 
-fn prepare(txn: &mut Transaction, is_commit: bool, is_version_2: bool, wall: Millis) {
-    let mut decisions = txn.known_decisions();
-    match is_commit {
-        true => decisions.note_commit(wall),
-        false => decisions.note_abort(&txn.partitions, wall),
+/// Decides the outcome of the transaction whose batches have `epoch`.
+fn prepare(txn: &mut Transaction, epoch: ProducerEpoch, is_commit: bool, is_version_2: bool, wall: Millis) {
+    if !is_commit {
+        txn.aborts.note(epoch, &txn.partitions);
     }
-    txn.decisions = Some(decisions);
     txn.state = if is_commit { State::PrepareCommit } else { State::PrepareAbort };
     (txn.updated_at, txn.is_version_2) = (wall, is_version_2);
 }

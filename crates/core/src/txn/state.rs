@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use norn_protocol::types::{PartitionIndex, ProducerEpoch, ProducerId};
 
-use super::decisions::Decisions;
+use super::aborts::Aborts;
 use crate::Millis;
 
 /// The last epoch that a producer gets. The one above it is for the markers that fence this one.
@@ -100,8 +100,8 @@ pub struct Transaction {
     pub started_at: Millis,
     /// Whether a request of the second protocol version (KIP-890) has made the last change.
     pub is_version_2: bool,
-    /// `None` in the records of a release that did not note them.
-    pub decisions: Option<Decisions>,
+    /// Those of `producer`'s id.
+    pub aborts: Aborts,
 }
 
 impl Transaction {
@@ -122,18 +122,13 @@ impl Transaction {
             updated_at: wall,
             started_at: Millis(-1),
             is_version_2: false,
-            decisions: None,
+            aborts: Aborts::unknown_until(producer.epoch),
         }
     }
 
     /// The producer that may begin the next transaction.
     pub fn owner(&self) -> Producer {
         self.next_id.map_or(self.producer, |id| Producer { id, epoch: ProducerEpoch(0) })
-    }
-
-    /// Without noted decisions, any earlier transaction may have been aborted.
-    pub(super) fn known_decisions(&self) -> Decisions {
-        self.decisions.clone().unwrap_or_else(|| Decisions::unknown_until(self.updated_at))
     }
 
     pub(super) fn timeout(&self) -> Duration {
@@ -164,6 +159,9 @@ impl Transaction {
         assert!(self.state.is_prepared(), "only a prepared transaction has markers");
         let is_commit = self.state == State::PrepareCommit;
         self.state = if is_commit { State::CompleteCommit } else { State::CompleteAbort };
+        if self.next_id.is_some() {
+            self.aborts = Aborts::NONE;
+        }
         (self.producer, self.next_id) = (self.owner(), None);
         (self.partitions, self.updated_at) = (Arc::default(), wall);
     }

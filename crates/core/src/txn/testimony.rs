@@ -3,20 +3,6 @@
 use norn_protocol::types::ProducerEpoch;
 
 use super::state::{State, TopicPartition, Transaction};
-use crate::Millis;
-
-/// When a transactional id last committed, and last aborted a transaction with one partition, by its coordinator's clock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Outcomes {
-    /// No commit is known after this time.
-    pub committed_at: Millis,
-    /// No abort has happened after this time.
-    pub aborted_at: Millis,
-}
-
-impl Outcomes {
-    pub const NEVER: Millis = Millis(-1);
-}
 
 /// What the coordinators know of one producer id and one partition. The default says that none has the producer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,7 +13,8 @@ pub struct Testimony {
     pub epoch: Option<ProducerEpoch>,
     /// No other transaction has had that epoch (version 2 of the protocol).
     pub has_own_epoch: bool,
-    pub outcomes: Option<Outcomes>,
+    /// No batch of a later epoch has been aborted in the partition. `None` if that is unknown.
+    pub aborted_until: Option<ProducerEpoch>,
 }
 
 impl Testimony {
@@ -39,7 +26,7 @@ impl Testimony {
             is_open,
             epoch: (is_open && txn.state != State::PrepareAbort).then_some(epoch),
             has_own_epoch: txn.is_version_2,
-            outcomes: Some(txn.known_decisions().outcomes_in(partition)),
+            aborted_until: Some(txn.aborts.last_in(partition)),
         }
     }
 }

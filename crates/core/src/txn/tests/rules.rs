@@ -8,7 +8,7 @@ use super::rig::{partition, Rig, EXPIRATION, TIMEOUT};
 use crate::group::Slot;
 use crate::txn::entry::{COMPLETION_LINGER, WAITING_MAX, WAIT_MAX};
 use crate::txn::state::LAST_EPOCH;
-use crate::txn::{Answer, Event, Outcomes, Producer, Request, State, Testimony};
+use crate::txn::{Answer, Event, Producer, Request, State, Testimony};
 
 type Outcome = Result<Producer, ErrorCode>;
 
@@ -289,24 +289,58 @@ fn a_coordinator_denies_a_transaction_only_after_a_committed_write() {
     assert_eq!(rig.replies[&slots[2]], Some(Err(ErrorCode::CoordinatorNotAvailable)));
 }
 
+fn testimony(rig: &Rig, producer: Producer, index: i32) -> Testimony {
+    rig.coordinator.testimony(producer.id, &partition(index)).unwrap()
+}
+
 #[test]
-fn the_times_of_the_last_outcomes_outlast_a_new_epoch_and_a_new_coordinator() {
-    let (mut rig, first) = ongoing(0);
-    let testimony = |rig: &Rig, index| rig.coordinator.testimony(first.id, &partition(index)).unwrap();
-    assert_eq!((testimony(&rig, 0).epoch, testimony(&rig, 1).is_open), (Some(first.epoch), false));
+fn the_last_abort_outlasts_a_new_epoch_and_a_new_coordinator() {
+    let (mut rig, first) = ongoing(3);
+    assert_eq!(testimony(&rig, first, 0).aborted_until, Some(ProducerEpoch::NONE));
+    assert!(testimony(&rig, first, 0).is_open && !testimony(&rig, first, 1).is_open);
     assert_eq!(rig.coordinator.testimony(ProducerId(0), &partition(0)), None);
-    let aborted_at = rig.wall;
     ask(&mut rig, end(first, false, 1)).unwrap();
-    rig.pass(Duration::from_secs(1));
     let second = ask(&mut rig, init(None)).unwrap();
     ask(&mut rig, add(second, 0)).unwrap();
     rig.send(end(second, true, 2));
     rig.write_all();
     rig.fail_over(0, true);
-    let outcomes = Some(Outcomes { committed_at: rig.wall, aborted_at });
+    let aborted_until = Some(first.epoch);
     assert_eq!(
-        testimony(&rig, 0),
-        Testimony { is_open: true, epoch: Some(second.epoch), has_own_epoch: true, outcomes }
+        testimony(&rig, first, 0),
+        Testimony { is_open: true, epoch: Some(second.epoch), has_own_epoch: true, aborted_until }
     );
-    assert_eq!(testimony(&rig, 1).outcomes.unwrap().aborted_at, Outcomes::NEVER, "it aborted nothing there");
+    assert!(testimony(&rig, first, 1).aborted_until < aborted_until, "it aborted nothing there");
+}
+
+#[test]
+fn a_new_producer_id_inherits_no_aborts() {
+    for version in [1, 2] {
+        let (mut rig, first) = ongoing(LAST_EPOCH.0);
+        ask(&mut rig, end(first, false, version)).unwrap();
+        let second = ask(&mut rig, init(None)).unwrap();
+        assert_ne!(second.id, first.id);
+        assert_eq!(testimony(&rig, second, 0).aborted_until, Some(ProducerEpoch::NONE));
+    }
+}
+
+#[test]
+fn a_leader_has_only_the_ongoing_transaction_of_its_epoch_aborted() {
+    let (mut rig, first) = ongoing(3);
+    assert_eq!(rig.coordinator.ongoing_id(producer(1, 2)), None);
+    ask(&mut rig, Request::Abort { producer: producer(1, 2) }).unwrap();
+    assert!(rig.coordinator.ongoing_id(first).is_some());
+
+    let second = ask(&mut rig, Request::Abort { producer: first }).unwrap();
+    assert_eq!((state(&rig), second), (Some(State::CompleteAbort), producer(1, 4)));
+    assert_eq!(ask(&mut rig, end(first, true, 1)), Err(ErrorCode::ProducerFenced));
+    assert_eq!(ask(&mut rig, init(Some(first))), Ok(second));
+    assert_eq!(testimony(&rig, second, 0).aborted_until, Some(first.epoch), "the new epoch is not in doubt");
+
+    ask(&mut rig, add(second, 0)).unwrap();
+    rig.send(end(second, true, 1));
+    rig.write_all();
+    assert_eq!(rig.coordinator.ongoing_id(second), None);
+    ask(&mut rig, Request::Abort { producer: second }).unwrap();
+    assert_eq!(state(&rig), Some(State::CompleteCommit));
 }
