@@ -48,7 +48,9 @@ pub(super) async fn replay(log: &PartitionLog) -> Result<(ProducerTable, BTreeSe
     Ok((producers, hidden))
 }
 
-/// Removes the aborted transactions of which the log has no records any more.
+/// Removes the aborted transactions of which the segments have no records any more. Those below the log start do not count as gone:
+/// they are readable again if its checkpoint is lost.
 pub(super) fn forget_aborted(producers: &mut ProducerTable, log: &PartitionLog) {
-    producers.forget_aborted(log.start().max(log.cleaning().cleaned));
+    producers.forget_aborted(log.first_stored().max(log.cleaning().cleaned));
+    producers.forget_unread(log.start());
 }

@@ -7,6 +7,7 @@ use norn_core::{
     controller::{ControllerConfig, CreatableTopic, Registration, Request},
     metadata::{ConfigLayers, ConfigMap, FeatureRange, TopicConfig},
     producer::{ProducerTable, Verdict},
+    Millis,
 };
 use norn_env::{
     clock::{self, Duration},
@@ -18,7 +19,7 @@ use norn_log::{
     LogId,
 };
 use norn_protocol::{
-    batch::{build_batch, Batch, BatchOptions, Record},
+    batch::{build_batch, Batch, BatchHeader, BatchOptions, EndMarker, Record},
     types::{LeaderEpoch, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, TopicId},
     ErrorCode,
 };
@@ -35,6 +36,7 @@ use super::{
     log_state::LogOrder,
     message::{CoordinatorIncarnation, Message, Origin, Produce, Produced, QUEUE_LEN},
     operations::{append::append, orders::execute_orders},
+    producer_replay::forget_aborted,
     settings::{log_config, ReplicaLimits},
     state::{PartitionState, StateSetup},
     view::{PublishedView, View},
@@ -382,5 +384,35 @@ fn a_truncation_to_a_log_start_within_a_batch_empties_the_log_there() {
         execute_orders(&mut actor.log, &mut actor.state).await;
         assert!(!actor.state.availability.is_offline());
         assert_eq!((actor.log.start(), actor.log.end()), (start, start));
+    });
+}
+
+#[test]
+fn an_aborted_transaction_is_known_until_its_segment_is_removed() {
+    norn_env::testing::run(|| async {
+        let root = tempfile::tempdir().unwrap();
+        let (mut setup, _senders) = set_up(root.path(), 0).await;
+        let (log, mut producers) = (&mut setup.log, ProducerTable::new());
+        let marker = EndMarker {
+            producer_id: ProducerId(7),
+            producer_epoch: ProducerEpoch(0),
+            is_commit: false,
+            coordinator_epoch: LeaderEpoch(0),
+        };
+        let header = marker.batch(0).header;
+        producers.record(&BatchHeader { base_offset: Offset(0), attributes: 0x10, ..header }, Millis(0));
+        producers.record_marker(&BatchHeader { base_offset: Offset(1), ..header }, &marker, Millis(0));
+        // Only the offsets of the log matter. Each of these batches fills a segment.
+        let records = vec![Record { value: Some(Bytes::from(vec![7; 200])), ..Record::default() }; 3];
+        let long =
+            Batch::split_all(build_batch(&records, BatchOptions::default()).unwrap()).unwrap().remove(0);
+        log.append(&[(long, Offset(0))], LeaderEpoch(0), None).await.unwrap();
+        log.append(&[(batch(), Offset(3))], LeaderEpoch(0), None).await.unwrap();
+        log.sync().await.unwrap();
+        for (start, known) in [(2, 1), (3, 0)] {
+            log.delete_before(Offset(start)).await.unwrap();
+            forget_aborted(&mut producers, log);
+            assert_eq!(producers.transactions().aborted().len(), known, "from {start}");
+        }
     });
 }

@@ -31,6 +31,11 @@ impl PartitionLog {
         Ok(self.start)
     }
 
+    /// The first offset that the segments still have. The log starts there again if the checkpoint of its start is lost.
+    pub fn first_stored(&self) -> Offset {
+        self.segments[0].base()
+    }
+
     /// Writes the log start offset to its checkpoint file, durably.
     pub(super) async fn save_start(&self, start: Offset) -> Result<(), LogError> {
         self.write_start(start).await.map_err(|e| self.failed("write the start of", &self.dir, e))
