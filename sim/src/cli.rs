@@ -1,10 +1,11 @@
 //! The command line. The exit code is the verdict (see [`crate::report::Verdict`]), or 2 for invalid arguments.
 
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::{anyhow, Result};
 use clap::{Args, Parser, Subcommand};
 
 use crate::corpus::{self, CorpusCommand};
@@ -154,12 +155,26 @@ pub fn main() -> ExitCode {
 }
 
 /// An error of the tool itself gives the verdict `harness`.
-fn exit<E: std::fmt::Display>(done: Result<Verdict, E>) -> ExitCode {
+fn exit(done: Result<Verdict>) -> ExitCode {
     done.unwrap_or_else(|error| {
         eprintln!("norn-sim: {error}");
         Verdict::Harness
     })
     .into()
+}
+
+/// Names the file in an error.
+pub fn in_file(path: &Path) -> impl Fn(std::io::Error) -> anyhow::Error + '_ {
+    move |error| anyhow!("{}: {error}", path.display())
+}
+
+/// The files of a directory that have this extension, sorted by name.
+pub fn files_in(dir: &Path, extension: &str) -> Result<Vec<PathBuf>> {
+    let entries = dir.read_dir().map_err(in_file(dir))?.map(|entry| entry.map(|entry| entry.path()));
+    let mut paths = entries.collect::<Result<Vec<_>, _>>().map_err(in_file(dir))?;
+    paths.retain(|path| path.extension().is_some_and(|found| found == extension));
+    paths.sort();
+    Ok(paths)
 }
 
 fn run_one(args: &RunArgs) -> ExitCode {

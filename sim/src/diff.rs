@@ -4,19 +4,20 @@
 //! does. Later differences are only its consequences.
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
+use anyhow::{bail, Result};
 use clap::Args;
 
 use crate::cli::{Which, STALL_LIMIT_S};
 use crate::sweep::child::Job;
 use crate::sweep::first_difference::FirstDifference;
-use crate::tape::{Tape, TapeError};
+use crate::tape::Tape;
 
 /// The limit on a run's real time.
-const WALL_LIMIT: Duration = Duration::from_secs(600);
+const WALL_LIMIT_S: u64 = 600;
 /// Events that are shown before the runs part, and of each run after it.
 const EVENTS_SHOWN: usize = 5;
 /// Log lines of each run that are shown before and after.
@@ -36,17 +37,6 @@ pub struct DiffArgs {
     which: Which,
 }
 
-/// Why two runs cannot be compared.
-#[derive(Debug, thiserror::Error)]
-pub enum DiffError {
-    #[error("{0} is neither a seed nor a file")]
-    Unknown(String),
-    #[error(transparent)]
-    Tape(#[from] TapeError),
-    #[error("cannot find this program: {0}")]
-    Program(std::io::Error),
-}
-
 /// One of the two runs.
 struct Side {
     name: String,
@@ -55,19 +45,15 @@ struct Side {
 
 impl Side {
     /// Interprets an argument. `which` is for a build.
-    fn of(text: &str, which: &Which) -> Result<Side, DiffError> {
-        let own = std::env::current_exe().map_err(DiffError::Program)?;
-        let stall_limit = Duration::from_secs(STALL_LIMIT_S);
-        let job = |exe, seed| Job::new(exe, seed, WALL_LIMIT, stall_limit);
-        let of_tape = |exe, path: &Path| -> Result<Job, TapeError> {
-            Ok(job(exe, Tape::load(path)?.seed).arg("--tape").arg(path.display().to_string()))
-        };
-        let path = PathBuf::from(text);
+    fn of(text: &str, which: &Which) -> Result<Side> {
+        let (own, path) = (Job::own(0, WALL_LIMIT_S, STALL_LIMIT_S)?, Path::new(text));
         let job = match text.parse() {
-            Ok(seed) => job(own, seed),
-            Err(_) if is_program(&path) => job(path, which.tape()?.seed).args(which.args()),
-            Err(_) if path.is_file() => of_tape(own, &path)?,
-            Err(_) => return Err(DiffError::Unknown(text.to_owned())),
+            Ok(seed) => Job { seed, ..own },
+            Err(_) if is_program(path) => {
+                Job { exe: path.into(), seed: which.tape()?.seed, ..own }.args(which.args())
+            }
+            Err(_) if path.is_file() => own.of_tape(Tape::load(path)?.seed, path),
+            Err(_) => bail!("{text} is neither a seed nor a file"),
         };
         Ok(Side { name: text.to_owned(), job })
     }
@@ -97,7 +83,7 @@ pub fn run(args: &DiffArgs) -> ExitCode {
     }
 }
 
-fn compare(args: &DiffArgs) -> Result<bool, DiffError> {
+fn compare(args: &DiffArgs) -> Result<bool> {
     let sides = [Side::of(&args.a, &args.which)?, Side::of(&args.b, &args.which)?];
     let reports = sides.each_ref().map(|side| side.job.clone().arg("--chain").run());
     for (side, report) in sides.iter().zip(&reports) {

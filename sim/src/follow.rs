@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
+use anyhow::Result;
 use clap::Args;
 use norn_clients::workload::names;
 use tracing::Level;
@@ -12,7 +13,6 @@ use crate::replay::history::RecordPosition;
 use crate::report::Verdict;
 use crate::run::logs::LogLine;
 use crate::run::{run, RunOptions};
-use crate::tape::TapeError;
 
 /// Selects a world, and what to follow in it.
 #[derive(Debug, Args)]
@@ -65,7 +65,7 @@ impl FromStr for Thing {
 }
 
 /// Runs the world and prints the list.
-pub fn trace(args: &TraceArgs) -> Result<Verdict, TapeError> {
+pub fn trace(args: &TraceArgs) -> Result<Verdict> {
     let history = match &args.follow {
         Thing::Record { topic, partition, offset } => Some(RecordPosition::new(topic, *partition, *offset)),
         Thing::Request { .. } | Thing::Group(_) | Thing::Metadata(_) => None,

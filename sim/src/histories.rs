@@ -1,9 +1,10 @@
 //! `norn-sim export-history` and `check-history`: histories as files, of simulated worlds and of real processes.
 
-use std::fs::{self, File};
-use std::io::{self, BufReader};
+use std::fs::File;
+use std::io::BufReader;
 use std::path::PathBuf;
 
+use anyhow::{anyhow, bail, Result};
 use clap::Args;
 use norn_clients::check::file::{HistoryFile, ReadError};
 use norn_clients::check::{violations, Event, Stats};
@@ -11,7 +12,6 @@ use norn_clients::check::{violations, Event, Stats};
 use crate::cli::{print_findings, stall_limit, Which, STALL_LIMIT_S};
 use crate::report::{Finding, Verdict};
 use crate::run::{report_of, run, RunOptions};
-use crate::tape::TapeError;
 use crate::timeline::{self, Timeline};
 use crate::world::Outcome;
 
@@ -35,39 +35,26 @@ pub struct CheckArgs {
     report: Option<PathBuf>,
 }
 
-/// Why a history cannot be written or read.
-#[derive(Debug, thiserror::Error)]
-pub enum HistoryError {
-    #[error(transparent)]
-    Tape(#[from] TapeError),
-    #[error("the run ended before its history was complete: {0}")]
-    Incomplete(String),
-    #[error("cannot read {path}: {source}")]
-    Read { path: PathBuf, source: ReadError },
-    #[error("cannot write {path}: {source}")]
-    Write { path: PathBuf, source: io::Error },
-}
-
 /// Runs a world and writes its history.
-pub fn export(args: &ExportArgs) -> Result<Verdict, HistoryError> {
+pub fn export(args: &ExportArgs) -> Result<Verdict> {
     let options =
         RunOptions { stall_limit: stall_limit(STALL_LIMIT_S), exports: true, ..RunOptions::default() };
     let mut report = run(args.which.tape()?, options);
-    let history = report.exported.take().ok_or_else(|| HistoryError::Incomplete(report.first_finding()))?;
+    let Some(history) = report.exported.take() else {
+        bail!("the run ended before its history was complete: {}", report.first_finding());
+    };
     let written = File::create(&args.out).and_then(|file| history.write(file));
-    written.map_err(|source| HistoryError::Write { path: args.out.clone(), source })?;
+    written.map_err(|error| anyhow!("cannot write {}: {error}", args.out.display()))?;
     println!("{}", report.line());
     Ok(report.verdict)
 }
 
 /// Runs the checkers over a history, and prints what they find. Without acknowledged records or the final read no loss would show,
 /// so such a history never passes.
-pub fn check(args: &CheckArgs) -> Result<Verdict, HistoryError> {
-    let read = File::open(&args.file)
-        .map_err(ReadError::Io)
-        .and_then(|file| HistoryFile::read(BufReader::new(file)));
-    let file =
-        Box::leak(Box::new(read.map_err(|source| HistoryError::Read { path: args.file.clone(), source })?));
+pub fn check(args: &CheckArgs) -> Result<Verdict> {
+    let opened = File::open(&args.file).map(BufReader::new).map_err(ReadError::Io);
+    let unreadable = |error| anyhow!("cannot read {}: {error}", args.file.display());
+    let file = Box::leak(Box::new(opened.and_then(HistoryFile::read).map_err(unreadable)?));
     let found = violations(&file.events, &file.run.context).into_iter();
     let stats = Stats::of(&file.events);
     let outcome = Outcome {
@@ -92,8 +79,7 @@ pub fn check(args: &CheckArgs) -> Result<Verdict, HistoryError> {
     println!("{line}");
     if let Some(path) = &args.report {
         report.timeline = Some(Box::new(Timeline::of_file(file)));
-        fs::write(path, timeline::page(&report, line))
-            .map_err(|source| HistoryError::Write { path: path.clone(), source })?;
+        timeline::write_page(path, &report, line)?;
     }
     Ok(report.verdict)
 }

@@ -1,21 +1,15 @@
 //! Results that the tools keep in `target/` for their next call: the hashes of tapes, and the seeds that have detected mutants.
 //! Nearly every change of the broker outdates these, so they stay out of the repository.
 
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
+
+use anyhow::{anyhow, Result};
 
 use crate::mutants::source_root;
 
 /// A file with one word.
 pub struct Note(PathBuf);
-
-/// Why a note cannot be kept.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot write {path}: {source}")]
-pub struct NoteError {
-    path: String,
-    source: io::Error,
-}
 
 impl Note {
     /// The seed that has detected this mutant.
@@ -35,10 +29,10 @@ impl Note {
         fs::read_to_string(&self.0).ok().map(|text| text.trim().to_owned())
     }
 
-    pub fn write(&self, word: &str) -> Result<(), NoteError> {
+    pub fn write(&self, word: &str) -> Result<()> {
         let made = self.0.parent().map_or(Ok(()), fs::create_dir_all);
         let written = made.and_then(|()| fs::write(&self.0, format!("{word}\n")));
-        written.map_err(|source| NoteError { path: self.0.display().to_string(), source })
+        written.map_err(|error| anyhow!("cannot write {}: {error}", self.0.display()))
     }
 }
 

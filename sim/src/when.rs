@@ -4,9 +4,9 @@
 //! futures pass, and after it most fail.
 
 use std::fmt;
-use std::io;
 use std::time::Duration;
 
+use anyhow::{anyhow, Result};
 use clap::Args;
 
 use crate::cli::{Which, STALL_LIMIT_S};
@@ -15,10 +15,10 @@ use crate::run::{run, RunOptions};
 use crate::shrink::Symptom;
 use crate::sweep::child::Job;
 use crate::sweep::{interrupt, jobs, pool};
-use crate::tape::{Fork, Reseed, TapeError};
+use crate::tape::{Fork, Reseed};
 
 /// The limit on a run's real time.
-const WALL_LIMIT: Duration = Duration::from_secs(120);
+const WALL_LIMIT_S: u64 = 120;
 /// Times closer than this are not told apart: the simulator changes the random choices at its heartbeats.
 const RESOLUTION: f64 = 0.5;
 /// Log lines that are shown at most.
@@ -42,17 +42,6 @@ pub struct WhenArgs {
     jobs: Option<usize>,
 }
 
-/// Why there is no answer.
-#[derive(Debug, thiserror::Error)]
-pub enum WhenError {
-    #[error(transparent)]
-    Tape(#[from] TapeError),
-    #[error("cannot determine the path of this binary: {0}")]
-    NoSelf(io::Error),
-    #[error("this run does not fail, or has no end: {0}")]
-    NoFailure(String),
-}
-
 /// The futures from a time on, and how many of them fail.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Point {
@@ -70,15 +59,14 @@ impl fmt::Display for Point {
 }
 
 /// Finds the time, and prints what happens then.
-pub fn find(args: &WhenArgs) -> Result<Verdict, WhenError> {
+pub fn find(args: &WhenArgs) -> Result<Verdict> {
     let tape = args.which.tape()?;
-    let exe = std::env::current_exe().map_err(WhenError::NoSelf)?;
-    let job =
-        Job::new(exe, tape.seed, WALL_LIMIT, Duration::from_secs(STALL_LIMIT_S)).args(args.which.args());
+    let job = Job::own(tape.seed, WALL_LIMIT_S, STALL_LIMIT_S)?.args(args.which.args());
     interrupt::watch();
     let first = job.run();
     let symptom = Symptom::of(&first, false).filter(|_| first.virtual_s > 0.0);
-    let symptom = symptom.ok_or_else(|| WhenError::NoFailure(first.line()))?;
+    let symptom =
+        symptom.ok_or_else(|| anyhow!("this run does not fail, or has no end: {}", first.line()))?;
     println!(
         "{symptom}: {}\n\nfutures that fail in the same way, by the time from which on they differ:",
         first.line()

@@ -1,13 +1,15 @@
 //! An entry of the corpus: a tape, its purpose and its expected result.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use anyhow::{anyhow, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::cli::in_file;
 use crate::report::{Report, Verdict};
-use crate::tape::{layout, Tape, TapeError};
+use crate::tape::{layout, Tape};
 
 /// A file of the corpus.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -38,49 +40,19 @@ pub struct Finds {
     pub by: String,
 }
 
-/// Why a file of the corpus cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum EntryError {
-    #[error("{path}: {source}")]
-    File { path: String, source: std::io::Error },
-    #[error("{path} is not a kept tape: {source}")]
-    Parse { path: String, source: serde_json::Error },
-    #[error(transparent)]
-    Tape(#[from] TapeError),
-}
-
 impl Entry {
     /// Reads a file and checks that its tape is valid.
-    pub fn load(path: &Path) -> Result<Self, EntryError> {
-        let text = fs::read(path).map_err(|source| file_error(path, source))?;
-        let parsed = serde_json::from_slice::<Self>(&text);
+    pub fn load(path: &Path) -> Result<Self> {
         let shown = path.display().to_string();
-        let entry = parsed.map_err(|source| EntryError::Parse { path: shown.clone(), source })?;
+        let parsed = serde_json::from_slice::<Self>(&fs::read(path).map_err(in_file(path))?);
+        let entry = parsed.map_err(|error| anyhow!("{shown} is not a kept tape: {error}"))?;
         Tape::of_json(entry.tape.clone(), &shown)?;
         Ok(entry)
     }
 
-    pub fn save(&self, path: &Path) -> Result<(), EntryError> {
-        let saved = layout::to_json(self).and_then(|text| fs::write(path, text));
-        saved.map_err(|source| file_error(path, source))
+    pub fn save(&self, path: &Path) -> Result<()> {
+        layout::to_json(self).and_then(|text| fs::write(path, text)).map_err(in_file(path))
     }
-}
-
-/// The entries of a directory, by name.
-pub fn paths(dir: &Path) -> Result<Vec<PathBuf>, EntryError> {
-    let mut paths = vec![];
-    for file in fs::read_dir(dir).map_err(|source| file_error(dir, source))? {
-        let path = file.map_err(|source| file_error(dir, source))?.path();
-        if path.extension().is_some_and(|extension| extension == "json") {
-            paths.push(path);
-        }
-    }
-    paths.sort();
-    Ok(paths)
-}
-
-fn file_error(path: &Path, source: std::io::Error) -> EntryError {
-    EntryError::File { path: path.display().to_string(), source }
 }
 
 /// The result of a run: `pass`, or the first failed check.
@@ -125,9 +97,9 @@ mod tests {
         let mut bad = entry;
         bad.tape["clients"]["topics"] = Value::Array(vec![]);
         bad.save(&path).unwrap();
-        assert!(matches!(Entry::load(&path), Err(EntryError::Tape(_))));
+        assert!(Entry::load(&path).unwrap_err().is::<crate::tape::TapeError>());
         fs::write(&path, r#"{"about":"","expect":"pass","hash":"","expekt":"","tape":{}}"#).unwrap();
-        assert!(matches!(Entry::load(&path), Err(EntryError::Parse { .. })));
+        assert!(Entry::load(&path).unwrap_err().to_string().contains("is not a kept tape"));
         fs::remove_file(&path).unwrap();
     }
 

@@ -3,24 +3,23 @@
 mod entry;
 
 use std::collections::BTreeSet;
-use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
+use anyhow::{bail, ensure, Result};
 use clap::{Args, Subcommand};
 
-use self::entry::{is_as_expected, outcome, paths, Entry, EntryError, Finds};
-use crate::cli::Which;
-use crate::mutants::{self, MutantsError};
-use crate::notes::{Note, NoteError};
+use self::entry::{is_as_expected, outcome, Entry, Finds};
+use crate::cli::{files_in, Which};
+use crate::mutants;
+use crate::notes::Note;
 use crate::probes;
 use crate::report::{Report, Verdict};
 use crate::sweep::child::{Job, MUTANT_VAR};
 use crate::sweep::{jobs, pool};
-use crate::tape::{Fork, Reseed, TapeError};
+use crate::tape::{Fork, Reseed};
 
 /// The limit on a tape's real time.
-const WALL_LIMIT: Duration = Duration::from_secs(180);
+const WALL_LIMIT_S: u64 = 180;
 /// The number of schedules within which a tape must reach its probe.
 const SCHEDULES_MAX: u64 = 20;
 /// The advice for a tape that has lost its purpose.
@@ -81,37 +80,8 @@ pub struct AddArgs {
     stall_limit: u64,
 }
 
-/// Why the corpus command failed.
-#[derive(Debug, thiserror::Error)]
-pub enum CorpusError {
-    #[error(transparent)]
-    Entry(#[from] EntryError),
-    #[error(transparent)]
-    Tape(#[from] TapeError),
-    #[error(transparent)]
-    Mutants(#[from] MutantsError),
-    #[error(transparent)]
-    Note(#[from] NoteError),
-    #[error("cannot determine the path of this binary: {0}")]
-    NoSelf(io::Error),
-    #[error("the corpus has no tape {0}")]
-    Unknown(String),
-    #[error("a name may contain only letters, digits and dashes: {0}")]
-    Name(String),
-    #[error("the tape also passes with the mutant {0}: check that this build contains it and that the tape detects it")]
-    NotFound(String),
-    #[error("the run has no result to expect: {0}")]
-    NoOutcome(String),
-    #[error("no hash is stored for the tape {0}: run `corpus run --update` with the build to compare with")]
-    NoHash(String),
-    #[error("this build has no probe {0:?}: give the text of a `sometimes!` in the broker's code")]
-    NoProbe(String),
-    #[error("the tape is not added:\n{0}")]
-    Wrong(String),
-}
-
 /// Runs a command for the corpus.
-pub fn run(command: &CorpusCommand) -> Result<Verdict, CorpusError> {
+pub fn run(command: &CorpusCommand) -> Result<Verdict> {
     match command {
         CorpusCommand::Run(args) => run_all(args),
         CorpusCommand::Add(args) => add(args),
@@ -129,12 +99,10 @@ struct Case {
 }
 
 impl Case {
-    fn new(path: &Path, entry: &Entry, expect: &str, exe: &Path, stall_limit: u64) -> Self {
+    fn new(path: &Path, entry: &Entry, job: &Job) -> Self {
         let seed = entry.tape.get("seed").and_then(serde_json::Value::as_u64).unwrap_or_default();
-        let job = Job::new(exe.to_owned(), seed, WALL_LIMIT, Duration::from_secs(stall_limit));
-        let job = Job { mutant: None, ..job }.arg("--tape").arg(path.display().to_string());
-        let (about, probe) = (entry.about.clone(), entry.probe.clone());
-        Self { name: stem(path), about, expect: expect.to_owned(), probe, job }
+        let Entry { about, expect, probe, .. } = entry.clone();
+        Self { name: stem(path), about, expect, probe, job: Job { mutant: None, ..job.of_tape(seed, path) } }
     }
 
     /// The same run with a reintroduced bug, which may have removed the probe with the fix.
@@ -185,24 +153,24 @@ impl Case {
     }
 }
 
-fn run_all(args: &RunArgs) -> Result<Verdict, CorpusError> {
-    let exe = std::env::current_exe().map_err(CorpusError::NoSelf)?;
+fn run_all(args: &RunArgs) -> Result<Verdict> {
+    let job = Job::own(0, WALL_LIMIT_S, args.stall_limit)?;
     let mut entries = vec![];
-    for path in paths(&args.dir)? {
+    for path in files_in(&args.dir, "json")? {
         if args.only.is_empty() || args.only.contains(&stem(&path)) {
             entries.push((Entry::load(&path)?, path));
         }
     }
-    if let Some(unknown) = args.only.iter().find(|name| entries.iter().all(|(_, path)| stem(path) != **name))
-    {
-        return Err(CorpusError::Unknown(unknown.clone()));
+    for name in &args.only {
+        ensure!(entries.iter().any(|(_, path)| stem(path) == *name), "the corpus has no tape {name}");
     }
     let unhashed = entries.iter().find(|(entry, path)| args.same_hashes && known_hash(entry, path).is_none());
-    if let Some((_, path)) = unhashed {
-        return Err(CorpusError::NoHash(stem(path)));
+    if let Some(name) = unhashed.map(|(_, path)| stem(path)) {
+        bail!(
+            "no hash is stored for the tape {name}: run `corpus run --update` with the build to compare with"
+        );
     }
-    let case =
-        |(entry, path): &(Entry, PathBuf)| Case::new(path, entry, &entry.expect, &exe, args.stall_limit);
+    let case = |(entry, path): &(Entry, PathBuf)| Case::new(path, entry, &job);
     let mut cases: Vec<Case> = entries.iter().map(case).collect();
     if args.mutants {
         let ids: BTreeSet<&str> =
@@ -230,11 +198,7 @@ fn known_hash(entry: &Entry, path: &Path) -> Option<String> {
 }
 
 /// Prints and counts the entries that had their expected result with another trace. `reports` begins with one for each entry.
-fn compare_hashes(
-    entries: &[(Entry, PathBuf)],
-    reports: &[Report],
-    update: bool,
-) -> Result<usize, CorpusError> {
+fn compare_hashes(entries: &[(Entry, PathBuf)], reports: &[Report], update: bool) -> Result<usize> {
     let mut changed = 0;
     for ((entry, path), report) in entries.iter().zip(reports) {
         if !is_as_expected(&entry.expect, report) {
@@ -255,14 +219,14 @@ fn compare_hashes(
     Ok(changed)
 }
 
-fn add(args: &AddArgs) -> Result<Verdict, CorpusError> {
+fn add(args: &AddArgs) -> Result<Verdict> {
     if args.name.is_empty() || !args.name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-') {
-        return Err(CorpusError::Name(args.name.clone()));
+        bail!("a name may contain only letters, digits and dashes: {}", args.name);
     }
     if let Some(unknown) = args.probe.as_ref().filter(|probe| probes::names().all(|name| name != *probe)) {
-        return Err(CorpusError::NoProbe(unknown.clone()));
+        bail!("this build has no probe {unknown:?}: give the text of a `sometimes!` in the broker's code");
     }
-    let exe = std::env::current_exe().map_err(CorpusError::NoSelf)?;
+    let job = Job::own(0, WALL_LIMIT_S, args.stall_limit)?;
     let tape = serde_json::to_value(args.which.tape()?).unwrap_or_default();
     let path = args.dir.join(format!("{}.json", args.name));
     let (about, probe) = (args.about.clone(), args.probe.clone());
@@ -270,7 +234,7 @@ fn add(args: &AddArgs) -> Result<Verdict, CorpusError> {
     // The test runs read the tape from a temporary file, so that an untested tape is never added.
     let tried = std::env::temp_dir().join(format!("norn-sim-corpus-{}.json", std::process::id()));
     entry.save(&tried)?;
-    let kept = expect_what_comes(&mut entry, &tried, &exe, args.stall_limit);
+    let kept = expect_what_comes(&mut entry, &tried, &job);
     // A file that cannot be removed is left to the system's cleanup of temporary files.
     let _ = std::fs::remove_file(&tried);
     let hash = kept?;
@@ -288,33 +252,25 @@ fn add(args: &AddArgs) -> Result<Verdict, CorpusError> {
 }
 
 /// Runs the tape to determine its expected results. Returns the hash of its trace.
-fn expect_what_comes(
-    entry: &mut Entry,
-    path: &Path,
-    exe: &Path,
-    stall_limit: u64,
-) -> Result<String, CorpusError> {
-    let case = || Case::new(path, entry, "", exe, stall_limit);
-    let outcome_of = |job: Job| {
+fn expect_what_comes(entry: &mut Entry, path: &Path, job: &Job) -> Result<String> {
+    let outcome_of = |job: &Job| -> Result<(String, Report)> {
         let report = job.run_confirmed();
-        match report.verdict {
-            Verdict::Harness | Verdict::NotJudged => Err(CorpusError::NoOutcome(report.first_finding())),
-            _ => Ok((outcome(&report), report)),
-        }
+        let has_result = !matches!(report.verdict, Verdict::Harness | Verdict::NotJudged);
+        ensure!(has_result, "the run has no result to expect: {}", report.first_finding());
+        Ok((outcome(&report), report))
     };
-    let (expect, report) = outcome_of(case().job)?;
-    if let Some((_, lines)) = Case::new(path, entry, &expect, exe, stall_limit).misses_probe(&report) {
-        return Err(CorpusError::Wrong(lines));
+    let mut case = Case::new(path, entry, job);
+    let (expect, report) = outcome_of(&case.job)?;
+    (case.expect, entry.expect) = (expect.clone(), expect);
+    if let Some((_, lines)) = case.misses_probe(&report) {
+        bail!("the tape is not added:\n{lines}");
     }
-    let mut finds = None;
     if let Ok(mutant) = std::env::var(MUTANT_VAR) {
-        let (by, _) = outcome_of(Job { mutant: Some(mutant.clone()), ..case().job })?;
-        if by == expect {
-            return Err(CorpusError::NotFound(mutant));
-        }
-        finds = Some(Finds { mutant, by });
+        let (by, _) = outcome_of(&Job { mutant: Some(mutant.clone()), ..case.job })?;
+        let advice = "check that this build contains it and that the tape detects it";
+        ensure!(by != entry.expect, "the tape also passes with the mutant {mutant}: {advice}");
+        entry.finds = Some(Finds { mutant, by });
     }
-    (entry.expect, entry.finds) = (expect, finds);
     Ok(report.hash)
 }
 

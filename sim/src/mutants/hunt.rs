@@ -160,8 +160,6 @@ impl Builds {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     fn mutant(fires: &[&str]) -> Mutant {
@@ -175,11 +173,11 @@ mod tests {
             let passed = Report::bare(seed, Verdict::Pass, Finding::new("", ""));
             (seed.into(), Report { reached: [reached.to_owned()].into(), ..passed })
         };
-        let (exe, limit) = (PathBuf::from("/nowhere"), Duration::from_secs(1));
+        let exe = PathBuf::from("/nowhere");
         Hunter {
             builds: Builds { together: exe.clone(), alone: BTreeMap::new() },
             build: String::new(),
-            job: Job::new(exe, 0, limit, limit),
+            job: Job::new(exe, 0, 1, 1),
             controls: Mutex::new([control(1, "other"), control(2, "m")].into()),
             passed_calm: Mutex::default(),
         }

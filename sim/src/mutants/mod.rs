@@ -12,21 +12,22 @@ mod table;
 mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use anyhow::{ensure, Result};
 use clap::Args;
 
 pub use self::hunt::Builds;
 use self::hunt::Hunter;
 use self::ledger::{Outcome, Trial};
-use self::patch::{Mutant, PatchError};
+use self::patch::Mutant;
 use self::search::{Search, Status};
 pub use self::tree::root as source_root;
-use self::tree::{Tree, TreeError};
-use crate::notes::{Note, NoteError};
+use self::tree::Tree;
+use crate::cli::in_file;
+use crate::notes::Note;
 use crate::report::{Report, RunId, Verdict, COMMIT};
 use crate::sweep::child::Job;
 use crate::sweep::progress::Progress;
@@ -95,38 +96,12 @@ pub struct MutantsArgs {
     table: Vec<PathBuf>,
 }
 
-/// Why the mutants cannot be tested.
-#[derive(Debug, thiserror::Error)]
-pub enum MutantsError {
-    #[error(transparent)]
-    Patch(#[from] PatchError),
-    #[error(transparent)]
-    Tree(#[from] TreeError),
-    #[error(transparent)]
-    Note(#[from] NoteError),
-    #[error("there is no mutant called {0}")]
-    Unknown(String),
-    #[error("{path}: {source}")]
-    Json { path: String, source: io::Error },
-    #[error("{path} is no sweep of this build: make one with `{exe} sweep --json {path}`")]
-    Controls { path: String, exe: String },
-}
-
-impl MutantsError {
-    fn json(path: &Path) -> impl FnOnce(io::Error) -> MutantsError + '_ {
-        |source| MutantsError::Json { path: path.display().to_string(), source }
-    }
-}
-
 /// Builds the mutants, tests them, and prints the results. Every mutant must apply and be detected.
-pub fn run(args: &MutantsArgs) -> Result<Verdict, MutantsError> {
+pub fn run(args: &MutantsArgs) -> Result<Verdict> {
     if let Some((first, second)) = args.table.split_first() {
         return print_table(first, second.first());
     }
-    let all = Mutant::load_all(&tree::patches()?)?;
-    if let Some(unknown) = args.only.iter().find(|id| all.iter().all(|mutant| mutant.id != **id)) {
-        return Err(MutantsError::Unknown(unknown.clone()));
-    }
+    let all = load_all(args.only.iter().map(String::as_str))?;
     let mut wanted = if args.quick { quick(&all, COMMIT) } else { all.iter().collect() };
     wanted.retain(|mutant| is_selected(args, mutant));
     let builds = match &args.build {
@@ -165,9 +140,18 @@ pub fn run(args: &MutantsArgs) -> Result<Verdict, MutantsError> {
     Ok(if searches.iter().all(passes) { Verdict::Pass } else { Verdict::Harness })
 }
 
+/// Loads all mutants, among which these must be.
+fn load_all<'a>(ids: impl Iterator<Item = &'a str>) -> Result<Vec<Mutant>> {
+    let all = Mutant::load_all(&tree::root()?.join("sim/mutants"))?;
+    for id in ids {
+        ensure!(all.iter().any(|mutant| mutant.id == id), "there is no mutant called {id}");
+    }
+    Ok(all)
+}
+
 /// Prints the board of a ledger, or compares it with a second one.
-fn print_table(first: &Path, second: Option<&PathBuf>) -> Result<Verdict, MutantsError> {
-    let read = |path: &Path| ledger::read(path).map(ledger::of_last_build).map_err(MutantsError::json(path));
+fn print_table(first: &Path, second: Option<&PathBuf>) -> Result<Verdict> {
+    let read = |path: &Path| ledger::read(path).map(ledger::of_last_build).map_err(in_file(path));
     let first = read(first)?;
     match second {
         Some(second) => print!("{}", table::comparison(&first, &read(second)?)),
@@ -199,12 +183,12 @@ fn prepare<'a>(
     args: &MutantsArgs,
     builds: Builds,
     mutants: &[&'a Mutant],
-) -> Result<(Hunter, Vec<Search<'a>>), MutantsError> {
+) -> Result<(Hunter, Vec<Search<'a>>)> {
     let exe = builds.together.clone();
-    let build = sweep::build::id(&exe).map_err(MutantsError::json(&exe))?;
+    let build = sweep::build::id(&exe).map_err(in_file(&exe))?;
     let controls = args.controls.as_deref().map(|path| controls(path, &exe, &build)).transpose()?;
     let mut earlier = match args.json.as_deref().filter(|path| path.exists()) {
-        Some(path) => ledger::read(path).map_err(MutantsError::json(path))?,
+        Some(path) => ledger::read(path).map_err(in_file(path))?,
         None => vec![],
     };
     earlier.retain(|trial| trial.build == build);
@@ -223,7 +207,7 @@ fn prepare<'a>(
         }
     }
     let detected = earlier.iter().filter(|trial| trial.detection().is_some());
-    let job = Job::new(exe, 0, Duration::from_secs(args.wall_limit), Duration::from_secs(args.stall_limit));
+    let job = Job::new(exe, 0, args.wall_limit, args.stall_limit);
     let hunter = Hunter {
         builds,
         build,
@@ -242,11 +226,7 @@ fn runs(controls: &[Report], first_seed: u64) -> impl Iterator<Item = RunId> + '
 }
 
 /// Advances all searches together, on all cores.
-fn search_all<'a>(
-    args: &MutantsArgs,
-    hunter: &Hunter,
-    searches: Vec<Search<'a>>,
-) -> Result<Vec<Search<'a>>, MutantsError> {
+fn search_all<'a>(args: &MutantsArgs, hunter: &Hunter, searches: Vec<Search<'a>>) -> Result<Vec<Search<'a>>> {
     let until = args.minutes.map(|minutes| Instant::now() + Duration::from_secs(minutes * 60));
     let shared = Mutex::new((searches, Progress::new()));
     let lock = || shared.lock().expect("no holder panics");
@@ -258,13 +238,13 @@ fn search_all<'a>(
             let trial = repeated.unwrap_or_else(|| hunter.trial(mutant, &run, is_counted));
             let (searches, progress) = &mut *lock();
             if let Some(path) = &args.json {
-                ledger::add(path, &trial).map_err(MutantsError::json(path))?;
+                ledger::add(path, &trial).map_err(in_file(path))?;
             }
             searches[at].end(trial, began.elapsed().as_secs_f64());
             let elapsed_s = progress.elapsed_s();
             progress.show(|| format!("{}, {elapsed_s:.0} s", score(searches)));
         }
-        Ok::<(), MutantsError>(())
+        anyhow::Ok(())
     };
     std::thread::scope(|threads| {
         let workers = Vec::from_iter((0..jobs(args.jobs)).map(|_| threads.spawn(work)));
@@ -291,24 +271,17 @@ fn begin_next<'a>(
 }
 
 /// The reports in the file of a sweep, which must be one of this build.
-fn controls(path: &Path, exe: &Path, build: &str) -> Result<Vec<Report>, MutantsError> {
+fn controls(path: &Path, exe: &Path, build: &str) -> Result<Vec<Report>> {
     let (mut reports, of_others) = sweep::resumed(path, &(0..u64::MAX), build);
     reports.retain(|report| report.verdict == Verdict::Pass);
-    if reports.is_empty() || of_others > 0 {
-        return Err(MutantsError::Controls {
-            path: path.display().to_string(),
-            exe: exe.display().to_string(),
-        });
-    }
+    let (is_ours, path, exe) = (!reports.is_empty() && of_others == 0, path.display(), exe.display());
+    ensure!(is_ours, "{path} is no sweep of this build: make one with `{exe} sweep --json {path}`");
     Ok(reports)
 }
 
 /// Builds these mutants.
-pub fn build(ids: &BTreeSet<&str>, profile: &str) -> Result<Builds, MutantsError> {
-    let all = Mutant::load_all(&tree::patches()?)?;
-    if let Some(unknown) = ids.iter().find(|id| all.iter().all(|mutant| mutant.id != **id)) {
-        return Err(MutantsError::Unknown((*unknown).to_owned()));
-    }
+pub fn build(ids: &BTreeSet<&str>, profile: &str) -> Result<Builds> {
+    let all = load_all(ids.iter().copied())?;
     let tree = Tree::here()?;
     let (together, alone) = tree.combine(&all)?;
     let alone = alone.into_iter().filter(|mutant| ids.contains(mutant.id.as_str()));
@@ -320,7 +293,7 @@ fn build_all<'a>(
     together: &[&Mutant],
     alone: impl Iterator<Item = &'a Mutant>,
     profile: &str,
-) -> Result<Builds, MutantsError> {
+) -> Result<Builds> {
     let mut builds = Builds { together: tree.build("norn-sim", together, profile)?, alone: BTreeMap::new() };
     for mutant in alone {
         let build = tree.build(&format!("norn-sim-{}", mutant.id), &[mutant], profile)?;

@@ -18,9 +18,11 @@
 //! Older patches may also have a `seed` to try first, and the lines `likelier` and `lacks`, which have no effect.
 
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 
+use anyhow::{anyhow, Result};
+
+use crate::cli::{files_in, in_file};
 use crate::notes::Note;
 use crate::tape::broker_count;
 
@@ -57,35 +59,15 @@ pub struct Mutant {
     pub path: PathBuf,
 }
 
-/// Why a patch file cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum PatchError {
-    #[error("{path}: {source}")]
-    File { path: String, source: io::Error },
-    #[error("{path}: {what}")]
-    Header { path: String, what: String },
-}
-
 impl Mutant {
     /// Loads all patches of a directory, sorted by name.
-    pub fn load_all(dir: &Path) -> Result<Vec<Self>, PatchError> {
-        let read = |source| PatchError::File { path: dir.display().to_string(), source };
-        let mut paths = vec![];
-        for entry in fs::read_dir(dir).map_err(read)? {
-            let path = entry.map_err(read)?.path();
-            if path.extension().is_some_and(|extension| extension == "patch") {
-                paths.push(path);
-            }
-        }
-        paths.sort();
-        paths.iter().map(|path| Self::load(path)).collect()
+    pub fn load_all(dir: &Path) -> Result<Vec<Self>> {
+        files_in(dir, "patch")?.iter().map(|path| Self::load(path)).collect()
     }
 
-    fn load(path: &Path) -> Result<Self, PatchError> {
-        let shown = path.display().to_string();
-        let text =
-            fs::read_to_string(path).map_err(|source| PatchError::File { path: shown.clone(), source })?;
-        let mutant = Self::parse(path, &text).map_err(|what| PatchError::Header { path: shown, what })?;
+    fn load(path: &Path) -> Result<Self> {
+        let text = fs::read_to_string(path).map_err(in_file(path))?;
+        let mutant = Self::parse(path, &text).map_err(|what| anyhow!("{}: {what}", path.display()))?;
         let stored = Note::seed_of(&mutant.id).read().and_then(|seed| seed.parse().ok());
         Ok(Self { seed: stored.or(mutant.seed), ..mutant })
     }

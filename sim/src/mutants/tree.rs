@@ -6,11 +6,13 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Command;
+
+use anyhow::{anyhow, ensure, Context, Result};
 
 use super::patch::Mutant;
+use crate::cli::in_file;
 
 /// The crate with `mutant!`. It reads the environment variable once, at its first use. Without a mutant, each use says
 /// once that it was reached.
@@ -50,21 +52,6 @@ const LEAN_PROFILE: [&str; 2] = [
     "--config=profile.release.package.norn-sim.opt-level=0",
 ];
 
-/// Why the mutants cannot be built.
-#[derive(Debug, thiserror::Error)]
-pub enum TreeError {
-    #[error("{path}: {source}")]
-    File { path: String, source: io::Error },
-    #[error("cannot run {program}: {source}")]
-    Program { program: &'static str, source: io::Error },
-    #[error("there is no sim/mutants here or above: run this within Norn's source tree")]
-    NoTree,
-    #[error("{patch} does not apply:\n{output}")]
-    Apply { patch: String, output: String },
-    #[error("the tree with {what} does not compile:\n{output}")]
-    Build { what: String, output: String },
-}
-
 /// A copy of the source tree in `dir`, beside its build directory.
 pub struct Tree {
     root: PathBuf,
@@ -75,7 +62,7 @@ pub struct Tree {
 
 impl Tree {
     /// Copies the current source tree to `target/mutants`.
-    pub fn here() -> Result<Self, TreeError> {
+    pub fn here() -> Result<Self> {
         let root = root()?;
         let tree = Self { dir: root.join("target/mutants"), root, options: &[] };
         tree.copy(&CRATES)?;
@@ -83,7 +70,7 @@ impl Tree {
     }
 
     /// A copy for these mutants only. The crates below the changed ones stay as they are, and need no compilation.
-    pub fn lean(mutants: &[&Mutant]) -> Result<Self, TreeError> {
+    pub fn lean(mutants: &[&Mutant]) -> Result<Self> {
         let root = root()?;
         let diffs = mutants.iter().map(|mutant| edit(&mutant.path)).collect::<Result<String, _>>()?;
         let is_changed = |krate: &&str| diffs.contains(&format!("\n+++ b/crates/{krate}/"));
@@ -93,7 +80,7 @@ impl Tree {
     }
 
     /// Checks that each patch applies to the current tree.
-    pub fn check<'a>(&self, mut mutants: impl Iterator<Item = &'a Mutant>) -> Result<(), TreeError> {
+    pub fn check<'a>(&self, mut mutants: impl Iterator<Item = &'a Mutant>) -> Result<()> {
         let stage = self.stage()?;
         mutants.try_for_each(|mutant| apply(&stage, mutant, &["--check"]))
     }
@@ -102,7 +89,7 @@ impl Tree {
     pub fn combine<'a>(
         &self,
         mutants: impl IntoIterator<Item = &'a Mutant>,
-    ) -> Result<(Vec<&'a Mutant>, Vec<&'a Mutant>), TreeError> {
+    ) -> Result<(Vec<&'a Mutant>, Vec<&'a Mutant>)> {
         let stage = self.stage()?;
         let (mut together, mut alone) = (vec![], vec![]);
         for mutant in mutants {
@@ -115,7 +102,7 @@ impl Tree {
     }
 
     /// Builds `norn-sim` with these mutants, and returns the path of a copy called `name`.
-    pub fn build(&self, name: &str, mutants: &[&Mutant], profile: &str) -> Result<PathBuf, TreeError> {
+    pub fn build(&self, name: &str, mutants: &[&Mutant], profile: &str) -> Result<PathBuf> {
         let stage = self.stage()?;
         for mutant in mutants {
             apply(&stage, mutant, &[])?;
@@ -126,23 +113,14 @@ impl Tree {
         let built = target.join(if profile == "dev" { "debug" } else { profile });
         copy_dependencies(&built)?;
         let mut cargo = Command::new("bash");
-        cargo.current_dir(&tree).args([
-            "sim/cargo.sh",
-            "build",
-            "--offline",
-            "--quiet",
-            "--profile",
-            profile,
-        ]);
-        let out = output("bash", cargo.arg("--target-dir").arg(&target).args(self.options))?;
-        if !out.status.success() {
-            let what = mutants.iter().map(|mutant| mutant.id.as_str()).collect::<Vec<_>>().join(", ");
-            return Err(TreeError::Build { what, output: String::from_utf8_lossy(&out.stderr).into_owned() });
-        }
+        cargo.current_dir(&tree).args(["sim/cargo.sh", "build", "--offline", "--quiet"]);
+        cargo.args(["--profile", profile, "--target-dir"]).arg(&target).args(self.options);
+        let ids = Vec::from_iter(mutants.iter().map(|mutant| mutant.id.as_str())).join(", ");
+        run(&mut cargo, &format!("the tree with {ids} does not compile"))?;
         let built = built.join("norn-sim");
         let kept = self.dir.join("bin").join(name);
         make_parent(&kept)?;
-        fs::copy(&built, &kept).map_err(|source| file_error(&built, source))?;
+        fs::copy(&built, &kept).map_err(in_file(&built))?;
         Ok(kept)
     }
 
@@ -152,17 +130,17 @@ impl Tree {
     }
 
     /// A new copy of the clean tree, to apply patches to.
-    fn stage(&self) -> Result<PathBuf, TreeError> {
+    fn stage(&self) -> Result<PathBuf> {
         let stage = self.dir.join("stage");
         mirror(&self.clean(), &stage)?;
         Ok(stage)
     }
 
     /// Copies the sources, and adds the macro to these crates.
-    fn copy(&self, crates: &[&str]) -> Result<(), TreeError> {
+    fn copy(&self, crates: &[&str]) -> Result<()> {
         let clean = self.clean();
         if clean.exists() {
-            fs::remove_dir_all(&clean).map_err(|source| file_error(&clean, source))?;
+            fs::remove_dir_all(&clean).map_err(in_file(&clean))?;
         }
         for source in SOURCES {
             let path = self.root.join(source);
@@ -187,20 +165,16 @@ impl Tree {
     }
 }
 
-/// The directory of the patches.
-pub fn patches() -> Result<PathBuf, TreeError> {
-    Ok(root()?.join("sim/mutants"))
-}
-
 /// The source tree around the working directory. An archive of it has no repository to ask.
-pub fn root() -> Result<PathBuf, TreeError> {
-    let here = std::env::current_dir().map_err(|source| file_error(Path::new("."), source))?;
-    here.ancestors().find(|dir| dir.join("sim/mutants").is_dir()).map(Path::to_owned).ok_or(TreeError::NoTree)
+pub fn root() -> Result<PathBuf> {
+    let here = std::env::current_dir().map_err(in_file(Path::new(".")))?;
+    let root = here.ancestors().find(|dir| dir.join("sim/mutants").is_dir()).map(Path::to_owned);
+    root.context("there is no sim/mutants here or above: run this within Norn's source tree")
 }
 
 /// Copies the compiled libraries of this binary's build to a new build directory, so that only changed crates and those above them are
 /// compiled. Does nothing if the binary was moved from its build directory.
-fn copy_dependencies(to: &Path) -> Result<(), TreeError> {
+fn copy_dependencies(to: &Path) -> Result<()> {
     let Ok(exe) = std::env::current_exe() else { return Ok(()) };
     let beside = exe.parent().and_then(Path::parent).zip(to.file_name());
     let Some(from) = beside.map(|(target, profile)| target.join(profile)).filter(|_| !to.exists()) else {
@@ -226,58 +200,51 @@ fn copy_dependencies(to: &Path) -> Result<(), TreeError> {
 }
 
 /// Copies a file with its modification time, by which cargo decides what to compile.
-fn copy_with_time(from: &Path, to: &Path) -> Result<(), TreeError> {
+fn copy_with_time(from: &Path, to: &Path) -> Result<()> {
     make_parent(to)?;
     let copy = || {
         fs::copy(from, to)?;
         fs::File::open(to)?.set_modified(fs::metadata(from)?.modified()?)
     };
-    copy().map_err(|source| file_error(from, source))
+    copy().map_err(in_file(from))
 }
 
-fn apply(stage: &Path, mutant: &Mutant, more: &[&str]) -> Result<(), TreeError> {
+fn apply(stage: &Path, mutant: &Mutant, more: &[&str]) -> Result<()> {
     let mut git = Command::new("git");
     git.current_dir(stage).arg("apply").args(more).arg(&mutant.path);
     // Otherwise git finds the surrounding repository and ignores unknown files.
     git.env("GIT_CEILING_DIRECTORIES", stage.parent().unwrap_or(stage));
-    let out = output("git", &mut git)?;
-    if out.status.success() {
-        return Ok(());
-    }
-    Err(TreeError::Apply {
-        patch: mutant.path.display().to_string(),
-        output: String::from_utf8_lossy(&out.stderr).into_owned(),
-    })
+    run(&mut git, &format!("{} does not apply", mutant.path.display()))
 }
 
 /// Makes `to` equal to `from`, without touching equal files.
-fn mirror(from: &Path, to: &Path) -> Result<(), TreeError> {
+fn mirror(from: &Path, to: &Path) -> Result<()> {
     let wanted: BTreeSet<PathBuf> = files_below(from, from)?.into_iter().collect();
     for name in &wanted {
         let source = from.join(name);
-        let new = fs::read(&source).map_err(|error| file_error(&source, error))?;
+        let new = fs::read(&source).map_err(in_file(&source))?;
         let target = to.join(name);
         if !target.exists() {
             copy_with_time(&source, &target)?;
         } else if fs::read(&target).ok().as_deref() != Some(&new) {
-            fs::write(&target, &new).map_err(|error| file_error(&target, error))?;
+            fs::write(&target, &new).map_err(in_file(&target))?;
         }
     }
     if to.exists() {
         // Cargo has added the macro's crate to the lock file.
         for name in files_below(to, to)?.into_iter().filter(|name| !wanted.contains(name)) {
             let gone = to.join(name);
-            fs::remove_file(&gone).map_err(|error| file_error(&gone, error))?;
+            fs::remove_file(&gone).map_err(in_file(&gone))?;
         }
     }
     Ok(())
 }
 
 /// All files below `dir` outside of [`GENERATED`] directories, as paths relative to `root`.
-fn files_below(root: &Path, dir: &Path) -> Result<Vec<PathBuf>, TreeError> {
+fn files_below(root: &Path, dir: &Path) -> Result<Vec<PathBuf>> {
     let mut files = vec![];
-    for entry in fs::read_dir(dir).map_err(|source| file_error(dir, source))? {
-        let path = entry.map_err(|source| file_error(dir, source))?.path();
+    for entry in fs::read_dir(dir).map_err(in_file(dir))? {
+        let path = entry.map_err(in_file(dir))?.path();
         if path.is_dir() {
             if !GENERATED.iter().any(|name| path.ends_with(name)) {
                 files.extend(files_below(root, &path)?);
@@ -289,24 +256,25 @@ fn files_below(root: &Path, dir: &Path) -> Result<Vec<PathBuf>, TreeError> {
     Ok(files)
 }
 
-fn edit(path: &Path) -> Result<String, TreeError> {
-    fs::read_to_string(path).map_err(|source| file_error(path, source))
+fn edit(path: &Path) -> Result<String> {
+    fs::read_to_string(path).map_err(in_file(path))
 }
 
-fn write(path: &Path, text: &str) -> Result<(), TreeError> {
+fn write(path: &Path, text: &str) -> Result<()> {
     make_parent(path)?;
-    fs::write(path, text).map_err(|source| file_error(path, source))
+    fs::write(path, text).map_err(in_file(path))
 }
 
-fn make_parent(path: &Path) -> Result<(), TreeError> {
+fn make_parent(path: &Path) -> Result<()> {
     let parent = path.parent().unwrap_or(path);
-    fs::create_dir_all(parent).map_err(|source| file_error(parent, source))
+    fs::create_dir_all(parent).map_err(in_file(parent))
 }
 
-fn output(program: &'static str, command: &mut Command) -> Result<Output, TreeError> {
-    command.output().map_err(|source| TreeError::Program { program, source })
-}
-
-fn file_error(path: &Path, source: io::Error) -> TreeError {
-    TreeError::File { path: path.display().to_string(), source }
+/// Runs a command. If it fails, the error begins with `failure`.
+fn run(command: &mut Command, failure: &str) -> Result<()> {
+    let out = command
+        .output()
+        .map_err(|error| anyhow!("cannot run {}: {error}", command.get_program().display()))?;
+    ensure!(out.status.success(), "{failure}:\n{}", String::from_utf8_lossy(&out.stderr));
+    Ok(())
 }

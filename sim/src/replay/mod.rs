@@ -5,13 +5,13 @@ pub mod history;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::Result;
 use clap::Args;
 
 use self::history::RecordPosition;
 use crate::cli::{print_findings, stall_limit, Which, STALL_LIMIT_S};
 use crate::report::Verdict;
 use crate::run::{run, RunOptions};
-use crate::tape::TapeError;
 
 /// The default filter for log lines.
 const PHASES_AND_FAULTS: &str = "off,norn_sim=info";
@@ -58,7 +58,7 @@ impl ReplayArgs {
 }
 
 /// Runs the world and prints the result.
-pub fn replay(args: &ReplayArgs) -> Result<Verdict, TapeError> {
+pub fn replay(args: &ReplayArgs) -> Result<Verdict> {
     let tape = args.which.tape()?;
     if let Some(path) = &args.save_tape {
         tape.save(path)?;

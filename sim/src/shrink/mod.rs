@@ -9,10 +9,10 @@ mod simplification;
 mod symptom;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::{bail, Result};
 use clap::Args;
 
 use self::reduction::Part;
@@ -22,7 +22,7 @@ use crate::cli::Which;
 use crate::report::{Report, Verdict};
 use crate::sweep::child::Job;
 use crate::sweep::{interrupt, jobs};
-use crate::tape::{Tape, TapeError};
+use crate::tape::Tape;
 
 /// Selects a failure, and the effort to minimise it.
 #[derive(Debug, Args)]
@@ -49,33 +49,18 @@ pub struct ShrinkArgs {
     stall_limit: u64,
 }
 
-/// Why the tape cannot be reduced.
-#[derive(Debug, thiserror::Error)]
-pub enum ShrinkError {
-    #[error(transparent)]
-    Tape(#[from] TapeError),
-    #[error("cannot determine the path of this binary: {0}")]
-    NoSelf(io::Error),
-    #[error("cannot write tapes to {path}: {source}")]
-    Dir { path: String, source: io::Error },
-    #[error("there is nothing to shrink: {0}")]
-    NoFailure(String),
-}
-
 /// Reduces the tape, writes it, and prints the removed and the remaining parts.
-pub fn run(args: &ShrinkArgs) -> Result<Verdict, ShrinkError> {
+pub fn run(args: &ShrinkArgs) -> Result<Verdict> {
     let tape = args.which.tape()?;
-    let exe = std::env::current_exe().map_err(ShrinkError::NoSelf)?;
-    let secs = Duration::from_secs;
-    let job = Job::new(exe, tape.seed, secs(args.wall_limit), secs(args.stall_limit));
+    let job = Job::own(tape.seed, args.wall_limit, args.stall_limit)?;
     let out = args.out.clone().unwrap_or_else(|| format!("shrunk-{}.json", tape.seed).into());
     interrupt::watch();
-    let limit = args.minutes.map(|minutes| secs(minutes * 60));
+    let limit = args.minutes.map(|minutes| Duration::from_secs(minutes * 60));
     let mut search = Search::new(job, jobs(args.jobs), limit, out)?;
     let first = search.run(&tape);
     let Some(symptom) = Symptom::of(&first, !args.any_message) else {
         let why = first.findings.first().map_or("", |finding| finding.detail.as_str());
-        return Err(ShrinkError::NoFailure(format!("{} {why}", first.line())));
+        bail!("there is nothing to shrink: {} {why}", first.line());
     };
     println!("{}", finding(&first, &symptom));
     search.end_early(true);

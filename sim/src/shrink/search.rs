@@ -7,10 +7,12 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use anyhow::{anyhow, Result};
+
+use super::ddmin;
 use super::reduction::{shortened, Part};
 use super::simplification::Simplification;
 use super::symptom::Symptom;
-use super::{ddmin, ShrinkError};
 use crate::report::{Finding, Report, Verdict};
 use crate::sweep::child::Job;
 use crate::sweep::progress::Progress;
@@ -43,10 +45,10 @@ pub struct Search {
 }
 
 impl Search {
-    pub fn new(job: Job, jobs: usize, limit: Option<Duration>, out: PathBuf) -> Result<Self, ShrinkError> {
+    pub fn new(job: Job, jobs: usize, limit: Option<Duration>, out: PathBuf) -> Result<Self> {
         let dir = std::env::temp_dir().join(format!("norn-sim-shrink-{}", std::process::id()));
         fs::create_dir_all(&dir)
-            .map_err(|source| ShrinkError::Dir { path: dir.display().to_string(), source })?;
+            .map_err(|error| anyhow!("cannot write tapes to {}: {error}", dir.display()))?;
         let progress = Mutex::new(Progress::new());
         Ok(Self {
             job,
@@ -68,7 +70,7 @@ impl Search {
     }
 
     /// Reduces `tape` as long as it shows `symptom`, which it does at the virtual time `found_ms`.
-    pub fn shrink(&mut self, tape: Tape, symptom: &Symptom, found_ms: u64) -> Result<Tape, ShrinkError> {
+    pub fn shrink(&mut self, tape: Tape, symptom: &Symptom, found_ms: u64) -> Result<Tape> {
         tape.save(&self.out)?;
         if symptom.verdict == Verdict::Hang {
             self.job.stall_limit = self.job.stall_limit.min(KNOWN_HANG_AFTER);
@@ -95,7 +97,7 @@ impl Search {
     }
 
     /// Ends the faults as soon as the symptom allows.
-    fn shorten(&self, tape: Tape, symptom: &Symptom, found_ms: u64) -> Result<Tape, ShrinkError> {
+    fn shorten(&self, tape: Tape, symptom: &Symptom, found_ms: u64) -> Result<Tape> {
         Ok(self
             .first_failing(&shortened(&tape, found_ms), 0, symptom, "time")?
             .map_or(tape, |(_, found)| found))
@@ -108,7 +110,7 @@ impl Search {
         mut best: Tape,
         symptom: &Symptom,
         others: u64,
-    ) -> Result<Tape, ShrinkError> {
+    ) -> Result<Tape> {
         loop {
             let (steps, tapes): (Vec<_>, Vec<_>) =
                 left.iter().filter_map(|step| Some((step.clone(), step.apply(&best)?))).unzip();
@@ -122,7 +124,7 @@ impl Search {
     }
 
     /// Removes everything from a part that the symptom does not need.
-    fn without(&self, part: Part, tape: Tape, symptom: &Symptom, others: u64) -> Result<Tape, ShrinkError> {
+    fn without(&self, part: Part, tape: Tape, symptom: &Symptom, others: u64) -> Result<Tape> {
         let (mut best, mut failed) = (tape.clone(), Ok(()));
         ddmin::minimise(part.count(&tape), |candidates| {
             let keep = |kept: &Vec<_>| Tape { reseeds: best.reseeds.clone(), ..part.keep(&tape, kept) };
@@ -146,7 +148,7 @@ impl Search {
         others: u64,
         symptom: &Symptom,
         what: &str,
-    ) -> Result<Option<(usize, Tape)>, ShrinkError> {
+    ) -> Result<Option<(usize, Tape)>> {
         let candidate = |number: usize| {
             let (mut tape, salt) = (tapes[number % tapes.len()].clone(), (number / tapes.len()) as u64);
             tape.reseeds.extend((salt > 0).then_some(Reseed { at_ms: 0, salt }));
@@ -187,21 +189,16 @@ impl Search {
         if let Err(error) = tape.save(&path) {
             return Report::bare(tape.seed, Verdict::Harness, Finding::new("harness", error.to_string()));
         }
-        let job = self.of(tape, &path);
+        let job = self.job.of_tape(tape.seed, &path);
         let report = if self.ends_early { job.arg("--first-finding").run() } else { job.run() };
         // The whole directory is removed with the search.
         let _ = fs::remove_file(&path);
         report
     }
 
-    fn of(&self, tape: &Tape, path: &Path) -> Job {
-        let job = Job { seed: tape.seed, ..self.job.clone() };
-        job.arg("--tape").arg(path.display().to_string())
-    }
-
     /// The command that reproduces the reduced failure.
     pub fn again(&self, tape: &Tape, verdict: Verdict) -> String {
-        self.of(tape, &self.out).again(verdict)
+        self.job.of_tape(tape.seed, &self.out).again(verdict)
     }
 
     /// Whether the search must end.

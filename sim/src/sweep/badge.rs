@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use super::summary::Summary;
-use super::{file_error, SweepError};
+use crate::cli::in_file;
 use crate::report::Verdict;
 
 /// Writes the file, if there is a path.
-pub fn write(path: Option<&Path>, summary: &Summary) -> Result<(), SweepError> {
+pub fn write(path: Option<&Path>, summary: &Summary) -> anyhow::Result<()> {
     let Some(path) = path else { return Ok(()) };
-    std::fs::write(path, json(summary).to_string()).map_err(|source| file_error(path, source))
+    std::fs::write(path, json(summary).to_string()).map_err(in_file(path))
 }
 
 fn json(summary: &Summary) -> serde_json::Value {

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::io::Read;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
+
+use anyhow::{anyhow, Result};
 
 use super::interrupt;
 use crate::report::{Finding, Report, RunId, Verdict, COMMIT, REPORT_MARK};
@@ -57,8 +59,15 @@ impl Confirmed {
 }
 
 impl Job {
-    /// A run of `seed` by this binary with default options.
-    pub fn new(exe: PathBuf, seed: u64, wall_limit: Duration, stall_limit: Duration) -> Self {
+    /// A run of `seed` by the running binary, with limits in seconds.
+    pub fn own(seed: u64, wall_s: u64, stall_s: u64) -> Result<Self> {
+        let unknown = |error| anyhow!("cannot determine the path of this binary: {error}");
+        Ok(Self::new(std::env::current_exe().map_err(unknown)?, seed, wall_s, stall_s))
+    }
+
+    /// The same by another binary.
+    pub fn new(exe: PathBuf, seed: u64, wall_s: u64, stall_s: u64) -> Self {
+        let (wall_limit, stall_limit) = (Duration::from_secs(wall_s), Duration::from_secs(stall_s));
         let mutant = std::env::var(MUTANT_VAR).ok();
         let confirmed = Arc::default();
         Self { exe, seed, fork: None, aslr: false, wall_limit, stall_limit, mutant, args: vec![], confirmed }
@@ -67,6 +76,11 @@ impl Job {
     /// The same job for another seed or fork.
     pub fn of(&self, id: &RunId) -> Self {
         Self { seed: id.seed, fork: id.fork.clone(), ..self.clone() }
+    }
+
+    /// The same job for the tape in this file, which has this seed.
+    pub fn of_tape(&self, seed: u64, path: &Path) -> Self {
+        Self { seed, ..self.clone() }.arg("--tape").arg(path.display().to_string())
     }
 
     /// Adds an argument.
@@ -238,8 +252,7 @@ mod tests {
     use super::*;
 
     fn job() -> Job {
-        let limit = Duration::from_secs(1);
-        Job { mutant: None, ..Job::new("norn-sim".into(), 7, limit, limit) }
+        Job { mutant: None, ..Job::new("norn-sim".into(), 7, 1, 1) }
     }
 
     #[test]
@@ -263,8 +276,7 @@ mod tests {
         let mut mode = std::fs::metadata(&exe).expect("it was just written").permissions();
         std::os::unix::fs::PermissionsExt::set_mode(&mut mode, 0o755);
         std::fs::set_permissions(&exe, mode).expect("it is ours");
-        let limit = Duration::from_secs(10);
-        let job = Job { mutant: None, ..Job::new(exe, 7, limit, limit) };
+        let job = Job { mutant: None, ..Job::new(exe, 7, 10, 10) };
         for expected in [2, 3, 4] {
             assert_eq!(job.clone().run_confirmed().verdict, Verdict::Hang);
             let count = std::fs::read_to_string(&runs).map_or(0, |runs| runs.lines().count());

@@ -16,13 +16,14 @@ pub mod summary;
 
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{mpsc, Mutex};
 use std::time::{Duration, Instant};
 
+use anyhow::{bail, Result};
 use clap::Args;
 
 use self::child::Job;
@@ -30,6 +31,7 @@ use self::guide::Guide;
 use self::progress::Progress;
 use self::shard::{End, Shard};
 use self::summary::Summary;
+use crate::cli::in_file;
 use crate::report::{Report, RunId, Verdict, COMMIT};
 
 /// The end of a build's name if it ran without faults.
@@ -90,11 +92,11 @@ pub struct SweepArgs {
 
 impl SweepArgs {
     /// The seeds among which the sweep selects.
-    fn range(&self) -> Result<Range<u64>, SweepError> {
+    fn range(&self) -> Result<Range<u64>> {
         match (&self.seeds, self.minutes) {
             (Some(seeds), _) => Ok(seeds.clone()),
             (None, Some(_)) => Ok(1..u64::MAX),
-            (None, None) => Err(SweepError::NoSeeds),
+            (None, None) => bail!("say which seeds: --seeds A..B, or --minutes M"),
         }
     }
 
@@ -112,30 +114,14 @@ impl SweepArgs {
     }
 }
 
-/// Why a sweep cannot run.
-#[derive(Debug, thiserror::Error)]
-pub enum SweepError {
-    #[error("{path}: {source}")]
-    File { path: String, source: io::Error },
-    #[error("cannot determine the path of this binary: {0}")]
-    NoSelf(io::Error),
-    #[error("say which seeds: --seeds A..B, or --minutes M")]
-    NoSeeds,
-    #[error("{0} has no summary: its sweep has not ended, or was one of an older norn-sim")]
-    Unfinished(String),
-    #[error("the sweeps were of two commits, {0} and {1}: run the seeds again with one of them")]
-    OtherCommit(String, String),
-    #[error("no file has the share {index}/{count}: sweep it with --shard {index}/{count}, and merge again")]
-    MissingShard { index: u64, count: u64 },
-}
-
 /// Runs the sweep, prints the results, and returns the verdict.
-pub fn run(args: &SweepArgs) -> Result<Verdict, SweepError> {
+pub fn run(args: &SweepArgs) -> Result<Verdict> {
     let began = Instant::now();
-    let exe = std::env::current_exe().map_err(SweepError::NoSelf)?;
     let seeds = args.range()?;
-    let build = build(args, &exe)?;
-    let again = |report: &Report| job(args, &exe).of(&report.id()).again(report.verdict);
+    let own = Job::own(IDLE_SEED, args.wall_limit, args.stall_limit)?;
+    let build = build::id(&own.exe).map_err(in_file(&own.exe))? + if args.no_faults { NO_FAULTS } else { "" };
+    let job = if args.no_faults { own.clone().arg("--no-faults") } else { own.clone() };
+    let again = |report: &Report| job.of(&report.id()).again(report.verdict);
     let (mut earlier, mut json) = (vec![], None);
     if let Some(path) = &args.json {
         if args.resume {
@@ -143,7 +129,7 @@ pub fn run(args: &SweepArgs) -> Result<Verdict, SweepError> {
         }
         let mut options = OpenOptions::new();
         options.create(true).write(true).append(args.resume).truncate(!args.resume);
-        json = Some((path, options.open(path).map_err(|source| file_error(path, source))?));
+        json = Some((path, options.open(path).map_err(in_file(path))?));
     }
     let until = args.minutes.map(|minutes| began + Duration::from_secs(minutes * 60));
     let mut twice = 0;
@@ -151,12 +137,12 @@ pub fn run(args: &SweepArgs) -> Result<Verdict, SweepError> {
     let mut progress = Progress::new();
     let runs = Runs::new(args, seeds, &earlier);
     let mut done = Vec::from_iter(earlier.into_iter().filter(|report| report.verdict == Verdict::Pass));
-    each_run(args, &exe, runs, until, |mut report, was_twice| {
+    each_run(args, &job, runs, until, |mut report, was_twice| {
         twice += usize::from(was_twice);
         report.build.clone_from(&build);
         if let Some((path, file)) = &mut json {
             let line = serde_json::to_string(&report).unwrap_or_default();
-            writeln!(file, "{line}").map_err(|source| file_error(path, source))?;
+            writeln!(file, "{line}").map_err(in_file(path))?;
         }
         if report.verdict != Verdict::Pass {
             progress.clear();
@@ -169,7 +155,7 @@ pub fn run(args: &SweepArgs) -> Result<Verdict, SweepError> {
     })?;
     progress.clear();
     done.sort_by_key(Report::id);
-    let (idle, idle_again) = idle_world(args, &exe);
+    let (idle, idle_again) = idle_world(own);
     let mut summary = Summary::of(&done, !args.no_faults, again);
     summary.add_idle(&idle, &idle_again);
     (summary.commit, summary.twice, summary.wall_s) =
@@ -177,11 +163,10 @@ pub fn run(args: &SweepArgs) -> Result<Verdict, SweepError> {
     if let Some((path, file)) = &mut json {
         let end = End::of((idle.clone(), idle_again.clone()), args.shard, &summary);
         let line = serde_json::json!({ "summary": summary, "verdict": summary.verdict() });
-        writeln!(file, "{end}\n{line}").map_err(|source| file_error(path, source))?;
+        writeln!(file, "{end}\n{line}").map_err(in_file(path))?;
     }
     if let Some(path) = &args.junit {
-        junit::write(path, &done, (&idle, &idle_again), &summary, again)
-            .map_err(|source| file_error(path, source))?;
+        junit::write(path, &done, (&idle, &idle_again), &summary, again).map_err(in_file(path))?;
     }
     badge::write(args.badge.as_deref(), &summary)?;
     summary.print();
@@ -223,13 +208,12 @@ impl<'a> Runs<'a> {
 /// Executes the runs in parallel and passes each report to `take`, in the order of completion.
 fn each_run(
     args: &SweepArgs,
-    exe: &Path,
+    job: &Job,
     runs: Runs<'_>,
     until: Option<Instant>,
-    mut take: impl FnMut(Report, bool) -> Result<(), SweepError>,
-) -> Result<(), SweepError> {
+    mut take: impl FnMut(Report, bool) -> Result<()>,
+) -> Result<()> {
     let (runs, failed, is_first) = (Mutex::new(runs), AtomicBool::new(false), AtomicBool::new(true));
-    let job = job(args, exe);
     let (sender, receiver) = mpsc::sync_channel(0);
     std::thread::scope(|threads| {
         for _ in 0..jobs(args.jobs) {
@@ -265,22 +249,9 @@ fn is_twice(args: &SweepArgs, id: &RunId, is_first: bool) -> bool {
     args.twice_one_in > 0 && id.fork.is_none() && (is_first || id.seed.is_multiple_of(args.twice_one_in))
 }
 
-/// The job for any run of the sweep.
-fn job(args: &SweepArgs, exe: &Path) -> Job {
-    let secs = Duration::from_secs;
-    let job = Job::new(exe.to_owned(), 0, secs(args.wall_limit), secs(args.stall_limit));
-    if args.no_faults {
-        job.arg("--no-faults")
-    } else {
-        job
-    }
-}
-
 /// Runs the idle world after all other processes, since it measures time. Also returns the command that reproduces
 /// it.
-fn idle_world(args: &SweepArgs, exe: &Path) -> (Report, String) {
-    let secs = Duration::from_secs;
-    let job = Job::new(exe.to_owned(), IDLE_SEED, secs(args.wall_limit), secs(args.stall_limit));
+fn idle_world(job: Job) -> (Report, String) {
     let job = job.arg("--idle");
     let report = job.run_confirmed();
     let again = job.again(report.verdict);
@@ -290,16 +261,6 @@ fn idle_world(args: &SweepArgs, exe: &Path) -> (Report, String) {
 /// The number of parallel processes.
 pub fn jobs(asked: Option<usize>) -> usize {
     asked.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)).max(1)
-}
-
-fn file_error(path: &Path, source: io::Error) -> SweepError {
-    SweepError::File { path: path.display().to_string(), source }
-}
-
-/// Identifies the build, and whether it runs without faults.
-fn build(args: &SweepArgs, exe: &Path) -> Result<String, SweepError> {
-    let id = build::id(exe).map_err(|source| file_error(exe, source))?;
-    Ok(if args.no_faults { format!("{id}{NO_FAULTS}") } else { id })
 }
 
 /// The reports of the sweep that this one resumes.

@@ -3,16 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::str::FromStr;
-use std::time::Duration;
 
+use anyhow::{bail, Context, Result};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
+use super::badge;
 use super::child::Job;
 use super::summary::Summary;
-use super::{badge, file_error, SweepError};
+use crate::cli::in_file;
 use crate::report::{Report, RunId, Verdict};
 
 /// The share of one machine: every seed whose remainder by `count` is `index - 1`.
@@ -89,9 +90,8 @@ impl End {
 }
 
 /// Prints the summary of all files, and returns the verdict.
-pub fn merge(args: &MergeArgs) -> Result<Verdict, SweepError> {
-    let exe = std::env::current_exe().map_err(SweepError::NoSelf)?;
-    let summary = summary_of(&args.files, &exe)?;
+pub fn merge(args: &MergeArgs) -> Result<Verdict> {
+    let summary = summary_of(&args.files)?;
     badge::write(args.badge.as_deref(), &summary)?;
     summary.print();
     Ok(summary.verdict())
@@ -104,27 +104,32 @@ fn missing(shards: &[Shard]) -> Option<Shard> {
     all.find(|shard| !shards.contains(shard))
 }
 
-fn summary_of(files: &[PathBuf], exe: &Path) -> Result<Summary, SweepError> {
+fn summary_of(files: &[PathBuf]) -> Result<Summary> {
     // A resumed sweep has run its failed seeds again: the later result counts.
     let mut reports: BTreeMap<RunId, Report> = BTreeMap::new();
     let mut ends: Vec<End> = vec![];
     for path in files {
-        let file = File::open(path).map_err(|source| file_error(path, source))?;
+        let file = File::open(path).map_err(in_file(path))?;
         let lines: Vec<String> = BufReader::new(file).lines().map_while(Result::ok).collect();
         let found = lines.iter().filter_map(|line| serde_json::from_str::<Report>(line).ok());
         reports.extend(found.map(|report| (report.id(), report)));
         let end = lines.iter().rev().find_map(|line| serde_json::from_str(line).ok());
-        ends.push(end.ok_or_else(|| SweepError::Unfinished(path.display().to_string()))?);
+        let why = "its sweep has not ended, or was one of an older norn-sim";
+        ends.push(end.with_context(|| format!("{} has no summary: {why}", path.display()))?);
     }
-    if let Some(other) = ends.iter().find(|end| end.commit != ends[0].commit) {
-        return Err(SweepError::OtherCommit(ends[0].commit.clone(), other.commit.clone()));
+    let commit = &ends[0].commit;
+    if let Some(End { commit: other, .. }) = ends.iter().find(|end| end.commit != *commit) {
+        bail!("the sweeps were of two commits, {commit} and {other}: run the seeds again with one of them");
     }
     if let Some(Shard { index, count }) = missing(&Vec::from_iter(ends.iter().map(|end| end.shard))) {
-        return Err(SweepError::MissingShard { index, count });
+        bail!(
+            "no file has the share {index}/{count}: sweep it with --shard {index}/{count}, and merge again"
+        );
     }
     let reports: Vec<Report> = reports.into_values().collect();
+    let own = Job::own(0, 0, 0)?;
     let again = |report: &Report| {
-        let job = Job::new(exe.to_owned(), report.seed, Duration::MAX, Duration::MAX).of(&report.id());
+        let job = own.of(&report.id());
         let job = if report.build.ends_with(super::NO_FAULTS) { job.arg("--no-faults") } else { job };
         job.again(report.verdict)
     };
@@ -132,7 +137,7 @@ fn summary_of(files: &[PathBuf], exe: &Path) -> Result<Summary, SweepError> {
     let mut summary = Summary::of(&reports, has_faults, again);
     let worst = ends.iter().find(|end| end.idle.0.verdict != Verdict::Pass).unwrap_or(&ends[0]);
     summary.add_idle(&worst.idle.0, &worst.idle.1);
-    summary.commit.clone_from(&ends[0].commit);
+    summary.commit.clone_from(commit);
     summary.twice = ends.iter().map(|end| end.twice).sum();
     summary.wall_s = ends.iter().map(|end| end.wall_s).fold(0.0, f64::max);
     Ok(summary)
@@ -180,14 +185,12 @@ mod tests {
         let second = write("second", &[failed.clone(), failed, line(&end("a", 2))]);
         let open = write("open", &[line(&report(3, Verdict::Pass))]);
         let other = write("other", &[line(&end("b", 2))]);
-        let summary = |files: &[&PathBuf]| {
-            summary_of(&files.iter().map(|path| (*path).clone()).collect::<Vec<_>>(), Path::new("norn-sim"))
-        };
-        let merged = summary(&[&first, &second]).unwrap();
+        let summary = |other: &PathBuf| summary_of(&[first.clone(), other.clone()]);
+        let merged = summary(&second).unwrap();
         assert_eq!((merged.seeds, merged.passed, merged.twice), (2, 1, 2));
-        assert!(matches!(summary(&[&first, &open]), Err(SweepError::Unfinished(_))));
-        assert!(matches!(summary(&[&first, &other]), Err(SweepError::OtherCommit(..))));
-        assert!(matches!(summary(&[&first, &first]), Err(SweepError::MissingShard { index: 2, count: 2 })));
+        for (file, error) in [(&open, "has no summary"), (&other, "two commits"), (&first, "the share 2/2")] {
+            assert!(summary(file).unwrap_err().to_string().contains(error), "{error}");
+        }
         [first, second, open, other].iter().for_each(|path| std::fs::remove_file(path).unwrap());
     }
 }

@@ -11,9 +11,10 @@ mod request;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::{anyhow, Result};
 use clap::Args;
 use norn_clients::check::Event;
 use norn_clients::client::REQUESTS;
@@ -30,7 +31,6 @@ use crate::faults::injector::{FaultLog, FaultPeriod};
 use crate::report::{Finding, Report, Verdict};
 use crate::run::logs::{LogLine, LOSSES, PHASES};
 use crate::run::{run, waits, RunOptions};
-use crate::tape::TapeError;
 
 /// The chart library, which `build.rs` installs. The page contains it, and so opens without a network.
 const LIBRARY: &str = include_str!(concat!(env!("OUT_DIR"), "/node_modules/echarts/dist/echarts.min.js"));
@@ -60,34 +60,28 @@ pub struct ReportArgs {
     stall_limit: u64,
 }
 
-/// Why there is no page.
-#[derive(Debug, thiserror::Error)]
-pub enum PageError {
-    #[error(transparent)]
-    Tape(#[from] TapeError),
-    #[error("cannot write {path}: {source}")]
-    Write { path: PathBuf, source: std::io::Error },
-}
-
 /// Runs the world and writes its page.
-pub fn write(args: &ReportArgs) -> Result<Verdict, PageError> {
+pub fn write(args: &ReportArgs) -> Result<Verdict> {
     let run_options = RunOptions {
         until: args.until.map(|seconds| Duration::from_secs_f64(seconds.max(0.0))),
         stall_limit: stall_limit(args.stall_limit),
         records: true,
         ..RunOptions::default()
     };
-    let path = args.out.clone();
     let report = run(args.which.tape()?, run_options);
-    fs::write(&path, page(&report, report.line())).map_err(|source| PageError::Write { path, source })?;
+    write_page(&args.out, &report, report.line())?;
     println!("{}", report.first_finding());
     println!("{}", report.line());
     println!("open {}", args.out.display());
     Ok(report.verdict)
 }
 
-/// The page of a run that was recorded, with `line` as its summary.
-pub fn page(report: &Report, line: String) -> String {
+/// Writes the page of a run that was recorded, with `line` as its summary.
+pub fn write_page(path: &Path, report: &Report, line: String) -> Result<()> {
+    fs::write(path, page(report, line)).map_err(|error| anyhow!("cannot write {}: {error}", path.display()))
+}
+
+fn page(report: &Report, line: String) -> String {
     // Within a script element, only its end would be interpreted.
     let data = serde_json::to_string(&Data::of(report, line)).unwrap_or_default().replace("</", "<\\/");
     let parts = [
