@@ -1,11 +1,18 @@
 //! Computes the key that groups equal failures: a finding's message without the names and numbers of its world.
 
+use std::sync::LazyLock;
+
+use regex_lite::Regex;
+
 /// The maximum length of a signature.
 const LEN_MAX: usize = 200;
 /// The word after one of these is a name that a client chose.
 const NAMING: [&str; 5] = ["topic", "topics", "group", "groups", "member"];
 /// Prefixes of host names, whose numbers do not matter.
 const HOSTS: [&str; 2] = ["client", "broker"];
+/// A number, with its decimals and its unit of time.
+static NUMBER: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"\d+(\.\d+)?((ns|µs|us|ms|s)\b)?").expect("the pattern is valid"));
 
 /// Replaces in the first line of `text` what differs between worlds: numbers, times, offsets, ids, and names of
 /// topics and groups. Error codes and internal topics remain.
@@ -57,7 +64,7 @@ fn partition(word: &str) -> Option<String> {
 fn plain(word: &str) -> String {
     match is_id(word) {
         true => "ID".to_owned(),
-        false => without_numbers(word),
+        false => NUMBER.replace_all(word, "#").into_owned(),
     }
 }
 
@@ -76,28 +83,6 @@ fn is_id(word: &str) -> bool {
         && hex(word)
         && [char::is_numeric, char::is_alphabetic].iter().all(|kind| word.contains(*kind));
     uuid || base64 || address || long
-}
-
-/// Replaces each number in `word`, with its decimals and unit of time, by `#`.
-fn without_numbers(word: &str) -> String {
-    let mut out = String::new();
-    let mut rest = word;
-    while let Some(at) = rest.find(|c: char| c.is_ascii_digit()) {
-        out.push_str(&rest[..at]);
-        out.push('#');
-        rest = rest[at..].trim_start_matches(|c: char| c.is_ascii_digit());
-        if let Some(decimals) =
-            rest.strip_prefix('.').filter(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
-        {
-            rest = decimals.trim_start_matches(|c: char| c.is_ascii_digit());
-        }
-        let unit = ["ns", "µs", "us", "ms", "s"].into_iter().find(|unit| {
-            rest.strip_prefix(unit).is_some_and(|after| !after.starts_with(char::is_alphanumeric))
-        });
-        rest = unit.map_or(rest, |unit| &rest[unit.len()..]);
-    }
-    out.push_str(rest);
-    out
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "files of the tools, outside of any world")]
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use serde_json::{json, Value};
@@ -22,17 +22,18 @@ fn norn_sim(args: &[&str]) -> (i32, String) {
 }
 
 /// A temporary directory of one test.
-struct Dir(PathBuf);
+struct Dir(tempfile::TempDir);
 
 impl Dir {
     fn new(name: &str) -> Self {
-        let dir = std::env::temp_dir().join(format!("norn-sim-{name}-{}", std::process::id()));
-        fs::create_dir_all(&dir).expect("there is space for a directory");
-        Self(dir)
+        Self(
+            tempfile::TempDir::with_prefix(format!("norn-sim-{name}-"))
+                .expect("there is space for a directory"),
+        )
     }
 
     fn path(&self, name: &str) -> String {
-        self.0.join(name).display().to_string()
+        self.0.path().join(name).display().to_string()
     }
 
     /// Writes the tape of [`SEED`], shortened to a few seconds and modified by `change`.
@@ -47,12 +48,6 @@ impl Dir {
         change(&mut tape);
         fs::write(&path, tape.to_string()).expect("there is space for a tape");
         path
-    }
-}
-
-impl Drop for Dir {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
     }
 }
 
@@ -138,7 +133,7 @@ fn corpus_tapes_are_compared_with_their_expected_results() {
         assert!(added.0 == 0 && added.1.contains(&format!("{name}.json: {expect}")), "{added:?}");
     }
     assert_eq!(norn_sim(&["corpus", "run", "--dir", &at]).0, 0);
-    let late = dir.0.join("late.json");
+    let late = dir.0.path().join("late.json");
     let mut entry = read(&late).expect("it was just kept");
     entry["expect"] = json!("pass");
     fs::write(&late, entry.to_string()).expect("there is space for a tape");

@@ -79,18 +79,11 @@ mod tests {
 
     #[test]
     fn a_corpus_entry_can_be_saved_loaded_and_replayed() {
-        let path = std::env::temp_dir().join(format!("norn-sim-entry-{}.json", std::process::id()));
-        let tape = Tape::draw(7);
+        let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+        let (about, expect) = ("x".to_owned(), "pass".to_owned());
         let finds = Some(Finds { mutant: "canary".to_owned(), by: "acked-durable".to_owned() });
-        let json = serde_json::to_value(&tape).unwrap();
-        let entry = Entry {
-            about: "x".to_owned(),
-            expect: "pass".to_owned(),
-            hash: None,
-            probe: None,
-            finds,
-            tape: json.clone(),
-        };
+        let json = serde_json::to_value(Tape::draw(7)).unwrap();
+        let entry = Entry { about, expect, hash: None, probe: None, finds, tape: json.clone() };
         entry.save(&path).unwrap();
         assert_eq!(Entry::load(&path).unwrap().finds, entry.finds);
         assert_eq!(serde_json::to_value(Tape::load(&path).unwrap()).unwrap(), json);
@@ -100,7 +93,6 @@ mod tests {
         assert!(Entry::load(&path).unwrap_err().is::<crate::tape::TapeError>());
         fs::write(&path, r#"{"about":"","expect":"pass","hash":"","expekt":"","tape":{}}"#).unwrap();
         assert!(Entry::load(&path).unwrap_err().to_string().contains("is not a kept tape"));
-        fs::remove_file(&path).unwrap();
     }
 
     #[test]

@@ -232,12 +232,9 @@ fn add(args: &AddArgs) -> Result<Verdict> {
     let (about, probe) = (args.about.clone(), args.probe.clone());
     let mut entry = Entry { about, expect: String::new(), hash: None, probe, finds: None, tape };
     // The test runs read the tape from a temporary file, so that an untested tape is never added.
-    let tried = std::env::temp_dir().join(format!("norn-sim-corpus-{}.json", std::process::id()));
-    entry.save(&tried)?;
-    let kept = expect_what_comes(&mut entry, &tried, &job);
-    // A file that cannot be removed is left to the system's cleanup of temporary files.
-    let _ = std::fs::remove_file(&tried);
-    let hash = kept?;
+    let tried = tempfile::NamedTempFile::with_prefix("norn-sim-corpus-")?;
+    entry.save(tried.path())?;
+    let hash = expect_what_comes(&mut entry, tried.path(), &job)?;
     entry.save(&path)?;
     // Only `--same-hashes` needs the hash, and says so if it is missing.
     if let Err(error) = Note::hash_of(&path).write(&hash) {

@@ -95,11 +95,10 @@ pub(super) mod tests {
 
     #[test]
     fn trials_read_back() {
-        let path = std::env::temp_dir().join(format!("norn-sim-ledger-{}.json", std::process::id()));
+        let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         let mut trials = [trial(1, false), trial(2, true)];
         trials[1].run.fork = "9000/7".parse().ok();
         trials.iter().for_each(|trial| add(&path, trial).unwrap());
         assert_eq!(read(&path).unwrap(), trials);
-        fs::remove_file(path).unwrap();
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::{anyhow, Result};
+use tempfile::TempDir;
 
 use super::ddmin;
 use super::reduction::{shortened, Part};
@@ -35,7 +36,7 @@ pub struct Search {
     limit: Option<Duration>,
     out: PathBuf,
     /// The directory for candidate tapes.
-    dir: PathBuf,
+    dir: TempDir,
     runs: AtomicUsize,
     /// Whether a tape, as JSON, shows the symptom.
     known: Mutex<BTreeMap<String, bool>>,
@@ -46,9 +47,8 @@ pub struct Search {
 
 impl Search {
     pub fn new(job: Job, jobs: usize, limit: Option<Duration>, out: PathBuf) -> Result<Self> {
-        let dir = std::env::temp_dir().join(format!("norn-sim-shrink-{}", std::process::id()));
-        fs::create_dir_all(&dir)
-            .map_err(|error| anyhow!("cannot write tapes to {}: {error}", dir.display()))?;
+        let dir =
+            TempDir::with_prefix("norn-sim-").map_err(|error| anyhow!("cannot write tapes: {error}"))?;
         let progress = Mutex::new(Progress::new());
         Ok(Self {
             job,
@@ -185,7 +185,7 @@ impl Search {
 
     /// Runs a tape.
     pub fn run(&self, tape: &Tape) -> Report {
-        let path = self.dir.join(format!("{}.json", self.runs.fetch_add(1, Relaxed)));
+        let path = self.dir.path().join(format!("{}.json", self.runs.fetch_add(1, Relaxed)));
         if let Err(error) = tape.save(&path) {
             return Report::bare(tape.seed, Verdict::Harness, Finding::new("harness", error.to_string()));
         }
@@ -221,13 +221,6 @@ impl Search {
 
     fn progress(&self) -> std::sync::MutexGuard<'_, Progress> {
         self.progress.lock().expect("no holder panics")
-    }
-}
-
-impl Drop for Search {
-    fn drop(&mut self) {
-        // A directory that cannot be removed is left to the system's cleanup of temporary files.
-        let _ = fs::remove_dir_all(&self.dir);
     }
 }
 

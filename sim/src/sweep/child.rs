@@ -266,23 +266,19 @@ mod tests {
 
     #[test]
     fn one_hang_is_confirmed_once() {
-        let dir = std::env::temp_dir().join(format!("norn-sim-confirm-{}", std::process::id()));
-        std::fs::create_dir_all(&dir).expect("there is space for a directory");
-        let (exe, runs) = (dir.join("hangs"), dir.join("runs"));
+        let dir = tempfile::tempdir().unwrap();
+        let (exe, runs) = (dir.path().join("hangs"), dir.path().join("runs"));
         let hang = Report::bare(7, Verdict::Hang, Finding::new("hang", "virtual time stands still in x"));
         let json = serde_json::to_string(&hang).expect("a report is JSON");
         let script = format!("#!/bin/sh\necho run >> {}\necho '{REPORT_MARK}{json}'\n", runs.display());
         std::fs::write(&exe, script).expect("there is space for a script");
-        let mut mode = std::fs::metadata(&exe).expect("it was just written").permissions();
-        std::os::unix::fs::PermissionsExt::set_mode(&mut mode, 0o755);
-        std::fs::set_permissions(&exe, mode).expect("it is ours");
+        std::fs::set_permissions(&exe, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
         let job = Job { mutant: None, ..Job::new(exe, 7, 10, 10) };
         for expected in [2, 3, 4] {
             assert_eq!(job.clone().run_confirmed().verdict, Verdict::Hang);
             let count = std::fs::read_to_string(&runs).map_or(0, |runs| runs.lines().count());
             assert_eq!(count, expected);
         }
-        std::fs::remove_dir_all(&dir).expect("it was just written");
     }
 
     #[test]

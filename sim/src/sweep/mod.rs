@@ -308,10 +308,9 @@ mod tests {
             serde_json::to_string(&failed).unwrap_or_default(),
             "{}".to_owned(),
         ];
-        let path = std::env::temp_dir().join(format!("norn-sim-resume-{}.json", std::process::id()));
+        let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         std::fs::write(&path, lines.join("\n")).expect("there is space for a few lines");
         let (done, aside) = resumed(&path, &(1..5), "this");
-        std::fs::remove_file(&path).expect("it was just written");
         assert_eq!(done.iter().map(|report| report.seed).collect::<Vec<_>>(), [1]);
         assert_eq!(aside, 3);
     }

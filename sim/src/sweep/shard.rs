@@ -175,8 +175,9 @@ mod tests {
             twice: 1,
             wall_s: 2.0,
         };
+        let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, lines: &[String]| {
-            let path = std::env::temp_dir().join(format!("norn-sim-{name}-{}", std::process::id()));
+            let path = dir.path().join(name);
             std::fs::write(&path, lines.join("\n")).unwrap();
             path
         };
@@ -191,6 +192,5 @@ mod tests {
         for (file, error) in [(&open, "has no summary"), (&other, "two commits"), (&first, "the share 2/2")] {
             assert!(summary(file).unwrap_err().to_string().contains(error), "{error}");
         }
-        [first, second, open, other].iter().for_each(|path| std::fs::remove_file(path).unwrap());
     }
 }
