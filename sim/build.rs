@@ -12,19 +12,39 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 const MARK: &str = "sometimes!(\"";
+/// The directories of the sources, with the names of their crates.
+const SOURCES: [(&str, &str); 8] = [
+    ("crates/env/src", "norn_env"),
+    ("crates/protocol/src", "norn_protocol"),
+    ("crates/core/src", "norn_core"),
+    ("crates/log/src", "norn_log"),
+    ("crates/quorum/src", "norn_quorum"),
+    ("crates/broker/src", "norn_broker"),
+    ("sim/src", "norn_sim"),
+    ("sim/clients/src", "norn_clients"),
+];
 
 fn main() -> io::Result<()> {
     let here = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR").expect("cargo sets it"));
-    let crates = here.join("../crates");
-    println!("cargo:rerun-if-changed={}", crates.display());
-    println!("cargo:rerun-if-changed={}", here.join("src").display());
-    println!("cargo:rerun-if-changed={}", here.join("clients").display());
-    println!("cargo:rerun-if-changed={}", here.join("build.rs").display());
+    for input in ["../crates", "src", "clients", "build.rs"] {
+        println!("cargo:rerun-if-changed={}", here.join(input).display());
+    }
     println!("cargo:rustc-env=NORN_COMMIT={}", commit(&here).unwrap_or("unknown".to_owned()));
-    let mut names = vec![];
-    // `env` defines the macro, and uses it only in tests.
-    for krate in ["protocol", "core", "log", "quorum", "broker"] {
-        collect(&crates.join(krate).join("src"), &mut names)?;
+    let (mut names, mut files) = (vec![], vec![]);
+    for (dir, krate) in SOURCES {
+        let root = here.join("..").join(dir);
+        for path in rust_files(&root)? {
+            let name = path.strip_prefix(&root).expect("it was found there").to_string_lossy();
+            let modules =
+                name.trim_end_matches(".rs").split('/').filter(|it| !["lib", "main", "mod"].contains(it));
+            let modules = Vec::from_iter([krate].into_iter().chain(modules));
+            let text = fs::read_to_string(&path)?;
+            // `env` defines the macro, and uses it only in tests.
+            if dir.starts_with("crates/") && krate != "norn_env" && !modules.contains(&"tests") {
+                names.extend(probes(&text).map(str::to_owned));
+            }
+            files.push((format!("{dir}/{name}"), functions(&text, &modules.join("::"))));
+        }
     }
     names.sort();
     names.dedup();
@@ -34,17 +54,6 @@ fn main() -> io::Result<()> {
     if std::env::var_os("CARGO_CFG_MADSIM").is_some() {
         install_chart_library(&here.join("src/timeline/page"), &out)?;
     }
-    let mut files = vec![];
-    for dir in ["env", "protocol", "core", "log", "quorum", "broker"] {
-        functions_below(
-            &crates.join(dir).join("src"),
-            &format!("crates/{dir}/src"),
-            &format!("norn_{dir}"),
-            &mut files,
-        )?;
-    }
-    functions_below(&here.join("src"), "sim/src", "norn_sim", &mut files)?;
-    functions_below(&here.join("clients/src"), "sim/clients/src", "norn_clients", &mut files)?;
     files.sort();
     let table =
         format!("pub const FUNCTIONS: &[(&str, &[(u32, &str)])] = &{files:?};\n").replace(", [(", ", &[(");
@@ -70,25 +79,23 @@ fn install_chart_library(page: &Path, out: &Path) -> io::Result<()> {
     Err(io::Error::other(format!("the simulator's report page needs a chart library, but {failure}")))
 }
 
-/// A file's path from the root of the tree, with the first lines and the full names of its functions.
-type Functions = (String, Vec<(u32, String)>);
-
-fn functions_below(dir: &Path, shown: &str, module: &str, files: &mut Vec<Functions>) -> io::Result<()> {
+fn rust_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut files = vec![];
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let shown = format!("{shown}/{name}");
         if path.is_dir() {
-            functions_below(&path, &shown, &format!("{module}::{name}"), files)?;
-        } else if let Some(stem) = name.strip_suffix(".rs") {
-            let module = match stem {
-                "lib" | "main" | "mod" => module.to_owned(),
-                stem => format!("{module}::{stem}"),
-            };
-            files.push((shown, functions(&fs::read_to_string(&path)?, &module)));
+            files.extend(rust_files(&path)?);
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            files.push(path);
         }
     }
-    Ok(())
+    Ok(files)
+}
+
+/// The names of the probes in a file, without those of its tests.
+fn probes(text: &str) -> impl Iterator<Item = &str> {
+    let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    code.split(MARK).skip(1).filter_map(|rest| Some(rest.split_once('"')?.0))
 }
 
 /// The first lines and names of functions in formatted code.
@@ -148,22 +155,4 @@ fn commit(here: &Path) -> Option<String> {
     let commit = git(&["rev-parse", "--short=12", "HEAD"])?;
     let changes = git(&["status", "--porcelain", "--untracked-files=no"])?;
     Some(if changes.is_empty() { commit } else { format!("{commit} with changes") })
-}
-
-fn collect(dir: &Path, names: &mut Vec<String>) -> io::Result<()> {
-    for entry in fs::read_dir(dir)? {
-        let path = entry?.path();
-        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        if path.is_dir() {
-            if name != "tests" {
-                collect(&path, names)?;
-            }
-        } else if name.ends_with(".rs") && name != "tests.rs" {
-            let text = fs::read_to_string(&path)?;
-            let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-            names
-                .extend(code.split(MARK).skip(1).filter_map(|rest| Some(rest.split_once('"')?.0.to_owned())));
-        }
-    }
-    Ok(())
 }

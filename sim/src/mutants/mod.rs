@@ -31,7 +31,7 @@ use crate::notes::Note;
 use crate::report::{Report, RunId, Verdict, COMMIT};
 use crate::sweep::child::Job;
 use crate::sweep::progress::Progress;
-use crate::sweep::{self, jobs};
+use crate::sweep::{self, jobs, pool};
 
 /// `--quick` tests one in so many mutants.
 const ROTATION: usize = 10;
@@ -199,12 +199,8 @@ fn prepare<'a>(
     };
     let mut searches = vec![];
     for &mutant in mutants {
-        match args.first_seed.is_empty() {
-            true => searches.push(search(mutant, 0)),
-            false => {
-                searches.extend(args.first_seed.iter().map(|first| search(mutant, *first).counted_only()))
-            }
-        }
+        searches.extend(args.first_seed.is_empty().then(|| search(mutant, 0)));
+        searches.extend(args.first_seed.iter().map(|first| search(mutant, *first).counted_only()));
     }
     let detected = earlier.iter().filter(|trial| trial.detection().is_some());
     let job = Job::new(exe, 0, args.wall_limit, args.stall_limit);
@@ -230,7 +226,7 @@ fn search_all<'a>(args: &MutantsArgs, hunter: &Hunter, searches: Vec<Search<'a>>
     let until = args.minutes.map(|minutes| Instant::now() + Duration::from_secs(minutes * 60));
     let shared = Mutex::new((searches, Progress::new()));
     let lock = || shared.lock().expect("no holder panics");
-    let work = || {
+    pool::workers(jobs(args.jobs), || {
         while until.is_none_or(|until| Instant::now() < until) {
             let Some((at, mutant, (run, is_counted))) = begin_next(args, &mut lock().0) else { break };
             let began = Instant::now();
@@ -244,11 +240,7 @@ fn search_all<'a>(args: &MutantsArgs, hunter: &Hunter, searches: Vec<Search<'a>>
             let elapsed_s = progress.elapsed_s();
             progress.show(|| format!("{}, {elapsed_s:.0} s", score(searches)));
         }
-        anyhow::Ok(())
-    };
-    std::thread::scope(|threads| {
-        let workers = Vec::from_iter((0..jobs(args.jobs)).map(|_| threads.spawn(work)));
-        workers.into_iter().try_for_each(|worker| worker.join().expect("no worker panics"))
+        Ok(())
     })?;
     lock().1.clear();
     Ok(shared.into_inner().expect("no holder panics").0)

@@ -32,7 +32,7 @@ const CHANGED_MAX: usize = 40;
 const BUDGET: u64 = 300;
 
 /// A known bug as a patch.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mutant {
     pub id: String,
     /// The bug's symptom for users.
@@ -78,21 +78,7 @@ impl Mutant {
         if changed > CHANGED_MAX {
             return Err(format!("it changes {changed} lines; a mutant has {CHANGED_MAX} at most"));
         }
-        let mut mutant = Self {
-            id: String::new(),
-            symptom: String::new(),
-            fires: vec![],
-            also: vec![],
-            at_boot: false,
-            everywhere: false,
-            by_tape: false,
-            quick: false,
-            needs_cluster: false,
-            budget: BUDGET,
-            seed: None,
-            own_build: false,
-            path: path.to_owned(),
-        };
+        let mut mutant = Self { budget: BUDGET, path: path.to_owned(), ..Self::default() };
         for line in header.lines().filter(|line| !line.trim().is_empty()) {
             let (key, value) = line.split_once(':').ok_or_else(|| format!("not `key: value`: {line}"))?;
             let value = value.trim();

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use norn_clients::check::{Content, Event, Seen, Span, TopicPartition};
+use norn_clients::check::{Content, Event, Reader, Seen, Span, TopicPartition};
 use norn_clients::workload::names;
 
 /// An offset of a partition.
@@ -97,26 +97,12 @@ impl Narrator<'_> {
 
     fn take(&mut self, event: &Event) {
         match event {
-            Event::Produced { tp, .. } | Event::Acked { tp, .. } | Event::SequenceRejected { tp, .. }
-                if self.target.is_of(tp) =>
-            {
-                self.written(event);
-            }
             Event::Read { tp, position, hw, span, .. } if self.target.is_of(tp) => {
                 self.read(event, *position);
                 self.bounds(None, *hw, span.done);
             }
             Event::Bounds { tp, start, hw, span, .. } if self.target.is_of(tp) => {
                 self.bounds(*start, *hw, span.done);
-            }
-            Event::ReadBack { tp, .. }
-            | Event::BadBytes { tp, .. }
-            | Event::Corrupt { tp, .. }
-            | Event::OutOfRange { tp, .. }
-            | Event::DeleteRecordsAsked { tp, .. }
-                if self.target.is_of(tp) =>
-            {
-                self.gone(event);
             }
             Event::DeleteTopicAsked { topic, .. } if **topic == self.target.topic => {
                 self.line(self.now, "somebody asks to delete the topic");
@@ -125,50 +111,38 @@ impl Narrator<'_> {
                 self.line(*at, "the topic is not there any more");
             }
             Event::Healed { at } => self.line(*at, "the faults have stopped"),
-            _ => {}
+            _ => {
+                if let Some((at, what)) = self.written(event).or_else(|| self.gone(event)) {
+                    self.line(at, &what);
+                }
+            }
         }
     }
 
-    fn written(&mut self, event: &Event) {
-        match event {
-            Event::Produced { tp, first, count, idempotent, at } => {
-                if let Some(record) = self.among(first, u64::from(*count)) {
-                    let how = if *idempotent { "with sequences" } else { "without sequences" };
-                    let topic = id(tp);
-                    let last = first.counter + u64::from(*count) - 1;
-                    self.line(
-                        *at,
-                        &format!("{record} is sent {how}, among records {}..={last}{topic}", first.counter),
-                    );
-                }
+    /// When and what the event says about a write of the record.
+    fn written(&self, event: &Event) -> Option<(Duration, String)> {
+        Some(match event {
+            Event::Produced { tp, first, count, idempotent, at } if self.target.is_of(tp) => {
+                let record = self.among(first, u64::from(*count))?;
+                let how = if *idempotent { "with sequences" } else { "without sequences" };
+                let last = first.counter + u64::from(*count) - 1;
+                (*at, format!("{record} is sent {how}, among records {}..={last}{}", first.counter, id(tp)))
             }
-            Event::Acked { tp, first, count, base, span, .. } => {
-                let at = base.map(|base| base..base + i64::from(*count));
-                let here = at.as_ref().is_some_and(|at| at.contains(&self.target.offset));
-                let record = self.among(first, u64::from(*count));
-                let what = match (at, record) {
-                    (Some(at), Some(record)) if here => {
-                        format!("{record} is acknowledged here, in the batch at {at:?}")
-                    }
-                    (Some(at), Some(record)) => {
-                        format!("{record} is acknowledged ELSEWHERE, in the batch at {at:?}")
-                    }
-                    (None, Some(record)) => format!("{record} is acknowledged as known already"),
-                    (_, None) => return,
+            Event::Acked { tp, first, count, base, span, .. } if self.target.is_of(tp) => {
+                let record = self.among(first, u64::from(*count))?;
+                let place = match base.map(|base| base..base + i64::from(*count)) {
+                    Some(at) if at.contains(&self.target.offset) => format!("here, in the batch at {at:?}"),
+                    Some(at) => format!("ELSEWHERE, in the batch at {at:?}"),
+                    None => "as known already".to_owned(),
                 };
-                self.line(span.done, &format!("{what}{}{}", sent(*span), id(tp)));
+                (span.done, format!("{record} is acknowledged {place}{}{}", sent(*span), id(tp)))
             }
-            Event::SequenceRejected { first, error, at, .. } => {
-                if let Some(record) = self.among(first, u64::MAX) {
-                    let error = names::with_names(error);
-                    self.line(
-                        *at,
-                        &format!("{record}, or one before it, is rejected for its sequence: {error}"),
-                    );
-                }
+            Event::SequenceRejected { tp, first, error, at, .. } if self.target.is_of(tp) => {
+                let (record, error) = (self.among(first, u64::MAX)?, names::with_names(error));
+                (*at, format!("{record}, or one before it, is rejected for its sequence: {error}"))
             }
-            _ => {}
-        }
+            _ => return None,
+        })
     }
 
     fn read(&mut self, event: &Event, position: i64) {
@@ -208,29 +182,33 @@ impl Narrator<'_> {
         }
     }
 
-    fn gone(&mut self, event: &Event) {
-        let offset = self.target.offset;
-        match event {
-            Event::ReadBack { start, end, at, .. } => {
-                self.line(*at, &format!("the final reader has read {start}..{end}"));
+    /// The same about its absence.
+    fn gone(&self, event: &Event) -> Option<(Duration, String)> {
+        let is_here =
+            |tp: &TopicPartition, offset: &i64| self.target.is_of(tp) && *offset == self.target.offset;
+        let gets = |reader: &Reader, span: &Span, what: &str| {
+            (span.done, format!("{} gets {what}{}", names::client(reader.client), sent(*span)))
+        };
+        Some(match event {
+            Event::ReadBack { tp, start, end, at } if self.target.is_of(tp) => {
+                (*at, format!("the final reader has read {start}..{end}"))
             }
-            Event::BadBytes { reader, offset: bad, detail, span, .. } if *bad == offset => {
-                let who = names::client(reader.client);
-                self.line(span.done, &format!("{who} gets bytes that nobody wrote: {detail}{}", sent(*span)));
+            Event::BadBytes { reader, tp, offset, detail, span } if is_here(tp, offset) => {
+                gets(reader, span, &format!("bytes that nobody wrote: {detail}"))
             }
-            Event::Corrupt { reader, offset: bad, span, .. } if *bad == offset => {
-                let who = names::client(reader.client);
-                self.line(span.done, &format!("{who} gets an error: it is corrupt{}", sent(*span)));
+            Event::Corrupt { reader, tp, offset, span } if is_here(tp, offset) => {
+                gets(reader, span, "an error: it is corrupt")
             }
-            Event::OutOfRange { reader, position, span, .. } if *position == offset => {
-                let who = names::client(reader.client);
-                self.line(span.done, &format!("{who} gets an error: it is out of range{}", sent(*span)));
+            Event::OutOfRange { reader, tp, position, span, .. } if is_here(tp, position) => {
+                gets(reader, span, "an error: it is out of range")
             }
-            Event::DeleteRecordsAsked { before, .. } if *before > offset => {
-                self.line(self.now, &format!("somebody asks to delete all records before {before}"));
+            Event::DeleteRecordsAsked { tp, before }
+                if self.target.is_of(tp) && *before > self.target.offset =>
+            {
+                (self.now, format!("somebody asks to delete all records before {before}"))
             }
-            _ => {}
-        }
+            _ => return None,
+        })
     }
 }
 
@@ -249,12 +227,15 @@ fn id(tp: &TopicPartition) -> String {
 
 #[cfg(test)]
 mod tests {
-    use norn_clients::check::Reader;
-
     use super::*;
 
     fn secs(s: u64) -> Duration {
         Duration::from_secs(s)
+    }
+
+    /// The second before this one.
+    fn until(done: u64) -> Span {
+        Span { sent: secs(done - 1), done: secs(done) }
     }
 
     fn tp(partition: i32) -> TopicPartition {
@@ -276,13 +257,12 @@ mod tests {
             odd: None,
         };
         let records = offsets.iter().map(seen).collect();
-        let span = Span { sent: secs(at - 1), done: secs(at) };
+        let span = until(at);
         Event::Read { reader: Reader { client, pass: 1 }, tp: tp(2), position, hw: 9, records, span }
     }
 
-    fn acked(base: i64, at: u64) -> Event {
-        let span = Span { sent: secs(at - 1), done: secs(at) };
-        let first = content(base as u64);
+    fn acked(first: u64, base: i64, at: u64) -> Event {
+        let (first, span) = (content(first), until(at));
         Event::Acked { tp: tp(2), first, count: 4, base: Some(base), append_time: None, span }
     }
 
@@ -304,8 +284,8 @@ mod tests {
             Event::Healed { at: secs(1) },
             other,
             produced,
-            acked(6, 3),
-            acked(10, 4),
+            acked(6, 6, 3),
+            acked(10, 10, 4),
             read(5, 2, &[2, 3], 5),
             read(5, 4, &[4, 7, 8], 6),
             read(5, 4, &[4, 8], 7),
@@ -313,7 +293,7 @@ mod tests {
                 reader: Reader { client: u32::MAX, pass: 1 },
                 tp: tp(2),
                 offset: 7,
-                span: Span { sent: secs(8), done: secs(9) },
+                span: until(9),
             },
         ];
         let lines = RecordPosition::parse("t0-2@7").unwrap().describe(&events);
@@ -333,24 +313,9 @@ mod tests {
 
     #[test]
     fn a_misplaced_record_and_a_falling_high_watermark_are_emphasised() {
-        let bounds = |hw, at| Event::Bounds {
-            client: 1,
-            tp: tp(2),
-            start: Some(0),
-            hw,
-            span: Span { sent: secs(at), done: secs(at) },
-        };
-        let mut elsewhere = acked(6, 9);
-        if let Event::Acked { base, .. } = &mut elsewhere {
-            *base = Some(60);
-        }
-        let lines = RecordPosition::parse("t0-2@7").unwrap().describe(&[
-            acked(6, 3),
-            bounds(9, 4),
-            bounds(8, 5),
-            bounds(7, 6),
-            elsewhere,
-        ]);
+        let bounds = |hw, at| Event::Bounds { client: 1, tp: tp(2), start: Some(0), hw, span: until(at) };
+        let events = [acked(6, 6, 3), bounds(9, 4), bounds(8, 5), bounds(7, 6), acked(6, 60, 9)];
+        let lines = RecordPosition::parse("t0-2@7").unwrap().describe(&events);
         assert_eq!(lines.len(), 4, "{lines:#?}");
         assert!(lines[2].contains("NOT above it: 7"));
         assert!(lines[3].contains("ELSEWHERE, in the batch at 60..64"));

@@ -180,7 +180,8 @@ impl Visit for LogLine {
     }
 }
 
-struct Line(String);
+/// The message and the fields of an event, each after a blank.
+pub(super) struct Line(pub String);
 
 impl Visit for Line {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {

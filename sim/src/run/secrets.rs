@@ -3,12 +3,11 @@
 //! The check reads the levels that are on by default, and all lines of the code that handles secrets.
 
 use std::cell::RefCell;
-use std::fmt::{self, Write};
 
-use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layer};
 
+use super::logs::Line;
 use crate::report::Finding;
 
 thread_local! {
@@ -45,7 +44,7 @@ impl<S: Subscriber> Layer<S> for Search {
         if SECRETS.with_borrow(Vec::is_empty) || !reads(event.metadata()) {
             return;
         }
-        let mut line = Text::default();
+        let mut line = Line(String::new());
         event.record(&mut line);
         let leaked = SECRETS.with_borrow(|secrets| {
             secrets.iter().find(|(_, text)| line.0.contains(text.as_str())).map(|(name, _)| name.clone())
@@ -54,15 +53,6 @@ impl<S: Subscriber> Layer<S> for Search {
             let detail = format!("{} has logged {name}:{}", event.metadata().target(), line.0);
             LEAK.with_borrow_mut(|leak| _ = leak.get_or_insert(detail));
         }
-    }
-}
-
-#[derive(Default)]
-struct Text(String);
-
-impl Visit for Text {
-    fn record_debug(&mut self, _: &Field, value: &dyn fmt::Debug) {
-        let _ = write!(self.0, " {value:?}");
     }
 }
 

@@ -18,7 +18,8 @@ pub struct FirstDifference {
 impl FirstDifference {
     /// Runs both jobs again. `reports` are of the same jobs, with the hashes of their traces (`--chain`).
     pub fn find(jobs: [&Job; 2], reports: [&Report; 2]) -> FirstDifference {
-        let from = common_blocks(&reports[0].chain, &reports[1].chain) * CHAIN_EVERY;
+        let same_hashes = reports[0].chain.iter().zip(&reports[1].chain).take_while(|(a, b)| a == b).count();
+        let from = same_hashes as u64 * CHAIN_EVERY;
         let range = format!("{from}..{}", from + CHAIN_EVERY);
         let events = jobs.map(|job| job.clone().arg("--capture").arg(&range).run().captured);
         let common = events[0].iter().zip(&events[1]).take_while(|(a, b)| a == b).count();
@@ -28,21 +29,5 @@ impl FirstDifference {
     /// The first event of each run that the other one does not have there.
     pub fn differing(&self) -> [Option<&String>; 2] {
         self.events.each_ref().map(|events| events.get(self.common))
-    }
-}
-
-/// The number of stored hashes that are the same.
-fn common_blocks(a: &[u64], b: &[u64]) -> u64 {
-    a.iter().zip(b).take_while(|(a, b)| a == b).count() as u64
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn runs_part_after_their_last_common_hash() {
-        assert_eq!(common_blocks(&[1, 2, 3], &[1, 2, 4]), 2);
-        assert_eq!(common_blocks(&[], &[1]), 0);
     }
 }

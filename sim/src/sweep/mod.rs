@@ -20,7 +20,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{mpsc, Mutex};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, Result};
@@ -211,33 +211,21 @@ fn each_run(
     job: &Job,
     runs: Runs<'_>,
     until: Option<Instant>,
-    mut take: impl FnMut(Report, bool) -> Result<()>,
+    take: impl FnMut(Report, bool) -> Result<()> + Send,
 ) -> Result<()> {
-    let (runs, failed, is_first) = (Mutex::new(runs), AtomicBool::new(false), AtomicBool::new(true));
-    let (sender, receiver) = mpsc::sync_channel(0);
-    std::thread::scope(|threads| {
-        for _ in 0..jobs(args.jobs) {
-            let (runs, failed, is_first, job, sender) = (&runs, &failed, &is_first, &job, sender.clone());
-            threads.spawn(move || {
-                let runs = || runs.lock().expect("no holder panics");
-                let goes_on = || !(args.fail_fast && failed.load(Relaxed));
-                while goes_on() && until.is_none_or(|until| Instant::now() < until) {
-                    let Some(id) = runs().next() else { return };
-                    let is_twice = is_twice(args, &id, is_first.swap(false, Relaxed));
-                    let job = job.of(&id);
-                    let report = if is_twice { determinism::run(&job) } else { job.run_confirmed() };
-                    runs().guide.iter_mut().for_each(|guide| guide.learn(&report));
-                    failed.fetch_or(report.verdict != Verdict::Pass, Relaxed);
-                    if sender.send((report, is_twice)).is_err() {
-                        return;
-                    }
-                }
-            });
-        }
-        drop(sender);
-        while let Ok((report, is_twice)) = receiver.recv() {
-            // The threads stop after their current seed when the receiver is dropped.
-            take(report, is_twice)?;
+    let (runs, take) = (Mutex::new(runs), Mutex::new(take));
+    let (stops, is_first) = (AtomicBool::new(false), AtomicBool::new(true));
+    let runs = || runs.lock().expect("no holder panics");
+    pool::workers(jobs(args.jobs), || {
+        while !stops.load(Relaxed) && until.is_none_or(|until| Instant::now() < until) {
+            let Some(id) = runs().next() else { break };
+            let is_twice = is_twice(args, &id, is_first.swap(false, Relaxed));
+            let job = job.of(&id);
+            let report = if is_twice { determinism::run(&job) } else { job.run_confirmed() };
+            runs().guide.iter_mut().for_each(|guide| guide.learn(&report));
+            stops.fetch_or(args.fail_fast && report.verdict != Verdict::Pass, Relaxed);
+            let take = &mut *take.lock().expect("no holder panics");
+            take(report, is_twice).inspect_err(|_| stops.store(true, Relaxed))?;
         }
         Ok(())
     })

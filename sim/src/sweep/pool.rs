@@ -1,5 +1,6 @@
 //! Parallel work with results that do not depend on scheduling.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::Mutex;
 
@@ -24,23 +25,18 @@ pub fn first(jobs: usize, count: usize, test: impl Fn(usize) -> bool + Sync) -> 
 
 /// Applies `work` to each item, and returns the results in order.
 pub fn each<T: Send>(jobs: usize, count: usize, work: impl Fn(usize) -> T + Sync) -> Vec<T> {
-    let next = AtomicUsize::new(0);
-    let done: Mutex<Vec<(usize, T)>> = Mutex::new(vec![]);
-    std::thread::scope(|threads| {
-        for _ in 0..jobs.min(count) {
-            threads.spawn(|| loop {
-                let item = next.fetch_add(1, Relaxed);
-                if item >= count {
-                    return;
-                }
-                let made = work(item);
-                done.lock().expect("no holder panics").push((item, made));
-            });
-        }
+    let done = Mutex::new(BTreeMap::new());
+    first(jobs, count, |item| {
+        let made = work(item);
+        done.lock().expect("no holder panics").insert(item, made);
+        false
     });
-    let mut done = done.into_inner().expect("no holder panics");
-    done.sort_by_key(|(item, _)| *item);
-    done.into_iter().map(|(_, made)| made).collect()
+    done.into_inner().expect("no holder panics").into_values().collect()
+}
+
+/// Runs `work` on so many threads, and returns one of their errors.
+pub fn workers(jobs: usize, work: impl Fn() -> anyhow::Result<()> + Sync) -> anyhow::Result<()> {
+    each(jobs, jobs, |_| work()).into_iter().collect()
 }
 
 #[cfg(test)]

@@ -82,25 +82,18 @@ pub fn write_page(path: &Path, report: &Report, line: String) -> Result<()> {
 }
 
 fn page(report: &Report, line: String) -> String {
+    let Report { commit, findings, waits, errors, timeline, .. } = report;
+    let (wait_graph, timeline) = (waits::graph(waits), timeline.as_deref());
+    let data = Data { line, commit, findings, waits, wait_graph, errors, timeline };
     // Within a script element, only its end would be interpreted.
-    let data = serde_json::to_string(&Data::of(report, line)).unwrap_or_default().replace("</", "<\\/");
-    let parts = [
-        ("{{title}}", format!("seed {}: {}", report.seed, report.verdict)),
-        ("{{style}}", include_str!("page/style.css").to_owned()),
-        ("{{library}}", LIBRARY.to_owned()),
-        ("{{script}}", SCRIPT.concat()),
-        ("{{data}}", data),
-    ];
-    let mut page = String::new();
-    let mut rest = include_str!("page/page.html");
-    while let Some((at, (mark, part))) =
-        parts.iter().filter_map(|part| Some((rest.find(part.0)?, part))).min_by_key(|(at, _)| *at)
-    {
-        page.push_str(&rest[..at]);
-        page.push_str(part);
-        rest = &rest[at + mark.len()..];
-    }
-    page + rest
+    let data = serde_json::to_string(&data).unwrap_or_default().replace("</", "<\\/");
+    // The marks are replaced from the last to the first, so that a mark within a part is never the first of its kind.
+    include_str!("page/page.html")
+        .replacen("{{script}}", &SCRIPT.concat(), 1)
+        .replacen("{{library}}", LIBRARY, 1)
+        .replacen("{{data}}", &data, 1)
+        .replacen("{{style}}", include_str!("page/style.css"), 1)
+        .replacen("{{title}}", &format!("seed {}: {}", report.seed, report.verdict), 1)
 }
 
 /// What the page's script gets.
@@ -113,20 +106,6 @@ struct Data<'a> {
     wait_graph: Vec<waits::Arrow<'a>>,
     errors: &'a [String],
     timeline: Option<&'a Timeline>,
-}
-
-impl<'a> Data<'a> {
-    fn of(report: &'a Report, line: String) -> Self {
-        Data {
-            line,
-            commit: &report.commit,
-            findings: &report.findings,
-            waits: &report.waits,
-            wait_graph: waits::graph(&report.waits),
-            errors: &report.errors,
-            timeline: report.timeline.as_deref(),
-        }
-    }
 }
 
 /// What happened in a run. Times are virtual, in microseconds. Lanes are indexes of `lanes`.
