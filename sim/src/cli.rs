@@ -243,16 +243,20 @@ pub fn range(text: &str) -> Result<Range<u64>, String> {
     Ok(range)
 }
 
+/// The arguments of a command with these flags.
+#[cfg(test)]
+pub fn parsed<T: Args>(flags: &[&str]) -> T {
+    let command = T::augment_args(clap::Command::new("test").no_binary_name(true));
+    T::from_arg_matches(&command.get_matches_from(flags)).unwrap()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_replay_has_a_watchdog_by_default() {
-        let parse = |args: &[&str]| match Cli::parse_from([&["norn-sim", "replay"], args].concat()).command {
-            Command::Replay(args) => args.run_options().stall_limit,
-            other => panic!("{other:?}"),
-        };
+        let parse = |flags: &[&str]| parsed::<ReplayArgs>(flags).run_options().stall_limit;
         assert_eq!(parse(&[]), Some(Duration::from_secs(20)));
         assert_eq!(parse(&["--stall-limit", "0"]), None);
     }

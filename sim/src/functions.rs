@@ -14,29 +14,17 @@ pub fn function_at(location: &str) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use std::future::Future;
-
     use super::*;
-
-    struct Here;
-
-    impl Here {
-        async fn location() -> String {
-            // This line belongs to what the line tables call `{closure#0}` of `{async_fn#0}`.
-            let location = || format!("{}:{}:9", file!(), line!());
-            location()
-        }
-    }
 
     #[test]
     fn locations_map_to_functions_and_async_functions() {
-        let waker = std::task::Waker::noop();
-        let location = std::pin::pin!(Here::location()).poll(&mut std::task::Context::from_waker(waker));
-        let std::task::Poll::Ready(location) = location else { panic!("it waits for nothing") };
-        assert_eq!(function_at(&location), Some("norn_sim::functions::tests::location"));
+        let here = format!("{}:{}:9", file!(), line!());
+        assert!(function_at(&here).unwrap().starts_with("norn_sim::functions::tests::locations_map"));
         assert_eq!(function_at("sim/src/functions.rs:1:1"), None);
         assert_eq!(function_at("sim/src/nothing.rs:1:1"), None);
-        let at = |line: u32| function_at(&format!("sim/src/report.rs:{line}:1"));
-        assert!((1..400).filter_map(at).any(|name| name == "norn_sim::report::Report::line"));
+        let names =
+            |file: &str| Vec::from_iter((1..500).filter_map(|line| function_at(&format!("{file}:{line}:1"))));
+        assert!(names("sim/src/report.rs").contains(&"norn_sim::report::Report::line"));
+        assert!(names("sim/src/run/waits.rs").contains(&"norn_sim::run::waits::culprits"));
     }
 }

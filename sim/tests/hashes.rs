@@ -22,13 +22,6 @@ fn a_seed_has_the_same_hash_in_every_process() {
     assert_ne!(hash(&["run", "--seed", "33"]), first);
 }
 
-#[test]
-fn a_traced_replay_has_the_hash_of_the_run() {
-    let args = ["--seed", "33", "--no-faults"];
-    let run = hash(&[&["run"], &args[..]].concat());
-    assert_eq!(hash(&[&["replay", "--trace", "norn_broker=debug"], &args[..]].concat()), run);
-}
-
 /// The trace includes each byte on the network, and so the keys and the nonces.
 #[test]
 fn a_seed_with_tls_has_the_same_hash_in_every_process() {

@@ -104,12 +104,11 @@ fn a_passed_run_cannot_be_shrunk() {
 #[test]
 fn an_invalid_tape_fails_the_harness() {
     let dir = Dir::new("bad-tape");
-    for (change, expected) in [
+    for ((at, field, value), expected) in [
         (("world/phases", "chaos", json!(1)), "unknown field world.phases.chaos"),
         (("faults/0", "broker", json!(9)), "faults[0]: there is no broker 9"),
         (("faults/0", "kind", json!("kil")), "unknown variant `kil`"),
     ] {
-        let ((at, field, value), expected) = (change, expected);
         let fault = json!({ "at_ms": 5, "kind": "kill", "broker": 0, "down_ms": 5 });
         let tape = dir.tape("tape.json", |tape| {
             tape["faults"] = json!([fault]);

@@ -324,22 +324,14 @@ fn print_board(hunter: &Hunter, searches: &[Search<'_>]) {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-
     use super::*;
+    use crate::cli::parsed;
     use crate::report::Finding;
-
-    #[derive(Parser)]
-    struct Command {
-        #[command(flatten)]
-        args: MutantsArgs,
-    }
 
     #[test]
     fn only_a_quick_run_spares_a_mutant_and_only_a_rare_one() {
         let is_spared = |flags: &[&str], budget, quick| {
-            let args = Command::parse_from(["mutants"].iter().chain(flags)).args;
-            is_too_rare(&args, &Mutant { budget, quick, ..search::tests::mutant("") })
+            is_too_rare(&parsed(flags), &Mutant { budget, quick, ..search::tests::mutant("") })
         };
         assert!(is_spared(&["--quick"], QUICK_BUDGET_MAX + 1, false));
         assert!(!is_spared(&["--quick"], QUICK_BUDGET_MAX, false));
@@ -349,10 +341,7 @@ mod tests {
 
     #[test]
     fn a_mutant_that_needs_a_tape_is_searched_for_only_by_its_name() {
-        let selects = |names: &[&str], header| {
-            let args = Command::parse_from(["mutants"].iter().chain(names)).args;
-            is_selected(&args, &search::tests::mutant(header))
-        };
+        let selects = |names: &[&str], header| is_selected(&parsed(names), &search::tests::mutant(header));
         assert!(selects(&[], "") && !selects(&["other"], ""));
         assert!(selects(&["m"], "found: by a tape") && !selects(&[], "found: by a tape"));
     }

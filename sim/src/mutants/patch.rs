@@ -148,24 +148,14 @@ mod tests {
     }
 
     #[test]
-    fn insufficient_checks_are_parsed_separately() {
-        let text = TEXT.replace("budget: 7", "also: order, hw-monotonic");
-        let mutant = Mutant::parse(Path::new("dir/m.patch"), &text).unwrap();
-        assert_eq!(mutant.also, ["order", "hw-monotonic"]);
-        assert!(!mutant.lists("order"));
-    }
-
-    #[test]
-    fn a_mutant_of_every_seed_needs_no_passing_seed() {
-        let text = TEXT.replace("budget: 7", "found: in every seed\nquick: yes");
-        let mutant = Mutant::parse(Path::new("dir/m.patch"), &text).unwrap();
-        assert!(mutant.at_boot && mutant.everywhere && mutant.quick);
-    }
-
-    #[test]
-    fn an_older_header_is_read() {
-        let text = TEXT.replace("budget: 7", "budget: 301\nseed: 5\nlikelier: full-disk\nlacks: a check");
-        assert_eq!(Mutant::parse(Path::new("dir/m.patch"), &text).unwrap().seed, Some(5));
+    fn optional_and_older_lines_are_read() {
+        let with =
+            |lines: &str| Mutant::parse(Path::new("m.patch"), &TEXT.replace("budget: 7", lines)).unwrap();
+        let insufficient = with("also: order, hw-monotonic");
+        assert!(insufficient.also == ["order", "hw-monotonic"] && !insufficient.lists("order"));
+        let common = with("found: in every seed\nquick: yes");
+        assert!(common.at_boot && common.everywhere && common.quick);
+        assert_eq!(with("budget: 301\nseed: 5\nlikelier: full-disk\nlacks: a check").seed, Some(5));
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Tests of the runner with whole worlds, mostly without clients.
 
+use std::collections::BTreeMap;
+
 use norn_clients::workload::Role;
 
 use super::*;
@@ -81,42 +83,25 @@ fn a_fault_without_a_target_is_not_counted() {
     let nothing = vec![
         Fault::BitFlip { broker: 0, file: 1, batch: 2, bit: 3, log: None, in_epoch: false },
         Fault::ClientCrash { client: 9, down_ms: 100 },
+        Fault::DiskError { broker: 0, op: DiskVerb::Read, count: 1_000_000, for_ms: 1, stays_ms: 0 },
     ];
-    assert!(passes(with_faults(empty(4), nothing)).faults.is_empty());
+    assert_eq!(passes(with_faults(empty(4), nothing)).faults, BTreeMap::new());
 }
 
 #[test]
-fn a_fault_of_a_missing_client_does_not_affect_others() {
+fn a_fault_that_no_client_or_write_meets_is_not_counted() {
     let (broker, client, for_ms) = (0, Some(99), 1_000);
     let nothing = vec![
         Fault::LinkSlow { broker, client, factor: 5, for_ms },
         Fault::LinkLoss { broker, client, percent: 30, for_ms },
         Fault::LinkCut { broker, client, cut: Direction::Both, for_ms },
         Fault::LinkReset { broker, client },
+        Fault::DiskError { broker, op: DiskVerb::Sync, count: 1, for_ms: 0, stays_ms: 0 },
+        Fault::DiskFull { broker, room_bytes: 0, for_ms: 0 },
+        Fault::Pause { broker, for_ms: 0 },
+        Fault::DiskFull { broker, room_bytes: 1 << 40, for_ms: 500 },
     ];
-    assert!(passes(with_faults(busy(3), nothing)).faults.is_empty());
-}
-
-#[test]
-fn a_fault_without_duration_is_not_counted() {
-    let nothing = vec![
-        Fault::DiskError { broker: 0, op: DiskVerb::Sync, count: 1, for_ms: 0, stays_ms: 0 },
-        Fault::DiskFull { broker: 0, room_bytes: 0, for_ms: 0 },
-        Fault::Pause { broker: 0, for_ms: 0 },
-    ];
-    assert!(passes(with_faults(busy(3), nothing)).faults.is_empty());
-}
-
-#[test]
-fn a_disk_error_without_a_failed_operation_is_not_counted() {
-    let unmet = Fault::DiskError { broker: 0, op: DiskVerb::Read, count: 1_000_000, for_ms: 1, stays_ms: 0 };
-    assert!(passes(with_faults(empty(4), vec![unmet])).faults.is_empty());
-}
-
-#[test]
-fn a_full_disk_without_a_failed_write_is_not_counted() {
-    let unmet = Fault::DiskFull { broker: 0, room_bytes: 1 << 40, for_ms: 500 };
-    assert!(passes(with_faults(busy(3), vec![unmet])).faults.is_empty());
+    assert_eq!(passes(with_faults(busy(3), nothing)).faults, BTreeMap::new());
 }
 
 #[test]
@@ -200,17 +185,11 @@ fn an_invalid_broker_configuration_fails_the_harness() {
 }
 
 #[test]
-fn a_world_can_end_early() {
-    let report = run(empty(7), RunOptions { until: Some(Duration::from_secs(20)), ..RunOptions::default() });
+fn a_world_can_end_early_with_and_without_clients() {
+    let options = RunOptions { until: Some(Duration::from_secs(20)), ..RunOptions::default() };
+    let [report, with_clients] = [empty(7), Tape::large(5)].map(|tape| run(tape, options.clone()));
     assert!((19.0..21.0).contains(&report.virtual_s), "{}", report.virtual_s);
-    assert_eq!(report.verdict, Verdict::NotJudged);
-}
-
-#[test]
-fn a_world_with_clients_can_end_early() {
-    let report =
-        run(Tape::large(5), RunOptions { until: Some(Duration::from_secs(20)), ..RunOptions::default() });
-    assert_eq!(report.verdict, Verdict::NotJudged);
+    assert_eq!([report.verdict, with_clients.verdict], [Verdict::NotJudged; 2]);
 }
 
 #[test]

@@ -303,24 +303,8 @@ mod tests {
         assert_eq!(aside, 3);
     }
 
-    fn args(one_in: u64) -> SweepArgs {
-        SweepArgs {
-            seeds: None,
-            shard: Shard::WHOLE,
-            minutes: None,
-            jobs: None,
-            json: None,
-            resume: false,
-            junit: None,
-            badge: None,
-            guided: false,
-            wall_limit: 1,
-            stall_limit: 1,
-            twice_one_in: one_in,
-            no_faults: false,
-            clusters: false,
-            fail_fast: false,
-        }
+    fn args(twice_one_in: u64) -> SweepArgs {
+        SweepArgs { twice_one_in, ..crate::cli::parsed(&[]) }
     }
 
     #[test]

@@ -24,10 +24,6 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// A sweep on one machine.
-    #[cfg(test)]
-    pub const WHOLE: Shard = Shard { index: 1, count: 1 };
-
     pub fn contains(self, seed: u64) -> bool {
         seed % self.count == self.index - 1
     }
@@ -154,7 +150,7 @@ mod tests {
         for seed in 5..50 {
             assert_eq!(shards.iter().filter(|shard| shard.contains(seed)).count(), 1);
         }
-        for shard in shards.into_iter().chain([Shard::WHOLE]) {
+        for shard in shards.into_iter().chain([Shard { index: 1, count: 1 }]) {
             let seeds = 5..50;
             assert_eq!(shard.count_in(&seeds), seeds.filter(|seed| shard.contains(*seed)).count() as u64);
         }
