@@ -4,17 +4,15 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::{CreateTopicsRequest, MetadataRequest, ProduceRequest};
-use kafka_protocol::protocol::StrBytes;
+use kafka_protocol::messages::ProduceRequest;
 use norn_env::seeded::Stream;
 use norn_env::{clock, task};
 use tokio::sync::watch;
 
-use super::errors::{REQUEST_TIMED_OUT, TOPIC_ALREADY_EXISTS};
+use super::errors::REQUEST_TIMED_OUT;
+use super::requests;
+use super::scenarios::common;
 use crate::check::{Content, History};
-use crate::client::topic_name;
 use crate::client::{
     encode_batch, produce_request, BatchSpec, CallError, ClientOptions, Cluster, ProduceAnswer, VersionChoice,
 };
@@ -140,10 +138,7 @@ async fn load(mut cluster: Cluster, bootstrap: Vec<SocketAddr>, partition: u32) 
 
 async fn is_in_sync(cluster: &mut Cluster) -> Result<bool, CallError> {
     let connection = cluster.any().await;
-    let topics = vec![MetadataRequestTopic::default().with_name(Some(topic_name(TOPIC)))];
-    let request =
-        |_| MetadataRequest::default().with_topics(Some(topics)).with_allow_auto_topic_creation(false);
-    let (response, _) = cluster.call(&connection, 4, request).await?;
+    let (response, _) = cluster.call(&connection, 4, |_| common::metadata(TOPIC)).await?;
     let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
     let in_sync = partitions.filter(|partition| partition.isr_nodes.len() == partition.replica_nodes.len());
     Ok(in_sync.count() == PARTITIONS as usize)
@@ -159,23 +154,10 @@ fn client(seed: u64, number: u32, bootstrap: Vec<SocketAddr>, request_timeout_ms
 
 async fn create_topic(mut cluster: Cluster, name: &str, partitions: i32, replication_factor: i16) {
     // Under `async`, a partition may have to wait for the one broker that is without power.
-    let sync = CreatableTopicConfig::default()
-        .with_name(StrBytes::from_static_str("flush.mode"))
-        .with_value(Some(StrBytes::from_static_str("sync")));
-    let topic = CreatableTopic::default()
-        .with_name(topic_name(name))
-        .with_num_partitions(partitions)
-        .with_replication_factor(replication_factor)
-        .with_configs(vec![sync]);
-    loop {
-        let connection = cluster.any().await;
-        let topics = vec![topic.clone()];
-        let request = |_| CreateTopicsRequest::default().with_topics(topics).with_timeout_ms(5_000);
-        let created = cluster.call(&connection, 2, request).await;
-        let errors = created.iter().flat_map(|(response, _)| response.topics.iter().map(|it| it.error_code));
-        if errors.into_iter().any(|error| matches!(error, 0 | TOPIC_ALREADY_EXISTS)) {
-            return;
-        }
+    let sync = common::config("flush.mode", Some("sync"));
+    let topic =
+        requests::topic(name, partitions).with_replication_factor(replication_factor).with_configs(sync);
+    while !common::create(&mut cluster, topic.clone(), 5_000).await {
         cluster.hang_up();
         clock::sleep(RETRY_PAUSE).await;
     }

@@ -2,11 +2,6 @@
 //! be. Each has one right answer, and what was rejected must never be read.
 
 use bytes::Bytes;
-use kafka_protocol::messages::create_topics_request::{
-    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig,
-};
-use kafka_protocol::messages::{BrokerId, CreateTopicsRequest};
-use norn_env::clock;
 
 use super::actor::Actor;
 use super::errors::{
@@ -14,11 +9,11 @@ use super::errors::{
     INVALID_REPLICA_ASSIGNMENT, INVALID_TIMESTAMP, INVALID_TOPIC, MESSAGE_TOO_LARGE, RECORD_LIST_TOO_LARGE,
 };
 use super::idempotent::compression;
-use super::requests::TIMEOUT_MS;
+use super::requests::{self, TIMEOUT_MS};
+use super::scenarios::common::{assigned, config};
 use crate::check::{Content, Event, TopicPartition};
 use crate::client::{
-    encode_batch, produce_request, topic_name, BatchSpec, CallError, Compression, Connection, Defect,
-    ProduceAnswer,
+    encode_batch, produce_request, topic_name, BatchSpec, CallError, Connection, Defect, ProduceAnswer,
 };
 
 /// The value of `max.message.bytes` of the topics that get these batches. Kafka's default would take too long on slow networks.
@@ -61,16 +56,9 @@ pub fn padded_to(batch: BatchSpec, len: usize) -> BatchSpec {
 
 /// A batch with one record: its description, its bytes, and the right error codes.
 fn draw_batch(actor: &Actor, first: Content) -> (String, Bytes, &'static [i16]) {
-    let (rng, timestamp) = (actor.cluster.rng(), clock::wall_ms());
-    let small = BatchSpec {
-        first,
-        count: 1,
-        padding: 30,
-        compression: Compression::None,
-        producer: None,
-        timestamp,
-        scatter_ms: 0,
-    };
+    let (rng, small) = (actor.cluster.rng(), BatchSpec { padding: 30, ..BatchSpec::single(first) });
+    let compressed =
+        |spec: BatchSpec| encode_batch(&BatchSpec { compression: compression(rng, actor.plan.zstd), ..spec });
     let of_len = |len| encode_batch(&padded_to(small, len));
     match rng.below(6) {
         0 => ("a batch of the largest size".into(), of_len(BATCH_BYTES_MAX), &[0]),
@@ -80,21 +68,13 @@ fn draw_batch(actor: &Actor, first: Content) -> (String, Bytes, &'static [i16]) 
             &[MESSAGE_TOO_LARGE, RECORD_LIST_TOO_LARGE],
         ),
         2 => {
-            let spec = BatchSpec {
-                padding: BATCH_BYTES_MAX * 9 / 10,
-                compression: compression(rng, actor.plan.zstd),
-                ..small
-            };
-            ("a large compressed batch".into(), encode_batch(&spec), &[0])
+            let large = BatchSpec { padding: BATCH_BYTES_MAX * 9 / 10, ..small };
+            ("a large compressed batch".into(), compressed(large), &[0])
         }
         3 => {
-            let spec = BatchSpec {
-                timestamp: timestamp + NEXT_MONTH_MS,
-                compression: compression(rng, actor.plan.zstd),
-                ..small
-            };
+            let early = BatchSpec { timestamp: small.timestamp + NEXT_MONTH_MS, ..small };
             let expected: &[i16] = if actor.plan.default_append_time { &[0] } else { &[INVALID_TIMESTAMP] };
-            ("a record of the future".into(), encode_batch(&spec), expected)
+            ("a record of the future".into(), compressed(early), expected)
         }
         _ => {
             let defect = rng.pick(&Defect::ALL);
@@ -109,29 +89,18 @@ fn draw_batch(actor: &Actor, first: Content) -> (String, Bytes, &'static [i16]) 
 
 /// Asks for a topic that cannot be, or only validates one. A later answer would show if the topic was created all the same.
 pub async fn create_nothing(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
-    let valid = CreatableTopic::default()
-        .with_name(topic_name("never"))
-        .with_num_partitions(1)
-        .with_replication_factor(1);
-    let config = |name: &'static str| {
-        vec![CreatableTopicConfig::default().with_name(name.into()).with_value(Some("soon".into()))]
-    };
-    let assigned = |topic: CreatableTopic, brokers: &[i32]| {
-        let assignment = CreatableReplicaAssignment::default()
-            .with_broker_ids(brokers.iter().copied().map(BrokerId).collect());
-        topic.with_num_partitions(-1).with_replication_factor(-1).with_assignments(vec![assignment])
-    };
+    let valid = requests::topic("never", 1).with_replication_factor(1);
     let (topic, expected) = match actor.cluster.rng().below(9) {
         0 => (valid.with_name(topic_name("never/ever")), INVALID_TOPIC),
         1 => (valid.with_num_partitions(0), INVALID_PARTITIONS),
         2 => (valid.with_replication_factor(99), INVALID_REPLICATION_FACTOR),
-        3 => (valid.with_configs(config("retention.ms")), INVALID_CONFIG),
-        4 => (valid.with_configs(config("no.such.setting")), INVALID_CONFIG),
-        5 => (assigned(valid, &[1, 1]), INVALID_REPLICA_ASSIGNMENT),
-        6 => (assigned(valid, &[99]), INVALID_REPLICA_ASSIGNMENT),
+        3 => (valid.with_configs(config("retention.ms", Some("soon"))), INVALID_CONFIG),
+        4 => (valid.with_configs(config("no.such.setting", Some("soon"))), INVALID_CONFIG),
+        5 => (assigned("never", &[&[1, 1]]), INVALID_REPLICA_ASSIGNMENT),
+        6 => (assigned("never", &[&[99]]), INVALID_REPLICA_ASSIGNMENT),
         _ => (valid, 0),
     };
-    let request = CreateTopicsRequest::default().with_topics(vec![topic.clone()]).with_timeout_ms(TIMEOUT_MS);
+    let request = requests::create(topic.clone());
     let request = request.with_validate_only(expected == 0 || actor.cluster.rng().chance(0.5));
     let (response, _) = actor.cluster.call(connection, 4, |_| request).await?;
     // All brokers may be fenced.

@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use kafka_protocol::messages::create_topics_request::CreatableReplicaAssignment;
-use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::{BrokerId, MetadataRequest, MetadataResponse, ProduceRequest};
+use kafka_protocol::messages::MetadataResponse;
 use kafka_protocol::protocol::Request;
 use norn_env::clock;
 use norn_env::seeded::Stream;
@@ -15,17 +13,15 @@ use norn_env::seeded::Stream;
 use super::errors::{passes, INVALID_PARTITIONS, TOPIC_ALREADY_EXISTS};
 use super::racks::RACKS;
 use super::requests::{self, TIMEOUT_MS};
-use crate::check::{Content, History};
-use crate::client::{
-    encode_batch, produce_request, topic_name, BatchSpec, CallError, ClientOptions, Cluster, FetchFrom,
-    FetchLimits, Fetcher, ProduceAnswer, VersionChoice,
-};
+use super::scenarios::common;
+use crate::check::Content;
+use crate::client::{BatchSpec, Cluster, FetchFrom, FetchLimits, Fetcher};
 
 const TOPIC: &str = "node-down";
 /// The partitions of the topic when it is created, and when it has grown.
 const PARTITIONS: [i32; 2] = [3, 7];
 /// The partitions that one broker leads beforehand, so that the totals of the brokers differ.
-const SKEW: i32 = 4;
+const SKEW: usize = 4;
 const REQUEST_TIMEOUT_MS: u64 = 5_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -42,13 +38,8 @@ pub async fn administer(seed: u64, others: Vec<(i32, SocketAddr)>, down: Down) -
     let (up, bootstrap): (Vec<i32>, Vec<SocketAddr>) = others.into_iter().unzip();
     let (replicas, absent) = (up.len() + 1, down.node);
     // One broker answers all requests, so each response shows the changes before it.
-    let mut cluster = client(seed, "node-down", bootstrap[..1].to_vec());
-    let on_first = |index| {
-        CreatableReplicaAssignment::default()
-            .with_partition_index(index)
-            .with_broker_ids(vec![BrokerId(up[0])])
-    };
-    let skewed = requests::topic("skewed", -1).with_assignments((0..SKEW).map(on_first).collect());
+    let mut cluster = client(seed, "node-down", &bootstrap[..1]);
+    let skewed = common::assigned("skewed", &[&up[..1]; SKEW]);
     let topic = requests::topic(TOPIC, PARTITIONS[0]).with_replication_factor(replicas as i16);
     for topic in [skewed, topic] {
         let create = requests::create(topic);
@@ -57,16 +48,14 @@ pub async fn administer(seed: u64, others: Vec<(i32, SocketAddr)>, down: Down) -
     }
     let grow = requests::grow(TOPIC, PARTITIONS[1]);
     change(&mut cluster, bootstrap[0], grow, INVALID_PARTITIONS, |it| it.results[0].error_code).await?;
-    let metadata = call(&mut cluster, bootstrap[0], describe()).await;
+    let metadata = call(&mut cluster, bootstrap[0], common::metadata(TOPIC)).await;
     if down.was_stopped && metadata.brokers.iter().any(|broker| broker.node_id.0 == absent) {
         return Err(format!("Metadata lists node {absent}"));
     }
     check_placement(&metadata, &up)?;
     for partition in 0..PARTITIONS[1] {
-        while produce(&mut cluster, partition).await != Ok(true) {
-            cluster.forget(TOPIC);
-            cluster.pause().await;
-        }
+        let batch = BatchSpec::single(Content { client: cluster.client(), stream: 0, counter: 0 });
+        common::produce(&mut cluster, (TOPIC, partition), -1, TIMEOUT_MS, batch).await;
     }
     check_read_replicas(&mut cluster, absent).await
 }
@@ -92,9 +81,9 @@ async fn check_read_replicas(cluster: &mut Cluster, absent: i32) -> Result<(), S
 /// Waits until all replicas of the topic are in sync.
 pub async fn until_in_sync(seed: u64, bootstrap: Vec<SocketAddr>) {
     let (asked, replicas) = (bootstrap[0], bootstrap.len());
-    let mut cluster = client(seed, "node-back", bootstrap);
+    let mut cluster = client(seed, "node-back", &bootstrap);
     loop {
-        let metadata = call(&mut cluster, asked, describe()).await;
+        let metadata = call(&mut cluster, asked, common::metadata(TOPIC)).await;
         let partitions = metadata.topics.iter().flat_map(|topic| &topic.partitions);
         if partitions.filter(|partition| partition.isr_nodes.len() == replicas).count()
             == PARTITIONS[1] as usize
@@ -125,14 +114,8 @@ fn check_placement(metadata: &MetadataResponse, up: &[i32]) -> Result<(), String
     }
 }
 
-fn client(seed: u64, name: &str, bootstrap: Vec<SocketAddr>) -> Cluster {
-    let options = ClientOptions { versions: VersionChoice::Newest, request_timeout_ms: REQUEST_TIMEOUT_MS };
-    Cluster::new(0, name, bootstrap, &options, History::new(), Stream::detached(seed, name))
-}
-
-fn describe() -> MetadataRequest {
-    let topic = MetadataRequestTopic::default().with_name(Some(topic_name(TOPIC)));
-    MetadataRequest::default().with_topics(Some(vec![topic])).with_allow_auto_topic_creation(false)
+fn client(seed: u64, name: &str, bootstrap: &[SocketAddr]) -> Cluster {
+    common::client(name, bootstrap, REQUEST_TIMEOUT_MS, Stream::detached(seed, name))
 }
 
 /// Repeats a request until the broker responds.
@@ -168,15 +151,4 @@ async fn change<R: Request + Clone + 'static>(
             _ => return Err(format!("a topic cannot be created or grown: error {error}")),
         }
     }
-}
-
-/// Whether one record with `acks=all` is acknowledged.
-async fn produce(cluster: &mut Cluster, partition: i32) -> Result<bool, CallError> {
-    let (connection, id) = cluster.leader(TOPIC, partition).await;
-    let spec = BatchSpec::single(Content { client: cluster.client(), stream: 0, counter: 0 });
-    let request = |version| {
-        produce_request(version, -1, TIMEOUT_MS, (TOPIC, id), vec![(partition, encode_batch(&spec))])
-    };
-    let (response, _) = cluster.call::<ProduceRequest>(&connection, 7, request).await?;
-    Ok(ProduceAnswer::all(&response).first().is_some_and(|answer| answer.error == 0))
 }

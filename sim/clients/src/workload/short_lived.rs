@@ -5,9 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
-use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
-use kafka_protocol::messages::{DeleteTopicsRequest, ProduceRequest};
+use kafka_protocol::messages::ProduceRequest;
 use norn_env::clock::{self, Duration};
 use uuid::Uuid;
 
@@ -18,10 +16,9 @@ use super::errors::{
 };
 use super::reading::{latest, read_to, wait_until_new, Reading, TRANSFERRED_IN_TIME};
 use super::requests::{self, TIMEOUT_MS};
+use super::scenarios::common;
 use super::{limits, own_group};
 use crate::check::{Content, Event, TopicFacts, TopicPartition, Trim};
-use crate::client::topic_name;
-use crate::client::Compression;
 use crate::client::{
     encode_batch, produce_request, BatchSpec, CallError, Connection, Pending, ProduceAnswer,
 };
@@ -118,9 +115,8 @@ async fn read_all(actor: &mut Actor, tp: &TopicPartition) {
 /// Creates a topic with one partition. Returns its id if this request created it.
 async fn create(actor: &mut Actor, name: &Arc<str>) -> Option<Uuid> {
     let connection = actor.cluster.any().await;
-    let limit = CreatableTopicConfig::default().with_name("max.message.bytes".into());
-    let limit = limit.with_value(Some(limits::BATCH_BYTES_MAX.to_string().into()));
-    let request = |_| requests::create(requests::topic(name, 1).with_configs(vec![limit]));
+    let limit = common::config("max.message.bytes", Some(&limits::BATCH_BYTES_MAX.to_string()));
+    let request = |_| requests::create(requests::topic(name, 1).with_configs(limit));
     // From version 7 on, the response contains the id.
     let (response, span) = actor.cluster.call(&connection, 7, request).await.ok()?;
     let [result] = &response.topics[..] else {
@@ -247,9 +243,7 @@ async fn send<'a>(
     count: u32,
 ) -> Result<Pending<'a, ProduceRequest>, CallError> {
     let version = actor.cluster.version::<ProduceRequest>(connection, 3)?;
-    let compression = Compression::None;
-    let timestamp = clock::wall_ms();
-    let spec = BatchSpec { first, count, padding: 30, compression, producer: None, timestamp, scatter_ms: 0 };
+    let spec = BatchSpec { count, padding: 30, ..BatchSpec::single(first) };
     let parts = vec![(tp.partition, encode_batch(&spec))];
     let request = produce_request(version, -1, TIMEOUT_MS, (&tp.topic, tp.id), parts);
     connection.send_at(version, &request).await
@@ -283,13 +277,10 @@ async fn delete(actor: &mut Actor, tp: &TopicPartition) -> bool {
     let connection = actor.cluster.any().await;
     actor.record(Event::DeleteTopicAsked { topic: tp.topic.clone(), id: tp.id });
     let request = |version: i16| {
-        let request = DeleteTopicsRequest::default().with_timeout_ms(TIMEOUT_MS);
-        match version {
-            6.. => {
-                request.with_topics(vec![DeleteTopicState::default().with_name(None).with_topic_id(tp.id)])
-            }
-            _ => request.with_topic_names(vec![topic_name(&tp.topic)]),
-        }
+        let mut request = requests::delete(version, &[&*tp.topic]);
+        // The versions that have this list take the id instead of the name.
+        request.topics.iter_mut().for_each(|topic| (topic.name, topic.topic_id) = (None, tp.id));
+        request
     };
     let Ok((response, span)) = actor.cluster.call(&connection, 1, request).await else { return false };
     match response.responses.first().map(|result| result.error_code) {

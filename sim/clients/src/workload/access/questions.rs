@@ -3,12 +3,10 @@
 use std::collections::BTreeMap;
 
 use kafka_protocol::messages::fetch_request::ReplicaState;
-use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{
     BrokerId, ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest, DescribeGroupsRequest,
-    DescribeTransactionsRequest, FetchRequest, GroupId, HeartbeatRequest, ListOffsetsRequest,
-    ListPartitionReassignmentsRequest, MetadataRequest, TransactionalId,
+    DescribeTransactionsRequest, FetchRequest, GroupId, HeartbeatRequest, ListPartitionReassignmentsRequest,
+    TransactionalId,
 };
 use kafka_protocol::protocol::StrBytes;
 use kafka_protocol::ResponseError;
@@ -16,14 +14,15 @@ use uuid::Uuid;
 
 use crate::check::{Content, Event, History, Operation, Resource, TopicPartition};
 use crate::client::{
-    encode_batch, produce_request, topic_name, BatchSpec, Cluster, Connection, FetchFrom, FetchLimits,
-    Fetcher, ProduceAnswer,
+    encode_batch, produce_request, BatchSpec, Cluster, Connection, FetchFrom, FetchLimits, Fetcher,
+    ProduceAnswer,
 };
 use crate::workload::errors::{
     CLUSTER_AUTHORIZATION_FAILED, GROUP_AUTHORIZATION_FAILED, TOPIC_AUTHORIZATION_FAILED,
     TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
 };
 use crate::workload::requests::{self, TIMEOUT_MS, TOPIC};
+use crate::workload::scenarios::common;
 
 pub const LIMITS: FetchLimits =
     FetchLimits { max_wait_ms: 0, min_bytes: 1, max_bytes: 2_000, partition_max_bytes: 300 };
@@ -116,14 +115,11 @@ impl Ask {
                 response.responses.first()?.partitions.first()?.error_code
             }
             Self::Metadata => {
-                let topic = MetadataRequestTopic::default().with_name(Some(topic_name(name)));
-                let request = MetadataRequest::default()
-                    .with_topics(Some(vec![topic]))
-                    .with_allow_auto_topic_creation(false);
+                let request = common::metadata(name);
                 cluster.call(to, 4, |_| request).await.ok()?.0.topics.first()?.error_code
             }
             Self::ListOffsets => {
-                let request = latest_offset(name);
+                let request = common::list_offset(name, -1);
                 cluster.call(to, 1, |_| request).await.ok()?.0.topics.first()?.partitions.first()?.error_code
             }
             Self::DescribeConfigs => {
@@ -188,10 +184,4 @@ fn fetch(version: i16, topic: &str, topic_id: Uuid, replica: i32) -> FetchReques
         }
         _ => request.with_replica_id(BrokerId(replica)),
     }
-}
-
-fn latest_offset(topic: &str) -> ListOffsetsRequest {
-    let partitions = vec![ListOffsetsPartition::default().with_timestamp(-1)];
-    let topic = ListOffsetsTopic::default().with_name(topic_name(topic)).with_partitions(partitions);
-    ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic])
 }

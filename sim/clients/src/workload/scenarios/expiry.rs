@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use kafka_protocol::messages::describe_producers_request::TopicRequest;
-use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
-use kafka_protocol::messages::{DescribeProducersRequest, ListOffsetsRequest, OffsetFetchRequest};
+use kafka_protocol::messages::{DescribeProducersRequest, OffsetFetchRequest};
 use norn_env::clock::{self, Instant};
 
+use super::common::list_offset;
 use super::groups::{commit, commit_request, group_id};
 use super::records::{plain, produce, sequenced};
 use super::session::{ensure, Session, Stop, CLUSTER, KNOWN_WITHIN};
@@ -98,9 +98,7 @@ pub async fn segments(session: &mut Session) -> Result<(), Stop> {
     }
     session.set((TOPIC, &name), "retention.bytes", Some(&(kept * len).to_string())).await?;
     let deadline = clock::now() + session.duration("log.retention.check.interval.ms").await? + KNOWN_WITHIN;
-    let earliest = vec![ListOffsetsPartition::default().with_timestamp(EARLIEST)];
-    let topics = vec![ListOffsetsTopic::default().with_name(topic_name(&name)).with_partitions(earliest)];
-    let request = ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(topics);
+    let request = list_offset(&name, EARLIEST);
     let mut start = 0;
     while start == 0 && clock::now() < deadline {
         clock::sleep(POLL_INTERVAL).await;

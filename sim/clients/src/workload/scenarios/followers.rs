@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kafka_protocol::messages::fetch_response::PartitionData;
-use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::{ApiVersionsRequest, BrokerId, MetadataRequest};
+use kafka_protocol::messages::{ApiVersionsRequest, BrokerId};
 use kafka_protocol::protocol::StrBytes;
 use norn_env::clock;
 use uuid::Uuid;
 
+use super::common;
 use super::records::{plain, produce};
 use super::session::{ensure, Session, Stop, KNOWN_WITHIN};
-use crate::client::{decode_batches, topic_name, FetchFrom, FetchLimits, Fetcher};
+use crate::client::{decode_batches, FetchFrom, FetchLimits, Fetcher};
 use crate::workload::errors::OFFSET_NOT_AVAILABLE;
 
 /// The last version that names topics.
@@ -44,8 +44,8 @@ pub async fn in_rack(session: &mut Session) -> Result<(), Stop> {
 }
 
 async fn read_from_follower(session: &mut Session, offset: i64) -> Result<(), Stop> {
-    let topic = MetadataRequestTopic::default().with_name(Some(topic_name(&session.name)));
-    let metadata = session.call(VERSION, &MetadataRequest::default().with_topics(Some(vec![topic]))).await?;
+    let request = common::metadata(&session.name);
+    let metadata = session.call(VERSION, &request).await?;
     let rack_of =
         |node: BrokerId| metadata.brokers.iter().find(|broker| broker.node_id == node)?.rack.clone();
     let mut partitions = metadata.topics.iter().flat_map(|topic| &topic.partitions);

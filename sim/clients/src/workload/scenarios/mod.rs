@@ -1,6 +1,7 @@
 //! `conformance`: scripts whose every step has one right outcome. They run after the faults, against brokers that have been through
 //! them, and cover what a random workload cannot judge: invalid requests, limits that are reached, and things that expire.
 
+pub(super) mod common;
 mod connections;
 mod expiry;
 mod fetches;

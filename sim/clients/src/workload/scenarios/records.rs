@@ -1,7 +1,6 @@
 //! Batches that contradict their producer's earlier ones, or their topic's settings.
 
 use kafka_protocol::ResponseError::{self, *};
-use norn_env::clock;
 use uuid::Uuid;
 
 use super::session::{ensure, Session, Stop};
@@ -14,20 +13,13 @@ const AGE_MS: i64 = 5 * 3_600_000;
 
 /// A batch of an idempotent producer, with one old record.
 pub fn sequenced(id: i64, epoch: i16, base: i32) -> BatchSpec {
-    BatchSpec {
-        first: Content { client: 0, stream: 0, counter: 0 },
-        count: 1,
-        padding: 0,
-        compression: Compression::Lz4,
-        producer: Some(Sequenced { id, epoch, base }),
-        timestamp: clock::wall_ms() - AGE_MS,
-        scatter_ms: 0,
-    }
+    BatchSpec { compression: Compression::Lz4, producer: Some(Sequenced { id, epoch, base }), ..plain() }
 }
 
 /// An uncompressed batch without a producer id, with one old record.
 pub fn plain() -> BatchSpec {
-    BatchSpec { compression: Compression::None, producer: None, ..sequenced(0, 0, 0) }
+    let record = BatchSpec::single(Content { client: 0, stream: 0, counter: 0 });
+    BatchSpec { timestamp: record.timestamp - AGE_MS, ..record }
 }
 
 /// Produces to partition 0. Returns the batch's offset.
@@ -46,13 +38,8 @@ pub async fn produce_to(
     expected: Option<ResponseError>,
     batch: BatchSpec,
 ) -> Result<i64, Stop> {
-    let request = produce_request(
-        9,
-        -1,
-        TIMEOUT_MS,
-        (&session.name, Uuid::nil()),
-        vec![(partition, encode_batch(&batch))],
-    );
+    let batches = vec![(partition, encode_batch(&batch))];
+    let request = produce_request(9, -1, TIMEOUT_MS, (&session.name, Uuid::nil()), batches);
     let response =
         session.expect(expected, (9, request), |r| r.responses[0].partition_responses[0].error_code).await?;
     Ok(response.responses[0].partition_responses[0].base_offset)

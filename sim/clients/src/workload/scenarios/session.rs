@@ -9,8 +9,8 @@ use kafka_protocol::ResponseError;
 use norn_env::clock;
 use norn_env::seeded::Stream;
 
-use crate::check::History;
-use crate::client::{CallError, ClientOptions, Cluster, VersionChoice};
+use super::common;
+use crate::client::{CallError, Cluster};
 use crate::workload::errors::TOPIC_ALREADY_EXISTS;
 use crate::workload::requests::{self, Resource, BROKER};
 
@@ -49,9 +49,7 @@ pub struct Session {
 }
 
 fn client(bootstrap: &[SocketAddr], rng: Stream) -> Cluster {
-    let options = ClientOptions { versions: VersionChoice::Newest, request_timeout_ms: 10_000 };
-    // The history of the world has ended.
-    Cluster::new(0, "scenario", bootstrap.to_vec(), &options, History::new(), rng)
+    common::client("scenario", bootstrap, 10_000, rng)
 }
 
 impl Session {

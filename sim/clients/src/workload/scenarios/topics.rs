@@ -1,7 +1,6 @@
 //! Creations, extensions, deletions and elections that cannot be carried out, and lookups of topics that do not exist.
 
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsAssignment;
-use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopicConfig};
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::describe_topic_partitions_request::Cursor;
 use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
@@ -12,6 +11,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::ResponseError::*;
 use uuid::Uuid;
 
+use super::common::{assigned, config};
 use super::session::{ensure, Session, Stop};
 use crate::client::topic_name;
 use crate::workload::requests::{self, topic};
@@ -76,28 +76,22 @@ pub async fn lookups(session: &mut Session) -> Result<(), Stop> {
 }
 
 async fn creations(session: &mut Session, name: &str) -> Result<(), Stop> {
-    let assigned = |name, partitions: &[(i32, &[i32])]| {
-        let assignment = |(index, brokers): &(i32, &[i32])| {
-            let brokers = brokers.iter().copied().map(BrokerId).collect();
-            CreatableReplicaAssignment::default().with_partition_index(*index).with_broker_ids(brokers)
-        };
-        topic(name, -1).with_assignments(partitions.iter().map(assignment).collect())
-    };
     let own = session.broker as i32 + 1;
-    let without_value = CreatableTopicConfig::default().with_name("retention.ms".into()).with_value(None);
+    let mut without_first = assigned("never", &[&[own]]);
+    without_first.assignments[0].partition_index = 1;
     for (error, topic) in [
         (Some(TopicAlreadyExists), topic(name, 3)),
-        (None, assigned("by.hand", &[(0, &[own])])),
+        (None, assigned("by.hand", &[&[own]])),
         (Some(InvalidTopicException), topic("by_hand", 1)),
         (Some(InvalidRequest), topic("__cluster_metadata", 1)),
         (Some(PolicyViolation), topic("never", i32::MAX)),
         (Some(InvalidReplicationFactor), topic("never", 1).with_replication_factor(0)),
-        (Some(InvalidConfig), topic("never", 1).with_configs(vec![without_value])),
-        (Some(InvalidRequest), assigned("never", &[(0, &[own])]).with_num_partitions(1)),
-        (Some(InvalidRequest), assigned("never", &[(0, &[own])]).with_replication_factor(1)),
-        (Some(InvalidReplicaAssignment), assigned("never", &[(1, &[own])])),
-        (Some(InvalidReplicaAssignment), assigned("never", &[(0, &[])])),
-        (Some(InvalidReplicaAssignment), assigned("never", &[(0, &[own]), (1, &[own, own + 1])])),
+        (Some(InvalidConfig), topic("never", 1).with_configs(config("retention.ms", None))),
+        (Some(InvalidRequest), assigned("never", &[&[own]]).with_num_partitions(1)),
+        (Some(InvalidRequest), assigned("never", &[&[own]]).with_replication_factor(1)),
+        (Some(InvalidReplicaAssignment), without_first),
+        (Some(InvalidReplicaAssignment), assigned("never", &[&[]])),
+        (Some(InvalidReplicaAssignment), assigned("never", &[&[own], &[own, own + 1]])),
     ] {
         session.expect(error, (7, requests::create(topic)), |r| r.topics[0].error_code).await?;
     }
