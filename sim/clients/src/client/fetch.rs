@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
+use kafka_protocol::messages::fetch_response::AbortedTransaction;
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
 use uuid::Uuid;
 
@@ -37,6 +38,7 @@ pub struct FetchFrom {
 }
 
 /// Creates the Fetch requests of one connection, all of one version.
+#[derive(Default)]
 pub struct Fetcher {
     version: i16,
     sessions: bool,
@@ -66,15 +68,7 @@ pub struct Fetched {
 impl Fetcher {
     /// Creates requests of this version; with sessions if requested and supported.
     pub fn new(version: i16, sessions: bool) -> Self {
-        let sessions = sessions && version >= SESSIONS;
-        Self {
-            version,
-            sessions,
-            session: 0,
-            epoch: 0,
-            sent_positions: BTreeMap::new(),
-            ids: BTreeMap::new(),
-        }
+        Self { version, sessions: sessions && version >= SESSIONS, ..Self::default() }
     }
 
     /// The version of all its requests.
@@ -164,6 +158,10 @@ impl Fetcher {
                 (_, epoch) => epoch + 1,
             };
         }
+        let aborted = |it: &AbortedTransaction| Aborted {
+            first_offset: it.first_offset,
+            producer_id: it.producer_id.0,
+        };
         let mut fetched = vec![];
         for topic in response.responses {
             let name = match self.version {
@@ -177,13 +175,7 @@ impl Fetcher {
                 high_watermark: part.high_watermark,
                 log_start: part.log_start_offset,
                 last_stable: part.last_stable_offset,
-                aborted:
-                    Vec::from_iter(
-                        part.aborted_transactions.iter().flatten().map(|it| Aborted {
-                            first_offset: it.first_offset,
-                            producer_id: it.producer_id.0,
-                        }),
-                    ),
+                aborted: part.aborted_transactions.iter().flatten().map(aborted).collect(),
                 records: part.records.unwrap_or_default(),
                 preferred: part.preferred_read_replica.0,
             }));

@@ -134,7 +134,8 @@ fn apply(steps: &[Step], from: &mut Bytes, to: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
-fn take(from: &mut Bytes, len: usize) -> Option<Bytes> {
+/// Removes the first bytes, if there are so many.
+pub fn take(from: &mut Bytes, len: usize) -> Option<Bytes> {
     (len <= from.len()).then(|| from.split_to(len))
 }
 

@@ -3,6 +3,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::batch::{compress, Batch, Compression, Record};
+use super::legacy::take;
 
 /// The length of a message's offset and size.
 const HEAD_LEN: usize = 12;
@@ -56,7 +57,7 @@ fn crc32(bytes: &[u8]) -> u32 {
 pub fn decode(bytes: &mut Bytes, has_timestamps: bool) -> Option<(i64, Result<Batch, String>)> {
     let mut head = bytes.get(..HEAD_LEN)?;
     let (offset, len) = (head.get_i64(), HEAD_LEN + head.get_u32() as usize);
-    let message = (len <= bytes.len()).then(|| bytes.split_to(len))?.slice(HEAD_LEN..);
+    let message = take(bytes, len)?.slice(HEAD_LEN..);
     let batch = get_message(message, offset, has_timestamps);
     Some((offset, batch.ok_or_else(|| format!("no valid message of format v{}", u8::from(has_timestamps)))))
 }
@@ -67,10 +68,7 @@ fn get_message(mut message: Bytes, offset: i64, has_timestamps: bool) -> Option<
     let timestamp = if has_timestamps { message.try_get_i64().ok()? } else { -1 };
     let mut field = || match message.try_get_i32().ok()? {
         -1 => Some(None),
-        len => usize::try_from(len)
-            .ok()
-            .filter(|len| *len <= message.len())
-            .map(|len| Some(message.split_to(len))),
+        len => take(&mut message, usize::try_from(len).ok()?).map(Some),
     };
     let record = Record { offset, timestamp, key: field()?, value: field()?, headers: vec![] };
     let has_append_time = has_timestamps && attributes == APPEND_TIME;

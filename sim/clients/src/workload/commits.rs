@@ -200,6 +200,15 @@ pub fn offsets_in(response: &OffsetFetchResponse) -> Option<Vec<Found<'_>>> {
     errors_in(response).iter().all(|error| *error == 0).then_some(found)
 }
 
+/// The numbers of these partitions by the names of their topics.
+pub fn by_topic<'a>(partitions: impl IntoIterator<Item = &'a TopicPartition>) -> BTreeMap<&'a str, Vec<i32>> {
+    let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+    for tp in partitions {
+        topics.entry(&tp.topic).or_default().push(tp.partition);
+    }
+    topics
+}
+
 /// Fetches a group's committed offsets. `None` if the coordinator is not available.
 pub async fn fetch_committed(
     actor: &mut Actor,
@@ -207,10 +216,7 @@ pub async fn fetch_committed(
     group: &Arc<str>,
     partitions: &[TopicPartition],
 ) -> Result<Option<BTreeMap<TopicPartition, i64>>, CallError> {
-    let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
-    for tp in partitions {
-        topics.entry(&tp.topic).or_default().push(tp.partition);
-    }
+    let topics = by_topic(partitions);
     let stable = actor.cluster.rng().chance(0.5);
     // Only from version 2 on.
     let all = actor.cluster.rng().chance(0.2);
@@ -218,33 +224,32 @@ pub async fn fetch_committed(
         |version: i16| fetch_request(version, group, Some(&topics).filter(|_| !all || version < 2), stable);
     let (response, span) = actor.cluster.call(connection, 1, request).await?;
     let Some(found) = offsets_in(&response) else { return Ok(None) };
-    let mut committed = BTreeMap::new();
+    let (mut committed, broker) = (BTreeMap::new(), connection.broker());
+    let event = |tp: &TopicPartition, offset| Event::Committed {
+        group: group.clone(),
+        tp: tp.clone(),
+        offset,
+        broker,
+        span,
+    };
     for (topic, partition, offset, metadata) in found {
         let Some(tp) = partitions.iter().find(|tp| *tp.topic == *topic && tp.partition == partition) else {
-            if all {
-                continue;
+            if !all {
+                actor.unexpected(format!("OffsetFetch brought {topic}-{partition}, which was not asked for"));
             }
-            actor.unexpected(format!("OffsetFetch brought {topic}-{partition}, which was not asked for"));
             continue;
         };
         let offset = mirrored(group, partition, offset);
         if offset >= 0 && metadata.as_ref().is_none_or(|text| **text != *format!("at {offset}")) {
             actor.unexpected(format!("the commit of {offset} for {tp} has the metadata {metadata:?}"));
         }
-        actor.record(Event::Committed {
-            group: group.clone(),
-            tp: tp.clone(),
-            offset,
-            broker: connection.broker(),
-            span,
-        });
+        actor.record(event(tp, offset));
         committed.insert(tp.clone(), offset);
     }
     if all {
         // Those without an offset are left out.
         for tp in partitions.iter().filter(|tp| !committed.contains_key(*tp)).cloned().collect::<Vec<_>>() {
-            let (group, broker) = (group.clone(), connection.broker());
-            actor.record(Event::Committed { group, tp: tp.clone(), offset: -1, broker, span });
+            actor.record(event(&tp, -1));
             committed.insert(tp, -1);
         }
     }

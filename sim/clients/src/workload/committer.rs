@@ -1,12 +1,11 @@
 //! A client that commits rising and falling offsets without being a member. Many commits are in flight on one connection, and the
 //! last must take effect. After each restart the client checks its earlier commits.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::actor::Actor;
-use super::commits::{fetch_committed, send_commit, Commit, Committer, REWINDING};
+use super::commits::{fetch_committed, send_commit, Committer, REWINDING};
 use super::plan::Role;
 use crate::check::TopicPartition;
 
@@ -45,25 +44,25 @@ pub async fn run(actor: &mut Actor) {
 async fn commit(actor: &mut Actor, by: &Committer, partitions: &[TopicPartition], next: &mut i64) -> bool {
     let Role::Committer { window, .. } = actor.me.role else { return true };
     let connection = actor.cluster.coordinator(&by.group).await;
-    let mut in_flight: VecDeque<Commit<'_>> = VecDeque::new();
+    let mut in_flight = vec![];
     let mut well = true;
     let commits = actor.cluster.rng().range(1..3 * window as u64 + 1);
     for _ in 0..commits {
         let offsets: Vec<(TopicPartition, i64)> = partitions.iter().map(|tp| (tp.clone(), *next)).collect();
         *next += 1;
         match send_commit(actor, &connection, by, &offsets).await {
-            Ok(commit) => in_flight.push_back(commit),
+            Ok(commit) => in_flight.push(commit),
             Err(_) => {
                 well = false;
                 break;
             }
         }
         if in_flight.len() >= window {
-            well &= record_response(actor, in_flight.pop_front()).await;
+            well &= in_flight.remove(0).record_response(actor).await == Ok(0);
         }
     }
-    while !in_flight.is_empty() {
-        well &= record_response(actor, in_flight.pop_front()).await;
+    for commit in in_flight {
+        well &= commit.record_response(actor).await == Ok(0);
     }
     if well {
         actor.cluster.worked();
@@ -73,13 +72,6 @@ async fn commit(actor: &mut Actor, by: &Committer, partitions: &[TopicPartition]
         actor.cluster.pause().await;
     }
     well
-}
-
-async fn record_response(actor: &Actor, oldest: Option<Commit<'_>>) -> bool {
-    match oldest {
-        Some(commit) => commit.record_response(actor).await == Ok(0),
-        None => true,
-    }
 }
 
 /// Fetches a group's committed offsets. Retries until the coordinator responds.

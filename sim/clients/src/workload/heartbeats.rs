@@ -8,13 +8,12 @@ use std::sync::Arc;
 
 use kafka_protocol::messages::consumer_group_heartbeat_request::TopicPartitions;
 use kafka_protocol::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
-use kafka_protocol::protocol::StrBytes;
 use kafka_protocol::ResponseError::{self, *};
 use norn_env::clock::Duration;
 
 use super::actor::Actor;
 use super::commits::Committer;
-use super::membership::REBALANCE_MS;
+use super::membership::{text, REBALANCE_MS};
 use super::subscription::{Subscription, TopicIds};
 use crate::check::{Event, GroupEvent, MemberStep, Span, TopicPartition};
 use crate::client::{topic_name, CallError, Connection};
@@ -29,6 +28,7 @@ const LOSES_RESPONSE: f64 = 0.15;
 const IN_TIME: f64 = 0.99;
 
 /// A member of a consumer group, before or after joining.
+#[derive(Default)]
 pub struct ConsumerMember {
     group: Arc<str>,
     instance: Option<String>,
@@ -64,27 +64,12 @@ struct Tenure {
     revoking_since: Option<Duration>,
 }
 
-fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
-}
-
 impl ConsumerMember {
     pub fn new(actor: &Actor, group: Arc<str>, instance: Option<String>, topics: TopicIds) -> Self {
         let session_ms = actor.plan.groups.as_ref().map_or(0, |plan| plan.session_ms);
-        Self {
-            group,
-            instance,
-            session: Duration::from_millis(session_ms as u64),
-            topics,
-            assignor: *actor.cluster.rng().pick(&[None, None, Some("uniform"), Some("range")]),
-            subscription: Subscription::default(),
-            subscribed: None,
-            had_pattern: false,
-            id: String::new(),
-            has_strays: false,
-            interval: Duration::ZERO,
-            now: Tenure::default(),
-        }
+        let session = Duration::from_millis(session_ms as u64);
+        let assignor = *actor.cluster.rng().pick(&[None, None, Some("uniform"), Some("range")]);
+        Self { group, instance, session, topics, assignor, ..Self::default() }
     }
 
     pub fn subscription(&self) -> &Subscription {

@@ -1,14 +1,13 @@
 //! What monitoring tools ask. The answers may be stale during faults, but each must be consistent in itself and with the plan.
 
 use kafka_protocol::messages::{
-    describe_configs_request, describe_producers_request, describe_quorum_request,
-    describe_topic_partitions_request, DescribeConfigsRequest, DescribeLogDirsRequest,
-    DescribeProducersRequest, DescribeQuorumRequest, DescribeTopicPartitionsRequest,
+    describe_producers_request, describe_quorum_request, describe_topic_partitions_request,
+    DescribeLogDirsRequest, DescribeProducersRequest, DescribeQuorumRequest, DescribeTopicPartitionsRequest,
 };
 
 use super::actor::Actor;
 use super::plan::TopicPlan;
-use super::requests::BROKER;
+use super::requests::{self, BROKER};
 use crate::client::{topic_name, CallError, Connection};
 
 /// Asks a broker one of the questions.
@@ -63,10 +62,8 @@ async fn producers(actor: &mut Actor, connection: &Connection, topic: &TopicPlan
     let asked = describe_producers_request::TopicRequest::default()
         .with_name(topic_name(&topic.name))
         .with_partition_indexes((0..topic.partitions).collect());
-    let (response, _) = actor
-        .cluster
-        .call(connection, 0, |_| DescribeProducersRequest::default().with_topics(vec![asked]))
-        .await?;
+    let request = DescribeProducersRequest::default().with_topics(vec![asked]);
+    let (response, _) = actor.cluster.call(connection, 0, |_| request).await?;
     for part in response.topics.iter().flat_map(|topic| &topic.partitions) {
         if has_duplicates(part.active_producers.iter().map(|producer| producer.producer_id)) {
             actor.unexpected(format!("a producer of {} is described twice: {part:?}", topic.name));
@@ -81,10 +78,8 @@ async fn quorum(actor: &mut Actor, connection: &Connection) -> Result<(), CallEr
     let log = TopicData::default()
         .with_topic_name(topic_name("__cluster_metadata"))
         .with_partitions(vec![PartitionData::default()]);
-    let (response, _) = actor
-        .cluster
-        .call(connection, 0, |_| DescribeQuorumRequest::default().with_topics(vec![log]))
-        .await?;
+    let request = DescribeQuorumRequest::default().with_topics(vec![log]);
+    let (response, _) = actor.cluster.call(connection, 0, |_| request).await?;
     for part in response.topics.iter().flat_map(|topic| &topic.partitions).filter(|part| part.error_code == 0)
     {
         if part.current_voters.is_empty()
@@ -112,12 +107,9 @@ async fn log_dirs(actor: &mut Actor, connection: &Connection) -> Result<(), Call
 /// A broker describes its own id.
 async fn broker_settings(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
     let id = (connection.broker() + 1).to_string();
-    let resource = describe_configs_request::DescribeConfigsResource::default()
-        .with_resource_type(BROKER)
-        .with_resource_name(id.clone().into())
-        .with_configuration_keys(None);
-    let request =
-        DescribeConfigsRequest::default().with_resources(vec![resource]).with_include_synonyms(true);
+    let mut request = requests::describe((BROKER, &id), "node.id").with_include_synonyms(true);
+    // Tools ask for all settings.
+    request.resources[0].configuration_keys = None;
     let (response, _) = actor.cluster.call(connection, 1, |_| request).await?;
     let mut configs = response.results.iter().flat_map(|result| &result.configs);
     let described =

@@ -18,8 +18,11 @@ use super::reading::{latest, Polled, Reading};
 use crate::check::{Event, TopicPartition};
 use crate::client::{CallError, Connection, FetchLimits};
 
-/// A member's assignment in one generation, with the committed offsets.
-struct Assignment {
+/// A member in one generation, with its assignment and the committed offsets.
+struct Generation<'a> {
+    connection: &'a Connection,
+    membership: &'a mut Membership,
+    partitions: &'a [TopicPartition],
     reading: Reading,
     committed: BTreeMap<TopicPartition, i64>,
     /// Whether the member has committed since the end of the faults.
@@ -69,180 +72,229 @@ pub async fn run(actor: &mut Actor) {
             let _ = actor.cluster.refresh(&topic, true).await;
         }
         let connection = actor.cluster.coordinator(&membership.group).await;
-        match membership.join(actor, &connection, &topic, plan.partitions).await {
+        let end = match membership.join(actor, &connection, &topic, plan.partitions).await {
             Ok(mine) => {
                 let partitions = partitions_of(&topic, &mine);
-                match generation(actor, &connection, &mut membership, &partitions, &goal).await {
-                    Ok(GenerationEnd::Done) => return,
-                    Ok(GenerationEnd::Rejoin) => {}
-                    Ok(GenerationEnd::Unknown) => membership.reset(),
-                    Ok(GenerationEnd::RejoinLater) | Err(_) => actor.cluster.pause().await,
-                }
+                let generation = Generation::new(actor, &connection, &mut membership, &partitions);
+                generation.run(actor, &goal).await.unwrap_or(GenerationEnd::RejoinLater)
             }
-            Err(JoinError::Error(UNKNOWN_MEMBER_ID | FENCED_INSTANCE_ID)) => membership.reset(),
-            Err(JoinError::Error(REBALANCE_IN_PROGRESS | ILLEGAL_GENERATION)) => {}
-            Err(JoinError::Error(_)) => actor.cluster.pause().await,
+            Err(JoinError::Error(error)) => after_error(error),
             // The lost response may have contained a new member id. Joining again without an id adds another member,
             // and the group waits for the first one until its session ends.
-            Err(JoinError::Call) => actor.cluster.pause().await,
-        }
-    }
-}
-
-/// Reads, commits and sends heartbeats until the generation ends.
-async fn generation(
-    actor: &mut Actor,
-    connection: &Connection,
-    membership: &mut Membership,
-    partitions: &[TopicPartition],
-    goal: &Option<Goal>,
-) -> Result<GenerationEnd, CallError> {
-    let Role::Member { leaves, session_ms, .. } = actor.me.role else { return Ok(GenerationEnd::Done) };
-    let Some(mut assignment) = resume(actor, connection, &membership.group, partitions, goal).await? else {
-        return Ok(GenerationEnd::RejoinLater);
-    };
-    actor.cluster.worked();
-    let heartbeat_interval = Duration::from_millis(session_ms as u64 / 4);
-    let mut next_heartbeat = clock::now() + heartbeat_interval;
-    loop {
-        let last = !actor.works();
-        if last && goal.is_none() {
-            // The caller determines the goal before the next generation.
-            return Ok(GenerationEnd::Rejoin);
-        }
-        // Small segments make many fetches. Between them, a member that catches up need not wait for other responses.
-        let has_read_all = last && assignment.idle;
-        // A member that catches up mostly reads: each commit waits for the disks of several brokers.
-        let commits = if last { 0.05 } else { 0.3 };
-        if has_read_all || actor.cluster.rng().chance(commits) {
-            let is_first = has_read_all && !assignment.has_committed;
-            if let Some(end) = commit(actor, connection, membership, &mut assignment, is_first).await? {
-                return Ok(end);
-            }
-        }
-        if has_read_all || clock::now() >= next_heartbeat {
-            next_heartbeat = clock::now() + heartbeat_interval;
-            let answer = membership.heartbeat(actor, connection).await?;
-            if goal.is_some() && answer == 0 {
-                try_to_delete(actor, connection, &membership.group).await?;
-            }
-            match answer {
-                0 => {}
-                REBALANCE_IN_PROGRESS => {
-                    let end = commit(actor, connection, membership, &mut assignment, false).await?;
-                    return Ok(end.unwrap_or(GenerationEnd::Rejoin));
-                }
-                error => return Ok(after_error(error)),
-            }
-        }
-        assignment.has_committed |= has_read_all;
-        if let Some(goal) = goal.as_ref().filter(|_| has_read_all) {
-            if let Some(end) = leave_at_goal(actor, connection, membership, goal).await? {
-                return Ok(end);
-            }
-        }
-        if leaves && actor.works() && actor.cluster.rng().chance(0.005) {
-            return stop_early(actor, connection, membership).await;
-        }
-        read(actor, partitions, &mut assignment).await?;
-        if let Some(end) = process(actor, connection, membership, &mut assignment).await? {
-            return Ok(end);
-        }
-    }
-}
-
-/// Takes its time for the records. Rarely that is longer than its session: the member then commits as a zombie, whose partitions others
-/// may have by now.
-async fn process(
-    actor: &mut Actor,
-    connection: &Connection,
-    membership: &mut Membership,
-    assignment: &mut Assignment,
-) -> Result<Option<GenerationEnd>, CallError> {
-    actor.think().await;
-    match actor.me.role {
-        Role::Member { session_ms, .. } if actor.works() && actor.cluster.rng().chance(0.002) => {
-            actor.rest(Duration::from_millis(2 * session_ms as u64)).await;
-            commit(actor, connection, membership, assignment, true).await
-        }
-        _ => Ok(None),
-    }
-}
-
-/// Asks sometimes for the deletion of the group, which must be refused: it has a member, and is not about to go on without it.
-async fn try_to_delete(
-    actor: &mut Actor,
-    connection: &Connection,
-    group: &Arc<str>,
-) -> Result<(), CallError> {
-    if !actor.cluster.rng().chance(0.2) {
-        return Ok(());
-    }
-    let names = vec![StrBytes::from_string(group.to_string()).into()];
-    let request = |_| DeleteGroupsRequest::default().with_groups_names(names);
-    let (response, _) = actor.cluster.call(connection, 0, request).await?;
-    if response.results.iter().any(|result| result.error_code == 0) {
-        actor.unexpected(format!("{group} was deleted, and had a member"));
-    }
-    Ok(())
-}
-
-/// Leaves the group for a while, or ends without a word and for good, so that the others take over what it had.
-async fn stop_early(
-    actor: &mut Actor,
-    connection: &Connection,
-    membership: &mut Membership,
-) -> Result<GenerationEnd, CallError> {
-    if actor.cluster.rng().chance(0.3) {
-        return Ok(GenerationEnd::Done);
-    }
-    membership.leave(actor, connection).await?;
-    let pause = Duration::from_millis(actor.cluster.rng().range(0..5_000));
-    actor.rest(pause).await;
-    Ok(GenerationEnd::Rejoin)
-}
-
-/// Starts at the committed offsets of these partitions. `None` if the coordinator is not available.
-async fn resume(
-    actor: &mut Actor,
-    connection: &Connection,
-    group: &Arc<str>,
-    partitions: &[TopicPartition],
-    goal: &Option<Goal>,
-) -> Result<Option<Assignment>, CallError> {
-    let mut reading = Reading::new(actor.cluster.rng().chance(0.5));
-    if let Some(goal) = goal {
-        let ends = goal.iter().map(|(tp, end)| ((tp.topic.to_string(), tp.partition), *end));
-        reading.catch_up(ends.collect());
-    }
-    let mut assignment = Assignment { reading, committed: BTreeMap::new(), has_committed: false, idle: true };
-    if !partitions.is_empty() {
-        let Some(committed) = fetch_committed(actor, connection, group, partitions).await? else {
-            return Ok(None);
+            Err(JoinError::Call) => GenerationEnd::RejoinLater,
         };
-        for tp in partitions {
-            let at = committed.get(tp).copied().unwrap_or(-1);
-            assignment.reading.seek(actor, tp, at.max(0));
+        match end {
+            GenerationEnd::Done => return,
+            GenerationEnd::Rejoin => {}
+            GenerationEnd::Unknown => membership.reset(),
+            GenerationEnd::RejoinLater => actor.cluster.pause().await,
         }
-        assignment.committed = committed;
     }
-    Ok(Some(assignment))
 }
 
-/// Leaves the group once it has reached the goal, so that the remaining members take over the partitions. Otherwise
-/// pauses.
-async fn leave_at_goal(
-    actor: &mut Actor,
-    connection: &Connection,
-    membership: &mut Membership,
-    goal: &Goal,
-) -> Result<Option<GenerationEnd>, CallError> {
-    if !is_met(actor, connection, &membership.group, goal).await? {
-        clock::sleep(GOAL_POLL_INTERVAL).await;
-        return Ok(None);
+impl<'a> Generation<'a> {
+    fn new(
+        actor: &Actor,
+        connection: &'a Connection,
+        membership: &'a mut Membership,
+        partitions: &'a [TopicPartition],
+    ) -> Self {
+        let (reading, committed) = (Reading::new(actor.cluster.rng().chance(0.5)), BTreeMap::new());
+        Self { connection, membership, partitions, reading, committed, has_committed: false, idle: true }
     }
-    membership.leave(actor, connection).await?;
-    Ok(Some(GenerationEnd::Done))
+
+    /// Reads, commits and sends heartbeats until the generation ends.
+    async fn run(mut self, actor: &mut Actor, goal: &Option<Goal>) -> Result<GenerationEnd, CallError> {
+        let Role::Member { leaves, session_ms, .. } = actor.me.role else { return Ok(GenerationEnd::Done) };
+        if !self.resume(actor, goal).await? {
+            return Ok(GenerationEnd::RejoinLater);
+        }
+        actor.cluster.worked();
+        let heartbeat_interval = Duration::from_millis(session_ms as u64 / 4);
+        let mut next_heartbeat = clock::now() + heartbeat_interval;
+        loop {
+            let last = !actor.works();
+            if last && goal.is_none() {
+                // The caller determines the goal before the next generation.
+                return Ok(GenerationEnd::Rejoin);
+            }
+            // Small segments make many fetches. Between them, a member that catches up need not wait for other responses.
+            let has_read_all = last && self.idle;
+            // A member that catches up mostly reads: each commit waits for the disks of several brokers.
+            let commits = if last { 0.05 } else { 0.3 };
+            if has_read_all || actor.cluster.rng().chance(commits) {
+                let is_first = has_read_all && !self.has_committed;
+                if let Some(end) = self.commit(actor, is_first).await? {
+                    return Ok(end);
+                }
+            }
+            if has_read_all || clock::now() >= next_heartbeat {
+                next_heartbeat = clock::now() + heartbeat_interval;
+                let answer = self.membership.heartbeat(actor, self.connection).await?;
+                if goal.is_some() && answer == 0 {
+                    self.try_to_delete(actor).await?;
+                }
+                match answer {
+                    0 => {}
+                    REBALANCE_IN_PROGRESS => {
+                        let end = self.commit(actor, false).await?;
+                        return Ok(end.unwrap_or(GenerationEnd::Rejoin));
+                    }
+                    error => return Ok(after_error(error)),
+                }
+            }
+            self.has_committed |= has_read_all;
+            if let Some(goal) = goal.as_ref().filter(|_| has_read_all) {
+                if let Some(end) = self.leave_at_goal(actor, goal).await? {
+                    return Ok(end);
+                }
+            }
+            if leaves && actor.works() && actor.cluster.rng().chance(0.005) {
+                return self.stop_early(actor).await;
+            }
+            self.read(actor).await?;
+            if let Some(end) = self.process(actor).await? {
+                return Ok(end);
+            }
+        }
+    }
+
+    /// Starts at the committed offsets. Returns whether the coordinator is available.
+    async fn resume(&mut self, actor: &mut Actor, goal: &Option<Goal>) -> Result<bool, CallError> {
+        if let Some(goal) = goal {
+            let ends = goal.iter().map(|(tp, end)| ((tp.topic.to_string(), tp.partition), *end));
+            self.reading.catch_up(ends.collect());
+        }
+        if !self.partitions.is_empty() {
+            let fetched =
+                fetch_committed(actor, self.connection, &self.membership.group, self.partitions).await?;
+            let Some(committed) = fetched else { return Ok(false) };
+            for tp in self.partitions {
+                let at = committed.get(tp).copied().unwrap_or(-1);
+                self.reading.seek(actor, tp, at.max(0));
+            }
+            self.committed = committed;
+        }
+        Ok(true)
+    }
+
+    /// Takes its time for the records. Rarely that is longer than its session: the member then commits as a zombie, whose partitions others
+    /// may have by now.
+    async fn process(&mut self, actor: &mut Actor) -> Result<Option<GenerationEnd>, CallError> {
+        actor.think().await;
+        match actor.me.role {
+            Role::Member { session_ms, .. } if actor.works() && actor.cluster.rng().chance(0.002) => {
+                actor.rest(Duration::from_millis(2 * session_ms as u64)).await;
+                self.commit(actor, true).await
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Asks sometimes for the deletion of the group, which must be refused: it has a member, and is not about to go on without it.
+    async fn try_to_delete(&mut self, actor: &mut Actor) -> Result<(), CallError> {
+        if !actor.cluster.rng().chance(0.2) {
+            return Ok(());
+        }
+        let group = &self.membership.group;
+        let names = vec![StrBytes::from_string(group.to_string()).into()];
+        let request = |_| DeleteGroupsRequest::default().with_groups_names(names);
+        let (response, _) = actor.cluster.call(self.connection, 0, request).await?;
+        if response.results.iter().any(|result| result.error_code == 0) {
+            actor.unexpected(format!("{group} was deleted, and had a member"));
+        }
+        Ok(())
+    }
+
+    /// Leaves the group for a while, or ends without a word and for good, so that the others take over what it had.
+    async fn stop_early(&mut self, actor: &mut Actor) -> Result<GenerationEnd, CallError> {
+        if actor.cluster.rng().chance(0.3) {
+            return Ok(GenerationEnd::Done);
+        }
+        self.membership.leave(actor, self.connection).await?;
+        let pause = Duration::from_millis(actor.cluster.rng().range(0..5_000));
+        actor.rest(pause).await;
+        Ok(GenerationEnd::Rejoin)
+    }
+
+    /// Leaves the group once it has reached the goal, so that the remaining members take over the partitions. Otherwise
+    /// pauses.
+    async fn leave_at_goal(
+        &mut self,
+        actor: &mut Actor,
+        goal: &Goal,
+    ) -> Result<Option<GenerationEnd>, CallError> {
+        if !self.is_met(actor, goal).await? {
+            clock::sleep(GOAL_POLL_INTERVAL).await;
+            return Ok(None);
+        }
+        self.membership.leave(actor, self.connection).await?;
+        Ok(Some(GenerationEnd::Done))
+    }
+
+    /// Whether the group's commits have reached the goal.
+    async fn is_met(&mut self, actor: &mut Actor, goal: &Goal) -> Result<bool, CallError> {
+        let partitions: Vec<TopicPartition> = goal.keys().cloned().collect();
+        if partitions.is_empty() {
+            return Ok(true);
+        }
+        let group = &self.membership.group;
+        let committed =
+            fetch_committed(actor, self.connection, group, &partitions).await?.unwrap_or_default();
+        Ok(goal.iter().all(|(tp, end)| committed.get(tp).is_some_and(|offset| offset >= end)))
+    }
+
+    /// Fetches once from the assigned partitions. Pauses if there are none.
+    async fn read(&mut self, actor: &mut Actor) -> Result<(), CallError> {
+        let Some(first) = self.partitions.first() else {
+            actor.rest(Duration::from_millis(200)).await;
+            return Ok(());
+        };
+        if actor.cluster.topic(&first.topic).is_none() {
+            // The next call requests the metadata again.
+            actor.cluster.refresh(&first.topic, false).await?;
+        }
+        let (max_bytes, partition_max_bytes) =
+            if actor.works() { (100_000, 20_000) } else { (1 << 20, 1 << 18) };
+        let limits = FetchLimits { max_wait_ms: 200, min_bytes: 1, max_bytes, partition_max_bytes };
+        let polled = match self.reading.poll(actor, limits).await {
+            Ok(polled) => polled,
+            // Another broker than the coordinator may be gone.
+            Err(_) => Polled { records: 0, stale: true },
+        };
+        self.idle = polled.records == 0;
+        if polled.stale {
+            self.reading.reconnected();
+            actor.cluster.forget(&first.topic);
+            actor.cluster.pause().await;
+        }
+        Ok(())
+    }
+
+    /// Commits the current positions that exceed the committed offsets. With `last`, also unchanged ones.
+    async fn commit(&mut self, actor: &mut Actor, last: bool) -> Result<Option<GenerationEnd>, CallError> {
+        let mut offsets = vec![];
+        for partition in self.reading.partitions.values() {
+            let committed = self.committed.get(&partition.tp).copied().unwrap_or(-1);
+            if partition.position > committed || last && partition.position == committed {
+                offsets.push((partition.tp.clone(), partition.position));
+            }
+        }
+        if offsets.is_empty() {
+            return Ok(None);
+        }
+        let commit = send_commit(actor, self.connection, &self.membership.committer(), &offsets).await?;
+        match commit.record_response(actor).await? {
+            0 => {
+                self.committed.extend(offsets);
+                Ok(None)
+            }
+            error => {
+                self.membership.note_eviction(actor, error);
+                Ok(Some(after_error(error)))
+            }
+        }
+    }
 }
 
 /// Determines the ends of the partitions as the group's goal.
@@ -259,82 +311,6 @@ async fn determine_goal(actor: &mut Actor, group: &Arc<str>, topic: &Arc<str>, p
     let at = actor.history().now();
     actor.record(Event::GroupGoal { group: group.clone(), ends, session: SESSION_MAX, at });
     goal
-}
-
-/// Whether the group's commits have reached the goal.
-async fn is_met(
-    actor: &mut Actor,
-    connection: &Connection,
-    group: &Arc<str>,
-    goal: &Goal,
-) -> Result<bool, CallError> {
-    let partitions: Vec<TopicPartition> = goal.keys().cloned().collect();
-    if partitions.is_empty() {
-        return Ok(true);
-    }
-    let committed = fetch_committed(actor, connection, group, &partitions).await?.unwrap_or_default();
-    Ok(goal.iter().all(|(tp, end)| committed.get(tp).is_some_and(|offset| offset >= end)))
-}
-
-/// Fetches once from the assigned partitions. Pauses if there are none.
-async fn read(
-    actor: &mut Actor,
-    partitions: &[TopicPartition],
-    assignment: &mut Assignment,
-) -> Result<(), CallError> {
-    let Some(first) = partitions.first() else {
-        actor.rest(Duration::from_millis(200)).await;
-        return Ok(());
-    };
-    if actor.cluster.topic(&first.topic).is_none() {
-        // The next call requests the metadata again.
-        actor.cluster.refresh(&first.topic, false).await?;
-    }
-    let (max_bytes, partition_max_bytes) = if actor.works() { (100_000, 20_000) } else { (1 << 20, 1 << 18) };
-    let limits = FetchLimits { max_wait_ms: 200, min_bytes: 1, max_bytes, partition_max_bytes };
-    let polled = match assignment.reading.poll(actor, limits).await {
-        Ok(polled) => polled,
-        // Another broker than the coordinator may be gone.
-        Err(_) => Polled { records: 0, stale: true },
-    };
-    assignment.idle = polled.records == 0;
-    if polled.stale {
-        assignment.reading.reconnected();
-        actor.cluster.forget(&first.topic);
-        actor.cluster.pause().await;
-    }
-    Ok(())
-}
-
-/// Commits the current positions that exceed the committed offsets. With `last`, also unchanged ones.
-async fn commit(
-    actor: &mut Actor,
-    connection: &Connection,
-    membership: &Membership,
-    assignment: &mut Assignment,
-    last: bool,
-) -> Result<Option<GenerationEnd>, CallError> {
-    let mut offsets = vec![];
-    for partition in assignment.reading.partitions.values() {
-        let committed = assignment.committed.get(&partition.tp).copied().unwrap_or(-1);
-        if partition.position > committed || last && partition.position == committed {
-            offsets.push((partition.tp.clone(), partition.position));
-        }
-    }
-    if offsets.is_empty() {
-        return Ok(None);
-    }
-    let commit = send_commit(actor, connection, &membership.committer(), &offsets).await?;
-    match commit.record_response(actor).await? {
-        0 => {
-            assignment.committed.extend(offsets);
-            Ok(None)
-        }
-        error => {
-            membership.note_eviction(actor, error);
-            Ok(Some(after_error(error)))
-        }
-    }
 }
 
 /// How a generation ends after this error of the coordinator.

@@ -49,7 +49,7 @@ impl Subscription {
 }
 
 /// The ids of the topics that are never deleted. Any other id is one of the short-lived topic.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct TopicIds(BTreeMap<Arc<str>, Uuid>);
 
 impl TopicIds {

@@ -178,14 +178,8 @@ impl<'a> Meter<'a> {
                 }
                 true => {
                     let request = |version| requests::delete(version, &[SHORT_LIVED]);
-                    self.cluster
-                        .call(&self.connection, 1, request)
-                        .await
-                        .ok()?
-                        .0
-                        .responses
-                        .first()?
-                        .error_code
+                    let (response, _) = self.cluster.call(&self.connection, 1, request).await.ok()?;
+                    response.responses.first()?.error_code
                 }
             };
             exists ^= matches!(error, 0 | TOPIC_ALREADY_EXISTS);

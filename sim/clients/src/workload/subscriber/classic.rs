@@ -3,7 +3,7 @@
 //!
 //! An eager member gives up all partitions before it joins again. A cooperative one keeps and names them (KIP-429).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::join_group_response::JoinGroupResponseMember;
@@ -20,6 +20,7 @@ use super::seat::{End, Seat};
 use crate::check::{Event, GroupEvent, TopicPartition};
 use crate::client::{topic_name, Connection};
 use crate::workload::actor::Actor;
+use crate::workload::commits::by_topic;
 use crate::workload::group_plan::{LASTING, SHORT_LIVED};
 use crate::workload::membership::{JoinError, Membership};
 use crate::workload::subscription::Subscription;
@@ -196,14 +197,6 @@ fn lasting<'a>(topics: impl Iterator<Item = (&'a str, &'a Vec<i32>)>) -> Partiti
         all.extend(partitions.iter().map(|partition| TopicPartition::new(&topic.into(), *partition)));
     }
     all
-}
-
-fn by_topic(partitions: &Partitions) -> BTreeMap<&str, Vec<i32>> {
-    let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
-    for tp in partitions {
-        topics.entry(&tp.topic).or_default().push(tp.partition);
-    }
-    topics
 }
 
 fn encode(version: i16, message: &impl Encodable) -> Bytes {
