@@ -63,7 +63,7 @@ pub fn run(args: &ShrinkArgs) -> Result<Verdict> {
         bail!("there is nothing to shrink: {} {why}", first.line());
     };
     println!("{}", finding(&first, &symptom));
-    search.end_early(true);
+    search.ends_early = true;
     let early = search.run(&tape);
     if symptom.shows_in(&early) {
         println!(
@@ -72,7 +72,7 @@ pub fn run(args: &ShrinkArgs) -> Result<Verdict> {
         );
     } else {
         println!("each run goes through all phases, since another finding comes before this one");
-        search.end_early(false);
+        search.ends_early = false;
     }
     let small = search.shrink(tape.clone(), &symptom, first.findings[0].at_ms.unwrap_or(u64::MAX))?;
     // After Ctrl-C no tape is run.
@@ -111,7 +111,7 @@ fn summarise(before: &Tape, small: &Tape, search: &Search, symptom: &Symptom, la
         println!("  topic {}: {} partitions {:?}", topic.name, topic.partitions, topic.configs);
     }
     println!("{}", finding(last, symptom));
-    println!("the tape: {}\nagain: {}", search.out().display(), search.again(small, symptom.verdict));
+    println!("the tape: {}\nagain: {}", search.out.display(), search.again(small, symptom.verdict));
 }
 
 /// The removed parts, by kind.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::Mutex;
 use std::time::Duration;
@@ -32,9 +32,10 @@ pub struct Search {
     job: Job,
     jobs: usize,
     /// Whether each run ends at its first finding.
-    ends_early: bool,
+    pub ends_early: bool,
     limit: Option<Duration>,
-    out: PathBuf,
+    /// The file with the smallest tape.
+    pub out: PathBuf,
     /// The directory for candidate tapes.
     dir: TempDir,
     runs: AtomicUsize,
@@ -62,11 +63,6 @@ impl Search {
             progress,
             simplified: vec![],
         })
-    }
-
-    /// Lets the following runs end at their first finding, or go through all phases.
-    pub fn end_early(&mut self, ends_early: bool) {
-        self.ends_early = ends_early;
     }
 
     /// Reduces `tape` as long as it shows `symptom`, which it does at the virtual time `found_ms`.
@@ -212,11 +208,6 @@ impl Search {
 
     pub fn elapsed_s(&self) -> f64 {
         self.progress().elapsed_s()
-    }
-
-    /// The file with the smallest tape.
-    pub fn out(&self) -> &Path {
-        &self.out
     }
 
     fn progress(&self) -> std::sync::MutexGuard<'_, Progress> {

@@ -94,12 +94,6 @@ impl Job {
         args.into_iter().fold(self, Self::arg)
     }
 
-    /// Enables or disables address randomisation.
-    pub fn aslr(mut self, aslr: bool) -> Self {
-        self.aslr = aslr;
-        self
-    }
-
     /// The command that reproduces the result, with its commit. Nondeterminism needs two runs.
     pub fn again(&self, verdict: Verdict) -> String {
         let mutant = self.mutant.as_ref().map_or(String::new(), |mutant| format!("{MUTANT_VAR}={mutant} "));

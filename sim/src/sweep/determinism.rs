@@ -8,7 +8,7 @@ use crate::report::{Finding, Report, Verdict};
 pub fn run(job: &Job) -> Report {
     let job = job.clone().arg("--chain");
     let mut first = job.run_confirmed();
-    let second = job.clone().aslr(true).run_confirmed();
+    let second = Job { aslr: true, ..job.clone() }.run_confirmed();
     let mut report = match compare(&first, &second) {
         Compared::Same => first,
         Compared::SecondHung => second,
@@ -55,7 +55,7 @@ fn compare(first: &Report, second: &Report) -> Compared {
 
 fn difference(job: &Job, first: &Report, second: &Report) -> String {
     let said = format!("{}\n{}", first.line(), second.line());
-    let found = FirstDifference::find([job, &job.clone().aslr(true)], [first, second]);
+    let found = FirstDifference::find([job, &Job { aslr: true, ..job.clone() }], [first, second]);
     let [a, b] = found.differing().map(|event| event.map_or("(none)", String::as_str));
     format!(
         "two runs differ after event {}; the first event that does, when both were run again:\n\
