@@ -16,6 +16,7 @@ use norn_log::dir::{data_directory_of, recorded_recovery_points, RecoveryPoint};
 use norn_log::segment::SegmentName;
 use norn_log::LogId;
 use norn_protocol::batch::{BatchHeader, HEADER_LEN};
+use norn_protocol::types::PartitionIndex;
 
 use super::injector::FaultInjector;
 use super::Fault;
@@ -25,6 +26,9 @@ use crate::world::{segment_name, stored_batches, topic_id};
 const CRC_AT: usize = 17;
 /// Positions within the leader epoch. The low bytes give wrong values that seem right.
 const EPOCH_AT: [u64; 4] = [12, 14, 15, 15];
+
+/// How long after its request a move may be missing in the metadata.
+const MOVE_KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
 /// A batch with a flipped bit, or the batches of a lost segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,6 +160,9 @@ impl FaultInjector {
                 "bad-start",
                 "lost-majority",
             ]) || log.newest.image().reassignments().next().is_some()
+                || log.periods.iter().any(|it| {
+                    it.fault.kind() == "reassign" && world().elapsed() < *it.span.end() + MOVE_KNOWN_WITHIN
+                })
                 || log.any(&["balance", "remove"])
         })
     }
@@ -189,7 +196,14 @@ impl FaultInjector {
     fn are_valid_elsewhere(&self, broker: usize, file: &Candidate, wanted: &[BatchHeader]) -> bool {
         let fault_log = self.fault_log();
         let mut missing: BTreeSet<_> = wanted.iter().map(|header| (header.base_offset, header.crc)).collect();
-        for (other, host) in self.brokers.iter().enumerate().filter(|(other, _)| *other != broker) {
+        let image = fault_log.newest.image();
+        let partition =
+            image.topic_by_name(&file.topic).and_then(|it| it.partition(PartitionIndex(file.partition)));
+        let is_replica =
+            |other: usize| partition.is_some_and(|it| it.replicas.contains(&self.brokers[other].node()));
+        for (other, host) in
+            self.brokers.iter().enumerate().filter(|(other, _)| *other != broker && is_replica(*other))
+        {
             let is_corrupt = |offset| {
                 fault_log.corrupted_at(&file.topic, file.partition, offset).any(|it| it.broker == other)
             };

@@ -42,8 +42,9 @@ impl FaultInjector {
         };
         let (disks, _) = futures::join!(copy, join_all(self.brokers.iter().filter(|_| is_stopped).map(stop)));
         // A copy that starts while its original is down is that node, at a new address.
+        let is_calm = self.comes_true(self.after_ms(for_ms), || self.is_calm()).await;
         let first = FIRST_HOST + self.log(|log| log.copies.len());
-        if !self.comes_true(self.end, || self.is_calm()).await || first > FIRST_HOST + COPIES_MAX {
+        if !is_calm || first > FIRST_HOST + COPIES_MAX {
             return;
         }
         self.note(fault);

@@ -206,7 +206,12 @@ impl Cluster {
                 .iter()
                 .filter(|it| unclean == Unclean::BySetting && !it.fault.isolated().is_empty());
             let span = now..=isolations.map(|it| *it.span.end() + HEARD_WITHIN).fold(now, Duration::max);
-            if unclean == Unclean::BySetting || unclean == Unclean::OnRequest && is_certain {
+            if is_certain {
+                norn_env::sometimes!("a leader begins without committed records");
+            }
+            // Even a leader with all records may abort a transaction that it has inherited.
+            let may_lose = is_certain || !log.topic.starts_with("__");
+            if unclean == Unclean::BySetting || unclean == Unclean::OnRequest && may_lose {
                 fault_log.declared_losses.push(DeclaredLoss {
                     topic: log.topic.to_string(),
                     partition: log.partition,

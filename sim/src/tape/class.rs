@@ -17,43 +17,46 @@ pub struct Class {
     brokers: &'static [usize],
     pub(super) steady_ms: Range<u64>,
     pub(super) chaos_ms: Range<u64>,
-    pub(super) features_max: Range<u64>,
+    pub(super) features_max: &'static [u64],
     /// The probability that a world keeps the clients of a role, beside its first producer and consumer.
     roles_kept: f64,
+    think_ms_min: u64,
     partitions_max: i32,
     experiments_max: usize,
 }
 
 const SMALL: Class = Class {
     name: "small",
-    percent: 70,
-    brokers: &[1, 3, 3, 3, 3],
+    percent: 78,
+    brokers: &[1, 3, 3, 3],
     steady_ms: 1_500..3_000,
-    chaos_ms: 12_000..22_000,
-    features_max: 2..4,
-    roles_kept: 0.35,
+    chaos_ms: 13_000..20_000,
+    features_max: &[2, 2, 3],
+    roles_kept: 0.3,
+    think_ms_min: 100,
     partitions_max: 3,
     experiments_max: 1,
 };
 const MEDIUM: Class = Class {
     name: "medium",
-    percent: 25,
+    percent: 18,
     brokers: &[2, 3, 3, 4, 5],
     chaos_ms: 25_000..35_000,
-    features_max: 3..5,
-    roles_kept: 0.6,
+    features_max: &[3, 4],
+    roles_kept: 0.45,
     partitions_max: 6,
     experiments_max: 2,
     ..SMALL
 };
 pub const LARGE: Class = Class {
     name: "large",
-    percent: 5,
+    percent: 4,
     brokers: &[1, 1, 1, 1, 1, 1, 1, 1, 1, 2, 3, 3, 3, 3, 3, 3, 4, 5, 6, 7],
     steady_ms: 2_000..6_000,
     chaos_ms: 60_000..75_000,
-    features_max: 99..100,
+    features_max: &[99],
     roles_kept: 1.0,
+    think_ms_min: 0,
     partitions_max: i32::MAX,
     experiments_max: usize::MAX,
 };
@@ -76,9 +79,9 @@ const TURNOVER: [(&str, u64); 13] = [
     ("transactional.id.expiration.ms", 3_000),
 ];
 /// A burst of work begins so long before a fault begins or ends, and ends so long after that.
-const BURST_MS: (u64, u64) = (500, 1_000);
+const BURST_MS: (u64, u64) = (300, 600);
 /// The probability that a client is idle between two bursts. The others show how a calm cluster answers.
-const IDLE: f64 = 0.7;
+const IDLE: f64 = 0.8;
 
 impl Class {
     pub fn of(seed: u64) -> &'static Self {
@@ -99,6 +102,7 @@ impl Class {
         let others = plan.clients.split_off(2);
         let roles = others.chunk_by(|one, next| discriminant(&one.role) == discriminant(&next.role));
         plan.clients.extend(roles.filter(|_| rng.chance(self.roles_kept)).flatten().cloned());
+        plan.clients.iter_mut().for_each(|client| client.think_ms = client.think_ms.max(self.think_ms_min));
         plan.clients.iter_mut().enumerate().for_each(|(number, client)| client.number = number);
     }
 
@@ -145,14 +149,12 @@ impl Tape {
         let chaos = self.world.phases.chaos();
         let edges = self.faults.iter().flat_map(|timed| [timed.at_ms, timed.at_ms + timed.fault.lasts_ms()]);
         let mut edges = Vec::from_iter(edges.map(|at_ms| chaos.end.min(chaos.start + at_ms)));
+        edges.extend([chaos.start - BURST_MS.1, chaos.end].into_iter().filter(|_| !self.faults.is_empty()));
         edges.sort_unstable();
         let calm = edges.windows(2).map(|pair| pair[0] + BURST_MS.1..pair[1] - BURST_MS.0);
         for client in &mut self.clients.clients {
-            if let Role::Idempotent { .. }
-            | Role::Plain { .. }
-            | Role::Consumer { .. }
-            | Role::Committer { .. } = client.role
-            {
+            // Members would lose their sessions.
+            if !matches!(client.role, Role::Member { .. } | Role::Grouped(_) | Role::Share(_) | Role::SlowReader { .. }) {
                 client.idle_ms = calm.clone().filter(|ms| !ms.is_empty() && rng.chance(IDLE)).collect();
             }
         }

@@ -22,7 +22,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
     }
     let is_uneven = rng.chance(UNEVEN);
     for broker in tape.world.brokers.iter_mut().filter(|_| is_uneven && rng.chance(0.5)) {
-        broker.config.insert("log.cleaner.backoff.ms".to_owned(), rng.range(30_000..45_000).to_string());
+        broker.config.insert("log.cleaner.backoff.ms".to_owned(), rng.range(20_000..35_000).to_string());
     }
 }
 

@@ -152,7 +152,7 @@ pub fn draw(rng: &Stream, index: usize) -> BTreeMap<String, String> {
     // Each unusual value is rare, so that few of them occur together.
     let odd = |rng: &Stream| rng.chance(0.35);
     // A journal file that no world fills because of the time needed; or a short one, which is reused cyclically.
-    let journal_bytes = if rng.chance(0.5) { 1_u64 << rng.range(15..20) } else { 2 << 20 };
+    let journal_bytes = if rng.chance(0.8) { 1_u64 << rng.range(15..20) } else { 2 << 20 };
     set("internal.journal.file.bytes", journal_bytes.to_string());
     if odd(rng) {
         set("internal.metadata.snapshot.entries", rng.range(2..50).to_string());

@@ -129,7 +129,7 @@ const JOURNAL_BYTES: &str = "internal.journal.file.bytes";
 const QUIET_CHANGING: f64 = 0.12;
 const QUIET: f64 = 0.02;
 /// The share of the clusters without restarts that are fast, and whose faults only delay.
-const ONLY_DELAYS: f64 = 0.25;
+const ONLY_DELAYS: f64 = 0.3;
 /// The probability that a host has another kind of disk than the others.
 const OTHER_DISK: f64 = 0.15;
 /// The probability that the brokers of a larger cluster are in two racks.
@@ -210,13 +210,13 @@ fn broker(rng: &Stream, index: usize, disk: DiskSpeed) -> BrokerNode {
 
 fn disk(rng: &Stream, is_fast: bool) -> DiskSpeed {
     let cold_reads = [0.0, 0.02, 0.1, 0.5][rng.below(4) as usize];
-    let (read_us, write_us, sync_us, meta_us, slow) = match rng.below(if is_fast { 7 } else { 10 }) {
+    let (read_us, write_us, sync_us, meta_us, slow) = match rng.below(if is_fast { 15 } else { 20 }) {
         // A disk with a battery-backed cache.
-        0..=1 => (5..50, 2..10, 20..200, 5..50, 0.001),
+        0..=4 => (5..50, 2..10, 20..200, 5..50, 0.001),
         // A solid-state disk.
-        2..=6 => (20..300, 4..40, 50..2_000, 10..200, 0.005),
+        5..=14 => (20..300, 4..40, 50..2_000, 10..200, 0.005),
         // A busy solid-state disk.
-        7..=8 => (50..2_000, 4..200, 500..10_000, 50..2_000, 0.02),
+        15..=18 => (50..2_000, 4..200, 500..10_000, 50..2_000, 0.02),
         // A hard disk.
         _ => (1_000..12_000, 4..100, 3_000..20_000, 100..8_000, 0.01),
     };
@@ -241,7 +241,7 @@ fn net(rng: &Stream, is_fast: bool) -> NetConfig {
         return NetConfig { spike_probability: 0.0, ..net };
     }
     net.spike_probability = [0.0, 0.002, 0.01][rng.below(3) as usize];
-    if rng.chance(0.1) {
+    if rng.chance(0.07) {
         net.loss = rng.unit() * 0.01;
     }
     if rng.chance(0.2) {

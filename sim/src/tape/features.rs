@@ -64,7 +64,7 @@ pub(super) fn draw(rng: &Stream, class: &Class, brokers: usize) -> Vec<Feature> 
             }
         }
     }
-    for _ in rng.range(class.features_max.clone())..features.len() as u64 {
+    for _ in *rng.pick(class.features_max)..features.len() as u64 {
         features.remove(rng.below(features.len() as u64) as usize);
     }
     features

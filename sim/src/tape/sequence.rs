@@ -8,8 +8,8 @@ use super::subject::Subject;
 use super::{Tape, Timed};
 use crate::faults::{operator, Direction, Fault, Role};
 
-/// The classes of steps with their weights. A kind that stands twice is twice as likely.
-const CLASSES: [(u64, &str); 10] = [
+/// The classes of steps with their weights, which are high for those that few subjects or worlds permit. A kind that stands twice is twice as likely.
+const CLASSES: [(u64, &str); 11] = [
     (24, "kill kill kill restart graceful-stop reconfigure power-loss power-loss power-loss pause address-change"),
     (13, "disk-slow disk-slow disk-stall log-stall write-stall disk-error disk-full"),
     (13, "peer-cut peer-cut peer-cut peer-slow peer-slow peer-reset peer-loss peer-misresolved peer-throttle slow-resolver dead-address"),
@@ -17,8 +17,9 @@ const CLASSES: [(u64, &str); 10] = [
     (16, "bit-flip bit-flip segment-loss segment-loss file-damage log-damage metadata-damage disk-replace disk-restore bad-start"),
     (15, "at-probe at-probe at-probe fail-point fail-point fail-point fail-point at-unsynced"),
     (2, "clock-jump clock-drift"),
-    (14, "reassign reassign reassign balance throttle configure configure trim recreate blunder blunder"),
-    (7, "unclean-election unclean-election unclean-election lost-majority copies copies"),
+    (11, "reassign reassign reassign balance throttle blunder blunder"),
+    (20, "configure configure trim recreate"),
+    (8, "unclean-election unclean-election unclean-election lost-majority lost-majority copies copies"),
     (30, "tls-rotation tls-expiry tls-file-damage tls-stall tls-stranger"),
 ];
 /// The kinds of a world whose faults only delay. A wait cycle turns such a delay into a whole timeout.
@@ -34,9 +35,11 @@ const EXPIRIES: [(&str, u64); 6] = [
     ("transactional.id.expiration.ms", 4_000),
 ];
 /// The share of the seeds with independent faults beside their sequences.
-const WITH_INDEPENDENT: f64 = 0.3;
+const WITH_INDEPENDENT: f64 = 0.15;
+/// Most faults are brief, since no time of an outage is judged.
+const BRIEF_MS_MAX: u64 = 1_500;
 /// About so long a cluster takes to recover. Calm follows, in which all of it is judged.
-const RECOVERS_MS: u64 = 1_000;
+const RECOVERS_MS: u64 = 3_000;
 
 /// The nodes that a step strikes.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -54,7 +57,7 @@ enum Target {
 }
 
 /// When the next step begins.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 enum Next {
     AtOnce,
     During,
@@ -91,6 +94,7 @@ impl Step {
         let is_single = operator::is_change(kind)
             || ["at-probe", "at-unsynced", "copies", "tls-rotation"].contains(&kind);
         let target = match kind {
+            "client-crash" | "client-pause" if rng.chance(0.7) => Node,
             _ if is_single || tape.world.brokers.len() == 1 => Node,
             // Any node may be the one that reaches it.
             "fail-point" => All,
@@ -163,7 +167,8 @@ fn play(rng: &Stream, tape: &mut Tape, subject: &Subject, steps: &[Step], mut at
             let for_ms = match step.next {
                 _ if step.times > 1 || step.target == Target::InTurn => rng.range(50..700),
                 Next::AtExpiry if !subject.only_delays => longest_ms.min(expiry_ms + rng.below(500)),
-                _ => longest_ms.min(lasts_ms(rng)),
+                _ if step.next == Next::During && rng.chance(0.3) => longest_ms.min(lasts_ms(rng)),
+                _ => lasts_ms(rng) % BRIEF_MS_MAX + 20,
             };
             (began_ms, end_ms) = (at_ms, step.strike(rng, tape, subject, (at_ms, for_ms)));
             at_ms = end_ms + rng.range(50..700);
@@ -191,7 +196,9 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, only_delays: bool) {
     let mut at_ms = rng.below(1_000);
     for (steps, subject) in sequences.iter().cycle() {
         let ended_ms = play(rng, tape, subject, steps, at_ms);
-        at_ms = ended_ms + if only_delays { 0 } else { RECOVERS_MS } + rng.below((ended_ms - at_ms).max(500));
+        at_ms = ended_ms
+            + if only_delays { 0 } else { RECOVERS_MS }
+            + rng.range((ended_ms - at_ms) / 2..(ended_ms - at_ms) * 3 / 2 + 500);
         if at_ms >= end_ms {
             break;
         }

@@ -171,6 +171,10 @@ impl BrokerHost {
         self.with(|state| state.process == Process::Running)
     }
 
+    pub fn is_stopping(&self) -> bool {
+        self.with(|state| state.told_to_stop)
+    }
+
     /// Access to the running process's state, after its start.
     pub fn monitor(&self) -> Option<Monitor> {
         self.with(|state| state.monitor.clone().filter(|_| state.process == Process::Running))

@@ -6,6 +6,7 @@ use norn_clients::check::{Event, History, DELETED_FILES_LINGER};
 use norn_env::clock;
 use norn_env::sim::DiskCtl;
 use norn_protocol::batch::{BatchError, BatchHeader};
+use norn_protocol::types::TopicId;
 
 use super::BrokerHost;
 
@@ -27,22 +28,26 @@ pub fn stored_batches(bytes: &[u8]) -> Vec<(usize, BatchHeader)> {
     found
 }
 
-/// Waits until the files of deleted topics must have been removed, and records the remaining logs. `began` is the
+/// Waits until the files of deleted topics are or must have been removed, and records the remaining logs. `began` is the
 /// virtual time at which the history started.
 pub async fn record_logs(brokers: &[BrokerHost], history: &History, began: Duration) {
-    let deleted = history.with(|events| {
-        let acked = events.iter().filter_map(|event| match event {
-            Event::DeleteTopicAcked { at, .. } => Some(*at),
-            _ => None,
-        });
-        acked.max()
+    let (mut deleted, mut ids) = (None, vec![]);
+    history.with(|events| {
+        for event in events {
+            if let Event::DeleteTopicAcked { id, at, .. } = event {
+                deleted = deleted.max(Some(*at));
+                ids.push(TopicId(*id).to_string());
+            }
+        }
     });
     let Some(deleted) = deleted else { return };
     let removed_after = brokers.iter().map(removed_after).max().unwrap_or_default();
     let restarts = brokers.iter().flat_map(BrokerHost::restarts).map(|at| at.saturating_sub(began));
     let last = restarts.chain([deleted]).max().unwrap_or_default();
     let due = last + removed_after + DELETED_FILES_LINGER + Duration::from_secs(1);
-    clock::sleep(due.saturating_sub(history.now())).await;
+    while history.now() < due && brokers.iter().flat_map(logs).any(|(_, id)| ids.contains(&id)) {
+        clock::sleep(Duration::from_secs(1)).await;
+    }
     let logs = brokers.iter().flat_map(logs).collect();
     history.record(Event::OnDisk { logs, removed_after, at: history.now() });
 }

@@ -17,6 +17,8 @@ use crate::report::Finding;
 /// Longer than any deadline of a request. The longest is that of a new member's JoinGroup, five minutes.
 const EMPTY_WITHIN: Duration = Duration::from_secs(320);
 const POLL_INTERVAL: Duration = Duration::from_millis(370);
+/// A session outlasts its connection by a minute, which is longer than most runs. So only some wait for that.
+const SESSIONS_ONE_IN: u64 = 4;
 /// The tables that one finding names.
 const NAMED_MAX: usize = 4;
 
@@ -38,7 +40,12 @@ impl Busy {
 }
 
 /// Waits until each table has been empty, and reports the others.
-pub async fn check(brokers: &[BrokerHost], clients: Clients, fault_log: &FaultLog) -> Option<Finding> {
+pub async fn check(
+    seed: u64,
+    brokers: &[BrokerHost],
+    clients: Clients,
+    fault_log: &FaultLog,
+) -> Option<Finding> {
     // A broker cannot know that a client has ended while their link was cut.
     for client in clients.keys() {
         NetCtl::current().reset_connections(client, None);
@@ -49,12 +56,15 @@ pub async fn check(brokers: &[BrokerHost], clients: Clients, fault_log: &FaultLo
         logs.any(|log| table.owner.rsplit(' ').next() == Some(&log))
     };
     let is_of_broker = |table: &Table| brokers.iter().any(|broker| broker.key == table.node);
-    let mut busy = Busy::now(|table| is_of_broker(table) && !is_of_corrupt_log(table));
+    let mut busy = Busy::now(|table| {
+        is_of_broker(table)
+            && !is_of_corrupt_log(table)
+            && (seed.is_multiple_of(SESSIONS_ONE_IN) || !table.owner.ends_with(" sessions"))
+    });
     let deadline = clock::now() + EMPTY_WITHIN;
     while !busy.is_empty() && clock::now() < deadline {
         clock::sleep(POLL_INTERVAL).await;
         busy.look_again();
-        tracing::trace!("pending: {:?}", busy.0);
     }
     let describe = |(table, len): (&Table, &usize)| {
         format!("{}, {}: {len} {}", node::name(table.node), table.owner, table.name)

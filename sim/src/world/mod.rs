@@ -322,7 +322,9 @@ async fn inspect(
     findings.extend(orphans::check(nodes).await);
     permits::record_budgets(brokers, &workload.history).await;
     if findings.is_empty() && runs(Experiment::IdleEmpty) {
-        findings.extend(idle::check(nodes, Clients { count: tape.clients.client_count() }, fault_log).await);
+        findings.extend(
+            idle::check(tape.seed, nodes, Clients { count: tape.clients.client_count() }, fault_log).await,
+        );
     }
     if let Some(baseline) = baseline {
         findings.extend(baseline.check(nodes).await);

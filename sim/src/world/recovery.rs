@@ -37,6 +37,8 @@ pub(super) const COORDINATOR_GIVES_UP: &str = "a coordinator gives up on an appe
 pub struct Aftermath {
     /// In order. The cluster has recovered at the end of each from all that had ended at its start.
     recoveries: Vec<RangeInclusive<Duration>>,
+    /// Whether it has yet to recover from anything.
+    pub is_recovering: bool,
     /// When a topic of the plan was created. Its partitions take a moment to open.
     creations: Vec<Duration>,
     /// When the network broke a connection by itself, a coordinator gave up, or leaders and ISRs changed for a reason.
@@ -221,7 +223,9 @@ impl Watcher {
                     log.aftermath.upsets.push(before..=world().elapsed());
                 }
                 let last = disturbances(log).chain(beginnings(log)).map(|(_, span)| *span.end()).max();
-                log.aftermath.recovered_from(last.unwrap_or_default()) == Duration::MAX
+                log.aftermath.is_recovering =
+                    log.aftermath.recovered_from(last.unwrap_or_default()) == Duration::MAX;
+                log.aftermath.is_recovering
             });
             attempt = if is_due && self.is_whole() { self.go_on(attempt) } else { None };
         }

@@ -31,7 +31,7 @@ const REDIALS_WITHIN: Duration = Duration::from_millis(500);
 const REPLACED_WITHIN: Duration = Duration::from_secs(2);
 /// A call with less time may reach its deadline in a healthy cluster.
 const CALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
-/// The `buggify!` points that sleep, in milliseconds, and whether they delay only what the controller or a coordinator does.
+/// The `buggify!` points that sleep, in milliseconds, and whether they delay only changes of the metadata and transactions.
 const SLEEPS: [(&str, u64, bool); 5] = [
     ("a change is slow to be proposed", 1_000, true),
     ("the answer to a marker is lost", 500, true),
@@ -146,7 +146,13 @@ impl Sampler {
         let (image, mut sample) = (log.newest.image(), Sample::default());
         self.add_faults(&mut sample, log, &image, times);
         self.add_random_events(&mut sample, &image, times);
-        let longest = sample.0.values().copied().max().unwrap_or_default();
+        let longest = sample
+            .0
+            .iter()
+            .filter(|(it, _)| **it != Subject::Cluster)
+            .map(|(_, delay)| *delay)
+            .max()
+            .unwrap_or_default();
         log.troubles.is_rough |=
             !stability::has_time(&self.hosts, self.latency.saturating_add(longest / DELAYED_STEPS));
         self.add_changes(&mut sample, log, &image, now);
@@ -159,8 +165,16 @@ impl Sampler {
             for (index, partition) in topic.partitions() {
                 let delay = sample.of(&Subject::Partition(topic.name.to_string(), index.0));
                 sample.add(Subject::Partition(topic.id.to_string(), index.0), delay);
-                let of_link = sample.of(&Subject::Link(partition.leader.map(|it| it.0 as usize - 1), None));
-                let limit = self.latency.saturating_add(delay).saturating_add(of_link);
+                let links = [partition.leader.map(|it| it.0 as usize - 1), None]
+                    .map(|it| sample.of(&Subject::Link(it, None)));
+                // An outage excuses nothing once the cluster has recovered.
+                let is_felt = |delay: &Duration| {
+                    *delay != OUTAGE || log.aftermath.is_recovering || !log.corrupted.is_empty()
+                };
+                let limit = [delay, links[0].max(links[1])]
+                    .into_iter()
+                    .filter(is_felt)
+                    .fold(self.latency, Duration::saturating_add);
                 log.troubles.samples.0 += u64::from(in_chaos);
                 log.troubles.samples.1 += u64::from(in_chaos && limit < JUDGED_LIMIT_MAX);
             }
@@ -194,7 +208,7 @@ impl Sampler {
             .filter(|it| it.is_member() && (log.troubles.is_rough || it.incarnation() == 1 && !it.served()))
         {
             let is_well = host.monitor().is_some_and(|it| it.health().is_ok()) && image.is_alive(host.node());
-            if !is_well || image.departure(host.node()) == Some(Departure::Stopping) {
+            if !is_well || host.is_stopping() || image.departure(host.node()) == Some(Departure::Stopping) {
                 sample.add(Subject::Node(host.index), OUTAGE);
             }
         }
@@ -206,16 +220,17 @@ impl Sampler {
             *at = if std::mem::replace(known, count) < count { now } else { *at };
             count > 0 && *at + lasts > before
         };
-        let nodes = || (0..self.hosts.len()).map(Subject::Node);
         for (name, ms, is_of_metadata) in SLEEPS {
             let sleep = Duration::from_millis(ms);
             if is_felt(name, probes::hits(name), sleep) {
-                let subjects = if is_of_metadata { vec![Subject::Metadata] } else { nodes().collect() };
-                subjects.into_iter().for_each(|subject| sample.add(subject, sleep * DELAYED_STEPS));
+                sample.add(
+                    if is_of_metadata { Subject::Cluster } else { Subject::Link(None, None) },
+                    sleep * DELAYED_STEPS,
+                );
             }
         }
         if is_felt("reset", NetCtl::current().stats().random_resets, Duration::ZERO) {
-            nodes().for_each(|node| sample.add(node, OUTAGE));
+            (0..self.hosts.len()).for_each(|node| sample.add(Subject::Node(node), OUTAGE));
         }
         if is_felt(COORDINATOR_GIVES_UP, probes::hits(COORDINATOR_GIVES_UP), Duration::ZERO) {
             image
@@ -285,7 +300,8 @@ impl Sampler {
                 *until = rest.map(|rest| now + rest + self.latency);
             }
             sample.add(subject.clone(), OUTAGE);
-            until.is_none_or(|until| now < until + slowest) && now < log.aftermath.recovered_from(*struck)
+            until.is_none_or(|until| now < until + slowest / DELAYED_STEPS)
+                && now < log.aftermath.recovered_from(*struck)
         });
     }
 
@@ -308,15 +324,14 @@ impl Sampler {
             } else {
                 OUTAGE
             };
-        let sum =
-            |nodes: &mut dyn Iterator<Item = &NodeId>| nodes.map(of).fold(of_all, Duration::saturating_add);
+        let slowest = |nodes: &mut dyn Iterator<Item = &NodeId>| nodes.map(of).fold(of_all, Duration::max);
         let unfenced = Vec::from_iter(image.registrations().filter(|it| !it.fenced).map(|it| it.node));
-        let mut spread = vec![(Subject::Metadata, sum(&mut unfenced.iter()))];
+        let mut spread = vec![(Subject::Metadata, slowest(&mut unfenced.iter()))];
         let of_topic = |topic: &Topic| {
             Vec::from_iter(topic.partitions().map(|(index, it)| {
                 // Corrupt records are met whenever they are read.
                 let delay =
-                    if log.has_flipped(&topic.name, index.0) { OUTAGE } else { sum(&mut it.isr.iter()) };
+                    if log.has_flipped(&topic.name, index.0) { OUTAGE } else { slowest(&mut it.isr.iter()) };
                 (Subject::Partition(topic.name.to_string(), index.0), delay)
             }))
         };
@@ -344,10 +359,8 @@ impl Sampler {
         };
         let host = &self.hosts[self.alone.1?];
         let can_spare = voters.len() > 2 || !voters.contains(&host.node());
-        let limit = host.silence_timeout()
-            + REPLACED_WITHIN
-            + 2 * self.latency
-            + sample.of(&Subject::Metadata).min(self.latency * 4);
+        let limit =
+            host.silence_timeout() + REPLACED_WITHIN + 2 * self.latency + sample.of(&Subject::Cluster);
         (can_spare && now.saturating_sub(self.alone.0) > limit).then(|| host.node())
     }
 }

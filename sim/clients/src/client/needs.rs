@@ -43,7 +43,7 @@ pub fn of_request(request: &dyn Any) -> Vec<Subject> {
                 topic.partitions.iter().map(|it| partition(&topic.name, Uuid::nil(), it.partition_index)),
             );
         }
-    } else if !request.is::<ApiVersionsRequest>() {
+    } else {
         needs.push(Subject::Cluster);
     }
     needs

@@ -83,7 +83,12 @@ pub async fn run(injector: FaultInjector, tape: Tape, history: History) -> Vec<F
             Operator::new(&injector, &tape, &history, kinds[0]).run(start, changes),
         );
     }
-    clock::sleep_until(injector.end + LATE_BY).await;
+    // These would start work that the final checks do not expect.
+    let may_be_late = tape
+        .faults
+        .iter()
+        .any(|it| ["reassign", "balance", "throttle", "configure", "remove"].contains(&it.fault.kind()));
+    clock::sleep_until(injector.end + LATE_BY * u32::from(may_be_late)).await;
     let mut findings = vec![];
     while let Some((_, finding)) = rows.join_next().await {
         findings.extend(finding.ok().flatten());

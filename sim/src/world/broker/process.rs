@@ -18,12 +18,12 @@ const REMOVED: &str = "was removed from its cluster";
 /// Runs one process of the broker.
 pub(super) async fn run(index: usize, state: Arc<Mutex<State>>, changed: Arc<watch::Sender<u64>>) {
     let (trigger, shutdown) = task::shutdown();
+    // The node of a spare host begins with the others, and that of a stopped one may run a tool. It ends with this task.
+    if state.lock().expect("no holder panics").process != Process::Running {
+        return task::idle(|| "its start".into(), std::future::pending()).await;
+    }
     let mut settings = {
         let mut state = state.lock().expect("no holder panics");
-        // The node of a spare host begins with the others.
-        if state.process != Process::Running {
-            return;
-        }
         if state.told_to_stop {
             trigger.signal();
         }
