@@ -103,7 +103,10 @@ fn of_damaged_metadata(error: &Logged, fault_log: &FaultLog) -> bool {
 fn of_a_wiped_node(error: &Logged, fault_log: &FaultLog) -> bool {
     let mut wipes =
         fault_log.periods.iter().filter(|it| matches!(it.fault, Fault::LostMajority { is_wiped: true, .. }));
-    ["is missing. Mount its disk", "replicas are offline. Mount the disk"].iter().any(|text| error.line.contains(text)) && wipes.any(|it| it.span.contains(&error.at))
+    ["is missing. Mount its disk", "replicas are offline. Mount the disk"]
+        .iter()
+        .any(|text| error.line.contains(text))
+        && wipes.any(|it| it.span.contains(&error.at))
 }
 
 fn of_spoilt_keys(error: &Logged, fault_log: &FaultLog) -> bool {
@@ -113,15 +116,17 @@ fn of_spoilt_keys(error: &Logged, fault_log: &FaultLog) -> bool {
 /// A leader ends a transaction by itself only if its topic may have lost the marker.
 fn of_a_lost_marker(error: &Logged, fault_log: &FaultLog) -> bool {
     let is_async = fault_log.async_txn_topics.iter().any(|topic| error.line.contains(topic));
-    error.line.contains("aborted a hanging transaction") && is_async && fault_log.losses.iter().any(|(_, loss)| *loss.start() <= error.at)
+    error.line.contains("aborted a hanging transaction")
+        && is_async
+        && fault_log.losses.iter().any(|(_, loss)| *loss.start() <= error.at)
 }
 
+/// A recovery begins an unclean epoch in all partitions, so any leader may doubt a transaction that it inherits.
 fn of_a_declared_loss(error: &Logged, fault_log: &FaultLog) -> bool {
     let has = |text| error.line.contains(text);
     fault_log.declared_losses.iter().filter(|loss| *loss.span.start() <= error.at).any(|loss| {
         let is_named = names(&error.line, &loss.topic, loss.partition);
-        has("aborted a hanging transaction") && (is_named || loss.topic == "__transaction_state")
-            || has("which an unclean election has lost") && is_named
+        has("aborted a hanging transaction") || has("which an unclean election has lost") && is_named
     })
 }
 
@@ -145,7 +150,8 @@ fn is_of_loss(line: &str) -> bool {
 fn names(line: &str, topic: &str, partition: i32) -> bool {
     let ends = |rest: &str| !rest.starts_with(|next: char| next.is_ascii_digit());
     let has = |text: &str| line.match_indices(text).any(|(at, _)| ends(&line[at + text.len()..]));
-    let by_parts = line.replace('"', "").contains(&format!("topic={topic} ")) && has(&format!("partition={partition}"));
+    let by_parts =
+        line.replace('"', "").contains(&format!("topic={topic} ")) && has(&format!("partition={partition}"));
     has(&format!("{topic}-{partition}")) || by_parts
 }
 

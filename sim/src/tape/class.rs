@@ -30,7 +30,7 @@ const SMALL: Class = Class {
     percent: 78,
     brokers: &[1, 3, 3, 3],
     steady_ms: 1_500..3_000,
-    chaos_ms: 13_000..20_000,
+    chaos_ms: 12_000..19_000,
     features_max: &[2, 2, 3],
     roles_kept: 0.3,
     think_ms_min: 100,
@@ -154,7 +154,10 @@ impl Tape {
         let calm = edges.windows(2).map(|pair| pair[0] + BURST_MS.1..pair[1] - BURST_MS.0);
         for client in &mut self.clients.clients {
             // Members would lose their sessions.
-            if !matches!(client.role, Role::Member { .. } | Role::Grouped(_) | Role::Share(_) | Role::SlowReader { .. }) {
+            if !matches!(
+                client.role,
+                Role::Member { .. } | Role::Grouped(_) | Role::Share(_) | Role::SlowReader { .. }
+            ) {
                 client.idle_ms = calm.clone().filter(|ms| !ms.is_empty() && rng.chance(IDLE)).collect();
             }
         }

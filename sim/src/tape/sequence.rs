@@ -193,13 +193,13 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, only_delays: bool) {
         sequences
             .push((Vec::from_iter((0..rng.range(2..6)).map(|_| Step::draw(rng, tape, &subject))), subject));
     }
-    let mut at_ms = rng.below(1_000);
+    let mut at_ms = rng.below(2_000);
     for (steps, subject) in sequences.iter().cycle() {
         let ended_ms = play(rng, tape, subject, steps, at_ms);
         at_ms = ended_ms
             + if only_delays { 0 } else { RECOVERS_MS }
             + rng.range((ended_ms - at_ms) / 2..(ended_ms - at_ms) * 3 / 2 + 500);
-        if at_ms >= end_ms {
+        if at_ms + 500 >= end_ms {
             break;
         }
     }

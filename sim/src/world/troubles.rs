@@ -201,14 +201,14 @@ impl Sampler {
                     .for_each(|subject| sample.add(subject, delay));
             }
         }
-        // A process that starts, has failed or was fenced has a fault's trouble, whenever that struck.
-        for host in self
-            .hosts
-            .iter()
-            .filter(|it| it.is_member() && (log.troubles.is_rough || it.incarnation() == 1 && !it.served()))
+        // A process that starts, ends, has failed or was fenced has a fault's trouble, whenever that struck.
+        for host in
+            self.hosts.iter().filter(|it| log.troubles.is_rough || it.incarnation() == 1 && !it.served())
         {
-            let is_well = host.monitor().is_some_and(|it| it.health().is_ok()) && image.is_alive(host.node());
-            if !is_well || host.is_stopping() || image.departure(host.node()) == Some(Departure::Stopping) {
+            let serves = host.monitor().is_some_and(|it| it.health().is_ok()) && !host.is_stopping();
+            let stays =
+                image.is_alive(host.node()) && image.departure(host.node()) != Some(Departure::Stopping);
+            if host.is_member() && !(serves && stays) || host.restarts().last() >= Some(&before) {
                 sample.add(Subject::Node(host.index), OUTAGE);
             }
         }
@@ -257,9 +257,9 @@ impl Sampler {
                 {
                     let leaders =
                         &mut troubles.courses.entry(Subject::Partition(name, index.0)).or_default().leaders;
-                    // The change was made at some time of the interval.
+                    // A leader hands over before the metadata tell of it.
                     leaders.extend([
-                        (now.saturating_sub(INTERVAL), None),
+                        (now.saturating_sub(INTERVAL + self.latency), None),
                         (now, next.leader.map(|it| it.0 as usize - 1)),
                     ]);
                 }

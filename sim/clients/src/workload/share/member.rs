@@ -47,7 +47,10 @@ pub async fn run(actor: &mut Actor, plan: SharePlan) {
             consumer = Consumer::new(actor, consumer.plan).await;
         }
         let assigned = &consumer.group.assigned;
-        let wanted = if is_greedy && !assigned.is_empty() { all.clone() } else { assigned.clone() };
+        // A successor of a topic may have partitions that the next one lacks.
+        let wanted = Vec::from_iter(
+            all.iter().filter(|tp| assigned.contains(tp) || is_greedy && !assigned.is_empty()).cloned(),
+        );
         for (tp, offsets) in consumer.poll(actor, &wanted).await {
             trim(actor, &tp, &offsets).await;
             positions.insert(tp, *offsets.end());
