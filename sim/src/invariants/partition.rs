@@ -24,7 +24,7 @@ use super::{ensure, Checked, Process};
 #[derive(Default)]
 pub(super) struct PartitionCheck {
     /// In the newest image.
-    assignment: Option<Arc<Partition>>,
+    pub(super) assignment: Option<Arc<Partition>>,
     epochs: BTreeMap<LeaderEpoch, Epoch>,
     replicas: BTreeMap<NodeId, Replica>,
     /// The highest high watermark of any leader, and the newest epoch with records below it.

@@ -267,3 +267,27 @@ fn a_replica_has_the_epochs_and_producers_of_the_batches_that_its_log_continues(
     };
     assert_eq!([holds([1, 3], 1), holds([1, 2], 1), holds([1, 3], 2)], [true, false, false]);
 }
+
+#[test]
+fn an_unclean_leader_declares_what_it_lacks_and_later_commits_count_again() {
+    let start = |node, end| {
+        let mut check = partition();
+        let former = Partition::clone(check.assignment.as_ref().unwrap());
+        let (isr, epoch) = ([NodeId(node)].into(), LeaderEpoch(1));
+        let next = Partition {
+            isr,
+            leader: Some(NodeId(node)),
+            leader_epoch: epoch,
+            last_unclean_epoch: epoch,
+            ..former
+        };
+        assert_eq!(failed(check.assign(Some(Arc::new(next)), &Image::default())), None);
+        let state = ReplicaState { leads_in: Some(epoch), ..follower(end, 0) };
+        let declared = check.unclean_start(NodeId(node), &ReplicaObservation::State(state));
+        assert_eq!(show(&mut check, node, state), None);
+        let ahead = ReplicaState { high_watermark: Offset(end + 1), ..state };
+        assert_eq!(show(&mut check, node, ahead).as_deref(), Some("committed-prefix"));
+        declared
+    };
+    assert_eq!([start(2, 5), start(3, 2)], [Some((Offset(5), false)), Some((Offset(0), true))]);
+}

@@ -36,6 +36,19 @@ fn passes(tape: Tape) -> Report {
 }
 
 #[test]
+fn a_cluster_is_judged_while_a_node_is_down_but_not_while_all_are() {
+    let is_plain = |tape: &Tape| {
+        tape.world.brokers.len() == 3 && tape.world.latency_max().as_millis() < 500 && !tape.world.buggify
+    };
+    let mut tape = (1..).map(Tape::draw).find(is_plain).unwrap().without_faults();
+    tape.clients.clients.truncate(1);
+    tape.clients.topics.iter_mut().for_each(|topic| _ = topic.configs.remove("min.insync.replicas"));
+    let kill = |broker| Timed::new(0, Fault::Kill { broker, down_ms: 60_000 });
+    let judged = |down| passes(Tape { faults: (0..down).map(kill).collect(), ..tape.clone() }).judged_percent;
+    assert!(judged(1) > 70 && judged(3) == 0);
+}
+
+#[test]
 fn an_empty_world_passes_and_goes_through_all_phases() {
     let report = passes(empty(1));
     assert!(report.virtual_s >= 60.0);

@@ -127,6 +127,21 @@ mod tests {
     }
 
     #[test]
+    fn a_declared_loss_excuses_only_earlier_records_of_its_partition_from_its_offset() {
+        let found = |(partition, first, at)| {
+            let loss = crate::check::DeclaredLoss {
+                topic: "t".to_owned(),
+                partition,
+                first,
+                span: secs(at)..=secs(at),
+            };
+            let ctx = CheckContext { declared_losses: vec![loss], ..ctx() };
+            verdict(vec![topic(true, Trim::Never), acked(0, 1, 10), read_back(0, 10)], &ctx)
+        };
+        assert_eq!([(0, 10, 5), (0, 11, 5), (1, 10, 5), (0, 10, 0)].map(found), [0, 1, 1, 1]);
+    }
+
+    #[test]
     fn a_power_loss_excuses_only_async_topics() {
         let lost = |sync| vec![topic(sync, Trim::Never), acked(0, 1, 10), read_back(0, 10)];
         let power = CheckContext { losses: vec![secs(50)..=secs(50)], ..ctx() };

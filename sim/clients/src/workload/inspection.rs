@@ -3,6 +3,7 @@
 use kafka_protocol::messages::{
     describe_producers_request, describe_quorum_request, describe_topic_partitions_request,
     DescribeLogDirsRequest, DescribeProducersRequest, DescribeQuorumRequest, DescribeTopicPartitionsRequest,
+    GroupId, ListTransactionsRequest, ShareGroupDescribeRequest,
 };
 
 use super::actor::Actor;
@@ -13,11 +14,13 @@ use crate::client::{topic_name, CallError, Connection};
 /// Asks a broker one of the questions.
 pub async fn inspect(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
     let Some(topic) = actor.plan.topics.iter().find(|topic| !topic.auto).cloned() else { return Ok(()) };
-    match actor.cluster.rng().below(5) {
+    match actor.cluster.rng().below(7) {
         0 => partitions(actor, connection, &topic).await,
         1 => producers(actor, connection, &topic).await,
         2 => quorum(actor, connection).await,
         3 => log_dirs(actor, connection).await,
+        4 => transactions(actor, connection).await,
+        5 => share_groups(actor, connection).await,
         _ => broker_settings(actor, connection).await,
     }
 }
@@ -53,6 +56,29 @@ async fn partitions(actor: &mut Actor, connection: &Connection, topic: &TopicPla
     }
     if !listed.iter().copied().eq(0..topic.partitions) {
         actor.unexpected(format!("the pages of {} have the partitions {listed:?}", topic.name));
+    }
+    Ok(())
+}
+
+/// Each open transaction is listed once.
+async fn transactions(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
+    let request = |_| ListTransactionsRequest::default().with_state_filters(vec!["Ongoing".into()]);
+    let listed = actor.cluster.call(connection, 0, request).await?.0.transaction_states;
+    let ids = std::collections::BTreeSet::from_iter(listed.iter().map(|it| &it.transactional_id));
+    if ids.len() < listed.len() || listed.iter().any(|it| &*it.transaction_state != "Ongoing") {
+        actor.unexpected(format!("the open transactions are listed as {listed:?}"));
+    }
+    Ok(())
+}
+
+/// No member of a share group is ahead of it.
+async fn share_groups(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
+    let ids = actor.plan.share_groups().iter().map(|group| GroupId(group.name.clone().into())).collect();
+    let request = |_| ShareGroupDescribeRequest::default().with_group_ids(ids);
+    for group in actor.cluster.call(connection, 0, request).await?.0.groups {
+        if group.members.iter().any(|member| member.member_epoch > group.group_epoch) {
+            actor.unexpected(format!("a share group is described as {group:?}"));
+        }
     }
     Ok(())
 }

@@ -120,14 +120,15 @@ mod tests {
     }
 
     #[test]
-    fn only_a_later_loss_in_an_async_topic_or_a_delayed_request_excuses_a_transaction() {
-        let problems = |sync, lost, is_exposed| {
-            let ctx = CheckContext { losses: vec![secs(lost)..=secs(lost)], ..ctx() };
-            let events = [began(1, is_exposed), written(1, 0, 1), read(FINAL_READER, 0..2, &[(0, 1, 0)], 90)];
-            verdict(check, sync, &ctx, &events)
+    fn a_loss_may_take_a_committed_record_and_only_a_delayed_request_may_show_an_aborted_one() {
+        let problems = |sync, is_exposed, rest: &[TxnEvent]| {
+            let ctx = CheckContext { losses: vec![secs(5)..=secs(5)], ..ctx() };
+            verdict(check, sync, &ctx, &[&[began(1, is_exposed), written(1, 0, 1)], rest].concat())
         };
-        assert_eq!([problems(false, 5, false), problems(true, 5, true)], [0, 0]);
-        assert_eq!([problems(false, 0, false), problems(true, 5, false)], [1, 1]);
+        let shown = [read(FINAL_READER, 0..2, &[(0, 1, 0)], 90)];
+        assert_eq!([problems(false, false, &shown), problems(true, true, &shown)], [1, 0]);
+        let missing = [commit_sent(1), commit_done(1, true), read(FINAL_READER, 0..2, &[], 90)];
+        assert_eq!([false, true].map(|sync| problems(sync, false, &missing)), [0, 1]);
     }
 
     #[test]

@@ -24,8 +24,10 @@ pub async fn are_known(actor: &mut Actor, group: &Group, connection: &Connection
     if described.results.iter().flat_map(|it| &it.configs).any(|it| it.config_source == SET_FOR_THE_GROUP) {
         return true;
     }
+    // No record is that old.
+    let from_start = if plan.lock_ms.is_multiple_of(3) { "by_duration:P30D" } else { "earliest" };
     let settings = [
-        (OFFSET_RESET, if plan.from_latest { "latest" } else { "earliest" }.to_owned()),
+        (OFFSET_RESET, if plan.from_latest { "latest" } else { from_start }.to_owned()),
         (
             "share.isolation.level",
             if plan.read_committed { "read_committed" } else { "read_uncommitted" }.to_owned(),
