@@ -248,59 +248,14 @@ impl Fault {
         is_timed && self.lasts_ms() == 0
     }
 
+    /// The number in the tape's field of this name, if the fault has one. A name means the same in all kinds.
+    fn number(&self, field: &str) -> Option<u64> {
+        serde_json::to_value(self).ok()?.get(field)?.as_u64()
+    }
+
     /// The affected broker.
     pub fn broker(&self) -> Option<usize> {
-        match self {
-            Self::Kill { broker, .. }
-            | Self::Restart { broker }
-            | Self::Pause { broker, .. }
-            | Self::GracefulStop { broker, .. }
-            | Self::Reconfigure { broker, .. }
-            | Self::PowerLoss { broker, .. }
-            | Self::DiskSlow { broker, .. }
-            | Self::DiskStall { broker, .. }
-            | Self::LogStall { broker, .. }
-            | Self::DiskError { broker, .. }
-            | Self::DiskFull { broker, .. }
-            | Self::DiskReplace { broker, .. }
-            | Self::BitFlip { broker, .. }
-            | Self::SegmentLoss { broker, .. }
-            | Self::LogDamage { broker, .. }
-            | Self::LinkSlow { broker, .. }
-            | Self::LinkLoss { broker, .. }
-            | Self::LinkCut { broker, .. }
-            | Self::LinkReset { broker, .. }
-            | Self::PeerSlow { broker, .. }
-            | Self::PeerLoss { broker, .. }
-            | Self::AddressChange { broker, .. }
-            | Self::PeerCut { broker, .. }
-            | Self::PeerThrottle { broker, .. }
-            | Self::SlowResolver { broker, .. }
-            | Self::DeadAddress { broker, .. }
-            | Self::PeerReset { broker, .. }
-            | Self::PeerMisresolved { broker, .. }
-            | Self::ClockJump { broker, .. }
-            | Self::WriteStall { broker, .. }
-            | Self::FileDamage { broker, .. }
-            | Self::BadStart { broker, .. }
-            | Self::MetadataDamage { broker, .. }
-            | Self::DiskRestore { broker, .. }
-            | Self::AcceptError { broker, .. }
-            | Self::FailPoint { broker, .. }
-            | Self::TlsExpiry { broker, .. }
-            | Self::TlsFileDamage { broker, .. }
-            | Self::TlsStall { broker, .. }
-            | Self::TlsStranger { broker, .. }
-            | Self::Join { broker }
-            | Self::Promote { broker }
-            | Self::Demote { broker }
-            | Self::Remove { broker, .. }
-            | Self::Blunder { broker, .. }
-            | Self::LostMajority { broker, .. }
-            | Self::Copies { broker, .. }
-            | Self::ClockDrift { broker, .. } => Some(*broker),
-            _ => None,
-        }
+        self.number("broker").map(|broker| broker as usize)
     }
 
     /// The name of the affected node.
@@ -328,25 +283,12 @@ impl Fault {
 
     /// The affected data directory.
     pub fn dir(&self) -> Option<usize> {
-        match self {
-            Self::DiskStall { dir, .. } => *dir,
-            Self::DiskReplace { dir, .. } | Self::DiskRestore { dir, .. } | Self::WriteStall { dir, .. } => {
-                Some(*dir)
-            }
-            _ => None,
-        }
+        self.number("dir").map(|dir| dir as usize)
     }
 
     /// The affected client, if the fault concerns a single one.
     pub fn client(&self) -> Option<usize> {
-        match self {
-            Self::LinkSlow { client, .. }
-            | Self::LinkLoss { client, .. }
-            | Self::LinkCut { client, .. }
-            | Self::LinkReset { client, .. } => *client,
-            Self::ClientCrash { client, .. } | Self::ClientPause { client, .. } => Some(*client),
-            _ => None,
-        }
+        self.number("client").map(|client| client as usize)
     }
 
     /// The client whose responses the fault may delay: `Some(None)` for all clients, `None` for no client.
@@ -371,50 +313,6 @@ impl Fault {
 
     /// How long the fault lasts, if it ends.
     pub fn lasts_ms(&self) -> u64 {
-        match self {
-            Self::Kill { down_ms, .. }
-            | Self::GracefulStop { down_ms, .. }
-            | Self::Reconfigure { down_ms, .. }
-            | Self::DiskReplace { down_ms, .. }
-            | Self::MetadataDamage { down_ms, .. }
-            | Self::FileDamage { down_ms, .. }
-            | Self::SegmentLoss { down_ms, .. }
-            | Self::LogDamage { down_ms, .. }
-            | Self::DiskRestore { down_ms, .. }
-            | Self::PowerLoss { down_ms, .. }
-            | Self::AtUnsynced { down_ms, .. }
-            | Self::ClientCrash { down_ms, .. } => *down_ms,
-            Self::Pause { for_ms, .. }
-            | Self::DiskSlow { for_ms, .. }
-            | Self::DiskStall { for_ms, .. }
-            | Self::LogStall { for_ms, .. }
-            | Self::WriteStall { for_ms, .. }
-            | Self::BadStart { for_ms, .. }
-            | Self::AcceptError { for_ms, .. }
-            | Self::ClientPause { for_ms, .. }
-            | Self::AtProbe { for_ms, .. }
-            | Self::FailPoint { for_ms, .. }
-            | Self::PeerMisresolved { for_ms, .. }
-            | Self::PeerThrottle { for_ms, .. }
-            | Self::SlowResolver { for_ms, .. }
-            | Self::DeadAddress { for_ms, .. }
-            | Self::DiskError { for_ms, .. }
-            | Self::DiskFull { for_ms, .. }
-            | Self::LinkSlow { for_ms, .. }
-            | Self::LinkLoss { for_ms, .. }
-            | Self::PeerSlow { for_ms, .. }
-            | Self::PeerLoss { for_ms, .. }
-            | Self::AddressChange { for_ms, .. }
-            | Self::PeerCut { for_ms, .. }
-            | Self::Throttle { for_ms, .. }
-            | Self::Configure { for_ms, .. }
-            | Self::Copies { for_ms, .. }
-            | Self::TlsExpiry { for_ms, .. }
-            | Self::TlsFileDamage { for_ms, .. }
-            | Self::TlsStall { for_ms, .. }
-            | Self::LinkCut { for_ms, .. } => *for_ms,
-            Self::UncleanElection { lag_ms, down_ms, .. } => lag_ms + down_ms,
-            _ => 0,
-        }
+        ["for_ms", "lag_ms", "down_ms"].into_iter().filter_map(|field| self.number(field)).sum()
     }
 }
