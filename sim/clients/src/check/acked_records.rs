@@ -7,9 +7,8 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::context::CheckContext;
-use super::event::{Content, Event, TopicPartition, Trim};
-use super::log::{Log, ReadBack};
+use super::log::ReadBack;
+use super::{CheckContext, Content, Event, Log, TopicPartition, Trim};
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     // Computed only if a record is not at its acknowledged offset.

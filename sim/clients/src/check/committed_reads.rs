@@ -3,9 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::context::CheckContext;
-use super::event::{Content, Event};
-use super::log::{Log, FINAL_READER};
+use super::{CheckContext, Content, Event, Log, FINAL_READER};
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut rejected = BTreeMap::new();

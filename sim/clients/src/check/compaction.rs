@@ -5,10 +5,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use super::context::CheckContext;
-use super::event::{Event, Seen, Span, TopicPartition};
 use super::keys::{Committed, Keys};
-use super::log::{Log, FINAL_READER};
+use super::{CheckContext, Event, Log, Seen, Span, TopicPartition, FINAL_READER};
 
 /// The share of `delete.retention.ms` that passes at least: the clocks of brokers drift.
 const RETAINED_AT_LEAST: f64 = 0.9;

@@ -9,12 +9,7 @@ use base64::prelude::{Engine, BASE64_URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::access::event::AccessEvent;
-use super::group_event::GroupEvent;
-use super::linearizable::{TopicAnswer, TopicOp};
-use super::share::event::{ShareEvent, SharePartition};
-use super::troubles::Route;
-use super::txn::event::TxnEvent;
+use super::{AccessEvent, GroupEvent, Route, ShareEvent, SharePartition, TopicAnswer, TopicOp, TxnEvent};
 
 /// A topic's id as Kafka prints it.
 pub fn printed_id(id: Uuid) -> String {

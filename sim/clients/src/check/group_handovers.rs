@@ -7,10 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::context::CheckContext;
-use super::event::{Event, Span, TopicPartition};
-use super::group_event::GroupEvent;
-use super::log::Log;
+use super::{CheckContext, Event, GroupEvent, Log, Span, TopicPartition};
 
 /// One time in which a member owns a partition. For the coordinator it begins by `gained.done`, and ends no earlier than `until`.
 struct Ownership<'a> {

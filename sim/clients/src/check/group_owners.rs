@@ -7,10 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::context::CheckContext;
-use super::event::Event;
-use super::group_handovers;
-use super::log::Log;
+use super::{group_handovers, CheckContext, Event, Log};
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let may_lose = |from, to| log.topic_may_lose(ctx, OFFSETS_TOPIC, from, to);

@@ -5,10 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::context::CheckContext;
-use super::event::{Event, TopicPartition};
-use super::group_event::GroupEvent;
-use super::log::Log;
+use super::{CheckContext, Event, GroupEvent, Log, TopicPartition};
 
 /// The time limit beyond a session: for members that leave one after another, and for the remaining records.
 const SLACK: Duration = Duration::from_secs(45);

@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::context::CheckContext;
-use super::event::{Content, Event, TopicPartition, Trim};
-use super::log::Log;
+use super::{CheckContext, Content, Event, Log, TopicPartition, Trim};
 
 /// The number of bits in the largest key.
 const KEY_BITS_MAX: u64 = 9;

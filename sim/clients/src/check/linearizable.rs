@@ -9,9 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::context::CheckContext;
-use super::event::Event;
-use super::log::Log;
+use super::{CheckContext, Event, Log};
 use crate::broker_name;
 
 /// An operation on a topic with one setting, which is a list.

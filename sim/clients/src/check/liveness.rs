@@ -3,9 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::context::CheckContext;
-use super::event::Event;
-use super::log::Log;
+use super::{CheckContext, Event, Log};
 
 pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
     let mut found = vec![];

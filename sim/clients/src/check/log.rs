@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::context::CheckContext;
-use super::event::{Content, Event, TopicFacts, TopicPartition, Trim};
+use super::{CheckContext, Content, Event, TopicFacts, TopicPartition, Trim};
 pub use crate::workload::names::FINAL_READER;
 
 /// An indexed history.

@@ -5,9 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::context::CheckContext;
-use super::event::{Event, Span, TopicPartition};
-use super::log::Log;
+use super::{CheckContext, Event, Log, Span, TopicPartition};
 
 /// An observation about the log start offset.
 struct Observation {

@@ -6,10 +6,7 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::context::CheckContext;
-use super::event::printed_id;
-use super::event::{Event, ListedTopic, Span};
-use super::log::Log;
+use super::{printed_id, CheckContext, Event, ListedTopic, Log, Span};
 
 /// The acknowledged state of a topic.
 #[derive(Default)]

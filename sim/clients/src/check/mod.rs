@@ -55,9 +55,10 @@ pub use event::{
     AskedTime, Content, Event, ListedTopic, MemberStep, Reader, Seen, Span, TopicFacts, TopicPartition, Trim,
 };
 pub use group_event::GroupEvent;
+pub(crate) use group_owners::OFFSETS_TOPIC;
 pub use history::{History, OpGuard};
 pub use linearizable::{TopicAnswer, TopicOp};
-use log::Log;
+use log::{Log, FINAL_READER};
 pub use metadata::DELETED_FILES_LINGER;
 pub use permits::{limits as budget_limits, used as used_budgets};
 pub use share::event::{AckType, Delivery, ShareCall, ShareEvent, SharePartition};

@@ -4,10 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::context::CheckContext;
-use super::event::{Event, TopicPartition};
-use super::group_owners::OFFSETS_TOPIC;
-use super::log::Log;
+use super::{CheckContext, Event, Log, TopicPartition, OFFSETS_TOPIC};
 
 /// The offset of a deletion, and what a fetch finds without a commit.
 const DELETED: i64 = -1;

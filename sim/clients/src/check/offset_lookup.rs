@@ -10,10 +10,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::context::CheckContext;
-use super::event::{AskedTime, Event, Seen, Span, TopicPartition, Trim};
 use super::keys::Keys;
-use super::log::{Log, FINAL_READER};
+use super::{AskedTime, CheckContext, Event, Log, Seen, Span, TopicPartition, Trim, FINAL_READER};
 
 /// The records and high watermarks of one partition.
 #[derive(Default)]

@@ -7,9 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use super::context::CheckContext;
-use super::event::{Content, Event, Reader, Span, TopicPartition, Trim};
-use super::log::Log;
+use super::{CheckContext, Content, Event, Log, Reader, Span, TopicPartition, Trim};
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut found = streams(log, ctx);

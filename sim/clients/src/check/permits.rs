@@ -1,8 +1,6 @@
 //! `permits-whole`: when a broker is idle, requests and responses hold none of its memory budgets.
 
-use super::context::CheckContext;
-use super::event::Event;
-use super::log::Log;
+use super::{CheckContext, Event, Log};
 use crate::broker_name;
 
 pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {

@@ -4,10 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::context::CheckContext;
-use super::event::{Event, TopicPartition};
-use super::log::Log;
 use super::timeouts::is_excused;
+use super::{CheckContext, Event, Log, TopicPartition};
 
 /// The acknowledged end of each partition over time: both numbers rise. Partitions that may have lost records are missing.
 struct AckedEnds<'a>(BTreeMap<&'a TopicPartition, Vec<(Duration, i64)>>);

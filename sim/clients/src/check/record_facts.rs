@@ -6,9 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::context::CheckContext;
-use super::event::{Event, Seen, TopicPartition};
-use super::log::Log;
+use super::{CheckContext, Event, Log, Seen, TopicPartition};
 
 /// The broker's timestamps, by offset and epoch. The epoch is -1 if no bytes have been lost since.
 type Given = BTreeMap<(i64, i32), i64>;

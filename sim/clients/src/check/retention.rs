@@ -4,10 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::context::CheckContext;
-use super::event::Event;
 use super::keys::Keys;
-use super::log::Log;
+use super::{CheckContext, Event, Log};
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let Some(clock_max_ms) = ctx.clock_max_ms else { return vec![] };

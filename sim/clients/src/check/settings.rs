@@ -4,9 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::context::CheckContext;
-use super::event::{Event, Span};
-use super::log::Log;
+use super::{CheckContext, Event, Log, Span};
 
 /// A change of one setting, to a value or back to the default.
 struct Change<'a> {

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::event::Event;
-use super::log::FINAL_READER;
+use super::{Event, FINAL_READER};
 
 /// How much the clients of a world did.
 #[derive(Clone, Debug, Default, PartialEq)]

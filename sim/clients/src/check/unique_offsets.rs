@@ -6,10 +6,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use super::context::CheckContext;
-use super::event::{Content, Event, Reader, TopicPartition};
 use super::keys::Keys;
-use super::log::Log;
+use super::{CheckContext, Content, Event, Log, Reader, TopicPartition};
 
 /// Who observed a record at an offset, and when.
 #[derive(Clone, Copy)]

@@ -1,8 +1,6 @@
 //! `well-formed`: each response on a connection answers the next request, and decodes in its version.
 
-use super::context::CheckContext;
-use super::event::Event;
-use super::log::Log;
+use super::{CheckContext, Event, Log};
 
 pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
     let malformed = |event: &Event| match event {

@@ -7,9 +7,8 @@ use norn_env::clock::{self, Instant};
 use norn_env::net::Stream;
 use norn_env::tls::ClientTls;
 
-use super::bare::BareConnection;
-use super::error::CallError;
 use super::sasl::Login;
+use super::{BareConnection, CallError};
 
 /// The settings for one connection.
 #[derive(Clone)]

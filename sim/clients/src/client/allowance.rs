@@ -3,12 +3,7 @@
 use std::any::Any;
 use std::time::Duration;
 
-use kafka_protocol::messages::{
-    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, AlterShareGroupOffsetsRequest, CreateTopicsRequest,
-    DeleteGroupsRequest, DeleteShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequest, EndTxnRequest,
-    FetchRequest, InitProducerIdRequest, JoinGroupRequest, ProduceRequest, ShareAcknowledgeRequest,
-    ShareFetchRequest, ShareGroupHeartbeatRequest, SyncGroupRequest, TxnOffsetCommitRequest,
-};
+use kafka_protocol::messages::*;
 
 use super::share::GROUP_PREFIX;
 

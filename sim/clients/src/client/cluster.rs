@@ -7,18 +7,15 @@ use std::time::Duration;
 
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{FindCoordinatorRequest, MetadataRequest, ProduceResponse};
-use kafka_protocol::protocol::Request;
-use kafka_protocol::protocol::StrBytes;
+use kafka_protocol::protocol::{Request, StrBytes};
 use norn_env::seeded::Stream as Rng;
 use norn_env::{clock, task};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::connection::Connection;
-use super::error::CallError;
 use super::identity::Identity;
 use super::sasl::Login;
-use super::{ProduceAnswer, Release};
+use super::{CallError, Connection, ProduceAnswer, Release};
 use crate::check::{History, Span};
 
 /// The pause between attempts doubles from minimum to maximum.

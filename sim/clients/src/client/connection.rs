@@ -8,23 +8,18 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use kafka_protocol::messages::ApiKey;
-use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
-use kafka_protocol::protocol::StrBytes;
-use kafka_protocol::protocol::{Message, Request};
+use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, ApiVersionsResponse};
+use kafka_protocol::protocol::{Message, Request, StrBytes};
 use norn_env::clock::{self, Instant};
 use norn_env::net::{ReadHalf, WriteHalf};
 use norn_env::{select, task};
 use tokio::sync::{mpsc, oneshot};
 
-use super::access::Access;
-use super::bare::BareConnection;
-use super::error::CallError;
 use super::first_error::{codes, first_error};
 use super::identity::Identity;
 use super::sasl::{Exchange, Login, Session};
 use super::wire::{decode_response, encode_request, next_frame};
-use super::{allowance, needs};
+use super::{allowance, needs, Access, BareConnection, CallError};
 use crate::check::{Event, Route, Span, Subject};
 
 /// The target of log lines about the ends of requests.

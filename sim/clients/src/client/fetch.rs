@@ -8,8 +8,7 @@ use kafka_protocol::messages::fetch_response::AbortedTransaction;
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
 use uuid::Uuid;
 
-use super::transactional::Aborted;
-use crate::client::topic_name;
+use super::{topic_name, Aborted};
 
 /// The first versions with fetch sessions and with topic ids.
 const SESSIONS: i16 = 7;

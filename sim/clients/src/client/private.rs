@@ -7,8 +7,7 @@ use norn_env::clock::{self, Instant};
 use norn_env::task;
 use serde_json::Value;
 
-use super::access::Access;
-use super::error::CallError;
+use super::{Access, CallError};
 
 const KEY: i16 = 30_000;
 const CORRELATION: i32 = 1;

@@ -8,10 +8,9 @@ use norn_env::{clock, select};
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use super::plan::{ClientPlan, Plan, TopicPlan};
+use super::{ClientPlan, Phase, Plan, TopicPlan};
 use crate::check::{Event, GroupEvent, History, OpGuard, Span, TopicPartition};
 use crate::client::Cluster;
-use crate::workload::Phase;
 
 /// The number of streams per process of a client, so that the next process uses new ones.
 const STREAMS_PER_PROCESS: u32 = 100_000;

@@ -4,21 +4,14 @@
 use std::sync::Arc;
 
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
-use kafka_protocol::messages::{
-    DeleteGroupsRequest, DescribeClusterRequest, DescribeConfigsRequest, DescribeGroupsRequest,
-    ElectLeadersRequest, ListGroupsRequest, MetadataRequest,
-};
+use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
 use norn_env::clock::Duration;
 
-use super::actor::Actor;
-use super::errors::{
-    passes, ELECTION_NOT_NEEDED, PREFERRED_LEADER_NOT_AVAILABLE, UNKNOWN_TOPIC_OR_PARTITION,
-};
-use super::plan::{Role, TrimPlan};
+use super::errors::*;
 use super::reading::{list_offset, EARLIEST, LATEST};
 use super::requests::{self, BROKER, TIMEOUT_MS, TOPIC};
-use super::{inspection, limits, short_lived};
+use super::{inspection, limits, short_lived, Actor, Role, TrimPlan};
 use crate::check::{Event, ListedTopic, TopicPartition};
 use crate::client::{CallError, Connection};
 

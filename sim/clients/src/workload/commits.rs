@@ -9,15 +9,12 @@ use kafka_protocol::messages::offset_commit_request::{
 use kafka_protocol::messages::offset_fetch_request::{
     OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics,
 };
-use kafka_protocol::messages::{
-    OffsetCommitRequest, OffsetCommitResponse, OffsetFetchRequest, OffsetFetchResponse,
-};
+use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
 
 use super::actor::Actor;
 use crate::check::{Event, Span, TopicPartition};
-use crate::client::topic_name;
-use crate::client::{CallError, Connection, Pending};
+use crate::client::{topic_name, CallError, Connection, Pending};
 
 /// The first version of OffsetFetch with several groups.
 const GROUPS: i16 = 8;

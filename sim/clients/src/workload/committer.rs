@@ -4,9 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::actor::Actor;
 use super::commits::{fetch_committed, send_commit, Committer, REWINDING};
-use super::plan::Role;
+use super::{Actor, Role};
 use crate::check::TopicPartition;
 
 /// The shortest time per commit. Without it, a fast broker gets so many commits that the seed costs many times what

@@ -5,12 +5,11 @@ use std::collections::BTreeMap;
 
 use norn_env::clock;
 
-use super::actor::Actor;
-use super::plan::Role;
 use super::racks::ReadReplicas;
 use super::reading::{
     epoch_end, latest, list_offset, read_to, Reading, EARLIEST, LATEST, MAX_TIMESTAMP, TRANSFERRED_IN_TIME,
 };
+use super::{Actor, Role};
 use crate::check::TopicPartition;
 use crate::client::{CallError, Connection, FetchLimits};
 

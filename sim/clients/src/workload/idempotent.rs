@@ -9,14 +9,12 @@ use bytes::Bytes;
 use kafka_protocol::messages::{InitProducerIdRequest, ProduceRequest};
 use norn_env::clock;
 
-use super::actor::Actor;
 use super::errors::{is_about_sequence, passes, DUPLICATE_SEQUENCE};
-use super::plan::Role;
+use super::{Actor, Role};
 use crate::check::{Content, Event, OpGuard, Span, TopicPartition};
-use crate::client::Compression;
 use crate::client::{
-    encode_batch, encode_keyed, produce_request, BatchSpec, CallError, Connection, Pending, ProduceAnswer,
-    Sequenced,
+    encode_batch, encode_keyed, produce_request, BatchSpec, CallError, Compression, Connection, Pending,
+    ProduceAnswer, Sequenced,
 };
 
 /// Kafka's limit on in-flight requests that preserves the order.

@@ -1,14 +1,9 @@
 //! What monitoring tools ask. The answers may be stale during faults, but each must be consistent in itself and with the plan.
 
-use kafka_protocol::messages::{
-    describe_producers_request, describe_quorum_request, describe_topic_partitions_request,
-    DescribeLogDirsRequest, DescribeProducersRequest, DescribeQuorumRequest, DescribeTopicPartitionsRequest,
-    GroupId, ListTransactionsRequest, ShareGroupDescribeRequest,
-};
+use kafka_protocol::messages::*;
 
-use super::actor::Actor;
-use super::plan::TopicPlan;
 use super::requests::{self, BROKER};
+use super::{Actor, TopicPlan};
 use crate::client::{topic_name, CallError, Connection};
 
 /// Asks a broker one of the questions.

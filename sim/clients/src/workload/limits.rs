@@ -4,10 +4,7 @@
 use bytes::Bytes;
 
 use super::actor::Actor;
-use super::errors::{
-    passes, CORRUPT_MESSAGE, INVALID_CONFIG, INVALID_PARTITIONS, INVALID_RECORD, INVALID_REPLICATION_FACTOR,
-    INVALID_REPLICA_ASSIGNMENT, INVALID_TIMESTAMP, INVALID_TOPIC, MESSAGE_TOO_LARGE, RECORD_LIST_TOO_LARGE,
-};
+use super::errors::*;
 use super::idempotent::compression;
 use super::requests::{self, TIMEOUT_MS};
 use super::scenarios::common::{assigned, config};

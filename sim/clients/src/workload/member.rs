@@ -9,12 +9,11 @@ use kafka_protocol::messages::DeleteGroupsRequest;
 use kafka_protocol::protocol::StrBytes;
 use norn_env::clock::{self, Duration};
 
-use super::actor::Actor;
 use super::commits::{fetch_committed, send_commit};
 use super::errors::{FENCED_INSTANCE_ID, ILLEGAL_GENERATION, REBALANCE_IN_PROGRESS, UNKNOWN_MEMBER_ID};
 use super::membership::{partitions_of, JoinError, Membership};
-use super::plan::Role;
 use super::reading::{latest, Polled, Reading};
+use super::{Actor, Role};
 use crate::check::{Event, TopicPartition};
 use crate::client::{CallError, Connection, FetchLimits};
 

@@ -13,10 +13,7 @@ use norn_env::clock::Duration;
 
 use super::actor::Actor;
 use super::commits::Committer;
-use super::errors::{
-    FENCED_INSTANCE_ID, GROUP_ID_NOT_FOUND, ILLEGAL_GENERATION, MEMBER_ID_REQUIRED, REBALANCE_IN_PROGRESS,
-    UNKNOWN_MEMBER_ID,
-};
+use super::errors::*;
 use crate::check::{Event, MemberStep, Span, TopicPartition};
 use crate::client::{CallError, Connection};
 

@@ -58,11 +58,8 @@ pub use setup::create_topics;
 pub use shape::WorldShape;
 use tokio::sync::watch;
 
-use crate::check::{Event, History, TopicFacts, Trim};
+use crate::check::{Event, History, TopicFacts, Trim, OFFSETS_TOPIC};
 use crate::client::{ClientOptions, Cluster, VersionChoice};
-
-/// The topic that contains the groups.
-const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 /// What all clients of a run share. The caller runs each part on a simulated host, or as a task of a real process.
 #[derive(Clone)]

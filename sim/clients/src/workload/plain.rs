@@ -8,10 +8,9 @@ use kafka_protocol::messages::ProduceRequest;
 use norn_env::clock;
 use uuid::Uuid;
 
-use super::actor::Actor;
 use super::errors::{passes, NOT_ENOUGH_REPLICAS};
 use super::idempotent::{compression, scatter_ms};
-use super::plan::Role;
+use super::{Actor, Role};
 use crate::check::{Content, Event, TopicPartition};
 use crate::client::{
     encode_batch, encode_keyed, encode_messages, produce_request, BatchSpec, Connection, Pending,

@@ -5,14 +5,13 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use super::actor::Actor;
 use super::admin::{describe_configs, list_topics, setting};
 use super::commits::fetch_committed;
 use super::plan::IDLE_TOPIC;
 use super::reading::{
     earliest, epoch_end, latest, list_offset, read_to, Reading, MAX_TIMESTAMP, TRANSFERRED_IN_TIME,
 };
-use super::{group_plan, txn_plan, OFFSETS_TOPIC};
+use super::{group_plan, txn_plan, Actor, OFFSETS_TOPIC};
 use crate::check::{Event, Seen, TopicPartition};
 use crate::client::FetchLimits;
 

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use norn_env::seeded::Stream;
 use serde::{Deserialize, Serialize};
 
-use super::plan::{Plan, Role, TopicPlan, TrimPlan};
-use super::txn_plan;
+use super::{txn_plan, Plan, Role, TopicPlan, TrimPlan};
 use crate::check::TopicPartition;
 use crate::client::GROUP_PREFIX;
 

@@ -9,15 +9,12 @@ use kafka_protocol::messages::ProduceRequest;
 use norn_env::clock::{self, Duration};
 use uuid::Uuid;
 
-use super::actor::Actor;
 use super::admin::set_config;
-use super::errors::{
-    INVALID_PARTITIONS, MESSAGE_TOO_LARGE, TOPIC_ALREADY_EXISTS, UNKNOWN_TOPIC_OR_PARTITION,
-};
+use super::errors::*;
 use super::reading::{latest, read_to, wait_until_new, Reading, TRANSFERRED_IN_TIME};
 use super::requests::{self, TIMEOUT_MS};
 use super::scenarios::common;
-use super::{limits, own_group};
+use super::{limits, own_group, Actor};
 use crate::check::{Content, Event, TopicFacts, TopicPartition, Trim};
 use crate::client::{
     encode_batch, produce_request, BatchSpec, CallError, Connection, Pending, ProduceAnswer,

@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use kafka_protocol::messages::FetchRequest;
 use norn_env::clock::Duration;
 
-use super::actor::Actor;
-use super::plan::Role;
+use super::{Actor, Role};
 use crate::check::TopicPartition;
 use crate::client::{Connection, FetchFrom, FetchLimits, Fetcher};
 

@@ -11,10 +11,7 @@ use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
-use kafka_protocol::messages::{
-    AddRaftVoterRequest, AlterPartitionReassignmentsRequest, BrokerId, DeleteTopicsRequest,
-    ElectLeadersRequest, RemoveRaftVoterRequest, UnregisterBrokerRequest, UpdateFeaturesRequest,
-};
+use kafka_protocol::messages::*;
 use kafka_protocol::protocol::Request;
 use norn_env::seeded::Stream;
 use serde_json::{json, Value};

@@ -4,13 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::event::{AccessEvent, Claim, Rule};
 use super::held::{events, is_calm, is_confirmed, Held};
-use super::provider::ProviderPlan;
 use crate::broker_name;
-use crate::check::context::CheckContext;
-use crate::check::event::Span;
-use crate::check::log::Log;
+use crate::check::{AccessEvent, CheckContext, Claim, Log, ProviderPlan, Rule, Span};
 
 /// How long after an outage a broker may lack the keys: a fetch hangs for 10 s, and the next follows within 2 s.
 const KEYS_FETCHED_WITHIN: Duration = Duration::from_secs(13);

@@ -4,12 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::acl::{self, Question};
-use super::event::{AccessEvent, Rule, Rules};
+use super::acl;
 use super::held::{events, is_confirmed, Held};
 use crate::broker_name;
-use crate::check::context::CheckContext;
-use crate::check::log::Log;
+use crate::check::{AccessEvent, CheckContext, Log, Question, Rule, Rules};
 
 /// One request to change a rule, and the time in which it may take effect.
 struct Change<'a> {

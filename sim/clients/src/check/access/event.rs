@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::acl::{Acl, Question};
-use super::provider::ProviderPlan;
-use crate::check::event::Span;
+use crate::check::{Acl, ProviderPlan, Question, Span};
 
 /// What a quota limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

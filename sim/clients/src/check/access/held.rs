@@ -3,10 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::event::{AccessEvent, Rules};
-use crate::check::context::CheckContext;
-use crate::check::event::{Event, Span};
-use crate::check::log::Log;
+use crate::check::{AccessEvent, CheckContext, Event, Log, Rules, Span};
 
 /// A broker that reaches no controller for a second decides on what it knows. Faster refusals are current.
 const CURRENT_WITHIN: Duration = Duration::from_millis(800);

@@ -1,10 +1,8 @@
 //! `quota`: a client that ignores its throttle times gets no more than its rate and one burst. A throttled consumer still gets records.
 
-use super::event::{AccessEvent, Quota, Rule};
 use super::held::{events, is_calm, Held};
 use crate::broker_name;
-use crate::check::context::CheckContext;
-use crate::check::log::Log;
+use crate::check::{AccessEvent, CheckContext, Log, Quota, Rule};
 
 /// Pauses are whole milliseconds.
 const TOLERANCE: f64 = 1.02;

@@ -1,11 +1,7 @@
 //! Helpers to write histories of logins, ACLs and quotas in tests.
 
-use super::acl::{Acl, Operation, Question, Resource};
-use super::event::{AccessEvent, Rule};
-use crate::check::context::{Causes, CheckContext};
-use crate::check::event::Event;
-use crate::check::log::Log;
 use crate::check::testing::{ctx, secs};
+use crate::check::{AccessEvent, Acl, Causes, CheckContext, Event, Log, Operation, Question, Resource, Rule};
 
 /// Allows what [`question`] asks.
 pub fn grant() -> Acl {

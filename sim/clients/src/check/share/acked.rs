@@ -2,11 +2,8 @@
 //!
 //! Only a reset brings records back. A deposed leader has no excuse: it delivers under a lease, which its successor waits for.
 
-use super::event::{AckType, ShareCall};
 use super::ledger::{self, Ledger, Lock};
-use crate::check::group_owners::OFFSETS_TOPIC;
-use crate::check::log::Log;
-use crate::check::{CheckContext, TopicPartition};
+use crate::check::{AckType, CheckContext, Log, ShareCall, TopicPartition, OFFSETS_TOPIC};
 
 pub(super) const STATE_TOPIC: &str = "__share_group_state";
 

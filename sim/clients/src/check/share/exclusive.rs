@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::ledger::{self, Ledger, Lock, NOT_LOCKED};
-use crate::check::log::Log;
-use crate::check::{CheckContext, Span, Trim};
+use crate::check::{CheckContext, Log, Span, Trim};
 
 pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
     let mut found = vec![];

@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use super::event::{AckType, Delivery, ShareCall, ShareEvent, SharePartition};
-use crate::check::log::Log;
-use crate::check::{Event, Span};
+use crate::check::{AckType, Delivery, Event, Log, ShareCall, ShareEvent, SharePartition, Span};
 
 /// INVALID_RECORD_STATE: the member did not hold a lock, and no acknowledgement of the partition took effect.
 pub const NOT_LOCKED: i16 = 121;

@@ -4,10 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::event::{TxnEvent, TxnRecord};
 use super::outcomes::{self, events, Txn};
-use crate::check::log::{Log, FINAL_READER};
-use crate::check::{CheckContext, Span, TopicPartition};
+use crate::check::{CheckContext, Log, Span, TopicPartition, TxnEvent, TxnRecord, FINAL_READER};
 
 /// What the final read found in a partition.
 #[derive(Default)]

@@ -4,10 +4,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::event::{Lookup, TxnEvent};
 use super::outcomes::{events, Txn};
-use crate::check::log::Log;
-use crate::check::{CheckContext, Span, TopicPartition};
+use crate::check::{CheckContext, Log, Lookup, Span, TopicPartition, TxnEvent};
 
 /// An offset that a coordinator has accepted into a transaction.
 struct Written<'a> {

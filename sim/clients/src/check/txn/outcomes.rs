@@ -5,10 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::event::{TxnEvent, TxnRecord};
-use crate::check::group_owners::OFFSETS_TOPIC;
-use crate::check::log::Log;
-use crate::check::{CheckContext, Event, TopicPartition};
+use crate::check::{CheckContext, Event, Log, TopicPartition, TxnEvent, TxnRecord, OFFSETS_TOPIC};
 
 /// The events about transactions, in order.
 pub fn events<'a>(log: &Log<'a>) -> impl Iterator<Item = &'a TxnEvent> {

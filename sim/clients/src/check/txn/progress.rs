@@ -1,10 +1,8 @@
 //! `txn-progress`: after the faults each transaction ends, also one whose producer has gone. Each last stable offset then reaches the high
 //! watermark, and no group has pending offsets. A transaction that is in time and has no rival fails only because of a fault.
 
-use super::event::TxnEvent;
 use super::outcomes::events;
-use crate::check::log::Log;
-use crate::check::{CheckContext, Route, Subject};
+use crate::check::{CheckContext, Log, Route, Subject, TxnEvent};
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let problem = |event: &TxnEvent| match event {

@@ -5,10 +5,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use super::event::{TxnEvent, TxnRecord};
 use super::outcomes::{self, events, Txn};
-use crate::check::log::Log;
-use crate::check::{CheckContext, Span, TopicPartition};
+use crate::check::{CheckContext, Log, Span, TopicPartition, TxnEvent, TxnRecord};
 
 /// A committed record.
 struct Committed<'a> {

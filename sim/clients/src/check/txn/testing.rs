@@ -2,10 +2,8 @@
 
 use std::ops::Range;
 
-use super::event::{TxnEvent, TxnRecord};
-use crate::check::log::Log;
 use crate::check::testing::{secs, span, topic, tp};
-use crate::check::{CheckContext, Event, Trim};
+use crate::check::{CheckContext, Event, Log, Trim, TxnEvent, TxnRecord};
 
 /// The number of the checker's findings. `sync` is the promise of the topic.
 pub fn verdict(

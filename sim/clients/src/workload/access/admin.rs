@@ -6,8 +6,7 @@ use super::changes;
 use super::realm::{Realm, CLUSTER_NAME, CONFIGURED_GUEST, GUEST_NAMES, STORED_GUESTS};
 use crate::check::{Acl, Operation, Resource, Rule, EVERYONE, WILDCARD};
 use crate::workload::access_plan::AccessRole;
-use crate::workload::actor::Actor;
-use crate::workload::plan::Role;
+use crate::workload::{Actor, Role};
 
 /// The number of ACLs that come and go, and of those that exist at first.
 const ACLS: usize = 24;

@@ -18,9 +18,8 @@ pub use realm::{
 
 use self::realm::{CLUSTER_NAME, GUEST_TOPICS};
 use super::access_plan::AccessRole;
-use super::actor::Actor;
 use super::names::SETUP;
-use super::plan::{Plan, Role, TopicPlan, TrimPlan};
+use super::{Actor, Plan, Role, TopicPlan, TrimPlan};
 use crate::check::{Acl, History, Operation, Resource, Rule, WILDCARD};
 use crate::client::sasl::{Framing, Mechanism};
 use crate::client::{ClientOptions, Cluster, VersionChoice};

@@ -3,11 +3,7 @@
 use std::collections::BTreeMap;
 
 use kafka_protocol::messages::fetch_request::ReplicaState;
-use kafka_protocol::messages::{
-    BrokerId, ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest, DescribeGroupsRequest,
-    DescribeTransactionsRequest, FetchRequest, GroupId, HeartbeatRequest, ListPartitionReassignmentsRequest,
-    TransactionalId,
-};
+use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
 use kafka_protocol::ResponseError;
 use uuid::Uuid;
@@ -17,10 +13,7 @@ use crate::client::{
     encode_batch, produce_request, BatchSpec, Cluster, Connection, FetchFrom, FetchLimits, Fetcher,
     ProduceAnswer,
 };
-use crate::workload::errors::{
-    CLUSTER_AUTHORIZATION_FAILED, GROUP_AUTHORIZATION_FAILED, TOPIC_AUTHORIZATION_FAILED,
-    TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-};
+use crate::workload::errors::*;
 use crate::workload::requests::{self, TIMEOUT_MS, TOPIC};
 use crate::workload::scenarios::common;
 

@@ -5,9 +5,7 @@ use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::describe_topic_partitions_request::Cursor;
 use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::{
-    BrokerId, DescribeTopicPartitionsRequest, ElectLeadersRequest, MetadataRequest,
-};
+use kafka_protocol::messages::*;
 use kafka_protocol::ResponseError::*;
 use uuid::Uuid;
 

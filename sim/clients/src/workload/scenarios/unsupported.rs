@@ -5,11 +5,7 @@ use kafka_protocol::messages::alter_partition_reassignments_request::{
 };
 use kafka_protocol::messages::describe_client_quotas_request::ComponentData;
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
-use kafka_protocol::messages::{
-    AlterPartitionReassignmentsRequest, BrokerId, CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest,
-    DescribeClientQuotasRequest, DescribeUserScramCredentialsRequest, ListConfigResourcesRequest,
-    ListPartitionReassignmentsRequest, SaslHandshakeRequest, UpdateFeaturesRequest,
-};
+use kafka_protocol::messages::*;
 use kafka_protocol::ResponseError::*;
 
 use super::session::{ensure, Session, Stop};

@@ -8,10 +8,9 @@ use std::time::Duration;
 use super::consumer::Consumer;
 use super::offsets;
 use crate::check::TopicPartition;
-use crate::workload::actor::Actor;
 use crate::workload::admin::delete_before;
-use crate::workload::plan::TrimPlan;
 use crate::workload::share_plan::SharePlan;
+use crate::workload::{Actor, TrimPlan};
 
 /// Each period of the history ends with a break, in which a cleaner has the time for a pass.
 const PERIOD_MS: u64 = 17_000;

@@ -8,10 +8,7 @@ use std::collections::BTreeSet;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::join_group_response::JoinGroupResponseMember;
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
-use kafka_protocol::messages::{
-    consumer_protocol_assignment, consumer_protocol_subscription, ConsumerProtocolAssignment,
-    ConsumerProtocolSubscription,
-};
+use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Decodable, Encodable};
 use kafka_protocol::ResponseError::{self, *};
 use norn_env::clock::{self, Duration};

@@ -13,9 +13,7 @@ use uuid::Uuid;
 use crate::check::{Event, Span, TopicPartition};
 use crate::client::Connection;
 use crate::workload::actor::Actor;
-use crate::workload::errors::{
-    passes, REQUEST_TIMED_OUT, TRANSACTIONAL_ID_AUTHORIZATION_FAILED, UNSUPPORTED_VERSION,
-};
+use crate::workload::errors::*;
 
 /// The attempts of a request that is repeated until it gets a final answer.
 pub const ALWAYS: u32 = u32::MAX;

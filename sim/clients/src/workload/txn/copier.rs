@@ -14,9 +14,7 @@ use super::writer::pause_after_refusal;
 use crate::check::{Lookup, TopicPartition};
 use crate::workload::actor::Actor;
 use crate::workload::commits::Committer;
-use crate::workload::errors::{
-    FENCED_INSTANCE_ID, ILLEGAL_GENERATION, REBALANCE_IN_PROGRESS, UNKNOWN_MEMBER_ID,
-};
+use crate::workload::errors::*;
 use crate::workload::heartbeats::ConsumerMember;
 use crate::workload::membership::{JoinError, Membership};
 use crate::workload::subscription::{Subscription, TopicIds};
